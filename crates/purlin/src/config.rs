@@ -4,13 +4,30 @@
 //! are reported together, each with its origin. The file, the environment and the command line
 //! share one table of keys ([`Key::all`]), so the names correspond: `[http] bind` is
 //! `PURLIN_HTTP__BIND` and, for the binary, `--http-bind`.
+//!
+//! Reading TOML needs the feature `cluster`. A key of a capability that is not compiled is refused.
 
+#![cfg_attr(not(feature = "cluster"), expect(dead_code, reason = "TOML and lists need `cluster`"))]
+
+#[cfg(feature = "cluster")]
 mod check;
+mod conflicts;
+#[cfg(feature = "names")]
+mod dist;
 mod error;
+#[cfg(feature = "programs")]
+mod exec;
+#[cfg(feature = "cluster")]
+mod file;
 mod key;
 mod log_filter;
+#[cfg(feature = "coordination")]
+mod raft;
 #[cfg(test)]
 mod released;
+#[cfg(feature = "data")]
+mod replica;
+#[cfg(feature = "cluster")]
 mod show;
 mod source;
 mod value;
@@ -18,29 +35,32 @@ mod value;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
 use purlin_core::{ClusterName, NodeName};
-use purlin_dist::DistConfig;
-use purlin_dist::supervisor::split::{Policy, PolicyError, SplitConfig};
-use purlin_raft::Timing;
-use purlin_replica::{Interest, JournalConfig};
 
+#[cfg(feature = "programs")]
+pub use self::exec::ExecSection;
+#[cfg(feature = "coordination")]
+pub use self::raft::RaftSection;
+#[cfg(feature = "data")]
+pub use self::replica::ReplicaSection;
+#[cfg(feature = "cluster")]
+pub use self::show::EffectiveSetting;
+use self::source::Settings;
+#[cfg(feature = "cluster")]
 pub(crate) use self::value::Raw;
 pub use self::{
     error::{ConfigError, Problem},
     key::{Key, Kind},
     log_filter::{LOG_LEVELS, expand_log_filter, parse_log_filter},
-    show::Shown,
     source::{Origin, Sources},
     value::parse_duration,
 };
-use self::{source::Settings, value::Value};
+#[cfg(feature = "cluster")]
+#[doc(hidden)]
+#[expect(deprecated, reason = "a released name")]
+pub use crate::deprecated::Shown;
 
 /// The validated configuration of a node.
 ///
@@ -72,12 +92,16 @@ pub struct Config {
     /// `[limits]`: limits on the resources that peers can use on this node.
     pub limits: LimitsSection,
     /// `[replica]`: which replicated state this node keeps.
+    #[cfg(feature = "data")]
     pub replica: ReplicaSection,
     /// `[dist]`: bounds of names, groups and presences.
-    pub dist: DistConfig,
+    #[cfg(feature = "names")]
+    pub dist: purlin_names::DistConfig,
     /// `[raft]`: Raft groups.
+    #[cfg(feature = "coordination")]
     pub raft: RaftSection,
     /// `[exec]`: whether this node runs programs.
+    #[cfg(feature = "programs")]
     pub exec: ExecSection,
     /// `[log]`: log level and format.
     pub log: LogSection,
@@ -212,55 +236,13 @@ pub struct LimitsSection {
     pub processes_max: usize,
 }
 
-/// The `[replica]` section: replicated state on this node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ReplicaSection {
-    /// The names for which this node replicates named state and ephemeral values. Flags and
-    /// replicated caches are always fully replicated on every node.
-    pub interest: Interest,
-    /// Segment size and compaction settings of the on-disk journals.
-    pub journal: JournalConfig,
-}
-
-/// The `[raft]` section. Timing and voters must be the same on all nodes.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct RaftSection {
-    /// Initial voters of the group `main`. If empty, Raft is disabled on this node.
-    pub voters: BTreeSet<NodeName>,
-    /// Heartbeat and election timing.
-    pub timing: Timing,
-    /// Entries between two snapshots of a group.
-    pub snapshot_every: u64,
-    /// Maximum bytes of commands between two snapshots of a group.
-    pub snapshot_every_bytes: u64,
-    /// Number of log entries retained before a snapshot, so that slightly lagging members can catch
-    /// up from the log.
-    pub keep_behind: u64,
-    /// Maximum number of groups on this node.
-    pub groups_max: usize,
-    /// Preferred zones for leaders, in order of preference.
-    pub leader_zones: Vec<String>,
-    /// How long a singleton's lease lasts after each renewal.
-    pub singleton_lease: Duration,
-    /// Size of a log segment in bytes.
-    pub segment_bytes: u64,
-}
-
-/// The `[exec]` section: running operating system programs.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ExecSection {
-    /// Whether this node runs programs. The program that starts the node must begin its `main` with
-    /// `purlin::dist::exec::guarded()`, as the `purlin` binary does.
-    pub enabled: bool,
-    /// Parent cgroup v2 directory. Each program with resource limits gets its own cgroup below it.
-    pub cgroup: Option<PathBuf>,
-    /// Which side of a partition runs programs, and which nodes count in that decision.
-    pub split: SplitConfig,
-    /// Maximum size of one log file of a program's output.
-    pub log_file_bytes_max: u64,
+#[cfg(feature = "pubsub")]
+impl LimitsSection {
+    pub(crate) fn pubsub(&self) -> purlin_pubsub::Limits {
+        let message_bytes_max =
+            self.message_bytes_max.try_into().expect("the key's minimum is 1 KiB");
+        purlin_pubsub::Limits { message_bytes_max, ..purlin_pubsub::Limits::default() }
+    }
 }
 
 /// The `[log]` section: log level and format.
@@ -284,99 +266,24 @@ pub enum LogFormat {
 }
 
 impl Config {
-    /// Reads `path`, then applies overrides from the process environment.
-    ///
-    /// # Errors
-    /// [`ConfigError`] names every problem found, not only the first.
-    pub fn load(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
-        Sources::new().file(path).process_env().load()
-    }
-
-    /// Every key with its value and where the value came from, in the order of [`Key::all`].
-    ///
-    /// The result needs no redaction: secrets are stored in files, and settings hold only their
-    /// paths.
-    #[must_use]
-    pub fn shown(&self) -> Vec<Shown> {
-        show::shown(&self.settings)
+    /// Whether `exec.enabled` is set.
+    #[cfg(feature = "supervisor")]
+    pub(crate) fn runs_programs(&self) -> bool {
+        matches!(self.settings.get("exec.enabled"), Some(value::Value::Switch(true)))
     }
 
     /// Builds a config from `settings` and adds conflicts between settings to `problems`. Missing
     /// or invalid values get placeholders so that validation can continue. Use the result only if
     /// `problems` is empty.
     fn assemble(settings: Settings, problems: &mut Vec<Problem>) -> Self {
-        let refused: BTreeSet<String> =
-            problems.iter().map(|problem| problem.key.clone()).collect();
-        let is_set = |key: &str| settings.get(key).is_some() || refused.contains(key);
-        if !is_set("node.name") {
-            problems.push(Problem {
-                origin: Origin::Default,
-                key: "node.name".to_owned(),
-                text: "is required: set it in the file, in PURLIN_NODE__NAME or with --name"
-                    .to_owned(),
-            });
-        }
-        if let Some(Value::Address(bind)) = settings.get("cluster.bind")
-            && bind.ip().is_unspecified()
-            && !is_set("cluster.advertise")
-        {
-            problems.push(Problem {
-                origin: settings.origin("cluster.bind"),
-                key: "cluster.bind".to_owned(),
-                text: format!("{bind} says nothing others could dial: set cluster.advertise too"),
-            });
-        }
-        if let Some(Value::Address(bind)) = settings.get("http.bind")
-            && !bind.ip().is_loopback()
-            && !is_set("http.token_file")
-        {
-            problems.push(Problem {
-                origin: settings.origin("http.bind"),
-                key: "http.bind".to_owned(),
-                text: format!("{bind} can be reached from other machines: set http.token_file, or bind a loopback address"),
-            });
-        }
-        let (message, backlog) = (
-            settings.count("limits.message_bytes_max"),
-            settings.count("limits.backlog_bytes_max"),
-        );
-        if message > backlog / 4 {
-            problems.push(Problem {
-                origin: settings.origin("limits.message_bytes_max"),
-                key: "limits.message_bytes_max".to_owned(),
-                text: format!("of {message} exceeds a quarter of limits.backlog_bytes_max, {backlog}: raise that too"),
-            });
-        }
-        let beginnings = settings.list("replica.interest");
-        let interest = match beginnings.is_empty() {
-            true => Ok(Interest::all()),
-            false => Interest::prefixes(beginnings),
-        };
-        let interest = interest.unwrap_or_else(|error| {
-            problems.push(Problem {
-                origin: settings.origin("replica.interest"),
-                key: "replica.interest".to_owned(),
-                text: error.to_string(),
-            });
-            Interest::all()
-        });
-        let mut journal = JournalConfig::default();
-        journal.segment_bytes = settings.count("replica.segment_bytes") as u64;
-        journal.compact_after_bytes = settings.count("replica.compact_after");
-        let voters = voters(&settings).unwrap_or_else(|problem| {
-            problems.push(problem);
-            BTreeSet::new()
-        });
-        let split = split(&settings).unwrap_or_else(|problem| {
-            problems.push(problem);
-            SplitConfig::new(Policy::None)
-        });
+        conflicts::check(&settings, problems);
         Self {
-            replica: ReplicaSection { interest, journal },
+            #[cfg(feature = "data")]
+            replica: replica::read(&settings, problems),
             node: NodeSection {
-                name: settings
-                    .node_name("node.name")
-                    .unwrap_or_else(|| NodeName::parse("unnamed").expect("letters are a name")),
+                name: settings.node_name("node.name").unwrap_or_else(|| {
+                    NodeName::parse("unnamed").expect("the placeholder is a valid name")
+                }),
                 data_dir: settings.path("node.data_dir").expect("node.data_dir has a default"),
                 zone: settings.text("node.zone"),
                 region: settings.text("node.region"),
@@ -423,35 +330,12 @@ impl Config {
                 peers_max: settings.count("limits.peers_max"),
                 processes_max: settings.count("limits.processes_max"),
             },
-            dist: DistConfig {
-                entries_max: settings.count("dist.entries_max"),
-                presences_per_key_max: settings.count("dist.presences_per_key_max"),
-                metadata_bytes_max: settings.count("dist.metadata_bytes_max"),
-                events_max: settings.count("dist.events_max"),
-                scopes_max: settings.count("dist.scopes_max"),
-                unknown_for: settings.duration("dist.unknown_for"),
-            },
-            raft: RaftSection {
-                voters,
-                timing: match settings.text("raft.timing").as_deref() {
-                    Some("lan") => Timing::lan(),
-                    Some("wan") => Timing::wan(),
-                    _ => Timing::default(),
-                },
-                snapshot_every: settings.count("raft.snapshot_every") as u64,
-                snapshot_every_bytes: settings.count("raft.snapshot_every_bytes") as u64,
-                keep_behind: settings.count("raft.keep_behind") as u64,
-                groups_max: settings.count("raft.groups_max"),
-                leader_zones: settings.list("raft.leader_zones"),
-                singleton_lease: settings.duration("raft.singleton_lease"),
-                segment_bytes: settings.count("raft.segment_bytes") as u64,
-            },
-            exec: ExecSection {
-                enabled: settings.switch("exec.enabled"),
-                cgroup: settings.path("exec.cgroup"),
-                split,
-                log_file_bytes_max: settings.count("exec.log_file_bytes_max") as u64,
-            },
+            #[cfg(feature = "names")]
+            dist: dist::read(&settings),
+            #[cfg(feature = "coordination")]
+            raft: raft::read(&settings, problems),
+            #[cfg(feature = "programs")]
+            exec: exec::read(&settings, problems),
             log: LogSection {
                 level: settings.text("log.level").expect("log.level has a default"),
                 format: match settings.text("log.format").as_deref() {
@@ -462,43 +346,4 @@ impl Config {
             settings,
         }
     }
-}
-
-/// Reads `raft.voters`. Earlier releases accepted all-digit names; [`crate::raft`] warns about
-/// them.
-fn voters(settings: &Settings) -> Result<BTreeSet<NodeName>, Problem> {
-    let names = settings.list("raft.voters");
-    let parsed = names.into_iter().map(|name| {
-        NodeName::recorded(&name).map_err(|error| Problem {
-            origin: settings.origin("raft.voters"),
-            key: "raft.voters".to_owned(),
-            text: format!("holds {name:?}: {error}"),
-        })
-    });
-    parsed.collect()
-}
-
-/// Reads `exec.split` and `exec.voters`.
-fn split(settings: &Settings) -> Result<SplitConfig, Problem> {
-    let wrong = |key: &str, text: String| Problem {
-        origin: settings.origin(key),
-        key: key.to_owned(),
-        text,
-    };
-    let text = settings.text("exec.split").expect("exec.split has a default");
-    let policy: Policy =
-        text.parse().map_err(|error: PolicyError| wrong("exec.split", error.to_string()))?;
-    if policy == Policy::Lease && settings.list("raft.voters").is_empty() {
-        let text = "is lease, which takes raft.voters: without them nobody gives leases, and programs \
-                    would run nowhere";
-        return Err(wrong("exec.split", text.to_owned()));
-    }
-    let mut split = SplitConfig::new(policy);
-    for name in settings.list("exec.voters") {
-        let voter = NodeName::recorded(&name)
-            .map_err(|error| wrong("exec.voters", format!("holds {name:?}: {error}")))?;
-        split.voters.insert(voter);
-    }
-    split.check().map_err(|error| wrong("exec.split", error.to_string()))?;
-    Ok(split)
 }

@@ -51,7 +51,8 @@ pub enum DataDirError {
     /// A file that must contain a number is corrupt. Guessing the number could reuse an incarnation
     /// or a timestamp.
     #[error(
-        "data dir {} is damaged: {} holds {found:?} instead of a number; put back a number higher than any it has held, or use a new data dir",
+        "data dir {} is damaged: {} holds {found:?} instead of a number; write a number higher \
+         than any previous value, or use a new data dir",
         dir.display(), path.display()
     )]
     Damaged {
@@ -171,11 +172,13 @@ impl DataDir {
         .await;
     }
 
+    #[cfg(feature = "cluster")]
     pub(crate) fn is_closed(&self) -> bool {
         self.gate.is_closed()
     }
 
     /// Returns the disk, which is usable until the directory is closed.
+    #[cfg(any(feature = "data", feature = "coordination"))]
     pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }
@@ -266,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_in_the_way_is_told_in_one_sentence() {
+    fn a_file_in_place_of_the_directory_gives_a_one_line_error() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         fs::write(&file, "").unwrap();
@@ -276,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_record_is_refused_and_not_guessed() {
+    fn a_damaged_incarnation_record_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(INCARNATION), "12x").unwrap();
         let error = open(dir.path()).unwrap().next_incarnation(at(5)).unwrap_err().to_string();
@@ -300,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn the_names_behind_tags_are_read_back_and_damaged_lines_left_out() {
+    fn writer_names_are_read_back_without_damaged_lines() {
         let dir = tempfile::tempdir().unwrap();
         let data = open(dir.path()).unwrap();
         assert_eq!(data.writers(), []);

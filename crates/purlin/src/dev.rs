@@ -147,7 +147,8 @@ impl DevAuthority {
             Some(crypto) => TlsIdentity::from_issued_with(Arc::clone(crypto), authority, &issued)?,
             None => TlsIdentity::from_issued(authority, &issued)?,
         };
-        let keys = GossipKeys::parse(&self.gossip_text).expect("checked when it was read or made");
+        let keys = GossipKeys::parse(&self.gossip_text)
+            .expect("the key was generated or validated at construction");
         Ok((tls, keys))
     }
 }
@@ -161,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_keeps_one_authority_for_all_who_name_it() {
+    fn a_directory_always_yields_the_same_authority() {
         let dir = tempfile::tempdir().unwrap();
         let one = DevAuthority::in_dir(dir.path()).unwrap();
         let other = DevAuthority::in_dir(dir.path()).unwrap();
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_good_certificate_is_kept_and_a_bad_one_replaced() {
+    fn a_stored_certificate_is_replaced_only_if_it_is_unusable() {
         let dir = tempfile::tempdir().unwrap();
         let authority = DevAuthority::in_dir(dir.path()).unwrap();
         let pem = || fs::read_to_string(dir.path().join("node.pem")).unwrap();

@@ -16,18 +16,18 @@ use crate::{DataDir, DataDirError};
 
 /// How far the mark is ahead of the wall clock, and so how far a restart can advance timestamps.
 /// Well below [`purlin_core::hlc::DRIFT_MAX_DEFAULT`], so that other nodes accept them.
-const AHEAD: Duration = Duration::from_secs(6);
+const CLOCK_MARGIN: Duration = Duration::from_secs(6);
 /// How often the mark is raised; a few misses in a row are harmless.
-const EVERY: Duration = Duration::from_secs(2);
+const RAISE_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum distance between the latest timestamp and the mark. Timestamps from a node that just
 /// restarted are ahead of the other nodes' clocks and can exceed their marks. Smaller than
-/// [`AHEAD`], so that successive restarts do not push timestamps ever further ahead.
-const ABOVE: Duration = Duration::from_millis(500);
+/// [`CLOCK_MARGIN`], so that successive restarts do not push timestamps ever further ahead.
+const TIMESTAMP_MARGIN: Duration = Duration::from_millis(500);
 /// Longer than any process runs.
-const FOR_EVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 /// How often to check whether a remote timestamp has come close to the mark. Local writes may be
 /// refused for this long before the mark is raised.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Creates the hybrid logical clock of node `id`. It is durable if there is a data dir.
 ///
@@ -41,18 +41,18 @@ pub(crate) fn clock(
     let Some(data) = data else { return Ok(Arc::new(Hlc::new(id))) };
     let hlc = Arc::new(Hlc::resume(id, data.high_water()?.unwrap_or_default()));
     raise(&hlc, data, clock.wall())?;
-    let keeper = keep(Arc::downgrade(&hlc), Arc::downgrade(data), Arc::clone(clock));
+    let keeper = keep_raising(Arc::downgrade(&hlc), Arc::downgrade(data), Arc::clone(clock));
     tokio::spawn(keeper);
     Ok(hlc)
 }
 
 fn after(time: WallTime, by: Duration) -> WallTime {
-    let by = u64::try_from(by.as_millis()).expect("seconds fit");
+    let by = u64::try_from(by.as_millis()).expect("the margins fit into u64 milliseconds");
     WallTime::from_millis(time.as_millis().saturating_add(by))
 }
 
 fn raise(hlc: &Hlc, data: &DataDir, wall: WallTime) -> Result<(), DataDirError> {
-    let mark = after(wall, AHEAD).max(after(hlc.high_water(), 2 * ABOVE));
+    let mark = after(wall, CLOCK_MARGIN).max(after(hlc.high_water(), 2 * TIMESTAMP_MARGIN));
     data.record_high_water(mark)?;
     hlc.raise_ceiling(mark);
     Ok(())
@@ -60,21 +60,21 @@ fn raise(hlc: &Hlc, data: &DataDir, wall: WallTime) -> Result<(), DataDirError> 
 
 /// Keeps the mark ahead of the clock. Holds only weak references to the hybrid clock and the data
 /// dir, so it ends with the node and does not keep the directory locked.
-async fn keep(hlc: Weak<Hlc>, data: Weak<DataDir>, clock: Arc<dyn Clock>) {
-    let mut due = clock.now() + EVERY;
+async fn keep_raising(hlc: Weak<Hlc>, data: Weak<DataDir>, clock: Arc<dyn Clock>) {
+    let mut due = clock.now() + RAISE_INTERVAL;
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let (Some(hlc), Some(data)) = (hlc.upgrade(), data.upgrade()) else { return };
         if data.is_closed() {
             // New timestamps no longer leave this process. Lift the ceiling so that local caches
             // keep working.
-            return hlc.raise_ceiling(after(clock.wall(), FOR_EVER));
+            return hlc.raise_ceiling(after(clock.wall(), FOREVER));
         }
-        let is_close = after(hlc.high_water(), ABOVE) > hlc.ceiling();
+        let is_close = after(hlc.high_water(), TIMESTAMP_MARGIN) > hlc.ceiling();
         if clock.now() < due && !is_close {
             continue;
         }
-        due = clock.now() + EVERY;
+        due = clock.now() + RAISE_INTERVAL;
         let wall = clock.wall();
         // A flush can be slow on a busy disk and must not block a runtime thread.
         let raised = Arc::clone(&data).without_blocking(move |data| raise(&hlc, data, wall)).await;
@@ -99,14 +99,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_mark_that_others_have_overtaken_follows_soon() {
+    async fn the_mark_is_raised_when_a_remote_timestamp_exceeds_it() {
         let disk = FaultyDisk::new(1);
         let system: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let data = Arc::new(DataDir::open(disk.mount(), "/data".as_ref()).unwrap());
         let here = clock(&node("n1"), Some(&data), &system).unwrap();
         let there = Hlc::new(&node("n2"));
         let remote = there.now(after(system.wall(), Duration::from_secs(8))).unwrap();
-        assert!(here.observe(remote, system.wall()).is_err(), "the mark is not there yet");
+        assert!(
+            here.observe(remote, system.wall()).is_err(),
+            "the mark is still below the timestamp"
+        );
         let deadline = system.now() + Duration::from_secs(60);
         let issued = loop {
             match here.now(system.wall()) {
@@ -119,11 +122,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn restarts_one_after_the_other_do_not_push_the_timestamps_further_and_further_ahead() {
+    async fn repeated_restarts_keep_timestamps_within_the_drift_limit() {
         let disk = FaultyDisk::new(1);
         let system: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let started = system.wall();
-        for _life in 0..4 {
+        for _incarnation in 0..4 {
             let data = Arc::new(DataDir::open(disk.mount(), "/data".as_ref()).unwrap());
             let issued = clock(&node("n1"), Some(&data), &system).unwrap().now(system.wall());
             let ahead = issued.unwrap().millis().as_millis() - started.as_millis();
@@ -134,7 +137,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_restart_never_issues_a_timestamp_twice_whatever_the_wall_clock_says() {
+    async fn a_restart_with_an_earlier_wall_clock_repeats_no_timestamp() {
         let dir = tempfile::tempdir().unwrap();
         let id = NodeId::new(NodeName::parse("n1").unwrap(), Incarnation(1));
         let system: Arc<dyn Clock> = Arc::new(SystemClock::new());

@@ -24,10 +24,32 @@
 //! | 1 | [`Node::rpc`] | at most once; done, not done or unknown |
 //! | 1 | [`Node::pubsub`], also on [`LocalNode`] | at most once, ordered per publisher while connected |
 //! | 2 | [`Node::registry`], [`Node::groups`], [`Node::presence`] | eventual consistency; read-your-writes |
-//! | 2 | [`Node::supervisor`], [`Node::singleton`], `Node::programs` (Unix) | runs on one node and fails over to another; runs on both sides of a partition unless a split policy or a lease prevents it |
+//! | 2 | [`Node::supervisor`], [`Node::singleton`], [`Node::programs`] | runs on one node and fails over to another; runs on both sides of a partition unless a split policy or a lease prevents it |
 //! | 3 | [`Node::kv`], [`Node::locks`], [`Node::elections`], [`Node::raft`] | linearizable; refuses requests without a majority of the voters |
 //! | 4 | [`Node::crdt`], [`Node::ephemeral`], [`Node::flags`] | strong eventual consistency; writable on every side of a partition |
 //! | 4 | [`Node::cache`], also on [`LocalNode`] | may drop entries at any time; staleness depends on the cache kind |
+//!
+//! # Cargo features
+//! All features except `etcd` and `otel` are on by default. With `default-features = false`, the
+//! crate provides [`LocalNode`] and [`process`]. Purlin runs on Unix only.
+//!
+//! | feature | adds | also enables |
+//! |---|---|---|
+//! | `cluster` | [`Node`], [`cluster`], [`net`], [`ring`], reading `purlin.toml` | |
+//! | `pubsub` | [`pubsub`]: topics | |
+//! | `dns` | seeds from DNS records | `cluster` |
+//! | `data` | [`replica`], [`crdt`]: replicated data | `cluster` |
+//! | `flags` | [`Node::flags`] | `data` |
+//! | `cache` | [`cache`], [`cached`] | `data` |
+//! | `names` | [`names`]: registry, groups, presence | `data` |
+//! | `supervisor` | [`supervisor`]: children, singletons, actors | `names` |
+//! | `programs` | [`programs`]: operating system programs | `supervisor` |
+//! | `coordination` | [`consensus`], [`coordination`]: Raft, keys, locks, elections | `cluster`, `pubsub` |
+//! | `etcd` | `etcd`: the traits of [`services`] on an etcd cluster | |
+//! | `otel` | `otel`: span export over OTLP | |
+//!
+//! Build all nodes of a cluster with the features that its members rely on. A node starts every
+//! compiled service, unless [`NodeBuilder::services`] defers some to their first use.
 //!
 //! # Coordination backends
 //! Keys, locks and elections are also available as traits, in [`agreement::services`]. Code that
@@ -63,58 +85,112 @@
 //! - [`DataDir`]: the state that a node keeps across restarts
 //! - [`Environment`]: clock, randomness, network and disk, real or simulated
 //! - [`DevAuthority`]: certificates for tests and one machine
-//! - [`core`], [`crdt`], [`ring`], [`process`], [`net`], [`cluster`], [`pubsub`], [`replica`],
-//!   [`agreement`], [`cache`], [`dist`], [`store`]: re-exports of the lower-layer crates; also
-//!   `etcd`, with the feature of that name
+//! - The other modules re-export the crates of the lower layers
 //!
 //! This crate only connects the components. Protocols and their logic belong in the lower-layer
 //! crates.
 
-mod builder;
+#![cfg_attr(
+    not(all(
+        feature = "cache",
+        feature = "coordination",
+        feature = "flags",
+        feature = "programs"
+    )),
+    allow(rustdoc::broken_intra_doc_links, reason = "the docs describe the default features")
+)]
+
+#[cfg(not(unix))]
+compile_error!("Purlin supports only Unix systems. On Windows, build it under WSL 2.");
+
 pub mod config;
-mod credentials;
 mod data_dir;
+#[cfg(feature = "cluster")]
+mod deprecated;
+#[cfg(feature = "cluster")]
 mod dev;
 mod environment;
 mod error;
+#[cfg(feature = "cluster")]
 mod high_water;
-mod leases;
 mod local;
-mod mail;
 mod memory;
+#[cfg(feature = "cluster")]
 mod node;
 #[cfg(feature = "otel")]
 pub mod otel;
-#[cfg(unix)]
-mod programs;
-mod raft;
-mod voters;
 
-pub use builder::NodeBuilder;
+#[doc(inline)]
 pub use config::{Config, ConfigError, Sources};
 pub use data_dir::{DataDir, DataDirError};
+#[cfg(feature = "cluster")]
 pub use dev::DevAuthority;
 pub use environment::Environment;
 pub use error::StartError;
 pub use local::{LocalBuilder, LocalNode};
 pub use memory::resident_bytes;
-pub use node::{Node, Stop};
+#[cfg(feature = "cluster")]
+pub use node::{Node, NodeBuilder, Service, Stop};
 
+#[cfg(feature = "cache")]
+#[doc(inline)]
 pub use purlin_cache as cache;
+#[cfg(feature = "cluster")]
+#[doc(inline)]
 pub use purlin_cluster as cluster;
+#[cfg(feature = "coordination")]
+#[doc(inline)]
+pub use purlin_consensus as consensus;
+#[cfg(feature = "coordination")]
+#[doc(inline)]
+pub use purlin_coordination as coordination;
+#[doc(inline)]
 pub use purlin_core as core;
+#[cfg(feature = "data")]
+#[doc(inline)]
 pub use purlin_crdt as crdt;
-pub use purlin_dist as dist;
 #[cfg(feature = "etcd")]
+#[doc(inline)]
 pub use purlin_etcd as etcd;
-pub use purlin_macros::{cache_evict, cache_put, cached, server};
+pub use purlin_macros::server;
+#[cfg(feature = "cache")]
+pub use purlin_macros::{cache_evict, cache_put, cached};
+#[cfg(feature = "names")]
+#[doc(inline)]
+pub use purlin_names as names;
+#[cfg(feature = "cluster")]
+#[doc(inline)]
 pub use purlin_net as net;
+#[doc(inline)]
 pub use purlin_process as process;
+#[cfg(feature = "programs")]
+#[doc(inline)]
+pub use purlin_programs as programs;
+#[cfg(feature = "pubsub")]
+#[doc(inline)]
 pub use purlin_pubsub as pubsub;
-pub use purlin_raft as agreement;
+#[cfg(feature = "data")]
+#[doc(inline)]
 pub use purlin_replica as replica;
+#[cfg(feature = "cluster")]
+#[doc(inline)]
 pub use purlin_ring as ring;
+#[cfg(any(feature = "names", feature = "coordination", feature = "etcd"))]
+#[doc(inline)]
+pub use purlin_services as services;
+#[doc(inline)]
 pub use purlin_store as store;
+#[cfg(feature = "supervisor")]
+#[doc(inline)]
+pub use purlin_supervisor as supervisor;
+
+// The paths of release 0.1.0.
+#[cfg(feature = "names")]
+#[doc(hidden)]
+pub use purlin_dist as dist;
+#[cfg(feature = "coordination")]
+#[doc(hidden)]
+pub use purlin_raft as agreement;
 
 /// The imports that most programs need.
 pub mod prelude {
@@ -123,7 +199,9 @@ pub mod prelude {
         CallError, CastError, Context, ExitReason, Info, ProcessRef, Processes, SpawnOptions,
     };
 
-    pub use crate::{Config, DevAuthority, LocalNode, Node, StartError, Stop, server};
+    pub use crate::{Config, LocalNode, StartError, server};
+    #[cfg(feature = "cluster")]
+    pub use crate::{DevAuthority, Node, Stop};
 }
 
 /// The program in README.md compiles and runs.

@@ -1,57 +1,101 @@
 //! Level 0: a node without a network.
 
-use std::{num::NonZeroUsize, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
+#[cfg(feature = "cache")]
 use purlin_cache::{Cache, CacheConfig, CacheError, Caches};
 use purlin_core::{Incarnation, NodeId};
 use purlin_process::{ProcessLimits, Processes, ShutdownReport};
+#[cfg(feature = "pubsub")]
 use purlin_pubsub::PubSub;
 
-use serde::{Serialize, de::DeserializeOwned};
+use crate::{Config, DataDir, Environment, Sources, StartError};
 
-use crate::{Config, DataDir, Environment, Sources, StartError, high_water};
-
-/// Holds the settings of a [`LocalNode`]. Created by
-/// [`NodeBuilder::local`](crate::NodeBuilder::local).
-#[derive(Debug)]
+/// Collects the settings of a [`LocalNode`]. Created by [`LocalNode::builder`].
+#[derive(Debug, Default)]
 pub struct LocalBuilder {
     pub(crate) settings: Sources,
-    pub(crate) keeps_data: bool,
+    pub(crate) has_data_dir: bool,
     pub(crate) environment: Option<Environment>,
 }
 
 impl LocalBuilder {
+    /// Uses `config` as the base settings, including its data dir.
+    ///
+    /// Call this first: it discards earlier settings.
+    #[must_use]
+    pub fn config(self, config: &Config) -> Self {
+        Self { settings: Sources::over(config), has_data_dir: true, ..self }
+    }
+
+    /// Sets the node name: 1 to 63 letters, digits and inner `-`.
+    #[must_use]
+    pub fn name(self, name: impl Into<String>) -> Self {
+        self.set("node.name", name)
+    }
+
+    /// Sets the directory for durable state, such as the last incarnation. Without a data dir,
+    /// nothing is persisted.
+    #[must_use]
+    pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
+        self.has_data_dir = true;
+        // Only this setting can be invalid UTF-8. A config file cannot express such a path either.
+        let dir = dir.into();
+        self.set("node.data_dir", dir.to_string_lossy())
+    }
+
+    /// Sets any key of `purlin.toml`, as in `set("limits.message_bytes_max", "4MiB")`.
+    #[must_use]
+    pub fn set(mut self, key: &str, value: impl Into<String>) -> Self {
+        self.settings = self.settings.set(key, value, "NodeBuilder");
+        self
+    }
+
+    /// Sets the clock, random number generator, network and disk that the node uses exclusively.
+    /// Defaults to [`Environment::system`]; a simulator passes its own.
+    #[must_use]
+    pub fn environment(mut self, environment: Environment) -> Self {
+        self.environment = Some(environment);
+        self
+    }
+
     /// Starts the node. Opens no socket; must run inside a tokio runtime.
     ///
     /// # Errors
     /// [`StartError`] if the name is invalid or the data dir is unusable.
     // Async like the cluster node's `start`, so that moving to a cluster changes only the builder
     // call.
-    #[expect(clippy::unused_async, reason = "the same shape as NodeBuilder::start")]
+    #[expect(clippy::unused_async, reason = "matches the signature of NodeBuilder::start")]
     pub async fn start(self) -> Result<LocalNode, StartError> {
         let config = self.settings.load()?;
-        let mut environment = self.environment.unwrap_or_else(Environment::system);
-        let (data, id) = identity(&config, self.keeps_data, &environment)?;
+        let environment = self.environment.unwrap_or_else(Environment::system);
+        let (data, id) = identity(&config, self.has_data_dir, &environment)?;
         let data = data.map(Arc::new);
         let clock = environment.clock;
-        let hlc = high_water::clock(&id, data.as_ref(), &clock)?;
-        let rng = environment.rng.fork();
-        let caches = Caches::on_one_node(id.clone(), hlc, Arc::clone(&clock), rng);
         let limits = ProcessLimits { processes_max: config.limits.processes_max };
-        let pubsub = PubSub::on_one_node(id.clone(), pubsub_limits(&config), Arc::clone(&clock));
-        let processes = Processes::with_limits(id, clock, limits);
-        Ok(LocalNode { processes, pubsub, caches, data })
+        Ok(LocalNode {
+            #[cfg(feature = "cache")]
+            caches: {
+                let hlc = crate::high_water::clock(&id, data.as_ref(), &clock)?;
+                let mut rng = environment.rng;
+                Caches::on_one_node(id.clone(), hlc, Arc::clone(&clock), rng.fork())
+            },
+            #[cfg(feature = "pubsub")]
+            pubsub: PubSub::on_one_node(id.clone(), config.limits.pubsub(), Arc::clone(&clock)),
+            processes: Processes::with_limits(id, clock, limits),
+            data,
+        })
     }
 }
 
 /// Opens the data dir, if any, and builds the node id from the name and a new incarnation.
 pub(crate) fn identity(
     config: &Config,
-    keeps_data: bool,
+    has_data_dir: bool,
     environment: &Environment,
 ) -> Result<(Option<DataDir>, NodeId), StartError> {
     let open = || DataDir::open(Arc::clone(&environment.disk), &config.node.data_dir);
-    let data = keeps_data.then(open).transpose()?;
+    let data = has_data_dir.then(open).transpose()?;
     let wall = environment.clock.wall();
     let incarnation = match &data {
         Some(data) => data.next_incarnation(wall)?,
@@ -61,16 +105,10 @@ pub(crate) fn identity(
     Ok((data, NodeId::new(config.node.name.clone(), incarnation)))
 }
 
-pub(crate) fn pubsub_limits(config: &Config) -> purlin_pubsub::Limits {
-    let message = NonZeroUsize::new(config.limits.message_bytes_max)
-        .expect("at least 1 KiB: its key says so");
-    purlin_pubsub::Limits { message_bytes_max: message, ..purlin_pubsub::Limits::default() }
-}
-
 /// A standalone node without a network. It provides processes, supervisors, the local registry,
-/// timers, pub/sub and caches.
+/// timers and, with their features, pub/sub and caches.
 ///
-/// Use it in programs that may need a cluster later. The same code runs on a [`Node`](crate::Node),
+/// Use it in programs that may need a cluster later. The same code runs on a cluster `Node`,
 /// and only the line that starts the node changes. This type has no methods that need a cluster, so
 /// using a cluster feature is a compile error.
 ///
@@ -79,7 +117,7 @@ pub(crate) fn pubsub_limits(config: &Config) -> purlin_pubsub::Limits {
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), purlin::StartError> {
-/// let node = purlin::Node::builder().name("n1").local().start().await?;
+/// let node = purlin::LocalNode::builder().name("n1").start().await?;
 /// assert_eq!(node.id().name.as_str(), "n1");
 /// assert_eq!(node.processes().live(), 0);
 /// # Ok(()) }
@@ -87,12 +125,20 @@ pub(crate) fn pubsub_limits(config: &Config) -> purlin_pubsub::Limits {
 #[derive(Debug, Clone)]
 pub struct LocalNode {
     processes: Processes,
+    #[cfg(feature = "pubsub")]
     pubsub: PubSub,
+    #[cfg(feature = "cache")]
     caches: Caches,
     data: Option<Arc<DataDir>>,
 }
 
 impl LocalNode {
+    /// Returns a builder with default settings.
+    #[must_use]
+    pub fn builder() -> LocalBuilder {
+        LocalBuilder::default()
+    }
+
     /// Returns the node's name and incarnation.
     #[must_use]
     pub fn id(&self) -> &NodeId {
@@ -107,16 +153,32 @@ impl LocalNode {
 
     /// Publish and subscribe among the subscribers of this process.
     #[must_use]
+    #[cfg(feature = "pubsub")]
     pub fn pubsub(&self) -> &PubSub {
         &self.pubsub
     }
 
+    /// Closes all subscriptions, then stops all processes, newest first, waiting at most `within`;
+    /// see [`Processes::shutdown`]. After this returns, the node no longer writes to the data dir.
+    pub async fn shutdown(&self, within: Duration) -> ShutdownReport {
+        #[cfg(feature = "pubsub")]
+        self.pubsub.shut_down();
+        let report = self.processes.shutdown(within).await;
+        if let Some(data) = &self.data {
+            Arc::clone(data).close().await;
+        }
+        report
+    }
+}
+
+#[cfg(feature = "cache")]
+impl LocalNode {
     /// Returns the cache `name`, opening it if necessary. Every cache kind stores its entries in
     /// this process.
     ///
     /// # Errors
     /// As [`Caches::open`].
-    pub fn cache<V: Serialize + DeserializeOwned>(
+    pub fn cache<V: serde::Serialize + serde::de::DeserializeOwned>(
         &self,
         name: &str,
         config: CacheConfig,
@@ -128,16 +190,5 @@ impl LocalNode {
     #[must_use]
     pub fn caches(&self) -> &Caches {
         &self.caches
-    }
-
-    /// Closes all subscriptions, then stops all processes, newest first, waiting at most `within`;
-    /// see [`Processes::shutdown`]. After this returns, the node no longer writes to the data dir.
-    pub async fn shutdown(&self, within: Duration) -> ShutdownReport {
-        self.pubsub.shut_down();
-        let report = self.processes.shutdown(within).await;
-        if let Some(data) = &self.data {
-            Arc::clone(data).close().await;
-        }
-        report
     }
 }

@@ -1,16 +1,42 @@
 //! Finds problems that would prevent startup and that parsing single values cannot detect.
 
-use std::{io, net::SocketAddr, path::Path};
+use std::{collections::BTreeSet, io, net::SocketAddr, path::Path};
 
 use purlin_cluster::{
+    Meta,
     discovery::{DnsName, SeedAddr},
     swim::MetaError,
 };
 use purlin_core::{Clock as _, NameError, NodeName, SystemClock, WallTime, text};
 use purlin_net::{Authority, CertError, GossipKeys, TlsIdentity};
 
-use super::{Config, ConfigError, Problem};
-use crate::{DataDirError, builder};
+use super::{Config, ConfigError, Problem, Sources};
+use crate::DataDirError;
+
+impl Sources {
+    /// Reads all sources and the files they reference, and runs every check that is possible before
+    /// startup.
+    ///
+    /// `validate` adds the application's own validation; create its problems with
+    /// [`Config::problem`]. A key that already has a problem is not reported again.
+    ///
+    /// # Errors
+    /// [`ConfigError`] with all problems found by [`Sources::load`], [`Config::check`] and
+    /// `validate`.
+    pub fn check(
+        self,
+        validate: impl FnOnce(&Config) -> Vec<Problem>,
+    ) -> Result<Config, ConfigError> {
+        let (config, mut problems) = self.read()?;
+        for further in [config.problems(), validate(&config)] {
+            let refused: BTreeSet<_> = problems.iter().map(|problem| problem.key.clone()).collect();
+            let is_new = |problem: &Problem| !refused.contains(&problem.key);
+            problems.extend(further.into_iter().filter(is_new));
+        }
+        ConfigError::unless_empty(problems)?;
+        Ok(config)
+    }
+}
 
 impl Config {
     /// Checks the settings and the files they reference without starting a node.
@@ -29,11 +55,11 @@ impl Config {
         Problem { origin: self.settings.origin(key), key: key.to_owned(), text: text.into() }
     }
 
-    pub(super) fn problems(&self) -> Vec<Problem> {
+    fn problems(&self) -> Vec<Problem> {
         // A missing seed file is not an error: an orchestrator may write it later.
         let mut problems = self.addresses();
         problems.extend(self.discovery());
-        problems.extend(self.announcement());
+        problems.extend(self.metadata_problem());
         let identity = self.identity(SystemClock::new().wall()).map(drop);
         for error in [self.check_name(), identity].into_iter().filter_map(Result::err) {
             problems.extend_from_slice(error.problems());
@@ -52,10 +78,11 @@ impl Config {
             let error = DataDirError::Io { dir, action: "create", path, source };
             problems.push(self.problem("node.data_dir", error.to_string()));
         }
+        #[cfg(feature = "programs")]
         if let Some(dir) = self.exec.cgroup.as_ref().filter(|_| self.exec.enabled)
             && !dir.join("cgroup.controllers").exists()
         {
-            let text = format!("{} is no directory of a cgroup v2", dir.display());
+            let text = format!("{} is not a cgroup v2 directory", dir.display());
             problems.push(self.problem("exec.cgroup", text));
         }
         problems
@@ -64,14 +91,14 @@ impl Config {
     fn addresses(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
         let (cluster, http) = (self.cluster.bind, self.http.bind);
-        if takes_from(cluster, http) || takes_from(http, cluster) {
+        if blocks_bind(cluster, http) || blocks_bind(http, cluster) {
             let text = format!("{http} is taken by cluster.bind, {cluster}: choose another port");
             problems.push(self.problem("http.bind", text));
         }
         if let Some(addr) = self.cluster.advertise
             && (addr.ip().is_unspecified() || addr.ip().is_multicast() || addr.port() == 0)
         {
-            let text = format!("{addr} is no address that other nodes could dial");
+            let text = format!("{addr} is not an address that other nodes can dial");
             problems.push(self.problem("cluster.advertise", text));
         }
         problems
@@ -91,9 +118,9 @@ impl Config {
     }
 
     /// Checks that the node's metadata is within the gossip limits.
-    fn announcement(&self) -> Option<Problem> {
+    fn metadata_problem(&self) -> Option<Problem> {
         let advertised = self.cluster.advertise.unwrap_or(self.cluster.bind);
-        let error = builder::meta(self, advertised, Some(self.http.bind)).check().err()?;
+        let error = self.member_meta(advertised, Some(self.http.bind)).check().err()?;
         let key = match &error {
             MetaError::TextTooLong { field: "zone", .. } => "node.zone",
             MetaError::TextTooLong { field: "region", .. } => "node.region",
@@ -102,6 +129,26 @@ impl Config {
             _ => "node.labels",
         };
         Some(self.problem(key, error.to_string()))
+    }
+
+    /// Builds the metadata that a node at `advertised` announces to other members.
+    pub(crate) fn member_meta(
+        &self,
+        advertised: SocketAddr,
+        http_addr: Option<SocketAddr>,
+    ) -> Meta {
+        let mut meta = Meta::new(advertised);
+        // A wildcard address cannot be dialed, so use the IP of the advertised cluster address.
+        meta.http_addr = http_addr.map(|addr| match addr.ip().is_unspecified() {
+            true => SocketAddr::new(advertised.ip(), addr.port()),
+            false => addr,
+        });
+        meta.version = env!("CARGO_PKG_VERSION").to_owned();
+        meta.zone.clone_from(&self.node.zone);
+        meta.region.clone_from(&self.node.region);
+        meta.roles = self.node.roles.iter().cloned().collect();
+        meta.labels = self.node.labels.clone();
+        meta
     }
 
     /// Rejects an all-digit name, which other nodes would not accept. A node without a network
@@ -143,7 +190,8 @@ impl Config {
         let (ca, cert, key) = match (&self.tls.ca, &self.tls.cert, &self.tls.key) {
             (Some(ca), Some(cert), Some(key)) => (ca, cert, key),
             (None, None, None) => {
-                let text = "is not set: nodes only speak over mutual TLS; `purlin cert new-ca` and `purlin cert issue` make the files";
+                let text = "is not set: nodes require mutual TLS; `purlin cert new-ca` and `purlin \
+                         cert issue` make the files";
                 problems.push(self.problem("tls.ca", text));
                 return None;
             }
@@ -151,7 +199,7 @@ impl Config {
                 let files = [("tls.ca", ca), ("tls.cert", cert), ("tls.key", key)];
                 let missing = files.into_iter().filter(|(_, path)| path.is_none());
                 problems.extend(missing.map(|(name, _)| {
-                    self.problem(name, "is not set: ca, cert and key go together")
+                    self.problem(name, "is not set: set all of tls.ca, tls.cert and tls.key")
                 }));
                 return None;
             }
@@ -177,7 +225,7 @@ impl Config {
 }
 
 /// Whether a socket bound to `one` prevents binding to `other`.
-fn takes_from(one: SocketAddr, other: SocketAddr) -> bool {
+fn blocks_bind(one: SocketAddr, other: SocketAddr) -> bool {
     // A wildcard occupies the port on every address of its family. The IPv6 wildcard also covers
     // IPv4.
     let covers = one.ip().is_unspecified() && (one.is_ipv6() || other.is_ipv4());

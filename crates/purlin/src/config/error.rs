@@ -40,7 +40,7 @@ impl ConfigError {
     }
 
     pub(crate) fn of(problems: Vec<Problem>) -> Self {
-        assert!(!problems.is_empty(), "an error says what is wrong");
+        assert!(!problems.is_empty(), "a ConfigError has at least one problem");
         Self { problems }
     }
 

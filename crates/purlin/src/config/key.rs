@@ -68,6 +68,8 @@ pub enum Kind {
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
+/// The limit of `purlin-names`, which may not be compiled.
+pub(super) const METADATA_BYTES_LIMIT: usize = 64 * KIB;
 
 const KEYS: &[Key] = &[
     Key {
@@ -75,42 +77,43 @@ const KEYS: &[Key] = &[
         name: "name",
         kind: Kind::NodeName,
         default: None,
-        doc: "unique in the cluster; required; the certificate's DNS name",
+        doc: "node name, unique in the cluster; required; must match the DNS name in the \
+              certificate",
     },
     Key {
         section: "node",
         name: "data_dir",
         kind: Kind::Path,
         default: Some("data"),
-        doc: "durable state; one process at a time",
+        doc: "directory for durable state; only one process can use it at a time",
     },
     Key {
         section: "node",
         name: "zone",
         kind: Kind::Text,
         default: None,
-        doc: "failure domain, told to all members",
+        doc: "failure domain, announced to all members",
     },
     Key {
         section: "node",
         name: "region",
         kind: Kind::Text,
         default: None,
-        doc: "the place the zone is in, told to all members",
+        doc: "region that contains the zone, announced to all members",
     },
     Key {
         section: "node",
         name: "roles",
         kind: Kind::List,
         default: None,
-        doc: "what this node is for, told to all members",
+        doc: "role names that placement can select on, announced to all members",
     },
     Key {
         section: "node",
         name: "labels",
         kind: Kind::Labels,
         default: None,
-        doc: "further facts, told to all members",
+        doc: "key-value labels that selectors can match, announced to all members",
     },
     Key {
         section: "node",
@@ -124,42 +127,43 @@ const KEYS: &[Key] = &[
         name: "drain_deadline",
         kind: Kind::Duration { min: Duration::ZERO, max: Duration::from_secs(3600) },
         default: Some("20s"),
-        doc: "longest wait for accepted work before leaving anyway; below the 30 s that orchestrators usually grant",
+        doc: "how long a drain waits for accepted work; the default is below the 30 s that \
+              orchestrators usually allow",
     },
     Key {
         section: "cluster",
         name: "name",
         kind: Kind::ClusterName,
         default: Some("purlin"),
-        doc: "nodes of another cluster are refused",
+        doc: "cluster name; nodes with a different cluster name are refused",
     },
     Key {
         section: "cluster",
         name: "bind",
         kind: Kind::Address,
         default: Some("127.0.0.1:7400"),
-        doc: "TCP and UDP address for peers",
+        doc: "TCP and UDP address on which to listen for other nodes",
     },
     Key {
         section: "cluster",
         name: "advertise",
         kind: Kind::Address,
         default: None,
-        doc: "address told to peers when it differs from bind",
+        doc: "address that other nodes dial, if it differs from cluster.bind",
     },
     Key {
         section: "cluster",
         name: "seeds",
         kind: Kind::HostPorts,
         default: None,
-        doc: "nodes to contact first; dead ones are retried",
+        doc: "nodes to contact first; unreachable seeds are retried",
     },
     Key {
         section: "cluster",
         name: "seed_file",
         kind: Kind::Path,
         default: None,
-        doc: "watched file with one HOST:PORT a line",
+        doc: "watched file with one HOST:PORT per line",
     },
     Key {
         section: "cluster",
@@ -173,49 +177,53 @@ const KEYS: &[Key] = &[
         name: "profile",
         kind: Kind::Choice(&["lan", "wan"]),
         default: Some("lan"),
-        doc: "pace of failure detection",
+        doc: "failure detection timing: lan for one site, wan for several regions",
     },
     Key {
         section: "http",
         name: "bind",
         kind: Kind::Address,
         default: Some("127.0.0.1:4900"),
-        doc: "API and console",
+        doc: "address of the HTTP API and the console",
     },
     Key {
         section: "http",
         name: "token_file",
         kind: Kind::Path,
         default: None,
-        doc: "bearer token, first line of the file; required off loopback",
+        doc: "file whose first line is the bearer token; required unless http.bind is a loopback \
+              address",
     },
     Key {
         section: "http",
         name: "loopback",
         kind: Kind::Choice(&["auto", "open", "token"]),
         default: Some("auto"),
-        doc: "whether clients on loopback need the token: open, token, or auto: once a node is elsewhere",
+        doc: "whether loopback clients need the token: open (no), token (yes) or auto (once any \
+              member is not on loopback)",
     },
     Key {
         section: "http",
         name: "connections_max",
         kind: Kind::Count { min: 1, max: 1_000_000 },
         default: Some("1024"),
-        doc: "open HTTP connections; beyond it clients get 503 and health is still answered (guess)",
+        doc: "maximum open HTTP connections; further clients get 503, except for health checks \
+              (default is an estimate)",
     },
     Key {
         section: "http",
         name: "streams_max",
         kind: Kind::Count { min: 1, max: 1_000_000 },
         default: Some("256"),
-        doc: "open event streams; keep it below connections_max (guess)",
+        doc: "maximum open event streams; keep it below http.connections_max (default is an \
+              estimate)",
     },
     Key {
         section: "tls",
         name: "ca",
         kind: Kind::Path,
         default: None,
-        doc: "PEM of the authority that signed every node",
+        doc: "PEM certificate of the CA that signed all node certificates",
     },
     Key {
         section: "tls",
@@ -243,14 +251,16 @@ const KEYS: &[Key] = &[
         name: "key_file",
         kind: Kind::Path,
         default: None,
-        doc: "hexadecimal keys, one a line: the first sends, all receive",
+        doc: "file with one hexadecimal key per line; the first is used for sending, all are \
+              accepted",
     },
     Key {
         section: "limits",
         name: "message_bytes_max",
         kind: Kind::Bytes { min: KIB, max: 64 * MIB },
         default: Some("1MiB"),
-        doc: "largest message published or called with; at most a quarter of backlog_bytes_max (guess)",
+        doc: "maximum size of a published message or a call payload; at most a quarter of \
+              limits.backlog_bytes_max (default is an estimate)",
     },
     Key {
         section: "limits",
@@ -258,152 +268,162 @@ const KEYS: &[Key] = &[
         // The peer handshake requires these bounds.
         kind: Kind::Bytes { min: 16 * KIB, max: 16 * MIB },
         default: Some("256KiB"),
-        doc: "longer messages travel in pieces of this size, so that short ones need not wait (guess)",
+        doc: "maximum frame size; larger messages are fragmented so that they do not delay small \
+              messages (default is an estimate)",
     },
     Key {
         section: "limits",
         name: "backlog_bytes_max",
         kind: Kind::Bytes { min: MIB, max: 1024 * MIB },
         default: Some("16MiB"),
-        doc: "unwritten bytes per connection before sends answer Full (guess)",
+        doc: "maximum bytes queued per connection; further sends return Full (default is an \
+              estimate)",
     },
     Key {
         section: "limits",
         name: "credit_bytes",
         kind: Kind::Bytes { min: 64 * KIB, max: 1024 * MIB },
         default: Some("8MiB"),
-        doc: "bytes a peer may send per connection before they are consumed (guess)",
+        doc: "flow-control window: maximum unconsumed bytes per connection (default is an \
+              estimate)",
     },
     Key {
         section: "limits",
         name: "peers_max",
         kind: Kind::Count { min: 1, max: 65_536 },
         default: Some("1024"),
-        doc: "other nodes connected at once; more are refused",
+        doc: "maximum connected peers; further peers are refused",
     },
     Key {
         section: "limits",
         name: "processes_max",
         kind: Kind::Count { min: 1, max: 100_000_000 },
         default: Some("1000000"),
-        doc: "processes alive at once; an idle one costs about 2 KB",
+        doc: "maximum live processes; an idle process uses about 2 KB",
     },
     Key {
         section: "replica",
         name: "interest",
         kind: Kind::List,
         default: None,
-        doc: "beginnings of the names whose state and ephemeral values this node keeps; unset: all",
+        doc: "name prefixes of the CRDTs and ephemeral values that this node replicates; all \
+              names if unset",
     },
     Key {
         section: "replica",
         name: "segment_bytes",
         kind: Kind::Bytes { min: 16 * KIB, max: 1024 * MIB },
         default: Some("4MiB"),
-        doc: "size of a file of the logs in which named state, flags and supervised children are kept; each log takes \
-              at least one of them",
+        doc: "segment size of the journals for CRDTs, flags and supervised children; each \
+              journal uses at least one segment",
     },
     Key {
         section: "replica",
         name: "compact_after",
         kind: Kind::Bytes { min: 4 * KIB, max: 4096 * MIB },
         default: Some("8MiB"),
-        doc: "bytes of changes after which the whole state is written again and its log is shortened; a state that is \
-              larger is written again after as many bytes as it takes itself",
+        doc: "bytes of changes after which a journal is compacted; if the state is larger, its \
+              size applies instead",
     },
     Key {
         section: "dist",
         name: "entries_max",
         kind: Kind::Count { min: 1, max: 100_000_000 },
         default: Some("1000000"),
-        doc: "names, memberships and presences of this node, each kind by itself; one costs about 1.5 KB on every node",
+        doc: "maximum names, group memberships and presences of this node, counted separately; \
+              each uses about 1.5 KB on every node",
     },
     Key {
         section: "dist",
         name: "presences_per_key_max",
         kind: Kind::Count { min: 1, max: 100_000_000 },
         default: Some("1000"),
-        doc: "presences of one key in one topic, so that one client cannot use up the place of all (guess)",
+        doc: "maximum presences of one key in one topic, so that one client cannot exhaust \
+              dist.entries_max (default is an estimate)",
     },
     Key {
         section: "dist",
         name: "metadata_bytes_max",
-        kind: Kind::Bytes { min: 0, max: purlin_dist::row::METADATA_BYTES_LIMIT },
+        kind: Kind::Bytes { min: 0, max: METADATA_BYTES_LIMIT },
         default: Some("4KiB"),
-        doc: "metadata of one entry (guess)",
+        doc: "maximum metadata size of one entry (default is an estimate)",
     },
     Key {
         section: "dist",
         name: "events_max",
         kind: Kind::Count { min: 1, max: 10_000_000 },
         default: Some("16384"),
-        doc: "changes kept for watchers that come later or fall behind (guess)",
+        doc: "number of changes retained for late or slow watchers (default is an estimate)",
     },
     Key {
         section: "dist",
         name: "scopes_max",
         kind: Kind::Count { min: 1, max: 1_000_000 },
         default: Some("1024"),
-        doc: "scopes of names, and of groups, before this node may open no other (guess)",
+        doc: "maximum scopes of names, and of groups, that this node may open (default is an \
+              estimate)",
     },
     Key {
         section: "dist",
         name: "unknown_for",
         kind: Kind::Duration { min: Duration::from_secs(1), max: Duration::from_secs(3600) },
         default: Some("60s"),
-        doc: "how long entries of a node that this one has not met are kept (guess)",
+        doc: "how long to keep entries whose owner is not a known member (default is an estimate)",
     },
     Key {
         section: "raft",
         name: "voters",
         kind: Kind::List,
         default: None,
-        doc: "names of the nodes that vote in the group main when it begins, the same on all nodes; later its log knows \
-              them. Three or five. Unset: this node takes part in no groups",
+        doc: "initial voters of the group main, usually three or five; must be the same on all \
+              nodes; later changes are stored in the Raft log; Raft is disabled if unset",
     },
     Key {
         section: "raft",
         name: "timing",
         kind: Kind::Choice(&["default", "lan", "wan"]),
         default: Some("default"),
-        doc: "how soon a dead leader is replaced, the same on all nodes: default within 600 ms, lan within 300 ms and \
-              sensitive to pauses, wan within 5 s",
+        doc: "time to replace a failed leader: default 600 ms, lan 300 ms (sensitive to pauses), \
+              wan 5 s; must be the same on all nodes",
     },
     Key {
         section: "raft",
         name: "snapshot_every",
         kind: Kind::Count { min: 10, max: 10_000_000 },
         default: Some("20000"),
-        doc: "entries of a group between two snapshots; fewer make a restart shorter and write more (guess)",
+        doc: "log entries between two snapshots of a group; a lower value shortens restarts but \
+              writes more (default is an estimate)",
     },
     Key {
         section: "raft",
         name: "snapshot_every_bytes",
         kind: Kind::Bytes { min: MIB, max: 2048 * MIB },
         default: Some("256MiB"),
-        doc: "bytes of commands of a group after which a snapshot is taken although there were fewer entries (guess)",
+        doc: "bytes of commands after which a group takes a snapshot, even before \
+              raft.snapshot_every (default is an estimate)",
     },
     Key {
         section: "raft",
         name: "keep_behind",
         kind: Kind::Count { min: 0, max: 10_000_000 },
         default: Some("5000"),
-        doc: "entries of a group kept behind a snapshot: a member that lacks more of them is sent the snapshot (guess)",
+        doc: "log entries retained before a snapshot; a member that lags further receives the \
+              snapshot (default is an estimate)",
     },
     Key {
         section: "raft",
         name: "groups_max",
         kind: Kind::Count { min: 1, max: 100_000 },
         default: Some("10000"),
-        doc: "groups this node may take part in (guess)",
+        doc: "maximum Raft groups on this node (default is an estimate)",
     },
     Key {
         section: "raft",
         name: "leader_zones",
         kind: Kind::List,
         default: None,
-        doc: "zones in which groups should have their leaders, the best first, the same on all nodes. A leader elsewhere \
-              hands on after 10 s to a voter there. Unset: whoever is elected leads",
+        doc: "preferred zones for leaders, best first; must be the same on all nodes; a leader \
+              in another zone transfers leadership after 10 s; no preference if unset",
     },
     Key {
         section: "raft",
@@ -412,67 +432,72 @@ const KEYS: &[Key] = &[
         // expired in between.
         kind: Kind::Duration { min: Duration::from_secs(2), max: Duration::from_secs(3600) },
         default: Some("3500ms"),
-        doc: "how long a singleton is leased to its node after each renewal, the same on all nodes. When that node \
-              dies the singleton starts elsewhere once the lease is over, a second later if that node led the group. \
-              Shorter: sooner; but a node that reaches no majority for half of it stops its singletons",
+        doc: "duration of a singleton's lease; must be the same on all nodes. After a crash, the \
+              singleton moves when the lease expires, or a second later if the node was the \
+              leader. A node that cannot reach a majority for half of this time may stop its \
+              singletons",
     },
     Key {
         section: "raft",
         name: "segment_bytes",
         kind: Kind::Bytes { min: 16 * KIB, max: 1024 * MIB },
         default: Some("4MiB"),
-        doc: "size of a file of the log that all groups share; the log takes at least two of them",
+        doc: "segment size of the log that all groups share; the log uses at least two segments",
     },
     Key {
         section: "exec",
         name: "enabled",
         kind: Kind::Switch,
         default: Some("false"),
-        doc: "whether this node runs programs for whoever has the token; they run as its own user",
+        doc: "whether this node runs programs; any client with the token can then run commands \
+              as the node's user",
     },
     Key {
         section: "exec",
         name: "cgroup",
         kind: Kind::Path,
         default: None,
-        doc: "directory of a cgroup v2 for limits of programs; it and its controllers must be the node's to use. \
-              Unset: memory is limited by address space, processor time cannot be",
+        doc: "cgroup v2 directory for program limits, delegated to the node's user with its \
+              controllers; if unset, memory is limited by address space and CPU is not limited",
     },
     Key {
         section: "exec",
         name: "split",
         kind: Kind::Text,
         default: Some("none"),
-        doc: "which side of a cut runs programs, the same on all nodes: none (all sides), keep-majority, static-quorum=N, \
-              keep-oldest, keep-oldest-even-alone, down-all, or lease (the side that a majority of raft.voters gives it to)",
+        doc: "which side of a partition runs programs: none (all sides), keep-majority, \
+              static-quorum=N, keep-oldest, keep-oldest-even-alone, down-all, or lease (the side \
+              that gets a lease from raft.voters); must be the same on all nodes",
     },
     Key {
         section: "exec",
         name: "voters",
         kind: Kind::List,
         default: None,
-        doc: "names of the nodes that exec.split counts, whether they are seen or not; unset: the members last agreed on",
+        doc: "nodes that exec.split counts, reachable or not; the last stable membership if unset",
     },
     Key {
         section: "exec",
         name: "log_file_bytes_max",
         kind: Kind::Bytes { min: 64 * KIB, max: 1024 * MIB },
         default: Some("4MiB"),
-        doc: "output of one program per file, of which 4 are kept (guess)",
+        doc: "maximum size of one output file of a program; 4 files are kept (default is an \
+              estimate)",
     },
     Key {
         section: "log",
         name: "level",
         kind: Kind::LogFilter,
         default: Some("info"),
-        doc: "off, error, warn, info, debug or trace, or a filter with levels of modules: info,purlin_net=debug",
+        doc: "off, error, warn, info, debug or trace, or a filter with per-module levels: \
+              info,purlin_net=debug",
     },
     Key {
         section: "log",
         name: "format",
         kind: Kind::Choice(&["text", "json"]),
         default: Some("text"),
-        doc: "lines for people or objects for machines",
+        doc: "text for readable lines, json for one object per line",
     },
 ];
 
@@ -516,7 +541,7 @@ impl Key {
             None if KEYS.iter().any(|key| key.section == section) => {
                 let known: Vec<_> =
                     KEYS.iter().filter(|key| key.section == section).map(|key| key.name).collect();
-                format!("is unknown; [{section}] knows {}", known.join(", "))
+                format!("is unknown; the keys of [{section}] are {}", known.join(", "))
             }
             None => {
                 let mut known: Vec<_> = KEYS.iter().map(|key| key.section).collect();
@@ -531,7 +556,7 @@ impl Key {
         let mut known: Vec<_> = KEYS.iter().map(|key| key.section).collect();
         known.dedup();
         if let Some(key) = KEYS.iter().find(|key| key.name == unknown) {
-            return format!("is unknown at the top; did you mean {}?", key.path());
+            return format!("must be inside a section; did you mean {}?", key.path());
         }
         match nearest(unknown, known.iter().map(|&section| section.to_owned())) {
             Some(nearest) => format!("is unknown; did you mean [{nearest}]?"),
@@ -544,23 +569,23 @@ fn nearest(word: &str, known: impl Iterator<Item = String>) -> Option<String> {
     known
         .map(|candidate| (strsim::jaro_winkler(word, &candidate), candidate))
         // Below this threshold, unrelated keys of one section match (checked on all pairs).
-        .filter(|(likeness, _)| *likeness > 0.85)
+        .filter(|(similarity, _)| *similarity > 0.85)
         .max_by(|(one, _), (other, _)| one.total_cmp(other))
         .map(|(_, candidate)| candidate)
 }
 
 impl Kind {
-    pub(super) fn wants(self) -> String {
+    pub(super) fn expected(self) -> String {
         match self {
             Self::NodeName | Self::ClusterName => {
                 "a name of 1 to 63 letters, digits and inner '-'".to_owned()
             }
-            Self::Text => "text that is not empty".to_owned(),
+            Self::Text => "a non-empty string".to_owned(),
             Self::Path => "a path".to_owned(),
             Self::Address => "an address such as \"127.0.0.1:7400\"".to_owned(),
-            Self::List => "a list of texts".to_owned(),
+            Self::List => "a list of strings".to_owned(),
             Self::HostPorts => "a list of \"host:port\"".to_owned(),
-            Self::Labels => "a table of texts".to_owned(),
+            Self::Labels => "a table of strings".to_owned(),
             Self::Count { min, max } => format!("a whole number from {min} to {max}"),
             Self::Bytes { min, max } => {
                 format!("bytes from {min} to {max}, with a unit such as KiB or MiB")

@@ -42,7 +42,7 @@ pub fn parse_log_filter(text: &str) -> Result<String, String> {
         .map(directive)
         .collect::<Result<Vec<_>, _>>()?;
     if directives.is_empty() {
-        return Err(format!("there is no level; levels are {}", LOG_LEVELS.join(", ")));
+        return Err(format!("no level is given; levels are {}", LOG_LEVELS.join(", ")));
     }
     Ok(directives.join(","))
 }
@@ -102,7 +102,7 @@ fn directive(text: &str) -> Result<String, String> {
 fn refusal(word: &str) -> String {
     let levels = LOG_LEVELS.join(", ");
     format!(
-        "{:?} is no level; levels are {levels}, and MODULE=LEVEL is for one module",
+        "{:?} is not a log level; levels are {levels}; use MODULE=LEVEL for one module",
         word.trim()
     )
 }
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_that_is_no_level_is_refused_with_the_list() {
+    fn an_invalid_level_is_refused_with_the_valid_levels() {
         for text in ["loud", "warm", "info,quite", "purlin_net=loud", "purlin_net=", "info;debug"] {
             let refused = parse_log_filter(text).unwrap_err();
             assert!(
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_for_modules_and_spans_stay_as_they_are() {
+    fn valid_filters_are_not_changed() {
         for text in [
             "info,purlin_net=debug",
             "purlin_net",

@@ -5,7 +5,7 @@ use super::Key;
 /// `released.txt` lists the keys of the first release. Add a line when a release adds a key, and
 /// never remove a line.
 #[test]
-fn the_configuration_knows_every_key_that_a_release_knew() {
+fn every_released_key_is_still_accepted() {
     let known: Vec<String> = Key::all().iter().map(Key::path).collect();
     let released = include_str!("released.txt").lines();
     let missing: Vec<_> = released.filter(|key| !known.iter().any(|now| now == key)).collect();

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use super::{Key, Origin, source::Settings, value::Value};
+use super::{Config, Key, Origin, value::Value};
 
 /// The effective value of one key after all sources are merged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Shown {
+pub struct EffectiveSetting {
     /// The key.
     pub key: &'static Key,
     /// Its value as TOML; `None` when it is unset.
@@ -16,18 +16,25 @@ pub struct Shown {
     pub origin: Origin,
 }
 
-pub(super) fn shown(settings: &Settings) -> Vec<Shown> {
-    Key::all()
-        .iter()
-        .map(|key| Shown {
-            key,
-            value: settings.get(&key.path()).map(written),
-            origin: settings.origin(&key.path()),
-        })
-        .collect()
+impl Config {
+    /// Every key with its value and where the value came from, in the order of [`Key::all`].
+    ///
+    /// The result needs no redaction: secrets are stored in files, and settings hold only their
+    /// paths.
+    #[must_use]
+    pub fn effective_settings(&self) -> Vec<EffectiveSetting> {
+        Key::all()
+            .iter()
+            .map(|key| EffectiveSetting {
+                key,
+                value: self.settings.get(&key.path()).map(to_toml),
+                origin: self.settings.origin(&key.path()),
+            })
+            .collect()
+    }
 }
 
-fn written(value: &Value) -> String {
+fn to_toml(value: &Value) -> String {
     match value {
         Value::NodeName(name) => quoted(name.as_str()),
         Value::ClusterName(name) => quoted(name.as_str()),

@@ -1,7 +1,7 @@
 //! Configuration sources and their precedence.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fmt,
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -10,7 +10,6 @@ use std::{
 };
 
 use purlin_core::{ClusterName, NodeName, text};
-use toml::de::{DeTable, DeValue};
 
 use super::{
     Config, ConfigError, Key, Problem,
@@ -49,8 +48,8 @@ impl fmt::Display for Origin {
 /// The sources of a [`Config`]. The environment overrides the file, and flags override both.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
-    file: Option<PathBuf>,
-    text: Option<String>,
+    pub(super) file: Option<PathBuf>,
+    pub(super) text: Option<String>,
     base: Option<PathBuf>,
     base_settings: Option<Settings>,
     env: Vec<(String, String)>,
@@ -62,20 +61,6 @@ impl Sources {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
-    }
-
-    /// Reads this TOML file; it must exist.
-    #[must_use]
-    pub fn file(mut self, path: impl AsRef<Path>) -> Self {
-        self.file = Some(path.as_ref().to_owned());
-        self
-    }
-
-    /// Reads this text instead of a file.
-    #[must_use]
-    pub fn text(mut self, text: impl Into<String>) -> Self {
-        self.text = Some(text.into());
-        self
     }
 
     /// Sets the base directory for relative paths. If there is a config file, its paths are
@@ -120,7 +105,7 @@ impl Sources {
     }
 
     /// Like [`Sources::set`], but for structured values such as lists and tables.
-    pub(crate) fn give(&mut self, path: &str, value: Raw, by: &str) {
+    pub(crate) fn set_raw(&mut self, path: &str, value: Raw, by: &str) {
         self.flags.push((path.to_owned(), value, by.to_owned()));
     }
 
@@ -130,7 +115,7 @@ impl Sources {
     }
 
     /// Whether `path` was set by a flag, or explicitly in the base config.
-    pub(crate) fn is_given(&self, path: &str) -> bool {
+    pub(crate) fn is_set(&self, path: &str) -> bool {
         let was_read = self
             .base_settings
             .as_ref()
@@ -149,32 +134,9 @@ impl Sources {
         Ok(config)
     }
 
-    /// Reads all sources and the files they reference, and runs every check that is possible before
-    /// startup.
-    ///
-    /// `demands` adds the application's own validation; create its problems with
-    /// [`Config::problem`]. A key that already has a problem is not reported again.
-    ///
-    /// # Errors
-    /// [`ConfigError`] with all problems found by [`Sources::load`], [`Config::check`] and
-    /// `demands`.
-    pub fn check(
-        self,
-        demands: impl FnOnce(&Config) -> Vec<Problem>,
-    ) -> Result<Config, ConfigError> {
-        let (config, mut problems) = self.read()?;
-        for further in [config.problems(), demands(&config)] {
-            let refused: BTreeSet<_> = problems.iter().map(|problem| problem.key.clone()).collect();
-            let is_new = |problem: &Problem| !refused.contains(&problem.key);
-            problems.extend(further.into_iter().filter(is_new));
-        }
-        ConfigError::unless_empty(problems)?;
-        Ok(config)
-    }
-
     /// Returns a best-effort config and its problems.
-    fn read(self) -> Result<(Config, Vec<Problem>), ConfigError> {
-        let Reading { settings, mut problems } = self.settings()?;
+    pub(super) fn read(self) -> Result<(Config, Vec<Problem>), ConfigError> {
+        let Loader { settings, mut problems } = self.settings()?;
         // Stop at invalid TOML, or its required keys would also be reported as missing.
         if problems.iter().any(|problem| problem.key.is_empty()) {
             return Err(ConfigError::of(problems));
@@ -183,7 +145,7 @@ impl Sources {
         Ok((config, problems))
     }
 
-    fn settings(self) -> Result<Reading, ConfigError> {
+    fn settings(self) -> Result<Loader, ConfigError> {
         let base = match (&self.file, &self.base) {
             (Some(file), _) => file.parent().map_or_else(PathBuf::new, Path::to_owned),
             (None, Some(base)) => base.clone(),
@@ -191,49 +153,36 @@ impl Sources {
         };
         // Paths in flags and variables are relative to the working directory, unless a base is set.
         let here = self.base.clone().unwrap_or_default();
-        let mut reading = Reading::default();
+        let mut loader = Loader::default();
         match self.base_settings {
-            Some(settings) => reading.settings = settings,
-            None => reading.defaults(&base),
+            Some(settings) => loader.settings = settings,
+            None => loader.defaults(&base),
         }
-        if let Some(path) = &self.file {
-            let path: Arc<Path> = Arc::from(path.as_path());
-            let unreadable = |error: &dyn fmt::Display| {
-                ConfigError::one(Problem {
-                    origin: Origin::Default,
-                    key: String::new(),
-                    text: format!("cannot read {}: {error}", path.display()),
-                })
-            };
-            let bytes = std::fs::read(&path).map_err(|error| unreadable(&error))?;
-            let text = text::decode(&bytes).map_err(|error| unreadable(&error))?;
-            reading.document(&path, &text, &base);
-        }
-        if let Some(text) = &self.text {
-            reading.document(&Arc::from(Path::new("purlin.toml")), text, &base);
-        }
+        #[cfg(feature = "cluster")]
+        loader.toml(self.file.as_deref(), self.text.as_deref(), &base)?;
         for (name, value) in self.env {
             let path = name
                 .strip_prefix("PURLIN_")
                 .and_then(|rest| rest.split_once("__"))
                 .map(|(section, key)| format!("{}.{}", section.to_lowercase(), key.to_lowercase()))
                 .expect("Sources::env keeps only PURLIN_…__…");
-            reading.setting(&path, &Raw::Word(value), Origin::Env(name), &here);
+            loader.setting(&path, &Raw::Word(value), Origin::Env(name), &here);
         }
         for (path, value, flag) in self.flags {
-            reading.setting(&path, &value, Origin::Flag(flag), &here);
+            loader.setting(&path, &value, Origin::Flag(flag), &here);
         }
-        Ok(reading)
+        Ok(loader)
     }
 }
 
+/// Collects settings and their problems from one source after another.
 #[derive(Default)]
-struct Reading {
+pub(super) struct Loader {
     settings: Settings,
-    problems: Vec<Problem>,
+    pub(super) problems: Vec<Problem>,
 }
 
-impl Reading {
+impl Loader {
     fn defaults(&mut self, base: &Path) {
         for key in Key::all() {
             if let Some(default) = key.default {
@@ -242,46 +191,7 @@ impl Reading {
         }
     }
 
-    fn document(&mut self, path: &Arc<Path>, text: &str, base: &Path) {
-        let at =
-            |offset: usize| Origin::File { path: Arc::clone(path), line: line_of(text, offset) };
-        let table = match DeTable::parse(text) {
-            Ok(table) => table,
-            Err(error) => {
-                let origin = at(error.span().map_or(0, |span| span.start));
-                let text = format!("not TOML: {}", error.message());
-                self.problems.push(Problem { origin, key: String::new(), text });
-                return;
-            }
-        };
-        for (section, content) in table.get_ref() {
-            let name = section.get_ref().as_ref();
-            if !Key::all().iter().any(|key| key.section == name) {
-                let origin = at(section.span().start);
-                self.problems.push(Problem {
-                    origin,
-                    key: name.to_owned(),
-                    text: Key::suggest_section(name),
-                });
-                continue;
-            }
-            let DeValue::Table(entries) = content.get_ref() else {
-                let origin = at(section.span().start);
-                let text = format!(
-                    "is {}, but must be a table: [{name}]",
-                    Raw::from_toml(content.get_ref())
-                );
-                self.problems.push(Problem { origin, key: name.to_owned(), text });
-                continue;
-            };
-            for (key, value) in entries {
-                let path = format!("{name}.{}", key.get_ref());
-                self.setting(&path, &Raw::from_toml(value.get_ref()), at(key.span().start), base);
-            }
-        }
-    }
-
-    fn setting(&mut self, path: &str, raw: &Raw, origin: Origin, base: &Path) {
+    pub(super) fn setting(&mut self, path: &str, raw: &Raw, origin: Origin, base: &Path) {
         let Some(key) = Key::find(path) else {
             self.problems.push(Problem { origin, key: path.to_owned(), text: Key::suggest(path) });
             return;
@@ -301,11 +211,6 @@ impl Reading {
             Err(text) => self.problems.push(Problem { origin, key: path.to_owned(), text }),
         }
     }
-}
-
-fn line_of(text: &str, offset: usize) -> usize {
-    let before = &text.as_bytes()[..offset.min(text.len())];
-    1 + before.iter().filter(|&&byte| byte == b'\n').count()
 }
 
 /// The effective value and origin of every key that is set.
@@ -372,6 +277,7 @@ impl Settings {
         }
     }
 
+    #[cfg(feature = "programs")]
     pub(super) fn switch(&self, path: &str) -> bool {
         match self.get(path) {
             Some(Value::Switch(is_on)) => *is_on,

@@ -1,6 +1,8 @@
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
-use super::{Config, ConfigError, Key, LogFormat, Loopback, Origin, Policy, Profile, Sources};
+use purlin_supervisor::split::Policy;
+
+use super::{Config, ConfigError, Key, LogFormat, Loopback, Origin, Profile, Sources};
 
 const NAMED: &str = "[node]\nname = \"n1\"\n";
 
@@ -31,17 +33,17 @@ fn defaults_fill_everything_but_the_name() {
 #[test]
 fn every_default_obeys_its_own_bounds() {
     let config = read(NAMED).unwrap();
-    for shown in config.shown() {
+    for setting in config.effective_settings() {
         assert_eq!(
-            shown.value.is_some(),
-            shown.key.default.is_some() || shown.key.name == "name",
-            "{shown:?}"
+            setting.value.is_some(),
+            setting.key.default.is_some() || setting.key.name == "name",
+            "{setting:?}"
         );
     }
 }
 
 #[test]
-fn an_unknown_key_names_file_line_key_and_nearest_match() {
+fn an_unknown_key_is_reported_with_its_nearest_match() {
     let text = format!("{NAMED}\n[cluster]\nnmae = \"x\"\n");
     assert_eq!(
         refusal(&text),
@@ -66,7 +68,7 @@ fn a_key_in_the_wrong_section_names_the_right_one() {
 }
 
 #[test]
-fn a_lease_decides_about_programs_only_where_somebody_gives_leases() {
+fn the_lease_split_policy_requires_voters() {
     let text = refusal(&format!("{NAMED}[exec]\nsplit = \"lease\"\n"));
     assert!(text.contains("exec.split") && text.contains("raft.voters"), "{text}");
     let voters = "[raft]\nvoters = [\"n1\"]\n";
@@ -75,14 +77,14 @@ fn a_lease_decides_about_programs_only_where_somebody_gives_leases() {
 }
 
 #[test]
-fn all_problems_are_told_at_once() {
+fn all_problems_are_reported_together() {
     let error = read("[node]\nname = \"bad name\"\nworker_threads = 0\n[log]\nformat = \"xml\"\n")
         .unwrap_err();
     assert_eq!(error.problems().len(), 3, "{error}");
 }
 
 #[test]
-fn a_refused_value_names_field_value_and_bound() {
+fn an_invalid_value_is_reported_with_its_bound() {
     assert_eq!(
         refusal("[node]\nname = \"n1\"\nworker_threads = 1000\n"),
         "purlin.toml:3: node.worker_threads is 1000, but must be a whole number from 1 to 256"
@@ -92,7 +94,8 @@ fn a_refused_value_names_field_value_and_bound() {
             .contains("drain_deadline is 5, but must be a duration")
     );
     assert!(
-        refusal(&format!("{NAMED}[cluster]\nseeds = [\"nohost\"]\n")).contains("holds \"nohost\"")
+        refusal(&format!("{NAMED}[cluster]\nseeds = [\"nohost\"]\n"))
+            .contains("contains \"nohost\"")
     );
     assert!(
         refusal(&format!("{NAMED}[cluster]\nbind = \"nowhere\"\n"))
@@ -106,7 +109,7 @@ fn broken_toml_names_the_line() {
 }
 
 #[test]
-fn environment_beats_file_and_flags_beat_both() {
+fn sources_override_in_the_order_file_environment_flags() {
     let sources = Sources::new()
         .text("[node]\nname = \"file\"\nzone = \"file\"\nregion = \"file\"\n")
         .env([
@@ -119,7 +122,8 @@ fn environment_beats_file_and_flags_beat_both() {
     assert_eq!(config.node.name.as_str(), "file");
     assert_eq!(config.node.zone.as_deref(), Some("env"));
     assert_eq!(config.node.region.as_deref(), Some("flag"));
-    let origins: Vec<_> = config.shown().into_iter().map(|shown| shown.origin).collect();
+    let origins: Vec<_> =
+        config.effective_settings().into_iter().map(|setting| setting.origin).collect();
     assert!(origins.contains(&Origin::Env("PURLIN_NODE__ZONE".into())));
     assert!(origins.contains(&Origin::Flag("--region".into())));
 }
@@ -149,18 +153,19 @@ fn every_key_can_come_from_its_variable() {
         };
         let config =
             Sources::new().text(NAMED).env([(key.env(), value.to_owned())]).load().unwrap();
-        let shown = config.shown().into_iter().find(|shown| shown.key == key).unwrap();
-        assert_eq!(shown.origin, Origin::Env(key.env()), "{}", key.path());
+        let setting =
+            config.effective_settings().into_iter().find(|setting| setting.key == key).unwrap();
+        assert_eq!(setting.origin, Origin::Env(key.env()), "{}", key.path());
     }
 }
 
 #[test]
-fn what_is_shown_can_be_read_back() {
+fn the_effective_configuration_can_be_read_back() {
     let config = read("[node]\nname = \"n1\"\nlabels = { rack = \"7\", \"a b\" = \"q\\\"q\" }\nroles = [\"web\"]\n").unwrap();
     let mut text = String::new();
-    for shown in config.shown() {
-        if let Some(value) = shown.value {
-            text.push_str(&format!("{} = {value}\n", shown.key.path()));
+    for setting in config.effective_settings() {
+        if let Some(value) = setting.value {
+            text.push_str(&format!("{} = {value}\n", setting.key.path()));
         }
     }
     let again = read(&text).unwrap();
@@ -202,7 +207,7 @@ fn a_wildcard_bind_needs_an_address_others_can_dial() {
 }
 
 #[test]
-fn trust_in_loopback_is_chosen_by_one_of_three_words() {
+fn http_loopback_accepts_exactly_three_modes() {
     for (word, meant) in
         [("auto", Loopback::Auto), ("open", Loopback::Open), ("token", Loopback::Token)]
     {
@@ -230,7 +235,7 @@ fn check_opens_the_files_it_names() {
 }
 
 #[test]
-fn check_wants_a_certificate_of_this_very_node() {
+fn check_requires_a_certificate_for_this_node() {
     let dir = tempfile::tempdir().unwrap();
     crate::DevAuthority::in_dir(dir.path()).unwrap().store_for("n1", dir.path()).unwrap();
     let text = |name: &str| {
@@ -251,7 +256,7 @@ fn check_wants_a_certificate_of_this_very_node() {
 }
 
 /// Returns a directory with credentials for node `n1`, and the TOML that references them.
-fn usable() -> (tempfile::TempDir, String) {
+fn valid_credentials() -> (tempfile::TempDir, String) {
     let dir = tempfile::tempdir().unwrap();
     crate::DevAuthority::in_dir(dir.path()).unwrap().store_for("n1", dir.path()).unwrap();
     let text = "[tls]\nca = \"ca.pem\"\ncert = \"node.pem\"\nkey = \"node.key\"\n\
@@ -260,8 +265,8 @@ fn usable() -> (tempfile::TempDir, String) {
 }
 
 #[test]
-fn a_check_tells_everything_that_a_start_would_refuse_at_once() {
-    let (dir, files) = usable();
+fn check_reports_all_startup_problems_together() {
+    let (dir, files) = valid_credentials();
     std::fs::write(dir.path().join("file"), "").unwrap();
     let check = |more: &str| {
         let text = format!("{files}{more}");
@@ -294,11 +299,11 @@ fn a_check_tells_everything_that_a_start_would_refuse_at_once() {
 }
 
 #[test]
-fn a_certificate_of_another_authority_or_another_time_is_refused_before_a_start() {
+fn check_refuses_an_untrusted_or_out_of_date_certificate() {
     use purlin_core::{Clock as _, ClusterName, NodeName, SystemClock, WallTime};
     use purlin_net::Authority;
 
-    let (dir, files) = usable();
+    let (dir, files) = valid_credentials();
     let check = || {
         let text = format!("{files}{NAMED}");
         Sources::new().base(dir.path()).text(text).load().unwrap().check()
@@ -345,8 +350,8 @@ fn lists_of_voters_may_hold_names_of_digits_as_in_earlier_releases() {
 }
 
 #[test]
-fn every_file_may_begin_with_a_byte_order_mark_and_have_windows_line_ends() {
-    let (dir, files) = usable();
+fn files_saved_as_utf_8_on_windows_are_accepted() {
+    let (dir, files) = valid_credentials();
     std::fs::write(dir.path().join("token"), "0123456789abcdef0123456789\n").unwrap();
     let text = format!("{files}{NAMED}[http]\ntoken_file = \"token\"\n");
     std::fs::write(dir.path().join("purlin.toml"), text).unwrap();
@@ -369,7 +374,7 @@ fn every_file_may_begin_with_a_byte_order_mark_and_have_windows_line_ends() {
 }
 
 #[test]
-fn a_level_in_any_spelling_is_the_level() {
+fn log_levels_are_normalized() {
     for (text, level) in [("WARNING", "warn"), ("info,purlin_net=Verbose", "info,purlin_net=debug")]
     {
         let config = read(&format!("{NAMED}[log]\nlevel = \"{text}\"\n")).unwrap();
@@ -382,9 +387,9 @@ fn a_level_in_any_spelling_is_the_level() {
 }
 
 #[test]
-fn what_is_not_said_about_names_is_as_in_the_library() {
+fn the_dist_section_has_the_library_defaults() {
     let config = Sources::new().text("[node]\nname = \"n1\"\n").load().unwrap();
-    assert_eq!(config.dist, purlin_dist::DistConfig::default());
+    assert_eq!(config.dist, purlin_names::DistConfig::default());
     let text = "[node]\nname = \"n1\"\n[dist]\nentries_max = 0\nmetadata_bytes_max = \"65KiB\"\n";
     let problems = Sources::new().text(text).load().unwrap_err().to_string();
     for bound in ["dist.entries_max", "from 1 to", "dist.metadata_bytes_max", "0 to 65536"] {

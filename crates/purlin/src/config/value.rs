@@ -9,7 +9,6 @@ use std::{
 };
 
 use purlin_core::{ClusterName, NodeName};
-use toml::de::DeValue;
 
 use super::{Kind, parse_log_filter};
 
@@ -25,31 +24,6 @@ pub(crate) enum Raw {
     Table(Vec<(String, Self)>),
     Switch(bool),
     Other(&'static str),
-}
-
-impl Raw {
-    pub(super) fn from_toml(value: &DeValue<'_>) -> Self {
-        match value {
-            DeValue::String(text) => Self::Text(text.to_string()),
-            DeValue::Integer(number) => Self::Integer(
-                i128::from_str_radix(number.as_str(), number.radix())
-                    .map_or_else(|_| number.as_str().to_owned(), |number| number.to_string()),
-            ),
-            DeValue::Array(items) => {
-                Self::List(items.iter().map(|item| Self::from_toml(item.get_ref())).collect())
-            }
-            DeValue::Table(table) => Self::Table(
-                table
-                    .iter()
-                    .map(|(key, value)| {
-                        (key.get_ref().to_string(), Self::from_toml(value.get_ref()))
-                    })
-                    .collect(),
-            ),
-            DeValue::Boolean(is_on) => Self::Switch(*is_on),
-            DeValue::Float(_) | DeValue::Datetime(_) => Self::Other(value.type_str()),
-        }
-    }
 }
 
 impl fmt::Display for Raw {
@@ -83,7 +57,7 @@ pub(super) enum Value {
 impl Value {
     /// Parses `raw` as `kind`. Relative paths are resolved against `base`.
     pub(super) fn read(kind: Kind, raw: &Raw, base: &Path) -> Result<Self, String> {
-        let refuse = || format!("is {raw}, but must be {}", kind.wants());
+        let refuse = || format!("is {raw}, but must be {}", kind.expected());
         match (kind, raw) {
             // A node without a network may have an all-digit name. `Config::check_name` rejects
             // such a name for cluster nodes.
@@ -111,7 +85,10 @@ impl Value {
                     match item {
                         Raw::Text(text) if fits(kind, text) => texts.push(text.clone()),
                         other => {
-                            return Err(format!("holds {other}, but must be {}", kind.wants()));
+                            return Err(format!(
+                                "contains {other}, but must be {}",
+                                kind.expected()
+                            ));
                         }
                     }
                 }
@@ -121,7 +98,9 @@ impl Value {
                 let texts: Vec<_> =
                     words.split(',').map(str::trim).filter(|word| !word.is_empty()).collect();
                 match texts.iter().find(|text| !fits(kind, text)) {
-                    Some(wrong) => Err(format!("holds {wrong:?}, but must be {}", kind.wants())),
+                    Some(wrong) => {
+                        Err(format!("contains {wrong:?}, but must be {}", kind.expected()))
+                    }
                     None => Ok(Self::List(texts.into_iter().map(str::to_owned).collect())),
                 }
             }
@@ -129,7 +108,9 @@ impl Value {
                 .iter()
                 .map(|(key, value)| match value {
                     Raw::Text(text) => Ok((key.clone(), text.clone())),
-                    other => Err(format!("holds {key} = {other}, but must be {}", kind.wants())),
+                    other => {
+                        Err(format!("contains {key} = {other}, but must be {}", kind.expected()))
+                    }
                 })
                 .collect::<Result<_, _>>()
                 .map(Self::Labels),

@@ -1,0 +1,24 @@
+//! Starts nodes on loopback for Purlin's own tests. Every function panics if it fails.
+//!
+//! Use `purlin-sim` instead when a test depends on timing or needs many faults.
+//!
+//! # In reading order
+//! - [`until`], [`in_time`]: wait for a condition, never for a fixed time
+//! - [`transport`]: only the network layer
+//! - [`TestMember`]: membership, calls and processes, for testing one service on top of them
+//! - `TestCluster`, with the feature `node`: complete nodes
+//! - [`in_own_process`]: for tests that change or inspect process-wide state
+
+#[cfg(feature = "node")]
+mod cluster;
+mod member;
+mod network;
+mod subprocess;
+mod wait;
+
+#[cfg(feature = "node")]
+pub use cluster::{ClusterBuilder, TestCluster, node_builder};
+pub use member::TestMember;
+pub use network::{partition, transport, transport_config};
+pub use subprocess::in_own_process;
+pub use wait::{TIMEOUT, eventually, in_time, until, until_async};

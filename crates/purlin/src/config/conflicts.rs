@@ -1,0 +1,70 @@
+//! Finds missing settings, and settings that conflict with each other or with the compiled features.
+
+use std::collections::BTreeSet;
+
+use super::{Key, Origin, Problem, source::Settings, value::Value};
+
+/// Key prefixes, the cargo feature that they need, and whether that feature is compiled.
+const FEATURES: [(&str, &str, bool); 6] = [
+    ("cluster.dns", "dns", cfg!(feature = "dns")),
+    ("cluster.", "cluster", cfg!(feature = "cluster")),
+    ("replica.", "data", cfg!(feature = "data")),
+    ("dist.", "names", cfg!(feature = "names")),
+    ("raft.", "coordination", cfg!(feature = "coordination")),
+    ("exec.", "programs", cfg!(feature = "programs")),
+];
+
+pub(super) fn check(settings: &Settings, problems: &mut Vec<Problem>) {
+    let refused: BTreeSet<String> = problems.iter().map(|problem| problem.key.clone()).collect();
+    let is_set = |key: &str| settings.get(key).is_some() || refused.contains(key);
+    if !is_set("node.name") {
+        problems.push(Problem {
+            origin: Origin::Default,
+            key: "node.name".to_owned(),
+            text: "is required: set it in the file, in PURLIN_NODE__NAME or with --name".to_owned(),
+        });
+    }
+    if let Some(Value::Address(bind)) = settings.get("cluster.bind")
+        && bind.ip().is_unspecified()
+        && !is_set("cluster.advertise")
+    {
+        problems.push(Problem {
+            origin: settings.origin("cluster.bind"),
+            key: "cluster.bind".to_owned(),
+            text: format!(
+                "{bind} is a wildcard that other nodes cannot dial: set cluster.advertise too"
+            ),
+        });
+    }
+    if let Some(Value::Address(bind)) = settings.get("http.bind")
+        && !bind.ip().is_loopback()
+        && !is_set("http.token_file")
+    {
+        problems.push(Problem {
+                origin: settings.origin("http.bind"),
+                key: "http.bind".to_owned(),
+                text: format!("{bind} can be reached from other machines: set http.token_file, or bind a loopback address"),
+            });
+    }
+    let (message, backlog) =
+        (settings.count("limits.message_bytes_max"), settings.count("limits.backlog_bytes_max"));
+    if message > backlog / 4 {
+        problems.push(Problem {
+                origin: settings.origin("limits.message_bytes_max"),
+                key: "limits.message_bytes_max".to_owned(),
+                text: format!("of {message} exceeds a quarter of limits.backlog_bytes_max, {backlog}: raise that too"),
+            });
+    }
+    problems.extend(Key::all().iter().filter_map(|key| missing_feature(settings, key.path())));
+}
+
+/// Refuses a setting that this build would otherwise ignore.
+fn missing_feature(settings: &Settings, key: String) -> Option<Problem> {
+    let (_, feature, is_compiled) = FEATURES.iter().find(|(prefix, ..)| key.starts_with(prefix))?;
+    let origin = settings.origin(&key);
+    (!is_compiled && origin != Origin::Default).then(|| Problem {
+        origin,
+        key,
+        text: format!("needs the feature \"{feature}\" of the purlin crate"),
+    })
+}

@@ -1,0 +1,61 @@
+//! The `[exec]` section, compiled with the feature `programs`.
+
+use std::path::PathBuf;
+
+use purlin_core::NodeName;
+use purlin_supervisor::split::{Policy, PolicyError, SplitConfig};
+
+use super::{Problem, source::Settings};
+
+/// The `[exec]` section: running operating system programs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ExecSection {
+    /// Whether this node runs programs. The program that starts the node must begin its `main` with
+    /// `purlin::programs::guarded()`, as the `purlin` binary does.
+    pub enabled: bool,
+    /// Parent cgroup v2 directory. Each program with resource limits gets its own cgroup below it.
+    pub cgroup: Option<PathBuf>,
+    /// Which side of a partition runs programs, and which nodes count in that decision.
+    pub split: SplitConfig,
+    /// Maximum size of one log file of a program's output.
+    pub log_file_bytes_max: u64,
+}
+
+pub(super) fn read(settings: &Settings, problems: &mut Vec<Problem>) -> ExecSection {
+    let split = split(settings).unwrap_or_else(|problem| {
+        problems.push(problem);
+        SplitConfig::new(Policy::None)
+    });
+    ExecSection {
+        enabled: settings.switch("exec.enabled"),
+        cgroup: settings.path("exec.cgroup"),
+        split,
+        log_file_bytes_max: settings.count("exec.log_file_bytes_max") as u64,
+    }
+}
+
+/// Reads `exec.split` and `exec.voters`.
+fn split(settings: &Settings) -> Result<SplitConfig, Problem> {
+    let wrong = |key: &str, text: String| Problem {
+        origin: settings.origin(key),
+        key: key.to_owned(),
+        text,
+    };
+    let text = settings.text("exec.split").expect("exec.split has a default");
+    let policy: Policy =
+        text.parse().map_err(|error: PolicyError| wrong("exec.split", error.to_string()))?;
+    if policy == Policy::Lease && settings.list("raft.voters").is_empty() {
+        let text = "is lease, which requires raft.voters: without voters, no node could run \
+                    programs";
+        return Err(wrong("exec.split", text.to_owned()));
+    }
+    let mut split = SplitConfig::new(policy);
+    for name in settings.list("exec.voters") {
+        let voter = NodeName::recorded(&name)
+            .map_err(|error| wrong("exec.voters", format!("contains {name:?}: {error}")))?;
+        split.voters.insert(voter);
+    }
+    split.check().map_err(|error| wrong("exec.split", error.to_string()))?;
+    Ok(split)
+}

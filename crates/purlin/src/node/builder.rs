@@ -1,0 +1,286 @@
+//! Configures a node and starts its components.
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use purlin_cluster::{Cluster, MembersRpc, Remote, discovery::Discovery};
+use purlin_core::watch;
+use purlin_net::{ChannelSpec, GossipKeys, Rpc, TlsIdentity, Transport};
+use purlin_process::{ProcessLimits, Processes};
+
+use super::{
+    Inner, Node,
+    lifecycle::Stage,
+    network::{cluster_config, discovery, transport_config},
+    services::{Service, ServiceOptions, Services},
+};
+use crate::{
+    Config, DevAuthority, Environment, LocalBuilder, StartError, config::Raw, high_water, local,
+};
+
+/// Collects the settings of a node. Created by [`Node::builder`].
+///
+/// Each setting corresponds to a key of `purlin.toml` and has the same bounds.
+/// [`Key::all`](crate::config::Key::all) lists the defaults. Use [`config`](NodeBuilder::config) to
+/// start from a file; settings made on the builder override it.
+#[derive(Debug, Default)]
+pub struct NodeBuilder {
+    /// The settings that a node without a network has too.
+    base: LocalBuilder,
+    dev: Option<DevAuthority>,
+    identity: Option<(TlsIdentity, GossipKeys)>,
+    discovery: Vec<Box<dyn Discovery>>,
+    channels: Vec<ChannelSpec>,
+    pub(super) options: ServiceOptions,
+}
+
+impl NodeBuilder {
+    /// Uses `config` as the base settings, including its data dir.
+    ///
+    /// Call this first: it discards earlier settings.
+    #[must_use]
+    pub fn config(self, config: &Config) -> Self {
+        Self { base: self.base.config(config), ..self }
+    }
+
+    /// Sets the node name, which must be unique in the cluster: 1 to 63 letters, digits and inner
+    /// `-`.
+    #[must_use]
+    pub fn name(self, name: impl Into<String>) -> Self {
+        Self { base: self.base.name(name), ..self }
+    }
+
+    /// Sets the directory for durable state, such as the last incarnation. Without a data dir,
+    /// nothing is persisted.
+    #[must_use]
+    pub fn data_dir(self, dir: impl Into<PathBuf>) -> Self {
+        Self { base: self.base.data_dir(dir), ..self }
+    }
+
+    /// Sets the cluster name. Nodes with a different cluster name are refused.
+    #[must_use]
+    pub fn cluster_name(self, name: impl Into<String>) -> Self {
+        self.set("cluster.name", name)
+    }
+
+    /// Sets the TCP and UDP address on which to listen for other nodes. Port 0 picks a free port.
+    #[must_use]
+    pub fn bind(self, addr: impl ToString) -> Self {
+        self.set("cluster.bind", addr.to_string())
+    }
+
+    /// Sets the address that other nodes dial, if it differs from the bind address.
+    #[must_use]
+    pub fn advertise(self, addr: impl ToString) -> Self {
+        self.set("cluster.advertise", addr.to_string())
+    }
+
+    /// Sets the seed nodes, each as `host:port`. Unreachable seeds are retried for as long as this
+    /// node runs.
+    #[must_use]
+    pub fn join<T: ToString>(self, seeds: impl IntoIterator<Item = T>) -> Self {
+        self.set_list("cluster.seeds", seeds)
+    }
+
+    /// Adds a custom discovery source, in addition to seeds, the seed file and DNS.
+    #[must_use]
+    pub fn discovery(mut self, discovery: Box<dyn Discovery>) -> Self {
+        self.discovery.push(discovery);
+        self
+    }
+
+    /// Sets the zone (failure domain) that this node announces to other members.
+    #[must_use]
+    pub fn zone(self, zone: impl Into<String>) -> Self {
+        self.set("node.zone", zone)
+    }
+
+    /// Sets the region that contains the zone.
+    #[must_use]
+    pub fn region(self, region: impl Into<String>) -> Self {
+        self.set("node.region", region)
+    }
+
+    /// Sets the node's roles, which placement can select on.
+    #[must_use]
+    pub fn roles<T: ToString>(self, roles: impl IntoIterator<Item = T>) -> Self {
+        self.set_list("node.roles", roles)
+    }
+
+    /// Sets key-value labels that selectors can match.
+    #[must_use]
+    pub fn labels(mut self, labels: impl IntoIterator<Item = (String, String)>) -> Self {
+        let labels: BTreeMap<_, _> = labels.into_iter().collect();
+        let table = labels.into_iter().map(|(key, value)| (key, Raw::Text(value))).collect();
+        self.base.settings.set_raw("node.labels", Raw::Table(table), "NodeBuilder::labels");
+        self
+    }
+
+    /// Sets how long a drain waits for accepted work before the node leaves anyway.
+    #[must_use]
+    pub fn drain_deadline(self, within: Duration) -> Self {
+        self.set("node.drain_deadline", format!("{}ms", within.as_millis()))
+    }
+
+    /// Sets any key of `purlin.toml`, as in `set("limits.message_bytes_max", "4MiB")`.
+    #[must_use]
+    pub fn set(self, key: &str, value: impl Into<String>) -> Self {
+        Self { base: self.base.set(key, value), ..self }
+    }
+
+    /// Takes the certificate, private key and gossip key from a development authority. For tests,
+    /// examples and development. Unless a bind address is set, the node listens on a free loopback
+    /// port.
+    #[must_use]
+    pub fn dev(mut self, authority: &DevAuthority) -> Self {
+        self.dev = Some(authority.clone());
+        self
+    }
+
+    /// Sets the certificate, private key and gossip keys directly instead of reading them from
+    /// files.
+    #[must_use]
+    pub fn identity(mut self, tls: TlsIdentity, gossip: GossipKeys) -> Self {
+        self.identity = Some((tls, gossip));
+        self
+    }
+
+    /// Announces the address of this node's HTTP API to other members.
+    #[must_use]
+    pub fn http_addr(mut self, addr: SocketAddr) -> Self {
+        self.options.http_addr = Some(addr);
+        self
+    }
+
+    /// Adds a channel that uses separate connections. All nodes must add the same channel.
+    #[must_use]
+    pub fn channel(mut self, spec: ChannelSpec) -> Self {
+        self.channels.push(spec);
+        self
+    }
+
+    /// Sets the clock, random number generator, network and disk that the node uses exclusively.
+    /// Defaults to [`Environment::system`]; a simulator passes its own.
+    #[must_use]
+    pub fn environment(self, environment: Environment) -> Self {
+        Self { base: self.base.environment(environment), ..self }
+    }
+
+    /// Starts only `services` with the node. Any other [`Service`] starts at the first call of its
+    /// accessor. By default all compiled services start with the node.
+    ///
+    /// A node with a data dir always starts data, flags and supervisors, because it may store their
+    /// only copy. `exec.enabled` starts supervisors too. Membership, calls and pub/sub always
+    /// start, and Raft starts if `raft.voters` is set.
+    ///
+    /// # Limits
+    /// Until a service starts, this node holds no replicas, cache partitions or children for it,
+    /// and requests from other members to that service fail. Afterwards it catches up like a node
+    /// that has just joined. List every service that other members rely on.
+    ///
+    /// A service that first starts during or after a drain or shutdown refuses writes.
+    #[must_use]
+    pub fn services(mut self, services: impl IntoIterator<Item = Service>) -> Self {
+        self.options.selected = Some(services.into_iter().collect());
+        self
+    }
+
+    /// Switches to building a standalone node without a network (level 0). Keeps the name and the
+    /// data dir.
+    #[must_use]
+    pub fn local(self) -> LocalBuilder {
+        self.base
+    }
+
+    /// Starts the node and returns as soon as it listens. The node joins the cluster in the
+    /// background.
+    ///
+    /// Use [`Cluster::wait_for_members`] to wait for other nodes. Requires a tokio runtime
+    /// (multi-threaded or single-threaded) with the time driver enabled. The real network also
+    /// requires the I/O driver.
+    ///
+    /// # Errors
+    /// [`StartError`] describes the cause in one sentence. Nothing is left running.
+    ///
+    /// # Cancel safety
+    /// Dropping the future stops the components that have already started.
+    pub async fn start(self) -> Result<Node, StartError> {
+        self.start_boxed().await
+    }
+
+    /// Erases the type of the large start future, so that dependent crates do not compile it again.
+    fn start_boxed(self) -> BoxFuture<'static, Result<Node, StartError>> {
+        Box::pin(self.start_components())
+    }
+
+    async fn start_components(mut self) -> Result<Node, StartError> {
+        if self.dev.is_some() && !self.base.settings.is_set("cluster.bind") {
+            self = self.set("cluster.bind", "127.0.0.1:0");
+        }
+        let config = self.base.settings.clone().load()?;
+        config.check_name()?;
+        let environment = self.base.environment.unwrap_or_else(Environment::system);
+        let (tls, gossip) = match (self.identity, &self.dev) {
+            (Some(identity), _) => identity,
+            (None, Some(dev)) => dev.identity(&config.node.name)?,
+            (None, None) => config.identity(environment.clock.wall())?,
+        };
+        let (data, id) = local::identity(&config, self.base.has_data_dir, &environment)?;
+        let data = data.map(Arc::new);
+        let Environment { clock, mut rng, network, .. } = environment;
+        let hlc = high_water::clock(&id, data.as_ref(), &clock)?;
+        let mut transport_config =
+            transport_config(&config, id.clone(), tls, gossip, self.channels);
+        transport_config.network = network;
+        let transport = Transport::bind(transport_config, Arc::clone(&clock), rng.fork()).await?;
+        let limits = ProcessLimits { processes_max: config.limits.processes_max };
+        let processes = Processes::with_limits(id, Arc::clone(&clock), limits);
+        // Register services immediately: a peer may send its first frame as soon as we listen.
+        let rpc = Rpc::new(&transport);
+        let services = Services::new(self.options);
+        #[cfg(feature = "pubsub")]
+        super::pubsub::start(&services, &transport, &config)?;
+        let remote = Remote::start(&transport, &processes);
+        let discovery = discovery(&config, self.discovery, &clock, &mut rng)?;
+        let cluster_config = cluster_config(&config, &transport, services.options.http_addr);
+        let cluster = Cluster::start(cluster_config, transport.clone(), discovery, rng.fork())?;
+        cluster.add_intake(Arc::new(remote.clone()));
+        let inner = Inner {
+            rpc: MembersRpc::new(cluster.clone(), transport.clone(), rpc),
+            rng: Mutex::new(rng),
+            runtime: tokio::runtime::Handle::current(),
+            started: clock.now(),
+            drain_result: OnceLock::new(),
+            stage: watch::Sender::new(Stage::Running),
+            config,
+            clock,
+            transport,
+            processes,
+            remote,
+            cluster,
+            hlc,
+            services,
+            data,
+        };
+        let node = Node { inner: Arc::new(inner) };
+        node.start_services().await?;
+        Ok(node)
+    }
+
+    pub(super) fn set_list<T: ToString>(
+        mut self,
+        key: &str,
+        items: impl IntoIterator<Item = T>,
+    ) -> Self {
+        let items = items.into_iter().map(|item| Raw::Text(item.to_string())).collect();
+        self.base.settings.set_raw(key, Raw::List(items), "NodeBuilder");
+        self
+    }
+}

@@ -1,0 +1,49 @@
+//! Feature `names`: the cluster-wide registry, process groups and presence.
+
+use purlin_names::{Dist, DistConfig, Ground, Groups, Presence, Registry};
+use purlin_replica::LateWrites;
+
+use super::{Node, replicas};
+use crate::StartError;
+
+impl Node {
+    /// Level 2: the cluster-wide registry of process names. Guarantee: eventual consistency with
+    /// read-your-writes. If two processes register the same name, the later registration wins. With
+    /// [`Registry::linearizable`], a name has one holder at a time, provided that the given lease
+    /// service is correct.
+    #[must_use]
+    pub fn registry(&self) -> &Registry {
+        self.dist().registry()
+    }
+
+    /// Level 2: cluster-wide process groups. Guarantee: eventual consistency with read-your-writes.
+    #[must_use]
+    pub fn groups(&self) -> &Groups {
+        self.dist().groups()
+    }
+
+    /// Level 2: cluster-wide presence per topic. Guarantee: eventual consistency with
+    /// read-your-writes. A node's entries are removed when it is declared down.
+    #[must_use]
+    pub fn presence(&self) -> &Presence {
+        self.dist().presence()
+    }
+
+    /// Level 2: the service underlying names, groups and presence, with its statistics.
+    #[must_use]
+    pub fn dist(&self) -> &Dist {
+        self.on_first_use(&self.inner.services.names, start)
+    }
+}
+
+pub(super) fn start(node: &Node) -> Result<Dist, StartError> {
+    let dependencies = Ground {
+        cluster: node.cluster().clone(),
+        rpc: node.rpc().clone(),
+        remote: node.remote().clone(),
+        processes: node.processes().clone(),
+        // A leaving node records removed names until its last process has exited.
+        rows: replicas::start(node, DistConfig::replica(), LateWrites::Taken)?,
+    };
+    Ok(Dist::start(node.config().dist, dependencies, node.fork_rng())?)
+}

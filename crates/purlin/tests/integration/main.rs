@@ -1,0 +1,27 @@
+//! Tests complete nodes in one process.
+
+#![expect(clippy::unwrap_used, reason = "a failed set-up fails the test")]
+
+mod cached;
+mod coordination;
+mod deferred;
+mod drain;
+mod environment;
+mod node;
+mod raft;
+mod rotation;
+#[cfg(feature = "etcd")]
+mod services;
+mod stop;
+mod supervisor;
+
+/// A process that does nothing.
+struct IdleProcess;
+
+#[purlin::server]
+impl IdleProcess {
+    #[init]
+    fn open() -> Self {
+        Self
+    }
+}
