@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use purlin::{DevAuthority, Node, NodeBuilder, agreement::client::Coordinator};
+use purlin::{DevAuthority, Node, NodeBuilder, coordination::client::Coordinator};
 use tempfile::TempDir;
 
 use crate::{TIMEOUT, partition, until};

@@ -52,17 +52,18 @@
 //! compiled service, unless [`NodeBuilder::services`] defers some to their first use.
 //!
 //! # Coordination backends
-//! Keys, locks and elections are also available as traits, in [`agreement::services`]. Code that
+//! Keys, locks and elections are also available as traits, in [`services`]. Code that
 //! uses these traits runs on this cluster's Raft voters or, with the feature `etcd`, on an existing
 //! etcd cluster.
 //!
 //! ```
 //! use purlin::{
-//!     agreement::{client::{LockError, LockOptions}, services::{Holding, LockService}},
+//!     coordination::client::{LockError, LockOptions},
 //!     prelude::*,
+//!     services::{Holding, LockService},
 //! };
 //!
-//! /// Closes the books, on one node at a time; a closer that was paused meanwhile writes nothing.
+//! /// Closes the books on one node at a time. The write is refused if the lock was lost.
 //! async fn close_books(locks: &impl LockService) -> Result<(), LockError> {
 //!     let guard = locks.lock("books", LockOptions::default()).await?;
 //!     guard.fenced_write("books/closed", "2031").await?;
@@ -73,7 +74,7 @@
 //! # let (authority, dir) = (DevAuthority::new()?, tempfile::tempdir()?);
 //! # let builder = Node::builder().name("n1").dev(&authority).data_dir(dir.path());
 //! let node = builder.raft_voters(["n1"]).start().await?;
-//! close_books(node.coordinator().ok_or("there are voters")?).await?;
+//! close_books(node.coordinator().ok_or("raft.voters is not set")?).await?;
 //! // Or: close_books(&Etcd::new(EtcdConfig::at(["http://10.0.0.1:2379"]))?).await?;
 //! # node.shutdown().await;
 //! # Ok(()) }

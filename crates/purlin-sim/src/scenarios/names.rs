@@ -24,9 +24,9 @@ use parking_lot::Mutex;
 use purlin::{
     Node,
     core::NodeId,
-    dist::{
+    names::{
         DistError, Entry, OnConflict, RegisterOptions, RowKey, Watch,
-        directory::{Change, Why},
+        directory::{Change, ChangeReason},
     },
     process::{ExitReason, Metadata, SpawnOptions},
 };
@@ -41,7 +41,7 @@ use super::{
     departures::{Departures, incarnations, pause},
     setup::{LateJoin, form_cluster, regional_network, restart_stopped_hosts},
 };
-use crate::{Chaos, Failure, World, condition::members, ms, secs};
+use crate::{Chaos, Failure, World, condition::members, secs};
 
 mod holder;
 
@@ -58,7 +58,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 /// Few enough names that nodes conflict often.
 const KEYS: usize = 6;
-/// How long a merge may take, see `purlin::dist::Merge`.
+/// How long a merge may take, see `purlin::names::Merge`.
 const MERGE_WITHIN: Duration = secs(5);
 
 /// Tracks the registry events of one node incarnation.
@@ -305,7 +305,7 @@ impl Model {
                 return Err(format!("{} has two holders, {:?} and {:?}", it.key, other.at, it.at));
             }
         }
-        for it in running.iter().filter(|it| it.ended == Some(Why::Conflict)) {
+        for it in running.iter().filter(|it| it.ended == Some(ChangeReason::Conflict)) {
             if it.process.is_alive() {
                 let (key, at, outcome) = (&it.key, &it.at, &it.merged);
                 return Err(format!(
@@ -351,7 +351,7 @@ impl Model {
         let delivered =
             registrations.iter().filter(|it| outcome(it) == Some(MergeOutcome::Delivered)).count();
         world.tally("registrations", count(|_| true));
-        world.tally("conflicts", count(|it| it.ended == Some(Why::Conflict)));
+        world.tally("conflicts", count(|it| it.ended == Some(ChangeReason::Conflict)));
         world.tally("merges", u64::try_from(delivered).expect("the count fits"));
         for (why, count) in &self.reason_counts {
             world.tally(why, *count);
@@ -430,7 +430,7 @@ impl EventTracker {
         if from_events == change.before {
             return Ok(());
         }
-        Err(format!("tells {change:?} when {from_events:?} was reachable"))
+        Err(format!("reports {change:?}, but the previous entry was {from_events:?}"))
     }
 }
 
@@ -441,11 +441,11 @@ fn ended(change: &Change) -> Option<&Arc<Entry>> {
 }
 
 /// Whether a node may give this reason for the end of its own registration.
-fn is_valid_local_reason(it: &Registration, why: &Why) -> bool {
+fn is_valid_local_reason(it: &Registration, why: &ChangeReason) -> bool {
     match why {
-        Why::Unregistered => it.is_unregistered,
-        Why::Normal | Why::Crashed(_) => !it.process.is_alive(),
-        Why::Conflict => true,
+        ChangeReason::Unregistered => it.is_unregistered,
+        ChangeReason::Normal | ChangeReason::Crashed(_) => !it.process.is_alive(),
+        ChangeReason::Conflict => true,
         _ => false,
     }
 }
@@ -460,21 +460,22 @@ fn is_valid_remote_reason(
     let has_ended = !incarnations.contains(&it.on);
     match &change.why {
         // Membership decides whether a node is reachable, so this reason is always accepted.
-        Why::NodeDown => true,
-        Why::NodeDrained => departed.get(&it.on) == Some(&true),
-        Why::NodeLeft => departed.contains_key(&it.on),
-        Why::NodeRestarted | Why::NodeForgotten => has_ended,
-        Why::Unregistered => it.is_unregistered,
-        Why::Normal | Why::Crashed(_) => has_ended || !it.process.is_alive(),
+        ChangeReason::NodeDown => true,
+        ChangeReason::NodeDrained => departed.get(&it.on) == Some(&true),
+        ChangeReason::NodeLeft => departed.contains_key(&it.on),
+        ChangeReason::NodeRestarted | ChangeReason::NodeForgotten => has_ended,
+        ChangeReason::Unregistered => it.is_unregistered,
+        ChangeReason::Normal | ChangeReason::Crashed(_) => has_ended || !it.process.is_alive(),
         // Either a later registration is now visible, or the owner node reported a conflict with a
         // registration that this node may not have received.
-        Why::Conflict => {
+        ChangeReason::Conflict => {
             let beats =
                 |now: &Entry| change.before.as_ref().is_some_and(|it| it.since <= now.since);
-            let was_reported = it.ended == Some(Why::Conflict) || departed.contains_key(&it.on);
+            let was_reported =
+                it.ended == Some(ChangeReason::Conflict) || departed.contains_key(&it.on);
             has_ended || was_reported || change.now.as_deref().is_some_and(beats)
         }
-        Why::Unexplained => has_ended || !it.is_held(),
+        ChangeReason::Unexplained => has_ended || !it.is_held(),
         _ => false,
     }
 }

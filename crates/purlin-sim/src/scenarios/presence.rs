@@ -17,10 +17,10 @@ use parking_lot::Mutex;
 use purlin::{
     Node,
     core::NodeId,
-    dist::{
+    names::{
         Diff, DistError, Entry, RowKey,
-        directory::{Change, Why},
-        presence::CALM_FOR,
+        directory::{Change, ChangeReason},
+        presence::DRAIN_LEAVE_DELAY,
     },
     process::{AnyProcess, Metadata, SpawnOptions},
 };
@@ -271,7 +271,10 @@ impl EventLog {
         for update in &diff.updates {
             let before = self.listing.remove(&update.before.at);
             if before.as_ref() != Some(&update.before) {
-                return Err(format!("updates {:?}, and {before:?} was reachable", update.before));
+                return Err(format!(
+                    "updates {:?}, but the previous entry was {before:?}",
+                    update.before
+                ));
             }
             if update.before.at == update.now.at && update.before.version >= update.now.version {
                 return Err(format!("does not increase the version of {:?}", update.before));
@@ -286,7 +289,7 @@ impl EventLog {
             }
             let was_gone = self.left.remove(&joined.key);
             if let Some(left) = was_gone
-                && self.joined_at(joined, at) < left + CALM_FOR
+                && self.joined_at(joined, at) < left + DRAIN_LEAVE_DELAY
             {
                 return Err(format!(
                     "{} rejoins too soon after a graceful leave at {left:?}",
@@ -299,7 +302,7 @@ impl EventLog {
                 return Err(format!("reports the leave of {left:?}, which was not listed"));
             }
             let is_last = !self.listing.values().any(|entry| entry.key == left.key);
-            if is_last && matches!(why, Why::NodeDrained | Why::NodeLeft) {
+            if is_last && matches!(why, ChangeReason::NodeDrained | ChangeReason::NodeLeft) {
                 let since = self.left_at(left, at);
                 self.left.insert(Arc::clone(&left.key), since);
             }
@@ -340,7 +343,7 @@ async fn follow(node: Node, log: SharedEventLog) {
     log.lock().first = presence.list(TOPIC, None, usize::MAX);
     let mut watch = presence.watch(TOPIC, presence.revision());
     let (into, time) = (Arc::clone(&log), Arc::clone(&clock));
-    let _handling = presence.on_diff(TOPIC, CALM_FOR, move |diff| {
+    let _handling = presence.on_diff(TOPIC, DRAIN_LEAVE_DELAY, move |diff| {
         into.lock().diffs.push((time.now().since_start(), diff));
         std::future::ready(())
     });
@@ -463,7 +466,7 @@ impl Model {
     fn check_node(&self, node: &Node) -> Result<(), String> {
         let presence = node.presence();
         let listed = presence.list(TOPIC, None, usize::MAX);
-        let counted: usize = presence.counts_in(TOPIC).iter().map(|(_, count)| count).listing();
+        let counted: usize = presence.counts_in(TOPIC).iter().map(|(_, count)| count).sum();
         if listed.len() != presence.count(TOPIC) || counted != listed.len() {
             let count = presence.count(TOPIC);
             return Err(format!("lists {} and counts {count}, {counted}", listed.len()));
@@ -597,7 +600,7 @@ fn settle(world: &mut World, model: Model, names: &[String], rng: &mut Rng) -> R
     world.until(("all nodes to list exactly the current clients", settled()), secs(5))?;
     // Wait until leave events delayed by a drain are delivered and failure detection is back to
     // normal speed.
-    world.run_for(CALM_FOR + secs(1))?;
+    world.run_for(DRAIN_LEAVE_DELAY + secs(1))?;
     let seen = model.lock().check_diffs(world);
     seen.map_err(|what| world.failure(what))?;
     // A crashed node's presences must disappear on each node as soon as it declares that node down.

@@ -26,7 +26,7 @@ use std::{
 use parking_lot::Mutex;
 use purlin::{
     Node,
-    agreement::{GroupStatus, Role},
+    consensus::{GroupStatus, Role},
     core::NodeName,
 };
 use purlin_core::Rng;

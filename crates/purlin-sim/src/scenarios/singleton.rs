@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use purlin::{
     Node,
     core::{Clock, NodeId},
-    dist::singleton::{Fencing, RunError, Turn},
+    supervisor::singleton::{Fencing, RunError, SingletonRun},
 };
 use purlin_check::{
     fencing,
@@ -78,7 +78,7 @@ type Instances = Arc<Mutex<Vec<Instance>>>;
 async fn work(
     name: &'static str,
     on: NodeId,
-    turn: Turn,
+    turn: SingletonRun,
     instances: Instances,
     clock: Arc<dyn Clock>,
     client: Arc<Client>,

@@ -23,13 +23,13 @@ use parking_lot::Mutex;
 use purlin::{
     Node,
     core::{NodeId, NodeName, Outcome},
-    dist::supervisor::{
-        Birth, ChildInfo, ChildOptions, Fence, Kind, KindError, LostCopy, StartChildError,
-        Supervisor, SupervisorConfig,
+    process::{Context, Pid},
+    supervisor::{
+        ChildInfo, ChildOptions, FencingToken, Kind, KindError, LostCopy, StartChildError,
+        StartContext, Supervisor, SupervisorConfig,
         core::Gate,
         split::{Policy, SplitConfig},
     },
-    process::{Context, Pid},
 };
 use purlin_core::Rng;
 
@@ -64,7 +64,7 @@ struct Start {
     /// The start argument. Two starts with the same id are different children, not duplicates, and
     /// the later start wins.
     first: u32,
-    fence: Fence,
+    fence: FencingToken,
     numbers: Numbers,
 }
 
@@ -83,7 +83,7 @@ impl NumberSet {
     fn open(
         starts: Starts,
         child: (String, u32),
-        fence: Fence,
+        fence: FencingToken,
         numbers: BTreeSet<u32>,
         ctx: &mut Context<Self>,
     ) -> Self {
@@ -122,10 +122,10 @@ impl Kind for NumberSetKind {
     fn args(
         &self,
         first: u32,
-        birth: Birth<BTreeSet<u32>>,
-    ) -> Result<(Starts, (String, u32), Fence, BTreeSet<u32>), KindError> {
-        let numbers = birth.state.unwrap_or_else(|| BTreeSet::from([first]));
-        Ok((Arc::clone(&self.0), (birth.id.to_string(), first), birth.fence, numbers))
+        context: StartContext<BTreeSet<u32>>,
+    ) -> Result<(Starts, (String, u32), FencingToken, BTreeSet<u32>), KindError> {
+        let numbers = context.state.unwrap_or_else(|| BTreeSet::from([first]));
+        Ok((Arc::clone(&self.0), (context.id.to_string(), first), context.fence, numbers))
     }
 
     fn hand_off(&self, child: &mut NumberSet) -> Option<BTreeSet<u32>> {
@@ -457,7 +457,7 @@ impl Model {
     fn check_each_runs_once(&self, world: &World) -> Result<(), String> {
         let seen = self.snapshot(world);
         let starts = self.starts.lock();
-        let mut copies: BTreeMap<&str, Vec<(&Pid, Fence)>> = BTreeMap::new();
+        let mut copies: BTreeMap<&str, Vec<(&Pid, FencingToken)>> = BTreeMap::new();
         for pid in seen.iter().flat_map(|it| &it.running) {
             let start = &starts[pid];
             copies.entry(&start.id).or_default().push((pid, start.fence));

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use purlin::agreement::{
-    GroupStatus, Role,
-    client::{LockError, LockOptions},
+use purlin::{
+    consensus::{GroupStatus, Role},
+    coordination::client::{LockError, LockOptions},
 };
 use purlin_sim::{Failure, World, condition::members, ms, secs};
 
@@ -78,7 +78,7 @@ fn a_power_loss_on_all_nodes_loses_no_acknowledged_write() -> Result<(), Failure
 #[test]
 fn a_voter_that_receives_nothing_does_not_depose_the_leader() -> Result<(), Failure> {
     let mut world = three_nodes(6)?;
-    let led = leader(&world).expect("a leader to be elected");
+    let led = leader(&world).expect("a leader is elected");
     let blocked = NAMES.iter().find(|name| **name != led.0).expect("there are two followers");
     for other in NAMES.iter().filter(|name| *name != blocked) {
         world.cut_one_way(other, blocked);
@@ -99,7 +99,7 @@ fn a_voter_that_receives_nothing_does_not_depose_the_leader() -> Result<(), Fail
 #[test]
 fn the_write_of_a_paused_lock_holder_is_refused() -> Result<(), Failure> {
     let mut world = three_nodes(7)?;
-    let led = leader(&world).expect("a leader to be elected").0;
+    let led = leader(&world).expect("a leader is elected").0;
     let paused = *NAMES.iter().find(|name| **name != led).expect("there are two followers");
     let received = Arc::new(Mutex::new(Vec::new()));
     let options = LockOptions { ttl: secs(1), wait: Some(secs(20)), ..LockOptions::default() };

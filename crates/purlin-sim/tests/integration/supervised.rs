@@ -5,12 +5,11 @@ use std::{collections::BTreeMap, sync::Arc};
 use parking_lot::Mutex;
 use purlin::{
     Node,
-    agreement::client::Kv,
-    dist::{
-        singleton::Turn,
-        supervisor::{Birth, ChildOptions, Kind, KindError, Supervisor},
-    },
+    coordination::client::Kv,
     process::{CallError, Pid},
+    supervisor::{
+        ChildOptions, Kind, KindError, StartContext, Supervisor, singleton::SingletonRun,
+    },
 };
 use purlin_sim::{Failure, World, condition::members, ms, secs};
 
@@ -38,8 +37,8 @@ impl Kind for WorkerKind {
     type Args = ();
     type State = ();
 
-    fn args(&self, (): (), birth: Birth<()>) -> Result<(), KindError> {
-        *self.0.lock().entry(birth.id.to_string()).or_default() += 1;
+    fn args(&self, (): (), context: StartContext<()>) -> Result<(), KindError> {
+        *self.0.lock().entry(context.id.to_string()).or_default() += 1;
         Ok(())
     }
 }
@@ -177,8 +176,8 @@ impl Kind for Orders {
     type Args = ();
     type State = ();
 
-    fn args(&self, (): (), birth: Birth<()>) -> Result<(Kv, bool), KindError> {
-        Ok((self.0.clone(), birth.id.starts_with("panics")))
+    fn args(&self, (): (), context: StartContext<()>) -> Result<(Kv, bool), KindError> {
+        Ok((self.0.clone(), context.id.starts_with("panics")))
     }
 }
 
@@ -257,7 +256,7 @@ fn a_singleton_that_is_stopped_right_after_it_was_run_ends_on_all_nodes() -> Res
         for host in VOTERS {
             let running = Arc::clone(&running);
             world.on(host, async move |node| {
-                let work = move |_: Turn| {
+                let work = move |_: SingletonRun| {
                     let running = Running::new(&running);
                     async move {
                         let _running = running;

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use purlin_consensus::Timing;
 use purlin_core::NodeName;
-use purlin_raft::Timing;
 
 use super::{Problem, source::Settings};
 

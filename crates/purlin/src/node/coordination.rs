@@ -6,10 +6,10 @@ mod voters;
 
 use std::{sync::Arc, time::Duration};
 
-use purlin_raft::{
-    Ground, Group, Raft, RaftConfig,
+use purlin_consensus::{Ground, Group, Raft, RaftConfig};
+use purlin_coordination::{
     client::{Coordinator, Elections, Kv, Locks},
-    coordination::Coordination,
+    machine::Coordination,
 };
 use purlin_services::lease::{Fencing, Leases};
 
@@ -47,13 +47,13 @@ impl Node {
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// use purlin::{agreement::coordination::Coordination, cluster::Selector, prelude::*};
+    /// use purlin::{cluster::Selector, coordination::Coordination, prelude::*};
     ///
     /// # let (authority, dir) = (DevAuthority::new()?, tempfile::tempdir()?);
     /// # let builder = Node::builder().name("n1").dev(&authority).data_dir(dir.path());
     /// let node = builder.raft_voters(["n1"]).start().await?;
-    /// let (raft, coordinator) = node.raft().zip(node.coordinator()).ok_or("there are voters")?;
-    /// // In a cluster of more nodes: 3.
+    /// let (raft, coordinator) = node.raft().zip(node.coordinator()).ok_or("raft.voters is not set")?;
+    /// // Request three voters in a larger cluster.
     /// let voters = coordinator.founders("tenant/7", 1, &Selector::all()).await?;
     /// let tenant = raft.group::<Coordination>("tenant/7", &voters).await?;
     /// assert!(tenant.is_member());

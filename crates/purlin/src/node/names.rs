@@ -1,6 +1,6 @@
 //! Feature `names`: the cluster-wide registry, process groups and presence.
 
-use purlin_names::{Dist, DistConfig, Ground, Groups, Presence, Registry};
+use purlin_names::{Dependencies, Dist, DistConfig, Groups, Presence, Registry};
 use purlin_replica::LateWrites;
 
 use super::{Node, replicas};
@@ -37,7 +37,7 @@ impl Node {
 }
 
 pub(super) fn start(node: &Node) -> Result<Dist, StartError> {
-    let dependencies = Ground {
+    let dependencies = Dependencies {
         cluster: node.cluster().clone(),
         rpc: node.rpc().clone(),
         remote: node.remote().clone(),

@@ -7,7 +7,9 @@ use std::{
 };
 
 use purlin_process::ShutdownReport;
-use purlin_programs::{ExecHost, GuardCommand, LogLimits, Logs, Programs, TakePartError, Turns};
+use purlin_programs::{
+    ExecHost, GuardCommand, LogLimits, Logs, Programs, SetupError, SingletonLeases,
+};
 use purlin_services::lease::Fencing;
 use purlin_supervisor::Supervisors;
 
@@ -39,11 +41,11 @@ pub(super) fn start(node: &Node, supervisors: &Supervisors) -> Result<(), StartE
     let split = exec.split.clone();
     let started = Programs::start(supervisors, node.rpc(), node.id(), node.clock(), split, host);
     let programs = started.map_err(|error| match error {
-        TakePartError::Calls(error) => StartError::Calls(error),
+        SetupError::Calls(error) => StartError::Calls(error),
         other => StartError::Exec(other.to_string()),
     })?;
     if let Some(fencing) = fencing {
-        programs.supervisor().ask_leases(fencing.leases);
+        programs.supervisor().set_lease_service(fencing.leases);
     }
     node.inner.services.programs.get_or_init(|| programs);
     Ok(())
@@ -51,9 +53,9 @@ pub(super) fn start(node: &Node, supervisors: &Supervisors) -> Result<(), StartE
 
 /// Stops all processes and the local programs, then flushes and closes the programs' logs.
 pub(super) async fn stop(node: &Node, programs: &Programs, within: Duration) -> ShutdownReport {
-    let processes = node.processes().shutdown(within + programs.grace_here());
-    // Poll `end_here` second, so that the processes are already marked as shutting down.
-    let (report, ()) = tokio::join!(processes, async { programs.end_here() });
+    let processes = node.processes().shutdown(within + programs.longest_local_grace());
+    // Poll `stop_local` second, so that the processes are already marked as shutting down.
+    let (report, ()) = tokio::join!(processes, async { programs.stop_local() });
     let closed = async {
         programs.logs().flushed().await;
         programs.logs().close().await;
@@ -78,7 +80,7 @@ fn host(node: &Node, fencing: Option<Fencing>) -> Result<Arc<ExecHost>, StartErr
         logs: Logs::new(limits, dir, Arc::clone(node.clock())),
         cgroup: exec.cgroup.clone(),
         url: node.inner.services.options.http_addr.map(url),
-        turns: fencing.map(Turns::new),
+        turns: fencing.map(SingletonLeases::new),
     }))
 }
 

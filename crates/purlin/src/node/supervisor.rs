@@ -1,7 +1,9 @@
 //! Feature `supervisor`: distributed supervisors, singletons and virtual actors.
 
 use purlin_replica::LateWrites;
-use purlin_supervisor::{Footing, Supervisor, SupervisorError, Supervisors, singleton::Singleton};
+use purlin_supervisor::{
+    Dependencies, Supervisor, SupervisorError, Supervisors, singleton::Singleton,
+};
 
 use super::{Node, NodeBuilder, replicas};
 use crate::{StartError, resident_bytes};
@@ -52,7 +54,7 @@ impl Node {
 
 pub(super) fn start(node: &Node) -> Result<Supervisors, StartError> {
     let records = replicas::durable(node, Supervisors::replica());
-    let supervisors = Supervisors::start(Footing {
+    let supervisors = Supervisors::start(Dependencies {
         cluster: node.cluster().clone(),
         rpc: node.rpc().clone(),
         remote: node.remote().clone(),

@@ -4,20 +4,15 @@ use std::{collections::BTreeSet, future::Future, sync::Arc, time::Duration};
 
 use purlin::{
     Node,
-    agreement::{
+    coordination::{
         client::{KvError, LockError, LockOptions, Lost},
-        coordination::{
-            Condition, Coordination, Kind, Operation, Outcome, Relation, Resource, Txn,
-        },
+        machine::{Condition, Coordination, Kind, Operation, Outcome, Relation, Resource, Txn},
     },
     core::{NodeId, Outcome as CallOutcome},
-    dist::{
-        lease::{Fencing, Lease, LeaseError, Leases},
-        leased::LeaseNameError,
-        singleton::Turn,
-        supervisor::core::Gate,
-    },
+    names::leased::LeaseNameError,
     process::{AnyProcess, Metadata, SpawnOptions},
+    services::lease::{Fencing, Lease, LeaseError, Leases},
+    supervisor::{core::Gate, singleton::SingletonRun},
 };
 use purlin_testkit::{TIMEOUT, TestCluster, until};
 
@@ -434,7 +429,7 @@ async fn a_fenced_singleton_moves_away_from_an_isolated_node() {
     let (ended, mut ends) = tokio::sync::mpsc::unbounded_channel();
     for (n, node) in &cluster.nodes {
         let (sender, ended, n) = (sender.clone(), ended.clone(), *n);
-        let work = move |turn: Turn| {
+        let work = move |turn: SingletonRun| {
             let until_dropped = SendOnDrop(ended.clone(), turn.token);
             sender.send((n, turn.token)).unwrap();
             async move {

@@ -4,7 +4,7 @@ use std::io;
 
 use purlin::{
     Node, StartError,
-    agreement::{
+    consensus::{
         Effects, Group, Machine, Meta, Role,
         machine::{Destination, Ended, Process},
         snapshot::{Cut, SnapshotReader, SnapshotWriter},

@@ -7,13 +7,13 @@ mod server;
 use std::{future::Future, time::Duration};
 
 use purlin::{
-    agreement::{
+    coordination::{
         client::{Coordinator, KvError, LockError, LockOptions, Lost},
-        coordination::{Condition, Kind, Operation, Outcome, Relation, Resource, Txn, Versioned},
-        services::{ElectionService, Follow as _, Holding, KvStore, LockService},
+        machine::{Condition, Kind, Operation, Outcome, Relation, Resource, Txn, Versioned},
     },
     core::Outcome as CallOutcome,
     etcd::Etcd,
+    services::{ElectionService, Follow as _, Holding, KvStore, LockService},
 };
 use purlin_testkit::{TIMEOUT, TestCluster, in_time, until_async};
 

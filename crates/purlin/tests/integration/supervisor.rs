@@ -9,18 +9,16 @@ use children::{Actors, Cluster, Counter, CounterHandle, Counters, PANICS, REFUSE
 use purlin::{
     Node,
     core::Outcome,
-    dist::{
-        Lost,
-        lease::SoleLeases,
-        singleton::{Fencing, Turn},
-        supervisor::{
-            Birth, ChildOptions, Kind, KindError, LostCopy, StartChildError, Stopped, Supervisor,
-            SupervisorConfig, SupervisorError,
-            core::{CoreConfig, OnHandOffFailure},
-            split::{Policy, SplitConfig},
-        },
-    },
+    names::NameConflict,
     process::{Backoff, CallError, ExitReason, Intensity, Restart, SpawnOptions},
+    services::lease::InMemoryLeases,
+    supervisor::{
+        ChildOptions, Kind, KindError, LostCopy, StartChildError, StartContext, StopOutcome,
+        Supervisor, SupervisorConfig, SupervisorError,
+        core::{CoreConfig, OnHandOffFailure},
+        singleton::{Fencing, SingletonRun},
+        split::{Policy, SplitConfig},
+    },
 };
 use purlin_testkit::{TIMEOUT, node_builder, until};
 
@@ -61,7 +59,7 @@ async fn a_child_can_be_managed_from_every_node() {
     // Any node can stop a child. The process has exited when the call returns, and all nodes drop
     // the record soon after.
     for i in 0..30 {
-        assert_eq!(cluster.at(1 + i % 3).stop_child(&id(i)).await, Ok(Stopped::Ended));
+        assert_eq!(cluster.at(1 + i % 3).stop_child(&id(i)).await, Ok(StopOutcome::Ended));
     }
     cluster.until_all_run(0).await;
     let error = counter(&supervisor, &id(1)).add(1).await.unwrap_err();
@@ -107,7 +105,9 @@ async fn a_child_has_exited_when_its_stop_returns_on_any_node() {
         let (one, two) = tokio::join!(stop(one), stop(two));
         for (stopped, runs) in [one, two] {
             match stopped {
-                Ok(stopped) => assert_eq!((stopped, runs), (Stopped::Ended, false), "{}", id(i)),
+                Ok(stopped) => {
+                    assert_eq!((stopped, runs), (StopOutcome::Ended, false), "{}", id(i))
+                }
                 Err(error) => assert_eq!(error, SupervisorError::Absent(id(i))),
             }
         }
@@ -237,7 +237,10 @@ async fn the_last_node_drains_without_waiting_for_a_handoff() {
     let an_hour = Duration::from_secs(3_600);
     let drained = tokio::time::timeout(TIMEOUT, node.drain(Some(an_hour))).await.unwrap();
     let report = drained.problems.join("; ");
-    assert!(report.contains("3 children end here: no other node could take them"), "{report}");
+    assert!(
+        report.contains("3 children stop with this node: no other node could take them"),
+        "{report}"
+    );
 }
 
 /// A child kind whose processes fail to start or exceed the start timeout.
@@ -249,7 +252,7 @@ impl Kind for FailingKind {
     type Args = bool;
     type State = ();
 
-    fn args(&self, hangs: bool, _birth: Birth<()>) -> Result<bool, KindError> {
+    fn args(&self, hangs: bool, _birth: StartContext<()>) -> Result<bool, KindError> {
         Ok(hangs)
     }
 
@@ -274,7 +277,7 @@ async fn an_invalid_start_is_refused_with_its_cause() {
     let error = start("", 1).await.unwrap_err();
     assert_eq!(report(error).0, "child id of 0 bytes is outside 1 to 1024");
     let error = start("a\0b", 1).await.unwrap_err();
-    assert_eq!(report(error), ("child id holds a zero byte".to_owned(), Outcome::NotDone));
+    assert_eq!(report(error), ("child id contains a zero byte".to_owned(), Outcome::NotDone));
     let large = vec![0; 70_000];
     let error = supervisor.start_encoded("x", "counter", large.into(), ChildOptions::default());
     let error = error.await.unwrap_err();
@@ -286,7 +289,7 @@ async fn an_invalid_start_is_refused_with_its_cause() {
         supervisor.start_encoded("x", kind, args.into(), ChildOptions::default())
     };
     let error = encoded("unregistered", b"").await.unwrap_err();
-    assert_eq!(report(error), ("no node takes children now".to_owned(), Outcome::NotDone));
+    assert_eq!(report(error), ("no node currently accepts children".to_owned(), Outcome::NotDone));
     let error = encoded("counter", b"\x80").await.unwrap_err();
     assert!(matches!(error, StartChildError::Kind(KindError::Args { .. })), "{error}");
     let error = start("x", REFUSED).await.unwrap_err();
@@ -416,7 +419,7 @@ async fn hooks_do_not_keep_a_dropped_node_alive() {
     let node = node_builder("n1").start().await.unwrap();
     let kept = Arc::new(());
     let (by_names, by_children, by_moves) = (kept.clone(), kept.clone(), kept.clone());
-    node.registry().on_conflict(move |lost: Lost| {
+    node.registry().on_conflict(move |lost: NameConflict| {
         let kept = Arc::clone(&by_names);
         async move { assert!(lost.registry.lookup("a").is_none(), "{kept:?}") }
     });
@@ -566,9 +569,9 @@ impl Kind for SelectiveKind {
     type Args = ();
     type State = ();
 
-    fn args(&self, (): (), birth: Birth<()>) -> Result<(u64, u64, u64, u32), KindError> {
+    fn args(&self, (): (), context: StartContext<()>) -> Result<(u64, u64, u64, u32), KindError> {
         match self.0 {
-            true => Ok((0, 0, birth.fence.0, birth.restarts)),
+            true => Ok((0, 0, context.fence.0, context.restarts)),
             false => Err(KindError::refused("this node lacks a dependency")),
         }
     }
@@ -627,9 +630,13 @@ impl<const VERSION: u32> Kind for Release<VERSION> {
     type State = Vec<u8>;
     const STATE_VERSION: u32 = VERSION;
 
-    fn args(&self, start: u64, birth: Birth<Vec<u8>>) -> Result<(u64, u64, u64, u32), KindError> {
-        let count = birth.state.map_or(start, |state| u64::try_from(state.len()).unwrap());
-        Ok((start, count, birth.fence.0, birth.restarts))
+    fn args(
+        &self,
+        start: u64,
+        context: StartContext<Vec<u8>>,
+    ) -> Result<(u64, u64, u64, u32), KindError> {
+        let count = context.state.map_or(start, |state| u64::try_from(state.len()).unwrap());
+        Ok((start, count, context.fence.0, context.restarts))
     }
 
     fn hand_off(&self, counter: &mut Counter) -> Option<Vec<u8>> {
@@ -701,7 +708,7 @@ async fn a_failed_handoff_leaves_the_child_on_its_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_singleton_moves_with_a_greater_token() {
     let mut cluster = Cluster::of(3).await;
-    let leases = Arc::new(SoleLeases::new(Arc::clone(cluster.nodes[&1].clock())));
+    let leases = Arc::new(InMemoryLeases::new(Arc::clone(cluster.nodes[&1].clock())));
     let fencing = Fencing { leases, ttl: Duration::from_secs(2) };
     let (sender, mut received) = tokio::sync::mpsc::unbounded_channel();
     for (n, node) in &cluster.nodes {
@@ -712,7 +719,7 @@ async fn a_singleton_moves_with_a_greater_token() {
                 singleton = singleton.fenced(fencing.clone());
             }
             let (sender, n) = (sender.clone(), *n);
-            let work = move |turn: Turn| {
+            let work = move |turn: SingletonRun| {
                 let sender = sender.clone();
                 async move {
                     sender.send((n, turn)).unwrap();

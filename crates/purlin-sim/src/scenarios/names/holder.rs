@@ -13,7 +13,7 @@ use std::{
 use parking_lot::Mutex;
 use purlin::{
     core::{Clock, NodeId},
-    dist::{Lost, RowKey, directory::Why},
+    names::{NameConflict, RowKey, directory::ChangeReason},
     process::AnyProcess,
 };
 
@@ -65,7 +65,7 @@ pub(super) struct Registration {
     /// The scenario asked the process to stop.
     pub(super) is_ending: bool,
     /// The reason for the removal, as reported by the owner node.
-    pub(super) ended: Option<Why>,
+    pub(super) ended: Option<ChangeReason>,
     pub(super) merged: Option<MergeRecord>,
 }
 
@@ -76,7 +76,7 @@ impl Registration {
 
     /// Whether this registration lost a conflict and the scenario did not also stop its process.
     pub(super) fn lost_conflict(&self) -> bool {
-        self.ended == Some(Why::Conflict) && !self.is_ending
+        self.ended == Some(ChangeReason::Conflict) && !self.is_ending
     }
 }
 
@@ -161,12 +161,12 @@ impl Drop for MergeGuard {
 
 /// Sends the loser's state to the current holder of the name. Retries if that holder also loses the
 /// name.
-pub(super) async fn merge(lost: Lost, recorder: MergeRecorder) {
+pub(super) async fn merge(lost: NameConflict, recorder: MergeRecorder) {
     let mut merging = MergeGuard::begin(recorder, lost.mine.at.clone());
     merging.outcome = Some(send_to_winner(lost, &merging).await);
 }
 
-async fn send_to_winner(lost: Lost, merging: &MergeGuard) -> MergeOutcome {
+async fn send_to_winner(lost: NameConflict, merging: &MergeGuard) -> MergeOutcome {
     let loser = lost.process.downcast::<Holder>().expect("only holders are registered");
     let Ok(numbers) = HolderHandle::from(loser).seal().await else {
         return MergeOutcome::LoserExited;

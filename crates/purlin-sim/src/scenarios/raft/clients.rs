@@ -5,9 +5,9 @@ use std::{collections::BTreeSet, time::Duration};
 use bytes::Bytes;
 use purlin::{
     Node,
-    agreement::{
+    coordination::{
         client::{Coordinator, Guard, KvError, LockOptions},
-        coordination::{Condition, Operation, Outcome, Relation, Txn},
+        machine::{Condition, Operation, Outcome, Relation, Txn},
     },
     core::NodeName,
 };
@@ -160,7 +160,7 @@ impl Client {
                     let seen = machine.get(key).map(|entry| value(&entry.value));
                     (seen, machine.revision())
                 });
-                match read.map(purlin::agreement::group::Seen::into_inner) {
+                match read.map(purlin::consensus::group::Seen::into_inner) {
                     Ok((seen, revision)) => How::Done(Act::Read(seen), Some(revision)),
                     Err(_) => How::NotDone,
                 }

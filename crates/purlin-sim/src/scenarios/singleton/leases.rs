@@ -17,8 +17,8 @@ use purlin::{
     Node,
     cluster::MembersRpc,
     core::{Clock, NodeId},
-    dist::lease::{Lease, LeaseError, Leased, Leases},
     net::rpc::Method,
+    services::lease::{Lease, LeaseError, LeaseFuture, Leases},
 };
 use purlin_check::fencing::Event;
 use purlin_core::{NodeName, Rng};
@@ -318,7 +318,7 @@ impl Leases for Client {
         name: &'a str,
         holder: &'a NodeId,
         ttl: Duration,
-    ) -> Leased<'a, Lease> {
+    ) -> LeaseFuture<'a, Lease> {
         Box::pin(async move {
             let request = (name.to_owned(), holder.clone(), millis(ttl));
             let token = self.request(ACQUIRE, name, &request).await?;
@@ -326,20 +326,20 @@ impl Leases for Client {
         })
     }
 
-    fn renew<'a>(&'a self, lease: &'a Lease, ttl: Duration) -> Leased<'a, ()> {
+    fn renew<'a>(&'a self, lease: &'a Lease, ttl: Duration) -> LeaseFuture<'a, ()> {
         Box::pin(async move {
             let request = (lease_key(lease), millis(ttl));
             self.request(RENEW, &lease.name, &request).await.map(drop)
         })
     }
 
-    fn release<'a>(&'a self, lease: &'a Lease) -> Leased<'a, ()> {
+    fn release<'a>(&'a self, lease: &'a Lease) -> LeaseFuture<'a, ()> {
         Box::pin(
             async move { self.request(RELEASE, &lease.name, &lease_key(lease)).await.map(drop) },
         )
     }
 
-    fn holder<'a>(&'a self, name: &'a str) -> Leased<'a, Option<NodeId>> {
+    fn holder<'a>(&'a self, name: &'a str) -> LeaseFuture<'a, Option<NodeId>> {
         Box::pin(async move {
             let asked = self.rpc.call(&self.host, HOLDER, &name.to_owned(), REPLY_TIMEOUT).await;
             asked.map_err(|error| LeaseError::Unreachable(error.to_string()))

@@ -8,13 +8,13 @@ use std::{collections::BTreeSet, future::Future, pin::Pin, time::Duration};
 
 use bytes::Bytes;
 use purlin_cluster::{MemberCallError, MembersRpc};
-use purlin_core::{Advice, NodeName};
-use purlin_net::rpc::{CallError, CallOptions, Method, Rejection, ServeError};
-use purlin_pubsub::{PubSub, Publication, PublishError};
-use purlin_raft::{
+use purlin_consensus::{
     machine::{Destination, EffectKey},
     node::Courier,
 };
+use purlin_core::{Advice, NodeName};
+use purlin_net::rpc::{CallError, CallOptions, Method, Rejection, ServeError};
+use purlin_pubsub::{PubSub, Publication, PublishError};
 use serde::{Deserialize, Serialize};
 
 /// Delivers a message to the subscribers on the called node.

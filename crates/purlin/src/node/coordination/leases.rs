@@ -7,12 +7,12 @@ use std::{
 
 use parking_lot::Mutex;
 use purlin_cluster::Cluster;
-use purlin_core::{NodeId, NodeName};
-use purlin_raft::{
+use purlin_coordination::{
     client::Coordinator,
-    coordination::{By, Claimant, Command, Kind, Mode, Reply, Resource},
+    machine::{By, Claimant, Command, Kind, Mode, Reply, Resource},
 };
-use purlin_services::lease::{Lease, LeaseError, Leased, Leases};
+use purlin_core::{NodeId, NodeName};
+use purlin_services::lease::{Lease, LeaseError, LeaseFuture, Leases};
 
 /// Name prefix of the locks that back leases. It avoids collisions with other locks.
 const PREFIX: &str = "lease/";
@@ -159,19 +159,19 @@ impl Leases for GroupLeases {
         name: &'a str,
         holder: &'a NodeId,
         ttl: Duration,
-    ) -> Leased<'a, Lease> {
+    ) -> LeaseFuture<'a, Lease> {
         Box::pin(self.acquire(name, holder, ttl))
     }
 
-    fn renew<'a>(&'a self, lease: &'a Lease, ttl: Duration) -> Leased<'a, ()> {
+    fn renew<'a>(&'a self, lease: &'a Lease, ttl: Duration) -> LeaseFuture<'a, ()> {
         Box::pin(self.renew(lease, ttl))
     }
 
-    fn release<'a>(&'a self, lease: &'a Lease) -> Leased<'a, ()> {
+    fn release<'a>(&'a self, lease: &'a Lease) -> LeaseFuture<'a, ()> {
         Box::pin(self.release(lease))
     }
 
-    fn holder<'a>(&'a self, name: &'a str) -> Leased<'a, Option<NodeId>> {
+    fn holder<'a>(&'a self, name: &'a str) -> LeaseFuture<'a, Option<NodeId>> {
         Box::pin(self.holder(name))
     }
 }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use purlin::{
-    agreement::{
+    coordination::{
         client::{KvError, LockError, LockOptions, Lost, Written},
-        coordination::{Compacted, Operation, Txn},
-        services::{Follow as _, Holding, KvStore, LockService},
+        machine::{Compacted, Operation, Txn},
     },
     core::{Advice, Outcome},
     etcd::{Etcd, EtcdConfig, EtcdTls, EtcdUser},
+    services::{Holding, KvStore, LockService},
 };
 use purlin_testkit::{TIMEOUT, in_time, until_async};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};

@@ -9,8 +9,8 @@ use std::{
 };
 
 use purlin::{
-    agreement::services::KvStore as _,
     etcd::{Etcd, EtcdConfig},
+    services::KvStore as _,
 };
 use purlin_testkit::TIMEOUT;
 use tokio::{

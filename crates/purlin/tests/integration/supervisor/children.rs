@@ -7,8 +7,8 @@ use std::{
 
 use purlin::{
     Node,
-    dist::supervisor::{Birth, ChildOptions, Kind, KindError, Supervisor},
     process::ExitReason,
+    supervisor::{ChildOptions, Kind, KindError, StartContext, Supervisor},
 };
 use purlin_testkit::{TIMEOUT, TestCluster, until};
 
@@ -74,12 +74,16 @@ impl Kind for Counters {
     type Args = u64;
     type State = u64;
 
-    fn args(&self, start: u64, birth: Birth<u64>) -> Result<(u64, u64, u64, u32), KindError> {
+    fn args(
+        &self,
+        start: u64,
+        context: StartContext<u64>,
+    ) -> Result<(u64, u64, u64, u32), KindError> {
         if start == REFUSED {
             return Err(KindError::refused("not that number"));
         }
         assert_ne!(start, PANICS, "a constructor may panic");
-        Ok((start, birth.state.unwrap_or(start), birth.fence.0, birth.restarts))
+        Ok((start, context.state.unwrap_or(start), context.fence.0, context.restarts))
     }
 
     fn hand_off(&self, counter: &mut Counter) -> Option<u64> {
@@ -96,8 +100,8 @@ impl Kind for Actors {
     type Args = ();
     type State = u64;
 
-    fn args(&self, (): (), birth: Birth<u64>) -> Result<(u64, u64, u64, u32), KindError> {
-        Ok((0, birth.state.unwrap_or(0), birth.fence.0, birth.restarts))
+    fn args(&self, (): (), context: StartContext<u64>) -> Result<(u64, u64, u64, u32), KindError> {
+        Ok((0, context.state.unwrap_or(0), context.fence.0, context.restarts))
     }
 
     fn hand_off(&self, counter: &mut Counter) -> Option<u64> {
@@ -138,7 +142,7 @@ impl Kind for SlowKind {
     type State = ();
     const RUNS_ONCE: bool = true;
 
-    fn args(&self, (): (), _: Birth<()>) -> Result<(), KindError> {
+    fn args(&self, (): (), _: StartContext<()>) -> Result<(), KindError> {
         Ok(())
     }
 }
