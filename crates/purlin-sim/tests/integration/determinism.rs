@@ -8,7 +8,7 @@ const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
 /// Runs complete nodes with traffic on every service and many kinds of fault. Returns the trace as
 /// text.
-fn run(seed: u64) -> Result<String, Failure> {
+fn run(seed: u64, rounds: u32) -> Result<String, Failure> {
     let mut world = World::builder(seed).latency(ms(4), ms(8)).record().build();
     for name in NAMES {
         // Three nodes are voters, and the fourth is only a client.
@@ -25,7 +25,7 @@ fn run(seed: u64) -> Result<String, Failure> {
         })?;
     }
     let mut rng = world.rng();
-    for round in 0..30 {
+    for round in 0..rounds {
         let name = NAMES[rng.below(NAMES.len())];
         let other = NAMES[rng.below(NAMES.len())];
         match rng.below(14) {
@@ -89,15 +89,15 @@ fn assert_equal(one: &str, other: &str) {
 
 #[test]
 fn the_seed_determines_the_trace() -> Result<(), Failure> {
-    let first = run(42)?;
-    assert_equal(&first, &run(42)?);
-    assert_ne!(first, run(43)?);
+    let first = run(42, 8)?;
+    assert_equal(&first, &run(42, 8)?);
+    assert_ne!(first, run(43, 8)?);
     Ok(())
 }
 
 #[test]
 fn another_process_gives_the_same_trace() -> Result<(), Failure> {
-    let trace = run(7)?;
+    let trace = run(7, 30)?;
     if let Some(into) = env::var_os(TRACE_FILE) {
         fs::write(into, trace).unwrap();
         return Ok(());

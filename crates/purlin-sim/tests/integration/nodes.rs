@@ -300,11 +300,9 @@ fn nothing_changes_in_the_data_dir_of_a_node_that_has_ended() -> Result<(), Fail
             world.spawn(name, async |node| {
                 let kv = node.kv().expect("there are voters");
                 for n in 0..100_000 {
-                    let (written, _) =
-                        (node.crdt().put(format!("{n}"), "x", None), kv.put("k", "v").await);
-                    if written == Err(StateError::Leaving) {
-                        tokio::time::sleep(ms(10)).await;
-                    }
+                    drop(node.crdt().put(format!("{n}"), "x", None));
+                    drop(kv.put("k", "v").await);
+                    tokio::time::sleep(ms(30)).await;
                 }
             });
         }

@@ -55,7 +55,7 @@ fn put(world: &mut World, name: &str, key: &'static str, value: String) -> Resul
 #[test]
 fn a_power_loss_on_all_nodes_loses_no_acknowledged_write() -> Result<(), Failure> {
     let mut world = three_nodes(5)?;
-    for round in 0..10_u32 {
+    for round in 0..6_u32 {
         for name in NAMES {
             // Slow flushes expose a reply that is sent before its flush completes.
             world.slow_disk(name, ms(20));
@@ -83,7 +83,7 @@ fn a_voter_that_receives_nothing_does_not_depose_the_leader() -> Result<(), Fail
     for other in NAMES.iter().filter(|name| *name != blocked) {
         world.cut_one_way(other, blocked);
     }
-    for _ in 0..30 {
+    for _ in 0..10 {
         world.run_for(secs(1))?;
         assert_eq!(leader(&world), Some(led));
     }

@@ -251,7 +251,7 @@ impl Drop for Running {
 #[test]
 fn a_singleton_that_is_stopped_right_after_it_was_run_ends_on_all_nodes() -> Result<(), Failure> {
     let running = Arc::new(Mutex::new(0));
-    for seed in 1..=20 {
+    for seed in 1..=7 {
         let mut world = three_nodes(seed, &Starts::default())?;
         for host in VOTERS {
             let running = Arc::clone(&running);

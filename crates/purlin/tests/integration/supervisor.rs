@@ -15,7 +15,7 @@ use purlin::{
     supervisor::{
         ChildOptions, Kind, KindError, LostCopy, StartChildError, StartContext, StopOutcome,
         Supervisor, SupervisorConfig, SupervisorError,
-        core::{CoreConfig, OnHandOffFailure},
+        core::{CoreConfig, Gate, OnHandOffFailure},
         singleton::{Fencing, SingletonRun},
         split::{Policy, SplitConfig},
     },
@@ -447,6 +447,7 @@ async fn the_minority_side_stops_its_children_until_the_heal() {
         let config = SupervisorConfig { split: split.clone(), ..SupervisorConfig::default() };
         cluster.at(n).configure(config).unwrap();
     }
+    until("the policy has decided", || (1..=3).all(|n| cluster.at(n).gate() == Gate::Open)).await;
     cluster.start(12).await;
     cluster.until_all_run(12).await;
     cluster.isolate(3);
