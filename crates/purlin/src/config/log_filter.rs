@@ -7,6 +7,18 @@ pub const LOG_LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "tra
 const CRATES: [&str; 9] =
     ["axum", "h2", "hyper", "openraft", "reqwest", "rustls", "tokio", "tonic", "tower"];
 
+/// Module paths of release 0.1.0, each with the paths that now hold its code. The first match
+/// applies.
+const MOVED: [(&str, &[&str]); 7] = [
+    ("purlin_dist::supervisor", &["purlin_supervisor"]),
+    ("purlin_dist::exec", &["purlin_programs"]),
+    ("purlin_dist::lease", &["purlin_services"]),
+    ("purlin_dist", &["purlin_names", "purlin_supervisor", "purlin_programs", "purlin_services"]),
+    ("purlin_raft::client", &["purlin_coordination"]),
+    ("purlin_raft::coordination", &["purlin_coordination"]),
+    ("purlin_raft", &["purlin_consensus", "purlin_coordination", "purlin_services"]),
+];
+
 /// Parses a level or a filter such as `info,purlin_net=debug`, and normalizes its levels to
 /// [`LOG_LEVELS`]. For example, `WARNING` becomes `warn`.
 ///
@@ -30,9 +42,29 @@ pub fn parse_log_filter(text: &str) -> Result<String, String> {
         .map(directive)
         .collect::<Result<Vec<_>, _>>()?;
     if directives.is_empty() {
-        return Err(format!("there is no level; levels are {}", LOG_LEVELS.join(", ")));
+        return Err(format!("no level is given; levels are {}", LOG_LEVELS.join(", ")));
     }
     Ok(directives.join(","))
+}
+
+/// Extends a filter so that its directives for `purlin_raft` and `purlin_dist` also match the
+/// crates that those two re-export. Pass the result to the `tracing` subscriber.
+///
+/// The added directives come first, so an explicit directive for the same crate overrides them.
+#[must_use]
+pub fn expand_log_filter(filter: &str) -> String {
+    let mut directives = Vec::new();
+    for directive in split(filter) {
+        let moved = MOVED.iter().find_map(|(old, new)| {
+            let rest = directive.trim().strip_prefix(old)?;
+            (rest.is_empty() || rest.starts_with([':', '=', '['])).then_some((new, rest))
+        });
+        if let Some((paths, rest)) = moved {
+            directives.extend(paths.iter().map(|path| format!("{path}{rest}")));
+        }
+    }
+    directives.push(filter.to_owned());
+    directives.join(",")
 }
 
 /// Splits at commas outside brackets and quotes. Span fields can contain commas too.
@@ -70,7 +102,7 @@ fn directive(text: &str) -> Result<String, String> {
 fn refusal(word: &str) -> String {
     let levels = LOG_LEVELS.join(", ");
     format!(
-        "{:?} is no level; levels are {levels}, and MODULE=LEVEL is for one module",
+        "{:?} is not a log level; levels are {levels}; use MODULE=LEVEL for one module",
         word.trim()
     )
 }
@@ -99,6 +131,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_filter_for_a_released_crate_matches_the_crates_that_replaced_it() {
+        for (filter, added) in [
+            ("info,purlin_net=debug,purlin_distance", ""),
+            ("info,purlin_dist::exec::run=debug", "purlin_programs::run=debug,"),
+            (
+                "purlin_raft=off",
+                "purlin_consensus=off,purlin_coordination=off,purlin_services=off,",
+            ),
+        ] {
+            assert_eq!(expand_log_filter(filter), format!("{added}{filter}"));
+        }
+    }
+
+    #[test]
     fn usual_spellings_of_levels_are_accepted_in_any_letter_case() {
         let spellings = [
             ("warning", "warn"),
@@ -119,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_that_is_no_level_is_refused_with_the_list() {
+    fn an_invalid_level_is_refused_with_the_valid_levels() {
         for text in ["loud", "warm", "info,quite", "purlin_net=loud", "purlin_net=", "info;debug"] {
             let refused = parse_log_filter(text).unwrap_err();
             assert!(
@@ -131,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_for_modules_and_spans_stay_as_they_are() {
+    fn valid_filters_are_not_changed() {
         for text in [
             "info,purlin_net=debug",
             "purlin_net",
