@@ -3,6 +3,7 @@
 mod agreement;
 mod chaos;
 mod names;
+mod operations;
 mod programs;
 mod raft;
 #[cfg(test)]
@@ -12,11 +13,12 @@ mod supervisor;
 
 use std::{ffi::OsString, path::PathBuf};
 
-use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
+use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum, parser::ValueSource};
 
 pub(crate) use self::agreement::{ElectArgs, HoldingArgs, KvCommand, LockArgs};
 pub(crate) use self::chaos::ChaosArgs;
 pub(crate) use self::names::{GroupsCommand, PresenceCommand, RegistryCommand};
+pub(crate) use self::operations::{BackupArgs, ContextCommand, ForgetArgs, JoinArgs, RestoreArgs};
 pub(crate) use self::programs::{LogsArgs, PsArgs, RunArgs, StopArgs};
 pub(crate) use self::raft::{RaftCommand, RaftLogCommand};
 pub(crate) use self::state::{
@@ -43,9 +45,9 @@ First steps:
   seq 3 | purlin pub feed/numbers -  publish each line
   purlin drain n3                    let one node go in peace
 
-Which node is asked: --node, else PURLIN_NODE, else the nodes of the last `purlin up`,
-else http://127.0.0.1:4900. The token comes from --token-file, else PURLIN_TOKEN_FILE,
-else from the last `purlin up`, for its own nodes only.
+Commands contact --node or --cluster, else PURLIN_NODE or PURLIN_CLUSTER, else the context
+selected by `purlin context use`, else the oldest running `purlin up`, else
+http://127.0.0.1:4900. The token comes from --token-file, PURLIN_TOKEN_FILE or the context.
 
 Exit codes: 0 done, 1 not done, 2 usage, 3 outcome unknown, 4 cannot reach a node."
 )]
@@ -78,7 +80,14 @@ fn with_negative_numbers(command: clap::Command) -> clap::Command {
 pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
     let mut command = command();
     let matches = command.try_get_matches_from_mut(line)?;
-    Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
+    let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+    if cli.global.cluster.is_some() || matches!(cli.command, Command::Context(ContextCommand::Add { .. })) {
+        // The variables may describe another cluster than the one that the command names.
+        let is_from_env = |id| matches.value_source(id) == Some(ValueSource::EnvVariable);
+        cli.global.node.take_if(|_| is_from_env("node"));
+        cli.global.token_file.take_if(|_| is_from_env("token_file"));
+    }
+    Ok(cli)
 }
 
 /// Guesses whether a command line that failed to parse requests JSON output.
@@ -88,9 +97,12 @@ pub(crate) fn wants_json(line: impl IntoIterator<Item = OsString>) -> bool {
         || words.windows(2).any(|pair| pair[0] == "--output" && pair[1] == "json")
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct Global {
-    /// Node to contact: a URL, host:port, or the name of a node of the last `purlin up`
+    /// Context to use (see `purlin context`); for `up`, the name of the new context
+    #[arg(long, global = true, value_name = "NAME", help_heading = "Global options")]
+    pub(crate) cluster: Option<String>,
+    /// Node to contact: a URL, host:port, or the name of a node of `purlin up`
     #[arg(
         long,
         global = true,
@@ -128,7 +140,7 @@ Examples:
   purlin up                                      n1, n2, n3 on ports 4900.. and 7400..
   purlin up --nodes 5 --data /tmp/five           five nodes, files in /tmp/five
   purlin up --http-port 5900 --cluster-port 8400 --data /tmp/second
-                                                 a second cluster beside the first
+                                                 a second cluster: `purlin --cluster second ...`
 
 Each node has its own directory DIR/nI with purlin.toml, pid, log and data. A later `up` on the
 same DIR resumes it. Ctrl-C drains all nodes; a second Ctrl-C stops them at once.
@@ -145,6 +157,8 @@ Examples:
 Flags win over PURLIN_SECTION__KEY variables, those over the file. Ctrl-C or SIGTERM drains and
 leaves; a second one stops at once. `purlin config show` lists every key.")]
     Node(NodeArgs),
+    /// Add a new node to a running cluster and run it
+    Join(JoinArgs),
     /// Print the state of the cluster and its alarms
     #[command(after_help = "\
 Examples:
@@ -170,12 +184,22 @@ Examples:
     /// Let a node finish its work and leave
     #[command(after_help = "\
 Examples:
-  purlin drain n3
+  purlin drain n3                                for a restart: n3 keeps its vote
+  purlin drain n3 --remove                       permanently: another node gets its vote
   purlin drain n3 --deadline 2m
   purlin drain --node http://127.0.0.1:4902      the node asked
 
 Waits until the node has left. Needs the token.")]
     Drain(DrainArgs),
+    /// Remove a down member permanently and give its votes to other nodes
+    Forget(ForgetArgs),
+    /// Save the cluster's keys, CRDTs, flags and programs to a file
+    Backup(BackupArgs),
+    /// Load a backup into a running cluster
+    Restore(RestoreArgs),
+    /// Name clusters and select the one that commands use
+    #[command(subcommand)]
+    Context(ContextCommand),
     /// Print cluster events
     #[command(after_help = "\
 Examples:
@@ -399,7 +423,7 @@ pub(crate) struct UpArgs {
     pub(crate) log: LogArgs,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct LogArgs {
     /// Log format: text lines or JSON objects
     #[arg(long, value_enum, value_name = "FORM")]
@@ -436,7 +460,7 @@ pub(crate) struct NodeArgs {
 }
 
 /// Where a node's configuration comes from, shared by `node` and `config`.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct ConfigArgs {
     /// Configuration file [default: DIR/purlin.toml of --data]
     #[arg(long, value_name = "FILE")]
@@ -502,6 +526,9 @@ pub(crate) struct DrainArgs {
     /// Maximum wait for accepted work to finish [default: the node's node.drain_deadline]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) deadline: Option<std::time::Duration>,
+    /// Remove the node permanently: give its Raft votes to other nodes first
+    #[arg(long)]
+    pub(crate) remove: bool,
 }
 
 fn duration(text: &str) -> Result<std::time::Duration, String> {

@@ -15,7 +15,7 @@ use crate::{
     files::{self, Secret},
     output::Output,
     sse::Stream,
-    state,
+    state::{Context, Contexts},
 };
 
 /// The HTTP endpoint of a node.
@@ -56,44 +56,42 @@ impl Default for Patience {
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a write may take before its outcome counts as unknown.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a download may make no progress.
+const DOWNLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay before reopening a stream, and the number of retries while no node is reachable.
 /// Together they give a node about half a minute to restart.
 const REOPEN_AFTER: Duration = Duration::from_millis(250);
 const REOPEN_TRIES: u32 = 120;
 
 impl Client {
-    /// Chooses the nodes: `--node` or `PURLIN_NODE`, else the last `up`, else the default port.
+    /// Chooses the nodes: `--node` or `PURLIN_NODE`, else the selected context, else the default
+    /// port. A context's token is used for other URLs only if `--cluster` names that context.
     pub(crate) fn new(global: &Global) -> Result<Self, Failure> {
-        let given = global.token_file.as_deref().map(read_token).transpose()?;
-        let clusters = state::clusters();
-        let known: Vec<_> = clusters
-            .iter()
-            .rev()
-            .flat_map(|cluster| cluster.nodes.iter().map(move |node| (cluster, node)))
-            .collect();
-        let token_of = |url: &str| {
-            let cluster = known
-                .iter()
-                .find(|(_, node)| normal(&node.url) == normal(url))
-                .map(|(cluster, _)| cluster);
-            // A stale state file may name a deleted token file. Reads work without a token.
-            given.clone().or_else(|| read_token(&cluster?.token_file).ok())
+        let contexts = Contexts::load()?;
+        let selected = match (&global.cluster, &global.node) {
+            (None, Some(node)) if node.contains(':') => None,
+            (cluster, _) => contexts.selected(cluster.as_deref())?,
         };
-        let urls: Vec<String> = match &global.node {
-            Some(node) => {
-                let by_name = known
-                    .iter()
-                    .find(|(_, known)| known.name == *node)
-                    .map(|(_, known)| known.url.clone());
-                vec![by_name.map_or_else(|| url(node), Ok)?]
+        let urls = match (&global.node, selected) {
+            (Some(node), _) => {
+                let local = selected.and_then(|context| context.local.as_ref());
+                let named = local.and_then(|up| up.nodes.iter().find(|it| it.name == *node));
+                vec![named.map_or_else(|| parse_url(node), |it| Ok(it.url.clone()))?]
             }
-            None => match clusters.last() {
-                Some(cluster) => cluster.nodes.iter().map(|node| node.url.clone()).collect(),
-                None => vec!["http://127.0.0.1:4900".to_owned()],
-            },
+            (None, Some(context)) => context.urls.clone(),
+            (None, None) => vec!["http://127.0.0.1:4900".to_owned()],
+        };
+        let is_target = |known: &String| urls.iter().any(|url| normal(url) == normal(known));
+        let context = selected.or_else(|| contexts.iter().find(|it| it.urls.iter().any(is_target)));
+        let token = match (&global.token_file, context) {
+            (Some(file), _) | (None, Some(Context { token_file: Some(file), local: None, .. })) => {
+                Some(read_token(file)?)
+            }
+            // The nodes of `up` serve reads even if their token file was deleted.
+            (None, context) => context.and_then(|it| read_token(it.token_file.as_ref()?).ok()),
         };
         let endpoints =
-            urls.into_iter().map(|url| Endpoint { token: token_of(&url), url }).collect();
+            urls.into_iter().map(|url| Endpoint { token: token.clone(), url }).collect();
         let chosen = global.node.is_some();
         Ok(Self { http: http()?, endpoints, chosen, patience: Patience::default() })
     }
@@ -122,6 +120,36 @@ impl Client {
             chosen: true,
             patience: self.patience,
         }
+    }
+
+    /// Returns a client for only the first node that responds, for requests that belong together.
+    pub(crate) async fn pinned(&self) -> Result<Self, Failure> {
+        let (url, _) = self.first("/v1/health/live", &[], RequestBuilder::send).await?;
+        Ok(self.at(&url))
+    }
+
+    /// Reads a large body. Calls `on_chunk` with the size of each part that arrives.
+    pub(crate) async fn download(
+        &self,
+        path: &str,
+        on_chunk: impl Fn(u64),
+    ) -> Result<bytes::Bytes, Failure> {
+        let patience = Patience { last_within: DOWNLOAD_IDLE_TIMEOUT, ..self.patience };
+        let client = Self { patience, ..self.clone() };
+        let (url, response) = client.first(path, &[], RequestBuilder::send).await?;
+        let (mut response, mut body) = (accepted(response).await?, Vec::new());
+        let reason = loop {
+            match tokio::time::timeout(DOWNLOAD_IDLE_TIMEOUT, response.chunk()).await {
+                Ok(Ok(Some(chunk))) => {
+                    on_chunk(chunk.len() as u64);
+                    body.extend_from_slice(&chunk);
+                }
+                Ok(Ok(None)) => return Ok(body.into()),
+                Ok(Err(error)) => break cause(&error),
+                Err(_elapsed) => break "timed out".to_owned(),
+            }
+        };
+        Err(Failure::NotDone(format!("the download from {url} was interrupted: {reason}")))
     }
 
     /// Reads `path` from the first node that answers.
@@ -340,7 +368,7 @@ impl Client {
         let advice = if self.chosen {
             "is the URL right and the node running?"
         } else {
-            "start a local cluster with `purlin up`, or name a node with --node URL"
+            "start a local cluster with `purlin up`, or name a node with --node URL or a context with --cluster NAME"
         };
         Failure::Unreachable(format!("cannot reach a node: {}; {advice}", silent.join(", ")))
     }
@@ -428,17 +456,17 @@ fn cause(error: &reqwest::Error) -> String {
     inner.to_string()
 }
 
-fn read_token(path: &Path) -> Result<Secret, Failure> {
+pub(crate) fn read_token(path: &Path) -> Result<Secret, Failure> {
     files::read_token(path).map_err(|why| Failure::NotDone(format!("token file: {why}")))
 }
 
 /// Parses `host:port` or `http://host:port/` into a base URL.
-fn url(text: &str) -> Result<String, Failure> {
+pub(crate) fn parse_url(text: &str) -> Result<String, Failure> {
     // The console URL that `purlin up` prints has the token in its fragment.
     let text = text.split_once('#').map_or(text, |(base, _)| base);
     let bad = |why: &str| {
         Failure::Usage(format!(
-            "--node {text:?}: {why}; expected a URL such as http://127.0.0.1:4900, or a node of the last `purlin up`"
+            "node {text:?}: {why}; expected a URL such as http://127.0.0.1:4900, or a node of the selected `purlin up`"
         ))
     };
     let full = match text.split_once("://") {
@@ -583,11 +611,11 @@ mod tests {
 
     #[test]
     fn a_node_may_be_given_with_or_without_scheme() {
-        assert_eq!(url("http://10.0.0.1:4900/").unwrap(), "http://10.0.0.1:4900");
-        assert_eq!(url("http://10.0.0.1:4900/#token=a").unwrap(), "http://10.0.0.1:4900");
-        assert_eq!(url("localhost:4900").unwrap(), "http://localhost:4900");
+        assert_eq!(parse_url("http://10.0.0.1:4900/").unwrap(), "http://10.0.0.1:4900");
+        assert_eq!(parse_url("http://10.0.0.1:4900/#token=a").unwrap(), "http://10.0.0.1:4900");
+        assert_eq!(parse_url("localhost:4900").unwrap(), "http://localhost:4900");
         for bad in ["n9", "ftp://x:1", "https://x:1", "http://x:1/v1", "http://"] {
-            assert!(matches!(url(bad), Err(Failure::Usage(_))), "{bad}");
+            assert!(matches!(parse_url(bad), Err(Failure::Usage(_))), "{bad}");
         }
     }
 

@@ -9,6 +9,7 @@ use crate::{
     args::DrainArgs,
     client::Client,
     exit::{Done, Failure},
+    forget::{self, VotersByGroup},
     members::{Member, Members},
     output::Output,
 };
@@ -26,39 +27,98 @@ const LOOK_FOR_END_EVERY: Duration = Duration::from_millis(20);
 struct Drained<'a> {
     node: &'a str,
     incarnation: u64,
-    state: &'a str,
+    state: String,
     took_ms: u128,
     /// Whether the node's process has also exited, freeing its ports and its data directory.
     process_ended: bool,
+    /// With `--remove`: the new voters of the groups that the node was a member of.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    voters: Option<VotersByGroup>,
 }
 
 pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output) -> Done {
     let members = Members::of(client).await?;
-    let name = match &args.member {
-        Some(name) => name.clone(),
-        None if client.is_chosen() => {
-            let node: serde_json::Value = client.get("/v1/node").await?;
-            node["name"]
-                .as_str()
-                .map(str::to_owned)
-                .ok_or_else(|| Failure::not_done("the node did not say its name"))?
-        }
-        None => {
-            return Err(Failure::Usage(
-                "say which node: purlin drain NODE, or purlin drain --node URL".to_owned(),
-            ));
-        }
-    };
-    let target = members.find(&name).cloned().ok_or_else(|| {
-        let known: Vec<_> = members.members.iter().map(|member| member.name.as_str()).collect();
-        Failure::NotDone(format!("no member is called {name}; members are {}", known.join(", ")))
-    })?;
-    if !matches!(target.state.as_str(), "alive" | "suspect") {
-        return Err(Failure::NotDone(format!("{name} is {} already", target.state)));
+    let name = target_name(client, args).await?;
+    let target = members.find(&name).ok_or_else(|| members.no_such_member(&name))?;
+    if !target.is_reachable() {
+        let advice = if args.remove { ": remove it with `purlin forget`" } else { "" };
+        return Err(Failure::NotDone(format!("{name} is {} already{advice}", target.state)));
     }
     let address = target.http_addr.as_deref().ok_or_else(|| {
-        Failure::NotDone(format!("{name} serves no HTTP that others know of; stop its process with SIGTERM instead, which drains too"))
+        Failure::NotDone(format!("{name} advertises no HTTP address: drain it by sending SIGTERM"))
     })?;
+    let drained = match args.remove {
+        true => remove(client, &members, target, address, args, output).await?,
+        false => drain_member(client, target, address, args, output).await?,
+    };
+    if output.is_json() {
+        return output.json(&drained);
+    }
+    let Drained { state, took_ms, process_ended, .. } = drained;
+    if state != "left" {
+        let text = format!("{name} is {state}: it stopped before its drain was finished");
+        return Err(Failure::NotDone(text));
+    }
+    output.line(&format!("{name} has left after {took_ms} ms"))?;
+    if !process_ended {
+        output.note("its process still runs and holds its ports");
+    }
+    // Report what the drain has stopped. This fails if no other node is known.
+    let alarms = crate::status::alarms(client).await.unwrap_or_default();
+    for alarm in alarms.iter().filter(|it| matches!(&*it.code, "program" | "no_majority")) {
+        output.note(&alarm.text);
+    }
+    Ok(())
+}
+
+async fn target_name(client: &Client, args: &DrainArgs) -> Result<String, Failure> {
+    match &args.member {
+        Some(name) => Ok(name.clone()),
+        None if client.is_chosen() => {
+            let node: serde_json::Value = client.get("/v1/node").await?;
+            let name = node["name"].as_str().map(str::to_owned);
+            name.ok_or_else(|| Failure::not_done("the response contains no node name"))
+        }
+        None => Err(Failure::Usage(
+            "name the node: purlin drain NODE, or purlin drain --node URL".to_owned(),
+        )),
+    }
+}
+
+/// Gives the votes of `target` to other nodes, drains it, and removes it from the member lists.
+async fn remove<'a>(
+    client: &Client,
+    members: &Members,
+    target: &'a Member,
+    address: &str,
+    args: &DrainArgs,
+    output: &mut Output,
+) -> Result<Drained<'a>, Failure> {
+    let name = &target.name;
+    let others = members.members.iter().filter(|member| member.name != *name);
+    let others = others.filter_map(|member| member.client(client));
+    let endpoints: Vec<_> = others.flat_map(|other| other.endpoints().to_vec()).collect();
+    if endpoints.is_empty() {
+        let text = format!("cannot remove {name}: no other reachable member serves HTTP");
+        return Err(Failure::NotDone(text));
+    }
+    let survivor = Client::of(endpoints)?.pinned().await?;
+    let voters = forget::retire(&survivor, members, name, output).await?;
+    let drained = drain_member(&survivor, target, address, args, output).await;
+    let drained = drained.map_err(|failure| forget::incomplete(name, &failure))?;
+    forget::unlist(&survivor, name, output).await?;
+    Ok(Drained { voters: Some(voters), ..drained })
+}
+
+/// Drains `target`, whose HTTP address is `address`, and waits until it has stopped.
+async fn drain_member<'a>(
+    client: &Client,
+    target: &'a Member,
+    address: &str,
+    args: &DrainArgs,
+    output: &mut Output,
+) -> Result<Drained<'a>, Failure> {
+    let (name, incarnation) = (&target.name, target.incarnation);
     let path = match args.deadline {
         Some(deadline) => format!("/v1/drain?deadline_ms={}", deadline.as_millis()),
         None => "/v1/drain".to_owned(),
@@ -71,33 +131,10 @@ pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
     }
     // The node's default deadline is at most an hour. The user can stop waiting with Ctrl-C.
     let patience = args.deadline.unwrap_or(Duration::from_secs(3600)) + MARGIN;
-    let state = wait_until_gone(client, &target, started, patience).await?;
-    let process_ended = wait_until_ended(&node, address, target.incarnation).await;
+    let state = wait_until_gone(client, target, started, patience).await?;
+    let process_ended = wait_until_ended(&node, address, incarnation).await;
     let took_ms = started.elapsed().as_millis();
-    if output.is_json() {
-        output.json(&Drained {
-            node: &name,
-            incarnation: target.incarnation,
-            state: &state,
-            took_ms,
-            process_ended,
-        })
-    } else if state == "left" {
-        output.line(&format!("{name} has left after {took_ms} ms"))?;
-        if !process_ended {
-            output.note("its process still runs and holds its ports");
-        }
-        // Report what the drain has stopped. This fails if no other node is known.
-        let alarms = crate::status::alarms(client).await.unwrap_or_default();
-        for alarm in alarms.iter().filter(|it| matches!(&*it.code, "program" | "no_majority")) {
-            output.note(&alarm.text);
-        }
-        Ok(())
-    } else {
-        Err(Failure::NotDone(format!(
-            "{name} is {state}: it stopped before its drain was finished"
-        )))
-    }
+    Ok(Drained { node: name, incarnation, state, took_ms, process_ended, voters: None })
 }
 
 /// Waits until the process of `node` has ended, which frees its HTTP port. Returns false if the

@@ -9,19 +9,23 @@
 mod sentinel;
 
 use std::{
-    future::Future,
     io::IsTerminal as _,
     os::unix::process::{CommandExt as _, ExitStatusExt as _},
-    pin::Pin,
+    pin::pin,
+    sync::Arc,
     process::{ExitStatus, Stdio},
     time::Duration,
 };
 
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use purlin::core::{Clock, SystemClock};
+use purlin_services::keeper::{LeaseKeeper, LossReason, Renewal, renewal_interval, usable_for};
 use nix::sys::signal::Signal;
 use purlin_server::shapes::{GrantReport, LeaderReport, ReleasedReport};
 use reqwest::Method;
 use tokio::{
     process::{Child, Command},
+    sync::mpsc,
     time::{Instant, sleep, sleep_until, timeout},
 };
 
@@ -78,9 +82,6 @@ fn leader_line(leader: &LeaderReport, output: &Output) -> String {
     format!("{} leads with token {token}{says}", output.toned(Tone::Good, owner))
 }
 
-/// A renewal in progress. It resolves to the time of the request and its result.
-type Renewing<'a> = Pin<Box<dyn Future<Output = (Instant, Result<(), Failure>)> + 'a>>;
-
 /// The lock or election to acquire, and the API path for it.
 struct Claim<'a> {
     client: &'a Client,
@@ -95,19 +96,13 @@ struct Lease {
     lease: String,
     token: u64,
     ttl: Duration,
-    /// The time just before the last successful acquisition or renewal was requested.
-    asked: Instant,
+    keeper: LeaseKeeper,
 }
 
 impl Lease {
-    /// When to send `SIGTERM` to the command if the lease has not been renewed.
-    fn soft(&self) -> Instant {
-        self.asked + self.ttl.mul_f64(0.7)
-    }
-
-    /// When to kill the command. A tenth of the TTL remains for clock drift and process exit.
-    fn hard(&self) -> Instant {
-        self.asked + self.ttl.mul_f64(0.9)
+    /// When to kill the command, unless the lease is renewed.
+    fn kill_at(&self) -> Instant {
+        Instant::now() + self.keeper.must_stop_in()
     }
 }
 
@@ -174,41 +169,61 @@ impl Claim<'_> {
             segment(owner),
             self.more
         );
-        let asked = Instant::now();
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
+        let mut requested_at = clock.continuous();
         let within = wait + ANSWER_WITHIN;
-        let value = self.value.to_vec();
         let grant: GrantReport =
-            self.client.send_within(Method::POST, &path, value, within).await?;
-        let lease = Lease { lease: grant.lease, token: grant.token, ttl, asked };
-        if asked.elapsed() < ttl / 10 {
-            return Ok(lease);
+            self.client.send_within(Method::POST, &path, self.value, within).await?;
+        if clock.continuous().saturating_since(requested_at) >= renewal_interval(ttl) {
+            // The request took long, so the remaining lease time is unknown. Renew to get a known
+            // expiry.
+            requested_at = clock.continuous();
+            if let Err(failure) = self.renew_once(&grant.lease, ttl).await {
+                self.release(&grant.lease).await;
+                return Err(failure);
+            }
         }
-        // The request took long, so the remaining lease time is unknown. Renew to get a known
-        // expiry.
-        let asked = Instant::now();
-        match self.renew_once(&lease.lease, ttl / 4).await {
-            Ok(()) => Ok(Lease { asked, ..lease }),
-            Err(failure) => {
-                self.release(&lease.lease).await;
-                Err(failure)
+        let keeper = LeaseKeeper::new(clock, requested_at, ttl);
+        Ok(Lease { lease: grant.lease, token: grant.token, ttl, keeper })
+    }
+
+    /// Renews the lease through the first node that succeeds. Renewal is safe to repeat, so a slow
+    /// request stays open while the next node is tried.
+    async fn renew_once(&self, lease: &str, ttl: Duration) -> Done {
+        let path = &format!("{}/renew?lease={}", self.path, segment(lease));
+        let mut last = Failure::Unreachable("no node is known".to_owned());
+        let (mut untried, mut pending) = (self.client.endpoints().iter(), FuturesUnordered::new());
+        loop {
+            if let Some(endpoint) = untried.next() {
+                let node = self.client.at(&endpoint.url);
+                pending.push(async move {
+                    node.send_within::<GrantReport>(Method::POST, path, [], usable_for(ttl)).await
+                });
+            }
+            match timeout(renewal_interval(ttl) / 2, pending.next()).await {
+                Ok(Some(Ok(_))) => return Ok(()),
+                Ok(Some(Err(failure))) if is_over(&failure) => return Err(failure),
+                Ok(Some(Err(failure))) => last = failure,
+                Ok(None) => return Err(last),
+                Err(_elapsed) => {}
             }
         }
     }
 
-    async fn renew_once(&self, lease: &str, within: Duration) -> Result<(), Failure> {
-        let path = format!("{}/renew?lease={}", self.path, segment(lease));
-        let mut last = Failure::Unreachable("no node is known".to_owned());
-        for endpoint in self.client.endpoints() {
-            let one = Client::of(vec![endpoint.clone()])?;
-            let renewed = one.send_within::<GrantReport>(Method::POST, &path, Vec::new(), within);
-            match renewed.await {
-                Ok(_) => return Ok(()),
-                Err(failure) if is_over(&failure) => return Err(failure),
-                // Renewal is safe to repeat, so try the next node.
-                Err(failure) => last = failure,
+    /// Renews the lease until it is lost. Sends the result of each renewal to `results`.
+    async fn keep(&self, lease: &Lease, results: mpsc::UnboundedSender<Done>) -> LossReason {
+        let report = &|result| drop(results.send(result));
+        let renew = |_timeout| async move {
+            match self.renew_once(&lease.lease, lease.ttl).await {
+                Ok(()) => Renewal::Renewed,
+                Err(failure) if is_over(&failure) => Renewal::Ended,
+                Err(failure) => {
+                    report(Err(failure));
+                    Renewal::Unknown
+                }
             }
-        }
-        Err(last)
+        };
+        lease.keeper.keep(renew, || report(Ok(()))).await
     }
 
     async fn release(&self, lease: &str) {
@@ -221,7 +236,7 @@ impl Claim<'_> {
     /// Runs the command while renewing the lease. Kills the command before the lease can expire.
     async fn hold(
         &self,
-        mut lease: Lease,
+        lease: Lease,
         command: &[String],
         signals: &mut Signals,
         output: &mut Output,
@@ -230,12 +245,14 @@ impl Claim<'_> {
             Failure::NotDone(format!("cannot start {what}: {error}"))
         };
         let mut sentinel =
-            Sentinel::start(lease.hard()).map_err(|error| cannot("its sentinel", error))?;
+            Sentinel::start(lease.kill_at()).map_err(|error| cannot("its sentinel", error))?;
         let mut child = self
             .spawn(&lease, sentinel.group(), command)
             .map_err(|error| cannot(&format!("{:?}", command[0]), error))?;
-        let mut stopping = false;
-        let mut renewing = self.renewing(&lease, lease.ttl / 4);
+        let (mut stopping, mut is_lost) = (false, false);
+        // The loop below both fills and empties this channel, so it stays short.
+        let (sender, mut renewals) = mpsc::unbounded_channel();
+        let mut keeping = pin!(self.keep(&lease, sender));
         loop {
             tokio::select! {
                 biased;
@@ -244,55 +261,34 @@ impl Claim<'_> {
                     sentinel.signal(Signal::SIGKILL);
                     return status.map_err(Failure::not_done);
                 }
-                () = sleep_until(lease.hard()) => {
-                    output.note(&format!("{} is lost; the command is killed", self.what));
-                    return kill(&sentinel, &mut child).await;
-                }
+                () = sleep_until(lease.kill_at()) => break,
                 () = sentinel.ended() => {
                     output.note("the command's sentinel has ended; the command is killed");
                     return kill(&sentinel, &mut child).await;
                 }
-                () = sleep_until(lease.soft()), if !stopping => {
+                reason = &mut keeping, if !is_lost => {
+                    if reason == LossReason::Ended {
+                        break;
+                    }
                     let what = &self.what;
                     output.note(&format!("{what} cannot be renewed; the command is asked to end"));
-                    sentinel.signal(Signal::SIGTERM);
-                    stopping = true;
+                    if !stopping {
+                        sentinel.signal(Signal::SIGTERM);
+                    }
+                    (stopping, is_lost) = (true, true);
                 }
                 () = signals.next() => {
                     sentinel.signal(if stopping { Signal::SIGKILL } else { Signal::SIGTERM });
                     stopping = true;
                 }
-                (asked, renewed) = &mut renewing => {
-                    let pause = match renewed {
-                        Ok(()) => {
-                            lease.asked = asked;
-                            sentinel.holds_until(lease.hard());
-                            lease.ttl / 4
-                        }
-                        Err(failure) if is_over(&failure) => {
-                            output.note(&format!("{} is lost; the command is killed", self.what));
-                            return kill(&sentinel, &mut child).await;
-                        }
-                        Err(failure) => {
-                            output.note(failure.text().unwrap_or_default());
-                            lease.ttl / 20
-                        }
-                    };
-                    renewing = self.renewing(&lease, pause);
-                }
+                Some(renewal) = renewals.recv() => match renewal {
+                    Ok(()) => sentinel.holds_until(lease.kill_at()),
+                    Err(failure) => output.note(failure.text().unwrap_or_default()),
+                },
             }
         }
-    }
-
-    /// Renews the lease once, after `pause`. The timeout allows two unanswered attempts before the
-    /// command gets `SIGTERM`, and a third before it is killed.
-    fn renewing(&self, lease: &Lease, pause: Duration) -> Renewing<'_> {
-        let (id, ttl) = (lease.lease.clone(), lease.ttl);
-        Box::pin(async move {
-            sleep(pause).await;
-            let asked = Instant::now();
-            (asked, self.renew_once(&id, ttl / 6).await)
-        })
+        output.note(&format!("{} is lost; the command is killed", self.what));
+        kill(&sentinel, &mut child).await
     }
 
     fn spawn(&self, lease: &Lease, group: i32, command: &[String]) -> std::io::Result<Child> {

@@ -1,12 +1,14 @@
 //! The `purlin` binary: a ready-made node, and client commands for running nodes.
 
 mod args;
+mod backup;
 mod cache;
 mod catalogue;
 mod cert;
 mod chaos;
 mod client;
 mod config;
+mod context;
 mod drain;
 mod ephemeral;
 mod events;
@@ -14,7 +16,9 @@ mod exit;
 mod fields;
 mod files;
 mod flag;
+mod forget;
 mod holding;
+mod join;
 mod kv;
 mod listing;
 mod logging;
@@ -39,6 +43,8 @@ mod up;
 mod watching;
 
 use std::process::ExitCode;
+
+use futures_util::future::LocalBoxFuture;
 
 use self::{
     args::{Cli, Command, OutputForm, RaftCommand},
@@ -91,6 +97,11 @@ fn misused(error: &clap::Error) -> ExitCode {
 fn run(cli: &Cli, output: &mut Output) -> Done {
     match &cli.command {
         Command::Node(args) => node::run(args, output),
+        Command::Join(args) => {
+            let node = on_runtime(join::prepare(&cli.global, args, output))?;
+            if args.no_start { Ok(()) } else { node::run(&node, output) }
+        }
+        Command::Context(command) => context::run(&cli.global, command, output),
         Command::Config(command) => config::run(command, output),
         Command::Cert(command) => cert::run(command, output),
         // This command works on the files of a stopped node, so it needs no client.
@@ -100,7 +111,7 @@ fn run(cli: &Cli, output: &mut Output) -> Done {
             clap_complete::generate(*shell, &mut args::command(), "purlin", &mut script);
             output.bytes_line(&script)
         }
-        Command::Up(args) => on_runtime(up::up(args, output)),
+        Command::Up(args) => on_runtime(up::up(args, cli.global.cluster.as_deref(), output)),
         Command::Chaos(args) => on_runtime(chaos::chaos(args, output)),
         Command::Status => on_runtime(status::status(&Client::new(&cli.global)?, output)),
         Command::Members(args) => {
@@ -108,6 +119,9 @@ fn run(cli: &Cli, output: &mut Output) -> Done {
         }
         Command::Ping(args) => on_runtime(ping::ping(&Client::new(&cli.global)?, args, output)),
         Command::Drain(args) => on_runtime(drain::drain(&Client::new(&cli.global)?, args, output)),
+        Command::Forget(args) => on_runtime(forget::forget(&Client::new(&cli.global)?, args, output)),
+        Command::Backup(args) => on_runtime(backup::backup(&Client::new(&cli.global)?, args, output)),
+        Command::Restore(args) => on_runtime(backup::restore(&cli.global, args, output)),
         Command::Events(args) => {
             on_runtime(events::events(&Client::new(&cli.global)?, args, output))
         }
@@ -175,7 +189,12 @@ fn run(cli: &Cli, output: &mut Output) -> Done {
 }
 
 /// Runs a client command on a single-threaded runtime. A node builds its own multi-threaded one.
-fn on_runtime(work: impl Future<Output = Done>) -> Done {
+fn on_runtime<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    block_on(Box::pin(work))
+}
+
+/// Takes a boxed future, so that the runtime's code is not compiled once per command.
+fn block_on<T>(work: LocalBoxFuture<'_, Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

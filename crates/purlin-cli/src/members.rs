@@ -51,9 +51,14 @@ impl Members {
 
     /// Returns the alive or suspect incarnation of `name`, or else its latest incarnation.
     pub(crate) fn find(&self, name: &str) -> Option<&Member> {
-        let is_present = |member: &&Member| matches!(member.state.as_str(), "alive" | "suspect");
         let lives = || self.members.iter().filter(|member| member.name == name);
-        lives().find(is_present).or_else(|| lives().max_by_key(|member| member.incarnation))
+        lives().find(|member| member.is_reachable()).or_else(|| lives().max_by_key(|member| member.incarnation))
+    }
+
+    /// Builds the failure for a name that is not in the list.
+    pub(crate) fn no_such_member(&self, name: &str) -> Failure {
+        let known: Vec<_> = self.members.iter().map(|member| member.name.as_str()).collect();
+        Failure::NotDone(format!("no member is called {name}; members are {}", known.join(", ")))
     }
 
     pub(crate) fn count(&self, state: &str) -> usize {
@@ -62,6 +67,17 @@ impl Members {
 }
 
 impl Member {
+    /// Whether the member is alive or suspect.
+    pub(crate) fn is_reachable(&self) -> bool {
+        matches!(self.state.as_str(), "alive" | "suspect")
+    }
+
+    /// Returns a client with the token of `cluster`, if the member is reachable and serves HTTP.
+    pub(crate) fn client(&self, cluster: &Client) -> Option<Client> {
+        let address = self.http_addr.as_ref().filter(|_| self.is_reachable())?;
+        Some(cluster.at(&format!("http://{address}")))
+    }
+
     /// Returns the state to display. An alive member that is draining is shown as `draining`.
     pub(crate) fn standing(&self) -> &str {
         if self.draining && self.state == "alive" { "draining" } else { &self.state }

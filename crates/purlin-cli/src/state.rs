@@ -1,21 +1,150 @@
-//! The per-user file in which `up` records its URLs and token file for the other commands.
+//! The per-user files that record the known clusters, called contexts.
 //!
-//! The file is `$XDG_STATE_HOME/purlin/clusters.json` or `~/.local/state/purlin/clusters.json`.
-//! Only its owner can read it, because it names the token file. Several clusters may run at once.
-//! The one started last is the default, and each token is sent only to its own cluster's URLs.
+//! They are in `$XDG_STATE_HOME/purlin` or `~/.local/state/purlin`. Each running `up` has an entry
+//! in `clusters.json`. Saved contexts and the selection are in `contexts.json`. Both files name
+//! token files and contain no tokens.
 
 use std::{
     env, fs, io,
-    io::Write,
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
 
+use purlin::core::ClusterName;
 use serde::{Deserialize, Serialize};
+
+use crate::{
+    exit::{Done, Failure},
+    files,
+};
+
+/// The context name of an `up` that has no other.
+pub(crate) const DEFAULT_CONTEXT: &str = "local";
+/// The file in a cluster's directory that its `up` keeps locked.
+pub(crate) const UP_LOCK_FILE: &str = "up.lock";
+const CONTEXTS_FILE: &str = "contexts.json";
+
+/// A named cluster that commands can contact.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Context {
+    pub(crate) name: String,
+    pub(crate) urls: Vec<String>,
+    pub(crate) token_file: Option<PathBuf>,
+    /// The running `up`, or `None` for a saved context.
+    #[serde(skip)]
+    pub(crate) local: Option<LocalCluster>,
+}
+
+/// All contexts, and the user's selection.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Contexts {
+    selected: Option<String>,
+    saved: Vec<Context>,
+    /// The running `up` clusters, oldest first.
+    #[serde(skip)]
+    running: Vec<Context>,
+}
+
+impl Contexts {
+    /// Reads both files. A damaged `contexts.json` is an error: ignoring the selection would send
+    /// commands to another cluster.
+    pub(crate) fn load() -> Result<Self, Failure> {
+        let file = path().map(|it| it.with_file_name(CONTEXTS_FILE)).filter(|it| it.exists());
+        let mut contexts = Self::default();
+        if let Some(file) = file {
+            let text = files::read_text(&file).map_err(Failure::NotDone)?;
+            contexts = serde_json::from_str(&text).map_err(|error| {
+                let file = file.display();
+                Failure::NotDone(format!("{file} is damaged: {error}; repair or delete it"))
+            })?;
+        }
+        contexts.running.extend(clusters().into_iter().map(|cluster| Context {
+            name: cluster.name.clone(),
+            urls: cluster.nodes.iter().map(|node| node.url.clone()).collect(),
+            token_file: Some(cluster.token_file.clone()),
+            local: Some(cluster),
+        }));
+        Ok(contexts)
+    }
+
+    /// Applies `change` under the lock, and saves the result if it succeeds.
+    pub(crate) fn update(change: impl FnOnce(&mut Self) -> Done) -> Done {
+        let path = path().ok_or_else(|| Failure::not_done("contexts need HOME or XDG_STATE_HOME"))?;
+        let path = path.with_file_name(CONTEXTS_FILE);
+        let failed = |error| Failure::NotDone(format!("cannot write {}: {error}", path.display()));
+        let _lock = lock_directory_of(&path).map_err(failed)?;
+        let mut contexts = Self::load()?;
+        change(&mut contexts)?;
+        write(&path, &contexts).map_err(failed)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Context> {
+        self.running.iter().chain(&self.saved)
+    }
+
+    /// Reads `PURLIN_CLUSTER`. Clap would also pass it to the unrelated `cert new-ca --cluster`.
+    pub(crate) fn name_in_environment() -> Option<String> {
+        env::var("PURLIN_CLUSTER").ok().filter(|name| !name.is_empty())
+    }
+
+    /// Returns the context named by `flag`, `PURLIN_CLUSTER` or `context use`, else the oldest `up`.
+    pub(crate) fn selected(&self, flag: Option<&str>) -> Result<Option<&Context>, Failure> {
+        match flag.or(Self::name_in_environment().as_deref()).or(self.selected.as_deref()) {
+            Some(name) => self.get(name).map(Some),
+            None => Ok(self.running.first()),
+        }
+    }
+
+    pub(crate) fn select(&mut self, name: Option<&str>) -> Done {
+        name.map(|name| self.get(name)).transpose()?;
+        self.selected = name.map(str::to_owned);
+        Ok(())
+    }
+
+    pub(crate) fn add(&mut self, context: Context) -> Done {
+        self.check_new_name(&context.name)?;
+        self.saved.push(context);
+        Ok(())
+    }
+
+    pub(crate) fn remove(&mut self, name: &str) -> Done {
+        if let Some(LocalCluster { pid, .. }) = self.get(name)?.local {
+            return Err(Failure::NotDone(format!(
+                "context {name} belongs to a running `purlin up` (pid {pid}): stop that instead"
+            )));
+        }
+        self.saved.retain(|context| context.name != name);
+        self.selected.take_if(|selected| selected == name);
+        Ok(())
+    }
+
+    /// Checks that `name` is valid and unused.
+    pub(crate) fn check_new_name(&self, name: &str) -> Done {
+        ClusterName::parse(name).map_err(|error| Failure::Usage(error.to_string()))?;
+        match self.get(name) {
+            Ok(_) => Err(Failure::NotDone(format!("context {name} exists: choose another name"))),
+            Err(_) => Ok(()),
+        }
+    }
+
+    fn get(&self, name: &str) -> Result<&Context, Failure> {
+        self.iter().find(|context| context.name == name).ok_or_else(|| {
+            Failure::Usage(match self.selected.as_deref() == Some(name) {
+                true => format!(
+                    "the selected context {name} is not running: start it, or run `purlin context use --none`"
+                ),
+                false => format!("no context is named {name:?}: see `purlin context list`"),
+            })
+        })
+    }
+}
 
 /// One running `up`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LocalCluster {
+    /// The context name. Earlier releases record none.
+    #[serde(default = "default_context")]
+    pub(crate) name: String,
     /// The cluster's directory.
     pub(crate) dir: PathBuf,
     /// The process id of `up`.
@@ -24,6 +153,18 @@ pub(crate) struct LocalCluster {
     pub(crate) token_file: PathBuf,
     /// The cluster's nodes, in order.
     pub(crate) nodes: Vec<LocalNode>,
+}
+
+impl LocalCluster {
+    /// Whether its `up` still runs. The lock reveals a process id that was reused after a reboot.
+    fn is_running(&self) -> bool {
+        let is_locked = |file: fs::File| file.try_lock_shared().is_err();
+        is_running(self.pid) && fs::File::open(self.dir.join(UP_LOCK_FILE)).is_ok_and(is_locked)
+    }
+}
+
+fn default_context() -> String {
+    DEFAULT_CONTEXT.to_owned()
 }
 
 /// A node of a [`LocalCluster`].
@@ -63,7 +204,7 @@ fn xdg(variable: &str, under_home: &str) -> Option<PathBuf> {
 pub(crate) fn clusters() -> Vec<LocalCluster> {
     let mut clusters = path().map(|path| read(&path).clusters).unwrap_or_default();
     // A killed `up` cannot remove its entry, but its nodes stop with it.
-    clusters.retain(|cluster| is_running(cluster.pid));
+    clusters.retain(LocalCluster::is_running);
     clusters
 }
 
@@ -72,11 +213,20 @@ fn read(path: &Path) -> StateFile {
 }
 
 /// Records `cluster`. Removes entries for the same directory and entries whose process has exited.
-pub(crate) fn announce(cluster: LocalCluster) -> io::Result<()> {
+/// Returns its context name, which gets a number if the requested name is in use.
+pub(crate) fn announce(mut cluster: LocalCluster) -> io::Result<String> {
     update(|clusters| {
-        clusters.retain(|other| other.dir != cluster.dir && is_running(other.pid));
-        clusters.push(cluster);
-    })
+        clusters.retain(|other| other.dir != cluster.dir && other.is_running());
+        let saved = Contexts::load().unwrap_or_default().saved;
+        let names = || clusters.iter().map(|it| &it.name).chain(saved.iter().map(|it| &it.name));
+        let (requested, mut number) = (cluster.name.clone(), 1);
+        while names().any(|name| *name == cluster.name) {
+            number += 1;
+            cluster.name = format!("{requested}-{number}");
+        }
+        clusters.push(cluster.clone());
+    })?;
+    Ok(cluster.name)
 }
 
 /// Removes the entries recorded by process `pid`.
@@ -86,9 +236,20 @@ pub(crate) fn withdraw(pid: u32) -> io::Result<()> {
 
 fn update(change: impl FnOnce(&mut Vec<LocalCluster>)) -> io::Result<()> {
     let Some(path) = path() else { return Ok(()) };
-    let dir = path.parent().expect("the path ends in purlin/clusters.json");
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    // Take a lock, because two `up` processes may start at the same time.
+    let _lock = lock_directory_of(&path)?;
+    let mut state = read(&path);
+    change(&mut state.clusters);
+    write(&path, &state)
+}
+
+fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    files::write(path, &serde_json::to_vec_pretty(value)?, files::Access::Private)
+}
+
+/// Excludes other writers of both state files until the returned file is closed.
+fn lock_directory_of(path: &Path) -> io::Result<fs::File> {
+    let dir = path.parent().expect("state files are in a directory");
+    files::private_dir(dir)?;
     let lock = fs::OpenOptions::new()
         .create(true)
         .truncate(false)
@@ -96,13 +257,7 @@ fn update(change: impl FnOnce(&mut Vec<LocalCluster>)) -> io::Result<()> {
         .mode(0o600)
         .open(dir.join("clusters.lock"))?;
     lock.lock()?;
-    let mut state = read(&path);
-    change(&mut state.clusters);
-    let aside = path.with_extension("new");
-    let mut file =
-        fs::OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&aside)?;
-    file.write_all(&serde_json::to_vec_pretty(&state)?)?;
-    fs::rename(&aside, &path)
+    Ok(lock)
 }
 
 /// Whether a process with this id exists.

@@ -7,13 +7,14 @@
 mod child;
 mod layout;
 mod ports;
-mod story;
+mod summary;
 
 use std::{
     path::PathBuf,
     time::{Duration, Instant},
 };
 
+use purlin::core::ClusterName;
 use tokio::sync::mpsc;
 
 use self::{
@@ -28,7 +29,7 @@ use crate::{
     members::Members,
     output::Output,
     signals::Signals,
-    state::{self, LocalCluster, LocalNode},
+    state::{self, Contexts, LocalCluster, LocalNode},
 };
 
 /// How long the nodes may take to find each other before `up` gives up.
@@ -44,7 +45,7 @@ const FAILS_WITHIN: Duration = Duration::from_secs(5);
 /// With `--restart`: a node is no longer restarted after this many consecutive failures.
 const FAILURES_MAX: u32 = 5;
 
-pub(crate) async fn up(args: &UpArgs, output: &mut Output) -> Done {
+pub(crate) async fn up(args: &UpArgs, context: Option<&str>, output: &mut Output) -> Done {
     let started = Instant::now();
     let dir = match &args.data {
         Some(dir) => dir.clone(),
@@ -57,6 +58,7 @@ pub(crate) async fn up(args: &UpArgs, output: &mut Output) -> Done {
     };
     let plan = ports::plan(args)?;
     ports::probe(&plan)?;
+    let context = context_name(args, context)?;
     let layout = Layout::prepare(&dir, &plan, args)?;
     let mut signals = Signals::new()?;
 
@@ -73,8 +75,8 @@ pub(crate) async fn up(args: &UpArgs, output: &mut Output) -> Done {
             return Err(Failure::NotDone("stopped before the cluster was up".to_owned()));
         }
     }
-    announce(&layout, output);
-    story::tell(&layout, &cluster.pids(), started.elapsed(), output)?;
+    let context = announce(&layout, context, output);
+    summary::print(&layout, &context, &cluster.pids(), started.elapsed(), output)?;
     output.flush()?;
 
     cluster.watch(args.restart, &client, &mut endings, &mut signals, output).await?;
@@ -88,8 +90,20 @@ pub(crate) async fn up(args: &UpArgs, output: &mut Output) -> Done {
     stopped
 }
 
-fn announce(layout: &Layout, output: &mut Output) {
+/// Chooses the context name: `--cluster`, else the name of the `--data` directory, else `local`.
+fn context_name(args: &UpArgs, flag: Option<&str>) -> Result<String, Failure> {
+    if let Some(name) = flag {
+        Contexts::load()?.check_new_name(name)?;
+    }
+    let directory = args.data.as_ref().and_then(|dir| dir.file_name()?.to_str());
+    let directory = directory.filter(|name| ClusterName::parse(name).is_ok());
+    Ok(flag.or(directory).unwrap_or(state::DEFAULT_CONTEXT).to_owned())
+}
+
+/// Records the cluster for other commands, and returns its final context name.
+fn announce(layout: &Layout, name: String, output: &mut Output) -> String {
     let cluster = LocalCluster {
+        name: name.clone(),
         dir: layout.dir.clone(),
         pid: std::process::id(),
         token_file: layout.token_file.clone(),
@@ -100,12 +114,13 @@ fn announce(layout: &Layout, output: &mut Output) {
             .collect(),
     };
     // Not fatal: the cluster still runs, but other commands will need --node.
-    if let Err(error) = state::announce(cluster) {
+    state::announce(cluster).unwrap_or_else(|error| {
         output.note(&format!(
             "other commands will not find these nodes by themselves ({}: {error}); use --node and --token-file",
             state::path().unwrap_or_default().display()
         ));
-    }
+        name
+    })
 }
 
 /// The nodes and their current processes.

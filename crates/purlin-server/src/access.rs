@@ -26,7 +26,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use purlin::config::Loopback;
 use purlin_core::{Advice, Outcome};
 use ring::{
-    hmac,
+    hkdf, hmac,
     rand::{SecureRandom, SystemRandom},
 };
 
@@ -40,11 +40,12 @@ pub const TOKEN_CHARS_MAX: usize = 1024;
 
 /// The secret that administrators present as `Authorization: Bearer ...`.
 ///
-/// Kept only as a keyed digest: neither `Debug` nor a core dump of this value shows the text.
+/// Kept only as keyed digests: neither `Debug` nor a core dump of this value shows the text.
 #[derive(Clone)]
 pub struct Token {
     key: hmac::Key,
     tag: hmac::Tag,
+    join_key: hmac::Key,
 }
 
 impl std::fmt::Debug for Token {
@@ -92,7 +93,17 @@ impl Token {
         SystemRandom::new().fill(&mut secret).map_err(|_unspecified| TokenError::NoRandomness)?;
         let key = hmac::Key::new(hmac::HMAC_SHA256, &secret);
         let tag = hmac::sign(&key, text.as_bytes());
-        Ok(Self { key, tag })
+        let join_key = hkdf::Salt::new(hkdf::HKDF_SHA256, b"purlin join 1")
+            .extract(text.as_bytes())
+            .expand(&[], hmac::HMAC_SHA256)
+            .expect("HKDF can produce 32 bytes")
+            .into();
+        Ok(Self { key, tag, join_key })
+    }
+
+    /// Returns the key that authenticates both sides of a [join](crate::join).
+    pub(crate) fn join_key(&self) -> &hmac::Key {
+        &self.join_key
     }
 
     /// Whether `presented` is the token. The time taken does not depend on the content of either.
@@ -106,7 +117,8 @@ impl Token {
 /// The access level that a route requires. Every route has one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Reveals nothing about the cluster: health checks and the console's static files.
+    /// Reveals nothing about the cluster: health checks and the console's static files. Also the
+    /// join route, which authenticates its own body.
     Open,
     /// Reads state without changing it.
     Read,
@@ -271,7 +283,8 @@ impl Gate {
     }
 }
 
-fn refused(status: StatusCode, code: &str, detail: &str) -> Problem {
+/// Counts a refused request and builds its problem document.
+pub(crate) fn refused(status: StatusCode, code: &str, detail: &str) -> Problem {
     metrics::counter!("purlin_server_requests_refused_total", "code" => code.to_owned())
         .increment(1);
     Problem::new(status, code, "This request is not allowed as it stands", detail)

@@ -271,6 +271,7 @@ fn without_majority(node: &Node, groups: &[GroupStatus]) -> Vec<AlarmReport> {
     if let Some(name) = &coordination
         && !groups.iter().any(|group| group.name == *name)
         && Voters::of(configured, &view).lack_majority(None)
+        && !crate::removal::successors_may_have_majority(configured, &view)
     {
         lost.entry(configured).or_default().push(name);
     }

@@ -62,6 +62,10 @@ impl Host {
         &self.origins
     }
 
+    pub(crate) fn node(&self) -> &Node {
+        &self.node
+    }
+
     /// Records every member, so that its writes can be attributed after it has left. Calls
     /// `leave_loopback` when a member has a non-loopback address. Never returns.
     pub(crate) async fn note_members(&self, leave_loopback: impl Fn()) {

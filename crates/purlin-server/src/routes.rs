@@ -3,6 +3,7 @@
 //! [`TABLE`] lists every route with its required access level. The API description comes from the
 //! handlers' attributes. A test checks that both contain the same paths.
 
+mod backup;
 mod caches;
 mod cluster;
 mod ephemeral;
@@ -13,6 +14,7 @@ mod inspect;
 mod kv;
 mod locks;
 mod names;
+mod nodes;
 mod operate;
 mod presence;
 mod raft;
@@ -44,6 +46,7 @@ use self::{
 use crate::{
     access::Access,
     app::{App, Guarded, guard, harden},
+    join::issuer::Issuer,
     problem::Problem,
     shapes,
 };
@@ -88,6 +91,13 @@ const TABLE: &[Route] = &[
     route("/v1/links", Access::Read, || get(cluster::links)),
     route("/v1/ping/{node}", Access::Read, || get(cluster::ping)),
     route("/v1/drain", Access::Admin, || post(cluster::drain)),
+    // The handler authenticates the body, so that the token does not cross the network.
+    route("/v1/join", Access::Open, || post(nodes::join).route_layer(Extension(Issuer::default()))),
+    route("/v1/members/{node}/retire", Access::Admin, || post(nodes::retire)),
+    route("/v1/members/{node}/forget", Access::Admin, || post(nodes::forget)),
+    route("/v1/backup", Access::Admin, || get(backup::backup)),
+    route("/v1/restore", Access::Admin, || post(backup::begin_restore)),
+    route("/v1/restore/records", Access::Admin, || post(backup::restore_records)),
     route("/v1/events", Access::Read, || get(events::events)),
     route("/v1/live", Access::Read, || get(events::live)),
     route(STREAMS, Access::Read, || get(streams::streams)),
@@ -306,6 +316,8 @@ async fn method_not_allowed(method: Method, uri: Uri) -> Response {
     ),
     paths(
         cluster::node, cluster::members, cluster::alarms, cluster::links, cluster::ping, cluster::drain,
+        nodes::join, nodes::retire, nodes::forget,
+        backup::backup, backup::begin_restore, backup::restore_records,
         events::events, events::live, streams::streams,
         topics::list, topics::publish, topics::stream,
         state::status, state::catalogue, state::watch,

@@ -11,6 +11,7 @@ mod alarms;
 mod coordination;
 mod flags;
 mod names;
+mod nodes;
 mod raft;
 mod state;
 mod supervised;
@@ -32,6 +33,7 @@ pub use names::{
     PresencePage, PresenceReport, PresenceTopic, PresenceTracked, PresenceUpdate, PresencesReport,
     ReadyReport, RegistryEntry, RegistryReport, ScopesReport,
 };
+pub use nodes::{ForgottenReport, RetireReport};
 pub use raft::{
     RaftEndRequest, RaftFollowerReport, RaftGroupReport, RaftGroupsReport, RaftLeaveRequest,
     RaftMembersReport, RaftMembersRequest, RaftNodeReport, RaftRecoverRequest, RaftRecoveryReport,

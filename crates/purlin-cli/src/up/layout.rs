@@ -77,7 +77,7 @@ impl Layout {
 
 /// Locks the directory. If it is already locked, the error names the holder.
 fn hold(dir: &Path) -> Result<File, Failure> {
-    let path = dir.join("up.lock");
+    let path = dir.join(state::UP_LOCK_FILE);
     let refused = |error: io::Error| {
         Failure::NotDone(format!("directory {} (--data) is not usable: {error}", dir.display()))
     };
@@ -156,7 +156,7 @@ impl NodeFiles {
             "cluster.seeds",
         ];
         let files =
-            ["http.bind", "http.token_file", "tls.ca", "tls.cert", "tls.key", "gossip.key_file"];
+            ["http.bind", "http.token_file", "tls.ca", "tls.ca_dir", "tls.cert", "tls.key", "gossip.key_file"];
         let keys = purlin::config::Key::all().iter();
         keys.filter(move |key| own.iter().chain(&files).any(|own| *own == key.path()))
             .map(purlin::config::Key::env)
@@ -200,6 +200,7 @@ token_file = \"../admin.token\"
 
 [tls]
 ca = \"../ca/ca.pem\"
+ca_dir = \"../ca\"
 cert = \"node.pem\"
 key = \"node.key\"
 

@@ -53,10 +53,10 @@ pub(super) async fn groups(
     ),
 )]
 pub(super) async fn transfer(
-    Order { app, raft, request }: Order<RaftTransferRequest>,
+    ManageRequest { app, raft, request }: ManageRequest<RaftTransferRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
-    let to = name("to", &request.to)?;
-    raft.transfer(&request.group, &to, TRANSFER_WITHIN).await.map_err(problem)?;
+    let to = node_name("to", &request.to)?;
+    raft.transfer(&request.group, &to, TRANSFER_WITHIN).await.map_err(manage_problem)?;
     Ok(Json(app.host.raft_groups(false).await))
 }
 
@@ -73,21 +73,21 @@ pub(super) async fn transfer(
     ),
 )]
 pub(super) async fn members(
-    Order { app, raft, request }: Order<RaftMembersRequest>,
+    ManageRequest { app, raft, request }: ManageRequest<RaftMembersRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
     let names = |field, texts: &[String]| -> Result<BTreeSet<NodeName>, Problem> {
-        texts.iter().map(|text| name(field, text)).collect()
+        texts.iter().map(|text| node_name(field, text)).collect()
     };
     let named = Members {
         voters: names("voters", &request.voters)?,
         learners: names("learners", &request.learners)?,
     };
-    let names_nobody = named.voters.is_empty() && named.learners.is_empty();
+    let is_empty = named.voters.is_empty() && named.learners.is_empty();
     let group = request.group;
     let members = match request.spread {
         None if !request.dry_run => named,
-        Some(count) if names_nobody => {
-            raft.choose_members(&group, count, TRANSFER_WITHIN).await.map_err(problem)?
+        Some(count) if is_empty => {
+            raft.choose_members(&group, count, TRANSFER_WITHIN).await.map_err(manage_problem)?
         }
         _ => {
             let spread = request.spread.map_or_else(String::new, |count| count.to_string());
@@ -100,7 +100,7 @@ pub(super) async fn members(
     let done = !request.dry_run;
     if done {
         let Members { voters, learners } = &members;
-        raft.set_members(&group, voters, learners, MEMBERS_WITHIN).await.map_err(problem)?;
+        raft.set_members(&group, voters, learners, MEMBERS_WITHIN).await.map_err(manage_problem)?;
     }
     Ok(Json(app.host.raft_members(group, &members, done).await))
 }
@@ -116,9 +116,9 @@ pub(super) async fn members(
     ),
 )]
 pub(super) async fn resume(
-    Order { app, raft, request }: Order<RaftResumeRequest>,
+    ManageRequest { app, raft, request }: ManageRequest<RaftResumeRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
-    raft.resume(&request.group, TRANSFER_WITHIN).await.map_err(problem)?;
+    raft.resume(&request.group, TRANSFER_WITHIN).await.map_err(manage_problem)?;
     Ok(Json(app.host.raft_groups(false).await))
 }
 
@@ -134,9 +134,9 @@ pub(super) async fn resume(
     ),
 )]
 pub(super) async fn recover(
-    Order { raft, request, .. }: Order<RaftRecoverRequest>,
+    ManageRequest { raft, request, .. }: ManageRequest<RaftRecoverRequest>,
 ) -> Result<Json<RaftRecoveryReport>, Problem> {
-    let recovery = raft.recover(&request.group, request.yes_lose).await.map_err(problem)?;
+    let recovery = raft.recover(&request.group, request.yes_lose).await.map_err(manage_problem)?;
     Ok(Json(RaftRecoveryReport::from(&recovery)))
 }
 
@@ -151,9 +151,9 @@ pub(super) async fn recover(
     ),
 )]
 pub(super) async fn leave(
-    Order { app, raft, request }: Order<RaftLeaveRequest>,
+    ManageRequest { app, raft, request }: ManageRequest<RaftLeaveRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
-    raft.leave(&request.group, MEMBERS_WITHIN).await.map_err(problem)?;
+    raft.leave(&request.group, MEMBERS_WITHIN).await.map_err(manage_problem)?;
     Ok(Json(app.host.raft_groups(false).await))
 }
 
@@ -169,30 +169,30 @@ pub(super) async fn leave(
     ),
 )]
 pub(super) async fn end(
-    Order { app, raft, request }: Order<RaftEndRequest>,
+    ManageRequest { app, raft, request }: ManageRequest<RaftEndRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
     if !request.yes_lose {
         let group = &request.group;
         let why = format!("all that group {group} holds would be lost: say yes_lose (--yes-lose)");
-        return Err(problem(ManageError::Refused(why)));
+        return Err(manage_problem(ManageError::Refused(why)));
     }
-    raft.end(&request.group, TRANSFER_WITHIN).await.map_err(problem)?;
+    raft.end(&request.group, TRANSFER_WITHIN).await.map_err(manage_problem)?;
     Ok(Json(app.host.raft_groups(false).await))
 }
 
 /// Extracts a management request and the Raft handle that executes it.
-pub(super) struct Order<T> {
+pub(super) struct ManageRequest<T> {
     app: Arc<App>,
     raft: Raft,
     request: T,
 }
 
-impl<T: DeserializeOwned> FromRequest<Arc<App>> for Order<T> {
+impl<T: DeserializeOwned> FromRequest<Arc<App>> for ManageRequest<T> {
     type Rejection = Problem;
 
-    async fn from_request(asked: Request, app: &Arc<App>) -> Result<Self, Problem> {
-        Params::read(asked.uri(), &[])?;
-        let body = <JsonObject as FromRequest<_>>::from_request(asked, app).await?;
+    async fn from_request(http_request: Request, app: &Arc<App>) -> Result<Self, Problem> {
+        Params::read(http_request.uri(), &[])?;
+        let body = <JsonObject as FromRequest<_>>::from_request(http_request, app).await?;
         let request = body.read("the fields that /openapi.json has for this route")?;
         let raft = app.host.raft().ok_or_else(|| {
             let title = "This node takes part in no groups";
@@ -204,12 +204,12 @@ impl<T: DeserializeOwned> FromRequest<Arc<App>> for Order<T> {
     }
 }
 
-fn name(field: &str, text: &str) -> Result<NodeName, Problem> {
+pub(super) fn node_name(field: &str, text: &str) -> Result<NodeName, Problem> {
     NodeName::parse(text)
         .map_err(|error| Problem::bad_input(field, text, "the name of a node", error.to_string()))
 }
 
-fn problem(error: ManageError) -> Problem {
+pub(super) fn manage_problem(error: ManageError) -> Problem {
     let (status, code, title) = match error {
         ManageError::NoGroup(_) => {
             (StatusCode::NOT_FOUND, "no_group", "This node is a member of no such group")

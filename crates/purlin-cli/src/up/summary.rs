@@ -8,10 +8,12 @@ use super::layout::Layout;
 use crate::{
     exit::Done,
     output::{Output, Tone, human_micros, table},
+    state::Contexts,
 };
 
 #[derive(Debug, Serialize)]
 struct Story<'a> {
+    context: &'a str,
     dir: &'a std::path::Path,
     token_file: &'a std::path::Path,
     took_ms: u128,
@@ -28,7 +30,7 @@ struct StoryNode<'a> {
     dir: &'a std::path::Path,
 }
 
-pub(super) fn tell(layout: &Layout, pids: &[u32], took: Duration, output: &mut Output) -> Done {
+pub(super) fn print(layout: &Layout, context: &str, pids: &[u32], took: Duration, output: &mut Output) -> Done {
     let nodes: Vec<_> = layout
         .nodes
         .iter()
@@ -45,6 +47,7 @@ pub(super) fn tell(layout: &Layout, pids: &[u32], took: Duration, output: &mut O
         .collect();
     if output.is_json() {
         return output.json(&Story {
+context,
             dir: &layout.dir,
             token_file: &layout.token_file,
             took_ms: took.as_millis(),
@@ -77,21 +80,34 @@ pub(super) fn tell(layout: &Layout, pids: &[u32], took: Duration, output: &mut O
         .collect();
     table(&["  NODE", "PID", "CLUSTER", "CONSOLE"], &rows, output)?;
     output.line("")?;
+    print_hints(&nodes, context, output)
+}
+
+fn print_hints(nodes: &[StoryNode<'_>], context: &str, output: &mut Output) -> Done {
+    let contexts = Contexts::load().unwrap_or_default();
+    let is_selected = contexts.selected(None).is_ok_and(|it| it.is_none_or(|it| it.name == context));
+    let purlin = if is_selected { "purlin".to_owned() } else { format!("purlin --cluster {context}") };
+    if !is_selected {
+        output.line(&format!(
+            "Commands use another cluster by default. Switch with: purlin context use {context}"
+        ))?;
+    }
     output.line("Try in another terminal:")?;
     let first = &nodes[0];
     let last = &nodes[nodes.len() - 1];
     let mut hints = vec![
-        ("purlin members --watch".to_owned(), "who is alive, as it changes".to_owned()),
-        (format!("purlin sub feed --node {}", last.name), format!("listen on {}", last.name)),
+        (format!("{purlin} members --watch"), "who is alive, as it changes".to_owned()),
+        (format!("{purlin} sub feed --node {}", last.name), format!("listen on {}", last.name)),
         (
-            format!("purlin pub feed hello --node {}", first.name),
+            format!("{purlin} pub feed hello --node {}", first.name),
             format!("publish on {}", first.name),
         ),
         (format!("curl {}/v1/members", first.url), "the same over HTTP".to_owned()),
         (
-            "purlin run web -- sleep 1000".to_owned(),
+            format!("{purlin} run web -- sleep 1000"),
             "keep a command running on some node".to_owned(),
         ),
+        (format!("purlin join {}", first.url), "add a node".to_owned()),
     ];
     if let Some(second) = nodes.get(1) {
         hints.push((
@@ -103,7 +119,7 @@ pub(super) fn tell(layout: &Layout, pids: &[u32], took: Duration, output: &mut O
             "and bring it back".to_owned(),
         ));
         hints.push((
-            format!("purlin drain {}", last.name),
+            format!("{purlin} drain {}", last.name),
             format!("let {} leave in peace", last.name),
         ));
     }

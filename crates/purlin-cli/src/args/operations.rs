@@ -1,0 +1,150 @@
+//! The arguments of `backup`, `restore`, `join`, `forget` and `context`.
+
+use std::{net::SocketAddr, path::PathBuf};
+
+use clap::{Args, Subcommand};
+
+use super::{LogArgs, key_value};
+use crate::files::Secret;
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  purlin backup monday.purlin
+  purlin backup monday.purlin --passphrase-file /etc/purlin/backup.pass
+  purlin restore monday.purlin --check           verify the file
+
+The cluster keeps serving. All keys are read at one revision, which needs a majority.
+Not included: locks, leases and their keys, programs with --restart never, caches, ephemeral
+values and certificates. The file has mode 600 and appears only when it is complete.
+Needs the token.")]
+pub(crate) struct BackupArgs {
+    /// File to write; an earlier backup at this path is replaced
+    pub(crate) file: PathBuf,
+    /// Encrypt with the passphrase in the first line of this file (/dev/stdin for a pipe)
+    #[arg(long, value_name = "FILE")]
+    pub(crate) passphrase_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  purlin restore monday.purlin --check           verify the file; needs no cluster
+  purlin --cluster new restore monday.purlin
+  purlin --cluster staging restore monday.purlin --skip-programs
+  purlin restore monday.purlin --overwrite       complete an interrupted restore
+
+The whole file is verified before anything is written. Programs start last, so stop the original
+cluster first. Revisions, fencing tokens and sequences continue above their values in the backup.
+Exit code 1: nothing was written. 3: the restore is incomplete; repeat it with --overwrite.
+Needs the token.")]
+pub(crate) struct RestoreArgs {
+    /// File written by `purlin backup`
+    pub(crate) file: PathBuf,
+    /// Decrypt with the passphrase in the first line of this file (/dev/stdin for a pipe)
+    #[arg(long, value_name = "FILE")]
+    pub(crate) passphrase_file: Option<PathBuf>,
+    /// Only verify the file and print what it contains
+    #[arg(long, conflicts_with_all = ["overwrite", "skip_programs"])]
+    pub(crate) check: bool,
+    /// Accept a cluster that has data: replace values of the same name and keep the others
+    #[arg(long)]
+    pub(crate) overwrite: bool,
+    /// Restore the data without starting the programs
+    #[arg(long)]
+    pub(crate) skip_programs: bool,
+    /// Numbers that each sequence skips; must cover those taken since the backup
+    #[arg(long, value_name = "N", default_value_t = 1_000_000)]
+    pub(crate) sequence_gap: u32,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  purlin join http://127.0.0.1:4900              a fourth node for `purlin up`
+  purlin join http://10.0.0.1:4900 --token-file admin.token --name n4 --data /var/lib/purlin
+
+Fetches a certificate, the gossip key, seeds and the cluster-wide settings, writes them to DIR,
+and runs the node in the foreground. The token is not sent, and the reply is encrypted.
+The contacted node needs tls.ca_dir; the nodes of `purlin up` have it.
+The new node is not a voter. Restart it with `purlin node --data DIR`.")]
+pub(crate) struct JoinArgs {
+    /// HTTP address of a member
+    pub(crate) url: String,
+    /// The admin token. Prefer --token-file: other users can read a command line
+    #[arg(long, allow_hyphen_values = true, value_parser = |text: &str| Ok::<_, String>(Secret::new(text)))]
+    pub(crate) token: Option<Secret>,
+    /// Name of the new node [default: the next unused name of n1, n2, ...]
+    #[arg(long)]
+    pub(crate) name: Option<String>,
+    /// Directory for configuration, keys and data [default: the node's name]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data: Option<PathBuf>,
+    /// Address for other nodes [default: the interface that reaches the member, and a free port]
+    #[arg(long, value_name = "ADDR")]
+    pub(crate) cluster_bind: Option<SocketAddr>,
+    /// Address of the API and console [default: chosen like --cluster-bind]
+    #[arg(long, value_name = "ADDR")]
+    pub(crate) http_bind: Option<SocketAddr>,
+    /// Failure domain of the new node
+    #[arg(long)]
+    pub(crate) zone: Option<String>,
+    /// Write any other configuration key
+    #[arg(long, value_name = "SECTION.KEY=VALUE", value_parser = key_value)]
+    pub(crate) set: Vec<(String, String)>,
+    /// Write the directory without running the node
+    #[arg(long)]
+    pub(crate) no_start: bool,
+    #[command(flatten)]
+    pub(crate) log: LogArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  purlin forget n3
+  purlin drain n3 --remove                       the equivalent for a running node
+
+Removes the member from its Raft groups and from every member list. A node without a vote takes
+over its vote, so let a replacement join first. Each group needs a majority; without one, see
+`purlin raft recover`. The member's certificate stays valid. Needs the token.")]
+pub(crate) struct ForgetArgs {
+    /// Member that is down or has left
+    pub(crate) member: String,
+}
+
+#[derive(Debug, Subcommand)]
+#[command(after_help = "\
+Examples:
+  purlin context add prod 10.0.0.1:4900 10.0.0.2:4900 --token-file prod.token
+  purlin --cluster prod status                   for one command
+  purlin context use prod                        for all later commands
+  purlin context list
+
+Every running `purlin up` is a context too. Without a selection, commands use the oldest.")]
+pub(crate) enum ContextCommand {
+    /// List the contexts and mark the selected one
+    List,
+    /// Save a cluster's URLs, and the path given by --token-file, under a name
+    Add {
+        /// Name for --cluster
+        name: String,
+        /// HTTP addresses of its nodes, in order of preference
+        #[arg(required = true, value_name = "URL")]
+        urls: Vec<String>,
+    },
+    /// Select the context for commands without --cluster
+    Use {
+        /// Context to select
+        #[arg(required_unless_present = "none")]
+        name: Option<String>,
+        /// Clear the selection
+        #[arg(long, conflicts_with = "name")]
+        none: bool,
+    },
+    /// Remove a saved context; the cluster is not affected
+    Remove {
+        /// Context to remove
+        name: String,
+    },
+}

@@ -1,0 +1,175 @@
+//! `purlin backup` and `purlin restore`.
+//!
+//! Both hold the whole backup in memory, as every node does with the same data. They validate all
+//! of it before they write anything.
+
+mod file;
+
+use std::{fmt::Display, fs, path::Path, time::Duration};
+
+use bytes::Bytes;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use purlin::{core::WallTime, net::certs::date};
+use purlin_server::backup::{Backup, BackupSummary, RestoreReport, RestoreRequest};
+use reqwest::Method;
+use serde_json::json;
+
+use crate::{
+    args::{BackupArgs, Global, RestoreArgs},
+    client::Client,
+    exit::{Done, Failure},
+    files::{self, Secret},
+    members::Members,
+    output::{Output, human_bytes},
+};
+
+/// How long a node may take to write one batch.
+const BATCH_WITHIN: Duration = Duration::from_secs(300);
+
+pub(crate) async fn backup(client: &Client, args: &BackupArgs, output: &mut Output) -> Done {
+    let path = args.file.display().to_string();
+    let unwritable = |error| Failure::NotDone(format!("cannot write {path}: {error}"));
+    let passphrase = read_passphrase(args.passphrase_file.as_deref())?;
+    file::check_destination(&args.file).map_err(unwritable)?;
+    let progress = progress_bar("{spinner} backing up  {bytes}  {elapsed}", output);
+    let download = async |node: &Client| node.download("/v1/backup", |n| progress.inc(n)).await;
+    let (_, contents) = on_node_with_all_data(client, download).await?;
+    let summary = Backup::parse(contents.clone()).map_err(Failure::not_done)?.summary;
+    let encoded = file::encode(&contents, passphrase.as_ref());
+    file::write(&args.file, &encoded).map_err(unwritable)?;
+    drop(progress);
+    let (bytes, encrypted) = (encoded.len() as u64, passphrase.is_some());
+    if output.is_json() {
+        return output
+            .json(&json!({ "file": path, "bytes": bytes, "encrypted": encrypted, "summary": summary }));
+    }
+    let encryption = if encrypted { "encrypted" } else { "not encrypted" };
+    print_summary(&format!("wrote {path} ({}, {encryption})", human_bytes(bytes)), &summary, output)
+}
+
+pub(crate) async fn restore(global: &Global, args: &RestoreArgs, output: &mut Output) -> Done {
+    let path = args.file.display().to_string();
+    let mut backup = read_backup(args)?;
+    if args.check {
+        return match output.is_json() {
+            true => output.json(&json!({ "file": path, "summary": backup.summary })),
+            false => print_summary(&format!("{path} is intact"), &backup.summary, output),
+        };
+    }
+    if args.skip_programs {
+        backup.programs.clear();
+        backup.summary.counts.programs = 0;
+    }
+    let request = RestoreRequest { summary: backup.summary.clone(), overwrite: args.overwrite };
+    let request = serde_json::to_vec(&request).expect("a request is plain data");
+    let begin = async |node: &Client| node.post::<RestoreReport>("/v1/restore", &*request).await;
+    let (node, _) = on_node_with_all_data(&Client::new(global)?, begin).await?;
+    let url = &node.endpoints()[0].url;
+    let incomplete = |reason: &str| {
+        Failure::Unknown(format!(
+            "the restore through {url} is incomplete: {reason}; fix the cause and repeat it with --overwrite"
+        ))
+    };
+    let batches = [backup.data, backup.programs].concat();
+    let RestoreReport { expired, failed_programs, .. } = upload(&node, batches, args, output)
+        .await
+        .map_err(|failure| incomplete(failure.text().unwrap_or_default()))?;
+    for (name, reason) in &failed_programs {
+        output.note(&format!("program {name}: {reason}"));
+    }
+    if !failed_programs.is_empty() {
+        return Err(incomplete("all data was written, but some programs did not start"));
+    }
+    if output.is_json() {
+        return output
+            .json(&json!({ "file": path, "url": url, "expired": expired, "summary": backup.summary }));
+    }
+    print_summary(&format!("restored {path} through {url}"), &backup.summary, output)?;
+    if expired > 0 {
+        output.line(&format!("records skipped because they have expired: {expired}"))?;
+    }
+    Ok(())
+}
+
+fn read_backup(args: &RestoreArgs) -> Result<Backup, Failure> {
+    let unusable = |error: &dyn Display| {
+        Failure::NotDone(format!("cannot use {}: {error}", args.file.display()))
+    };
+    let passphrase = read_passphrase(args.passphrase_file.as_deref())?;
+    let bytes = fs::read(&args.file).map_err(|error| unusable(&error))?;
+    let contents = file::decode(bytes, passphrase.as_ref()).map_err(|error| unusable(&error))?;
+    Backup::parse(contents).map_err(|error| unusable(&error))
+}
+
+fn read_passphrase(path: Option<&Path>) -> Result<Option<Secret>, Failure> {
+    let passphrase = path.map(files::read_token).transpose();
+    passphrase.map_err(|error| Failure::NotDone(format!("--passphrase-file: {error}")))
+}
+
+async fn upload(
+    node: &Client,
+    batches: Vec<Bytes>,
+    args: &RestoreArgs,
+    output: &Output,
+) -> Result<RestoreReport, Failure> {
+    let progress = progress_bar("{spinner} restoring  {bar:30} {percent}%  {elapsed}", output);
+    progress.set_length(batches.len() as u64);
+    let path = format!("/v1/restore/records?sequence_gap={}", args.sequence_gap);
+    let mut total = RestoreReport::default();
+    for batch in batches {
+        let report: RestoreReport = node.send_within(Method::POST, &path, batch, BATCH_WITHIN).await?;
+        total.expired += report.expired;
+        total.failed_programs.extend(report.failed_programs);
+        progress.inc(1);
+    }
+    Ok(total)
+}
+
+/// Sends `request` to the contacted node or, if that stores only part of the data, to the other
+/// members in turn. Returns a client for the node that accepted it, and the response.
+async fn on_node_with_all_data<T>(
+    client: &Client,
+    request: impl AsyncFn(&Client) -> Result<T, Failure>,
+) -> Result<(Client, T), Failure> {
+    let first = client.pinned().await?;
+    let refusal = match request(&first).await {
+        Err(failure) if failure.word() == "partial_node" => failure,
+        result => return Ok((first, result?)),
+    };
+    for node in Members::of(&first).await?.members.iter().filter_map(|it| it.client(client)) {
+        match request(&node).await {
+            Err(failure) if matches!(failure.word(), "partial_node" | "unreachable") => {}
+            result => return Ok((node, result?)),
+        }
+    }
+    Err(refusal)
+}
+
+/// Creates a progress bar that draws only on a terminal and disappears when it is dropped.
+fn progress_bar(template: &'static str, output: &Output) -> ProgressBar {
+    if output.is_json() {
+        return ProgressBar::hidden();
+    }
+    let style = ProgressStyle::with_template(template).expect("the template is a valid constant");
+    let bar = ProgressBar::no_length().with_style(style).with_finish(ProgressFinish::AndClear);
+    bar.enable_steady_tick(Duration::from_millis(100));
+    bar
+}
+
+fn print_summary(headline: &str, summary: &BackupSummary, output: &mut Output) -> Done {
+    let BackupSummary { cluster, node, revision, counts, .. } = summary;
+    let taken = date(WallTime::from_millis(summary.taken_at_ms));
+    output.line(&format!("{headline}: {counts}"))?;
+    output.line(&format!("taken {taken} on {node} of cluster {cluster}, at revision {revision}"))?;
+    if summary.omitted_leased_keys > 0 {
+        output.line(&format!("leased keys not included: {}", summary.omitted_leased_keys))?;
+    }
+    for (kind, names) in
+        [("run-once programs", &summary.omitted_programs), ("Raft groups", &summary.omitted_groups)]
+    {
+        if !names.is_empty() {
+            output.line(&format!("{kind} not included: {}", names.join(", ")))?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,116 @@
+//! `purlin forget`: removes a member permanently. `purlin drain --remove` uses the same steps.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use purlin_server::shapes::{ForgottenReport, RetireReport};
+use reqwest::Method;
+use serde_json::json;
+
+use crate::{
+    args::ForgetArgs,
+    client::{Client, segment},
+    exit::{Done, Failure},
+    members::Members,
+    output::Output,
+};
+
+/// How long a node may take to change its groups. New voters may need snapshots first.
+const RETIRE_WITHIN: Duration = Duration::from_secs(600);
+
+/// The new voters of each changed group.
+pub(crate) type VotersByGroup = BTreeMap<String, Vec<String>>;
+
+pub(crate) async fn forget(client: &Client, args: &ForgetArgs, output: &mut Output) -> Done {
+    let (name, client) = (&args.member, &client.pinned().await?);
+    let members = Members::of(client).await?;
+    let member = members.find(name);
+    if let Some(member) = member.filter(|member| member.is_reachable()) {
+        let text = format!(
+            "{name} is {}, not down: remove a running node with `purlin drain {name} --remove`",
+            member.state
+        );
+        return Err(Failure::Refused { code: "not_down".to_owned(), text });
+    }
+    // A voter that has been down for long is no longer listed, but it still has its vote.
+    let voters = retire(client, &members, name, output).await?;
+    if member.is_none() && voters.is_empty() {
+        return Err(members.no_such_member(name));
+    }
+    let ForgottenReport { confirmed, unconfirmed, .. } = unlist(client, name, output).await?;
+    if output.is_json() {
+        return output.json(
+            &json!({ "node": name, "voters": voters, "confirmed": confirmed, "unconfirmed": unconfirmed }),
+        );
+    }
+    output.line(&format!("{name} is no longer a member"))
+}
+
+/// Removes `name` from all Raft groups, and prints their new voters.
+pub(crate) async fn retire(
+    client: &Client,
+    members: &Members,
+    name: &str,
+    output: &mut Output,
+) -> Result<VotersByGroup, Failure> {
+    if !output.is_json() {
+        output.note(&format!("removing {name} from its Raft groups"));
+    }
+    let path = format!("/v1/members/{}/retire", segment(name));
+    let (mut node, mut contacted, mut voters) = (client.clone(), BTreeSet::new(), BTreeMap::new());
+    let failure = loop {
+        let report: RetireReport = match node.send_within(Method::POST, &path, [], RETIRE_WITHIN).await {
+            Ok(report) => report,
+            Err(failure) => break failure,
+        };
+        print_voters(&report.voters, output)?;
+        voters.extend(report.voters);
+        let Some((group, leader)) = report.remaining.into_iter().next() else { return Ok(voters) };
+        match members.find(&leader).and_then(|member| member.client(client)) {
+            Some(next) if contacted.insert(leader.clone()) => node = next,
+            _ => break Failure::NotDone(format!("cannot reach {leader}, the leader of group {group}")),
+        }
+    };
+    Err(if voters.is_empty() { failure } else { incomplete(name, &failure) })
+}
+
+/// Removes the retired member `name` from all member lists.
+pub(crate) async fn unlist(
+    client: &Client,
+    name: &str,
+    output: &mut Output,
+) -> Result<ForgottenReport, Failure> {
+    let report = match client.post(&format!("/v1/members/{}/forget", segment(name)), []).await {
+        Err(failure) if failure.word() == "no_member" => ForgottenReport::default(),
+        result => result.map_err(|failure| incomplete(name, &failure))?,
+    };
+    for (member, reason) in &report.unconfirmed {
+        output.note(&format!("{member} may still list {name}: {reason}"));
+    }
+    Ok(report)
+}
+
+/// Reports a failure that followed a successful step of the removal.
+pub(crate) fn incomplete(name: &str, failure: &Failure) -> Failure {
+    Failure::Unknown(format!(
+        "{name} is only partly removed: {}; repeat the command, or run `purlin forget {name}` if it has stopped",
+        failure.text().unwrap_or_default()
+    ))
+}
+
+fn print_voters(groups: &VotersByGroup, output: &mut Output) -> Done {
+    for (group, voters) in groups {
+        if !output.is_json() {
+            output.line(&format!("voters of group {group}: {}", voters.join(", ")))?;
+            output.flush()?;
+        }
+        if voters.len() < 3 {
+            output.note(&format!(
+                "group {group} cannot survive the loss of a voter: add nodes, then run `purlin raft members {group} --spread 3`"
+            ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,192 @@
+//! `purlin join`: fetches a new node's credentials from a member and writes its directory.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket},
+    path::{Path, PathBuf},
+};
+
+use purlin::{Sources, config::Origin, core::NodeName};
+use purlin_server::{
+    Token,
+    join::{JoinAttempt, JoinGrant},
+};
+use serde_json::json;
+
+use crate::{
+    args::{ConfigArgs, Global, JoinArgs, NodeArgs},
+    client::{Client, Endpoint},
+    exit::{Done, Failure},
+    files::{self, Access, Secret},
+    output::Output,
+};
+
+const CONFIG_FILE: &str = "purlin.toml";
+/// The first line of the configuration. It marks a directory that a repeated `join` may start.
+const CONFIG_HEADER: &str = "# Written by `purlin join`. Edits are kept.\n";
+/// The configuration keys that name credential files, with the file names.
+const CREDENTIALS: [(&str, &str); 5] = [
+    ("tls.ca", "ca.pem"),
+    ("tls.cert", "node.pem"),
+    ("tls.key", "node.key"),
+    ("gossip.key_file", "gossip.key"),
+    ("http.token_file", "admin.token"),
+];
+/// The number of seeds written. One reachable seed is enough to find all members.
+const SEEDS_MAX: usize = 16;
+/// The number of ports tried for each listener.
+const PORTS_TRIED: usize = 200;
+
+/// Prepares the node's directory, unless an earlier `join` did. Returns the arguments to run it.
+pub(crate) async fn prepare(
+    global: &Global,
+    args: &JoinArgs,
+    output: &mut Output,
+) -> Result<NodeArgs, Failure> {
+    args.name.as_deref().map(parse_name).transpose()?;
+    let dir = match args.data.clone().or_else(|| args.name.as_ref().map(PathBuf::from)) {
+        Some(dir) if has_joined(&dir) => {
+            output.note(&format!("{} has joined before: using its {CONFIG_FILE}", dir.display()));
+            dir
+        }
+        dir => {
+            let (grant, token) = fetch_grant(global, args).await?;
+            let name = parse_name(&grant.name)?;
+            let dir = dir.unwrap_or_else(|| name.as_str().into());
+            write_directory(&dir, &grant, &token, &configuration(&grant, args)?)?;
+            dir
+        }
+    };
+    let config = Sources::new().file(dir.join(CONFIG_FILE)).load().map_err(Failure::not_done)?;
+    let (name, cluster) = (config.node.name.as_str(), config.cluster.name.as_str());
+    let (path, url) = (dir.display().to_string(), format!("http://{}", config.http.bind));
+    if args.name.as_ref().is_some_and(|wanted| !wanted.eq_ignore_ascii_case(name)) {
+        return Err(Failure::NotDone(format!("{path} belongs to {name}: choose another --data")));
+    }
+    if output.is_json() {
+        output.json(&json!({ "node": name, "cluster": cluster, "dir": path, "url": url }))?;
+    } else {
+        output.line(&format!("{name} is set up for cluster {cluster}, with its API at {url}"))?;
+        output.line(&format!("to start it later: purlin node --data {path}"))?;
+    }
+    output.flush()?;
+    let config = ConfigArgs { data: Some(dir), ..ConfigArgs::default() };
+    Ok(NodeArgs { config, log: args.log.clone(), stop_with_stdin: false })
+}
+
+fn parse_name(name: &str) -> Result<NodeName, Failure> {
+    NodeName::parse(name).map_err(|error| Failure::Usage(error.to_string()))
+}
+
+fn has_joined(dir: &Path) -> bool {
+    files::read_text(&dir.join(CONFIG_FILE)).is_ok_and(|text| text.starts_with(CONFIG_HEADER))
+}
+
+/// Runs the join exchange. Returns the grant and the token that obtained it.
+async fn fetch_grant(global: &Global, args: &JoinArgs) -> Result<(JoinGrant, Secret), Failure> {
+    let member = Client::new(&Global { node: Some(args.url.clone()), ..global.clone() })?;
+    let Endpoint { url, token } = member.endpoints()[0].clone();
+    let secret = args.token.clone().or(token).ok_or_else(|| {
+        Failure::Usage("joining needs the admin token: pass --token-file or --token".to_owned())
+    })?;
+    let token = Token::new(secret.reveal()).map_err(|error| Failure::Usage(error.to_string()))?;
+    let attempt = JoinAttempt::new(token, args.name.clone()).map_err(Failure::not_done)?;
+    let body = serde_json::to_vec(attempt.request()).expect("a request is plain data");
+    // This client has no token, so it sends no `Authorization` header.
+    let reply = match Client::of(vec![Endpoint { url, token: None }])?.post("/v1/join", body).await {
+        // A lost grant changes nothing in the cluster.
+        Err(Failure::Unknown(_)) => Err(Failure::not_done("no valid reply arrived: check the URL")),
+        reply => reply,
+    }?;
+    Ok((attempt.open(&reply).map_err(Failure::not_done)?, secret))
+}
+
+/// Builds and validates the text of the configuration file.
+fn configuration(grant: &JoinGrant, args: &JoinArgs) -> Result<String, Failure> {
+    let mut taken = [&grant.seeds[..], &grant.http_addrs].concat();
+    taken.extend(args.http_bind);
+    let mut choose = |flag: &str, given: Option<SocketAddr>, members: &[SocketAddr]| {
+        let address = given.or_else(|| free_address(*members.first()?, &taken));
+        taken.extend(address);
+        address.ok_or_else(|| Failure::NotDone(format!("cannot choose an address: pass {flag}")))
+    };
+    let cluster_bind = choose("--cluster-bind", args.cluster_bind, &grant.seeds)?.to_string();
+    let http_bind = choose("--http-bind", args.http_bind, &grant.http_addrs)?.to_string();
+    let own = [
+        ("node.name", grant.name.as_str()),
+        ("node.data_dir", "data"),
+        ("cluster.bind", &cluster_bind),
+        ("http.bind", &http_bind),
+    ];
+    let zone = args.zone.as_deref().map(|zone| ("node.zone", zone));
+    let mut settings = grant.settings.clone();
+    for (key, value) in own.into_iter().chain(CREDENTIALS).chain(zone) {
+        settings.insert(key.to_owned(), toml::Value::from(value).to_string());
+    }
+    let seeds: Vec<_> = grant.seeds.iter().take(SEEDS_MAX).map(ToString::to_string).collect();
+    settings.insert("cluster.seeds".to_owned(), toml::Value::from(seeds).to_string());
+    let mut sources = Sources::new().text(render(&settings));
+    for (key, value) in &args.set {
+        sources = sources.set(key, value, "--set");
+    }
+    let config = sources.load().map_err(Failure::not_done)?;
+    let overrides = config.shown().into_iter().filter(|it| it.origin == Origin::Flag("--set".into()));
+    settings.extend(overrides.filter_map(|it| Some((it.key.path(), it.value?))));
+    Ok(render(&settings))
+}
+
+/// Renders a map from `section.key` to TOML values as a configuration file.
+fn render(settings: &BTreeMap<String, String>) -> String {
+    let (mut text, mut current) = (CONFIG_HEADER.to_owned(), "");
+    for (path, value) in settings {
+        let (section, key) = path.split_once('.').unwrap_or(("", path));
+        if std::mem::replace(&mut current, section) != section {
+            text.push_str(&format!("\n[{section}]\n"));
+        }
+        text.push_str(&format!("{key} = {value}\n"));
+    }
+    text
+}
+
+/// Finds a free address on the interface that reaches `member`, from the member's port upwards.
+fn free_address(member: SocketAddr, taken: &[SocketAddr]) -> Option<SocketAddr> {
+    let any: IpAddr = match member {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    // Connecting a UDP socket selects the route without sending anything.
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    let ip = socket.connect(member).and_then(|()| socket.local_addr()).ok()?.ip();
+    (member.port()..=u16::MAX)
+        .take(PORTS_TRIED)
+        .map(|port| SocketAddr::new(ip, port))
+        .filter(|address| !taken.contains(address))
+        .find(|address| TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok())
+}
+
+fn write_directory(dir: &Path, grant: &JoinGrant, token: &Secret, config: &str) -> Done {
+    let token = format!("{}\n", token.reveal().trim());
+    let contents = [&grant.ca_pem, &grant.certificate_pem, &grant.key_pem, &grant.gossip_keys, &token];
+    let names = CREDENTIALS.map(|(_, name)| name);
+    // The configuration comes last, because it marks the directory as complete.
+    let new_files: Vec<_> = std::iter::zip(names, contents.map(String::as_str))
+        .chain([(CONFIG_FILE, config)])
+        .map(|(name, text)| (dir.join(name), text))
+        .filter(|(path, text)| !files::read_text(path).is_ok_and(|old| old.trim() == text.trim()))
+        .collect();
+    let data = dir.join("data");
+    if let Some(path) = new_files.iter().map(|(path, _)| path).chain([&data]).find(|it| it.exists()) {
+        let path = path.display();
+        return Err(Failure::NotDone(format!("{path} exists: choose an empty directory with --data")));
+    }
+    let write = || -> io::Result<()> {
+        files::private_dir(dir)?;
+        new_files.iter().try_for_each(|(path, text)| files::write(path, text.as_bytes(), Access::Private))
+    };
+    write().map_err(|error| {
+        // Leftover files would block the next attempt.
+        new_files.iter().for_each(|(path, _)| drop(std::fs::remove_file(path)));
+        Failure::NotDone(format!("cannot write to {}: {error}", dir.display()))
+    })
+}

@@ -1,0 +1,261 @@
+//! Encodes and validates the frames of a backup. Backup files store these bytes, so they are fixed.
+
+use std::{collections::BTreeMap, fmt};
+
+use bytes::{Buf as _, Bytes};
+use purlin::dist::{exec::programs::StoredSpec, supervisor::placement::Wish};
+use purlin_replica::ExportedEntry;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The size at which a batch of records is full.
+pub(super) const BATCH_BYTES: usize = 1 << 20;
+/// The number of records at which a batch is full.
+const BATCH_RECORDS: usize = 1_000;
+/// The largest batch that a node accepts. One record holds a whole CRDT collection.
+pub(crate) const BATCH_BYTES_MAX: usize = 1 << 30;
+
+/// The origin and the contents of a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct BackupSummary {
+    /// The name of the cluster.
+    pub cluster: String,
+    /// The node that took the backup.
+    pub node: String,
+    /// When the backup was taken, in Unix milliseconds.
+    pub taken_at_ms: u64,
+    /// The revision at which all keys were read.
+    pub revision: u64,
+    /// An upper bound of the fencing tokens granted before the backup.
+    pub fencing_token: u64,
+    /// The number of records of each kind.
+    pub counts: BackupCounts,
+    /// The number of keys omitted because they end with a lease.
+    pub omitted_leased_keys: u64,
+    /// The programs omitted because they must run only once.
+    pub omitted_programs: Vec<String>,
+    /// The application's own Raft groups, which a backup does not contain.
+    pub omitted_groups: Vec<String>,
+}
+
+/// The number of records of each kind.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct BackupCounts {
+    /// Keys of the key-value store.
+    pub keys: u64,
+    /// Sequences of unique numbers.
+    pub sequences: u64,
+    /// Named counters, sets, maps, registers, switches and texts.
+    pub crdts: u64,
+    /// Flag definitions, kill switches and audit entries.
+    pub flag_records: u64,
+    /// Supervised programs.
+    pub programs: u64,
+}
+
+impl BackupCounts {
+    pub(super) fn add(&mut self, record: &Record) {
+        *match record {
+            Record::Key { .. } => &mut self.keys,
+            Record::Sequence { .. } => &mut self.sequences,
+            Record::Crdt(_) => &mut self.crdts,
+            Record::Flag(_) => &mut self.flag_records,
+            Record::Program { .. } => &mut self.programs,
+        } += 1;
+    }
+}
+
+impl fmt::Display for BackupCounts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let counts = [
+            (self.keys, "key"),
+            (self.sequences, "sequence"),
+            (self.crdts, "CRDT"),
+            (self.flag_records, "flag record"),
+            (self.programs, "program"),
+        ];
+        let parts: Vec<_> = counts
+            .into_iter()
+            .filter(|(count, _)| *count > 0)
+            .map(|(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }))
+            .collect();
+        if parts.is_empty() { f.write_str("no data") } else { f.write_str(&parts.join(", ")) }
+    }
+}
+
+/// Body of `POST /v1/restore`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RestoreRequest {
+    /// The first frame of the backup.
+    pub summary: BackupSummary,
+    /// Whether to accept a cluster that already has data.
+    #[serde(default)]
+    pub overwrite: bool,
+}
+
+/// The records that a restore request did not write.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct RestoreReport {
+    /// The number of records whose time to live has ended since the backup.
+    pub expired: u64,
+    /// The programs that are not known to have started, each with the reason.
+    pub failed_programs: BTreeMap<String, String>,
+}
+
+/// One item of a backup. Add variants at the end, and never change an existing one.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Record {
+    Key { key: String, value: Bytes, expires_at_ms: Option<u64> },
+    Sequence { name: String, last: u64 },
+    Crdt(ExportedEntry),
+    Flag(ExportedEntry),
+    Program { name: String, spec: Box<StoredSpec>, constraints: Box<Wish> },
+}
+
+/// Why bytes are not a complete backup.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum FormatError {
+    /// The bytes end inside a frame.
+    #[error("the backup is truncated")]
+    Truncated,
+    /// A frame cannot be decoded.
+    #[error("a record is damaged or was written by a newer release: {0}")]
+    Undecodable(String),
+    /// A record is too large to be restored.
+    #[error("record of {0} bytes exceeds limit {max}", max = BATCH_BYTES_MAX - 2 * BATCH_BYTES)]
+    TooLarge(usize),
+    /// The records do not match the summary.
+    #[error("the backup is incomplete: expected {expected}, found {found}")]
+    Incomplete {
+        /// The counts in the summary.
+        expected: BackupCounts,
+        /// The counts of the records.
+        found: BackupCounts,
+    },
+}
+
+/// A validated backup, divided into bodies for `POST /v1/restore/records`.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Backup {
+    /// The origin and the contents.
+    pub summary: BackupSummary,
+    /// Batches of keys, sequences, CRDTs and flags.
+    pub data: Vec<Bytes>,
+    /// One batch per program. Restore them last, so that the programs find their data.
+    pub programs: Vec<Bytes>,
+}
+
+impl Backup {
+    /// Decodes every record of `bytes` and checks that none is missing.
+    ///
+    /// # Errors
+    /// [`FormatError`].
+    pub fn parse(mut bytes: Bytes) -> Result<Self, FormatError> {
+        let summary = serde_json::from_slice(&take_frame(&mut bytes)?).map_err(undecodable)?;
+        let mut backup = Self { summary, data: Vec::new(), programs: Vec::new() };
+        let (mut unbatched, mut records, mut found) = (bytes.clone(), 0, BackupCounts::default());
+        while !bytes.is_empty() {
+            let start = unbatched.len() - bytes.len();
+            let record = take_record(&mut bytes)?;
+            let end = unbatched.len() - bytes.len();
+            found.add(&record);
+            records += 1;
+            if matches!(record, Record::Program { .. }) {
+                backup.data.extend((start > 0).then(|| unbatched.split_to(start)));
+                backup.programs.push(unbatched.split_to(end - start));
+                records = 0;
+            } else if end >= BATCH_BYTES || records == BATCH_RECORDS || bytes.is_empty() {
+                backup.data.push(unbatched.split_to(end));
+                records = 0;
+            }
+        }
+        let expected = backup.summary.counts;
+        if found == expected { Ok(backup) } else { Err(FormatError::Incomplete { expected, found }) }
+    }
+}
+
+/// Encodes a backup lazily, in chunks of about [`BATCH_BYTES`].
+pub(super) fn encode(
+    summary: &BackupSummary,
+    records: Vec<Record>,
+) -> impl Iterator<Item = Vec<u8>> + use<> {
+    let (mut chunk, mut records) = (Vec::new(), records.into_iter());
+    put_frame(&serde_json::to_vec(summary).expect("a summary is plain data"), &mut chunk);
+    std::iter::from_fn(move || {
+        while chunk.len() < BATCH_BYTES
+            && let Some(record) = records.next()
+        {
+            put_frame(&postcard::to_stdvec(&record).expect("a record is plain data"), &mut chunk);
+        }
+        (!chunk.is_empty()).then(|| std::mem::take(&mut chunk))
+    })
+}
+
+/// Decodes a batch of records.
+pub(crate) fn decode_records(mut batch: Bytes) -> Result<Vec<Record>, FormatError> {
+    std::iter::from_fn(|| (!batch.is_empty()).then(|| take_record(&mut batch))).collect()
+}
+
+fn put_frame(frame: &[u8], into: &mut Vec<u8>) {
+    // The reader refuses a saturated length as too large.
+    into.extend(u32::try_from(frame.len()).unwrap_or(u32::MAX).to_le_bytes());
+    into.extend(frame);
+}
+
+fn take_frame(bytes: &mut Bytes) -> Result<Bytes, FormatError> {
+    match bytes.try_get_u32_le().map_err(|_short| FormatError::Truncated)? as usize {
+        length if length > bytes.len() => Err(FormatError::Truncated),
+        length if length > BATCH_BYTES_MAX - 2 * BATCH_BYTES => Err(FormatError::TooLarge(length)),
+        length => Ok(bytes.split_to(length)),
+    }
+}
+
+fn take_record(bytes: &mut Bytes) -> Result<Record, FormatError> {
+    postcard::from_bytes(&take_frame(bytes)?).map_err(undecodable)
+}
+
+fn undecodable(error: impl fmt::Display) -> FormatError {
+    FormatError::Undecodable(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use purlin::dist::exec::ExecSpec;
+
+    use super::*;
+
+    /// Encodes a backup of `sequences` sequences and one program.
+    fn encoded(sequences: u64) -> Bytes {
+        let sequence = |last| Record::Sequence { name: format!("s{last}"), last };
+        let spec = Box::new(StoredSpec::V1(ExecSpec::new("true")));
+        let program = Record::Program { name: "p".to_owned(), spec, constraints: Box::default() };
+        let records: Vec<_> = (0..sequences).map(sequence).chain([program]).collect();
+        let mut summary = BackupSummary::default();
+        records.iter().for_each(|record| summary.counts.add(record));
+        encode(&summary, records).flatten().collect()
+    }
+
+    #[test]
+    fn every_record_is_in_exactly_one_batch() {
+        let backup = Backup::parse(encoded(2_500)).unwrap();
+        let sizes = |batches: Vec<Bytes>| -> Vec<usize> {
+            batches.into_iter().map(|batch| decode_records(batch).unwrap().len()).collect()
+        };
+        assert_eq!(sizes(backup.data), [1_000, 1_000, 500]);
+        assert_eq!(sizes(backup.programs), [1]);
+    }
+
+    #[test]
+    fn a_stream_truncated_at_any_byte_is_refused() {
+        let whole = encoded(3);
+        for length in 0..whole.len() {
+            Backup::parse(whole.slice(..length)).unwrap_err();
+        }
+    }
+}

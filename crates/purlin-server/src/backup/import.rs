@@ -1,0 +1,181 @@
+//! Writes the records of a backup into a running cluster. Every step can be repeated.
+
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use purlin::{
+    agreement::{
+        CommandError,
+        client::{AskError, Coordinator},
+        coordination::{Operation, Txn, limits},
+    },
+    dist::exec::programs::StoredSpec,
+};
+use purlin_replica::{ExportedEntry, ReplicaSet};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    export::{Snapshot, read_machine},
+    format::{BATCH_BYTES, BackupCounts, BackupSummary, Record, RestoreReport, RestoreRequest},
+};
+use crate::{
+    coordination::{ask_refused, kv_refused},
+    host::Host,
+    problem::Problem,
+    state,
+};
+
+/// How far revisions and fencing tokens jump, to pass those issued after the backup was taken.
+const COUNTER_GAP: u64 = 1 << 32;
+/// The largest revision or token accepted from a backup. It keeps the counters from overflowing.
+const COUNTER_MAX: u64 = 1 << 62;
+/// The timeout of one Raft command.
+const COMMAND_WITHIN: Duration = Duration::from_secs(30);
+/// How long a batch waits for other replicas. They catch up later if it does not suffice.
+const REPLICATE_WITHIN: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The number of sequences that are raised concurrently.
+const SEQUENCES_IN_FLIGHT: usize = 32;
+
+/// Checks that the cluster can take the backup, then raises its revision and fencing tokens.
+pub(crate) async fn begin(host: &Host, request: &RestoreRequest) -> Result<(), Problem> {
+    let refuse = |code, detail: String| {
+        Err(Problem::new(StatusCode::CONFLICT, code, "The cluster cannot take the backup", detail))
+    };
+    let summary = &request.summary;
+    let highest = summary.revision.max(summary.fencing_token);
+    if highest > COUNTER_MAX {
+        let detail = format!("revision or fencing token {highest} exceeds limit {COUNTER_MAX}");
+        return Err(Problem::bad_input("summary", &highest.to_string(), "at most 2^62", detail));
+    }
+    let existing = Snapshot::take(host).await?.summary.counts;
+    if existing != BackupCounts::default() && !request.overwrite {
+        let advice = "restore into a new cluster, or pass --overwrite";
+        return refuse("not_empty", format!("the cluster already has {existing}: {advice}"));
+    }
+    if summary.counts.programs > 0 && host.programs().hosts().is_empty() {
+        let advice = "set exec.enabled, or pass --skip-programs";
+        return refuse("no_program_host", format!("no node can run the programs: {advice}"));
+    }
+    match coordinator(host) {
+        Ok(coordinator) => advance(&coordinator, summary, host.wall().as_millis()).await,
+        Err(_) if summary.counts.keys == 0 && summary.counts.sequences == 0 => Ok(()),
+        Err(_) => refuse("raft_off", "the backup has keys or sequences: set raft.voters".into()),
+    }
+}
+
+async fn advance(
+    coordinator: &Coordinator,
+    summary: &BackupSummary,
+    now_ms: u64,
+) -> Result<(), Problem> {
+    // The clock orders the tokens of clusters that are restored from the same backup in turn.
+    let token = (summary.fencing_token + COUNTER_GAP).max(now_ms.saturating_mul(1_000));
+    let deadline = Instant::now() + COMMAND_WITHIN;
+    loop {
+        match coordinator.advance(token, summary.revision + COUNTER_GAP).await {
+            // A new group takes a moment to adopt the newest machine version.
+            Err(AskError::Command(CommandError::TooNew { .. })) if Instant::now() < deadline => {
+                sleep(10 * POLL_INTERVAL).await;
+            }
+            result => return result.map_err(|error| ask_refused(&error)),
+        }
+    }
+}
+
+/// Writes `records` durably. After an error, some of them may have been written.
+pub(crate) async fn write(
+    host: &Host,
+    records: Vec<Record>,
+    sequence_gap: u64,
+) -> Result<RestoreReport, Problem> {
+    let (mut report, now_ms) = (RestoreReport::default(), host.wall().as_millis());
+    let (mut puts, mut sequences) = (Vec::new(), Vec::new());
+    let (mut crdts, mut flags, mut programs) = (Vec::new(), Vec::new(), Vec::new());
+    for record in records {
+        match record {
+            Record::Key { expires_at_ms: Some(at), .. } if at <= now_ms => report.expired += 1,
+            Record::Key { key, value, expires_at_ms } => {
+                let (min, max) = limits::TTL_MS;
+                let ttl_ms = expires_at_ms.map(|at| (at - now_ms).clamp(min, max));
+                puts.push((value.len(), Operation::Put { key, value, ttl_ms, lease: None }));
+            }
+            Record::Sequence { name, last } => sequences.push((name, last)),
+            Record::Crdt(entry) => crdts.push(entry),
+            Record::Flag(entry) => flags.push(entry),
+            Record::Program { name, spec, constraints } => programs.push((name, spec, constraints)),
+        }
+    }
+    put_keys(host, puts).await?;
+    stream::iter(sequences)
+        .map(|(name, last)| raise_sequence(host, name, last.saturating_add(sequence_gap)))
+        .buffer_unordered(SEQUENCES_IN_FLIGHT)
+        .try_collect::<()>()
+        .await?;
+    report.expired += import_entries(host.crdt(), crdts).await?;
+    report.expired += import_entries(host.flags().set(), flags).await?;
+    for (name, spec, constraints) in programs {
+        let StoredSpec::V1(spec) = *spec;
+        if let Err(error) = host.programs().run(&name, spec, *constraints).await {
+            report.failed_programs.insert(name, error.to_string());
+        }
+    }
+    Ok(report)
+}
+
+fn coordinator(host: &Host) -> Result<Coordinator, Problem> {
+    Ok(host.coordinator()?.within(COMMAND_WITHIN))
+}
+
+/// Runs `puts`, each given with the size of its value, in as few transactions as the limits allow.
+async fn put_keys(host: &Host, puts: Vec<(usize, Operation)>) -> Result<(), Problem> {
+    let mut puts = puts.into_iter();
+    while puts.len() > 0 {
+        let (mut txn, mut txn_bytes) = (Txn::default(), 0);
+        while txn.then.len() < limits::TXN_PARTS_MAX
+            && txn_bytes < BATCH_BYTES
+            && let Some((bytes, put)) = puts.next()
+        {
+            txn_bytes += bytes;
+            txn.then.push(put);
+        }
+        coordinator(host)?.kv().txn(txn).await.map_err(|error| kv_refused(&error))?;
+    }
+    Ok(())
+}
+
+/// Takes numbers from the sequence `name` until it has reached `target`.
+async fn raise_sequence(host: &Host, name: String, target: u64) -> Result<(), Problem> {
+    let sequence = coordinator(host)?.sequence(&name);
+    let last = read_machine(host.node(), |machine| machine.last_of(&name)).await?;
+    let mut last = last.flatten().unwrap_or(0);
+    while last < target {
+        let taken = sequence.take((target - last).min(limits::NUMBERS_MAX)).await;
+        last = *taken.map_err(|error| ask_refused(&error))?.end();
+    }
+    Ok(())
+}
+
+/// Imports `entries` and waits until they are on disk. Returns how many had expired.
+async fn import_entries(set: &ReplicaSet, entries: Vec<ExportedEntry>) -> Result<u64, Problem> {
+    if entries.is_empty() {
+        return Ok(0);
+    }
+    let target = set.clone();
+    let import = tokio::task::spawn_blocking(move || {
+        let expired = |entry| target.import(entry).map(|is_live| u64::from(!is_live));
+        entries.iter().map(expired).sum::<Result<u64, _>>()
+    });
+    let imported = import.await.expect("the importing task is never aborted");
+    let expired = imported.map_err(|error| state::refused(&error))?;
+    set.persisted().await.map_err(|error| {
+        let title = "The restored data is not on disk";
+        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "not_persisted", title, error.to_string())
+    })?;
+    let deadline = Instant::now() + REPLICATE_WITHIN;
+    while set.status().lag.iter().any(|lag| lag.writes > 0) && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(expired)
+}

@@ -1,0 +1,103 @@
+//! Names a new node and issues its credentials.
+
+use std::{collections::BTreeMap, fmt::Display, path::Path, sync::Arc, time::Duration};
+
+use axum::http::StatusCode;
+use parking_lot::Mutex;
+use purlin::{Config, Node, config::Origin};
+use purlin_core::{NodeName, text};
+use purlin_net::{Authority, certs::NODE_VALID_FOR};
+
+use super::exchange::JoinGrant;
+use crate::problem::Problem;
+
+/// The configuration sections and keys that a new node copies from the issuing member.
+const INHERITED: [&str; 9] = [
+    "cluster.name",
+    "cluster.profile",
+    "cluster.dns",
+    "limits",
+    "dist",
+    "raft",
+    "exec.enabled",
+    "exec.split",
+    "exec.voters",
+];
+
+/// Issues credentials to new nodes. Clones share their state.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Issuer {
+    /// The number in the last generated name, whose node may not be a member yet.
+    last_number: Arc<Mutex<u64>>,
+}
+
+impl Issuer {
+    /// Issues the credentials for an authenticated request. Blocks while it reads the key files.
+    pub(crate) fn grant(&self, node: &Node, name: Option<NodeName>) -> Result<JoinGrant, Problem> {
+        let (config, view) = (node.config(), node.cluster().view());
+        let (Some(ca_dir), Some(ca), Some(gossip)) =
+            (&config.tls.ca_dir, &config.tls.ca, &config.gossip.key_file)
+        else {
+            return Err(cannot_issue("set its tls.ca_dir to the directory of ca.pem and ca.key"));
+        };
+        let authority = Authority::load(ca_dir).map_err(cannot_issue)?;
+        let now = node.clock().wall();
+        let remaining_ms = authority.valid_until().as_millis().saturating_sub(now.as_millis());
+        if remaining_ms == 0 {
+            return Err(cannot_issue("the certificate of the authority has expired"));
+        }
+        let name = name.unwrap_or_else(|| self.next_name(node));
+        if let Some(member) = view.get(&name) {
+            let state = member.state.as_str();
+            let mut detail = format!("{name} is already a member ({state}): choose another name");
+            if !member.is_reachable() {
+                detail.push_str(&format!(", or run `purlin forget {name}` first"));
+            }
+            return Err(Problem::new(StatusCode::CONFLICT, "name_taken", "The name is in use", detail));
+        }
+        let valid_for = NODE_VALID_FOR.min(Duration::from_millis(remaining_ms));
+        let issued = authority.issue(&name, now, valid_for).map_err(cannot_issue)?;
+        let mut members: Vec<_> = view.members.iter().collect();
+        members.sort_by_key(|member| (member.id != *node.id(), !member.is_reachable()));
+        Ok(JoinGrant {
+            name: name.to_string(),
+            ca_pem: read_text(ca)?,
+            certificate_pem: issued.certificate_pem,
+            key_pem: issued.key_pem,
+            gossip_keys: read_text(gossip)?,
+            seeds: members.iter().map(|member| member.addr()).collect(),
+            http_addrs: members.iter().filter_map(|member| member.meta.http_addr).collect(),
+            settings: inherited_settings(config),
+        })
+    }
+
+    /// Returns `nN`, numbered above all members, configured voters and earlier results.
+    fn next_name(&self, node: &Node) -> NodeName {
+        let view = node.cluster().view();
+        let names = view.members.iter().map(|it| it.name()).chain(&node.config().raft.voters);
+        let numbers = names.filter_map(|name| name.as_str().strip_prefix('n')?.parse::<u32>().ok());
+        let mut last = self.last_number.lock();
+        *last = numbers.map(u64::from).fold(*last, u64::max) + 1;
+        NodeName::parse(&format!("n{last}")).expect("a letter and digits are a valid name")
+    }
+}
+
+fn inherited_settings(config: &Config) -> BTreeMap<String, String> {
+    let explicit = config.shown().into_iter().filter(|it| it.origin != Origin::Default);
+    explicit
+        .filter(|it| INHERITED.contains(&it.key.section) || INHERITED.contains(&&*it.key.path()))
+        .filter_map(|it| Some((it.key.path(), it.value?)))
+        .collect()
+}
+
+fn read_text(path: &Path) -> Result<String, Problem> {
+    let failed = |error: &dyn Display| cannot_issue(format!("{}: {error}", path.display()));
+    let bytes = std::fs::read(path).map_err(|error| failed(&error))?;
+    text::decode(&bytes).map_err(|error| failed(&error))
+}
+
+/// 409: this node cannot issue credentials, for `reason`.
+pub(crate) fn cannot_issue(reason: impl Display) -> Problem {
+    let detail = format!("the contacted node cannot issue certificates: {reason}");
+    Problem::new(StatusCode::CONFLICT, "cannot_issue", "This node cannot admit nodes", detail)
+}

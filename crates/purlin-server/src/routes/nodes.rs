@@ -1,0 +1,125 @@
+//! Routes to add and remove nodes.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{
+    Extension, Json,
+    extract::State,
+    http::{StatusCode, Uri},
+};
+use purlin_cluster::ForgetError;
+
+use super::raft::{manage_problem, node_name};
+use crate::{
+    access,
+    app::App,
+    input::{Params, Path},
+    join::{
+        JoinReply, JoinRequest,
+        issuer::{Issuer, cannot_issue},
+    },
+    json::JsonObject,
+    problem::{GroupRefusals, Problem, ProblemDocument, TOKEN_WRONG},
+    removal,
+    shapes::{ForgottenReport, RetireReport},
+};
+
+/// How long the other members have to confirm that they forgot a node.
+const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
+
+/// Issues a certificate, the gossip keys, seeds and settings to a new node. `purlin join` calls it.
+///
+/// The body proves knowledge of the token without revealing it, so send no `Authorization` header.
+/// Only the sender can decrypt the response. This node needs `tls.ca_dir`.
+#[utoipa::path(
+    post, path = "/v1/join", tag = "cluster",
+    request_body = JoinRequest,
+    responses(
+        (status = 200, body = JoinReply),
+        (status = 401, description = "The proof was not made with this node's token", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 409, description = "`name_taken` or `cannot_issue`", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 422, description = "The request is invalid", body = ProblemDocument, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn join(
+    State(app): State<Arc<App>>,
+    Extension(issuer): Extension<Issuer>,
+    uri: Uri,
+    body: JsonObject,
+) -> Result<Json<JoinReply>, Problem> {
+    Params::read(&uri, &[])?;
+    let request: JoinRequest = body.read("name, public_key and proof")?;
+    let Some(token) = app.config.token.as_ref().filter(|token| request.is_authentic(token)) else {
+        let detail = "the token does not match http.token_file of the contacted node";
+        return Err(access::refused(StatusCode::UNAUTHORIZED, TOKEN_WRONG, detail));
+    };
+    let name = request.name.as_deref().map(|name| node_name("name", name)).transpose()?;
+    let node = app.host.node().clone();
+    let grant = tokio::task::spawn_blocking(move || issuer.grant(&node, name));
+    let grant = grant.await.map_err(cannot_issue)??;
+    tracing::info!(node = grant.name, "issued a certificate to a joining node");
+    request.seal(token, &grant).map(Json).map_err(cannot_issue)
+}
+
+/// Removes a member from its Raft groups. Other nodes take over its votes where possible.
+///
+/// The member may be alive or down. Each group needs a majority. Safe to repeat.
+#[utoipa::path(
+    post, path = "/v1/members/{node}/retire", tag = "cluster", security(("token" = [])),
+    params(("node" = String, Path, description = "A member's name")),
+    responses((status = 200, body = RetireReport), GroupRefusals),
+)]
+pub(super) async fn retire(
+    State(app): State<Arc<App>>,
+    Path(node): Path<String>,
+    uri: Uri,
+) -> Result<Json<RetireReport>, Problem> {
+    Params::read(&uri, &[])?;
+    let retired = removal::retire(&app.host, &node_name("node", &node)?).await;
+    retired.map(Json).map_err(|(error, outcome)| {
+        let advice = error.advice();
+        manage_problem(error).ended(outcome, &advice)
+    })
+}
+
+/// Removes a member that is down or has left from every node's member list. Retire it first.
+///
+/// Its certificate stays valid, so the node joins again if it is restarted.
+#[utoipa::path(
+    post, path = "/v1/members/{node}/forget", tag = "cluster", security(("token" = [])),
+    params(("node" = String, Path, description = "A member's name")),
+    responses(
+        (status = 200, body = ForgottenReport),
+        (status = 401, description = "The token is missing or wrong", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 404, description = "`no_member`: this node lists no such member", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 409, description = "`not_down` or `not_retired`", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 422, description = "The name is invalid", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "This node is stopping", body = ProblemDocument, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn forget(
+    State(app): State<Arc<App>>,
+    Path(node): Path<String>,
+    uri: Uri,
+) -> Result<Json<ForgottenReport>, Problem> {
+    const TITLE: &str = "The member cannot be forgotten";
+    Params::read(&uri, &[])?;
+    let name = node_name("node", &node)?;
+    if let Some(group) = removal::groups_of(&app.host, &name).await.first() {
+        let detail = format!("{name} is still a member of group {}: retire it first", group.name);
+        return Err(Problem::new(StatusCode::CONFLICT, "not_retired", TITLE, detail));
+    }
+    let report = app.host.node().rpc().forget(&name, CONFIRM_WITHIN).await.map_err(|error| {
+        let (status, code) = match error {
+            ForgetError::NoMember(_) => (StatusCode::NOT_FOUND, "no_member"),
+            ForgetError::NotDown { .. } => (StatusCode::CONFLICT, "not_down"),
+            _ => (StatusCode::SERVICE_UNAVAILABLE, "left"),
+        };
+        Problem::new(status, code, TITLE, error.to_string())
+    })?;
+    let unconfirmed = report.unconfirmed.into_iter();
+    Ok(Json(ForgottenReport {
+        confirmed: report.confirmed.iter().map(ToString::to_string).collect(),
+        unconfirmed: unconfirmed.map(|(name, reason)| (name.to_string(), reason)).collect(),
+    }))
+}
