@@ -13,7 +13,10 @@ mod supervisor;
 
 use std::{ffi::OsString, path::PathBuf};
 
-use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum, parser::ValueSource};
+use clap::{
+    Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum,
+    parser::ValueSource,
+};
 
 pub(crate) use self::agreement::{ElectArgs, HoldingArgs, KvCommand, LockArgs};
 pub(crate) use self::chaos::ChaosArgs;
@@ -40,10 +43,10 @@ const EXIT_CODES: &str =
     after_long_help = "\
 First steps:
   purlin up                          a local cluster of three nodes, with a console
-  purlin members --watch             who is alive, as it changes        (another terminal)
+  purlin members --watch             follow the membership              (another terminal)
   purlin sub 'feed/**'               print what is published
   seq 3 | purlin pub feed/numbers -  publish each line
-  purlin drain n3                    let one node go in peace
+  purlin drain n3                    stop one node gracefully
 
 Commands contact --node or --cluster, else PURLIN_NODE or PURLIN_CLUSTER, else the context
 selected by `purlin context use`, else the oldest running `purlin up`, else
@@ -81,7 +84,9 @@ pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Cli, cla
     let mut command = command();
     let matches = command.try_get_matches_from_mut(line)?;
     let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
-    if cli.global.cluster.is_some() || matches!(cli.command, Command::Context(ContextCommand::Add { .. })) {
+    if cli.global.cluster.is_some()
+        || matches!(cli.command, Command::Context(ContextCommand::Add { .. }))
+    {
         // The variables may describe another cluster than the one that the command names.
         let is_from_env = |id| matches.value_source(id) == Some(ValueSource::EnvVariable);
         cli.global.node.take_if(|_| is_from_env("node"));
@@ -154,7 +159,7 @@ Examples:
   purlin node --config base.toml --name n7 --join 10.0.0.1:7400,10.0.0.2:7400
   PURLIN_LOG__LEVEL=debug purlin node --data ./n2
 
-Flags win over PURLIN_SECTION__KEY variables, those over the file. Ctrl-C or SIGTERM drains and
+Flags override PURLIN_SECTION__KEY variables, which override the file. Ctrl-C or SIGTERM drains and
 leaves; a second one stops at once. `purlin config show` lists every key.")]
     Node(NodeArgs),
     /// Add a new node to a running cluster and run it
@@ -165,8 +170,8 @@ Examples:
   purlin status
   purlin status --node http://10.0.0.1:4900 --output json
 
-Every problem is one sentence with its cause and its effect. Exit code 1 when one is an error: something
-is refused or does not run, for instance because there is no majority or a disk is full.")]
+Each alarm states its cause and its effect. The exit code is 1 if any alarm is an error, such as
+a lost majority or a full disk.")]
     Status,
     /// List the members with state, address, zone and round-trip time
     #[command(after_help = "\
@@ -187,7 +192,7 @@ Examples:
   purlin drain n3                                for a restart: n3 keeps its vote
   purlin drain n3 --remove                       permanently: another node gets its vote
   purlin drain n3 --deadline 2m
-  purlin drain --node http://127.0.0.1:4902      the node asked
+  purlin drain --node http://127.0.0.1:4902      the contacted node
 
 Waits until the node has left. Needs the token.")]
     Drain(DrainArgs),
@@ -203,7 +208,7 @@ Waits until the node has left. Needs the token.")]
     /// Print cluster events
     #[command(after_help = "\
 Examples:
-  purlin events                                  what the node still remembers
+  purlin events                                  the node's recent events
   purlin events --follow
   purlin events --follow --output json")]
     Events(EventsArgs),
@@ -214,15 +219,15 @@ Examples:
   purlin pub feed - < lines.txt                  one message a line, in order
   tail -f app.log | purlin pub logs/app -
 
-At most once: a message reaches the subscribers there are now. When a connection breaks while a
-batch is under way the exit code is 3 and the count says how many are known to be published.")]
+At most once: a message reaches only the current subscribers. When a connection breaks while a
+batch is in flight, the exit code is 3 and the count says how many are known to be published.")]
     Pub(PubArgs),
     /// Print the messages published on matching topics
     #[command(after_help = "\
 Examples:
   purlin sub feed
-  purlin sub 'logs/*/error'                      * stands for one level
-  purlin sub 'logs/**'                           ** for all below
+  purlin sub 'logs/*/error'                      * matches one level
+  purlin sub 'logs/**'                           ** matches all deeper levels
   purlin sub feed --count 10 --json
 
 Payloads go to standard output, one a line; notes about gaps go to standard error.")]
@@ -270,20 +275,23 @@ Payloads go to standard output, one a line; notes about gaps go to standard erro
     #[command(after_help = "\
 Examples:
   purlin run web -- ./server --port 8080
-  purlin run --singleton nightly -- ./job.sh     it finds the number of this start in PURLIN_FENCE
+  purlin run --singleton nightly -- ./job.sh     PURLIN_FENCE holds its fencing token
   purlin run once --restart never -- sh -c 'date; hostname'
-  purlin run big --memory-max 512MiB --user nobody --env LEVEL=debug -- ./big
+  purlin run big --memory-max 512MiB --user daemon --env LEVEL=debug -- ./big
   purlin run model --role gpu --label disk=ssd -- ./model
-  purlin run web-2 --apart web -- ./server       not beside web-1, if that was run with --apart web, too
+  purlin run web-2 --apart web -- ./server       avoid nodes with other --apart web programs
 
-It is started again when it ends (--restart) and, on another node, when its node dies. With --restart never
-it is begun once: a drain lets it finish until its deadline, and one whose node was gone before it had finished
-is listed as interrupted until it is run again or stopped. A program that fails at once again and again is
-left alone until it is run again. With --singleton at most one runs at any
-moment, where the nodes have raft.voters: only on a node that holds its lease, so never on the smaller side
-of a cut. Anything else runs on both sides of a cut, unless exec.split of the nodes says which side stops
-its own; after the heal the one that was started later stays. Whoever must not be written to by two gives
-each write PURLIN_FENCE and refuses a smaller one than it has seen: a program may have been paused.
+The program restarts when it exits (--restart), and on another node when its node goes down.
+A program that keeps failing is quarantined; run it again to release it.
+
+With --restart never it starts only once. A drain waits for it until the deadline. If its node
+stops first, it is listed as interrupted until you run it again or stop it.
+
+With --singleton and raft.voters, only the node that holds its lease runs it, so it never runs on
+the minority side of a partition. Other programs run on both sides unless exec.split is set.
+After the heal, the copy that started later survives. A program can be paused, so a resource that
+needs a single writer must reject a PURLIN_FENCE lower than the highest that it has seen.
+
 Variables: PURLIN_CHILD, PURLIN_FENCE, PURLIN_RESTARTS, PURLIN_NODE_NAME, PURLIN_NODE (its node's URL).
 Needs the token, and nodes with exec.enabled; those of `purlin up` have it.")]
     Run(RunArgs),
@@ -298,11 +306,11 @@ Examples:
     #[command(after_help = "\
 Examples:
   purlin logs web
-  purlin logs -f web                             goes on when it is started elsewhere
+  purlin logs -f web                             keep following if it moves to another node
   purlin logs web --tail 20 --timestamps
-  purlin logs web --on n1                        what n1 kept of it
+  purlin logs web --on n1                        the output stored on n1
 
-What it wrote to standard error goes to standard error; so do lines about it, which begin with --.
+The program's standard error goes to standard error. So do status lines, which begin with --.
 Each node keeps the last 1 MiB per program in memory, and up to 16 MiB in DATA_DIR/exec/NAME.log.")]
     Logs(LogsArgs),
     /// Stop a program permanently
@@ -310,8 +318,8 @@ Each node keeps the last 1 MiB per program in memory, and up to 16 MiB in DATA_D
 Examples:
   purlin stop web
 
-It gets its stop signal and, if it is still there after its grace, is killed with all it started. Waits for its
-end; the exit code is 3 if its node did not confirm that.")]
+Sends the stop signal, and kills the program and its descendants after the grace period.
+Waits for the program to exit. The exit code is 3 if its node does not confirm the exit.")]
     Stop(StopArgs),
     /// Read and write keys in the strongly consistent key-value store
     #[command(subcommand)]
@@ -320,26 +328,27 @@ end; the exit code is 3 if its node did not confirm that.")]
     #[command(after_help = "\
 Examples:
   purlin lock nightly -- ./backup.sh
-  purlin lock nightly --wait 0s -- ./backup.sh   not at all if another holds it
+  purlin lock nightly --wait 0s -- ./backup.sh   fail if the lock is held
   purlin lock report --shared --ttl 30s -- ./report.sh
 
-The command finds the token of the grant in PURLIN_FENCE: it is greater than that of every grant before.
-The lease is renewed while the command runs. When that fails, the command is asked to end (SIGTERM) and
-killed before another can get the lock; so it is when `purlin lock` itself is killed or stopped. Whatever
-must not be written to by two refuses a smaller token than it has seen: a machine may stand still between a
-look at the clock and a write.
-The exit code is the command's own; 128 and the signal that ended it; 1 if the lock was not to be had.
-It runs in another process group, and does not read from a terminal. A process that leaves the group
-(setsid) is on its own. Whoever has waited for ten minutes asks again, behind those who wait by then.")]
+PURLIN_FENCE holds the fencing token, which is greater than that of every earlier grant.
+The lease is renewed while the command runs. If renewal fails, the command gets SIGTERM after 75 %
+of --ttl and is killed after 87.5 %. It is also killed if `purlin lock` is killed or stopped.
+A machine can pause between checking its clock and writing, so a resource that needs a single
+writer must reject a token lower than the highest that it has seen.
+
+The exit code is the command's own, or 128 plus its signal, or 1 if the lock was not acquired.
+The command runs in its own process group and cannot read from a terminal. A process that leaves
+the group (setsid) is not killed. After ten minutes, a waiter moves to the back of the queue.")]
     Lock(LockArgs),
     /// Run a command while leading an election, or print the leader
     #[command(after_help = "\
 Examples:
-  purlin elect scheduler                         who leads, now and as it changes
+  purlin elect scheduler                         print the leader and every change
   purlin elect scheduler -- ./schedule.sh
   purlin elect scheduler --value http://10.0.0.7:80 -- ./schedule.sh
 
-As `purlin lock`: PURLIN_FENCE, renewal, exit code. To end the command is to resign.")]
+PURLIN_FENCE, renewal and exit codes work as in `purlin lock`. The leader resigns when the command exits.")]
     Elect(ElectArgs),
     /// Read and write cached values, which can be evicted at any time, and show cache statistics
     #[command(subcommand)]
@@ -348,7 +357,7 @@ As `purlin lock`: PURLIN_FENCE, renewal, exit code. To end the command is to res
     #[command(
         subcommand,
         after_help = "\
-A feature from first try to everybody:
+A gradual rollout:
   purlin flag set new-cart '{\"rules\": [{\"groups\": [\"staff\"], \"then\": \"on\"}]}' --why 'staff first'
   purlin flag percent new-cart 10 --why 'first tenth'
   purlin flag eval new-cart --actor user-4711
@@ -361,21 +370,21 @@ A feature from first try to everybody:
     /// Inject faults into a temporary cluster under load, and check the clients' history
     #[command(after_help = "\
 Examples:
-  sudo purlin chaos                              a minute of everything
+  sudo purlin chaos                              all kinds of faults for one minute
   sudo purlin chaos --for 30m --clients 8 --history history.jsonl
   purlin chaos --faults kill,pause               needs no root
-  purlin chaos --check history.jsonl             what a history proves, without a cluster
+  purlin chaos --check history.jsonl             check a recorded history without a cluster
 
-It starts nodes of its own and touches no other cluster. Meanwhile clients read, write and compare-and-set
-keys and take locks over HTTP. In the end every node must serve again, and one order of all operations must
-explain every answer: what was answered is there, no read goes back in time, no lock has two holders.
-Cuts, lost datagrams and full disks need root, ip and nft; without them the rest is done, which is said.
+Starts its own nodes and touches no other cluster. Clients read, write and compare-and-set keys,
+and take locks, over HTTP. Afterwards every node must serve again, and the history must be
+linearizable: no acknowledged write is lost, no read is stale, and no lock has two holders.
+Partitions, packet loss and full disks need root, ip and nft; otherwise they are skipped with a note.
 A seed gives the same faults at the same times, not the same history: the nodes are real.
 
 A line of the history: {\"client\": 3, \"op\": \"cas\", \"key\": ..., \"expected\": ..., \"value\": ..., \"succeeded\": true,
 \"outcome\": \"done\", \"start_ns\": ..., \"end_ns\": ..., \"node\": \"n2\", \"revision\": 812}; op is read, write, delete, cas,
 lock or fenced_write; outcome is done, not_done or unknown.
-Exit code 0: it holds. 1: it does not, or a node does not recover. 3: the checker could not decide.")]
+Exit code 0: the history is linearizable. 1: it is not, or a node does not recover. 3: the checker could not decide.")]
     Chaos(ChaosArgs),
     /// Show and validate configuration without starting a node
     #[command(subcommand)]
@@ -384,7 +393,7 @@ Exit code 0: it holds. 1: it does not, or a node does not recover. 3: the checke
     #[command(
         subcommand,
         after_help = "\
-A cluster from nothing, on one machine:
+Create the credentials of a new cluster:
   purlin cert new-ca --out ca
   purlin cert gossip-key --out gossip.key
   purlin cert issue n1 --ca ca --out n1"
@@ -427,19 +436,19 @@ pub(crate) struct UpArgs {
 pub(crate) struct LogArgs {
     /// Log format: text lines or JSON objects
     #[arg(long, value_enum, value_name = "FORM")]
-    pub(crate) log_format: Option<LogForm>,
+    pub(crate) log_format: Option<LogFormatArg>,
     /// off, error, warn, info, debug or trace; or a filter: info,purlin_net=debug
     #[arg(long, value_name = "LEVEL", value_parser = purlin::config::parse_log_filter)]
     pub(crate) log_level: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum LogForm {
+pub(crate) enum LogFormatArg {
     Text,
     Json,
 }
 
-impl LogForm {
+impl LogFormatArg {
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Text => "text",
@@ -684,7 +693,7 @@ mod tests {
     }
 
     #[test]
-    fn what_users_store_may_look_like_an_option() {
+    fn user_data_may_look_like_an_option() {
         for line in [
             "kv cas state -x --y",
             "kv put k -x",
@@ -705,11 +714,11 @@ mod tests {
         let Ok(Cli { command: Command::Set(SetCommand::Add { elements, .. }), .. }) = add else {
             panic!("{add:?}");
         };
-        assert_eq!(elements, ["a"], "the option behind them is no element");
+        assert_eq!(elements, ["a"], "a trailing option is not an element");
     }
 
     #[test]
-    fn json_is_wanted_also_by_a_line_that_cannot_be_read() {
+    fn json_output_is_detected_in_an_invalid_command_line() {
         let wants = |line: &str| wants_json(line.split(' ').map(OsString::from));
         assert!(wants("purlin kv gte --output json"));
         assert!(wants("purlin --output=json"));

@@ -25,6 +25,8 @@ use crate::{
 
 /// How long a node may take to write one batch.
 const BATCH_WITHIN: Duration = Duration::from_secs(300);
+/// The number of failed records that are listed with their reason.
+const FAILURES_SHOWN: usize = 100;
 
 pub(crate) async fn backup(client: &Client, args: &BackupArgs, output: &mut Output) -> Done {
     let path = args.file.display().to_string();
@@ -40,8 +42,9 @@ pub(crate) async fn backup(client: &Client, args: &BackupArgs, output: &mut Outp
     drop(progress);
     let (bytes, encrypted) = (encoded.len() as u64, passphrase.is_some());
     if output.is_json() {
-        return output
-            .json(&json!({ "file": path, "bytes": bytes, "encrypted": encrypted, "summary": summary }));
+        return output.json(
+            &json!({ "file": path, "bytes": bytes, "encrypted": encrypted, "summary": summary }),
+        );
     }
     let encryption = if encrypted { "encrypted" } else { "not encrypted" };
     print_summary(&format!("wrote {path} ({}, {encryption})", human_bytes(bytes)), &summary, output)
@@ -71,18 +74,19 @@ pub(crate) async fn restore(global: &Global, args: &RestoreArgs, output: &mut Ou
         ))
     };
     let batches = [backup.data, backup.programs].concat();
-    let RestoreReport { expired, failed_programs, .. } = upload(&node, batches, args, output)
+    let RestoreReport { expired, failed, .. } = upload(&node, batches, args, output)
         .await
         .map_err(|failure| incomplete(failure.text().unwrap_or_default()))?;
-    for (name, reason) in &failed_programs {
-        output.note(&format!("program {name}: {reason}"));
+    for (name, reason) in failed.iter().take(FAILURES_SHOWN) {
+        output.note(&format!("{name}: {reason}"));
     }
-    if !failed_programs.is_empty() {
-        return Err(incomplete("all data was written, but some programs did not start"));
+    if !failed.is_empty() {
+        return Err(incomplete(&format!("all but {} of its records were restored", failed.len())));
     }
     if output.is_json() {
-        return output
-            .json(&json!({ "file": path, "url": url, "expired": expired, "summary": backup.summary }));
+        return output.json(
+            &json!({ "file": path, "url": url, "expired": expired, "summary": backup.summary }),
+        );
     }
     print_summary(&format!("restored {path} through {url}"), &backup.summary, output)?;
     if expired > 0 {
@@ -117,9 +121,10 @@ async fn upload(
     let path = format!("/v1/restore/records?sequence_gap={}", args.sequence_gap);
     let mut total = RestoreReport::default();
     for batch in batches {
-        let report: RestoreReport = node.send_within(Method::POST, &path, batch, BATCH_WITHIN).await?;
+        let report: RestoreReport =
+            node.send_within(Method::POST, &path, batch, BATCH_WITHIN).await?;
         total.expired += report.expired;
-        total.failed_programs.extend(report.failed_programs);
+        total.failed.extend(report.failed);
         progress.inc(1);
     }
     Ok(total)
@@ -160,7 +165,8 @@ fn print_summary(headline: &str, summary: &BackupSummary, output: &mut Output) -
     let BackupSummary { cluster, node, revision, counts, .. } = summary;
     let taken = date(WallTime::from_millis(summary.taken_at_ms));
     output.line(&format!("{headline}: {counts}"))?;
-    output.line(&format!("taken {taken} on {node} of cluster {cluster}, at revision {revision}"))?;
+    output
+        .line(&format!("taken {taken} on {node} of cluster {cluster}, at revision {revision}"))?;
     if summary.omitted_leased_keys > 0 {
         output.line(&format!("leased keys not included: {}", summary.omitted_leased_keys))?;
     }

@@ -34,19 +34,19 @@ pub(crate) fn run(command: &CertCommand, output: &mut Output) -> Done {
                 )));
             }
             new_ca(&cluster, out)?;
-            wrote(&[&out.join("ca.pem"), &out.join("ca.key")], output)
+            print_written(&[&out.join("ca.pem"), &out.join("ca.key")], output)
         }
         CertCommand::Issue { name, ca, out, days } => {
             let dir = out.clone().unwrap_or_else(|| PathBuf::from(name));
             let name = NodeName::parse(name).map_err(|error| Failure::Usage(error.to_string()))?;
             issue(ca, &name, &dir, *days)?;
-            wrote(&[&dir.join("node.pem"), &dir.join("node.key")], output)
+            print_written(&[&dir.join("node.pem"), &dir.join("node.key")], output)
         }
         CertCommand::Renew { name, ca, out, days } => {
             let dir = out.clone().unwrap_or_else(|| PathBuf::from(name));
             let file = dir.join("node.pem");
             renew(ca, name, &file, *days)?;
-            wrote(&[&file], output)
+            print_written(&[&file], output)
         }
         CertCommand::GossipKey { out } => {
             if out.exists() {
@@ -56,13 +56,13 @@ pub(crate) fn run(command: &CertCommand, output: &mut Output) -> Done {
                 )));
             }
             write_key(out, &GossipKeys::generate()).map_err(Failure::not_done)?;
-            wrote(&[out], output)
+            print_written(&[out], output)
         }
         CertCommand::Show { file } => show(file, output),
     }
 }
 
-fn wrote(paths: &[&Path], output: &mut Output) -> Done {
+fn print_written(paths: &[&Path], output: &mut Output) -> Done {
     if output.is_json() {
         return output.json(&serde_json::json!({ "wrote": paths }));
     }
@@ -98,10 +98,10 @@ fn valid_for(authority: &Authority, days: Option<u32>) -> Result<Duration, Failu
     let until = date(until);
     match days {
         _ if left.is_zero() => Err(Failure::NotDone(format!(
-            "the authority's certificate ended on {until}: make a new authority with `purlin cert new-ca`"
+            "the authority's certificate expired on {until}: make a new authority with `purlin cert new-ca`"
         ))),
         Some(days) if days * DAY > left => Err(Failure::NotDone(format!(
-            "the authority's certificate ends on {until}: use --days {} at most, or make a new authority with `purlin cert new-ca`",
+            "the authority's certificate expires on {until}: use --days {} at most, or make a new authority with `purlin cert new-ca`",
             left.as_secs() / DAY.as_secs()
         ))),
         Some(days) => Ok(days * DAY),
@@ -142,7 +142,7 @@ fn issue(ca: &Path, name: &NodeName, dir: &Path, days: Option<u32>) -> Done {
 }
 
 #[derive(Debug, Serialize)]
-struct Shown {
+struct CertificateReport {
     subject: String,
     issuer: String,
     names: Vec<String>,
@@ -156,7 +156,7 @@ fn show(file: &Path, output: &mut Output) -> Done {
     let summary = CertificateSummary::of_pem(&text)
         .map_err(|why| Failure::NotDone(format!("{}: {why}", file.display())))?;
     let now = now();
-    let shown = Shown {
+    let report = CertificateReport {
         is_valid: summary.not_before <= now && now < summary.not_after,
         subject: summary.subject,
         issuer: summary.issuer,
@@ -165,21 +165,22 @@ fn show(file: &Path, output: &mut Output) -> Done {
         not_after_ms: summary.not_after.as_millis(),
     };
     if output.is_json() {
-        return output.json(&shown);
+        return output.json(&report);
     }
-    let verdict = if shown.is_valid {
+    let verdict = if report.is_valid {
         output.toned(Tone::Good, "valid")
     } else {
         output.toned(Tone::Bad, "not valid now")
     };
-    output.line(&format!("subject  {}", output.toned(Tone::Strong, &shown.subject)))?;
-    output.line(&format!("issuer   {}", shown.issuer))?;
+    output.line(&format!("subject  {}", output.toned(Tone::Strong, &report.subject)))?;
+    output.line(&format!("issuer   {}", report.issuer))?;
     output.line(&format!(
         "names    {}",
-        if shown.names.is_empty() { "(none)".to_owned() } else { shown.names.join(", ") }
+        if report.names.is_empty() { "(none)".to_owned() } else { report.names.join(", ") }
     ))?;
-    output.line(&format!("from     {}", date(WallTime::from_millis(shown.not_before_ms))))?;
-    output.line(&format!("until    {}  {verdict}", date(WallTime::from_millis(shown.not_after_ms))))
+    output.line(&format!("from     {}", date(WallTime::from_millis(report.not_before_ms))))?;
+    output
+        .line(&format!("until    {}  {verdict}", date(WallTime::from_millis(report.not_after_ms))))
 }
 
 #[cfg(test)]
@@ -189,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_issued_and_renewed_for_the_days_asked_for() {
+    fn a_certificate_is_valid_for_the_requested_days() {
         let dir = tempfile::tempdir().unwrap();
         let (ca, out) = (dir.path().join("ca"), dir.path().join("n1"));
         let mut output = Output::new(crate::args::OutputForm::Text);

@@ -33,12 +33,12 @@ pub(crate) struct Client {
     http: reqwest::Client,
     endpoints: Vec<Endpoint>,
     chosen: bool,
-    patience: Patience,
+    timeouts: ReadTimeouts,
 }
 
 /// Timeouts for read-only requests.
 #[derive(Debug, Clone, Copy)]
-struct Patience {
+struct ReadTimeouts {
     /// The wait before also trying the next node. A connect timeout is not enough, because a paused
     /// process still accepts connections.
     next_after: Duration,
@@ -46,7 +46,7 @@ struct Patience {
     last_within: Duration,
 }
 
-impl Default for Patience {
+impl Default for ReadTimeouts {
     fn default() -> Self {
         Self { next_after: Duration::from_secs(3), last_within: Duration::from_secs(15) }
     }
@@ -81,7 +81,8 @@ impl Client {
             (None, Some(context)) => context.urls.clone(),
             (None, None) => vec!["http://127.0.0.1:4900".to_owned()],
         };
-        let is_target = |known: &String| urls.iter().any(|url| normal(url) == normal(known));
+        let is_target =
+            |known: &String| urls.iter().any(|url| normalize_url(url) == normalize_url(known));
         let context = selected.or_else(|| contexts.iter().find(|it| it.urls.iter().any(is_target)));
         let token = match (&global.token_file, context) {
             (Some(file), _) | (None, Some(Context { token_file: Some(file), local: None, .. })) => {
@@ -93,12 +94,12 @@ impl Client {
         let endpoints =
             urls.into_iter().map(|url| Endpoint { token: token.clone(), url }).collect();
         let chosen = global.node.is_some();
-        Ok(Self { http: http()?, endpoints, chosen, patience: Patience::default() })
+        Ok(Self { http: http()?, endpoints, chosen, timeouts: ReadTimeouts::default() })
     }
 
     /// Creates a client that contacts only `endpoints`.
     pub(crate) fn of(endpoints: Vec<Endpoint>) -> Result<Self, Failure> {
-        Ok(Self { http: http()?, endpoints, chosen: true, patience: Patience::default() })
+        Ok(Self { http: http()?, endpoints, chosen: true, timeouts: ReadTimeouts::default() })
     }
 
     pub(crate) fn endpoints(&self) -> &[Endpoint] {
@@ -118,13 +119,13 @@ impl Client {
             http: self.http.clone(),
             endpoints: vec![Endpoint { url: url.to_owned(), token }],
             chosen: true,
-            patience: self.patience,
+            timeouts: self.timeouts,
         }
     }
 
     /// Returns a client for only the first node that responds, for requests that belong together.
     pub(crate) async fn pinned(&self) -> Result<Self, Failure> {
-        let (url, _) = self.first("/v1/health/live", &[], RequestBuilder::send).await?;
+        let (url, _) = self.first_response("/v1/health/live", &[], RequestBuilder::send).await?;
         Ok(self.at(&url))
     }
 
@@ -134,10 +135,10 @@ impl Client {
         path: &str,
         on_chunk: impl Fn(u64),
     ) -> Result<bytes::Bytes, Failure> {
-        let patience = Patience { last_within: DOWNLOAD_IDLE_TIMEOUT, ..self.patience };
-        let client = Self { patience, ..self.clone() };
-        let (url, response) = client.first(path, &[], RequestBuilder::send).await?;
-        let (mut response, mut body) = (accepted(response).await?, Vec::new());
+        let timeouts = ReadTimeouts { last_within: DOWNLOAD_IDLE_TIMEOUT, ..self.timeouts };
+        let client = Self { timeouts, ..self.clone() };
+        let (url, response) = client.first_response(path, &[], RequestBuilder::send).await?;
+        let (mut response, mut body) = (check_status(response).await?, Vec::new());
         let reason = loop {
             match tokio::time::timeout(DOWNLOAD_IDLE_TIMEOUT, response.chunk()).await {
                 Ok(Ok(Some(chunk))) => {
@@ -154,30 +155,34 @@ impl Client {
 
     /// Reads `path` from the first node that answers.
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
+        let (url, body) = self.get_bytes(path).await?;
+        serde_json::from_slice(&body).map_err(|_other| {
+            Failure::NotDone(format!("unexpected response from {url}: is a purlin node there?"))
+        })
+    }
+
+    /// Returns the URL of the node that responded, and the body.
+    async fn get_bytes(&self, path: &str) -> Result<(String, bytes::Bytes), Failure> {
         let read = |request: RequestBuilder| async move {
-            match accepted(request.send().await?).await {
+            match check_status(request.send().await?).await {
                 Ok(response) => Ok(Ok(response.bytes().await?)),
                 Err(refused) => Ok(Err(refused)),
             }
         };
-        let (url, answer) = self.first(path, &[], read).await?;
-        serde_json::from_slice(&answer?).map_err(|_other| {
-            Failure::NotDone(format!(
-                "{url} answered something that is not this API: is a purlin node there?"
-            ))
-        })
+        let (url, body) = self.first_response(path, &[], read).await?;
+        Ok((url, body?))
     }
 
-    /// Opens a stream on the first node that responds. When reopening (`is_again`), retries for a
+    /// Opens a stream on the first node that responds. When reopening (`is_reopening`), retries for a
     /// while so that a node has time to restart.
     pub(crate) async fn stream(
         &self,
         path: &str,
         last_id: Option<&str>,
-        is_again: bool,
+        is_reopening: bool,
         output: &mut Output,
     ) -> Result<Stream, Failure> {
-        if !is_again {
+        if !is_reopening {
             return self.open(path, last_id).await;
         }
         let mut misses = 0;
@@ -199,8 +204,8 @@ impl Client {
         let mut headers = vec![("accept", "text/event-stream")];
         headers.extend(last_id.map(|id| ("last-event-id", id)));
         // The stream may never end, so the timeout covers only the response headers.
-        let (url, response) = self.first(path, &headers, RequestBuilder::send).await?;
-        Ok(Stream::new(url, accepted(response).await?))
+        let (url, response) = self.first_response(path, &headers, RequestBuilder::send).await?;
+        Ok(Stream::new(url, check_status(response).await?))
     }
 
     /// Reads the bytes at `path` from the first node that responds. Returns `None` if the value is
@@ -213,14 +218,14 @@ impl Client {
                 let is_absent = problem.code.as_deref() == Some("absent");
                 return Ok(is_absent.then_some(None).ok_or(None));
             }
-            match accepted(response).await {
+            match check_status(response).await {
                 Ok(response) => Ok(Ok(Some(response.bytes().await?))),
                 Err(refused) => Ok(Err(Some(refused))),
             }
         };
-        let (url, answer) = self.first(path, &[], read).await?;
-        answer.map_err(|refused| {
-            refused.unwrap_or_else(|| Failure::NotDone(format!("{url} does not know this")))
+        let (url, response) = self.first_response(path, &[], read).await?;
+        response.map_err(|refused| {
+            refused.unwrap_or_else(|| Failure::NotDone(format!("{url} does not have this route")))
         })
     }
 
@@ -229,35 +234,36 @@ impl Client {
     ///
     /// A request to a slow node stays open while the next node is tried. A node without a majority
     /// responds late, and its error is more useful than a report that the others are unreachable.
-    async fn first<T, F>(
+    async fn first_response<T, F>(
         &self,
         path: &str,
         headers: &[(&str, &str)],
-        ask: impl Fn(RequestBuilder) -> F,
+        send: impl Fn(RequestBuilder) -> F,
     ) -> Result<(String, T), Failure>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, reqwest::Error>> + Send + 'static,
     {
-        let (mut asked, mut silent) = (JoinSet::new(), Vec::new());
+        let (mut requests, mut failures) = (JoinSet::new(), Vec::new());
         let mut open = BTreeSet::new();
         for (number, endpoint) in self.endpoints.iter().enumerate() {
             let mut request = self.request(Method::GET, endpoint, path);
             for (name, value) in headers {
                 request = request.header(*name, *value);
             }
-            let (url, answer) = (endpoint.url.clone(), ask(request));
+            let (url, response) = (endpoint.url.clone(), send(request));
             open.insert(url.clone());
-            asked.spawn(async move { (url, answer.await) });
+            requests.spawn(async move { (url, response.await) });
             let is_last = number + 1 == self.endpoints.len();
-            let Patience { next_after, last_within } = self.patience;
+            let ReadTimeouts { next_after, last_within } = self.timeouts;
             let until = Instant::now() + if is_last { last_within } else { next_after };
-            while let Ok(Some(Ok((url, answer)))) = timeout_at(until, asked.join_next()).await {
-                match answer {
-                    Ok(answer) => return Ok((url, answer)),
+            while let Ok(Some(Ok((url, response)))) = timeout_at(until, requests.join_next()).await
+            {
+                match response {
+                    Ok(response) => return Ok((url, response)),
                     Err(error) => {
                         open.remove(&url);
-                        silent.push(format!("{url} ({})", cause(&error)));
+                        failures.push(format!("{url} ({})", cause(&error)));
                         if !is_last {
                             break;
                         }
@@ -265,12 +271,12 @@ impl Client {
                 }
             }
         }
-        silent.extend(open.iter().map(|url| format!("{url} (no answer in time)")));
+        failures.extend(open.iter().map(|url| format!("{url} (timed out)")));
         if !open.is_empty() {
-            let text = format!("no node answers: {}", silent.join(", "));
+            let text = format!("no node responds: {}", failures.join(", "));
             return Err(Failure::Unreachable(text));
         }
-        Err(self.unreachable(&silent))
+        Err(self.unreachable(&failures))
     }
 
     /// Calls [`Client::send`] with the method `POST`.
@@ -303,15 +309,24 @@ impl Client {
         body: impl Into<Vec<u8>>,
         within: Duration,
     ) -> Result<T, Failure> {
-        let body: bytes::Bytes = body.into().into();
-        let mut silent = Vec::new();
+        decode_write_response(&self.send_bytes(method, path, body.into().into(), within).await?)
+    }
+
+    async fn send_bytes(
+        &self,
+        method: Method,
+        path: &str,
+        body: bytes::Bytes,
+        within: Duration,
+    ) -> Result<bytes::Bytes, Failure> {
+        let mut failures = Vec::new();
         for endpoint in &self.endpoints {
             match self.send_to(method.clone(), endpoint, path, body.clone(), within).await {
-                Err(Failure::Unreachable(why)) => silent.push(why),
+                Err(Failure::Unreachable(why)) => failures.push(why),
                 other => return other,
             }
         }
-        Err(self.unreachable(&silent))
+        Err(self.unreachable(&failures))
     }
 
     /// Like [`Client::post`], but contacts only `endpoint`.
@@ -321,17 +336,19 @@ impl Client {
         path: &str,
         body: bytes::Bytes,
     ) -> Result<T, Failure> {
-        self.send_to(Method::POST, endpoint, path, body, WRITE_TIMEOUT).await
+        decode_write_response(
+            &self.send_to(Method::POST, endpoint, path, body, WRITE_TIMEOUT).await?,
+        )
     }
 
-    async fn send_to<T: DeserializeOwned>(
+    async fn send_to(
         &self,
         method: Method,
         endpoint: &Endpoint,
         path: &str,
         body: bytes::Bytes,
         within: Duration,
-    ) -> Result<T, Failure> {
+    ) -> Result<bytes::Bytes, Failure> {
         let request = self
             .request(method, endpoint, path)
             .header("content-type", "application/octet-stream")
@@ -341,15 +358,15 @@ impl Client {
                 Failure::Unreachable(format!("{} ({})", endpoint.url, cause(&error)))
             } else {
                 Failure::Unknown(format!(
-                    "{} did not answer: {}; it may or may not have been done",
+                    "{} did not respond: {}; it may or may not have been done",
                     endpoint.url,
                     cause(&error)
                 ))
             }
         })?;
-        accepted(response).await?.json().await.map_err(|error| {
+        check_status(response).await?.bytes().await.map_err(|error| {
             Failure::Unknown(format!(
-                "the answer of {} was lost: {}; it may or may not have been done",
+                "the response from {} was lost: {}; it may or may not have been done",
                 endpoint.url,
                 cause(&error)
             ))
@@ -357,28 +374,35 @@ impl Client {
     }
 
     fn request(&self, method: Method, endpoint: &Endpoint, path: &str) -> RequestBuilder {
-        let request = self.http.request(method, format!("{}{}", endpoint.url, keep_dots(path)));
+        let request =
+            self.http.request(method, format!("{}{}", endpoint.url, escape_dot_segments(path)));
         match &endpoint.token {
             Some(token) => request.bearer_auth(token.reveal()),
             None => request,
         }
     }
 
-    fn unreachable(&self, silent: &[String]) -> Failure {
+    fn unreachable(&self, failures: &[String]) -> Failure {
         let advice = if self.chosen {
             "is the URL right and the node running?"
         } else {
             "start a local cluster with `purlin up`, or name a node with --node URL or a context with --cluster NAME"
         };
-        Failure::Unreachable(format!("cannot reach a node: {}; {advice}", silent.join(", ")))
+        Failure::Unreachable(format!("cannot reach a node: {}; {advice}", failures.join(", ")))
     }
 }
 
+fn decode_write_response<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
+    serde_json::from_slice(body).map_err(|error| {
+        Failure::Unknown(format!("invalid response: {error}; it may or may not have been done"))
+    })
+}
+
 /// Larger bodies are streamed in chunks. The batches of `pub` are smaller than this.
-const WHOLE_BYTES_MAX: usize = 512 << 10;
-const PIECE_BYTES: usize = 64 << 10;
+const UNCHUNKED_BYTES_MAX: usize = 512 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 /// The delay between the headers and a large body, which gives the node time to refuse the request.
-const REFUSED_WITHIN: Duration = Duration::from_millis(10);
+const BODY_DELAY: Duration = Duration::from_millis(10);
 
 /// Adds a body.
 ///
@@ -387,19 +411,19 @@ const REFUSED_WITHIN: Duration = Duration::from_millis(10);
 /// between them so that an early response can be read.
 fn with_body(request: RequestBuilder, body: bytes::Bytes) -> RequestBuilder {
     let length = body.len();
-    if length <= WHOLE_BYTES_MAX {
+    if length <= UNCHUNKED_BYTES_MAX {
         return request.body(body);
     }
-    let pieces = futures_util::stream::unfold(body, move |mut rest| async move {
+    let chunks = futures_util::stream::unfold(body, move |mut rest| async move {
         if rest.len() == length {
-            tokio::time::sleep(REFUSED_WITHIN).await;
+            tokio::time::sleep(BODY_DELAY).await;
         } else {
             tokio::task::yield_now().await;
         }
-        let piece = rest.split_to(rest.len().min(PIECE_BYTES));
-        (!piece.is_empty()).then_some((Ok::<_, std::io::Error>(piece), rest))
+        let chunk = rest.split_to(rest.len().min(CHUNK_BYTES));
+        (!chunk.is_empty()).then_some((Ok::<_, std::io::Error>(chunk), rest))
     });
-    request.header("content-length", length).body(reqwest::Body::wrap_stream(pieces))
+    request.header("content-length", length).body(reqwest::Body::wrap_stream(chunks))
 }
 
 fn http() -> Result<reqwest::Client, Failure> {
@@ -409,19 +433,21 @@ fn http() -> Result<reqwest::Client, Failure> {
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
         .build()
-        .map_err(|error| Failure::NotDone(format!("cannot make an HTTP client: {error}")))
+        .map_err(|error| Failure::NotDone(format!("cannot create an HTTP client: {error}")))
 }
 
 /// Returns a successful response unchanged, and converts a problem document into a failure.
-async fn accepted(response: Response) -> Result<Response, Failure> {
+async fn check_status(response: Response) -> Result<Response, Failure> {
     let status = response.status();
     if status.is_success() {
         return Ok(response);
     }
     let url = response.url().clone();
     let problem: Problem = response.json().await.unwrap_or_default();
-    let mut text =
-        problem.detail.or(problem.title).unwrap_or_else(|| format!("{url} answered {status}"));
+    let mut text = problem
+        .detail
+        .or(problem.title)
+        .unwrap_or_else(|| format!("{url} responded with {status}"));
     if status == StatusCode::UNAUTHORIZED || status == StatusCode::FORBIDDEN {
         text.push_str("; give the token with --token-file or PURLIN_TOKEN_FILE");
     }
@@ -447,7 +473,7 @@ struct Problem {
 /// Returns the text of the innermost error, usually from the operating system.
 fn cause(error: &reqwest::Error) -> String {
     if error.is_timeout() {
-        return "no answer in time".to_owned();
+        return "timed out".to_owned();
     }
     let mut inner: &dyn std::error::Error = error;
     while let Some(source) = inner.source() {
@@ -472,7 +498,7 @@ pub(crate) fn parse_url(text: &str) -> Result<String, Failure> {
     let full = match text.split_once("://") {
         Some(("http", _)) => text.to_owned(),
         Some(("https", _)) => {
-            return Err(bad("nodes speak plain HTTP; put a proxy in front for TLS"));
+            return Err(bad("nodes serve plain HTTP; put a proxy in front for TLS"));
         }
         Some((scheme, _)) => return Err(bad(&format!("scheme {scheme} is not http"))),
         None if text.contains(':') => format!("http://{text}"),
@@ -480,18 +506,18 @@ pub(crate) fn parse_url(text: &str) -> Result<String, Failure> {
     };
     let parsed = reqwest::Url::parse(&full).map_err(|error| bad(&error.to_string()))?;
     if parsed.path() != "/" || parsed.query().is_some() {
-        return Err(bad("only scheme, host and port belong in it"));
+        return Err(bad("a path or query is not allowed"));
     }
     Ok(full.trim_end_matches('/').to_owned())
 }
 
-fn normal(url: &str) -> String {
+fn normalize_url(url: &str) -> String {
     url.trim_end_matches('/').replace("//localhost:", "//127.0.0.1:")
 }
 
 /// Escapes the segments `.` and `..` of `path` in the form that nodes expect. URL parsers remove
 /// these segments even when percent-encoded, so the request would reach a different object.
-fn keep_dots(path: &str) -> String {
+fn escape_dot_segments(path: &str) -> String {
     let (path, query) = path.find('?').map_or((path, ""), |at| path.split_at(at));
     let kept = path.split('/').map(|segment| match segment {
         "." | ".." => format!("%FF{segment}"),
@@ -524,23 +550,23 @@ mod tests {
     use super::*;
 
     /// Builds an HTTP response with this status and JSON body.
-    fn answer(status: &str, document: &str) -> String {
+    fn http_response(status: &str, document: &str) -> String {
         format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{document}", document.len())
     }
 
     /// Starts a mock node that reads the start of each request, waits for `after`, responds and
     /// closes the connection.
-    async fn node(answer: String, after: Duration) -> Endpoint {
+    async fn node(response: String, after: Duration) -> Endpoint {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         tokio::spawn(async move {
             while let Ok((mut connection, _)) = listener.accept().await {
-                let answer = answer.clone();
+                let response = response.clone();
                 tokio::spawn(async move {
                     let mut head = [0; 1024];
                     let _read = connection.read(&mut head).await;
                     tokio::time::sleep(after).await;
-                    connection.write_all(answer.as_bytes()).await.ok();
+                    connection.write_all(response.as_bytes()).await.ok();
                 });
             }
         });
@@ -548,11 +574,11 @@ mod tests {
     }
 
     fn client(endpoints: Vec<Endpoint>) -> Client {
-        let patience = Patience {
+        let timeouts = ReadTimeouts {
             next_after: Duration::from_millis(20),
             last_within: Duration::from_secs(10),
         };
-        Client { patience, chosen: false, ..Client::of(endpoints).unwrap() }
+        Client { timeouts, chosen: false, ..Client::of(endpoints).unwrap() }
     }
 
     /// Returns an endpoint that refuses connections, and the socket that keeps its port reserved.
@@ -564,9 +590,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_late_refusal_says_more_than_the_silence_of_the_other_nodes() {
+    async fn a_late_refusal_is_reported_instead_of_unreachable_nodes() {
         let document = r#"{"detail": "there is no majority", "code": "no_quorum"}"#;
-        let refusal = answer("503 Service Unavailable", document);
+        let refusal = http_response("503 Service Unavailable", document);
         let late = node(refusal, Duration::from_millis(200)).await;
         let ((second, _kept), (third, _kept_too)) = (closed(), closed());
         let client = client(vec![late, second, third]);
@@ -579,16 +605,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_silent_node_is_passed_over() {
-        let silent = node(String::new(), Duration::from_secs(60)).await;
-        let other = node(answer("200 OK", "7"), Duration::ZERO).await;
-        assert_eq!(client(vec![silent, other]).get::<u8>("/v1/x").await.unwrap(), 7);
+    async fn an_unresponsive_node_is_skipped() {
+        let unresponsive = node(String::new(), Duration::from_secs(60)).await;
+        let other = node(http_response("200 OK", "7"), Duration::ZERO).await;
+        assert_eq!(client(vec![unresponsive, other]).get::<u8>("/v1/x").await.unwrap(), 7);
     }
 
     #[tokio::test]
     async fn an_early_refusal_of_a_large_body_is_read() {
         let document = r#"{"detail": "too much", "code": "too_large"}"#;
-        let refusal = answer("413 Payload Too Large", document);
+        let refusal = http_response("413 Payload Too Large", document);
         let client = client(vec![node(refusal, Duration::ZERO).await]);
         let body = vec![0; 64 << 20];
         let failure = client.post::<serde_json::Value>("/v1/x", body).await.unwrap_err();
@@ -596,17 +622,17 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_keeps_slashes_and_stars_inside() {
+    fn reserved_characters_in_a_segment_are_escaped() {
         assert_eq!(segment("a/*/c d"), "a%2F%2A%2Fc%20d");
         assert_eq!(segment("grün"), "gr%C3%BCn");
     }
 
     #[test]
-    fn names_of_dots_survive_the_url_parser() {
+    fn dot_segments_survive_the_url_parser() {
         let path = format!("/v1/caches/{}/{}?a=./..", segment("."), segment(".."));
-        let url = reqwest::Url::parse(&format!("http://n{}", keep_dots(&path))).unwrap();
+        let url = reqwest::Url::parse(&format!("http://n{}", escape_dot_segments(&path))).unwrap();
         assert_eq!(url.as_str(), "http://n/v1/caches/%FF./%FF..?a=./..");
-        assert_eq!(keep_dots("/v1/kv/a%2F..%2Fb/..."), "/v1/kv/a%2F..%2Fb/...");
+        assert_eq!(escape_dot_segments("/v1/kv/a%2F..%2Fb/..."), "/v1/kv/a%2F..%2Fb/...");
     }
 
     #[test]
@@ -620,7 +646,7 @@ mod tests {
     }
 
     #[test]
-    fn localhost_and_its_address_are_one() {
-        assert_eq!(normal("http://localhost:4900"), normal("http://127.0.0.1:4900/"));
+    fn localhost_equals_the_loopback_address() {
+        assert_eq!(normalize_url("http://localhost:4900"), normalize_url("http://127.0.0.1:4900/"));
     }
 }

@@ -50,9 +50,7 @@ fn list(global: &Global, output: &mut Output) -> Done {
     });
     let source = |context: &Context| if context.local.is_some() { "up" } else { "saved" };
     if output.is_json() {
-        let entry = |it: &Context| {
-            json!({ "name": it.name, "source": source(it), "urls": it.urls, "token_file": it.token_file })
-        };
+        let entry = |it: &Context| json!({ "name": it.name, "source": source(it), "urls": it.urls, "token_file": it.token_file });
         let all: Vec<_> = contexts.iter().map(entry).collect();
         return output.json(&json!({ "selected": selected.map(|it| &it.name), "contexts": all }));
     }

@@ -15,16 +15,16 @@ use crate::{
 };
 
 /// How often the member list is polled to see whether the node has left.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Extra time after the drain deadline for the other members to learn that the node has left.
 const MARGIN: Duration = Duration::from_secs(15);
 /// How long a node's process may take to exit after leaving. It waits for open HTTP requests.
-const ENDS_WITHIN: Duration = Duration::from_secs(15);
+const EXIT_WITHIN: Duration = Duration::from_secs(15);
 /// How often to check whether the process has exited.
-const LOOK_FOR_END_EVERY: Duration = Duration::from_millis(20);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Serialize)]
-struct Drained<'a> {
+struct DrainResult<'a> {
     node: &'a str,
     incarnation: u64,
     state: String,
@@ -37,8 +37,8 @@ struct Drained<'a> {
 }
 
 pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output) -> Done {
-    let members = Members::of(client).await?;
     let name = target_name(client, args).await?;
+    let members = Members::of(client).await?;
     let target = members.find(&name).ok_or_else(|| members.no_such_member(&name))?;
     if !target.is_reachable() {
         let advice = if args.remove { ": remove it with `purlin forget`" } else { "" };
@@ -54,7 +54,7 @@ pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
     if output.is_json() {
         return output.json(&drained);
     }
-    let Drained { state, took_ms, process_ended, .. } = drained;
+    let DrainResult { state, took_ms, process_ended, .. } = drained;
     if state != "left" {
         let text = format!("{name} is {state}: it stopped before its drain was finished");
         return Err(Failure::NotDone(text));
@@ -93,7 +93,7 @@ async fn remove<'a>(
     address: &str,
     args: &DrainArgs,
     output: &mut Output,
-) -> Result<Drained<'a>, Failure> {
+) -> Result<DrainResult<'a>, Failure> {
     let name = &target.name;
     let others = members.members.iter().filter(|member| member.name != *name);
     let others = others.filter_map(|member| member.client(client));
@@ -107,7 +107,7 @@ async fn remove<'a>(
     let drained = drain_member(&survivor, target, address, args, output).await;
     let drained = drained.map_err(|failure| forget::incomplete(name, &failure))?;
     forget::unlist(&survivor, name, output).await?;
-    Ok(Drained { voters: Some(voters), ..drained })
+    Ok(DrainResult { voters: Some(voters), ..drained })
 }
 
 /// Drains `target`, whose HTTP address is `address`, and waits until it has stopped.
@@ -117,7 +117,7 @@ async fn drain_member<'a>(
     address: &str,
     args: &DrainArgs,
     output: &mut Output,
-) -> Result<Drained<'a>, Failure> {
+) -> Result<DrainResult<'a>, Failure> {
     let (name, incarnation) = (&target.name, target.incarnation);
     let path = match args.deadline {
         Some(deadline) => format!("/v1/drain?deadline_ms={}", deadline.as_millis()),
@@ -130,41 +130,41 @@ async fn drain_member<'a>(
         output.note(&format!("{name} is draining"));
     }
     // The node's default deadline is at most an hour. The user can stop waiting with Ctrl-C.
-    let patience = args.deadline.unwrap_or(Duration::from_secs(3600)) + MARGIN;
-    let state = wait_until_gone(client, target, started, patience).await?;
-    let process_ended = wait_until_ended(&node, address, incarnation).await;
+    let timeout = args.deadline.unwrap_or(Duration::from_secs(3600)) + MARGIN;
+    let state = wait_until_left_or_down(client, target, started, timeout).await?;
+    let process_ended = wait_until_exited(&node, address, incarnation).await;
     let took_ms = started.elapsed().as_millis();
-    Ok(Drained { node: name, incarnation, state, took_ms, process_ended, voters: None })
+    Ok(DrainResult { node: name, incarnation, state, took_ms, process_ended, voters: None })
 }
 
 /// Waits until the process of `node` has ended, which frees its HTTP port. Returns false if the
 /// process keeps running: a service that embeds a node may continue after the node has left.
-async fn wait_until_ended(node: &Client, address: &str, incarnation: u64) -> bool {
+async fn wait_until_exited(node: &Client, address: &str, incarnation: u64) -> bool {
     let has_ended = async {
         while TcpStream::connect(address).await.is_ok() {
-            let asked = node.get::<serde_json::Value>("/v1/node");
+            let request = node.get::<serde_json::Value>("/v1/node");
             // A timeout means that the port is open but no longer served, so the process is about
             // to exit.
-            if let Ok(Ok(found)) = tokio::time::timeout(LOOK_EVERY, asked).await
+            if let Ok(Ok(found)) = tokio::time::timeout(POLL_INTERVAL, request).await
                 && found["incarnation"].as_u64() != Some(incarnation)
             {
                 // A new process has bound the port.
                 return;
             }
-            tokio::time::sleep(LOOK_FOR_END_EVERY).await;
+            tokio::time::sleep(EXIT_POLL_INTERVAL).await;
         }
     };
-    tokio::time::timeout(ENDS_WITHIN, has_ended).await.is_ok()
+    tokio::time::timeout(EXIT_WITHIN, has_ended).await.is_ok()
 }
 
-async fn wait_until_gone(
+async fn wait_until_left_or_down(
     client: &Client,
     target: &Member,
     started: Instant,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<String, Failure> {
     let mut last = target.state.clone();
-    while started.elapsed() < patience {
+    while started.elapsed() < timeout {
         match Members::of(client).await {
             Ok(members) => {
                 let now = members.members.iter().find(|member| {
@@ -183,10 +183,10 @@ async fn wait_until_gone(
             }
             Err(failure) => return Err(failure),
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Err(Failure::Unknown(format!(
-        "{} was asked to drain but is still {last} after {patience:?}",
+        "{} was asked to drain but is still {last} after {timeout:?}",
         target.name
     )))
 }

@@ -61,16 +61,21 @@ pub(crate) async fn retire(
     let path = format!("/v1/members/{}/retire", segment(name));
     let (mut node, mut contacted, mut voters) = (client.clone(), BTreeSet::new(), BTreeMap::new());
     let failure = loop {
-        let report: RetireReport = match node.send_within(Method::POST, &path, [], RETIRE_WITHIN).await {
-            Ok(report) => report,
-            Err(failure) => break failure,
-        };
+        let report: RetireReport =
+            match node.send_within(Method::POST, &path, [], RETIRE_WITHIN).await {
+                Ok(report) => report,
+                Err(failure) => break failure,
+            };
         print_voters(&report.voters, output)?;
         voters.extend(report.voters);
         let Some((group, leader)) = report.remaining.into_iter().next() else { return Ok(voters) };
         match members.find(&leader).and_then(|member| member.client(client)) {
             Some(next) if contacted.insert(leader.clone()) => node = next,
-            _ => break Failure::NotDone(format!("cannot reach {leader}, the leader of group {group}")),
+            _ => {
+                break Failure::NotDone(format!(
+                    "cannot reach {leader}, the leader of group {group}"
+                ));
+            }
         }
     };
     Err(if voters.is_empty() { failure } else { incomplete(name, &failure) })

@@ -12,16 +12,16 @@ use std::{
     io::IsTerminal as _,
     os::unix::process::{CommandExt as _, ExitStatusExt as _},
     pin::pin,
-    sync::Arc,
     process::{ExitStatus, Stdio},
+    sync::Arc,
     time::Duration,
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use purlin::core::{Clock, SystemClock};
-use purlin_services::keeper::{LeaseKeeper, LossReason, Renewal, renewal_interval, usable_for};
 use nix::sys::signal::Signal;
+use purlin::core::{Clock, SystemClock};
 use purlin_server::shapes::{GrantReport, LeaderReport, ReleasedReport};
+use purlin_services::keeper::{LeaseKeeper, LossReason, Renewal, renewal_interval, usable_for};
 use reqwest::Method;
 use tokio::{
     process::{Child, Command},
@@ -30,7 +30,7 @@ use tokio::{
 };
 
 use self::sentinel::Sentinel;
-pub(crate) use self::sentinel::stood;
+pub(crate) use self::sentinel::run_if_sentinel;
 use crate::{
     args::{ElectArgs, HoldingArgs, LockArgs},
     client::{Client, segment},
@@ -44,7 +44,7 @@ use crate::{
 /// The longest time one request waits in the queue. The next request joins the back of the queue.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// The response timeout, in addition to the request's wait in the queue.
-const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+const RESPONSE_WITHIN: Duration = Duration::from_secs(15);
 /// The delay before retrying after a transient refusal.
 const RETRY_EVERY: Duration = Duration::from_millis(250);
 /// The timeout for releasing a lease.
@@ -53,41 +53,42 @@ const RELEASE_WITHIN: Duration = Duration::from_secs(5);
 pub(crate) async fn lock(client: &Client, args: &LockArgs, output: &mut Output) -> Done {
     let path = format!("/v1/locks/{}", segment(&args.name));
     let mode = if args.shared { "&mode=shared" } else { "" };
-    let what = format!("lock {:?}", args.name);
-    let claim = Claim { client, path, more: mode, what, value: &[] };
-    claim.run(&args.holding, &args.command, output).await
+    let description = format!("lock {:?}", args.name);
+    let request = LeaseRequest { client, path, extra_query: mode, description, value: &[] };
+    request.run(&args.holding, &args.command, output).await
 }
 
 pub(crate) async fn elect(client: &Client, args: &ElectArgs, output: &mut Output) -> Done {
     let path = format!("/v1/elections/{}", segment(&args.name));
-    let what = format!("election {:?}", args.name);
+    let description = format!("election {:?}", args.name);
     if args.command.is_empty() {
         let line = |leader: &LeaderReport, output: &Output| leader_line(leader, output);
-        return watching::follow(client, &path, &what, Ids::None, args.count, output, line).await;
+        return watching::follow(client, &path, &description, Ids::None, args.count, output, line)
+            .await;
     }
     let value = args.value.as_bytes();
-    let claim = Claim { client, path, more: "", what, value };
-    claim.run(&args.holding, &args.command, output).await
+    let request = LeaseRequest { client, path, extra_query: "", description, value };
+    request.run(&args.holding, &args.command, output).await
 }
 
 fn leader_line(leader: &LeaderReport, output: &Output) -> String {
     let Some(token) = leader.token else {
-        return output.toned(Tone::Doubtful, "nobody leads");
+        return output.toned(Tone::Doubtful, "no leader");
     };
     let owner = leader.owner.as_deref().unwrap_or_default();
-    let says = match (&leader.value, &leader.value_base64) {
+    let published = match (&leader.value, &leader.value_base64) {
         (Some(value), _) if value.is_empty() => String::new(),
-        (value, base64) => format!(", says {}", kv::text(value.as_deref(), base64.as_deref())),
+        (value, base64) => format!(", value {}", kv::text(value.as_deref(), base64.as_deref())),
     };
-    format!("{} leads with token {token}{says}", output.toned(Tone::Good, owner))
+    format!("{} leads with token {token}{published}", output.toned(Tone::Good, owner))
 }
 
 /// The lock or election to acquire, and the API path for it.
-struct Claim<'a> {
+struct LeaseRequest<'a> {
     client: &'a Client,
     path: String,
-    more: &'static str,
-    what: String,
+    extra_query: &'static str,
+    description: String,
     value: &'a [u8],
 }
 
@@ -106,7 +107,7 @@ impl Lease {
     }
 }
 
-impl Claim<'_> {
+impl LeaseRequest<'_> {
     async fn run(&self, holding: &HoldingArgs, command: &[String], output: &mut Output) -> Done {
         // Install the signal handlers first: the command must not outlive this process.
         let mut signals = Signals::new()?;
@@ -115,7 +116,7 @@ impl Claim<'_> {
             biased;
             lease = acquired => lease?,
             // The node withdraws the queued request when the client disconnects.
-            () = signals.next() => return Err(Failure::NotDone("it was not waited for".to_owned())),
+            () = signals.next() => return Err(Failure::NotDone("interrupted while waiting".to_owned())),
         };
         let lease_id = lease.lease.clone();
         let ended = self.hold(lease, command, &mut signals, output).await;
@@ -128,31 +129,31 @@ impl Claim<'_> {
         let owner = holding.owner.clone().unwrap_or_else(default_owner);
         // A wait that overflows `Instant` means no deadline.
         let until = holding.wait.and_then(|wait| Instant::now().checked_add(wait));
-        let mut is_told = false;
+        let mut is_waiting = false;
         loop {
             let left = until.map_or(WAIT_MAX, |until| {
                 until.saturating_duration_since(Instant::now()).min(WAIT_MAX)
             });
             // The first attempt does not wait, so that the user can be shown why the command
             // blocks.
-            let wait = if is_told { left } else { Duration::ZERO };
-            match self.ask(holding.ttl, wait, &owner).await {
+            let wait = if is_waiting { left } else { Duration::ZERO };
+            match self.request_lease(holding.ttl, wait, &owner).await {
                 Ok(lease) => return Ok(lease),
                 Err(failure) if until.is_some_and(|until| Instant::now() >= until) => {
                     return Err(failure);
                 }
-                Err(Failure::Refused { code, text, .. }) if may_pass(&code) => {
-                    if !is_told {
+                Err(Failure::Refused { code, text, .. }) if is_transient(&code) => {
+                    if !is_waiting {
                         output.note(&format!("{text}; waiting"));
                     } else {
                         sleep(RETRY_EVERY).await;
                     }
-                    is_told = true;
+                    is_waiting = true;
                 }
                 // If a lease was granted, it is not renewed and expires on its own.
                 Err(Failure::Unknown(text)) => {
                     output.note(&text);
-                    is_told = true;
+                    is_waiting = true;
                     sleep(RETRY_EVERY).await;
                 }
                 Err(failure) => return Err(failure),
@@ -160,18 +161,23 @@ impl Claim<'_> {
         }
     }
 
-    async fn ask(&self, ttl: Duration, wait: Duration, owner: &str) -> Result<Lease, Failure> {
+    async fn request_lease(
+        &self,
+        ttl: Duration,
+        wait: Duration,
+        owner: &str,
+    ) -> Result<Lease, Failure> {
         let path = format!(
             "{}?ttl_ms={}&wait_ms={}&owner={}{}",
             self.path,
             ttl.as_millis(),
             wait.as_millis(),
             segment(owner),
-            self.more
+            self.extra_query
         );
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let mut requested_at = clock.continuous();
-        let within = wait + ANSWER_WITHIN;
+        let within = wait + RESPONSE_WITHIN;
         let grant: GrantReport =
             self.client.send_within(Method::POST, &path, self.value, within).await?;
         if clock.continuous().saturating_since(requested_at) >= renewal_interval(ttl) {
@@ -202,7 +208,7 @@ impl Claim<'_> {
             }
             match timeout(renewal_interval(ttl) / 2, pending.next()).await {
                 Ok(Some(Ok(_))) => return Ok(()),
-                Ok(Some(Err(failure))) if is_over(&failure) => return Err(failure),
+                Ok(Some(Err(failure))) if is_lease_ended(&failure) => return Err(failure),
                 Ok(Some(Err(failure))) => last = failure,
                 Ok(None) => return Err(last),
                 Err(_elapsed) => {}
@@ -216,7 +222,7 @@ impl Claim<'_> {
         let renew = |_timeout| async move {
             match self.renew_once(&lease.lease, lease.ttl).await {
                 Ok(()) => Renewal::Renewed,
-                Err(failure) if is_over(&failure) => Renewal::Ended,
+                Err(failure) if is_lease_ended(&failure) => Renewal::Ended,
                 Err(failure) => {
                     report(Err(failure));
                     Renewal::Unknown
@@ -241,8 +247,8 @@ impl Claim<'_> {
         signals: &mut Signals,
         output: &mut Output,
     ) -> Result<ExitStatus, Failure> {
-        let cannot = |what: &str, error: std::io::Error| {
-            Failure::NotDone(format!("cannot start {what}: {error}"))
+        let cannot = |description: &str, error: std::io::Error| {
+            Failure::NotDone(format!("cannot start {description}: {error}"))
         };
         let mut sentinel =
             Sentinel::start(lease.kill_at()).map_err(|error| cannot("its sentinel", error))?;
@@ -270,8 +276,8 @@ impl Claim<'_> {
                     if reason == LossReason::Ended {
                         break;
                     }
-                    let what = &self.what;
-                    output.note(&format!("{what} cannot be renewed; the command is asked to end"));
+                    let description = &self.description;
+                    output.note(&format!("{description} cannot be renewed; sending SIGTERM to the command"));
                     if !stopping {
                         sentinel.signal(Signal::SIGTERM);
                     }
@@ -282,17 +288,17 @@ impl Claim<'_> {
                     stopping = true;
                 }
                 Some(renewal) = renewals.recv() => match renewal {
-                    Ok(()) => sentinel.holds_until(lease.kill_at()),
+                    Ok(()) => sentinel.set_deadline(lease.kill_at()),
                     Err(failure) => output.note(failure.text().unwrap_or_default()),
                 },
             }
         }
-        output.note(&format!("{} is lost; the command is killed", self.what));
+        output.note(&format!("{} is lost; the command is killed", self.description));
         kill(&sentinel, &mut child).await
     }
 
     fn spawn(&self, lease: &Lease, group: i32, command: &[String]) -> std::io::Result<Child> {
-        let (program, args) = command.split_first().expect("clap asks for at least one");
+        let (program, args) = command.split_first().expect("clap requires a command");
         let mut command = std::process::Command::new(program);
         // Use the sentinel's process group, so that the command's descendants are killed with it. A
         // background group cannot read from the terminal.
@@ -312,11 +318,11 @@ async fn kill(sentinel: &Sentinel, child: &mut Child) -> Result<ExitStatus, Fail
     child.wait().await.map_err(Failure::not_done)
 }
 
-fn may_pass(code: &str) -> bool {
+fn is_transient(code: &str) -> bool {
     matches!(code, "held" | "no_leader" | "no_quorum" | "no_space" | "full" | "lease_over")
 }
 
-fn is_over(failure: &Failure) -> bool {
+fn is_lease_ended(failure: &Failure) -> bool {
     matches!(failure, Failure::Refused { code, .. } if code == "lease_over")
 }
 

@@ -94,7 +94,8 @@ async fn fetch_grant(global: &Global, args: &JoinArgs) -> Result<(JoinGrant, Sec
     let attempt = JoinAttempt::new(token, args.name.clone()).map_err(Failure::not_done)?;
     let body = serde_json::to_vec(attempt.request()).expect("a request is plain data");
     // This client has no token, so it sends no `Authorization` header.
-    let reply = match Client::of(vec![Endpoint { url, token: None }])?.post("/v1/join", body).await {
+    let reply = match Client::of(vec![Endpoint { url, token: None }])?.post("/v1/join", body).await
+    {
         // A lost grant changes nothing in the cluster.
         Err(Failure::Unknown(_)) => Err(Failure::not_done("no valid reply arrived: check the URL")),
         reply => reply,
@@ -131,7 +132,8 @@ fn configuration(grant: &JoinGrant, args: &JoinArgs) -> Result<String, Failure> 
         sources = sources.set(key, value, "--set");
     }
     let config = sources.load().map_err(Failure::not_done)?;
-    let overrides = config.shown().into_iter().filter(|it| it.origin == Origin::Flag("--set".into()));
+    let overrides =
+        config.shown().into_iter().filter(|it| it.origin == Origin::Flag("--set".into()));
     settings.extend(overrides.filter_map(|it| Some((it.key.path(), it.value?))));
     Ok(render(&settings))
 }
@@ -167,7 +169,8 @@ fn free_address(member: SocketAddr, taken: &[SocketAddr]) -> Option<SocketAddr> 
 
 fn write_directory(dir: &Path, grant: &JoinGrant, token: &Secret, config: &str) -> Done {
     let token = format!("{}\n", token.reveal().trim());
-    let contents = [&grant.ca_pem, &grant.certificate_pem, &grant.key_pem, &grant.gossip_keys, &token];
+    let contents =
+        [&grant.ca_pem, &grant.certificate_pem, &grant.key_pem, &grant.gossip_keys, &token];
     let names = CREDENTIALS.map(|(_, name)| name);
     // The configuration comes last, because it marks the directory as complete.
     let new_files: Vec<_> = std::iter::zip(names, contents.map(String::as_str))
@@ -176,13 +179,18 @@ fn write_directory(dir: &Path, grant: &JoinGrant, token: &Secret, config: &str) 
         .filter(|(path, text)| !files::read_text(path).is_ok_and(|old| old.trim() == text.trim()))
         .collect();
     let data = dir.join("data");
-    if let Some(path) = new_files.iter().map(|(path, _)| path).chain([&data]).find(|it| it.exists()) {
+    if let Some(path) = new_files.iter().map(|(path, _)| path).chain([&data]).find(|it| it.exists())
+    {
         let path = path.display();
-        return Err(Failure::NotDone(format!("{path} exists: choose an empty directory with --data")));
+        return Err(Failure::NotDone(format!(
+            "{path} exists: choose an empty directory with --data"
+        )));
     }
     let write = || -> io::Result<()> {
         files::private_dir(dir)?;
-        new_files.iter().try_for_each(|(path, text)| files::write(path, text.as_bytes(), Access::Private))
+        new_files
+            .iter()
+            .try_for_each(|(path, text)| files::write(path, text.as_bytes(), Access::Private))
     };
     write().map_err(|error| {
         // Leftover files would block the next attempt.

@@ -2,37 +2,53 @@
 
 use std::io::IsTerminal as _;
 
-use purlin::config::{LogFormat, LogSection};
+use purlin::config::{LogFormat, LogSection, expand_log_filter};
 use tracing_subscriber::{EnvFilter, fmt, prelude::*};
 
-use crate::exit::{Done, Failure};
+use crate::exit::Failure;
 
 /// Builds the log filter from `log.level`.
 pub(crate) fn filter(log: &LogSection) -> Result<EnvFilter, String> {
     // openraft logs every message at `info`, and the node logs the important events itself. An
     // `openraft` directive in `log.level` overrides this default. A filter that names only modules,
     // perhaps misspelt, still logs errors.
-    EnvFilter::try_new(format!("error,openraft=error,{}", log.level))
+    EnvFilter::try_new(format!("error,openraft=error,{}", expand_log_filter(&log.level)))
         .map_err(|error| format!("{:?} is not a level or filter: {error}", log.level))
 }
 
-/// Starts logging as configured, for the rest of the process.
-pub(crate) fn start(log: &LogSection) -> Done {
+/// Sends the remaining spans when it is dropped.
+#[must_use]
+pub(crate) struct TraceGuard {
+    #[cfg(feature = "otel")]
+    _exporter: Option<purlin::otel::Exporter>,
+}
+
+/// Starts logging as configured, for the rest of the process. With the feature `otel`, also exports
+/// spans if `OTEL_EXPORTER_OTLP_ENDPOINT` is set.
+pub(crate) fn start(log: &LogSection) -> Result<TraceGuard, Failure> {
     let filter = filter(log).map_err(|why| Failure::NotDone(format!("log.level {why}")))?;
-    let registry = tracing_subscriber::registry().with(filter);
-    let already = |error| Failure::NotDone(format!("cannot start logging: {error}"));
-    match log.format {
-        LogFormat::Json => registry
-            .with(fmt::layer().json().flatten_event(true).with_writer(std::io::stderr))
-            .try_init()
-            .map_err(already),
+    let logs = fmt::layer().with_writer(std::io::stderr);
+    let logs = match log.format {
+        LogFormat::Json => logs.json().flatten_event(true).boxed(),
         LogFormat::Text => {
             let colour = std::io::stderr().is_terminal()
                 && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-            registry
-                .with(fmt::layer().with_ansi(colour).with_writer(std::io::stderr))
-                .try_init()
-                .map_err(already)
+            logs.with_ansi(colour).boxed()
         }
-    }
+    };
+    // The filter applies to the logs only, so that it does not disable exported spans.
+    let layers = logs.with_filter(filter);
+    #[cfg(feature = "otel")]
+    let exporter = purlin::otel::Exporter::from_env("purlin").map_err(Failure::not_done)?;
+    #[cfg(feature = "otel")]
+    let layers = match &exporter {
+        Some(exporter) => layers.and_then(exporter.layer()).boxed(),
+        None => layers.boxed(),
+    };
+    let started = tracing_subscriber::registry().with(layers).try_init();
+    started.map_err(|error| Failure::NotDone(format!("cannot start logging: {error}")))?;
+    Ok(TraceGuard {
+        #[cfg(feature = "otel")]
+        _exporter: exporter,
+    })
 }

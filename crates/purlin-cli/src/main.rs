@@ -59,12 +59,12 @@ fn main() -> ExitCode {
         return code;
     }
     // `lock` and `elect` likewise re-execute this binary as the sentinel of their command.
-    if let Some(code) = holding::stood() {
+    if let Some(code) = holding::run_if_sentinel() {
         return code;
     }
     let cli = match args::parse(std::env::args_os()) {
         Ok(cli) => cli,
-        Err(error) => return misused(&error),
+        Err(error) => return report_usage(&error),
     };
     let mut output = Output::new(cli.global.output);
     let done = run(&cli, &mut output).and_then(|()| output.flush());
@@ -80,7 +80,7 @@ fn main() -> ExitCode {
 }
 
 /// Prints a usage error or the requested help, and returns the exit code.
-fn misused(error: &clap::Error) -> ExitCode {
+fn report_usage(error: &clap::Error) -> ExitCode {
     let is_error = error.use_stderr();
     if is_error && args::wants_json(std::env::args_os()) {
         let text = error.render().to_string();
@@ -119,8 +119,12 @@ fn run(cli: &Cli, output: &mut Output) -> Done {
         }
         Command::Ping(args) => on_runtime(ping::ping(&Client::new(&cli.global)?, args, output)),
         Command::Drain(args) => on_runtime(drain::drain(&Client::new(&cli.global)?, args, output)),
-        Command::Forget(args) => on_runtime(forget::forget(&Client::new(&cli.global)?, args, output)),
-        Command::Backup(args) => on_runtime(backup::backup(&Client::new(&cli.global)?, args, output)),
+        Command::Forget(args) => {
+            on_runtime(forget::forget(&Client::new(&cli.global)?, args, output))
+        }
+        Command::Backup(args) => {
+            on_runtime(backup::backup(&Client::new(&cli.global)?, args, output))
+        }
         Command::Restore(args) => on_runtime(backup::restore(&cli.global, args, output)),
         Command::Events(args) => {
             on_runtime(events::events(&Client::new(&cli.global)?, args, output))

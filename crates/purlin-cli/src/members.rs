@@ -14,7 +14,7 @@ use crate::{
 /// The poll interval of `--watch`. It is short enough to show a member that is briefly suspect.
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 /// How many consecutive polls may find no reachable node before `--watch` gives up.
-const WATCH_PATIENCE: u32 = 60;
+const WATCH_FAILURES_MAX: u32 = 60;
 
 /// `GET /v1/members`, the part the commands use.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -51,8 +51,10 @@ impl Members {
 
     /// Returns the alive or suspect incarnation of `name`, or else its latest incarnation.
     pub(crate) fn find(&self, name: &str) -> Option<&Member> {
-        let lives = || self.members.iter().filter(|member| member.name == name);
-        lives().find(|member| member.is_reachable()).or_else(|| lives().max_by_key(|member| member.incarnation))
+        let incarnations = || self.members.iter().filter(|member| member.name == name);
+        incarnations()
+            .find(|member| member.is_reachable())
+            .or_else(|| incarnations().max_by_key(|member| member.incarnation))
     }
 
     /// Builds the failure for a name that is not in the list.
@@ -79,13 +81,13 @@ impl Member {
     }
 
     /// Returns the state to display. An alive member that is draining is shown as `draining`.
-    pub(crate) fn standing(&self) -> &str {
+    pub(crate) fn display_state(&self) -> &str {
         if self.draining && self.state == "alive" { "draining" } else { &self.state }
     }
 }
 
 /// Fetches the member list as untyped JSON, so that `--output json` never drops a field.
-async fn raw(client: &Client) -> Result<serde_json::Value, Failure> {
+async fn fetch_json(client: &Client) -> Result<serde_json::Value, Failure> {
     client.get("/v1/members").await
 }
 
@@ -94,7 +96,7 @@ pub(crate) async fn members(client: &Client, args: &MembersArgs, output: &mut Ou
         return watch(client, output).await;
     }
     if output.is_json() {
-        let members = raw(client).await?;
+        let members = fetch_json(client).await?;
         return output.json(&members);
     }
     let members = Members::of(client).await?;
@@ -105,7 +107,7 @@ async fn watch(client: &Client, output: &mut Output) -> Done {
     let mut shown = None;
     let mut misses = 0;
     loop {
-        match raw(client).await {
+        match fetch_json(client).await {
             Ok(value) => {
                 misses = 0;
                 let members: Members = serde_json::from_value(value.clone()).map_err(|error| {
@@ -113,7 +115,7 @@ async fn watch(client: &Client, output: &mut Output) -> Done {
                 })?;
                 // The round-trip time changes with every poll. Redraw for that alone only on a
                 // terminal, where the new table replaces the old one.
-                if output.is_terminal() || shown.as_ref() != Some(&essence(&members)) {
+                if output.is_terminal() || shown.as_ref() != Some(&change_key(&members)) {
                     if output.is_json() {
                         output.json(&value)?;
                     } else {
@@ -124,12 +126,12 @@ async fn watch(client: &Client, output: &mut Output) -> Done {
                         }
                     }
                     output.flush()?;
-                    shown = Some(essence(&members));
+                    shown = Some(change_key(&members));
                 }
             }
             Err(failure @ Failure::Unreachable(_)) => {
                 misses += 1;
-                if shown.is_none() || misses > WATCH_PATIENCE {
+                if shown.is_none() || misses > WATCH_FAILURES_MAX {
                     return Err(failure);
                 }
                 if misses == 1 {
@@ -142,7 +144,7 @@ async fn watch(client: &Client, output: &mut Output) -> Done {
     }
 }
 
-fn essence(members: &Members) -> Vec<(String, u64, String, Vec<String>)> {
+fn change_key(members: &Members) -> Vec<(String, u64, String, Vec<String>)> {
     members
         .members
         .iter()
@@ -150,7 +152,7 @@ fn essence(members: &Members) -> Vec<(String, u64, String, Vec<String>)> {
             (
                 member.name.clone(),
                 member.incarnation,
-                member.standing().to_owned(),
+                member.display_state().to_owned(),
                 member.suspected_by.clone(),
             )
         })
@@ -170,7 +172,7 @@ fn print(members: &Members, output: &mut Output) -> Done {
             };
             vec![
                 (Tone::Strong, member.name.clone()),
-                (Tone::of_state(member.standing()), member.standing().to_owned()),
+                (Tone::of_state(member.display_state()), member.display_state().to_owned()),
                 (Tone::Quiet, member.incarnation.to_string()),
                 (Tone::Quiet, member.cluster_addr.clone().unwrap_or_else(dash)),
                 (Tone::Quiet, member.http_addr.clone().unwrap_or_else(dash)),
@@ -203,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_a_later_release_do_no_harm() {
+    fn unknown_fields_are_ignored() {
         let members = members(
             r#"{"epoch":7,"new":1,"members":[{"name":"n1","id":"x","incarnation":3,"state":"alive","later":[]}]}"#,
         );
@@ -211,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_lives_the_present_one_is_meant() {
+    fn a_name_resolves_to_its_current_incarnation() {
         let members = members(
             r#"{"epoch":1,"members":[{"name":"n2","incarnation":1,"state":"down"},{"name":"n2","incarnation":2,"state":"alive"},
                 {"name":"n3","incarnation":5,"state":"left"},{"name":"n3","incarnation":4,"state":"down"}]}"#,

@@ -27,7 +27,7 @@ pub(crate) fn run(args: &NodeArgs, output: &mut Output) -> Done {
     let config = config::sources(&args.config, Some(&args.log))
         .check(config::demands)
         .map_err(Failure::not_done)?;
-    logging::start(&config.log)?;
+    let _traces = logging::start(&config.log)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(config.node.worker_threads)
         .thread_name("purlin")
@@ -51,7 +51,7 @@ async fn serve(config: &Config, args: &NodeArgs) -> Done {
     let _starting = signal(SignalKind::hangup())
         .map_err(|error| Failure::NotDone(format!("cannot listen for signals: {error}")))?;
     if let Err(error) = purlin_server::install_metrics() {
-        tracing::warn!(%error, "/metrics will have nothing to show");
+        tracing::warn!(%error, "/metrics is unavailable");
     }
     // Bind the HTTP port first: a node that cannot serve must not join the cluster, even briefly.
     let bound = purlin_server::bind(http(config)?).await.map_err(Failure::not_done)?;
@@ -124,7 +124,7 @@ fn drain_at_end_of_input(node: Node) {
     });
     tokio::spawn(async move {
         if end.await.is_ok() {
-            tracing::info!("whoever started this node is gone; draining");
+            tracing::info!("the parent process has exited; draining");
             node.drain(None).await;
         }
     });

@@ -69,7 +69,8 @@ impl Contexts {
 
     /// Applies `change` under the lock, and saves the result if it succeeds.
     pub(crate) fn update(change: impl FnOnce(&mut Self) -> Done) -> Done {
-        let path = path().ok_or_else(|| Failure::not_done("contexts need HOME or XDG_STATE_HOME"))?;
+        let path =
+            path().ok_or_else(|| Failure::not_done("contexts need HOME or XDG_STATE_HOME"))?;
         let path = path.with_file_name(CONTEXTS_FILE);
         let failed = |error| Failure::NotDone(format!("cannot write {}: {error}", path.display()));
         let _lock = lock_directory_of(&path).map_err(failed)?;

@@ -18,7 +18,7 @@ use purlin::core::ClusterName;
 use tokio::sync::mpsc;
 
 use self::{
-    child::{Ending, NodeProcess},
+    child::{NodeExit, NodeProcess},
     layout::{Layout, NodeFiles},
 };
 use crate::{
@@ -34,12 +34,12 @@ use crate::{
 
 /// How long the nodes may take to find each other before `up` gives up.
 const READY_WITHIN: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How often to check whether a crashed node was restarted manually.
-const LOOK_FOR_RETURN_EVERY: Duration = Duration::from_secs(1);
+const RESTART_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Signals within this interval count as one, because `timeout` signals a process and then its
 /// whole group.
-const ONE_REQUEST: Duration = Duration::from_millis(250);
+const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(250);
 /// With `--restart`: a node that ends this soon after its start counts as failing.
 const FAILS_WITHIN: Duration = Duration::from_secs(5);
 /// With `--restart`: a node is no longer restarted after this many consecutive failures.
@@ -51,8 +51,7 @@ pub(crate) async fn up(args: &UpArgs, context: Option<&str>, output: &mut Output
         Some(dir) => dir.clone(),
         None => state::default_cluster_dir().ok_or_else(|| {
             Failure::Usage(
-                "there is no home directory to keep the cluster in: say where with --data DIR"
-                    .to_owned(),
+                "there is no home directory to keep the cluster in: pass --data DIR".to_owned(),
             )
         })?,
     };
@@ -62,14 +61,14 @@ pub(crate) async fn up(args: &UpArgs, context: Option<&str>, output: &mut Output
     let layout = Layout::prepare(&dir, &plan, args)?;
     let mut signals = Signals::new()?;
 
-    let (ended, mut endings) = mpsc::channel(64);
-    let mut cluster = Running { nodes: Vec::new(), ended };
+    let (exit_sender, mut exits) = mpsc::channel(64);
+    let mut cluster = RunningCluster { nodes: Vec::new(), exit_sender };
     for files in &layout.nodes {
         cluster.start(files.clone())?;
     }
     let client = layout.client()?;
     tokio::select! {
-        ready = cluster.until_ready(&layout, &mut endings) => ready?,
+        ready = cluster.until_ready(&layout, &mut exits) => ready?,
         () = signals.next() => {
             cluster.kill_all();
             return Err(Failure::NotDone("stopped before the cluster was up".to_owned()));
@@ -79,11 +78,11 @@ pub(crate) async fn up(args: &UpArgs, context: Option<&str>, output: &mut Output
     summary::print(&layout, &context, &cluster.pids(), started.elapsed(), output)?;
     output.flush()?;
 
-    cluster.watch(args.restart, &client, &mut endings, &mut signals, output).await?;
-    let stopped = cluster.drain_all(&mut endings, &mut signals, output).await;
+    cluster.watch(args.restart, &client, &mut exits, &mut signals, output).await?;
+    let stopped = cluster.drain_all(&mut exits, &mut signals, output).await;
     if let Err(error) = state::withdraw(std::process::id()) {
         output.note(&format!(
-            "could not tidy {}: {error}",
+            "cannot update {}: {error}",
             state::path().unwrap_or_default().display()
         ));
     }
@@ -116,7 +115,7 @@ fn announce(layout: &Layout, name: String, output: &mut Output) -> String {
     // Not fatal: the cluster still runs, but other commands will need --node.
     state::announce(cluster).unwrap_or_else(|error| {
         output.note(&format!(
-            "other commands will not find these nodes by themselves ({}: {error}); use --node and --token-file",
+            "cannot record the cluster for other commands ({}: {error}); use --node and --token-file",
             state::path().unwrap_or_default().display()
         ));
         name
@@ -124,12 +123,12 @@ fn announce(layout: &Layout, name: String, output: &mut Output) -> String {
 }
 
 /// The nodes and their current processes.
-struct Running {
-    nodes: Vec<Slot>,
-    ended: mpsc::Sender<Ending>,
+struct RunningCluster {
+    nodes: Vec<ManagedNode>,
+    exit_sender: mpsc::Sender<NodeExit>,
 }
 
-struct Slot {
+struct ManagedNode {
     files: NodeFiles,
     /// The process that `up` started, or `None` once it has exited.
     process: Option<NodeProcess>,
@@ -139,10 +138,10 @@ struct Slot {
     missing: bool,
 }
 
-impl Running {
+impl RunningCluster {
     fn start(&mut self, files: NodeFiles) -> Done {
-        let process = NodeProcess::spawn(&files, self.ended.clone())?;
-        self.nodes.push(Slot {
+        let process = NodeProcess::spawn(&files, self.exit_sender.clone())?;
+        self.nodes.push(ManagedNode {
             files,
             process: Some(process),
             started: Instant::now(),
@@ -153,18 +152,18 @@ impl Running {
     }
 
     fn pids(&self) -> Vec<u32> {
-        self.nodes.iter().map(|slot| slot.process.as_ref().map_or(0, NodeProcess::pid)).collect()
+        self.nodes.iter().map(|node| node.process.as_ref().map_or(0, NodeProcess::pid)).collect()
     }
 
-    fn slot(&mut self, name: &str) -> &mut Slot {
+    fn node(&mut self, name: &str) -> &mut ManagedNode {
         self.nodes
             .iter_mut()
-            .find(|slot| slot.files.name == name)
-            .expect("endings come from our own nodes")
+            .find(|node| node.files.name == name)
+            .expect("only managed nodes report exits")
     }
 
     /// Waits until every node sees every other alive.
-    async fn until_ready(&mut self, layout: &Layout, endings: &mut mpsc::Receiver<Ending>) -> Done {
+    async fn until_ready(&mut self, layout: &Layout, exits: &mut mpsc::Receiver<NodeExit>) -> Done {
         let deadline = Instant::now() + READY_WITHIN;
         let mut waiting: Vec<&NodeFiles> = layout.nodes.iter().collect();
         while let Some(files) = waiting.last() {
@@ -176,10 +175,10 @@ impl Running {
                         continue;
                     }
                 }
-                Some(ending) = endings.recv() => {
-                    let text = self.slot(&ending.name).files.last_words();
+                Some(exit) = exits.recv() => {
+                    let text = self.node(&exit.name).files.log_tail();
                     self.kill_all();
-                    return Err(Failure::NotDone(format!("{} ended while starting ({ending}):\n{text}", ending.name)));
+                    return Err(Failure::NotDone(format!("{} ended while starting ({exit}):\n{text}", exit.name)));
                 }
             }
             if Instant::now() > deadline {
@@ -192,7 +191,7 @@ impl Running {
                     logs.display()
                 )));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -202,20 +201,20 @@ impl Running {
         &mut self,
         restart: bool,
         client: &Client,
-        endings: &mut mpsc::Receiver<Ending>,
+        exits: &mut mpsc::Receiver<NodeExit>,
         signals: &mut Signals,
         output: &mut Output,
     ) -> Done {
-        let mut look = tokio::time::interval(LOOK_FOR_RETURN_EVERY);
+        let mut poll = tokio::time::interval(RESTART_POLL_INTERVAL);
         loop {
             tokio::select! {
                 () = signals.next() => return Ok(()),
-                Some(ending) = endings.recv() => self.ended(&ending, restart, output).await?,
-                _ = look.tick(), if self.nodes.iter().any(|slot| slot.missing) => self.look_for_returned(client, output).await?,
+                Some(exit) = exits.recv() => self.handle_exit(&exit, restart, output).await?,
+                _ = poll.tick(), if self.nodes.iter().any(|node| node.missing) => self.report_restarted(client, output).await?,
             }
             output.flush()?;
-            if self.nodes.iter().all(|slot| slot.process.is_none() && !slot.missing)
-                && !self.any_returned()
+            if self.nodes.iter().all(|node| node.process.is_none() && !node.missing)
+                && !self.any_restarted_manually()
             {
                 output.line("all nodes have left")?;
                 return Ok(());
@@ -223,58 +222,57 @@ impl Running {
         }
     }
 
-    fn any_returned(&self) -> bool {
-        self.nodes.iter().any(|slot| slot.process.is_none() && slot.files.is_running())
+    fn any_restarted_manually(&self) -> bool {
+        self.nodes.iter().any(|node| node.process.is_none() && node.files.is_running())
     }
 
-    async fn ended(&mut self, ending: &Ending, restart: bool, output: &mut Output) -> Done {
-        let slot = self.slot(&ending.name);
-        slot.process = None;
-        let command = format!("purlin node --data {}", slot.files.dir.display());
-        if ending.is_drained() {
-            return output
-                .line(&format!("{} has left; start it again with: {command}", ending.name));
+    async fn handle_exit(&mut self, exit: &NodeExit, restart: bool, output: &mut Output) -> Done {
+        let node = self.node(&exit.name);
+        node.process = None;
+        let command = format!("purlin node --data {}", node.files.dir.display());
+        if exit.is_drained() {
+            return output.line(&format!("{} has left; start it again with: {command}", exit.name));
         }
-        slot.missing = true;
+        node.missing = true;
         if !restart {
             return output
-                .line(&format!("{} died ({ending}); bring it back with: {command}", ending.name));
+                .line(&format!("{} died ({exit}); bring it back with: {command}", exit.name));
         }
-        slot.failures = if slot.started.elapsed() < FAILS_WITHIN { slot.failures + 1 } else { 0 };
-        if slot.failures >= FAILURES_MAX {
+        node.failures = if node.started.elapsed() < FAILS_WITHIN { node.failures + 1 } else { 0 };
+        if node.failures >= FAILURES_MAX {
             return output.line(&format!(
-                "{} died ({ending}) {FAILURES_MAX} times soon after its start and is left alone; see {}; start it with: {command}",
-                ending.name,
-                slot.files.log.display()
+                "{} died ({exit}) {FAILURES_MAX} times soon after its start and is no longer restarted; see {}; start it with: {command}",
+                exit.name,
+                node.files.log.display()
             ));
         }
-        output.line(&format!("{} died ({ending}); restarting it", ending.name))?;
+        output.line(&format!("{} died ({exit}); restarting it", exit.name))?;
         output.flush()?;
         // Back off exponentially, so that a node that cannot start does not cause a busy loop.
-        tokio::time::sleep(Duration::from_millis(100) * 2_u32.pow(slot.failures)).await;
-        let files = slot.files.clone();
-        let process = NodeProcess::spawn(&files, self.ended.clone())?;
-        let slot = self.slot(&ending.name);
-        slot.process = Some(process);
-        slot.started = Instant::now();
+        tokio::time::sleep(Duration::from_millis(100) * 2_u32.pow(node.failures)).await;
+        let files = node.files.clone();
+        let process = NodeProcess::spawn(&files, self.exit_sender.clone())?;
+        let node = self.node(&exit.name);
+        node.process = Some(process);
+        node.started = Instant::now();
         Ok(())
     }
 
-    async fn look_for_returned(&mut self, client: &Client, output: &mut Output) -> Done {
+    async fn report_restarted(&mut self, client: &Client, output: &mut Output) -> Done {
         let Ok(members) = Members::of(client).await else { return Ok(()) };
-        for slot in self.nodes.iter_mut().filter(|slot| slot.missing) {
+        for node in self.nodes.iter_mut().filter(|node| node.missing) {
             let Some(member) =
-                members.find(&slot.files.name).filter(|member| member.state == "alive")
+                members.find(&node.files.name).filter(|member| member.state == "alive")
             else {
                 continue;
             };
             // Just after a crash the node may still be listed as alive, so also require a running
             // process.
-            if slot.process.is_some() || slot.files.is_running() {
-                slot.missing = false;
+            if node.process.is_some() || node.files.is_running() {
+                node.missing = false;
                 output.line(&format!(
                     "{} is back (incarnation {})",
-                    slot.files.name, member.incarnation
+                    node.files.name, member.incarnation
                 ))?;
             }
         }
@@ -284,20 +282,21 @@ impl Running {
     /// Lets every node drain; a second signal stops them at once.
     async fn drain_all(
         &mut self,
-        endings: &mut mpsc::Receiver<Ending>,
+        exits: &mut mpsc::Receiver<NodeExit>,
         signals: &mut Signals,
         output: &mut Output,
     ) -> Done {
-        for slot in &mut self.nodes {
-            if slot.process.is_none() && slot.files.is_running() {
-                output.note(&format!("{} was started by hand and keeps running", slot.files.name));
+        for node in &mut self.nodes {
+            if node.process.is_none() && node.files.is_running() {
+                output.note(&format!("{} was started by hand and keeps running", node.files.name));
             }
-            if let Some(process) = &slot.process {
-                process.ask_to_drain();
+            if let Some(process) = &node.process {
+                process.request_drain();
             }
         }
-        let deaf_until = Instant::now() + ONE_REQUEST;
-        let running = |nodes: &[Slot]| nodes.iter().filter(|slot| slot.process.is_some()).count();
+        let debounce_until = Instant::now() + SIGNAL_DEBOUNCE;
+        let running =
+            |nodes: &[ManagedNode]| nodes.iter().filter(|node| node.process.is_some()).count();
         if running(&self.nodes) > 0 {
             output.note(&format!(
                 "draining {} nodes; Ctrl-C again stops them at once",
@@ -306,14 +305,14 @@ impl Running {
         }
         while running(&self.nodes) > 0 {
             tokio::select! {
-                Some(ending) = endings.recv() => {
-                    self.slot(&ending.name).process = None;
-                    if !ending.is_drained() {
-                        output.note(&format!("{} ended without draining ({ending})", ending.name));
+                Some(exit) = exits.recv() => {
+                    self.node(&exit.name).process = None;
+                    if !exit.is_drained() {
+                        output.note(&format!("{} ended without draining ({exit})", exit.name));
                     }
                 }
                 () = signals.next() => {
-                    if Instant::now() < deaf_until {
+                    if Instant::now() < debounce_until {
                         continue;
                     }
                     self.kill_all();
@@ -326,8 +325,8 @@ impl Running {
     }
 
     fn kill_all(&mut self) {
-        for slot in &mut self.nodes {
-            if let Some(process) = &slot.process {
+        for node in &mut self.nodes {
+            if let Some(process) = &node.process {
                 process.kill();
             }
         }
@@ -336,7 +335,7 @@ impl Running {
 
 /// The name and ports planned for one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Planned {
+struct NodePlan {
     name: String,
     http_port: u16,
     cluster_port: u16,

@@ -173,10 +173,10 @@ impl Gate {
 
     /// Records that a node of the cluster has a non-loopback address.
     pub(crate) fn leave_loopback(&self) {
-        let is_news = !self.has_left_loopback.swap(true, Ordering::Relaxed);
-        if is_news && self.token.is_none() && self.loopback == Loopback::Auto {
+        let is_first = !self.has_left_loopback.swap(true, Ordering::Relaxed);
+        if is_first && self.token.is_none() && self.loopback == Loopback::Auto {
             tracing::warn!(
-                "the cluster has nodes on other machines and this node has no token, so the HTTP API answers only health: \
+                "the cluster has nodes on other machines and this node has no token, so the HTTP API serves only health checks: \
                  set http.token_file, or http.loopback = \"open\" if no proxy forwards requests to this node"
             );
         }
@@ -218,12 +218,12 @@ impl Gate {
 
     fn check_without_token(&self, access: Access, caller: &Caller<'_>) -> Result<(), Problem> {
         if access == Access::Admin {
-            return Err(self.token_required("an administrative act always needs the bearer token"));
+            return Err(
+                self.token_required("an administrative request always needs the bearer token")
+            );
         }
         if !caller.peer.ip().to_canonical().is_loopback() {
-            return Err(
-                self.token_required("requests from beyond this machine need the bearer token")
-            );
+            return Err(self.token_required("requests from other machines need the bearer token"));
         }
         if !self.trusts_loopback() {
             return Err(self.token_required(
@@ -287,15 +287,16 @@ impl Gate {
 pub(crate) fn refused(status: StatusCode, code: &str, detail: &str) -> Problem {
     metrics::counter!("purlin_server_requests_refused_total", "code" => code.to_owned())
         .increment(1);
-    Problem::new(status, code, "This request is not allowed as it stands", detail)
-        .ended(Outcome::NotDone, &Advice::GiveUp)
+    Problem::new(status, code, "Access denied", detail).ended(Outcome::NotDone, &Advice::GiveUp)
 }
 
 fn foreign(field: &str, value: &str, bound: &str) -> Problem {
     refused(
         StatusCode::FORBIDDEN,
         "foreign_request",
-        &format!("without a token, {field} must be {bound}: this looks like a page or name of somebody else"),
+        &format!(
+            "without a token, {field} must be {bound}: the request may come from another website"
+        ),
     )
     .about(field, value, bound)
 }
@@ -340,7 +341,7 @@ mod tests {
 
     const SECRET: &str = "correct-horse-battery-staple";
     const LOCAL: &str = "127.0.0.1:55555";
-    const AWAY: &str = "192.0.2.7:55555";
+    const REMOTE: &str = "192.0.2.7:55555";
 
     fn gate() -> Gate {
         let token = Token::new(SECRET).unwrap();
@@ -364,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn the_token_opens_everything_from_everywhere_whatever_the_host() {
+    fn the_token_grants_every_access_level_from_any_address() {
         let bearer = format!("bEaReR {SECRET}");
         let headers = [
             ("authorization", bearer.as_str()),
@@ -372,7 +373,7 @@ mod tests {
             ("origin", "http://evil.example"),
         ];
         for access in [Access::Open, Access::Read, Access::Write, Access::Admin] {
-            for peer in [LOCAL, AWAY] {
+            for peer in [LOCAL, REMOTE] {
                 assert_eq!(verdict(access, peer, &headers), Ok(()), "{access:?} from {peer}");
             }
         }
@@ -389,9 +390,9 @@ mod tests {
     #[test]
     fn beyond_loopback_only_open_routes_answer_without_a_token() {
         let headers = [("host", "127.0.0.1:4900")];
-        assert_eq!(verdict(Access::Open, AWAY, &headers), Ok(()));
+        assert_eq!(verdict(Access::Open, REMOTE, &headers), Ok(()));
         for access in [Access::Read, Access::Write, Access::Admin] {
-            assert_eq!(verdict(access, AWAY, &headers), refusal("token_required"), "{access:?}");
+            assert_eq!(verdict(access, REMOTE, &headers), refusal("token_required"), "{access:?}");
         }
     }
 
@@ -418,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_needs_this_nodes_own_host_and_port() {
+    fn a_write_must_name_this_nodes_address() {
         for host in ["localhost:4900", "127.0.0.1:4900", "[::1]:4900", "NODE.example:4900"] {
             assert_eq!(verdict(Access::Write, LOCAL, &[("host", host)]), Ok(()), "{host}");
         }
@@ -452,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn an_administrative_act_needs_the_token_even_on_loopback() {
+    fn an_admin_request_needs_the_token_even_on_loopback() {
         let headers = [("host", "localhost:4900"), ("origin", "http://localhost:4900")];
         assert_eq!(verdict(Access::Admin, LOCAL, &headers), refusal("token_required"));
     }
@@ -488,9 +489,13 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_long_enough_and_never_printed() {
+    fn an_invalid_token_is_refused() {
         assert_eq!(Token::new("short").unwrap_err(), TokenError::Length { chars: 5 });
         assert_eq!(Token::new("with a space in the middle").unwrap_err(), TokenError::Character);
+    }
+
+    #[test]
+    fn a_token_is_never_printed() {
         let token = Token::new(&format!("\u{feff}{SECRET}\n")).unwrap();
         assert!(token.is(SECRET.as_bytes()));
         assert!(!format!("{token:?}").contains(SECRET));

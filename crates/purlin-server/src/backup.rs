@@ -8,7 +8,7 @@ pub(crate) mod export;
 mod format;
 pub(crate) mod import;
 
+pub(crate) use self::format::{BATCH_BYTES_MAX, decode_records};
 pub use self::format::{
     Backup, BackupCounts, BackupSummary, FormatError, RestoreReport, RestoreRequest,
 };
-pub(crate) use self::format::{BATCH_BYTES_MAX, decode_records};

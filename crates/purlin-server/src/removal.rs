@@ -55,7 +55,9 @@ pub(crate) async fn retire(
             match remove_from_group(host, raft, &group, name).await {
                 Ok(voters) => {
                     outcome = Outcome::Unknown;
-                    report.voters.insert(group.name, voters.iter().map(|it| it.to_string()).collect());
+                    report
+                        .voters
+                        .insert(group.name, voters.iter().map(|it| it.to_string()).collect());
                 }
                 Err(error) => {
                     if error.outcome() == Outcome::Unknown {
@@ -79,7 +81,8 @@ pub(crate) async fn retire(
 pub(crate) fn successors_may_have_majority(founders: &BTreeSet<NodeName>, view: &View) -> bool {
     let forgotten = founders.iter().filter(|name| view.get(name).is_none()).count();
     let reachable = view.members.iter().filter(|it| it.is_reachable() && it.id != view.me);
-    let (original, others): (Vec<_>, Vec<_>) = reachable.partition(|it| founders.contains(it.name()));
+    let (original, others): (Vec<_>, Vec<_>) =
+        reachable.partition(|it| founders.contains(it.name()));
     original.len() + others.len().min(forgotten) > founders.len() / 2
 }
 
@@ -133,7 +136,8 @@ fn voter_choices(
 ) -> Vec<BTreeSet<NodeName>> {
     // A fourth or sixth voter would not let the group survive more failures.
     let needs_successor = staying.len() < 3 || staying.len().is_multiple_of(2);
-    let mut successors: Vec<_> = available.difference(staying).filter(|_| needs_successor).collect();
+    let mut successors: Vec<_> =
+        available.difference(staying).filter(|_| needs_successor).collect();
     successors.sort_by_key(|node| {
         let same_zone = staying.iter().filter(|voter| zones.get(*voter) == zones.get(*node));
         (same_zone.count(), !learners.contains(*node))

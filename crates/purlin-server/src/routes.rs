@@ -71,7 +71,7 @@ const fn route(
 }
 
 /// Defines a route whose last parameter may contain slashes and needs a wildcard `path`.
-const fn wide(
+const fn wildcard_route(
     template: &'static str,
     path: &'static str,
     access: Access,
@@ -117,58 +117,72 @@ const TABLE: &[Route] = &[
     route("/v1/state", Access::Read, || get(state::status)),
     route("/v1/state/{set}/keys", Access::Read, || get(state::catalogue)),
     route("/v1/state/{set}/watch", Access::Read, || get(state::watch)),
-    wide("/v1/counters/{name}", "/v1/counters/{*rest}", Access::Read, || get(counters::counter)),
-    wide("/v1/counters/{name}", "/v1/counters/{*rest}", Access::Write, || {
+    wildcard_route("/v1/counters/{name}", "/v1/counters/{*rest}", Access::Read, || {
+        get(counters::counter)
+    }),
+    wildcard_route("/v1/counters/{name}", "/v1/counters/{*rest}", Access::Write, || {
         post(counters::add).delete(counters::remove_counter)
     }),
     route("/v1/sets/{name}", Access::Read, || get(sets::set)),
     route("/v1/sets/{name}", Access::Write, || delete(sets::remove_set)),
-    wide("/v1/sets/{name}/{element}", "/v1/sets/{name}/{*rest}", Access::Read, || {
+    wildcard_route("/v1/sets/{name}/{element}", "/v1/sets/{name}/{*rest}", Access::Read, || {
         get(sets::element)
     }),
-    wide("/v1/sets/{name}/{element}", "/v1/sets/{name}/{*rest}", Access::Write, || {
+    wildcard_route("/v1/sets/{name}/{element}", "/v1/sets/{name}/{*rest}", Access::Write, || {
         put(sets::insert).delete(sets::remove_element)
     }),
     route("/v1/maps/{name}", Access::Read, || get(maps::map)),
     route("/v1/maps/{name}", Access::Write, || delete(maps::remove_map)),
-    wide("/v1/maps/{name}/{key}", "/v1/maps/{name}/{*rest}", Access::Read, || get(maps::field)),
-    wide("/v1/maps/{name}/{key}", "/v1/maps/{name}/{*rest}", Access::Write, || {
+    wildcard_route("/v1/maps/{name}/{key}", "/v1/maps/{name}/{*rest}", Access::Read, || {
+        get(maps::field)
+    }),
+    wildcard_route("/v1/maps/{name}/{key}", "/v1/maps/{name}/{*rest}", Access::Write, || {
         put(maps::put_field).delete(maps::remove_field)
     }),
-    wide("/v1/registers/{name}", "/v1/registers/{*rest}", Access::Read, || {
+    wildcard_route("/v1/registers/{name}", "/v1/registers/{*rest}", Access::Read, || {
         get(registers::register)
     }),
-    wide("/v1/registers/{name}", "/v1/registers/{*rest}", Access::Write, || {
+    wildcard_route("/v1/registers/{name}", "/v1/registers/{*rest}", Access::Write, || {
         put(registers::put_register).delete(registers::remove_register)
     }),
-    wide("/v1/values/{name}", "/v1/values/{*rest}", Access::Read, || get(registers::values)),
-    wide("/v1/values/{name}", "/v1/values/{*rest}", Access::Write, || {
+    wildcard_route("/v1/values/{name}", "/v1/values/{*rest}", Access::Read, || {
+        get(registers::values)
+    }),
+    wildcard_route("/v1/values/{name}", "/v1/values/{*rest}", Access::Write, || {
         put(registers::put_value).delete(registers::remove_values)
     }),
-    wide("/v1/switches/{name}", "/v1/switches/{*rest}", Access::Read, || get(switches::switch)),
-    wide("/v1/switches/{name}", "/v1/switches/{*rest}", Access::Write, || {
+    wildcard_route("/v1/switches/{name}", "/v1/switches/{*rest}", Access::Read, || {
+        get(switches::switch)
+    }),
+    wildcard_route("/v1/switches/{name}", "/v1/switches/{*rest}", Access::Write, || {
         put(switches::put_switch).delete(switches::remove_switch)
     }),
-    wide("/v1/texts/{name}", "/v1/texts/{*rest}", Access::Read, || get(texts::text)),
-    wide("/v1/texts/{name}", "/v1/texts/{*rest}", Access::Write, || {
+    wildcard_route("/v1/texts/{name}", "/v1/texts/{*rest}", Access::Read, || get(texts::text)),
+    wildcard_route("/v1/texts/{name}", "/v1/texts/{*rest}", Access::Write, || {
         put(texts::put_text).post(texts::splice).delete(texts::remove_text)
     }),
     route("/v1/ephemeral", Access::Read, || get(ephemeral::list)),
     route("/v1/ephemeral-watch", Access::Read, || get(ephemeral::watch)),
-    wide("/v1/ephemeral/{key}", "/v1/ephemeral/{*rest}", Access::Read, || get(ephemeral::get)),
-    wide("/v1/ephemeral/{key}", "/v1/ephemeral/{*rest}", Access::Write, || {
+    wildcard_route("/v1/ephemeral/{key}", "/v1/ephemeral/{*rest}", Access::Read, || {
+        get(ephemeral::get)
+    }),
+    wildcard_route("/v1/ephemeral/{key}", "/v1/ephemeral/{*rest}", Access::Write, || {
         put(ephemeral::put).delete(ephemeral::remove)
     }),
     route("/v1/flags", Access::Read, || get(flags::list)),
-    wide("/v1/flags/{name}", "/v1/flags/{*rest}", Access::Read, || get(flags::get)),
-    wide("/v1/flags/{name}", "/v1/flags/{*rest}", Access::Write, || {
+    wildcard_route("/v1/flags/{name}", "/v1/flags/{*rest}", Access::Read, || get(flags::get)),
+    wildcard_route("/v1/flags/{name}", "/v1/flags/{*rest}", Access::Write, || {
         put(flags::put).delete(flags::remove)
     }),
-    // Also serves `BESIDE`: the router cannot distinguish the two, as names may contain slashes.
-    wide("/v1/flags/{name}/evaluate", "/v1/flags/{*rest}", Access::Write, || post(flags::act)),
+    // Also serves `SHARED_ROUTES`: the router cannot distinguish the two, as names may contain slashes.
+    wildcard_route("/v1/flags/{name}/evaluate", "/v1/flags/{*rest}", Access::Write, || {
+        post(flags::act)
+    }),
     route("/v1/kv", Access::Read, || get(kv::list)),
-    wide("/v1/kv/{key}", "/v1/kv/{*rest}", Access::Read, || get(kv::get)),
-    wide("/v1/kv/{key}", "/v1/kv/{*rest}", Access::Write, || put(kv::put).delete(kv::remove)),
+    wildcard_route("/v1/kv/{key}", "/v1/kv/{*rest}", Access::Read, || get(kv::get)),
+    wildcard_route("/v1/kv/{key}", "/v1/kv/{*rest}", Access::Write, || {
+        put(kv::put).delete(kv::remove)
+    }),
     route("/v1/kv-txn", Access::Write, || post(kv::txn)),
     route("/v1/kv-watch", Access::Read, || get(kv::watch)),
     route("/v1/kv-leases", Access::Write, || post(kv::grant)),
@@ -185,30 +199,40 @@ const TABLE: &[Route] = &[
     route("/v1/caches", Access::Read, || get(caches::list)),
     route("/v1/caches/{cache}", Access::Read, || get(caches::stats)),
     route("/v1/caches/{cache}", Access::Write, || delete(caches::clear)),
-    wide("/v1/caches/{cache}/{key}", "/v1/caches/{cache}/{*rest}", Access::Read, || {
+    wildcard_route("/v1/caches/{cache}/{key}", "/v1/caches/{cache}/{*rest}", Access::Read, || {
         get(caches::get)
     }),
-    wide("/v1/caches/{cache}/{key}", "/v1/caches/{cache}/{*rest}", Access::Write, || {
+    wildcard_route("/v1/caches/{cache}/{key}", "/v1/caches/{cache}/{*rest}", Access::Write, || {
         put(caches::put).post(caches::change).delete(caches::remove)
     }),
     route("/v1/registry", Access::Read, || get(names::registry)),
     route("/v1/registry-scopes", Access::Read, || get(names::scopes)),
     route("/v1/registry-watch", Access::Read, || get(names::watch_registry)),
-    wide("/v1/registry/{name}", "/v1/registry/{*rest}", Access::Read, || get(names::name)),
+    wildcard_route("/v1/registry/{name}", "/v1/registry/{*rest}", Access::Read, || {
+        get(names::name)
+    }),
     route("/v1/groups", Access::Read, || get(names::groups)),
     route("/v1/groups-watch", Access::Read, || get(names::watch_groups)),
-    wide("/v1/groups/{group}", "/v1/groups/{*rest}", Access::Read, || get(names::members)),
+    wildcard_route("/v1/groups/{group}", "/v1/groups/{*rest}", Access::Read, || {
+        get(names::members)
+    }),
     route("/v1/presence", Access::Read, || get(presence::topics)),
     route("/v1/presence-watch", Access::Read, || get(presence::watch)),
     route("/v1/presence-sync", Access::Read, || get(presence::sync)),
     route("/v1/presence-counts", Access::Read, || get(presence::counts)),
     route("/v1/presence/{topic}", Access::Read, || get(presence::list)),
-    wide("/v1/presence/{topic}/{key}", "/v1/presence/{topic}/{*rest}", Access::Read, || {
-        get(presence::get)
-    }),
-    wide("/v1/presence/{topic}/{key}", "/v1/presence/{topic}/{*rest}", Access::Write, || {
-        put(presence::put).delete(presence::remove)
-    }),
+    wildcard_route(
+        "/v1/presence/{topic}/{key}",
+        "/v1/presence/{topic}/{*rest}",
+        Access::Read,
+        || get(presence::get),
+    ),
+    wildcard_route(
+        "/v1/presence/{topic}/{key}",
+        "/v1/presence/{topic}/{*rest}",
+        Access::Write,
+        || put(presence::put).delete(presence::remove),
+    ),
     route("/v1/supervised", Access::Read, || get(supervised::list)),
     route("/v1/supervised/{name}", Access::Read, || get(supervised::get)),
     route("/v1/supervised/{name}", Access::Admin, || {
@@ -248,7 +272,7 @@ const TABLE: &[Route] = &[
 
 /// Routes in the API description that are served by another template's row.
 #[cfg(test)]
-const BESIDE: &[&str] = &["/v1/flags/{name}/kill"];
+const SHARED_ROUTES: &[&str] = &["/v1/flags/{name}/kill"];
 
 /// Builds the router from [`TABLE`], with access checks and security headers.
 pub(crate) fn router(app: &Arc<App>) -> Router {
@@ -281,23 +305,17 @@ fn assemble(
 }
 
 async fn no_such_route(uri: Uri) -> Response {
-    let detail = format!("no route is at {}; /openapi.json lists them all", uri.path());
-    Problem::new(StatusCode::NOT_FOUND, "no_such_route", "There is nothing at this path", detail)
+    let detail = format!("no route matches {}; /openapi.json lists them all", uri.path());
+    Problem::new(StatusCode::NOT_FOUND, "no_such_route", "No such route", detail)
         .about("path", uri.path(), "a path of /openapi.json")
         .into_response()
 }
 
 async fn method_not_allowed(method: Method, uri: Uri) -> Response {
-    let detail =
-        format!("{} does not take {method}; the allow header says what it takes", uri.path());
-    Problem::new(
-        StatusCode::METHOD_NOT_ALLOWED,
-        "method_not_allowed",
-        "This path does not take this method",
-        detail,
-    )
-    .about("method", method.as_str(), "the methods of the allow header")
-    .into_response()
+    let detail = format!("{} does not support {method}; see the Allow header", uri.path());
+    Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", "Method not allowed", detail)
+        .about("method", method.as_str(), "the methods of the allow header")
+        .into_response()
 }
 
 /// The description served at `/openapi.json`.
@@ -310,8 +328,8 @@ async fn method_not_allowed(method: Method, uri: Uri) -> Response {
             Streams are Server-Sent Events; each ends with an `end` event that says why. \
             The last name in a path may hold slashes as they are or as %2F; other names hold them as %2F.\n\n\
             Reads on loopback are open to callers that address the node by a loopback name or its own; writes on \
-            loopback must also have no foreign Origin; from elsewhere both need the bearer token. What changes the \
-            cluster itself always does: draining, programs, children and the members of groups.",
+            loopback must also have no foreign Origin; from elsewhere both need the bearer token. Administrative \
+            requests always need it: drains, backups, programs, children and membership changes.",
         license(name = "Apache-2.0 OR MIT", identifier = "Apache-2.0 OR MIT"),
     ),
     paths(

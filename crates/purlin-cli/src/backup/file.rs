@@ -36,7 +36,8 @@ pub(super) fn encode(contents: &[u8], passphrase: Option<&Secret>) -> Vec<u8> {
     let iterations = passphrase.map_or(0, |_| ITERATIONS);
     let mut salt = [0; SALT_BYTES];
     SystemRandom::new().fill(&mut salt).expect("the operating system gives randomness after boot");
-    let mut file = [MAGIC, &FORMAT.to_le_bytes(), &iterations.to_le_bytes(), &salt, contents].concat();
+    let mut file =
+        [MAGIC, &FORMAT.to_le_bytes(), &iterations.to_le_bytes(), &salt, contents].concat();
     if let Some((passphrase, iterations)) = passphrase.zip(NonZeroU32::new(iterations)) {
         let (key, nonce) = derive_key(passphrase, iterations, &salt);
         let (header, body) = file.split_at_mut(HEADER_BYTES);
@@ -68,7 +69,9 @@ pub(super) fn decode(mut file: Vec<u8>, passphrase: Option<&Secret>) -> Result<B
     let length = match (NonZeroU32::new(iterations), passphrase) {
         (None, None) => body.len(),
         // A passphrase also authenticates the file, so a plain substitute must not pass.
-        (None, Some(_)) => return Err("the file is not encrypted, but a passphrase was given".into()),
+        (None, Some(_)) => {
+            return Err("the file is not encrypted, but a passphrase was given".into());
+        }
         (Some(_), None) => return Err("the file is encrypted: pass --passphrase-file".to_owned()),
         (Some(iterations), Some(passphrase)) => {
             let (key, nonce) = derive_key(passphrase, iterations, salt);

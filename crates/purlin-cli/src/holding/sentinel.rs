@@ -38,25 +38,25 @@ const SENTINEL: &str = "__lease-sentinel";
 /// Runs the sentinel and returns its exit code, if this process was started as a sentinel.
 ///
 /// Call this before parsing arguments or creating a runtime.
-pub(crate) fn stood() -> Option<ExitCode> {
-    (std::env::args_os().nth(1)? == SENTINEL).then(stand)
+pub(crate) fn run_if_sentinel() -> Option<ExitCode> {
+    (std::env::args_os().nth(1)? == SENTINEL).then(run)
 }
 
-fn stand() -> ExitCode {
+fn run() -> ExitCode {
     // A sentinel that does not lead its process group was started manually. Leave that group alone.
     if getpgrp() != getpid() {
         return ExitCode::FAILURE;
     }
     // Block signals, because those meant for the command are sent to the whole group.
     if SigSet::all().thread_block().is_ok() {
-        listen().unwrap_or_default();
+        wait_for_expiry().unwrap_or_default();
     }
     killpg(getpgrp(), Signal::SIGKILL).unwrap_or_default();
     ExitCode::FAILURE
 }
 
 /// Returns when the lease expires or the holder closes the socket.
-fn listen() -> io::Result<()> {
+fn wait_for_expiry() -> io::Result<()> {
     let mut holder = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     loop {
         let mut left_ms = [0; 8];
@@ -70,14 +70,14 @@ fn listen() -> io::Result<()> {
 pub(super) struct Sentinel {
     child: Child,
     group: Pid,
-    tie: UnixStream,
+    socket: UnixStream,
 }
 
 impl Sentinel {
     /// Starts a sentinel for a lease that is valid until `until`.
     pub(super) fn start(until: Instant) -> io::Result<Self> {
-        let (tie, theirs) = UnixStream::pair()?;
-        tie.set_nonblocking(true)?;
+        let (socket, theirs) = UnixStream::pair()?;
+        socket.set_nonblocking(true)?;
         let mut command = std::process::Command::new(own_program()?);
         command
             .arg(SENTINEL)
@@ -91,8 +91,8 @@ impl Sentinel {
         let child = Command::from(command).spawn()?;
         let id = child.id().expect("a child just spawned has not been waited for");
         let group = Pid::from_raw(i32::try_from(id).expect("process numbers are positive i32"));
-        let mut sentinel = Self { child, group, tie };
-        sentinel.holds_until(until);
+        let mut sentinel = Self { child, group, socket };
+        sentinel.set_deadline(until);
         Ok(sentinel)
     }
 
@@ -102,12 +102,12 @@ impl Sentinel {
     }
 
     /// Sends the sentinel the lease's new deadline.
-    pub(super) fn holds_until(&mut self, until: Instant) {
+    pub(super) fn set_deadline(&mut self, until: Instant) {
         let left = until.saturating_duration_since(Instant::now()).as_millis();
         let left = u64::try_from(left).unwrap_or(u64::MAX);
         // Ignore errors: `ended` detects a sentinel that has exited, and a stopped sentinel reads
         // the deadline when it resumes.
-        self.tie.write_all(&left.to_be_bytes()).unwrap_or_default();
+        self.socket.write_all(&left.to_be_bytes()).unwrap_or_default();
     }
 
     /// Sends `signal` to the whole process group. Do not call this after both the sentinel and the

@@ -23,25 +23,25 @@ use crate::exit::Failure;
 #[derive(Debug)]
 pub(super) struct NodeProcess {
     pid: u32,
-    _tie: Option<ChildStdin>,
+    _stdin: Option<ChildStdin>,
 }
 
 /// The exit of a node's process.
 #[derive(Debug)]
-pub(super) struct Ending {
+pub(super) struct NodeExit {
     pub(super) name: String,
     pub(super) pid: u32,
     status: std::io::Result<ExitStatus>,
 }
 
-impl Ending {
+impl NodeExit {
     /// Whether the node exited successfully, which means that it finished draining.
     pub(super) fn is_drained(&self) -> bool {
         self.status.as_ref().is_ok_and(ExitStatus::success)
     }
 }
 
-impl fmt::Display for Ending {
+impl fmt::Display for NodeExit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "pid {}, ", self.pid)?;
         match &self.status {
@@ -59,8 +59,11 @@ impl fmt::Display for Ending {
 }
 
 impl NodeProcess {
-    /// Starts the node described by `files`. Its exit is reported to `ended`.
-    pub(super) fn spawn(files: &NodeFiles, ended: mpsc::Sender<Ending>) -> Result<Self, Failure> {
+    /// Starts the node described by `files`. Its exit is reported to `exit_sender`.
+    pub(super) fn spawn(
+        files: &NodeFiles,
+        exit_sender: mpsc::Sender<NodeExit>,
+    ) -> Result<Self, Failure> {
         let failed = |what: &str, error: std::io::Error| {
             Failure::NotDone(format!("cannot start {}: {what}: {error}", files.name))
         };
@@ -70,7 +73,7 @@ impl NodeProcess {
             .append(true)
             .open(&files.log)
             .map_err(|error| failed("its log", error))?;
-        let log_too = log.try_clone().map_err(|error| failed("its log", error))?;
+        let error_log = log.try_clone().map_err(|error| failed("its log", error))?;
         let program =
             std::env::current_exe().map_err(|error| failed("this program's own path", error))?;
         let mut command = Command::new(program);
@@ -81,31 +84,31 @@ impl NodeProcess {
             .arg("--stop-with-stdin")
             .stdin(Stdio::piped())
             .stdout(log)
-            .stderr(log_too)
+            .stderr(error_log)
             // A terminal sends Ctrl-C to its whole foreground group. Each node must get only the
             // signal from `up`, because a second signal would stop it without draining.
             .process_group(0);
-        for variable in files.own_variables() {
+        for variable in files.identity_variables() {
             command.env_remove(variable);
         }
         let mut child = command.spawn().map_err(|error| failed("the process", error))?;
         let pid = child.id().expect("a child just spawned has not been waited for");
         // Take the pipe now, because `wait` would close it.
-        let tie = child.stdin.take();
+        let stdin = child.stdin.take();
         let name = files.name.clone();
         tokio::spawn(async move {
             let status = child.wait().await;
             // The receiver is dropped when `up` is exiting.
-            drop(ended.send(Ending { name, pid, status }).await);
+            drop(exit_sender.send(NodeExit { name, pid, status }).await);
         });
-        Ok(Self { pid, _tie: tie })
+        Ok(Self { pid, _stdin: stdin })
     }
 
     pub(super) fn pid(&self) -> u32 {
         self.pid
     }
 
-    pub(super) fn ask_to_drain(&self) {
+    pub(super) fn request_drain(&self) {
         self.signal(Signal::SIGTERM);
     }
 

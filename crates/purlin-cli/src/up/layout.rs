@@ -12,7 +12,7 @@ use std::{
 
 use purlin::DevAuthority;
 
-use super::{Planned, absolute};
+use super::{NodePlan, absolute};
 use crate::{
     args::UpArgs,
     exit::Failure,
@@ -51,13 +51,13 @@ pub(super) struct NodeFiles {
 
 impl Layout {
     /// Creates or completes the directory and locks it.
-    pub(super) fn prepare(dir: &Path, plan: &[Planned], args: &UpArgs) -> Result<Self, Failure> {
+    pub(super) fn prepare(dir: &Path, plan: &[NodePlan], args: &UpArgs) -> Result<Self, Failure> {
         let dir = absolute(dir);
         let refused = |error: io::Error| {
             Failure::NotDone(format!("directory {} (--data) is not usable: {error}", dir.display()))
         };
         files::private_dir(&dir).map_err(refused)?;
-        let lock = hold(&dir)?;
+        let lock = lock_directory(&dir)?;
         let authority = DevAuthority::in_dir(dir.join("ca")).map_err(Failure::not_done)?;
         let token_file = dir.join("admin.token");
         let token = ensure_token(&token_file).map_err(refused)?;
@@ -76,7 +76,7 @@ impl Layout {
 }
 
 /// Locks the directory. If it is already locked, the error names the holder.
-fn hold(dir: &Path) -> Result<File, Failure> {
+fn lock_directory(dir: &Path) -> Result<File, Failure> {
     let path = dir.join(state::UP_LOCK_FILE);
     let refused = |error: io::Error| {
         Failure::NotDone(format!("directory {} (--data) is not usable: {error}", dir.display()))
@@ -127,7 +127,7 @@ fn fresh_token(path: &Path) -> io::Result<Secret> {
 }
 
 impl NodeFiles {
-    fn of(dir: &Path, node: &Planned) -> Self {
+    fn of(dir: &Path, node: &NodePlan) -> Self {
         let here = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let dir = dir.join(&node.name);
         Self {
@@ -145,7 +145,7 @@ impl NodeFiles {
 
     /// Returns the environment variables that nodes must not inherit, because they would give all
     /// nodes the same identity.
-    pub(super) fn own_variables(&self) -> impl Iterator<Item = String> {
+    pub(super) fn identity_variables(&self) -> impl Iterator<Item = String> {
         let own = [
             "node.name",
             "node.data_dir",
@@ -155,14 +155,21 @@ impl NodeFiles {
             "cluster.advertise",
             "cluster.seeds",
         ];
-        let files =
-            ["http.bind", "http.token_file", "tls.ca", "tls.ca_dir", "tls.cert", "tls.key", "gossip.key_file"];
+        let files = [
+            "http.bind",
+            "http.token_file",
+            "tls.ca",
+            "tls.ca_dir",
+            "tls.cert",
+            "tls.key",
+            "gossip.key_file",
+        ];
         let keys = purlin::config::Key::all().iter();
         keys.filter(move |key| own.iter().chain(&files).any(|own| *own == key.path()))
             .map(purlin::config::Key::env)
     }
 
-    fn config(&self, plan: &[Planned], args: &UpArgs) -> String {
+    fn config(&self, plan: &[NodePlan], args: &UpArgs) -> String {
         let seeds: Vec<_> = plan
             .iter()
             .filter(|node| node.name != self.name)
@@ -181,7 +188,7 @@ impl NodeFiles {
         format!(
             "\
 # Written by `purlin up` on every start, so edits here do not last.
-# Run this node by itself with: purlin node --data {dir}
+# Run only this node: purlin node --data {dir}
 # All keys with their defaults:  purlin config show --data {dir}
 
 [node]
@@ -245,7 +252,7 @@ enabled = true
     }
 
     /// Returns the tail of the log, to explain why a node failed to start.
-    pub(super) fn last_words(&self) -> String {
+    pub(super) fn log_tail(&self) -> String {
         let text = fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<_> = text.lines().collect();
@@ -273,15 +280,15 @@ mod tests {
         }
     }
 
-    fn plan() -> Vec<Planned> {
+    fn plan() -> Vec<NodePlan> {
         vec![
-            Planned { name: "n1".into(), http_port: 5001, cluster_port: 6001 },
-            Planned { name: "n2".into(), http_port: 5002, cluster_port: 6002 },
+            NodePlan { name: "n1".into(), http_port: 5001, cluster_port: 6001 },
+            NodePlan { name: "n2".into(), http_port: 5002, cluster_port: 6002 },
         ]
     }
 
     #[test]
-    fn what_up_writes_is_a_valid_config() {
+    fn up_writes_a_valid_config() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::prepare(dir.path(), &plan(), &args()).unwrap();
         let config =
@@ -296,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_start_keeps_authority_key_and_token() {
+    fn a_second_start_keeps_the_credentials() {
         let dir = tempfile::tempdir().unwrap();
         let first = Layout::prepare(dir.path(), &plan(), &args()).unwrap();
         let keep = |name: &str| fs::read(dir.path().join(name)).unwrap();
@@ -311,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_for_their_owner_alone() {
+    fn only_the_owner_can_read_secrets() {
         use std::os::unix::fs::PermissionsExt as _;
         let dir = tempfile::tempdir().unwrap();
         drop(Layout::prepare(dir.path(), &plan(), &args()).unwrap());

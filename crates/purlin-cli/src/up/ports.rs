@@ -5,7 +5,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
 };
 
-use super::Planned;
+use super::NodePlan;
 use crate::{
     args::UpArgs,
     exit::{Done, Failure},
@@ -13,12 +13,12 @@ use crate::{
 };
 
 /// Gives each node its ports.
-pub(super) fn plan(args: &UpArgs) -> Result<Vec<Planned>, Failure> {
+pub(super) fn plan(args: &UpArgs) -> Result<Vec<NodePlan>, Failure> {
     let last = args.nodes - 1;
     for (flag, first) in [("--http-port", args.http_port), ("--cluster-port", args.cluster_port)] {
         if first.checked_add(last).is_none() {
             return Err(Failure::Usage(format!(
-                "{flag} {first} leaves no room for {} nodes below port 65536",
+                "{flag} {first} leaves too few ports for {} nodes below port 65536",
                 args.nodes
             )));
         }
@@ -30,7 +30,7 @@ pub(super) fn plan(args: &UpArgs) -> Result<Vec<Planned>, Failure> {
         )));
     }
     Ok((0..args.nodes)
-        .map(|index| Planned {
+        .map(|index| NodePlan {
             name: format!("n{}", index + 1),
             http_port: args.http_port + index,
             cluster_port: args.cluster_port + index,
@@ -40,7 +40,7 @@ pub(super) fn plan(args: &UpArgs) -> Result<Vec<Planned>, Failure> {
 
 /// Binds every port before any node starts, so that the error for a port in use can name the flag
 /// that changes it.
-pub(super) fn probe(plan: &[Planned]) -> Done {
+pub(super) fn probe(plan: &[NodePlan]) -> Done {
     for (index, node) in plan.iter().enumerate() {
         let here = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let tcp = |port| TcpListener::bind(here(port)).map(drop);
@@ -54,7 +54,9 @@ pub(super) fn probe(plan: &[Planned]) -> Done {
             match result {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                    return Err(Failure::NotDone(taken(protocol, port, &node.name, flag, index)));
+                    return Err(Failure::NotDone(port_in_use_message(
+                        protocol, port, &node.name, flag, index,
+                    )));
                 }
                 Err(error) => {
                     return Err(Failure::NotDone(format!(
@@ -68,7 +70,7 @@ pub(super) fn probe(plan: &[Planned]) -> Done {
     Ok(())
 }
 
-fn taken(protocol: &str, port: u16, name: &str, flag: &str, index: usize) -> String {
+fn port_in_use_message(protocol: &str, port: u16, name: &str, flag: &str, index: usize) -> String {
     let holder =
         holder(port).map(|(pid, program)| format!(" by {program} (pid {pid})")).unwrap_or_default();
     let another = state::clusters()
@@ -138,21 +140,21 @@ mod tests {
     #[test]
     fn each_node_has_the_next_ports() {
         let plan = plan(&args(&["--nodes", "2", "--http-port", "5000"])).unwrap();
-        assert_eq!(plan[1], Planned { name: "n2".into(), http_port: 5001, cluster_port: 7401 });
+        assert_eq!(plan[1], NodePlan { name: "n2".into(), http_port: 5001, cluster_port: 7401 });
     }
 
     #[test]
-    fn ranges_that_meet_or_end_are_refused() {
+    fn invalid_port_ranges_are_refused() {
         assert!(matches!(plan(&args(&["--http-port", "7399"])), Err(Failure::Usage(_))));
         assert!(matches!(plan(&args(&["--http-port", "65534"])), Err(Failure::Usage(_))));
         plan(&args(&["--http-port", "65533"])).unwrap();
     }
 
     #[test]
-    fn a_taken_port_is_told_with_its_holder_and_its_flag() {
+    fn the_error_for_a_used_port_names_its_process() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        let plan = [Planned { name: "n1".into(), http_port: port, cluster_port: 1 }];
+        let plan = [NodePlan { name: "n1".into(), http_port: port, cluster_port: 0 }];
         let Err(Failure::NotDone(text)) = probe(&plan) else { panic!("the port is taken") };
         assert!(text.contains(&format!("TCP port {port}")), "{text}");
         assert!(text.contains(&format!("(pid {})", std::process::id())), "{text}");

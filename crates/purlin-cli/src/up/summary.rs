@@ -12,16 +12,16 @@ use crate::{
 };
 
 #[derive(Debug, Serialize)]
-struct Story<'a> {
+struct Summary<'a> {
     context: &'a str,
     dir: &'a std::path::Path,
     token_file: &'a std::path::Path,
     took_ms: u128,
-    nodes: Vec<StoryNode<'a>>,
+    nodes: Vec<NodeSummary<'a>>,
 }
 
 #[derive(Debug, Serialize)]
-struct StoryNode<'a> {
+struct NodeSummary<'a> {
     name: &'a str,
     pid: u32,
     url: String,
@@ -30,12 +30,18 @@ struct StoryNode<'a> {
     dir: &'a std::path::Path,
 }
 
-pub(super) fn print(layout: &Layout, context: &str, pids: &[u32], took: Duration, output: &mut Output) -> Done {
+pub(super) fn print(
+    layout: &Layout,
+    context: &str,
+    pids: &[u32],
+    took: Duration,
+    output: &mut Output,
+) -> Done {
     let nodes: Vec<_> = layout
         .nodes
         .iter()
         .zip(pids)
-        .map(|(node, &pid)| StoryNode {
+        .map(|(node, &pid)| NodeSummary {
             name: &node.name,
             pid,
             url: node.url(),
@@ -46,8 +52,8 @@ pub(super) fn print(layout: &Layout, context: &str, pids: &[u32], took: Duration
         })
         .collect();
     if output.is_json() {
-        return output.json(&Story {
-context,
+        return output.json(&Summary {
+            context,
             dir: &layout.dir,
             token_file: &layout.token_file,
             took_ms: took.as_millis(),
@@ -83,10 +89,12 @@ context,
     print_hints(&nodes, context, output)
 }
 
-fn print_hints(nodes: &[StoryNode<'_>], context: &str, output: &mut Output) -> Done {
+fn print_hints(nodes: &[NodeSummary<'_>], context: &str, output: &mut Output) -> Done {
     let contexts = Contexts::load().unwrap_or_default();
-    let is_selected = contexts.selected(None).is_ok_and(|it| it.is_none_or(|it| it.name == context));
-    let purlin = if is_selected { "purlin".to_owned() } else { format!("purlin --cluster {context}") };
+    let is_selected =
+        contexts.selected(None).is_ok_and(|it| it.is_none_or(|it| it.name == context));
+    let purlin =
+        if is_selected { "purlin".to_owned() } else { format!("purlin --cluster {context}") };
     if !is_selected {
         output.line(&format!(
             "Commands use another cluster by default. Switch with: purlin context use {context}"
@@ -96,13 +104,13 @@ fn print_hints(nodes: &[StoryNode<'_>], context: &str, output: &mut Output) -> D
     let first = &nodes[0];
     let last = &nodes[nodes.len() - 1];
     let mut hints = vec![
-        (format!("{purlin} members --watch"), "who is alive, as it changes".to_owned()),
-        (format!("{purlin} sub feed --node {}", last.name), format!("listen on {}", last.name)),
+        (format!("{purlin} members --watch"), "follow the membership".to_owned()),
+        (format!("{purlin} sub feed --node {}", last.name), format!("subscribe on {}", last.name)),
         (
             format!("{purlin} pub feed hello --node {}", first.name),
             format!("publish on {}", first.name),
         ),
-        (format!("curl {}/v1/members", first.url), "the same over HTTP".to_owned()),
+        (format!("curl {}/v1/members", first.url), "list the members over HTTP".to_owned()),
         (
             format!("{purlin} run web -- sleep 1000"),
             "keep a command running on some node".to_owned(),
@@ -112,15 +120,15 @@ fn print_hints(nodes: &[StoryNode<'_>], context: &str, output: &mut Output) -> D
     if let Some(second) = nodes.get(1) {
         hints.push((
             format!("kill -9 {}", second.pid),
-            format!("see the others notice that {} is gone", second.name),
+            format!("watch the others declare {} down", second.name),
         ));
         hints.push((
             format!("purlin node --data {}", second.dir.display()),
-            "and bring it back".to_owned(),
+            "restart it".to_owned(),
         ));
         hints.push((
             format!("{purlin} drain {}", last.name),
-            format!("let {} leave in peace", last.name),
+            format!("stop {} gracefully", last.name),
         ));
     }
     let width = hints.iter().map(|(command, _)| command.len()).max().unwrap_or(0).min(44);

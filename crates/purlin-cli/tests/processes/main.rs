@@ -4,13 +4,17 @@
 //! All tests share one test binary, so it is linked only once. Only `support` knows how to start
 //! the processes.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot set up its scene has failed")]
+#![expect(clippy::unwrap_used, reason = "a failed setup should fail the test")]
 
 mod agreement;
+mod backup;
 mod commands;
+mod contexts;
 mod failure;
+mod join;
 mod names;
 mod node;
+mod operations;
 mod programs;
 mod raft_log;
 mod replicated;

@@ -14,7 +14,7 @@ use crate::support::{Cluster, PATIENCE, Scene, told, wait_until};
 
 /// Creates a node's authority, certificate, gossip key and configuration. Returns its HTTP and
 /// cluster ports.
-fn prepared(scene: &Scene, more: &str) -> (u16, u16) {
+pub(crate) fn prepare_node(scene: &Scene, more: &str) -> (u16, u16) {
     for args in [
         &["cert", "new-ca", "--out", "ca"][..],
         &["cert", "issue", "n1", "--ca", "ca", "--out", "n1"],
@@ -40,9 +40,9 @@ fn refusal(scene: &Scene, args: &[&str]) -> String {
 }
 
 #[test]
-fn an_unknown_config_key_names_file_line_and_nearest_match() {
+fn an_unknown_config_key_is_reported_with_its_nearest_match() {
     let scene = Scene::new();
-    prepared(&scene, "[limits]\nmesage_bytes_max = 5\n");
+    prepare_node(&scene, "[limits]\nmesage_bytes_max = 5\n");
     let err = refusal(&scene, &["node", "--data", "n1"]);
     assert!(err.contains("purlin.toml:14: limits.mesage_bytes_max is unknown; did you mean limits.message_bytes_max?"), "{err}");
     assert_eq!(err.lines().count(), 1, "{err}");
@@ -53,7 +53,7 @@ fn an_unknown_config_key_names_file_line_and_nearest_match() {
 #[test]
 fn an_unwritable_data_dir_is_one_sentence() {
     let scene = Scene::new();
-    prepared(&scene, "");
+    prepare_node(&scene, "");
     // Block the path with a file, because permissions would not stop root.
     fs::write(scene.path("n1/data"), "").unwrap();
     let err = refusal(&scene, &["node", "--data", "n1"]);
@@ -64,7 +64,7 @@ fn an_unwritable_data_dir_is_one_sentence() {
 #[test]
 fn a_taken_port_names_the_setting() {
     let scene = Scene::new();
-    let (http, peers) = prepared(&scene, "");
+    let (http, peers) = prepare_node(&scene, "");
     let holder = TcpListener::bind(("127.0.0.1", http)).unwrap();
     let err = refusal(&scene, &["node", "--data", "n1"]);
     assert!(err.contains("http.bind") && err.contains(&http.to_string()), "{err}");
@@ -77,13 +77,13 @@ fn a_taken_port_names_the_setting() {
 #[test]
 fn a_certificate_of_another_node_is_refused_by_name() {
     let scene = Scene::new();
-    prepared(&scene, "");
+    prepare_node(&scene, "");
     let err = refusal(&scene, &["node", "--data", "n1", "--name", "n9"]);
     assert!(err.contains("n9") && err.contains("certificate"), "{err}");
 }
 
 #[test]
-fn a_hangup_makes_a_node_read_its_certificate_again_and_ends_nothing() {
+fn sighup_reloads_the_certificate_without_a_restart() {
     let cluster = Cluster::start(1);
     let (dir, before) = (cluster.dir(), (cluster.pid(1), cluster.latest(1, "n1").unwrap()));
     let path = |name: &str| dir.join(name).to_str().unwrap().to_owned();
@@ -91,7 +91,7 @@ fn a_hangup_makes_a_node_read_its_certificate_again_and_ends_nothing() {
         cluster.scene.run(&["cert", "renew", "n1", "--ca", &path("ca"), "--out", &path("n1")]);
     assert_eq!(renewed.status.code(), Some(0), "{:?}", told(&renewed));
     cluster.signal(1, Signal::SIGHUP);
-    wait_until("the node says what it did", PATIENCE, || {
+    wait_until("the node logs the reload", PATIENCE, || {
         let log = cluster.logs();
         (log.contains("SIGHUP: reading") && log.contains("authorities reloaded")).then_some(())
     });
@@ -108,7 +108,7 @@ fn missing_certificates_say_how_to_make_them() {
 #[test]
 fn every_kind_of_setting_can_come_from_flag_or_variable() {
     let scene = Scene::new();
-    prepared(&scene, "");
+    prepare_node(&scene, "");
     let output = scene
         .purlin(&["config", "show", "--data", "n1", "--zone", "z1", "--set", "log.level=debug"])
         .env("PURLIN_NODE__REGION", "r1")
@@ -134,7 +134,7 @@ fn every_kind_of_setting_can_come_from_flag_or_variable() {
 #[test]
 fn an_unknown_variable_is_refused() {
     let scene = Scene::new();
-    prepared(&scene, "");
+    prepare_node(&scene, "");
     let output = scene
         .purlin(&["config", "check", "--data", "n1"])
         .env("PURLIN_CLUSTER__SEED", "x:1")
@@ -149,20 +149,26 @@ fn an_unknown_variable_is_refused() {
 }
 
 #[test]
-fn certificates_are_shown_and_authorities_never_replaced() {
+fn cert_show_describes_a_certificate() {
     let scene = Scene::new();
-    prepared(&scene, "");
+    prepare_node(&scene, "");
     let (code, out, _) = told(&scene.run(&["cert", "show", "n1/node.pem"]));
     assert_eq!(code, Some(0));
     assert!(out.contains("names    n1") && out.contains("valid"), "{out}");
-    assert!(
-        refusal(&scene, &["cert", "new-ca", "--out", "ca"]).contains("has an authority already")
-    );
     assert!(refusal(&scene, &["cert", "show", "gossip.key"]).contains("gossip.key"));
 }
 
 #[test]
-fn nobody_there_is_exit_code_4() {
+fn an_authority_is_never_replaced() {
+    let scene = Scene::new();
+    prepare_node(&scene, "");
+    assert!(
+        refusal(&scene, &["cert", "new-ca", "--out", "ca"]).contains("has an authority already")
+    );
+}
+
+#[test]
+fn an_unreachable_node_is_exit_code_4() {
     let scene = Scene::new();
     let (http, _) = crate::support::free_ports(1);
     let url = format!("http://127.0.0.1:{http}");
@@ -193,15 +199,13 @@ fn a_wrong_command_line_is_exit_code_2() {
         &["drain"],
         &["completions", "tcsh"],
     ] {
-        // `drain` fetches the member list before it checks for a node name, so it may exit with 4.
         let (code, _, err) = told(&scene.run(args));
-        let wanted: &[i32] = if args == ["drain"] { &[2, 4] } else { &[2] };
-        assert!(wanted.contains(&code.unwrap()), "{args:?}: {code:?} {err}");
+        assert_eq!(code, Some(2), "{args:?}: {err}");
     }
 }
 
 #[test]
-fn a_lost_answer_is_exit_code_3() {
+fn a_lost_response_is_exit_code_3() {
     let scene = Scene::new();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -218,7 +222,7 @@ fn a_lost_answer_is_exit_code_3() {
 }
 
 #[test]
-fn a_problem_document_decides_between_not_done_and_unknown() {
+fn the_outcome_in_a_problem_document_sets_the_exit_code() {
     for (outcome, wanted) in [("not_done", 1), ("unknown", 3)] {
         let scene = Scene::new();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -260,8 +264,22 @@ fn every_command_teaches_by_example() {
     let (code, out, _) = told(&scene.run(&["--help"]));
     assert_eq!(code, Some(0));
     assert!(out.contains("Exit codes"), "{out}");
-    for command in ["up", "node", "members", "ping", "drain", "events", "pub", "sub", "completions"]
-    {
+    for command in [
+        "up",
+        "node",
+        "members",
+        "ping",
+        "drain",
+        "events",
+        "pub",
+        "sub",
+        "completions",
+        "backup",
+        "restore",
+        "join",
+        "forget",
+        "context",
+    ] {
         let (code, out, _) = told(&scene.run(&[command, "--help"]));
         assert_eq!(code, Some(0));
         assert!(out.contains("Examples:"), "{command}:\n{out}");
@@ -271,7 +289,7 @@ fn every_command_teaches_by_example() {
 #[test]
 fn a_secret_given_in_place_of_its_file_is_not_repeated() {
     let scene = Scene::new();
-    prepared(&scene, "");
+    prepare_node(&scene, "");
     let secret = "0123456789abcdef".repeat(4);
     let key = format!("tls.key=-----BEGIN PRIVATE KEY-----\n{secret}");
     let token = format!("http.token_file={secret}");

@@ -24,7 +24,7 @@ use serde_json::Value;
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The response timeout. Only a paused node reaches it.
-const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+const RESPONSE_WITHIN: Duration = Duration::from_secs(20);
 
 pub(crate) fn binary() -> &'static str {
     env!("CARGO_BIN_EXE_purlin")
@@ -41,11 +41,18 @@ pub(crate) struct Member {
 /// One test's temporary directory, for node data and per-user state.
 pub(crate) struct Scene {
     pub(crate) dir: tempfile::TempDir,
+    state_home: PathBuf,
 }
 
 impl Scene {
     pub(crate) fn new() -> Self {
-        Self { dir: tempfile::tempdir().unwrap() }
+        let dir = tempfile::tempdir().unwrap();
+        Self { state_home: dir.path().join("state"), dir }
+    }
+
+    /// Creates another directory whose commands see the same contexts.
+    pub(crate) fn of_same_user(&self) -> Self {
+        Self { state_home: self.state_home.clone(), ..Self::new() }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -62,7 +69,7 @@ impl Scene {
         }
         command
             .args(args)
-            .env("XDG_STATE_HOME", self.path("state"))
+            .env("XDG_STATE_HOME", &self.state_home)
             .env("XDG_DATA_HOME", self.path("share"))
             .current_dir(self.dir.path())
             .stdin(Stdio::null());
@@ -72,6 +79,52 @@ impl Scene {
     pub(crate) fn run(&self, args: &[&str]) -> Output {
         self.purlin(args).output().unwrap()
     }
+
+    /// Runs the space-separated `line` and asserts its exit code. Returns standard output for code
+    /// 0, and standard error otherwise.
+    #[track_caller]
+    pub(crate) fn expect_exit(&self, expected: i32, line: &str) -> String {
+        let (code, out, err) = told(&self.run(&line.split(' ').collect::<Vec<_>>()));
+        assert_eq!(code, Some(expected), "{line}: {out}{err}");
+        if expected == 0 { out } else { err }.trim_end().to_owned()
+    }
+
+    /// Runs the space-separated `line`, which must succeed, and returns its JSON output.
+    #[track_caller]
+    pub(crate) fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.expect_exit(0, &format!("--output json {line}"))).unwrap()
+    }
+
+    /// Repeats the space-separated `line` until it succeeds with `expected` in its output.
+    pub(crate) fn wait_for_output(&self, line: &str, expected: &str) {
+        let run = || told(&self.run(&line.split(' ').collect::<Vec<_>>()));
+        let poll = || matches!(run(), (Some(0), out, _) if out.contains(expected)).then_some(());
+        let description = format!("`{line}` prints {expected:?}");
+        wait_until_or(&description, PATIENCE, poll, || format!("{:?}", run()));
+    }
+
+    /// Starts the space-separated `line` in the background.
+    pub(crate) fn spawn(&self, line: &str) -> Background {
+        let mut command = self.purlin(&line.split(' ').collect::<Vec<_>>());
+        Background(command.env("PURLIN_LOG__LEVEL", "off").stdout(Stdio::null()).spawn().unwrap())
+    }
+}
+
+/// A process that is killed when this value is dropped.
+pub(crate) struct Background(Child);
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
+/// Returns `--http-bind` and `--cluster-bind` options with free ports, and the resulting URL.
+pub(crate) fn bind_options() -> (String, String) {
+    let (http, cluster) = free_ports(1);
+    let options = format!("--http-bind 127.0.0.1:{http} --cluster-bind 127.0.0.1:{cluster}");
+    (options, format!("http://127.0.0.1:{http}"))
 }
 
 /// The exit code, standard output and standard error of `output`, as text.
@@ -91,7 +144,7 @@ pub(crate) struct Cluster {
     pub(crate) nodes: u16,
     up: Child,
     said: Arc<Mutex<Vec<String>>>,
-    by_hand: Vec<Child>,
+    manual_nodes: Vec<Child>,
 }
 
 impl Cluster {
@@ -113,7 +166,7 @@ impl Cluster {
                     nodes,
                     up: cluster.up,
                     said: cluster.said,
-                    by_hand: Vec::new(),
+                    manual_nodes: Vec::new(),
                 };
             }
         }
@@ -127,7 +180,7 @@ impl Cluster {
         http_port: u16,
         cluster_port: u16,
         more: &[&str],
-    ) -> Launched {
+    ) -> StartingCluster {
         let mut up = scene
             .purlin(&["up", "--nodes", &nodes.to_string(), "--data", dir.to_str().unwrap()])
             .args([
@@ -146,7 +199,7 @@ impl Cluster {
             collect(up.stdout.take().unwrap(), Arc::clone(&said)),
             collect(up.stderr.take().unwrap(), Arc::clone(&said)),
         ];
-        Launched { up, said, readers, dir }
+        StartingCluster { up, said, readers, dir }
     }
 
     pub(crate) fn dir(&self) -> PathBuf {
@@ -162,7 +215,7 @@ impl Cluster {
     }
 
     pub(crate) fn wait_until_said(&self, text: &str) {
-        wait_until(&format!("up says {text:?}"), PATIENCE, || {
+        wait_until(&format!("up prints {text:?}"), PATIENCE, || {
             self.said().contains(text).then_some(())
         });
     }
@@ -187,7 +240,7 @@ impl Cluster {
             if let Some(status) = self.up.try_wait().unwrap() {
                 return status.code();
             }
-            assert!(Instant::now() < deadline, "up did not end; it said:\n{}", self.said());
+            assert!(Instant::now() < deadline, "up did not end; its output:\n{}", self.said());
             thread::sleep(Duration::from_millis(20));
         }
     }
@@ -203,7 +256,7 @@ impl Cluster {
             .stderr(log)
             .spawn()
             .unwrap();
-        self.by_hand.push(child);
+        self.manual_nodes.push(child);
     }
 
     /// Returns the member list of `node`, or `None` if it does not respond.
@@ -245,7 +298,7 @@ impl Cluster {
 
     /// The end of every node's log, for the failure message.
     pub(crate) fn logs(&self) -> String {
-        format!("up said:\n{}\n{}", self.said(), node_logs(&self.dir()))
+        format!("output of up:\n{}\n{}", self.said(), node_logs(&self.dir()))
     }
 
     /// Builds a command that contacts `node`. `--node` comes first, so arguments after `--` stay
@@ -279,14 +332,14 @@ fn node_logs(dir: &Path) -> String {
     text
 }
 
-struct Launched {
+struct StartingCluster {
     up: Child,
     said: Arc<Mutex<Vec<String>>>,
     readers: Vec<JoinHandle<()>>,
     dir: PathBuf,
 }
 
-impl Launched {
+impl StartingCluster {
     /// Waits until the cluster is ready. Returns `false` if another process took one of its ports.
     fn wait_until_ready(&mut self) -> bool {
         let deadline = Instant::now() + PATIENCE;
@@ -302,9 +355,9 @@ impl Launched {
                 if said.contains("is taken") || said.contains("is in use") {
                     return false;
                 }
-                panic!("up ended ({status}) and said:\n{said}\n{}", node_logs(&self.dir));
+                panic!("up ended ({status}) with output:\n{said}\n{}", node_logs(&self.dir));
             }
-            assert!(Instant::now() < deadline, "up is not ready; it said:\n{said}");
+            assert!(Instant::now() < deadline, "up is not ready; its output:\n{said}");
             thread::sleep(Duration::from_millis(20));
         }
     }
@@ -312,7 +365,7 @@ impl Launched {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        for child in &mut self.by_hand {
+        for child in &mut self.manual_nodes {
             drop(child.kill());
             drop(child.wait());
         }
@@ -340,24 +393,24 @@ pub(crate) fn collect(
     })
 }
 
-/// Polls `look` until it returns a value. Panics after `within`.
-pub(crate) fn wait_until<T>(what: &str, within: Duration, look: impl FnMut() -> Option<T>) -> T {
-    wait_until_or(what, within, look, String::new)
+/// Polls `poll` until it returns a value. Panics after `within`.
+pub(crate) fn wait_until<T>(what: &str, within: Duration, poll: impl FnMut() -> Option<T>) -> T {
+    wait_until_or(what, within, poll, String::new)
 }
 
 pub(crate) fn wait_until_or<T>(
     what: &str,
     within: Duration,
-    mut look: impl FnMut() -> Option<T>,
-    why_not: impl FnOnce() -> String,
+    mut poll: impl FnMut() -> Option<T>,
+    diagnostics: impl FnOnce() -> String,
 ) -> T {
     let deadline = Instant::now() + within;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
         if Instant::now() > deadline {
-            panic!("waited {within:?} in vain until {what}\n{}", why_not());
+            panic!("timed out after {within:?} waiting until {what}\n{}", diagnostics());
         }
         thread::sleep(Duration::from_millis(20));
     }
@@ -372,15 +425,15 @@ pub(crate) fn get_json(port: u16, path: &str) -> Option<Value> {
 /// response, or `None` on any failure.
 pub(crate) fn ask_json(method: &str, port: u16, path: &str) -> Option<Value> {
     let mut stream =
-        TcpStream::connect_timeout(&([127, 0, 0, 1], port).into(), ANSWER_WITHIN).ok()?;
-    stream.set_read_timeout(Some(ANSWER_WITHIN)).unwrap();
+        TcpStream::connect_timeout(&([127, 0, 0, 1], port).into(), RESPONSE_WITHIN).ok()?;
+    stream.set_read_timeout(Some(RESPONSE_WITHIN)).unwrap();
     let head = format!("host: 127.0.0.1:{port}\r\norigin: http://127.0.0.1:{port}");
     let rest = "content-length: 0\r\nconnection: close\r\n\r\n";
     write!(stream, "{method} {path} HTTP/1.1\r\n{head}\r\n{rest}").ok()?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).ok()?;
-    let answer = String::from_utf8_lossy(&answer);
-    let (head, body) = answer.split_once("\r\n\r\n")?;
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).ok()?;
+    let response = String::from_utf8_lossy(&response);
+    let (head, body) = response.split_once("\r\n\r\n")?;
     if !head.starts_with("HTTP/1.1 200") {
         return None;
     }

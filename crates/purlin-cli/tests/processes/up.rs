@@ -6,7 +6,7 @@ use crate::support::{Cluster, PATIENCE, Scene, is_gone, told, wait_until};
 use nix::sys::signal::Signal;
 
 #[test]
-fn up_starts_three_nodes_that_see_each_other_and_says_what_to_try() {
+fn up_reports_a_ready_cluster_of_three_nodes() {
     let cluster = Cluster::start(3);
     let said = cluster.said();
     for node in 1..=3 {
@@ -18,7 +18,7 @@ fn up_starts_three_nodes_that_see_each_other_and_says_what_to_try() {
             .into_iter()
             .filter(|member| member.state == "alive")
             .count();
-        assert_eq!(alive, 3, "when up says so, every node sees all three");
+        assert_eq!(alive, 3, "every node sees all three once up is ready");
     }
     for hint in [
         "purlin members --watch",
@@ -39,7 +39,7 @@ fn up_starts_three_nodes_that_see_each_other_and_says_what_to_try() {
 }
 
 #[test]
-fn the_other_commands_find_the_cluster_and_its_token_by_themselves() {
+fn other_commands_find_the_cluster_without_options() {
     let cluster = Cluster::start(2);
     let (code, out, err) = told(&cluster.scene.run(&["status"]));
     assert_eq!((code, err.as_str()), (Some(0), ""));
@@ -56,7 +56,7 @@ fn the_other_commands_find_the_cluster_and_its_token_by_themselves() {
 }
 
 #[test]
-fn a_second_up_on_the_same_ports_says_which_is_taken_and_by_what_setting_to_change_it() {
+fn a_second_up_on_the_same_ports_names_the_option_to_change() {
     let cluster = Cluster::start(2);
     let (http, peers) = (cluster.http_port.to_string(), cluster.cluster_port.to_string());
     let (code, _, err) = told(&cluster.scene.run(&[
@@ -74,7 +74,7 @@ fn a_second_up_on_the_same_ports_says_which_is_taken_and_by_what_setting_to_chan
     assert!(err.contains(&format!("TCP port {http}, wanted for n1, is taken")), "{err}");
     assert!(err.contains("choose another with --http-port"), "{err}");
     assert!(err.contains(&cluster.dir().display().to_string()), "{err}");
-    assert!(!cluster.scene.path("elsewhere").exists(), "nothing was made");
+    assert!(!cluster.scene.path("elsewhere").exists(), "nothing was created");
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn a_port_of_a_later_node_is_named_with_that_node() {
 }
 
 #[test]
-fn a_second_up_on_the_same_directory_is_refused_while_it_runs_and_resumes_it_afterwards() {
+fn a_directory_can_be_resumed_only_after_its_up_has_stopped() {
     let mut cluster = Cluster::start(2);
     let (http, peers) = crate::support::free_ports(2);
     let dir = cluster.dir();
@@ -157,7 +157,7 @@ fn a_second_ctrl_c_stops_at_once() {
     cluster.signal_up(Signal::SIGINT);
     assert_eq!(cluster.wait_for_end(), Some(1), "{}", cluster.said());
     cluster.wait_until_said("stopped at once");
-    wait_until("the stopped node is gone", PATIENCE, || is_gone(stopped).then_some(()));
+    wait_until("the stopped node has exited", PATIENCE, || is_gone(stopped).then_some(()));
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn nodes_do_not_outlive_an_up_that_was_killed() {
 }
 
 #[test]
-fn a_node_that_dies_is_told_and_comes_back_by_the_command_told() {
+fn a_killed_node_restarts_with_the_printed_command() {
     let mut cluster = Cluster::start(2);
     cluster.signal(2, Signal::SIGKILL);
     cluster.wait_until_said("n2 died (pid ");
@@ -186,12 +186,12 @@ fn a_node_that_dies_is_told_and_comes_back_by_the_command_told() {
 }
 
 #[test]
-fn with_restart_a_dead_node_is_started_again() {
+fn the_restart_option_restarts_a_killed_node() {
     let cluster = Cluster::start_with(Scene::new(), 2, &["--restart"]);
     let before = cluster.latest(1, "n2").unwrap();
     cluster.signal(2, Signal::SIGKILL);
     cluster.wait_until_said("restarting it");
-    wait_until("n2 is there with a new incarnation", PATIENCE, || {
+    wait_until("n2 is alive with a new incarnation", PATIENCE, || {
         cluster
             .latest(1, "n2")
             .filter(|now| now.state == "alive" && now.incarnation > before.incarnation)
@@ -199,7 +199,7 @@ fn with_restart_a_dead_node_is_started_again() {
 }
 
 #[test]
-fn a_directory_that_cannot_be_used_is_told_in_one_sentence() {
+fn an_unusable_directory_is_reported_in_one_sentence() {
     let scene = Scene::new();
     fs::write(scene.path("file"), "").unwrap();
     let (http, peers) = crate::support::free_ports(3);

@@ -102,8 +102,8 @@ pub struct RestoreRequest {
 pub struct RestoreReport {
     /// The number of records whose time to live has ended since the backup.
     pub expired: u64,
-    /// The programs that are not known to have started, each with the reason.
-    pub failed_programs: BTreeMap<String, String>,
+    /// The values that were refused and the programs that failed to start, each with the reason.
+    pub failed: BTreeMap<String, String>,
 }
 
 /// One item of a backup. Add variants at the end, and never change an existing one.
@@ -176,7 +176,11 @@ impl Backup {
             }
         }
         let expected = backup.summary.counts;
-        if found == expected { Ok(backup) } else { Err(FormatError::Incomplete { expected, found }) }
+        if found == expected {
+            Ok(backup)
+        } else {
+            Err(FormatError::Incomplete { expected, found })
+        }
     }
 }
 

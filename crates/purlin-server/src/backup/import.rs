@@ -6,12 +6,12 @@ use axum::http::StatusCode;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use purlin::{
     agreement::{
-        CommandError,
-        client::{AskError, Coordinator},
+        client::Coordinator,
         coordination::{Operation, Txn, limits},
     },
     dist::exec::programs::StoredSpec,
 };
+use purlin_core::Advice;
 use purlin_replica::{ExportedEntry, ReplicaSet};
 use tokio::time::{Instant, sleep};
 
@@ -72,16 +72,8 @@ async fn advance(
 ) -> Result<(), Problem> {
     // The clock orders the tokens of clusters that are restored from the same backup in turn.
     let token = (summary.fencing_token + COUNTER_GAP).max(now_ms.saturating_mul(1_000));
-    let deadline = Instant::now() + COMMAND_WITHIN;
-    loop {
-        match coordinator.advance(token, summary.revision + COUNTER_GAP).await {
-            // A new group takes a moment to adopt the newest machine version.
-            Err(AskError::Command(CommandError::TooNew { .. })) if Instant::now() < deadline => {
-                sleep(10 * POLL_INTERVAL).await;
-            }
-            result => return result.map_err(|error| ask_refused(&error)),
-        }
-    }
+    let advanced = coordinator.advance(token, summary.revision + COUNTER_GAP).await;
+    advanced.map_err(|error| ask_refused(&error))
 }
 
 /// Writes `records` durably. After an error, some of them may have been written.
@@ -113,12 +105,12 @@ pub(crate) async fn write(
         .buffer_unordered(SEQUENCES_IN_FLIGHT)
         .try_collect::<()>()
         .await?;
-    report.expired += import_entries(host.crdt(), crdts).await?;
-    report.expired += import_entries(host.flags().set(), flags).await?;
+    import_entries(host.crdt(), crdts, &mut report).await?;
+    import_entries(host.flags().set(), flags, &mut report).await?;
     for (name, spec, constraints) in programs {
         let StoredSpec::V1(spec) = *spec;
         if let Err(error) = host.programs().run(&name, spec, *constraints).await {
-            report.failed_programs.insert(name, error.to_string());
+            report.failed.insert(format!("program {name}"), error.to_string());
         }
     }
     Ok(report)
@@ -157,18 +149,29 @@ async fn raise_sequence(host: &Host, name: String, target: u64) -> Result<(), Pr
     Ok(())
 }
 
-/// Imports `entries` and waits until they are on disk. Returns how many had expired.
-async fn import_entries(set: &ReplicaSet, entries: Vec<ExportedEntry>) -> Result<u64, Problem> {
+/// Imports `entries` and waits until they are on disk. Adds those that it skips to `report`.
+async fn import_entries(
+    set: &ReplicaSet,
+    entries: Vec<ExportedEntry>,
+    report: &mut RestoreReport,
+) -> Result<(), Problem> {
     if entries.is_empty() {
-        return Ok(0);
+        return Ok(());
     }
     let target = set.clone();
     let import = tokio::task::spawn_blocking(move || {
-        let expired = |entry| target.import(entry).map(|is_live| u64::from(!is_live));
-        entries.iter().map(expired).sum::<Result<u64, _>>()
+        entries.into_iter().map(|entry| (target.import(&entry), entry.key)).collect::<Vec<_>>()
     });
-    let imported = import.await.expect("the importing task is never aborted");
-    let expired = imported.map_err(|error| state::refused(&error))?;
+    for (result, key) in import.await.expect("the importing task is never aborted") {
+        match result {
+            Ok(is_live) => report.expired += u64::from(!is_live),
+            // One value beyond a limit must not make the rest of the backup unusable.
+            Err(error) if error.advice() == Advice::GiveUp => {
+                report.failed.insert(format!("value {}", key.escape_ascii()), error.to_string());
+            }
+            Err(error) => return Err(state::refused(&error)),
+        }
+    }
     set.persisted().await.map_err(|error| {
         let title = "The restored data is not on disk";
         Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "not_persisted", title, error.to_string())
@@ -177,5 +180,5 @@ async fn import_entries(set: &ReplicaSet, entries: Vec<ExportedEntry>) -> Result
     while set.status().lag.iter().any(|lag| lag.writes > 0) && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
     }
-    Ok(expired)
+    Ok(())
 }

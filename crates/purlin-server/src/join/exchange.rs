@@ -108,7 +108,8 @@ impl JoinAttempt {
     /// [`JoinError::NotAuthentic`].
     pub fn open(self, reply: &JoinReply) -> Result<JoinGrant, JoinError> {
         let transcript = self.request.transcript(Some(&reply.public_key));
-        let (key, nonce) = reply_key(&self.token, self.private_key, &reply.public_key, &transcript)?;
+        let (key, nonce) =
+            reply_key(&self.token, self.private_key, &reply.public_key, &transcript)?;
         let mut sealed = BASE64.decode(&reply.sealed).map_err(not_authentic)?;
         let json = key.open_in_place(nonce, Aad::empty(), &mut sealed).map_err(not_authentic)?;
         serde_json::from_slice(json).map_err(not_authentic)
@@ -155,7 +156,8 @@ fn reply_key(
     transcript: &[u8],
 ) -> Result<(LessSafeKey, Nonce), JoinError> {
     let peer_key = UnparsedPublicKey::new(&X25519, BASE64.decode(peer_key).map_err(not_authentic)?);
-    let salt = hkdf::Salt::new(hkdf::HKDF_SHA256, hmac::sign(token.join_key(), transcript).as_ref());
+    let salt =
+        hkdf::Salt::new(hkdf::HKDF_SHA256, hmac::sign(token.join_key(), transcript).as_ref());
     let secret = agree_ephemeral(private_key, &peer_key, |shared| salt.extract(shared))
         .map_err(not_authentic)?;
     let key = secret.expand(&[b"reply"], &CHACHA20_POLY1305).expect("HKDF can produce 32 bytes");

@@ -53,7 +53,12 @@ impl Issuer {
             if !member.is_reachable() {
                 detail.push_str(&format!(", or run `purlin forget {name}` first"));
             }
-            return Err(Problem::new(StatusCode::CONFLICT, "name_taken", "The name is in use", detail));
+            return Err(Problem::new(
+                StatusCode::CONFLICT,
+                "name_taken",
+                "The name is in use",
+                detail,
+            ));
         }
         let valid_for = NODE_VALID_FOR.min(Duration::from_millis(remaining_ms));
         let issued = authority.issue(&name, now, valid_for).map_err(cannot_issue)?;

@@ -81,7 +81,7 @@ pub(super) async fn links(State(app): State<Arc<App>>) -> Json<LinksReport> {
         (status = 404, description = "No such member", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 422, description = "Not a node name", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 503, description = "The member cannot be reached", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 504, description = "No answer in time", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 504, description = "The ping timed out", body = ProblemDocument, content_type = "application/problem+json"),
     ),
 )]
 pub(super) async fn ping(

@@ -41,7 +41,7 @@ pub(super) async fn ready(State(app): State<Arc<App>>) -> Result<Json<HealthRepo
     if state == "running" && reasons.is_empty() {
         return Ok(Json(HealthReport { status: "ready".to_owned() }));
     }
-    let title = "This node takes no new work";
+    let title = "This node is not ready";
     Err(Problem::new(
         StatusCode::SERVICE_UNAVAILABLE,
         "not_ready",
@@ -68,7 +68,7 @@ pub(super) async fn metrics(State(app): State<Arc<App>>) -> Result<Response, Pro
         Problem::new(
             StatusCode::NOT_IMPLEMENTED,
             "metrics_elsewhere",
-            "This node has no metrics to show",
+            "Metrics are not served here",
             error.to_string(),
         )
     })?;

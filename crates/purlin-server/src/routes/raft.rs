@@ -31,7 +31,7 @@ const MEMBERS_WITHIN: Duration = Duration::from_secs(60);
 /// every other node. Only a leader reports its followers' progress.
 #[utoipa::path(
     get, path = "/v1/raft/groups", tag = "raft", operation_id = "raft_groups", security((), ("token" = [])),
-    params(("everywhere" = Option<bool>, Query, description = "`true`: those of every member, too; it has 2 s to answer")),
+    params(("everywhere" = Option<bool>, Query, description = "`true`: include the groups of every member that responds within 2 s")),
     responses((status = 200, body = RaftGroupsReport), ReadRefusals),
 )]
 pub(super) async fn groups(
@@ -48,7 +48,7 @@ pub(super) async fn groups(
     post, path = "/v1/raft/transfer", tag = "raft", security(("token" = [])),
     request_body = RaftTransferRequest,
     responses(
-        (status = 200, description = "It leads now", body = RaftGroupsReport),
+        (status = 200, description = "The target is the leader", body = RaftGroupsReport),
         GroupRefusals,
     ),
 )]
@@ -68,7 +68,7 @@ pub(super) async fn transfer(
     post, path = "/v1/raft/members", tag = "raft", operation_id = "raft_members", security(("token" = [])),
     request_body = RaftMembersRequest,
     responses(
-        (status = 200, description = "They are, or would be", body = RaftGroupsReport),
+        (status = 200, description = "The new members, or the proposed members of a dry run", body = RaftGroupsReport),
         GroupRefusals,
     ),
 )]
@@ -111,7 +111,7 @@ pub(super) async fn members(
     post, path = "/v1/raft/resume", tag = "raft", operation_id = "raft_resume", security(("token" = [])),
     request_body = RaftResumeRequest,
     responses(
-        (status = 200, description = "It goes on", body = RaftGroupsReport),
+        (status = 200, description = "The state machine has resumed", body = RaftGroupsReport),
         GroupRefusals,
     ),
 )]
@@ -129,7 +129,7 @@ pub(super) async fn resume(
     post, path = "/v1/raft/recover", tag = "raft", security(("token" = [])),
     request_body = RaftRecoverRequest,
     responses(
-        (status = 200, description = "What it keeps and gives up, or did", body = RaftRecoveryReport),
+        (status = 200, description = "What the recovery keeps and discards", body = RaftRecoveryReport),
         GroupRefusals,
     ),
 )]
@@ -146,7 +146,7 @@ pub(super) async fn recover(
     post, path = "/v1/raft/leave", tag = "raft", security(("token" = [])),
     request_body = RaftLeaveRequest,
     responses(
-        (status = 200, description = "It is no member any more", body = RaftGroupsReport),
+        (status = 200, description = "This node has left the group", body = RaftGroupsReport),
         GroupRefusals,
     ),
 )]
@@ -164,7 +164,7 @@ pub(super) async fn leave(
     post, path = "/v1/raft/end", tag = "raft", security(("token" = [])),
     request_body = RaftEndRequest,
     responses(
-        (status = 200, description = "It has ended", body = RaftGroupsReport),
+        (status = 200, description = "The group was deleted", body = RaftGroupsReport),
         GroupRefusals,
     ),
 )]
@@ -173,7 +173,8 @@ pub(super) async fn end(
 ) -> Result<Json<RaftGroupsReport>, Problem> {
     if !request.yes_lose {
         let group = &request.group;
-        let why = format!("all that group {group} holds would be lost: say yes_lose (--yes-lose)");
+        let why =
+            format!("all data of group {group} would be lost: confirm with yes_lose (--yes-lose)");
         return Err(manage_problem(ManageError::Refused(why)));
     }
     raft.end(&request.group, TRANSFER_WITHIN).await.map_err(manage_problem)?;
@@ -195,8 +196,8 @@ impl<T: DeserializeOwned> FromRequest<Arc<App>> for ManageRequest<T> {
         let body = <JsonObject as FromRequest<_>>::from_request(http_request, app).await?;
         let request = body.read("the fields that /openapi.json has for this route")?;
         let raft = app.host.raft().ok_or_else(|| {
-            let title = "This node takes part in no groups";
-            let detail = "this node takes part in no groups: raft.voters names nobody";
+            let title = "Raft is disabled on this node";
+            let detail = "this node runs without Raft: raft.voters is empty";
             Problem::new(StatusCode::CONFLICT, "raft_off", title, detail)
                 .ended(Outcome::NotDone, &Advice::RetryElsewhere(None))
         })?;
@@ -212,21 +213,21 @@ pub(super) fn node_name(field: &str, text: &str) -> Result<NodeName, Problem> {
 pub(super) fn manage_problem(error: ManageError) -> Problem {
     let (status, code, title) = match error {
         ManageError::NoGroup(_) => {
-            (StatusCode::NOT_FOUND, "no_group", "This node is a member of no such group")
+            (StatusCode::NOT_FOUND, "no_group", "This node is not a member of the group")
         }
         ManageError::NotLeader { .. } => {
             (StatusCode::SERVICE_UNAVAILABLE, "not_leader", "The leader was not reached")
         }
         ManageError::NoQuorum(_) => {
-            (StatusCode::SERVICE_UNAVAILABLE, "no_quorum", "The leader hears no majority")
+            (StatusCode::SERVICE_UNAVAILABLE, "no_quorum", "The group has no majority")
         }
         ManageError::Stopped(_) => {
-            (StatusCode::SERVICE_UNAVAILABLE, "group_stopped", "The group has stopped here")
+            (StatusCode::SERVICE_UNAVAILABLE, "group_stopped", "The group has stopped on this node")
         }
         ManageError::Refused(_) => {
-            (StatusCode::CONFLICT, "group_refused", "The group cannot do that")
+            (StatusCode::CONFLICT, "group_refused", "The group refused the request")
         }
-        _ => (StatusCode::GATEWAY_TIMEOUT, "unknown", "Nobody can tell whether it was done"),
+        _ => (StatusCode::GATEWAY_TIMEOUT, "unknown", "The outcome is unknown"),
     };
     Problem::new(status, code, title, error.to_string()).ended(error.outcome(), &error.advice())
 }

@@ -16,13 +16,13 @@ use crate::{HttpConfig, Token, edge, listen::PeerAddr};
 const TOKEN: &str = "test-token-0123456789-abcdef";
 
 /// The router of a node that is a Raft voter, called without a socket.
-struct Api {
+struct TestApi {
     node: Node,
     router: Router,
     _dir: tempfile::TempDir,
 }
 
-impl Api {
+impl TestApi {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let node = Node::builder()
@@ -39,7 +39,7 @@ impl Api {
         let closing = CancellationToken::new();
         let app = Arc::new(App::new(node.clone(), config, addr, Loopback::Auto, &closing));
         let api = Self { node, router: router(&app), _dir: dir };
-        while api.ask("PUT", "/v1/kv/ready", "").await.0 != StatusCode::OK {
+        while api.request("PUT", "/v1/kv/ready", "").await.0 != StatusCode::OK {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
         api
@@ -47,7 +47,7 @@ impl Api {
 
     /// Sends a request without normalising its path. Returns the status and the problem code, if
     /// any.
-    async fn ask(&self, method: &str, path: &str, body: &str) -> (StatusCode, String) {
+    async fn request(&self, method: &str, path: &str, body: &str) -> (StatusCode, String) {
         let mut request = Request::builder()
             .method(method)
             .uri(path)
@@ -83,14 +83,14 @@ fn operations(description: &Value) -> Vec<(&str, &str, &Value)> {
     paths.iter().flat_map(operations).collect()
 }
 
-/// Fills the parameters of `template`: `value` where `is_meant` accepts the position (from 1), and
+/// Fills the parameters of `template`: `value` where `is_target` accepts the position (from 1), and
 /// `a` elsewhere.
-fn filled(template: &str, value: &str, is_meant: impl Fn(usize) -> bool) -> String {
+fn filled(template: &str, value: &str, is_target: impl Fn(usize) -> bool) -> String {
     let mut at = 0;
     let segments = template.split('/').map(|segment| match segment.starts_with('{') {
         true => {
             at += 1;
-            if is_meant(at) { value } else { "a" }
+            if is_target(at) { value } else { "a" }
         }
         false => segment,
     });
@@ -98,8 +98,8 @@ fn filled(template: &str, value: &str, is_meant: impl Fn(usize) -> bool) -> Stri
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_address_and_no_method_makes_a_handler_panic() {
-    let api = Api::start().await;
+async fn no_request_makes_a_handler_panic() {
+    let api = TestApi::start().await;
     let long = "x".repeat(8_000);
     let values =
         ["", ".", "..", "%2E", "%2e%2E", "%2F", "a%2F%2Fb", "%00", "%FF", "%", "%zz", "*", &long];
@@ -112,7 +112,7 @@ async fn no_address_and_no_method_makes_a_handler_panic() {
             template.split('/').filter(|it| !it.starts_with('{')).collect::<Vec<_>>().join("/"),
         );
         for value in values {
-            paths.extend((1..=names).map(|meant| filled(template, value, |at| at == meant)));
+            paths.extend((1..=names).map(|target| filled(template, value, |at| at == target)));
             paths.insert(filled(template, value, |_| true));
         }
         for path in paths.iter().filter(|path| path.starts_with('/')) {
@@ -124,7 +124,7 @@ async fn no_address_and_no_method_makes_a_handler_panic() {
                     _ => &[""],
                 };
                 for body in bodies {
-                    let (status, code) = api.ask(method, path, body).await;
+                    let (status, code) = api.request(method, path, body).await;
                     let is_bare = code == "(no problem document)" && method != "HEAD";
                     if code == "panicked" || status == StatusCode::INTERNAL_SERVER_ERROR || is_bare
                     {
@@ -140,7 +140,7 @@ async fn no_address_and_no_method_makes_a_handler_panic() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_route_that_needs_a_json_object_refuses_everything_else() {
-    let api = Api::start().await;
+    let api = TestApi::start().await;
     let description = description();
     let mut refused = 0;
     for (template, method, operation) in operations(&description) {
@@ -153,14 +153,38 @@ async fn every_route_that_needs_a_json_object_refuses_everything_else() {
         let never = ["[]", "null", "7", "\"{}\"", "[{}]", "{", "{\"a\":1,\"a\":1}"];
         let is_needed = body["required"] == true;
         for body in never.into_iter().chain(optional.into_iter().filter(|_| is_needed)) {
-            let answer = api.ask(&method.to_uppercase(), &path, body).await;
+            let response = api.request(&method.to_uppercase(), &path, body).await;
             let expected = (StatusCode::UNPROCESSABLE_ENTITY, "bad_input".to_owned());
-            assert_eq!(answer, expected, "{method} {path} {body:?}");
+            assert_eq!(response, expected, "{method} {path} {body:?}");
             refused += 1;
         }
     }
     assert!(refused > 100, "{refused}");
     api.node.shutdown().await;
+}
+
+#[test]
+fn operator_routes_need_the_admin_token() {
+    let prefixes = ["/v1/backup", "/v1/restore", "/v1/members/"];
+    let rows = TABLE.iter().filter(|row| prefixes.iter().any(|it| row.template.starts_with(it)));
+    assert_eq!(rows.map(|row| row.access).collect::<Vec<_>>(), [Access::Admin; 5]);
+}
+
+#[tokio::test]
+async fn a_restored_sequence_skips_its_gap_only_once() {
+    use crate::backup::{Backup, decode_records, export::Snapshot, import};
+    let (source, target) = (TestApi::start().await, TestApi::start().await);
+    let sequence = |api: &TestApi| api.node.coordinator().unwrap().sequence("orders");
+    let host = |api: &TestApi| crate::host::Host::new(api.node.clone());
+    sequence(&source).take(7).await.unwrap();
+    let chunks = Snapshot::take(&host(&source)).await.unwrap().into_chunks();
+    let backup = Backup::parse(chunks.flatten().collect()).unwrap();
+    for batch in [backup.data.clone(), backup.data].concat() {
+        import::write(&host(&target), decode_records(batch).unwrap(), 100).await.unwrap();
+    }
+    assert_eq!(sequence(&target).next().await.unwrap(), 108);
+    source.node.shutdown().await;
+    target.node.shutdown().await;
 }
 
 #[test]
@@ -176,9 +200,8 @@ fn every_operation_has_an_id_of_its_own() {
 }
 
 #[test]
-fn every_name_in_a_path_is_described_and_no_two_paths_are_one() {
+fn every_path_parameter_is_described() {
     let description = description();
-    let mut shapes = BTreeMap::new();
     for (path, method, operation) in operations(&description) {
         let in_path: BTreeSet<&str> = path
             .split('/')
@@ -192,6 +215,14 @@ fn every_name_in_a_path_is_described_and_no_two_paths_are_one() {
             .map(|parameter| parameter["name"].as_str().unwrap())
             .collect();
         assert_eq!(in_path, described, "{method} {path}");
+    }
+}
+
+#[test]
+fn no_two_paths_match_the_same_requests() {
+    let description = description();
+    let mut shapes = BTreeMap::new();
+    for (path, ..) in operations(&description) {
         let shape = filled(path, "{}", |_| true);
         let other = shapes.insert(shape, path);
         assert!(other.is_none_or(|other| other == path), "{path} and {other:?} match the same");
@@ -216,23 +247,23 @@ fn raw_bodies_are_not_described_as_lists_of_numbers() {
 }
 
 #[test]
-fn every_route_is_described_and_every_description_is_served() {
+fn the_description_lists_exactly_the_served_routes() {
     let json = serde_json::to_value(Description::openapi()).unwrap();
     let described: BTreeSet<String> = json["paths"].as_object().unwrap().keys().cloned().collect();
-    let templates = TABLE.iter().map(|row| row.template).chain(BESIDE.iter().copied());
+    let templates = TABLE.iter().map(|row| row.template).chain(SHARED_ROUTES.iter().copied());
     let served: BTreeSet<String> = templates.map(str::to_owned).collect();
     assert_eq!(described, served);
 }
 
 #[test]
-fn every_answer_has_a_described_body_and_every_refusal_is_a_problem_document() {
+fn every_operation_describes_its_responses() {
     let json = serde_json::to_value(Description::openapi()).unwrap();
     for (path, methods) in json["paths"].as_object().unwrap() {
         for (method, operation) in methods.as_object().unwrap() {
             let at = format!("{method} {path}");
             assert!(
                 operation["summary"].is_string() || operation["description"].is_string(),
-                "{at} says nothing"
+                "{at} has no description"
             );
             let responses = operation["responses"].as_object().unwrap();
             assert!(responses.keys().any(|status| status.starts_with('2')), "{at} never succeeds");
@@ -250,7 +281,7 @@ fn every_answer_has_a_described_body_and_every_refusal_is_a_problem_document() {
 }
 
 #[test]
-fn no_reference_of_the_description_leads_nowhere() {
+fn every_reference_in_the_description_resolves() {
     fn references(value: &Value, found: &mut BTreeSet<String>) {
         match value {
             Value::Object(map) => map.iter().for_each(|(key, value)| match value.as_str() {
@@ -289,10 +320,10 @@ fn an_independent_validator_accepts_the_description() {
 
 #[tokio::test]
 async fn a_node_that_has_left_refuses_cache_writes_as_draining() {
-    let api = Api::start().await;
+    let api = TestApi::start().await;
     let path = "/v1/caches/c/k?kind=replicated";
-    assert_eq!(api.ask("PUT", path, "1").await.0, StatusCode::OK);
+    assert_eq!(api.request("PUT", path, "1").await.0, StatusCode::OK);
     api.node.shutdown().await;
     let refusal = (StatusCode::SERVICE_UNAVAILABLE, "draining".to_owned());
-    assert_eq!(api.ask("PUT", path, "2").await, refusal);
+    assert_eq!(api.request("PUT", path, "2").await, refusal);
 }

@@ -1,0 +1,66 @@
+//! Tests of `purlin restore` with a stored, encrypted backup of format 1.
+
+use std::fs;
+
+use crate::support::{Cluster, Scene};
+
+/// Never regenerate this file: it stands for the backups that users keep.
+const FORMAT_1: &[u8] = include_bytes!("../stored/backup-format-1.purlin");
+const RESTORE: &str = "restore file --passphrase-file passphrase";
+
+fn write_files(scene: &Scene, backup: &[u8], passphrase: &str) {
+    fs::write(scene.path("file"), backup).unwrap();
+    fs::write(scene.path("passphrase"), passphrase).unwrap();
+}
+
+#[test]
+fn a_backup_of_format_1_is_restored() {
+    let cluster = Cluster::start(1);
+    let user = &cluster.scene;
+    write_files(user, FORMAT_1, "fixture\n");
+    user.wait_for_output("kv ls", "");
+    assert_eq!(user.json(RESTORE)["expired"], 1);
+    for (read, expected) in [
+        ("kv get config/limit", "100"),
+        ("counter get visits", "41"),
+        ("set ls tags", "red"),
+        ("set ls banned --type remove_wins_set", "mallory"),
+        ("map get cart apples", "three"),
+        ("map get shop eu/vat --type nested_map", "19"),
+        ("register get motd", "hello"),
+        ("switch get alarm", "on"),
+        ("text get notes", "milk"),
+        ("flag audit new-cart", "launch"),
+        ("ps web", "sleep 1000"),
+    ] {
+        assert!(user.expect_exit(0, read).contains(expected), "{read}");
+    }
+}
+
+#[test]
+fn an_unusable_file_changes_nothing() {
+    let cluster = Cluster::start(1);
+    let user = &cluster.scene;
+    for (backup, passphrase, error) in [
+        (FORMAT_1, "other", "passphrase is wrong"),
+        (&FORMAT_1[..FORMAT_1.len() - 1], "fixture", "damaged or truncated"),
+        (b"", "fixture", "not a Purlin backup"),
+    ] {
+        write_files(user, backup, passphrase);
+        assert!(user.expect_exit(1, RESTORE).contains(error), "{error}");
+    }
+    user.wait_for_output("backup after", "no data");
+    assert_eq!(user.json("restore after --check")["summary"]["revision"], 0);
+}
+
+#[test]
+fn a_conflicting_program_makes_the_restore_incomplete() {
+    let cluster = Cluster::start(1);
+    let user = &cluster.scene;
+    write_files(user, FORMAT_1, "fixture");
+    user.wait_for_output("kv ls", "");
+    user.expect_exit(0, "run web -- sleep 999");
+    assert!(user.expect_exit(3, &format!("{RESTORE} --overwrite")).contains("program web"));
+    assert_eq!(user.expect_exit(0, "kv get config/limit"), "100");
+    user.expect_exit(0, &format!("{RESTORE} --overwrite --skip-programs"));
+}
