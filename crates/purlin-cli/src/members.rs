@@ -81,7 +81,7 @@ impl Member {
     }
 
     /// Returns the state to display. An alive member that is draining is shown as `draining`.
-    pub(crate) fn display_state(&self) -> &str {
+    pub(crate) fn standing(&self) -> &str {
         if self.draining && self.state == "alive" { "draining" } else { &self.state }
     }
 }
@@ -152,7 +152,7 @@ fn change_key(members: &Members) -> Vec<(String, u64, String, Vec<String>)> {
             (
                 member.name.clone(),
                 member.incarnation,
-                member.display_state().to_owned(),
+                member.standing().to_owned(),
                 member.suspected_by.clone(),
             )
         })
@@ -172,7 +172,7 @@ fn print(members: &Members, output: &mut Output) -> Done {
             };
             vec![
                 (Tone::Strong, member.name.clone()),
-                (Tone::of_state(member.display_state()), member.display_state().to_owned()),
+                (Tone::of_state(member.standing()), member.display_state().to_owned()),
                 (Tone::Quiet, member.incarnation.to_string()),
                 (Tone::Quiet, member.cluster_addr.clone().unwrap_or_else(dash)),
                 (Tone::Quiet, member.http_addr.clone().unwrap_or_else(dash)),

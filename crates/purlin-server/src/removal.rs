@@ -6,7 +6,7 @@ use std::{
 };
 
 use purlin::agreement::{ManageError, Raft, placement};
-use purlin_cluster::View;
+use purlin_cluster::{View, swim::State};
 use purlin_core::{NodeName, Outcome};
 use tokio::time::{Instant, sleep};
 
@@ -40,6 +40,7 @@ pub(crate) async fn retire(
     name: &NodeName,
 ) -> Result<RetireReport, (ManageError, Outcome)> {
     let (mut report, mut outcome) = (RetireReport::default(), Outcome::NotDone);
+    wait_for_suspects(host).await;
     let deadline = Instant::now() + RETRY_FOR;
     loop {
         let mut failure = None;
@@ -84,6 +85,15 @@ pub(crate) fn successors_may_have_majority(founders: &BTreeSet<NodeName>, view: 
     let (original, others): (Vec<_>, Vec<_>) =
         reachable.partition(|it| founders.contains(it.name()));
     original.len() + others.len().min(forgotten) > founders.len() / 2
+}
+
+/// Waits briefly until no member is suspect, so that a slow node is not passed over as a successor.
+async fn wait_for_suspects(host: &Host) {
+    let (cluster, deadline) = (host.node().cluster(), Instant::now() + RETRY_FOR);
+    let has_suspects = || cluster.view().members.iter().any(|it| it.state == State::Suspect);
+    while has_suspects() && Instant::now() < deadline {
+        sleep(RETRY_INTERVAL).await;
+    }
 }
 
 /// Removes `name` from one group and returns the new voters.
