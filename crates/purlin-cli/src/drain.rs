@@ -9,56 +9,116 @@ use crate::{
     args::DrainArgs,
     client::Client,
     exit::{Done, Failure},
+    forget::{self, VotersByGroup},
     members::{Member, Members},
     output::Output,
 };
 
 /// How often the member list is polled to see whether the node has left.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Extra time after the drain deadline for the other members to learn that the node has left.
 const MARGIN: Duration = Duration::from_secs(15);
 /// How long a node's process may take to exit after leaving. It waits for open HTTP requests.
-const ENDS_WITHIN: Duration = Duration::from_secs(15);
+const EXIT_WITHIN: Duration = Duration::from_secs(15);
 /// How often to check whether the process has exited.
-const LOOK_FOR_END_EVERY: Duration = Duration::from_millis(20);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Serialize)]
-struct Drained<'a> {
+struct DrainResult<'a> {
     node: &'a str,
     incarnation: u64,
-    state: &'a str,
+    state: String,
     took_ms: u128,
     /// Whether the node's process has also exited, freeing its ports and its data directory.
     process_ended: bool,
+    /// With `--remove`: the new voters of the groups that the node was a member of.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    voters: Option<VotersByGroup>,
 }
 
 pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output) -> Done {
+    let name = target_name(client, args).await?;
     let members = Members::of(client).await?;
-    let name = match &args.member {
-        Some(name) => name.clone(),
-        None if client.is_chosen() => {
-            let node: serde_json::Value = client.get("/v1/node").await?;
-            node["name"]
-                .as_str()
-                .map(str::to_owned)
-                .ok_or_else(|| Failure::not_done("the node did not say its name"))?
-        }
-        None => {
-            return Err(Failure::Usage(
-                "say which node: purlin drain NODE, or purlin drain --node URL".to_owned(),
-            ));
-        }
-    };
-    let target = members.find(&name).cloned().ok_or_else(|| {
-        let known: Vec<_> = members.members.iter().map(|member| member.name.as_str()).collect();
-        Failure::NotDone(format!("no member is called {name}; members are {}", known.join(", ")))
-    })?;
-    if !matches!(target.state.as_str(), "alive" | "suspect") {
-        return Err(Failure::NotDone(format!("{name} is {} already", target.state)));
+    let target = members.find(&name).ok_or_else(|| members.no_such_member(&name))?;
+    if !target.is_reachable() {
+        let advice = if args.remove { ": remove it with `purlin forget`" } else { "" };
+        return Err(Failure::NotDone(format!("{name} is {} already{advice}", target.state)));
     }
     let address = target.http_addr.as_deref().ok_or_else(|| {
-        Failure::NotDone(format!("{name} serves no HTTP that others know of; stop its process with SIGTERM instead, which drains too"))
+        Failure::NotDone(format!("{name} advertises no HTTP address: drain it by sending SIGTERM"))
     })?;
+    let drained = match args.remove {
+        true => remove(client, &members, target, address, args, output).await?,
+        false => drain_member(client, target, address, args, output).await?,
+    };
+    if output.is_json() {
+        return output.json(&drained);
+    }
+    let DrainResult { state, took_ms, process_ended, .. } = drained;
+    if state != "left" {
+        let text = format!("{name} is {state}: it stopped before its drain was finished");
+        return Err(Failure::NotDone(text));
+    }
+    output.line(&format!("{name} has left after {took_ms} ms"))?;
+    if !process_ended {
+        output.note("its process still runs and holds its ports");
+    }
+    // Report what the drain has stopped. This fails if no other node is known.
+    let alarms = crate::status::alarms(client).await.unwrap_or_default();
+    for alarm in alarms.iter().filter(|it| matches!(&*it.code, "program" | "no_majority")) {
+        output.note(&alarm.text);
+    }
+    Ok(())
+}
+
+async fn target_name(client: &Client, args: &DrainArgs) -> Result<String, Failure> {
+    match &args.member {
+        Some(name) => Ok(name.clone()),
+        None if client.is_chosen() => {
+            let node: serde_json::Value = client.get("/v1/node").await?;
+            let name = node["name"].as_str().map(str::to_owned);
+            name.ok_or_else(|| Failure::not_done("the response contains no node name"))
+        }
+        None => Err(Failure::Usage(
+            "name the node: purlin drain NODE, or purlin drain --node URL".to_owned(),
+        )),
+    }
+}
+
+/// Gives the votes of `target` to other nodes, drains it, and removes it from the member lists.
+async fn remove<'a>(
+    client: &Client,
+    members: &Members,
+    target: &'a Member,
+    address: &str,
+    args: &DrainArgs,
+    output: &mut Output,
+) -> Result<DrainResult<'a>, Failure> {
+    let name = &target.name;
+    let others = members.members.iter().filter(|member| member.name != *name);
+    let others = others.filter_map(|member| member.client(client));
+    let endpoints: Vec<_> = others.flat_map(|other| other.endpoints().to_vec()).collect();
+    if endpoints.is_empty() {
+        let text = format!("cannot remove {name}: no other reachable member serves HTTP");
+        return Err(Failure::NotDone(text));
+    }
+    let survivor = Client::of(endpoints)?.pinned().await?;
+    let voters = forget::retire(&survivor, members, name, output).await?;
+    let drained = drain_member(&survivor, target, address, args, output).await;
+    let drained = drained.map_err(|failure| forget::incomplete(name, &failure))?;
+    forget::unlist(&survivor, name, output).await?;
+    Ok(DrainResult { voters: Some(voters), ..drained })
+}
+
+/// Drains `target`, whose HTTP address is `address`, and waits until it has stopped.
+async fn drain_member<'a>(
+    client: &Client,
+    target: &'a Member,
+    address: &str,
+    args: &DrainArgs,
+    output: &mut Output,
+) -> Result<DrainResult<'a>, Failure> {
+    let (name, incarnation) = (&target.name, target.incarnation);
     let path = match args.deadline {
         Some(deadline) => format!("/v1/drain?deadline_ms={}", deadline.as_millis()),
         None => "/v1/drain".to_owned(),
@@ -70,64 +130,41 @@ pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
         output.note(&format!("{name} is draining"));
     }
     // The node's default deadline is at most an hour. The user can stop waiting with Ctrl-C.
-    let patience = args.deadline.unwrap_or(Duration::from_secs(3600)) + MARGIN;
-    let state = wait_until_gone(client, &target, started, patience).await?;
-    let process_ended = wait_until_ended(&node, address, target.incarnation).await;
+    let timeout = args.deadline.unwrap_or(Duration::from_secs(3600)) + MARGIN;
+    let state = wait_until_left_or_down(client, target, started, timeout).await?;
+    let process_ended = wait_until_exited(&node, address, incarnation).await;
     let took_ms = started.elapsed().as_millis();
-    if output.is_json() {
-        output.json(&Drained {
-            node: &name,
-            incarnation: target.incarnation,
-            state: &state,
-            took_ms,
-            process_ended,
-        })
-    } else if state == "left" {
-        output.line(&format!("{name} has left after {took_ms} ms"))?;
-        if !process_ended {
-            output.note("its process still runs and holds its ports");
-        }
-        // Report what the drain has stopped. This fails if no other node is known.
-        let alarms = crate::status::alarms(client).await.unwrap_or_default();
-        for alarm in alarms.iter().filter(|it| matches!(&*it.code, "program" | "no_majority")) {
-            output.note(&alarm.text);
-        }
-        Ok(())
-    } else {
-        Err(Failure::NotDone(format!(
-            "{name} is {state}: it stopped before its drain was finished"
-        )))
-    }
+    Ok(DrainResult { node: name, incarnation, state, took_ms, process_ended, voters: None })
 }
 
 /// Waits until the process of `node` has ended, which frees its HTTP port. Returns false if the
 /// process keeps running: a service that embeds a node may continue after the node has left.
-async fn wait_until_ended(node: &Client, address: &str, incarnation: u64) -> bool {
+async fn wait_until_exited(node: &Client, address: &str, incarnation: u64) -> bool {
     let has_ended = async {
         while TcpStream::connect(address).await.is_ok() {
-            let asked = node.get::<serde_json::Value>("/v1/node");
+            let request = node.get::<serde_json::Value>("/v1/node");
             // A timeout means that the port is open but no longer served, so the process is about
             // to exit.
-            if let Ok(Ok(found)) = tokio::time::timeout(LOOK_EVERY, asked).await
+            if let Ok(Ok(found)) = tokio::time::timeout(POLL_INTERVAL, request).await
                 && found["incarnation"].as_u64() != Some(incarnation)
             {
                 // A new process has bound the port.
                 return;
             }
-            tokio::time::sleep(LOOK_FOR_END_EVERY).await;
+            tokio::time::sleep(EXIT_POLL_INTERVAL).await;
         }
     };
-    tokio::time::timeout(ENDS_WITHIN, has_ended).await.is_ok()
+    tokio::time::timeout(EXIT_WITHIN, has_ended).await.is_ok()
 }
 
-async fn wait_until_gone(
+async fn wait_until_left_or_down(
     client: &Client,
     target: &Member,
     started: Instant,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<String, Failure> {
     let mut last = target.state.clone();
-    while started.elapsed() < patience {
+    while started.elapsed() < timeout {
         match Members::of(client).await {
             Ok(members) => {
                 let now = members.members.iter().find(|member| {
@@ -146,10 +183,10 @@ async fn wait_until_gone(
             }
             Err(failure) => return Err(failure),
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Err(Failure::Unknown(format!(
-        "{} was asked to drain but is still {last} after {patience:?}",
+        "{} was asked to drain but is still {last} after {timeout:?}",
         target.name
     )))
 }

@@ -9,24 +9,28 @@
 mod sentinel;
 
 use std::{
-    future::Future,
     io::IsTerminal as _,
     os::unix::process::{CommandExt as _, ExitStatusExt as _},
-    pin::Pin,
+    pin::pin,
     process::{ExitStatus, Stdio},
+    sync::Arc,
     time::Duration,
 };
 
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use nix::sys::signal::Signal;
+use purlin::core::{Clock, SystemClock};
 use purlin_server::shapes::{GrantReport, LeaderReport, ReleasedReport};
+use purlin_services::keeper::{LeaseKeeper, LossReason, Renewal, renewal_interval, usable_for};
 use reqwest::Method;
 use tokio::{
     process::{Child, Command},
+    sync::mpsc,
     time::{Instant, sleep, sleep_until, timeout},
 };
 
 use self::sentinel::Sentinel;
-pub(crate) use self::sentinel::stood;
+pub(crate) use self::sentinel::run_if_sentinel;
 use crate::{
     args::{ElectArgs, HoldingArgs, LockArgs},
     client::{Client, segment},
@@ -40,7 +44,7 @@ use crate::{
 /// The longest time one request waits in the queue. The next request joins the back of the queue.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// The response timeout, in addition to the request's wait in the queue.
-const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+const RESPONSE_WITHIN: Duration = Duration::from_secs(15);
 /// The delay before retrying after a transient refusal.
 const RETRY_EVERY: Duration = Duration::from_millis(250);
 /// The timeout for releasing a lease.
@@ -49,44 +53,42 @@ const RELEASE_WITHIN: Duration = Duration::from_secs(5);
 pub(crate) async fn lock(client: &Client, args: &LockArgs, output: &mut Output) -> Done {
     let path = format!("/v1/locks/{}", segment(&args.name));
     let mode = if args.shared { "&mode=shared" } else { "" };
-    let what = format!("lock {:?}", args.name);
-    let claim = Claim { client, path, more: mode, what, value: &[] };
-    claim.run(&args.holding, &args.command, output).await
+    let description = format!("lock {:?}", args.name);
+    let request = LeaseRequest { client, path, extra_query: mode, description, value: &[] };
+    request.run(&args.holding, &args.command, output).await
 }
 
 pub(crate) async fn elect(client: &Client, args: &ElectArgs, output: &mut Output) -> Done {
     let path = format!("/v1/elections/{}", segment(&args.name));
-    let what = format!("election {:?}", args.name);
+    let description = format!("election {:?}", args.name);
     if args.command.is_empty() {
         let line = |leader: &LeaderReport, output: &Output| leader_line(leader, output);
-        return watching::follow(client, &path, &what, Ids::None, args.count, output, line).await;
+        return watching::follow(client, &path, &description, Ids::None, args.count, output, line)
+            .await;
     }
     let value = args.value.as_bytes();
-    let claim = Claim { client, path, more: "", what, value };
-    claim.run(&args.holding, &args.command, output).await
+    let request = LeaseRequest { client, path, extra_query: "", description, value };
+    request.run(&args.holding, &args.command, output).await
 }
 
 fn leader_line(leader: &LeaderReport, output: &Output) -> String {
     let Some(token) = leader.token else {
-        return output.toned(Tone::Doubtful, "nobody leads");
+        return output.toned(Tone::Doubtful, "no leader");
     };
     let owner = leader.owner.as_deref().unwrap_or_default();
-    let says = match (&leader.value, &leader.value_base64) {
+    let published = match (&leader.value, &leader.value_base64) {
         (Some(value), _) if value.is_empty() => String::new(),
-        (value, base64) => format!(", says {}", kv::text(value.as_deref(), base64.as_deref())),
+        (value, base64) => format!(", value {}", kv::text(value.as_deref(), base64.as_deref())),
     };
-    format!("{} leads with token {token}{says}", output.toned(Tone::Good, owner))
+    format!("{} leads with token {token}{published}", output.toned(Tone::Good, owner))
 }
 
-/// A renewal in progress. It resolves to the time of the request and its result.
-type Renewing<'a> = Pin<Box<dyn Future<Output = (Instant, Result<(), Failure>)> + 'a>>;
-
 /// The lock or election to acquire, and the API path for it.
-struct Claim<'a> {
+struct LeaseRequest<'a> {
     client: &'a Client,
     path: String,
-    more: &'static str,
-    what: String,
+    extra_query: &'static str,
+    description: String,
     value: &'a [u8],
 }
 
@@ -95,23 +97,17 @@ struct Lease {
     lease: String,
     token: u64,
     ttl: Duration,
-    /// The time just before the last successful acquisition or renewal was requested.
-    asked: Instant,
+    keeper: LeaseKeeper,
 }
 
 impl Lease {
-    /// When to send `SIGTERM` to the command if the lease has not been renewed.
-    fn soft(&self) -> Instant {
-        self.asked + self.ttl.mul_f64(0.7)
-    }
-
-    /// When to kill the command. A tenth of the TTL remains for clock drift and process exit.
-    fn hard(&self) -> Instant {
-        self.asked + self.ttl.mul_f64(0.9)
+    /// When to kill the command, unless the lease is renewed.
+    fn kill_at(&self) -> Instant {
+        Instant::now() + self.keeper.must_stop_in()
     }
 }
 
-impl Claim<'_> {
+impl LeaseRequest<'_> {
     async fn run(&self, holding: &HoldingArgs, command: &[String], output: &mut Output) -> Done {
         // Install the signal handlers first: the command must not outlive this process.
         let mut signals = Signals::new()?;
@@ -120,7 +116,7 @@ impl Claim<'_> {
             biased;
             lease = acquired => lease?,
             // The node withdraws the queued request when the client disconnects.
-            () = signals.next() => return Err(Failure::NotDone("it was not waited for".to_owned())),
+            () = signals.next() => return Err(Failure::NotDone("interrupted while waiting".to_owned())),
         };
         let lease_id = lease.lease.clone();
         let ended = self.hold(lease, command, &mut signals, output).await;
@@ -133,31 +129,31 @@ impl Claim<'_> {
         let owner = holding.owner.clone().unwrap_or_else(default_owner);
         // A wait that overflows `Instant` means no deadline.
         let until = holding.wait.and_then(|wait| Instant::now().checked_add(wait));
-        let mut is_told = false;
+        let mut is_waiting = false;
         loop {
             let left = until.map_or(WAIT_MAX, |until| {
                 until.saturating_duration_since(Instant::now()).min(WAIT_MAX)
             });
             // The first attempt does not wait, so that the user can be shown why the command
             // blocks.
-            let wait = if is_told { left } else { Duration::ZERO };
-            match self.ask(holding.ttl, wait, &owner).await {
+            let wait = if is_waiting { left } else { Duration::ZERO };
+            match self.request_lease(holding.ttl, wait, &owner).await {
                 Ok(lease) => return Ok(lease),
                 Err(failure) if until.is_some_and(|until| Instant::now() >= until) => {
                     return Err(failure);
                 }
-                Err(Failure::Refused { code, text, .. }) if may_pass(&code) => {
-                    if !is_told {
+                Err(Failure::Refused { code, text, .. }) if is_transient(&code) => {
+                    if !is_waiting {
                         output.note(&format!("{text}; waiting"));
                     } else {
                         sleep(RETRY_EVERY).await;
                     }
-                    is_told = true;
+                    is_waiting = true;
                 }
                 // If a lease was granted, it is not renewed and expires on its own.
                 Err(Failure::Unknown(text)) => {
                     output.note(&text);
-                    is_told = true;
+                    is_waiting = true;
                     sleep(RETRY_EVERY).await;
                 }
                 Err(failure) => return Err(failure),
@@ -165,50 +161,75 @@ impl Claim<'_> {
         }
     }
 
-    async fn ask(&self, ttl: Duration, wait: Duration, owner: &str) -> Result<Lease, Failure> {
+    async fn request_lease(
+        &self,
+        ttl: Duration,
+        wait: Duration,
+        owner: &str,
+    ) -> Result<Lease, Failure> {
         let path = format!(
             "{}?ttl_ms={}&wait_ms={}&owner={}{}",
             self.path,
             ttl.as_millis(),
             wait.as_millis(),
             segment(owner),
-            self.more
+            self.extra_query
         );
-        let asked = Instant::now();
-        let within = wait + ANSWER_WITHIN;
-        let value = self.value.to_vec();
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
+        let mut requested_at = clock.continuous();
+        let within = wait + RESPONSE_WITHIN;
         let grant: GrantReport =
-            self.client.send_within(Method::POST, &path, value, within).await?;
-        let lease = Lease { lease: grant.lease, token: grant.token, ttl, asked };
-        if asked.elapsed() < ttl / 10 {
-            return Ok(lease);
+            self.client.send_within(Method::POST, &path, self.value, within).await?;
+        if clock.continuous().saturating_since(requested_at) >= renewal_interval(ttl) {
+            // The request took long, so the remaining lease time is unknown. Renew to get a known
+            // expiry.
+            requested_at = clock.continuous();
+            if let Err(failure) = self.renew_once(&grant.lease, ttl).await {
+                self.release(&grant.lease).await;
+                return Err(failure);
+            }
         }
-        // The request took long, so the remaining lease time is unknown. Renew to get a known
-        // expiry.
-        let asked = Instant::now();
-        match self.renew_once(&lease.lease, ttl / 4).await {
-            Ok(()) => Ok(Lease { asked, ..lease }),
-            Err(failure) => {
-                self.release(&lease.lease).await;
-                Err(failure)
+        let keeper = LeaseKeeper::new(clock, requested_at, ttl);
+        Ok(Lease { lease: grant.lease, token: grant.token, ttl, keeper })
+    }
+
+    /// Renews the lease through the first node that succeeds. Renewal is safe to repeat, so a slow
+    /// request stays open while the next node is tried.
+    async fn renew_once(&self, lease: &str, ttl: Duration) -> Done {
+        let path = &format!("{}/renew?lease={}", self.path, segment(lease));
+        let mut last = Failure::Unreachable("no node is known".to_owned());
+        let (mut untried, mut pending) = (self.client.endpoints().iter(), FuturesUnordered::new());
+        loop {
+            if let Some(endpoint) = untried.next() {
+                let node = self.client.at(&endpoint.url);
+                pending.push(async move {
+                    node.send_within::<GrantReport>(Method::POST, path, [], usable_for(ttl)).await
+                });
+            }
+            match timeout(renewal_interval(ttl) / 2, pending.next()).await {
+                Ok(Some(Ok(_))) => return Ok(()),
+                Ok(Some(Err(failure))) if is_lease_ended(&failure) => return Err(failure),
+                Ok(Some(Err(failure))) => last = failure,
+                Ok(None) => return Err(last),
+                Err(_elapsed) => {}
             }
         }
     }
 
-    async fn renew_once(&self, lease: &str, within: Duration) -> Result<(), Failure> {
-        let path = format!("{}/renew?lease={}", self.path, segment(lease));
-        let mut last = Failure::Unreachable("no node is known".to_owned());
-        for endpoint in self.client.endpoints() {
-            let one = Client::of(vec![endpoint.clone()])?;
-            let renewed = one.send_within::<GrantReport>(Method::POST, &path, Vec::new(), within);
-            match renewed.await {
-                Ok(_) => return Ok(()),
-                Err(failure) if is_over(&failure) => return Err(failure),
-                // Renewal is safe to repeat, so try the next node.
-                Err(failure) => last = failure,
+    /// Renews the lease until it is lost. Sends the result of each renewal to `results`.
+    async fn keep(&self, lease: &Lease, results: mpsc::UnboundedSender<Done>) -> LossReason {
+        let report = &|result| drop(results.send(result));
+        let renew = |_timeout| async move {
+            match self.renew_once(&lease.lease, lease.ttl).await {
+                Ok(()) => Renewal::Renewed,
+                Err(failure) if is_lease_ended(&failure) => Renewal::Ended,
+                Err(failure) => {
+                    report(Err(failure));
+                    Renewal::Unknown
+                }
             }
-        }
-        Err(last)
+        };
+        lease.keeper.keep(renew, || report(Ok(()))).await
     }
 
     async fn release(&self, lease: &str) {
@@ -221,21 +242,23 @@ impl Claim<'_> {
     /// Runs the command while renewing the lease. Kills the command before the lease can expire.
     async fn hold(
         &self,
-        mut lease: Lease,
+        lease: Lease,
         command: &[String],
         signals: &mut Signals,
         output: &mut Output,
     ) -> Result<ExitStatus, Failure> {
-        let cannot = |what: &str, error: std::io::Error| {
-            Failure::NotDone(format!("cannot start {what}: {error}"))
+        let cannot = |description: &str, error: std::io::Error| {
+            Failure::NotDone(format!("cannot start {description}: {error}"))
         };
         let mut sentinel =
-            Sentinel::start(lease.hard()).map_err(|error| cannot("its sentinel", error))?;
+            Sentinel::start(lease.kill_at()).map_err(|error| cannot("its sentinel", error))?;
         let mut child = self
             .spawn(&lease, sentinel.group(), command)
             .map_err(|error| cannot(&format!("{:?}", command[0]), error))?;
-        let mut stopping = false;
-        let mut renewing = self.renewing(&lease, lease.ttl / 4);
+        let (mut stopping, mut is_lost) = (false, false);
+        // The loop below both fills and empties this channel, so it stays short.
+        let (sender, mut renewals) = mpsc::unbounded_channel();
+        let mut keeping = pin!(self.keep(&lease, sender));
         loop {
             tokio::select! {
                 biased;
@@ -244,59 +267,38 @@ impl Claim<'_> {
                     sentinel.signal(Signal::SIGKILL);
                     return status.map_err(Failure::not_done);
                 }
-                () = sleep_until(lease.hard()) => {
-                    output.note(&format!("{} is lost; the command is killed", self.what));
-                    return kill(&sentinel, &mut child).await;
-                }
+                () = sleep_until(lease.kill_at()) => break,
                 () = sentinel.ended() => {
                     output.note("the command's sentinel has ended; the command is killed");
                     return kill(&sentinel, &mut child).await;
                 }
-                () = sleep_until(lease.soft()), if !stopping => {
-                    let what = &self.what;
-                    output.note(&format!("{what} cannot be renewed; the command is asked to end"));
-                    sentinel.signal(Signal::SIGTERM);
-                    stopping = true;
+                reason = &mut keeping, if !is_lost => {
+                    if reason == LossReason::Ended {
+                        break;
+                    }
+                    let description = &self.description;
+                    output.note(&format!("{description} cannot be renewed; sending SIGTERM to the command"));
+                    if !stopping {
+                        sentinel.signal(Signal::SIGTERM);
+                    }
+                    (stopping, is_lost) = (true, true);
                 }
                 () = signals.next() => {
                     sentinel.signal(if stopping { Signal::SIGKILL } else { Signal::SIGTERM });
                     stopping = true;
                 }
-                (asked, renewed) = &mut renewing => {
-                    let pause = match renewed {
-                        Ok(()) => {
-                            lease.asked = asked;
-                            sentinel.holds_until(lease.hard());
-                            lease.ttl / 4
-                        }
-                        Err(failure) if is_over(&failure) => {
-                            output.note(&format!("{} is lost; the command is killed", self.what));
-                            return kill(&sentinel, &mut child).await;
-                        }
-                        Err(failure) => {
-                            output.note(failure.text().unwrap_or_default());
-                            lease.ttl / 20
-                        }
-                    };
-                    renewing = self.renewing(&lease, pause);
-                }
+                Some(renewal) = renewals.recv() => match renewal {
+                    Ok(()) => sentinel.set_deadline(lease.kill_at()),
+                    Err(failure) => output.note(failure.text().unwrap_or_default()),
+                },
             }
         }
-    }
-
-    /// Renews the lease once, after `pause`. The timeout allows two unanswered attempts before the
-    /// command gets `SIGTERM`, and a third before it is killed.
-    fn renewing(&self, lease: &Lease, pause: Duration) -> Renewing<'_> {
-        let (id, ttl) = (lease.lease.clone(), lease.ttl);
-        Box::pin(async move {
-            sleep(pause).await;
-            let asked = Instant::now();
-            (asked, self.renew_once(&id, ttl / 6).await)
-        })
+        output.note(&format!("{} is lost; the command is killed", self.description));
+        kill(&sentinel, &mut child).await
     }
 
     fn spawn(&self, lease: &Lease, group: i32, command: &[String]) -> std::io::Result<Child> {
-        let (program, args) = command.split_first().expect("clap asks for at least one");
+        let (program, args) = command.split_first().expect("clap requires a command");
         let mut command = std::process::Command::new(program);
         // Use the sentinel's process group, so that the command's descendants are killed with it. A
         // background group cannot read from the terminal.
@@ -316,11 +318,11 @@ async fn kill(sentinel: &Sentinel, child: &mut Child) -> Result<ExitStatus, Fail
     child.wait().await.map_err(Failure::not_done)
 }
 
-fn may_pass(code: &str) -> bool {
+fn is_transient(code: &str) -> bool {
     matches!(code, "held" | "no_leader" | "no_quorum" | "no_space" | "full" | "lease_over")
 }
 
-fn is_over(failure: &Failure) -> bool {
+fn is_lease_ended(failure: &Failure) -> bool {
     matches!(failure, Failure::Refused { code, .. } if code == "lease_over")
 }
 

@@ -1,12 +1,14 @@
 //! The `purlin` binary: a ready-made node, and client commands for running nodes.
 
 mod args;
+mod backup;
 mod cache;
 mod catalogue;
 mod cert;
 mod chaos;
 mod client;
 mod config;
+mod context;
 mod drain;
 mod ephemeral;
 mod events;
@@ -14,7 +16,9 @@ mod exit;
 mod fields;
 mod files;
 mod flag;
+mod forget;
 mod holding;
+mod join;
 mod kv;
 mod listing;
 mod logging;
@@ -40,6 +44,8 @@ mod watching;
 
 use std::process::ExitCode;
 
+use futures_util::future::LocalBoxFuture;
+
 use self::{
     args::{Cli, Command, OutputForm, RaftCommand},
     client::Client,
@@ -53,12 +59,12 @@ fn main() -> ExitCode {
         return code;
     }
     // `lock` and `elect` likewise re-execute this binary as the sentinel of their command.
-    if let Some(code) = holding::stood() {
+    if let Some(code) = holding::run_if_sentinel() {
         return code;
     }
     let cli = match args::parse(std::env::args_os()) {
         Ok(cli) => cli,
-        Err(error) => return misused(&error),
+        Err(error) => return report_usage(&error),
     };
     let mut output = Output::new(cli.global.output);
     let done = run(&cli, &mut output).and_then(|()| output.flush());
@@ -74,7 +80,7 @@ fn main() -> ExitCode {
 }
 
 /// Prints a usage error or the requested help, and returns the exit code.
-fn misused(error: &clap::Error) -> ExitCode {
+fn report_usage(error: &clap::Error) -> ExitCode {
     let is_error = error.use_stderr();
     if is_error && args::wants_json(std::env::args_os()) {
         let text = error.render().to_string();
@@ -91,6 +97,11 @@ fn misused(error: &clap::Error) -> ExitCode {
 fn run(cli: &Cli, output: &mut Output) -> Done {
     match &cli.command {
         Command::Node(args) => node::run(args, output),
+        Command::Join(args) => {
+            let node = on_runtime(join::prepare(&cli.global, args, output))?;
+            if args.no_start { Ok(()) } else { node::run(&node, output) }
+        }
+        Command::Context(command) => context::run(&cli.global, command, output),
         Command::Config(command) => config::run(command, output),
         Command::Cert(command) => cert::run(command, output),
         // This command works on the files of a stopped node, so it needs no client.
@@ -100,7 +111,7 @@ fn run(cli: &Cli, output: &mut Output) -> Done {
             clap_complete::generate(*shell, &mut args::command(), "purlin", &mut script);
             output.bytes_line(&script)
         }
-        Command::Up(args) => on_runtime(up::up(args, output)),
+        Command::Up(args) => on_runtime(up::up(args, cli.global.cluster.as_deref(), output)),
         Command::Chaos(args) => on_runtime(chaos::chaos(args, output)),
         Command::Status => on_runtime(status::status(&Client::new(&cli.global)?, output)),
         Command::Members(args) => {
@@ -108,6 +119,13 @@ fn run(cli: &Cli, output: &mut Output) -> Done {
         }
         Command::Ping(args) => on_runtime(ping::ping(&Client::new(&cli.global)?, args, output)),
         Command::Drain(args) => on_runtime(drain::drain(&Client::new(&cli.global)?, args, output)),
+        Command::Forget(args) => {
+            on_runtime(forget::forget(&Client::new(&cli.global)?, args, output))
+        }
+        Command::Backup(args) => {
+            on_runtime(backup::backup(&Client::new(&cli.global)?, args, output))
+        }
+        Command::Restore(args) => on_runtime(backup::restore(&cli.global, args, output)),
         Command::Events(args) => {
             on_runtime(events::events(&Client::new(&cli.global)?, args, output))
         }
@@ -175,7 +193,12 @@ fn run(cli: &Cli, output: &mut Output) -> Done {
 }
 
 /// Runs a client command on a single-threaded runtime. A node builds its own multi-threaded one.
-fn on_runtime(work: impl Future<Output = Done>) -> Done {
+fn on_runtime<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    block_on(Box::pin(work))
+}
+
+/// Takes a boxed future, so that the runtime's code is not compiled once per command.
+fn block_on<T>(work: LocalBoxFuture<'_, Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

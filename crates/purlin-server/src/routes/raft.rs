@@ -31,7 +31,7 @@ const MEMBERS_WITHIN: Duration = Duration::from_secs(60);
 /// every other node. Only a leader reports its followers' progress.
 #[utoipa::path(
     get, path = "/v1/raft/groups", tag = "raft", operation_id = "raft_groups", security((), ("token" = [])),
-    params(("everywhere" = Option<bool>, Query, description = "`true`: those of every member, too; it has 2 s to answer")),
+    params(("everywhere" = Option<bool>, Query, description = "`true`: include the groups of every member that responds within 2 s")),
     responses((status = 200, body = RaftGroupsReport), ReadRefusals),
 )]
 pub(super) async fn groups(
@@ -48,15 +48,15 @@ pub(super) async fn groups(
     post, path = "/v1/raft/transfer", tag = "raft", security(("token" = [])),
     request_body = RaftTransferRequest,
     responses(
-        (status = 200, description = "It leads now", body = RaftGroupsReport),
+        (status = 200, description = "The target is the leader", body = RaftGroupsReport),
         GroupRefusals,
     ),
 )]
 pub(super) async fn transfer(
-    Order { app, raft, request }: Order<RaftTransferRequest>,
+    ManageRequest { app, raft, request }: ManageRequest<RaftTransferRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
-    let to = name("to", &request.to)?;
-    raft.transfer(&request.group, &to, TRANSFER_WITHIN).await.map_err(problem)?;
+    let to = node_name("to", &request.to)?;
+    raft.transfer(&request.group, &to, TRANSFER_WITHIN).await.map_err(manage_problem)?;
     Ok(Json(app.host.raft_groups(false).await))
 }
 
@@ -68,26 +68,26 @@ pub(super) async fn transfer(
     post, path = "/v1/raft/members", tag = "raft", operation_id = "raft_members", security(("token" = [])),
     request_body = RaftMembersRequest,
     responses(
-        (status = 200, description = "They are, or would be", body = RaftGroupsReport),
+        (status = 200, description = "The new members, or the proposed members of a dry run", body = RaftGroupsReport),
         GroupRefusals,
     ),
 )]
 pub(super) async fn members(
-    Order { app, raft, request }: Order<RaftMembersRequest>,
+    ManageRequest { app, raft, request }: ManageRequest<RaftMembersRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
     let names = |field, texts: &[String]| -> Result<BTreeSet<NodeName>, Problem> {
-        texts.iter().map(|text| name(field, text)).collect()
+        texts.iter().map(|text| node_name(field, text)).collect()
     };
     let named = Members {
         voters: names("voters", &request.voters)?,
         learners: names("learners", &request.learners)?,
     };
-    let names_nobody = named.voters.is_empty() && named.learners.is_empty();
+    let is_empty = named.voters.is_empty() && named.learners.is_empty();
     let group = request.group;
     let members = match request.spread {
         None if !request.dry_run => named,
-        Some(count) if names_nobody => {
-            raft.choose_members(&group, count, TRANSFER_WITHIN).await.map_err(problem)?
+        Some(count) if is_empty => {
+            raft.choose_members(&group, count, TRANSFER_WITHIN).await.map_err(manage_problem)?
         }
         _ => {
             let spread = request.spread.map_or_else(String::new, |count| count.to_string());
@@ -100,7 +100,7 @@ pub(super) async fn members(
     let done = !request.dry_run;
     if done {
         let Members { voters, learners } = &members;
-        raft.set_members(&group, voters, learners, MEMBERS_WITHIN).await.map_err(problem)?;
+        raft.set_members(&group, voters, learners, MEMBERS_WITHIN).await.map_err(manage_problem)?;
     }
     Ok(Json(app.host.raft_members(group, &members, done).await))
 }
@@ -111,14 +111,14 @@ pub(super) async fn members(
     post, path = "/v1/raft/resume", tag = "raft", operation_id = "raft_resume", security(("token" = [])),
     request_body = RaftResumeRequest,
     responses(
-        (status = 200, description = "It goes on", body = RaftGroupsReport),
+        (status = 200, description = "The state machine has resumed", body = RaftGroupsReport),
         GroupRefusals,
     ),
 )]
 pub(super) async fn resume(
-    Order { app, raft, request }: Order<RaftResumeRequest>,
+    ManageRequest { app, raft, request }: ManageRequest<RaftResumeRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
-    raft.resume(&request.group, TRANSFER_WITHIN).await.map_err(problem)?;
+    raft.resume(&request.group, TRANSFER_WITHIN).await.map_err(manage_problem)?;
     Ok(Json(app.host.raft_groups(false).await))
 }
 
@@ -129,14 +129,14 @@ pub(super) async fn resume(
     post, path = "/v1/raft/recover", tag = "raft", security(("token" = [])),
     request_body = RaftRecoverRequest,
     responses(
-        (status = 200, description = "What it keeps and gives up, or did", body = RaftRecoveryReport),
+        (status = 200, description = "What the recovery keeps and discards", body = RaftRecoveryReport),
         GroupRefusals,
     ),
 )]
 pub(super) async fn recover(
-    Order { raft, request, .. }: Order<RaftRecoverRequest>,
+    ManageRequest { raft, request, .. }: ManageRequest<RaftRecoverRequest>,
 ) -> Result<Json<RaftRecoveryReport>, Problem> {
-    let recovery = raft.recover(&request.group, request.yes_lose).await.map_err(problem)?;
+    let recovery = raft.recover(&request.group, request.yes_lose).await.map_err(manage_problem)?;
     Ok(Json(RaftRecoveryReport::from(&recovery)))
 }
 
@@ -146,14 +146,14 @@ pub(super) async fn recover(
     post, path = "/v1/raft/leave", tag = "raft", security(("token" = [])),
     request_body = RaftLeaveRequest,
     responses(
-        (status = 200, description = "It is no member any more", body = RaftGroupsReport),
+        (status = 200, description = "This node has left the group", body = RaftGroupsReport),
         GroupRefusals,
     ),
 )]
 pub(super) async fn leave(
-    Order { app, raft, request }: Order<RaftLeaveRequest>,
+    ManageRequest { app, raft, request }: ManageRequest<RaftLeaveRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
-    raft.leave(&request.group, MEMBERS_WITHIN).await.map_err(problem)?;
+    raft.leave(&request.group, MEMBERS_WITHIN).await.map_err(manage_problem)?;
     Ok(Json(app.host.raft_groups(false).await))
 }
 
@@ -164,39 +164,40 @@ pub(super) async fn leave(
     post, path = "/v1/raft/end", tag = "raft", security(("token" = [])),
     request_body = RaftEndRequest,
     responses(
-        (status = 200, description = "It has ended", body = RaftGroupsReport),
+        (status = 200, description = "The group was deleted", body = RaftGroupsReport),
         GroupRefusals,
     ),
 )]
 pub(super) async fn end(
-    Order { app, raft, request }: Order<RaftEndRequest>,
+    ManageRequest { app, raft, request }: ManageRequest<RaftEndRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
     if !request.yes_lose {
         let group = &request.group;
-        let why = format!("all that group {group} holds would be lost: say yes_lose (--yes-lose)");
-        return Err(problem(ManageError::Refused(why)));
+        let why =
+            format!("all data of group {group} would be lost: confirm with yes_lose (--yes-lose)");
+        return Err(manage_problem(ManageError::Refused(why)));
     }
-    raft.end(&request.group, TRANSFER_WITHIN).await.map_err(problem)?;
+    raft.end(&request.group, TRANSFER_WITHIN).await.map_err(manage_problem)?;
     Ok(Json(app.host.raft_groups(false).await))
 }
 
 /// Extracts a management request and the Raft handle that executes it.
-pub(super) struct Order<T> {
+pub(super) struct ManageRequest<T> {
     app: Arc<App>,
     raft: Raft,
     request: T,
 }
 
-impl<T: DeserializeOwned> FromRequest<Arc<App>> for Order<T> {
+impl<T: DeserializeOwned> FromRequest<Arc<App>> for ManageRequest<T> {
     type Rejection = Problem;
 
-    async fn from_request(asked: Request, app: &Arc<App>) -> Result<Self, Problem> {
-        Params::read(asked.uri(), &[])?;
-        let body = <JsonObject as FromRequest<_>>::from_request(asked, app).await?;
+    async fn from_request(http_request: Request, app: &Arc<App>) -> Result<Self, Problem> {
+        Params::read(http_request.uri(), &[])?;
+        let body = <JsonObject as FromRequest<_>>::from_request(http_request, app).await?;
         let request = body.read("the fields that /openapi.json has for this route")?;
         let raft = app.host.raft().ok_or_else(|| {
-            let title = "This node takes part in no groups";
-            let detail = "this node takes part in no groups: raft.voters names nobody";
+            let title = "Raft is disabled on this node";
+            let detail = "this node runs without Raft: raft.voters is empty";
             Problem::new(StatusCode::CONFLICT, "raft_off", title, detail)
                 .ended(Outcome::NotDone, &Advice::RetryElsewhere(None))
         })?;
@@ -204,29 +205,29 @@ impl<T: DeserializeOwned> FromRequest<Arc<App>> for Order<T> {
     }
 }
 
-fn name(field: &str, text: &str) -> Result<NodeName, Problem> {
+pub(super) fn node_name(field: &str, text: &str) -> Result<NodeName, Problem> {
     NodeName::parse(text)
         .map_err(|error| Problem::bad_input(field, text, "the name of a node", error.to_string()))
 }
 
-fn problem(error: ManageError) -> Problem {
+pub(super) fn manage_problem(error: ManageError) -> Problem {
     let (status, code, title) = match error {
         ManageError::NoGroup(_) => {
-            (StatusCode::NOT_FOUND, "no_group", "This node is a member of no such group")
+            (StatusCode::NOT_FOUND, "no_group", "This node is not a member of the group")
         }
         ManageError::NotLeader { .. } => {
             (StatusCode::SERVICE_UNAVAILABLE, "not_leader", "The leader was not reached")
         }
         ManageError::NoQuorum(_) => {
-            (StatusCode::SERVICE_UNAVAILABLE, "no_quorum", "The leader hears no majority")
+            (StatusCode::SERVICE_UNAVAILABLE, "no_quorum", "The group has no majority")
         }
         ManageError::Stopped(_) => {
-            (StatusCode::SERVICE_UNAVAILABLE, "group_stopped", "The group has stopped here")
+            (StatusCode::SERVICE_UNAVAILABLE, "group_stopped", "The group has stopped on this node")
         }
         ManageError::Refused(_) => {
-            (StatusCode::CONFLICT, "group_refused", "The group cannot do that")
+            (StatusCode::CONFLICT, "group_refused", "The group refused the request")
         }
-        _ => (StatusCode::GATEWAY_TIMEOUT, "unknown", "Nobody can tell whether it was done"),
+        _ => (StatusCode::GATEWAY_TIMEOUT, "unknown", "The outcome is unknown"),
     };
     Problem::new(status, code, title, error.to_string()).ended(error.outcome(), &error.advice())
 }
