@@ -6,34 +6,25 @@ use crate::{
     args::EventsArgs,
     client::Client,
     exit::Done,
-    output::{Output, Tone},
+    output::{Output, Tone, time_of_day},
     sse::Event,
+    watching::{Ids, ResumableStream, StreamItem},
 };
 
 pub(crate) async fn events(client: &Client, args: &EventsArgs, output: &mut Output) -> Done {
     let path = if args.follow { "/v1/events" } else { "/v1/events?follow=false" };
-    let mut last_id: Option<String> = None;
-    let mut last_url: Option<String> = None;
+    let mut stream = ResumableStream::new(client, path, Ids::OfNode);
     loop {
-        // Event ids are local to a node, so another node cannot resume from them.
-        let is_again = last_url.is_some();
-        let mut stream = client.stream(path, last_id.as_deref(), is_again, output).await?;
-        if last_url.as_ref().is_some_and(|url| *url != stream.url) {
-            output.note(&format!(
-                "now listening to {}; what happened in between may be missing",
-                stream.url
-            ));
-        }
-        last_url = Some(stream.url.clone());
-        while let Some(events) = stream.next().await? {
-            for event in events {
-                print(&event, output)?;
-                last_id = event.id.or(last_id);
+        match stream.next(output).await? {
+            StreamItem::Events(events) => {
+                events.iter().try_for_each(|event| print(event, output))?;
             }
-            output.flush()?;
-        }
-        if !args.follow {
-            return Ok(());
+            StreamItem::Restarted => output.note(&format!(
+                "reconnected to {}; events in between may be missing",
+                stream.url()
+            )),
+            StreamItem::Disconnected if !args.follow => return Ok(()),
+            StreamItem::Connected | StreamItem::Disconnected => {}
         }
     }
 }
@@ -75,18 +66,4 @@ fn print(event: &Event, output: &mut Output) -> Done {
         (None, _, None) => event.data.clone(),
     };
     output.line(&format!("{time}  {kind}  {rest}"))
-}
-
-/// Formats a Unix time as `HH:MM:SSZ`. UTC makes logs from different machines comparable.
-pub(crate) fn time_of_day(ms: u64) -> String {
-    let seconds = ms / 1000 % 86_400;
-    format!("{:02}:{:02}:{:02}Z", seconds / 3600, seconds / 60 % 60, seconds % 60)
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_time_of_day_is_utc() {
-        assert_eq!(super::time_of_day(1_700_000_000_000), "22:13:20Z");
-    }
 }

@@ -14,7 +14,7 @@ use crate::{
     client::{Client, segment},
     exit::{Done, Failure},
     listing::{Page, Row, list},
-    output::{Output, Tone, table},
+    output::{Output, Tone, date_time, table},
     replicated::{delete, object_of},
 };
 
@@ -196,7 +196,7 @@ async fn audit(client: &Client, name: &str, output: &mut Output) -> Done {
         .iter()
         .map(|change| {
             vec![
-                (Tone::Quiet, utc(change.at_ms)),
+                (Tone::Quiet, date_time(change.at_ms)),
                 (Tone::Strong, change.who.clone()),
                 (Tone::Strong, change.what.clone()),
                 (Tone::Quiet, change.why.clone()),
@@ -204,32 +204,4 @@ async fn audit(client: &Client, name: &str, output: &mut Output) -> Done {
         })
         .collect();
     table(&["WHEN", "WHO", "WHAT", "WHY"], &rows, output)
-}
-
-/// Formats a Unix time like `2026-11-20 06:46:03Z`. UTC makes times comparable across machines.
-fn utc(ms: u64) -> String {
-    let (days, second) = (ms / 86_400_000, ms / 1_000 % 86_400);
-    // Days to a date in the Gregorian calendar, counted from 1 March of the year 0 (Hinnant,
-    // "chrono-compatible low-level date algorithms").
-    let days = days + 719_468;
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    let (hour, minute, second) = (second / 3_600, second / 60 % 60, second % 60);
-    format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}Z")
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_moment_reads_as_utc() {
-        assert_eq!(super::utc(0), "1970-01-01 00:00:00Z");
-        assert_eq!(super::utc(951_782_400_000), "2000-02-29 00:00:00Z");
-        assert_eq!(super::utc(1_700_000_000_000), "2023-11-14 22:13:20Z");
-    }
 }

@@ -14,7 +14,7 @@ use crate::{
 pub(crate) type Row = Vec<(Tone, String)>;
 
 /// A page of a listing, as the API gives it.
-pub(crate) trait Page: DeserializeOwned {
+pub(crate) trait Page {
     /// Returns the cursor of the next page, or `None` on the last page.
     fn next(&self) -> Option<&str>;
 
@@ -28,17 +28,28 @@ pub(crate) trait Page: DeserializeOwned {
 
 /// Prints all pages of `path` as one table with the header `head`, or as one JSON document. `path`
 /// must end in a query string.
-pub(crate) async fn list<P: Page>(
+pub(crate) async fn list<P: Page + DeserializeOwned + 'static>(
     client: &Client,
     path: &str,
     head: &[&str],
     output: &mut Output,
 ) -> Done {
+    print_pages(client, path, head, output, |json| Ok(Box::new(P::deserialize(json)?))).await
+}
+
+/// The body of [`list`], compiled once for all page types.
+async fn print_pages(
+    client: &Client,
+    path: &str,
+    head: &[&str],
+    output: &mut Output,
+    parse: fn(&Value) -> serde_json::Result<Box<dyn Page>>,
+) -> Done {
     let (mut after, mut rows) = (String::new(), Vec::new());
     let mut document = None;
     loop {
         let answer: Value = client.get(&format!("{path}{after}")).await?;
-        let page = P::deserialize(&answer)
+        let page = parse(&answer)
             .map_err(|error| Failure::NotDone(format!("a listing cannot be read: {error}")))?;
         if output.is_json() {
             match &mut document {

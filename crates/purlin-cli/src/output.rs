@@ -7,6 +7,7 @@ use std::io::{self, BufWriter, IsTerminal, Stderr, Stdout, Write};
 
 use serde::Serialize;
 use serde_json::json;
+use time::UtcDateTime;
 
 use crate::{
     args::OutputForm,
@@ -189,12 +190,7 @@ impl Output {
 
     /// Writes one JSON document on one line.
     pub(crate) fn json(&mut self, value: &impl Serialize) -> Done {
-        if self.to_terminal {
-            return self.json_text(&serde_json::to_string(value).map_err(io::Error::from)?);
-        }
-        serde_json::to_writer(&mut self.out, value).map_err(io::Error::from)?;
-        self.out.write_all(b"\n")?;
-        Ok(())
+        self.json_text(&serde_json::to_string(value).map_err(io::Error::from)?)
     }
 
     /// Like [`Output::json`], but adds the field aliases that all commands use for entries.
@@ -323,6 +319,21 @@ pub(crate) fn human_micros(micros: u64) -> String {
     }
 }
 
+/// Formats Unix milliseconds like `06:46:03Z`. UTC makes times comparable across machines.
+pub(crate) fn time_of_day(ms: u64) -> String {
+    let (hour, minute, second) = utc(ms).as_hms();
+    format!("{hour:02}:{minute:02}:{second:02}Z")
+}
+
+/// Formats Unix milliseconds like `2026-11-20 06:46:03Z`.
+pub(crate) fn date_time(ms: u64) -> String {
+    format!("{} {}", utc(ms).date(), time_of_day(ms))
+}
+
+fn utc(ms: u64) -> UtcDateTime {
+    UtcDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000).unwrap_or(UtcDateTime::MAX)
+}
+
 /// Formats a size like `512 B`, `12.3 kB` or `4.5 MB`.
 pub(crate) fn human_bytes(bytes: u64) -> String {
     match bytes {
@@ -443,6 +454,15 @@ mod tests {
             lines[1],
             json!({ "error": "no majority", "code": "no_quorum", "outcome": "not_done", "exit_code": 1 })
         );
+    }
+
+    #[test]
+    fn times_are_formatted_in_utc() {
+        assert_eq!(time_of_day(1_700_000_000_000), "22:13:20Z");
+        assert_eq!(date_time(0), "1970-01-01 00:00:00Z");
+        assert_eq!(date_time(951_782_400_000), "2000-02-29 00:00:00Z");
+        assert_eq!(date_time(1_700_000_000_000), "2023-11-14 22:13:20Z");
+        assert_eq!(date_time(u64::MAX), "9999-12-31 23:59:59Z");
     }
 
     #[test]

@@ -18,6 +18,7 @@ use crate::{
     listing::{Page, Row, list},
     output::{Output, Tone},
     sse::Event,
+    watching::{Ids, ResumableStream, StreamItem},
 };
 
 /// The response timeout of a stop request, in addition to the child's grace period.
@@ -171,8 +172,7 @@ pub(crate) async fn logs(client: &Client, args: &LogsArgs, output: &mut Output) 
     if let Some(node) = &args.on {
         path.push_str(&format!("&node={}", segment(node)));
     }
-    let mut printer =
-        Printer { lines: WholeLines::new(output.is_terminal(), args.timestamps), last_id: None };
+    let mut printer = Printer { lines: WholeLines::new(output.is_terminal(), args.timestamps) };
     let end = printer.print_all(client, &path, args.follow, output).await;
     // Print unfinished lines even after an error.
     printer.write(output, WholeLines::end)?;
@@ -182,7 +182,6 @@ pub(crate) async fn logs(client: &Client, args: &LogsArgs, output: &mut Output) 
 /// Prints a program's output, keeping standard output and standard error separate.
 struct Printer {
     lines: WholeLines,
-    last_id: Option<String>,
 }
 
 impl Printer {
@@ -194,34 +193,32 @@ impl Printer {
         follow: bool,
         output: &mut Output,
     ) -> Done {
-        let mut is_again = false;
+        let mut stream = ResumableStream::new(client, path, Ids::OfCluster);
         loop {
-            let mut stream = client.stream(path, self.last_id.as_deref(), is_again, output).await?;
-            is_again = true;
-            while let Some(events) = stream.next().await? {
-                for event in events {
-                    if let Some(end) = self.take(&event, output)? {
-                        match end.reason.as_str() {
-                            "finished" => return Ok(()),
-                            "closed" => return Err(Failure::NotDone(end.detail)),
-                            _ => output.note(&format!("{}: {}", stream.url, end.detail)),
+            match stream.next(output).await? {
+                StreamItem::Events(events) => {
+                    for event in events {
+                        if let Some(end) = self.take(&event, output)? {
+                            match end.reason.as_str() {
+                                "finished" => return Ok(()),
+                                "closed" => return Err(Failure::NotDone(end.detail)),
+                                _ => output.note(&format!("{}: {}", stream.url(), end.detail)),
+                            }
                         }
                     }
+                    self.write(output, WholeLines::pause)?;
                 }
-                self.write(output, WholeLines::pause)?;
-                output.flush()?;
-            }
-            if !follow {
-                let text = format!("the connection to {} broke before the last line", stream.url);
-                return Err(Failure::NotDone(text));
+                StreamItem::Disconnected if !follow => {
+                    let text =
+                        format!("the connection to {} broke before the last line", stream.url());
+                    return Err(Failure::NotDone(text));
+                }
+                StreamItem::Connected | StreamItem::Restarted | StreamItem::Disconnected => {}
             }
         }
     }
 
     fn take(&mut self, event: &Event, output: &mut Output) -> Result<Option<End>, Failure> {
-        if event.id.is_some() {
-            self.last_id.clone_from(&event.id);
-        }
         let unreadable =
             |error| Failure::NotDone(format!("cannot read an event of the stream: {error}"));
         match event.kind.as_str() {

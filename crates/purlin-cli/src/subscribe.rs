@@ -12,109 +12,72 @@ use crate::{
     exit::{Done, Failure},
     output::Output,
     sse::Event,
+    watching::{Ids, ResumableStream, StreamItem},
 };
-
-/// Whether to continue after handling an event.
-enum Then {
-    GoOn,
-    /// The wanted number of messages was printed.
-    Stop,
-}
 
 pub(crate) async fn subscribe(client: &Client, args: &SubArgs, output: &mut Output) -> Done {
     if args.json {
         output.want_json();
     }
-    if args.count == Some(0) {
-        return Ok(());
-    }
     let (pattern, path) = (&args.pattern, format!("/v1/topics/{}/stream", segment(&args.pattern)));
-    let mut subscription = Subscription { left: args.count, last_id: None, output };
-    let mut is_again = false;
-    loop {
-        let (last_id, output) = (subscription.last_id.as_deref(), &mut *subscription.output);
-        let mut stream = client.stream(&path, last_id, is_again, output).await?;
-        match is_again {
-            false => output.note(&format!("subscribed to {pattern} at {}", stream.url)),
-            true => output.note(&format!(
-                "subscribed again at {}; messages published while there was no connection may be missing",
-                stream.url
+    let mut stream = ResumableStream::new(client, &path, Ids::OfNode);
+    let mut left = args.count;
+    while left != Some(0) {
+        let item = stream.next(output).await?;
+        let url = stream.url();
+        match item {
+            StreamItem::Connected => output.note(&format!("subscribed to {pattern} at {url}")),
+            StreamItem::Restarted => output.note(&format!(
+                "subscribed again at {url}; messages published in between may be missing"
             )),
-        }
-        is_again = true;
-        while let Some(events) = stream.next().await? {
-            for event in events {
-                if let Then::Stop = subscription.take(event)? {
-                    return subscription.output.flush();
+            StreamItem::Events(events) => {
+                for event in events {
+                    if left != Some(0) && print_event(&event, output)? {
+                        left = left.map(|left| left - 1);
+                    }
                 }
             }
-            // Flushing once per chunk gives low latency at low rates and low overhead at high
-            // rates.
-            subscription.output.flush()?;
-        }
-        subscription.output.note(&format!("the connection to {} ended", stream.url));
-    }
-}
-
-struct Subscription<'a> {
-    left: Option<u64>,
-    last_id: Option<String>,
-    output: &'a mut Output,
-}
-
-impl Subscription<'_> {
-    fn take(&mut self, event: Event) -> Result<Then, Failure> {
-        if event.id.is_some() {
-            self.last_id.clone_from(&event.id);
-        }
-        match event.kind.as_str() {
-            "message" => self.print(&event),
-            "gap" | "lag" => {
-                self.output.note(&format!("messages are missing here: {}", event.data));
-                Ok(Then::GoOn)
-            }
-            "end" => {
-                self.output.note(&format!("the node ends the stream: {}", event.data));
-                Ok(Then::GoOn)
-            }
-            "ready" => {
-                let ready: serde_json::Value =
-                    serde_json::from_str(&event.data).unwrap_or_default();
-                if ready["everywhere"] == false {
-                    self.output.note("some nodes have not confirmed it yet: what is published there now may be missing");
-                }
-                Ok(Then::GoOn)
-            }
-            // Ignore event kinds added by later releases.
-            _ => Ok(Then::GoOn),
+            StreamItem::Disconnected => output.note(&format!("the connection to {url} ended")),
         }
     }
+    output.flush()
+}
 
-    fn print(&mut self, event: &Event) -> Result<Then, Failure> {
-        if self.output.is_json() {
-            self.output.json_text(&event.data)?;
-        } else {
-            let unreadable = |why: &dyn std::fmt::Display| {
-                Failure::NotDone(format!("cannot read a message of the stream: {why}"))
-            };
-            let message: Message<'_> =
-                serde_json::from_str(&event.data).map_err(|error| unreadable(&error))?;
-            match (message.payload, message.payload_base64) {
-                (Some(text), _) => self.output.bytes_line(text.as_bytes())?,
-                (None, Some(text)) => {
-                    let bytes = STANDARD.decode(&*text).map_err(|error| unreadable(&error))?;
-                    self.output.bytes_line(&bytes)?;
-                }
-                (None, None) => return Err(unreadable(&"it has no payload")),
+/// Prints `event`, and returns whether it was a message.
+fn print_event(event: &Event, output: &mut Output) -> Result<bool, Failure> {
+    match event.kind.as_str() {
+        "message" => return print_message(&event.data, output).map(|()| true),
+        "gap" | "lag" => output.note(&format!("messages are missing here: {}", event.data)),
+        "end" => output.note(&format!("the node ended the stream: {}", event.data)),
+        "ready" => {
+            let ready: serde_json::Value = serde_json::from_str(&event.data).unwrap_or_default();
+            if ready["everywhere"] == false {
+                output.note(
+                    "some nodes have not confirmed the subscription yet: \
+                     messages published there may be missing",
+                );
             }
         }
-        if let Some(left) = &mut self.left {
-            *left -= 1;
-            if *left == 0 {
-                return Ok(Then::Stop);
-            }
+        // Ignore event kinds added by later releases.
+        _ => {}
+    }
+    Ok(false)
+}
+
+fn print_message(data: &str, output: &mut Output) -> Done {
+    if output.is_json() {
+        return output.json_text(data);
+    }
+    let unreadable = |why: &dyn std::fmt::Display| {
+        Failure::NotDone(format!("cannot read a message of the stream: {why}"))
+    };
+    let message: Message<'_> = serde_json::from_str(data).map_err(|error| unreadable(&error))?;
+    match (message.payload, message.payload_base64) {
+        (Some(text), _) => output.bytes_line(text.as_bytes()),
+        (None, Some(text)) => {
+            output.bytes_line(&STANDARD.decode(&*text).map_err(|error| unreadable(&error))?)
         }
-        Ok(Then::GoOn)
+        (None, None) => Err(unreadable(&"it has no payload")),
     }
 }
 

@@ -1,24 +1,16 @@
 //! Follows a stream of changes across restarts of the contacted node.
 
+mod reconnect;
+
 use serde::de::DeserializeOwned;
 
+pub(crate) use self::reconnect::{Ids, ResumableStream, StreamItem};
 use crate::{
     client::Client,
     exit::{Done, Failure},
     output::Output,
     sse::Event,
 };
-
-/// Where a stream can be resumed from its event ids.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ids {
-    /// Ids, if the stream has any, are valid only on the node that issued them.
-    OfNode,
-    /// Ids are valid on every node, so resuming on another node misses no change.
-    OfCluster,
-    /// Ids are not used: each connection starts with the current state.
-    None,
-}
 
 /// Calls [`follow`] for a stream whose ids are local to the contacted node.
 pub(crate) async fn watch<T: DeserializeOwned>(
@@ -43,58 +35,42 @@ pub(crate) async fn follow<T: DeserializeOwned>(
     output: &mut Output,
     line: impl Fn(&T, &Output) -> String,
 ) -> Done {
-    let mut left = count;
-    let mut last: Option<Place> = None;
-    while left != Some(0) {
-        let last_id = last.as_ref().and_then(|last| last.id.as_deref());
-        let last_id = last_id.filter(|_| ids != Ids::None);
-        let mut stream = client.stream(path, last_id, last.is_some(), output).await?;
-        match &last {
-            None => output.note(&format!("watching {what} on {}", stream.url)),
-            // The node that issued the id reports any gap itself. On another node, or without an
-            // id, a node-local stream starts again.
-            Some(last) if last.id.is_some() && last.url == stream.url => {}
-            Some(last) if ids == Ids::OfCluster && last.id.is_some() => {}
-            Some(_) if ids == Ids::None => {}
-            Some(_) => output.note(&format!(
-                "watching {what} on {} again; changes in between may be missing",
-                stream.url
-            )),
-        }
-        let mut place = Place { url: stream.url.clone(), id: None };
-        while left != Some(0)
-            && let Some(events) = stream.next().await?
-        {
-            for event in events {
-                if left != Some(0) && print(&event, output, &line)? {
-                    left = left.map(|left| left - 1);
-                }
-                place.id = event.id.or(place.id);
-            }
-            output.flush()?;
-        }
-        // If this connection delivered no id, keep the previous cursor where it is still valid.
-        let is_known = |last: &Place| last.url == place.url || ids == Ids::OfCluster;
-        let earlier = last.take().filter(is_known).and_then(|last| last.id);
-        place.id = place.id.or(earlier);
-        last = Some(place);
-    }
-    Ok(())
+    let format = |data: &str, output: &Output| Ok(line(&serde_json::from_str(data)?, output));
+    print_changes(ResumableStream::new(client, path, ids), what, count, output, &format).await
 }
 
-/// A cursor in one node's stream of changes.
-struct Place {
-    url: String,
-    /// The id of the last change.
-    id: Option<String>,
+/// Formats the JSON of a change as a line. A trait object, so that its callers are compiled once.
+type FormatChange<'a> = &'a dyn Fn(&str, &Output) -> serde_json::Result<String>;
+
+async fn print_changes(
+    mut stream: ResumableStream<'_>,
+    what: &str,
+    mut left: Option<u64>,
+    output: &mut Output,
+    format: FormatChange<'_>,
+) -> Done {
+    while left != Some(0) {
+        match stream.next(output).await? {
+            StreamItem::Connected => output.note(&format!("watching {what} on {}", stream.url())),
+            StreamItem::Restarted => output.note(&format!(
+                "watching {what} on {} again; changes in between may be missing",
+                stream.url()
+            )),
+            StreamItem::Events(events) => {
+                for event in events {
+                    if left != Some(0) && print(&event, output, format)? {
+                        left = left.map(|left| left - 1);
+                    }
+                }
+            }
+            StreamItem::Disconnected => {}
+        }
+    }
+    output.flush()
 }
 
 /// Prints `event` if it is a change, and returns whether it was.
-fn print<T: DeserializeOwned>(
-    event: &Event,
-    output: &mut Output,
-    line: impl Fn(&T, &Output) -> String,
-) -> Result<bool, Failure> {
+fn print(event: &Event, output: &mut Output, format: FormatChange<'_>) -> Result<bool, Failure> {
     match event.kind.as_str() {
         "lag" | "gap" => {
             output.note(&format!("changes are missing here, list again: {}", event.data));
@@ -109,9 +85,8 @@ fn print<T: DeserializeOwned>(
         output.json_of_node(&event.data)?;
         return Ok(true);
     }
-    let change: T = serde_json::from_str(&event.data)
+    let text = format(&event.data, output)
         .map_err(|error| Failure::NotDone(format!("a change cannot be read: {error}")))?;
-    let text = line(&change, output);
     output.line(&text)?;
     Ok(true)
 }
@@ -126,8 +101,8 @@ mod tests {
         let mut output = Output::new(OutputForm::Text);
         let mut is_change = |kind: &str| {
             let (kind, data) = (kind.to_owned(), "7".to_owned());
-            let line = |seven: &u8, _: &Output| format!("change {seven}");
-            print(&Event { kind, data, id: None }, &mut output, line).unwrap()
+            let line = |data: &str, _: &Output| Ok(format!("change {data}"));
+            print(&Event { kind, data, id: None }, &mut output, &line).unwrap()
         };
         for kind in ["change", "counts", "child"] {
             assert!(is_change(kind), "{kind}");

@@ -1,6 +1,8 @@
 // Talking to the node: the token, JSON requests, and event streams that come back by themselves.
 
 const KEY = "purlin-token";
+// The root of the API. It has a path prefix if the API is mounted in another service.
+const BASE = new URL("..", import.meta.url).href.slice(0, -1);
 
 /** Moves `#token=...` from the address bar into this tab's storage, so that no one copies it along. */
 export function adoptToken() {
@@ -35,7 +37,7 @@ export class Refusal extends Error {
 
 /** A value as text, whatever its bytes are. */
 export async function requestText(path) {
-  const response = await fetch(keepDots(path), { headers: headers(), cache: "no-store" });
+  const response = await fetch(BASE + keepDots(path), { headers: headers(), cache: "no-store" });
   const text = await response.text();
   if (response.ok) return text;
   let problem = {};
@@ -44,7 +46,7 @@ export async function requestText(path) {
 }
 
 export async function request(path, init = {}) {
-  const response = await fetch(keepDots(path), { ...init, headers: headers(init.headers), cache: "no-store" });
+  const response = await fetch(BASE + keepDots(path), { ...init, headers: headers(init.headers), cache: "no-store" });
   const text = await response.text();
   let body = {};
   try { body = text ? JSON.parse(text) : {}; } catch { body = { detail: text.slice(0, 200) }; }
@@ -130,7 +132,7 @@ async function connect(opened) {
   };
   silence = setTimeout(() => mine.abort(new Error("the node does not answer")), SILENCE_MS);
   try {
-    const response = await fetch(`/v1/streams?${open}`, { headers: headers({ accept: "text/event-stream" }), cache: "no-store", signal: mine.signal });
+    const response = await fetch(`${BASE}/v1/streams?${open}`, { headers: headers({ accept: "text/event-stream" }), cache: "no-store", signal: mine.signal });
     if (!response.ok) {
       let problem = {};
       try { problem = await response.json(); } catch { /* not a problem document */ }

@@ -11,7 +11,7 @@ use axum::{
 use metrics_exporter_prometheus::PrometheusHandle;
 use purlin::{Node, config::Loopback};
 use purlin_core::{Advice, Clock, Outcome, SystemClock};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -24,6 +24,7 @@ use crate::{
     live::Sampler,
     problem::Problem,
     shapes::ProcessCost,
+    sse::{EventStream, StreamPermit},
     telemetry::{self, MetricsError},
 };
 
@@ -40,18 +41,6 @@ pub(crate) struct App {
     pub(crate) closing: CancellationToken,
     pub(crate) recorder: Result<&'static PrometheusHandle, MetricsError>,
     pub(crate) streams: Arc<Semaphore>,
-}
-
-/// A permit for one open event stream. Dropping it releases the permit.
-#[derive(Debug)]
-pub(crate) struct StreamPlace {
-    _permit: OwnedSemaphorePermit,
-}
-
-impl Drop for StreamPlace {
-    fn drop(&mut self) {
-        metrics::gauge!("purlin_server_streams").decrement(1.0);
-    }
 }
 
 impl App {
@@ -80,7 +69,7 @@ impl App {
             cost: CostMeter::default(),
             clock: SystemClock::new(),
             closing: closing.clone(),
-            recorder: telemetry::recorder(),
+            recorder: telemetry::installed_recorder(),
             streams: Arc::new(Semaphore::new(config.streams_max)),
             config,
         }
@@ -91,12 +80,11 @@ impl App {
         self.cost.read(self.clock.now())
     }
 
-    /// Acquires a permit for an event stream, or returns 503 at the limit.
-    pub(crate) fn stream_place(&self) -> Result<StreamPlace, Problem> {
+    /// Opens an event stream, or returns 503 at the limit.
+    pub(crate) fn open_stream(&self) -> Result<EventStream, Problem> {
         match Arc::clone(&self.streams).try_acquire_owned() {
             Ok(permit) => {
-                metrics::gauge!("purlin_server_streams").increment(1.0);
-                Ok(StreamPlace { _permit: permit })
+                Ok(EventStream::new(self.closing.clone(), Some(StreamPermit::new(permit))))
             }
             Err(_full) => Err(Problem::new(
                 StatusCode::SERVICE_UNAVAILABLE,

@@ -20,7 +20,9 @@ struct Assets;
 
 #[derive(Template)]
 #[template(path = "console.html")]
-struct Page {
+struct Page<'a> {
+    /// The URL of the server's root, relative to the page.
+    base: &'a str,
     version: &'static str,
 }
 
@@ -31,7 +33,12 @@ pub(crate) const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; 
 
 /// Renders the console page.
 pub(crate) fn page() -> Response {
-    let text = Page { version: env!("CARGO_PKG_VERSION") }
+    page_with_base("./")
+}
+
+/// Renders the console page with `base` as the prefix of its URLs.
+pub(crate) fn page_with_base(base: &str) -> Response {
+    let text = Page { base, version: env!("CARGO_PKG_VERSION") }
         .render()
         .expect("the template writes one string into memory");
     let mut response = Response::new(Body::from(text));
@@ -103,7 +110,7 @@ mod tests {
 
     #[test]
     fn every_file_the_page_and_its_modules_name_exists() {
-        let page = Page { version: "0" }.render().unwrap();
+        let page = Page { base: "/", version: "0" }.render().unwrap();
         let named =
             [quoted_after(&page, "href=\"/console/"), quoted_after(&page, "src=\"/console/")]
                 .concat();
@@ -118,7 +125,7 @@ mod tests {
 
     #[test]
     fn every_element_a_module_looks_up_is_on_the_page() {
-        let page = Page { version: "0" }.render().unwrap();
+        let page = Page { base: "/", version: "0" }.render().unwrap();
         for module in Assets::iter().filter(|name| name.ends_with(".js")) {
             for id in quoted_after(&text(&module), "byId(\"") {
                 assert!(page.contains(&format!("id=\"{id}\"")), "{module} looks for #{id}");
@@ -128,7 +135,7 @@ mod tests {
 
     #[test]
     fn nothing_needs_another_origin_or_what_the_content_policy_forbids() {
-        let page = Page { version: "0" }.render().unwrap();
+        let page = Page { base: "/", version: "0" }.render().unwrap();
         for forbidden in
             [" style=\"", " onclick", " onload", "<style", "javascript:", "//cdn", "https://"]
         {

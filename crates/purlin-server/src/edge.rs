@@ -44,15 +44,11 @@ pub(crate) async fn answer(
     if let Some(uri) = restore_dots(request.uri()) {
         *request.uri_mut() = uri;
     }
-    handle(router, Unread::of(request, closing)).await
+    handle(router, Unread::of(request, closing).map(axum::body::Body::new)).await
 }
 
 /// Passes `request` to `router`. Responds with 500 if the handler panics.
-pub(crate) async fn handle<B>(mut router: Router, request: Request<B>) -> Response
-where
-    B: HttpBody<Data = Bytes> + Send + 'static,
-    B::Error: Into<axum::BoxError>,
-{
+pub(crate) async fn handle(mut router: Router, request: Request) -> Response {
     let path = request.uri().path().to_owned();
     let trace = Traced::read(request.headers()).parent;
     let handling = AssertUnwindSafe(router.call(request)).catch_unwind();

@@ -5,6 +5,8 @@
 //! at `/openapi.json` and the console at `/`. Every node serves all of these, from its own view of
 //! the cluster.
 //!
+//! [`serve()`] runs the server on its own port. [`Api`] mounts it in your axum service.
+//!
 //! Start reading at the table in [`routes`], which lists every route with its required access level
 //! ([`access`]). [`shapes`] defines every JSON body. Errors are [`problem`] documents that
 //! distinguish "not done" from "unknown".
@@ -16,6 +18,7 @@
 mod access;
 mod agreement;
 mod alarms;
+mod api;
 mod app;
 mod config;
 mod console;
@@ -33,6 +36,7 @@ mod origins;
 mod problem;
 mod processes;
 mod refusals;
+mod resume;
 mod routes;
 mod serve;
 pub mod shapes;
@@ -43,7 +47,8 @@ mod timeline;
 mod traced;
 
 pub use access::{TOKEN_CHARS_MAX, TOKEN_CHARS_MIN, Token, TokenError};
+pub use api::{Api, ApiBuilder, openapi_json};
 pub use config::HttpConfig;
 pub use problem::{PROBLEM_JSON, ProblemDocument};
 pub use serve::{Bound, ServeError, Server, bind, serve};
-pub use telemetry::{MetricsError, install_metrics};
+pub use telemetry::{MetricDescription, MetricsError, install_metrics, metric_descriptions};

@@ -3,18 +3,18 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use purlin_cluster::view::Watch;
+use purlin_cluster::view::{Events, Watch};
 use purlin_replica::Change;
 use tokio::sync::{broadcast, watch};
 
 use crate::{
-    app::{App, StreamPlace},
+    app::App,
+    resume::Resumable,
     shapes::{
         AlarmsReport, FlagsChanged, LinksReport, MembersReport, NodeReport, StateReport,
         TopicsReport,
     },
     sse::{Frames, Next, Source},
-    timeline::TimelineReader,
 };
 
 /// The sampling interval. Membership changes are sent immediately.
@@ -86,7 +86,7 @@ async fn sample(app: Arc<App>) {
 /// The event source for one client of `/v1/live`.
 pub(crate) struct LiveSource {
     app: Arc<App>,
-    reader: TimelineReader,
+    events: Resumable<Events>,
     samples: watch::Receiver<Option<Arc<Sample>>>,
     views: Watch,
     sent_members: Option<MembersReport>,
@@ -94,14 +94,12 @@ pub(crate) struct LiveSource {
     sent_links: Option<LinksReport>,
     sent_state: Option<StateReport>,
     flags: broadcast::Receiver<Change>,
-    is_begun: bool,
-    _place: StreamPlace,
 }
 
 impl LiveSource {
-    pub(crate) fn new(app: &Arc<App>, reader: TimelineReader, place: StreamPlace) -> Self {
+    pub(crate) fn new(app: &Arc<App>, events: Resumable<Events>) -> Self {
         Self {
-            reader,
+            events,
             samples: app.sampler.watch(app),
             views: app.host.view_changes(),
             app: Arc::clone(app),
@@ -110,8 +108,6 @@ impl LiveSource {
             sent_links: None,
             sent_state: None,
             flags: app.host.flags().set().watch(),
-            is_begun: false,
-            _place: place,
         }
     }
 
@@ -151,12 +147,8 @@ impl LiveSource {
 
 impl Source for LiveSource {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
-        if !self.is_begun {
-            self.is_begun = true;
-            frames.json("node", None, &self.app.host.node_report(self.app.process_cost()));
-        }
         self.write_members(frames);
-        self.reader.write(frames, Some("event"));
+        self.events.write_available(frames);
         while frames.is_empty() {
             tokio::select! {
                 // No branch fires often enough to starve the others.
@@ -169,7 +161,7 @@ impl Source for LiveSource {
                     }
                     self.write_flags(frames);
                 }
-                next = self.reader.next() => self.reader.write_one(frames, Some("event"), next),
+                _ = self.events.fill(frames) => {}
                 changed = self.samples.changed() => {
                     if changed.is_err() {
                         std::future::pending::<()>().await;

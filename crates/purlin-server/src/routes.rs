@@ -8,7 +8,6 @@ mod cluster;
 mod ephemeral;
 mod events;
 mod flags;
-mod follow;
 mod inspect;
 mod kv;
 mod locks;

@@ -1,17 +1,16 @@
 //! Starts and stops a node's HTTP server.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{io, net::SocketAddr};
 
 use purlin::{Node, config::Loopback};
 use tokio::net::TcpListener;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::task::TaskTracker;
 
 use crate::{
-    app::App,
+    api::{Api, ApiBuilder},
     config::HttpConfig,
     cost::open_files_max,
     listen::{self, Bounds, Ending},
-    routes, telemetry,
 };
 
 /// Why HTTP cannot be served. Nothing was started.
@@ -44,8 +43,7 @@ pub enum ServeError {
 pub struct Bound {
     listener: TcpListener,
     local_addr: SocketAddr,
-    config: HttpConfig,
-    loopback: Loopback,
+    api: ApiBuilder,
 }
 
 /// Binds the address in `config`. Clients that connect wait until serving starts.
@@ -61,7 +59,7 @@ pub async fn bind(config: HttpConfig) -> Result<Bound, ServeError> {
     let listener =
         TcpListener::bind(bind).await.map_err(|source| ServeError::Bind { bind, source })?;
     let local_addr = listener.local_addr().map_err(|source| ServeError::Bind { bind, source })?;
-    Ok(Bound { listener, local_addr, config, loopback: Loopback::Auto })
+    Ok(Bound { listener, local_addr, api: Api::builder(HttpConfig { bind: local_addr, ..config }) })
 }
 
 /// A clone of the descriptor keeps the port bound after [`Server::shutdown`].
@@ -82,34 +80,32 @@ impl Bound {
     /// Sets whether loopback clients need the token. The default is [`Loopback::Auto`].
     #[must_use]
     pub fn loopback(mut self, loopback: Loopback) -> Self {
-        self.loopback = loopback;
+        self.api = self.api.loopback(loopback);
+        self
+    }
+
+    /// Sets whether to install a metrics recorder if the process has none. The default is `true`.
+    ///
+    /// See [`ApiBuilder::install_recorder`].
+    #[must_use]
+    pub fn install_recorder(mut self, install: bool) -> Self {
+        self.api = self.api.install_recorder(install);
         self
     }
 
     /// Serves `node` until [`Server::shutdown`], which does not stop the node.
     #[must_use]
     pub fn serve(self, node: Node) -> Server {
-        let recorder = telemetry::recorder();
-        if let Err(error) = recorder {
-            tracing::warn!(%error, "/metrics has nothing to show");
-        }
         let ending = Ending::default();
-        let closing = ending.closing.clone();
         let tasks = TaskTracker::new();
-        let connections_max = within_open_files(self.config.connections_max);
+        let connections_max = within_open_files(self.api.config.connections_max);
         let bounds = Bounds {
             connections_max,
-            head_within: self.config.head_within,
+            head_within: self.api.config.head_within,
             head_bytes_max: HEAD_BYTES_MAX,
         };
-        let shutdown_within = self.config.shutdown_within;
-        let app = Arc::new(App::new(node, self.config, self.local_addr, self.loopback, &closing));
-        app.host.answer_questions();
-        if let Ok(recorder) = recorder {
-            tasks.spawn(keep_metrics_small(recorder, closing.clone()));
-        }
-        tasks.spawn(note_members(Arc::clone(&app)));
-        let router = routes::router(&app);
+        let shutdown_within = self.api.config.shutdown_within;
+        let router = self.api.spawn(node, &ending.closing, &tasks);
         tasks.spawn(listen::run(self.listener, router, bounds, ending.clone(), tasks.clone()));
         tracing::info!(addr = %self.local_addr, "serving HTTP");
         Server { local_addr: self.local_addr, ending, tasks, shutdown_within }
@@ -131,31 +127,16 @@ fn within_open_files(connections_max: usize) -> usize {
     fits
 }
 
-async fn note_members(app: Arc<App>) {
-    tokio::select! {
-        biased;
-        () = app.closing.cancelled() => {}
-        () = app.host.note_members(|| app.gate.leave_loopback()) => {}
-    }
-}
-
 /// The largest request head; a longer one is answered 431 by hyper.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 
-async fn keep_metrics_small(
-    recorder: &'static metrics_exporter_prometheus::PrometheusHandle,
-    closing: CancellationToken,
-) {
-    loop {
-        tokio::select! {
-            biased;
-            () = closing.cancelled() => return,
-            () = tokio::time::sleep(telemetry::UPKEEP) => recorder.run_upkeep(),
-        }
-    }
-}
-
-/// Serves `node` over HTTP. Use [`bind`] to learn the port before the node starts.
+/// Serves the API and console of `node` on a port of their own.
+///
+/// Use [`bind`] to learn the port before the node starts, or [`Api`] to mount the routes in your own
+/// axum service.
+///
+/// Installs a global Prometheus recorder for `/metrics`, but only if the process has no recorder yet.
+/// To prevent that, use [`bind`] and [`Bound::install_recorder`].
 ///
 /// # Errors
 /// As [`bind`].

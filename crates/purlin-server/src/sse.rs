@@ -5,19 +5,26 @@
 //! [`KEEP_ALIVE`], so both ends can detect a broken connection. Events that are ready together are
 //! batched, so one write can carry hundreds of small events.
 
-use std::{convert::Infallible, fmt::Write as _, future::Future, pin::pin, time::Duration};
+use std::{
+    convert::Infallible,
+    fmt::Write as _,
+    future::Future,
+    pin::{Pin, pin},
+    time::Duration,
+};
 
 use axum::{
     body::Body,
-    http::{HeaderValue, StatusCode, header},
+    http::{HeaderValue, header},
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use futures_util::{FutureExt as _, stream};
+use futures_util::stream;
 use serde::Serialize;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
-use crate::shapes::End;
+use crate::shapes::{End, GapReport};
 
 /// The media type of Server-Sent Events.
 pub(crate) const MEDIA_TYPE: &str = "text/event-stream";
@@ -43,6 +50,11 @@ impl Frames {
         serde_json::to_writer(&mut self.text, data)
             .expect("stream shapes serialize into memory: string keys, no failing impl");
         self.text.extend_from_slice(b"\n\n");
+    }
+
+    /// Appends a `gap` event: `missed` events cannot be delivered.
+    pub(crate) fn gap(&mut self, reason: &str, missed: Option<u64>) {
+        self.json("gap", None, &GapReport { reason: reason.to_owned(), missed });
     }
 
     fn head(&mut self, event: &str, id: Option<&str>) {
@@ -120,20 +132,93 @@ pub(crate) trait Source: Send + 'static {
     fn fill(&mut self, frames: &mut Frames) -> impl Future<Output = Next> + Send;
 }
 
-struct Running<S> {
-    source: S,
-    closing: CancellationToken,
-    frames: Frames,
-    ended: bool,
+/// A permit for one open event stream. Dropping it releases the permit.
+#[derive(Debug)]
+pub(crate) struct StreamPermit {
+    _permit: OwnedSemaphorePermit,
 }
 
-/// Streams the events of `source` until it ends, the client disconnects or `closing` is cancelled.
-pub(crate) fn respond<S: Source>(source: S, closing: CancellationToken) -> Response {
-    let mut frames = Frames::default();
-    // Send a comment immediately, so that the client sees the stream open before the first event.
-    frames.comment("purlin");
-    let running = Running { source, closing, frames, ended: false };
-    let body = Body::from_stream(stream::unfold(running, step));
+impl StreamPermit {
+    pub(crate) fn new(permit: OwnedSemaphorePermit) -> Self {
+        metrics::gauge!("purlin_server_streams").increment(1.0);
+        Self { _permit: permit }
+    }
+}
+
+impl Drop for StreamPermit {
+    fn drop(&mut self) {
+        metrics::gauge!("purlin_server_streams").decrement(1.0);
+    }
+}
+
+/// One client's event stream.
+#[derive(Debug)]
+pub(crate) struct EventStream {
+    /// Events not yet sent. A handler writes the opening events, such as `ready`, here.
+    pub(crate) frames: Frames,
+    closing: CancellationToken,
+    ended: bool,
+    _permit: Option<StreamPermit>,
+}
+
+impl EventStream {
+    /// Creates a stream that holds `permit` until it ends.
+    pub(crate) fn new(closing: CancellationToken, permit: Option<StreamPermit>) -> Self {
+        Self { frames: Frames::default(), closing, ended: false, _permit: permit }
+    }
+
+    /// Streams the events of `source` until it ends, the client disconnects or the server stops.
+    pub(crate) fn respond(mut self, source: impl Source) -> Response {
+        // Send a comment immediately, so that the client sees the stream open before the first event.
+        let opening = self.frames.take();
+        self.frames.comment("purlin");
+        self.frames.text.extend_from_slice(&opening);
+        let chunks = stream::unfold((self, source), |(mut stream, mut source)| async move {
+            let chunk = stream.next_chunk(&mut source).await?;
+            Some((Ok::<_, Infallible>(chunk), (stream, source)))
+        });
+        with_stream_headers(Body::from_stream(chunks))
+    }
+
+    async fn next_chunk(&mut self, source: &mut impl Source) -> Option<Bytes> {
+        if self.ended {
+            return None;
+        }
+        if self.frames.is_empty() {
+            let next = {
+                let fill = pin!(source.fill(&mut self.frames));
+                wait(fill, &self.closing).await
+            };
+            match next {
+                Some(Next::More) => {}
+                Some(Next::Ended(end)) => {
+                    self.frames.json("end", None, &end);
+                    self.ended = true;
+                }
+                None => self.frames.comment("keep-alive"),
+            }
+        }
+        Some(self.frames.take())
+    }
+}
+
+/// Waits for `fill` or for shutdown. Returns `None` after [`KEEP_ALIVE`].
+async fn wait(
+    fill: Pin<&mut (dyn Future<Output = Next> + Send + '_)>,
+    closing: &CancellationToken,
+) -> Option<Next> {
+    tokio::select! {
+        biased;
+        () = closing.cancelled() => Some(Next::Ended(End::new(
+            "shutdown",
+            "this node is stopping; other nodes of the cluster serve the same streams",
+        ))),
+        next = fill => Some(next),
+        () = tokio::time::sleep(KEEP_ALIVE) => None,
+    }
+}
+
+fn with_stream_headers(body: Body) -> Response {
     let mut response = body.into_response();
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
@@ -141,69 +226,6 @@ pub(crate) fn respond<S: Source>(source: S, closing: CancellationToken) -> Respo
     // nginx buffers streams by default.
     headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
-}
-
-/// Like [`respond`], for a client that resumes with `Last-Event-ID`. Responds with 204 if the
-/// stream has ended without further events, because a browser's `EventSource` keeps reconnecting
-/// until it gets 204.
-pub(crate) fn respond_again<S: Source>(mut source: S, closing: CancellationToken) -> Response {
-    let mut frames = Frames::default();
-    let next = source.fill(&mut frames).now_or_never();
-    match next {
-        Some(Next::Ended(_)) if frames.is_empty() => StatusCode::NO_CONTENT.into_response(),
-        Some(next) => respond(Begun { begun: Some((frames, next)), source }, closing),
-        None => respond(Begun { begun: None, source }, closing),
-    }
-}
-
-/// A source with the result of a `fill` call made before the response started.
-struct Begun<S> {
-    begun: Option<(Frames, Next)>,
-    source: S,
-}
-
-impl<S: Source> Source for Begun<S> {
-    async fn fill(&mut self, frames: &mut Frames) -> Next {
-        match self.begun.take() {
-            Some((begun, next)) => {
-                *frames = begun;
-                next
-            }
-            None => self.source.fill(frames).await,
-        }
-    }
-}
-
-async fn step<S: Source>(
-    mut running: Running<S>,
-) -> Option<(Result<Bytes, Infallible>, Running<S>)> {
-    if running.ended {
-        return None;
-    }
-    if running.frames.is_empty() {
-        let next = {
-            let fill = pin!(running.source.fill(&mut running.frames));
-            tokio::select! {
-                biased;
-                () = running.closing.cancelled() => Some(Next::Ended(End::new(
-                    "shutdown",
-                    "this node is stopping; other nodes of the cluster serve the same streams",
-                ))),
-                next = fill => Some(next),
-                () = tokio::time::sleep(KEEP_ALIVE) => None,
-            }
-        };
-        match next {
-            Some(Next::More) => {}
-            Some(Next::Ended(end)) => {
-                running.frames.json("end", None, &end);
-                running.ended = true;
-            }
-            None => running.frames.comment("still here"),
-        }
-    }
-    let chunk = running.frames.take();
-    Some((Ok(chunk), running))
 }
 
 #[cfg(test)]
@@ -228,6 +250,10 @@ mod tests {
         }
     }
 
+    fn respond(source: Counting, closing: CancellationToken) -> Response {
+        EventStream::new(closing, None).respond(source)
+    }
+
     async fn text_of(response: Response) -> String {
         let mut body = response.into_body().into_data_stream();
         let mut text = Vec::new();
@@ -242,14 +268,6 @@ mod tests {
         let text = text_of(respond(Counting(0), CancellationToken::new())).await;
         assert!(text.contains("id: 3\nevent: tick\ndata: \"a\\nb\u{2028}\"\n\n"), "{text}");
         assert!(text.trim_end().ends_with("\"detail\":\"nothing more to send\"}"), "{text}");
-    }
-
-    #[tokio::test]
-    async fn a_client_that_has_seen_everything_is_told_to_stay_away() {
-        let response = respond_again(Counting(3), CancellationToken::new());
-        assert_eq!(response.status(), StatusCode::NO_CONTENT);
-        let text = text_of(respond_again(Counting(1), CancellationToken::new())).await;
-        assert!(text.contains("id: 2\nevent: tick") && text.contains("id: 3\n"), "{text}");
     }
 
     #[test]
@@ -275,6 +293,6 @@ mod tests {
         let mut body =
             respond(Counting(4), CancellationToken::new()).into_body().into_data_stream();
         assert_eq!(body.next().await.unwrap().unwrap(), ": purlin\n\n");
-        assert_eq!(body.next().await.unwrap().unwrap(), ": still here\n\n");
+        assert_eq!(body.next().await.unwrap().unwrap(), ": keep-alive\n\n");
     }
 }

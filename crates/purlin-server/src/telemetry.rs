@@ -1,4 +1,4 @@
-//! The Prometheus recorder, and the descriptions of this crate's metrics.
+//! The Prometheus recorder, and the descriptions of all of Purlin's metrics.
 
 use std::{sync::OnceLock, time::Duration};
 
@@ -12,6 +12,35 @@ pub enum MetricsError {
     /// the program's own exporter has the figures.
     #[error("another metrics recorder is already installed in this process")]
     AnotherRecorder,
+    /// The server was started with `install_recorder(false)`; `/metrics` then answers 501.
+    #[error("the server was started without a metrics recorder")]
+    NotInstalled,
+}
+
+/// The description of a metric that a node exports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MetricDescription {
+    /// The metric's name, such as `purlin_raft_term`.
+    pub name: &'static str,
+    /// `counter`, `gauge` or `histogram`.
+    pub kind: &'static str,
+    /// The label names, separated by commas. Empty if the metric has no labels.
+    pub labels: &'static str,
+    /// The help text.
+    pub help: &'static str,
+}
+
+/// Lists the metrics of all Purlin crates.
+pub fn metric_descriptions() -> impl Iterator<Item = MetricDescription> {
+    include_str!("../metrics.tsv").lines().map(parse_description)
+}
+
+fn parse_description(line: &'static str) -> MetricDescription {
+    let mut columns = line.split('\t');
+    let [name, kind, labels, help] =
+        [(); 4].map(|()| columns.next().expect("metrics.tsv has four columns"));
+    MetricDescription { name, kind, labels, help }
 }
 
 /// Histogram bucket bounds in seconds, covering durations from an in-memory read to a drain.
@@ -26,18 +55,19 @@ pub(crate) const UPKEEP: Duration = Duration::from_secs(10);
 static RECORDER: OnceLock<Result<PrometheusHandle, MetricsError>> = OnceLock::new();
 
 /// Makes this process collect metrics for `/metrics`. Call it before starting a node: figures
-/// recorded earlier are lost. [`crate::serve`] calls it too; calling it again changes nothing.
+/// recorded earlier are lost. [`crate::serve()`] calls it by default; calling it again changes nothing.
 ///
 /// One recorder serves the whole process, so several nodes in one program share their counters.
 ///
 /// # Errors
 /// [`MetricsError::AnotherRecorder`] when the program already has one; nothing is changed.
 pub fn install_metrics() -> Result<(), MetricsError> {
-    recorder().map(|_| ())
+    RECORDER.get_or_init(install).as_ref().map(|_| ()).map_err(|&error| error)
 }
 
-pub(crate) fn recorder() -> Result<&'static PrometheusHandle, MetricsError> {
-    RECORDER.get_or_init(install).as_ref().map_err(|&error| error)
+/// Returns the recorder that [`install_metrics`] installed. Never installs one.
+pub(crate) fn installed_recorder() -> Result<&'static PrometheusHandle, MetricsError> {
+    RECORDER.get().ok_or(MetricsError::NotInstalled)?.as_ref().map_err(|&error| error)
 }
 
 fn install() -> Result<PrometheusHandle, MetricsError> {
@@ -51,47 +81,13 @@ fn install() -> Result<PrometheusHandle, MetricsError> {
     Ok(handle)
 }
 
-fn describe() {
-    use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
-    describe_counter!(
-        "purlin_server_requests_total",
-        "HTTP requests answered, by method, route and status"
-    );
-    describe_histogram!(
-        "purlin_server_request_seconds",
-        Unit::Seconds,
-        "Time to the head of the response, by method and route"
-    );
-    describe_counter!(
-        "purlin_server_requests_refused_total",
-        "Requests refused for lack of authority, by code"
-    );
-    describe_gauge!("purlin_server_connections", "Open HTTP connections");
-    describe_counter!(
-        "purlin_server_connections_refused_total",
-        "Requests answered with 503 because too many connections were open"
-    );
-    describe_counter!(
-        "purlin_server_panics_total",
-        "Requests and connections that ended in a panic of this node"
-    );
-    describe_gauge!("purlin_server_streams", "Open event streams");
-    describe_gauge!(
-        "purlin_server_process_resident_bytes",
-        Unit::Bytes,
-        "Resident memory of this process"
-    );
-    describe_gauge!(
-        "purlin_server_process_cpu_seconds",
-        Unit::Seconds,
-        "Processor time this process has used"
-    );
-    describe_gauge!("purlin_server_process_threads", "Threads of this process");
-    describe_gauge!("purlin_server_members", "Members in this node's view, by state");
-    describe_gauge!("purlin_server_epoch", "How often this node's view has changed");
-    describe_gauge!(
-        "purlin_server_uptime_seconds",
-        Unit::Seconds,
-        "Time since this process started"
-    );
+/// Registers the help texts with the process's recorder.
+pub(crate) fn describe() {
+    for MetricDescription { name, kind, help, .. } in metric_descriptions() {
+        match kind {
+            "counter" => metrics::describe_counter!(name, help),
+            "gauge" => metrics::describe_gauge!(name, help),
+            _ => metrics::describe_histogram!(name, help),
+        }
+    }
 }

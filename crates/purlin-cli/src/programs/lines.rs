@@ -47,7 +47,7 @@ impl WholeLines {
         let held = self.unfinished.entry(line.stream.clone()).or_default();
         if held.text.is_empty() && !held.is_cut {
             if self.timestamps {
-                let time = crate::events::time_of_day(line.at_ms);
+                let time = crate::output::time_of_day(line.at_ms);
                 held.text = format!("{time} {} ", line.node);
             }
             if line.stream == "purlin" {

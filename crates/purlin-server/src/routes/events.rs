@@ -3,21 +3,21 @@
 use std::sync::Arc;
 
 use crate::{
-    app::{App, StreamPlace},
+    app::App,
     input::Params,
     live::LiveSource,
     problem::{Problem, ProblemDocument},
+    resume::{LAST_EVENT_ID, Resumable, ResumeFrom},
     shapes::End,
-    sse::{self, Frames, Next, Source},
-    timeline::{Place, TimelineReader},
+    sse::{Frames, Next, Source},
+    timeline::event_report,
 };
 use axum::{
     extract::State,
-    http::{HeaderMap, HeaderName, Uri},
-    response::Response,
+    http::{HeaderMap, StatusCode, Uri},
+    response::{IntoResponse as _, Response},
 };
-
-pub(super) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+use purlin_cluster::view::{ClusterEvent, Events};
 
 /// Streams membership events: first those that this node retains, oldest first, then new ones.
 ///
@@ -45,13 +45,18 @@ pub(super) async fn events(
 ) -> Result<Response, Problem> {
     let params = Params::read(&uri, &["follow"])?;
     let follow = params.flag("follow")?.unwrap_or(true);
-    let place = app.stream_place()?;
-    let reader = reader(&app, &headers)?;
-    let source = EventSource { reader, follow, _place: place };
-    Ok(match headers.contains_key(&LAST_EVENT_ID) {
-        true => sse::respond_again(source, app.closing.clone()),
-        false => sse::respond(source, app.closing.clone()),
-    })
+    let mut stream = app.open_stream()?;
+    let from = ResumeFrom::read(&app, &headers)?;
+    let mut source = Resumable::membership(&app, from, encode_by_kind, &mut stream.frames);
+    if follow {
+        return Ok(stream.respond(source));
+    }
+    source.write_available(&mut stream.frames);
+    if stream.frames.is_empty() && headers.contains_key(LAST_EVENT_ID) {
+        // A browser's `EventSource` reconnects until it gets 204.
+        return Ok(StatusCode::NO_CONTENT.into_response());
+    }
+    Ok(stream.respond(RetainedEvents(source)))
 }
 
 /// Streams the console's data. `node` and `topics` are sent every second. `alarms`, `links` and
@@ -75,47 +80,28 @@ pub(super) async fn live(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     Params::read(&uri, &[])?;
-    let place = app.stream_place()?;
-    let reader = reader(&app, &headers)?;
-    Ok(sse::respond(LiveSource::new(&app, reader, place), app.closing.clone()))
+    let mut stream = app.open_stream()?;
+    let from = ResumeFrom::read(&app, &headers)?;
+    stream.frames.json("node", None, &app.host.node_report(app.process_cost()));
+    let events = Resumable::membership(&app, from, encode_for_console, &mut stream.frames);
+    Ok(stream.respond(LiveSource::new(&app, events)))
 }
 
-fn reader(app: &App, headers: &HeaderMap) -> Result<TimelineReader, Problem> {
-    let me = app.host.id().incarnation;
-    let place = place_of(app, headers)?;
-    Ok(TimelineReader::new(app.host.events_after(place.seq()), me, place))
+fn encode_by_kind(frames: &mut Frames, id: &str, event: &ClusterEvent) {
+    let report = event_report(event);
+    frames.json(&report.kind, Some(id), &report);
 }
 
-/// Reads the position at which a stream resumes from the `Last-Event-ID` header.
-pub(super) fn place_of(app: &App, headers: &HeaderMap) -> Result<Place, Problem> {
-    let me = app.host.id().incarnation;
-    match headers.get(LAST_EVENT_ID).map(|id| id.to_str().unwrap_or("(not text)")) {
-        None | Some("") => Ok(Place::Start),
-        Some(id) => Place::parse(id, me).ok_or_else(|| {
-            let detail = format!("last-event-id of {id:?} is no id this node gives");
-            Problem::bad_input("last-event-id", id, "INCARNATION.SEQ as in an event's id", detail)
-        }),
-    }
+fn encode_for_console(frames: &mut Frames, id: &str, event: &ClusterEvent) {
+    frames.json("event", Some(id), &event_report(event));
 }
 
-struct EventSource {
-    reader: TimelineReader,
-    follow: bool,
-    _place: StreamPlace,
-}
+/// A source that ends after the last retained event.
+struct RetainedEvents(Resumable<Events>);
 
-impl Source for EventSource {
+impl Source for RetainedEvents {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
-        loop {
-            self.reader.write(frames, None);
-            if !self.follow && !frames.is_full() {
-                return Next::Ended(End::finished());
-            }
-            if !frames.is_empty() {
-                return Next::More;
-            }
-            let next = self.reader.next().await;
-            self.reader.write_one(frames, None, next);
-        }
+        self.0.write_available(frames);
+        if frames.is_full() { Next::More } else { Next::Ended(End::finished()) }
     }
 }

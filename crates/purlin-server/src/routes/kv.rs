@@ -19,16 +19,17 @@ use purlin::agreement::{
 
 use super::state::{rest_of, value};
 use crate::{
-    app::{App, StreamPlace},
+    app::App,
     coordination::{ask_refused, entry, kv_refused, lease_over},
     input::{Params, Path},
     json::JsonObject,
     problem::{Problem, ReadRefusals, WriteRefusals},
+    resume::last_event_id,
     shapes::{
-        Binary, GapReport, KvChange, KvDeleted, KvPage, KvWritten, LeaseReport, ReadyReport,
-        ReleasedReport, TxnCondition, TxnOperation, TxnReport, TxnRequest, TxnResult,
+        Binary, KvChange, KvDeleted, KvPage, KvWritten, LeaseReport, ReadyReport, ReleasedReport,
+        TxnCondition, TxnOperation, TxnReport, TxnRequest, TxnResult,
     },
-    sse::{self, Frames, Next, Source},
+    sse::{Frames, Next, Source},
     state::{absent, text_or_base64},
 };
 
@@ -401,43 +402,26 @@ pub(super) async fn watch(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let params = Params::read(&uri, &["prefix", "from"])?;
-    let place = app.stream_place()?;
+    let mut stream = app.open_stream()?;
     let from = params.number("from", &(0..=u64::MAX))?;
-    let from = last_id(&headers)?.or(from);
+    let from = last_event_id(&headers, "a revision", |id| id.parse().ok())?.or(from);
     let prefix = params.get("prefix").unwrap_or_default().to_owned();
     let kv = app.host.coordinator()?.kv();
     let watch = kv.watch(&prefix, from).await.map_err(|error| kv_refused(&error))?;
-    let source = Watching { kv, prefix, watch, is_begun: false, _place: place };
-    Ok(sse::respond(source, app.closing.clone()))
-}
-
-fn last_id(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
-    let Some(id) = headers.get("last-event-id") else {
-        return Ok(None);
-    };
-    let text = id.to_str().unwrap_or("(not text)");
-    text.parse().map(Some).map_err(|_not_a_number| {
-        let detail = format!("last-event-id of {text:?} is no revision");
-        Problem::bad_input("last-event-id", text, "a revision", detail)
-    })
+    let revision = watch.revision();
+    stream.frames.json("ready", Some(&revision.to_string()), &ReadyReport { revision });
+    let source = Watching { kv, prefix, watch };
+    Ok(stream.respond(source))
 }
 
 struct Watching {
     kv: Kv,
     prefix: String,
     watch: Watch,
-    is_begun: bool,
-    _place: StreamPlace,
 }
 
 impl Source for Watching {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
-        if !self.is_begun {
-            self.is_begun = true;
-            let revision = self.watch.revision();
-            frames.json("ready", Some(&revision.to_string()), &ReadyReport { revision });
-            return Next::More;
-        }
         match self.watch.next_revision().await {
             Ok(changes) => {
                 let last = changes.len().saturating_sub(1);
@@ -450,8 +434,7 @@ impl Source for Watching {
                 Next::More
             }
             Err(KvError::Compacted(gone)) => {
-                let reason = "compacted".to_owned();
-                frames.json("gap", None, &GapReport { reason, missed: None });
+                frames.gap("compacted", None);
                 match self.kv.watch(&self.prefix, Some(gone.compacted)).await {
                     Ok(watch) => {
                         self.watch = watch;

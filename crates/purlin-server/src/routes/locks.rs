@@ -18,7 +18,7 @@ use purlin::agreement::{
 
 use super::state::value;
 use crate::{
-    app::{App, StreamPlace},
+    app::App,
     coordination::{ask_refused, lease_over, lock_refused, read_refused},
     input::{Params, Path},
     problem::{Problem, ReadRefusals, WriteRefusals},
@@ -26,7 +26,7 @@ use crate::{
         Binary, ClaimReport, ElectionReport, ElectionsReport, End, GrantReport, LeaderReport,
         LockReport, LocksReport, ReleasedReport,
     },
-    sse::{self, Frames, Next, Source},
+    sse::{Frames, Next, Source},
     state::{absent, text_or_base64},
 };
 
@@ -351,14 +351,13 @@ pub(super) async fn observe(
     uri: Uri,
 ) -> Result<Response, Problem> {
     Params::read(&uri, &[])?;
-    let place = app.stream_place()?;
+    let stream = app.open_stream()?;
     let observer = app.host.coordinator()?.elections().observe(&name);
-    Ok(sse::respond(Observing { observer, _place: place }, app.closing.clone()))
+    Ok(stream.respond(Observing { observer }))
 }
 
 struct Observing {
     observer: Observer,
-    _place: StreamPlace,
 }
 
 impl Source for Observing {

@@ -10,11 +10,12 @@ use axum::{
 };
 use purlin::dist::{Cursor, DistError, Event, Groups, Registry};
 
-use super::{follow::follow, state::rest_of};
+use super::state::rest_of;
 use crate::{
     app::App,
     input::Params,
     problem::{Problem, ReadRefusals},
+    resume::follow,
     shapes::{
         GroupMember, GroupMembersReport, GroupReport, GroupsReport, NameChange, RegistryEntry,
         RegistryReport, ScopesReport,

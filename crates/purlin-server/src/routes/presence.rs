@@ -11,23 +11,19 @@ use axum::{
 use purlin::dist::{CALM_FOR, Counts, Cursor, DistError, Event, Fed, Feed, FeedOptions};
 use purlin_core::{Advice, Incarnation, Outcome};
 
-use super::{
-    events::place_of,
-    follow::follow,
-    names::{cursor, cut, limit},
-};
+use super::names::{cursor, cut, limit};
 use crate::{
-    app::{App, StreamPlace},
+    app::App,
     input::{Params, decode_path},
     json::JsonObject,
     problem::{Problem, ReadRefusals, WriteRefusals},
+    resume::{ResumeFrom, event_id, follow},
     shapes::{
         PresenceChange, PresenceCounts, PresenceDiff, PresenceEntry, PresencePage, PresenceReport,
         PresenceTopic, PresenceTracked, PresencesReport, RemovedReport,
     },
-    sse::{self, Frames, Next, Source},
+    sse::{Frames, Next, Source},
     state::absent,
-    timeline::Place,
 };
 
 const PREFIX: &str = "/v1/presence/";
@@ -229,24 +225,23 @@ pub(super) async fn sync(
     let params = Params::read(&uri, &["topic", "calm_ms"])?;
     let topic = topic_of(&params)?;
     let calm_for = params.number("calm_ms", &CALM_MS)?.map_or(CALM_FOR, Duration::from_millis);
-    let after = after_of(&app, &headers)?;
-    let place = app.stream_place()?;
+    let after = ResumeFrom::read(&app, &headers)?.seq();
+    let stream = app.open_stream()?;
     let options = FeedOptions { page: SYNC_PAGE, calm_for };
     let feed = app.host.dist().presence().feed(topic, after, options);
-    let (me, closing) = (app.host.id().incarnation, app.closing.clone());
-    Ok(sse::respond(Syncing { feed, me, _place: place }, closing))
+    let me = app.host.id().incarnation;
+    Ok(stream.respond(Syncing { feed, me }))
 }
 
 /// The event source for one client of `/v1/presence-sync`.
 struct Syncing {
     feed: Feed,
     me: Incarnation,
-    _place: StreamPlace,
 }
 
 impl Syncing {
     fn write(&self, frames: &mut Frames, fed: &Fed) {
-        let id = self.feed.place().map(|place| format!("{}.{place}", self.me));
+        let id = self.feed.place().map(|seq| event_id(self.me, seq));
         match fed {
             Fed::Page(page) => frames.json("page", id.as_deref(), &PresencePage::from(page)),
             Fed::Diff(diff) => frames.json("diff", id.as_deref(), &PresenceDiff::from(diff)),
@@ -292,37 +287,27 @@ pub(super) async fn counts(
     let params = Params::read(&uri, &["prefix", "every_ms"])?;
     let prefix = params.get("prefix").unwrap_or_default();
     let every_ms = params.number("every_ms", &EVERY_MS)?.unwrap_or(EVERY_MS_DEFAULT);
-    let after = after_of(&app, &headers)?;
-    let place = app.stream_place()?;
+    let after = ResumeFrom::read(&app, &headers)?.seq();
+    let stream = app.open_stream()?;
     let every = Duration::from_millis(every_ms);
     let counts = app.host.dist().presence().watch_counts(prefix, after, every);
-    let (me, closing) = (app.host.id().incarnation, app.closing.clone());
-    Ok(sse::respond(Counting { counts, me, _place: place }, closing))
+    let me = app.host.id().incarnation;
+    Ok(stream.respond(Counting { counts, me }))
 }
 
 /// The event source for one client of `/v1/presence-counts`.
 struct Counting {
     counts: Counts,
     me: Incarnation,
-    _place: StreamPlace,
 }
 
 impl Source for Counting {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
         let counted = self.counts.next().await;
-        let id = self.counts.place().map(|place| format!("{}.{place}", self.me));
+        let id = self.counts.place().map(|seq| event_id(self.me, seq));
         frames.json("counts", id.as_deref(), &PresenceCounts::from(&counted));
         Next::More
     }
-}
-
-/// Returns the revision to resume after, or `None` for a new client or an id from another
-/// incarnation.
-fn after_of(app: &App, headers: &HeaderMap) -> Result<Option<u64>, Problem> {
-    Ok(match place_of(app, headers)? {
-        Place::After(seq) => Some(seq),
-        Place::Start | Place::OtherLife => None,
-    })
 }
 
 fn topic_of(params: &Params) -> Result<&str, Problem> {

@@ -19,13 +19,13 @@ use futures_util::{
 };
 use tower::ServiceExt as _;
 
-use super::events::LAST_EVENT_ID;
 use crate::{
     app::App,
     input::repeated,
     problem::{Problem, ReadRefusals},
+    resume::LAST_EVENT_ID,
     shapes::{End, RefusedStream},
-    sse::{self, Frames, Next, Source},
+    sse::{self, EventStream, Frames, Next, Source},
 };
 
 /// The maximum number of streams per connection.
@@ -67,7 +67,8 @@ pub(super) async fn streams(
         let chunks = stream::once(open(router.clone(), inner(&request, path)?)).flatten();
         opened.push(Box::pin(chunks.map(move |chunk| (at, chunk))) as Chunks);
     }
-    Ok(sse::respond(Joined { opened }, app.closing.clone()))
+    // Only the inner streams count towards the stream limit.
+    Ok(EventStream::new(app.closing.clone(), None).respond(Joined { opened }))
 }
 
 /// Builds the request for one inner stream, with the client's address and credentials.

@@ -20,15 +20,16 @@ use purlin_core::{Advice, Incarnation, NodeId, NodeName, Outcome};
 
 use super::names::{cut, limit};
 use crate::{
-    app::{App, StreamPlace},
+    app::App,
     input::{Params, Path},
     json::JsonObject,
     problem::{Problem, ReadRefusals, WriteRefusals},
+    resume::last_event_id,
     shapes::{
-        End, GapReport, LogLineReport, LogSourceReport, ProgramReport, RanReport, RunRequest,
-        StoppedReport, SupervisedReport,
+        End, LogLineReport, LogSourceReport, ProgramReport, RanReport, RunRequest, StoppedReport,
+        SupervisedReport,
     },
-    sse::{self, Frames, Next, Source},
+    sse::{Frames, Next, Source},
     state::absent,
 };
 
@@ -180,14 +181,9 @@ pub(super) async fn logs(
     check(&name)?;
     let follow = params.flag("follow")?.unwrap_or(true);
     let tail = params.number("tail", &(0..=TAIL_MAX))?.unwrap_or(TAIL_MAX);
-    let resumed = headers
-        .get("last-event-id")
-        .map(|id| id.to_str().unwrap_or("(not text)"))
-        .filter(|id| !id.is_empty())
-        .map(|id| LineId::parse(id).ok_or_else(|| bad_id(id)))
-        .transpose()?;
+    let resumed = last_event_id(&headers, "NODE@INCARNATION.SEQ", LineId::parse)?;
     let fixed = params.get("node").map(node_name).transpose()?;
-    let place = app.stream_place()?;
+    let mut stream = app.open_stream()?;
     let programs = app.host.programs().clone();
     let node = match &fixed {
         Some(node) => node.clone(),
@@ -208,8 +204,6 @@ pub(super) async fn logs(
         follow,
         life: resumed.map(|id| NodeId { name: id.node, incarnation: id.incarnation }),
         is_lost: false,
-        first: None,
-        _place: place,
     };
     let is_complete = source.life.is_some() && !follow;
     // Read once before streaming, so that a missing log produces an error response.
@@ -218,8 +212,8 @@ pub(super) async fn logs(
         // A browser's `EventSource` reconnects until it gets 204.
         return Ok(StatusCode::NO_CONTENT.into_response());
     }
-    source.first = Some(first);
-    Ok(sse::respond(source, app.closing.clone()))
+    source.tell(first, &mut stream.frames);
+    Ok(stream.respond(source))
 }
 
 /// The id of a line: `NODE@INCARNATION.SEQ`.
@@ -260,8 +254,6 @@ struct LogSource {
     life: Option<NodeId>,
     /// Whether the last read failed.
     is_lost: bool,
-    first: Option<purlin::dist::exec::LogRead>,
-    _place: StreamPlace,
 }
 
 impl LogSource {
@@ -279,10 +271,9 @@ impl LogSource {
             frames.json("source", None, &LogSourceReport { node, incarnation });
         }
         if read.is_other_life {
-            frames.json("gap", None, &GapReport { reason: "restarted".to_owned(), missed: None });
+            frames.gap("restarted", None);
         } else if read.page.missed > 0 && matches!(self.from, ReadFrom::After { .. }) {
-            let missed = Some(read.page.missed);
-            frames.json("gap", None, &GapReport { reason: "forgotten".to_owned(), missed });
+            frames.gap("forgotten", Some(read.page.missed));
         }
         let any = !read.page.lines.is_empty();
         for line in read.page.lines {
@@ -316,10 +307,6 @@ impl LogSource {
 
 impl Source for LogSource {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
-        if let Some(first) = self.first.take() {
-            self.tell(first, frames);
-            return Next::More;
-        }
         loop {
             // Check before reading, so that lines written just before an exit or move are not
             // missed.
@@ -353,8 +340,7 @@ impl Source for LogSource {
                     if moved.is_none() {
                         if !self.is_lost {
                             self.is_lost = true;
-                            let reason = "unreachable".to_owned();
-                            frames.json("gap", None, &GapReport { reason, missed: None });
+                            frames.gap("unreachable", None);
                             return Next::More;
                         }
                         tokio::time::sleep(RETRY).await;
@@ -401,11 +387,6 @@ fn node_name(text: &str) -> Result<NodeName, Problem> {
     NodeName::parse(text).map_err(|error| {
         Problem::bad_input("node", text, "letters, digits and inner hyphens", error.to_string())
     })
-}
-
-fn bad_id(id: &str) -> Problem {
-    let detail = format!("last-event-id of {id:?} is no id this stream gives");
-    Problem::bad_input("last-event-id", id, "NODE@INCARNATION.SEQ as in a line's id", detail)
 }
 
 fn out_of_bounds(error: &SpecError) -> Problem {

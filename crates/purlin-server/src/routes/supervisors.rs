@@ -17,14 +17,12 @@ use purlin::{
 };
 use purlin_core::{Advice, Outcome};
 
-use super::{
-    follow::follow,
-    names::{cut, limit},
-};
+use super::names::{cut, limit};
 use crate::{
     app::App,
     input::{Params, Path, decode_path},
     problem::{Problem, ReadRefusals},
+    resume::follow,
     shapes::{
         ChildEvent, ChildReport, ChildrenReport, MoveReport, PlanReport, RebalanceReport,
         StoppedReport, SupervisorNode, SupervisorReport, SupervisorsReport,

@@ -20,12 +20,12 @@ use purlin_pubsub::{
 use serde::Serialize;
 
 use crate::{
-    app::{App, StreamPlace},
+    app::App,
     input::{Params, cut_off, decode_path, media_type, refuse_encoded, whole_body},
     lines::Lines,
     problem::{Problem, ProblemDocument},
     shapes::{Binary, End, LagReport, PublishReport, StreamReport, TopicsReport},
-    sse::{self, Frames, Next, Source},
+    sse::{Frames, Next, Source},
     traced::Traced,
 };
 
@@ -359,7 +359,7 @@ pub(super) async fn stream(State(app): State<Arc<App>>, uri: Uri) -> Result<Resp
     let policy = params.get("policy").unwrap_or("push-back");
     let overflow = overflow(policy)?;
     let buffer = params.number("buffer", &(1..=BUFFER_MAX))?.unwrap_or(BUFFER_DEFAULT);
-    let place = app.stream_place()?;
+    let mut stream = app.open_stream()?;
     let options = SubscribeOptions::new(overflow)
         .messages_max(usize::try_from(buffer).expect("a buffer is at most 65536"))
         .bytes_max(BUFFER_BYTES_MAX)
@@ -376,8 +376,9 @@ pub(super) async fn stream(State(app): State<Arc<App>>, uri: Uri) -> Result<Resp
     // A client that has the response head expects to receive later messages from any node.
     let everywhere = subscription.propagated(PROPAGATE_WITHIN).await;
     let ready = StreamReport { pattern: text, policy: policy.to_owned(), buffer, everywhere };
-    let source = TopicSource { subscription, ready: Some(ready), _place: place };
-    Ok(sse::respond(source, app.closing.clone()))
+    stream.frames.json("ready", None, &ready);
+    let source = TopicSource { subscription };
+    Ok(stream.respond(source))
 }
 
 fn overflow(policy: &str) -> Result<Overflow, Problem> {
@@ -408,16 +409,10 @@ fn bad_topic(field: &str, text: &str, error: &TopicError) -> Problem {
 
 struct TopicSource {
     subscription: Subscription,
-    ready: Option<StreamReport>,
-    _place: StreamPlace,
 }
 
 impl Source for TopicSource {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
-        if let Some(ready) = self.ready.take() {
-            frames.json("ready", None, &ready);
-            return Next::More;
-        }
         let Some(first) = self.subscription.recv().await else {
             return Next::Ended(end_of(self.subscription.closed()));
         };

@@ -9,10 +9,10 @@ use serde::Serialize;
 use tokio::sync::broadcast::{Receiver, error::RecvError, error::TryRecvError};
 
 use crate::{
-    app::{App, StreamPlace},
+    app::App,
     problem::Problem,
     shapes::{End, LagReport, WatchReport},
-    sse::{self, Frames, Next, Source},
+    sse::{Frames, Next, Source},
 };
 
 /// Streams future changes to `set` under `prefix`, converting each with `report`.
@@ -22,10 +22,11 @@ pub(super) fn watch<T: Serialize + 'static>(
     prefix: String,
     report: fn(&App, &Change) -> T,
 ) -> Result<Response, Problem> {
-    let place = app.stream_place()?;
-    let (changes, closing) = (set.watch(), app.closing.clone());
-    let source = Watching { app, prefix, changes, report, is_begun: false, _place: place };
-    Ok(sse::respond(source, closing))
+    let mut stream = app.open_stream()?;
+    let changes = set.watch();
+    stream.frames.json("ready", None, &WatchReport { prefix: prefix.clone() });
+    let source = Watching { app, prefix, changes, report };
+    Ok(stream.respond(source))
 }
 
 /// Returns a change's `cause` value and, for a remote change, the node that sent it.
@@ -44,8 +45,6 @@ struct Watching<T> {
     prefix: String,
     changes: Receiver<Change>,
     report: fn(&App, &Change) -> T,
-    is_begun: bool,
-    _place: StreamPlace,
 }
 
 impl<T: Serialize> Watching<T> {
@@ -58,11 +57,6 @@ impl<T: Serialize> Watching<T> {
 
 impl<T: Serialize + 'static> Source for Watching<T> {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
-        if !self.is_begun {
-            self.is_begun = true;
-            frames.json("ready", None, &WatchReport { prefix: self.prefix.clone() });
-            return Next::More;
-        }
         while frames.is_empty() {
             match self.changes.recv().await {
                 Ok(change) => self.write(frames, &change),

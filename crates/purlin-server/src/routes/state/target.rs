@@ -59,16 +59,21 @@ impl<F: Family> FromRequestParts<Arc<App>> for Target<F> {
         let known: &[&str] = if lists { &["type", "after", "limit"] } else { &["type"] };
         let params = Params::read(&parts.uri, known)?;
         let name = decode_path("name", name)?;
-        let kind = kind::<F>(app.host.crdt(), &name, params.get("type"))?;
+        let kind = kind(F::KINDS, app.host.crdt(), &name, params.get("type"))?;
         Ok(Self { app: Arc::clone(app), name, kind, entry, params, family: PhantomData })
     }
 }
 
-fn kind<F: Family>(set: &ReplicaSet, name: &str, asked: Option<&str>) -> Result<Kind, Problem> {
+fn kind(
+    kinds: &[Kind],
+    set: &ReplicaSet,
+    name: &str,
+    asked: Option<&str>,
+) -> Result<Kind, Problem> {
     let asked = asked.map(|word| {
-        let kind = word.parse::<Kind>().ok().filter(|kind| F::KINDS.contains(kind));
+        let kind = word.parse::<Kind>().ok().filter(|kind| kinds.contains(kind));
         kind.ok_or_else(|| {
-            let words: Vec<&str> = F::KINDS.iter().map(|kind| kind.word()).collect();
+            let words: Vec<&str> = kinds.iter().map(|kind| kind.word()).collect();
             let bound = words.join(", ");
             let detail = format!("there is no type {word:?} here; this route knows {bound}");
             Problem::bad_input("type", word, &bound, detail)
@@ -77,7 +82,7 @@ fn kind<F: Family>(set: &ReplicaSet, name: &str, asked: Option<&str>) -> Result<
     let held = set.kinds_of(name.as_bytes());
     let kind = match asked.transpose()? {
         Some(asked) => asked,
-        None => held.into_iter().find(|kind| F::KINDS.contains(kind)).unwrap_or(F::KINDS[0]),
+        None => held.into_iter().find(|kind| kinds.contains(kind)).unwrap_or(kinds[0]),
     };
     set.expect_kind(name.as_bytes(), kind).map_err(|error| refused(&error))?;
     Ok(kind)

@@ -1,0 +1,209 @@
+//! The API and console as an axum router, for a service that runs its own HTTP listener.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+};
+
+use axum::{
+    Router,
+    extract::{ConnectInfo, OriginalUri, Request, State},
+    http::Method,
+    response::Response,
+};
+use purlin::{Node, config::Loopback};
+use tokio_util::{
+    sync::{CancellationToken, DropGuard},
+    task::TaskTracker,
+};
+use utoipa::OpenApi as _;
+
+use crate::{
+    app::{App, harden_headers},
+    config::HttpConfig,
+    console, edge,
+    listen::PeerAddr,
+    routes, telemetry,
+};
+
+/// A node's HTTP API and console, for mounting in your own axum service.
+///
+/// Use [`serve`](crate::serve()) to give them a port of their own.
+///
+/// ```no_run
+/// use axum::{Router, routing::get};
+/// use purlin_server::{Api, HttpConfig, Token};
+///
+/// # async fn run(node: purlin::Node, secret: &str) -> Result<(), Box<dyn std::error::Error>> {
+/// # let stop_requested = std::future::pending::<()>();
+/// let listener = tokio::net::TcpListener::bind("127.0.0.1:8080").await?;
+/// let config = HttpConfig::new(listener.local_addr()?).with_token(Token::new(secret)?);
+/// let api = Api::new(node, config);
+/// let app = Router::new()
+///     .route("/", get(async || "my service"))
+///     .nest_service("/purlin", api.router());
+/// axum::serve(listener, app)
+///     .with_graceful_shutdown(async move {
+///         stop_requested.await;
+///         api.shutdown();
+///     })
+///     .await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Access
+/// Every request needs the token, except for health checks and the console's static files. If you
+/// serve with `into_make_service_with_connect_info::<SocketAddr>()`, the client's address is known
+/// and [`ApiBuilder::loopback`] applies.
+///
+/// # Limits
+/// Your listener manages the connections, so `connections_max`, `head_within` and `shutdown_within`
+/// of [`HttpConfig`] have no effect. The `purlin` command needs the API at the root path: mount it
+/// with `fallback_service` for that.
+#[derive(Debug, Clone)]
+pub struct Api {
+    routes: Router,
+    closing: CancellationToken,
+    /// Stops the background tasks when the last clone and the last router are dropped.
+    _close_on_drop: Arc<DropGuard>,
+}
+
+impl Api {
+    /// Starts the API for `node`. `config.bind` must be the address of your listener.
+    ///
+    /// Installs a metrics recorder if the process has none; see [`ApiBuilder::install_recorder`].
+    ///
+    /// # Panics
+    /// If called outside a tokio runtime.
+    #[must_use]
+    pub fn new(node: Node, config: HttpConfig) -> Self {
+        Self::builder(config).start(node)
+    }
+
+    /// Returns a builder with the defaults of [`Api::new`].
+    pub fn builder(config: HttpConfig) -> ApiBuilder {
+        ApiBuilder { config, loopback: Loopback::Auto, installs_recorder: true }
+    }
+
+    /// Returns the router. Mount it with `nest_service` or `fallback_service`.
+    pub fn router(&self) -> Router {
+        Router::new().fallback(dispatch).with_state(self.clone())
+    }
+
+    /// Ends every event stream with an `end` event and stops the background tasks.
+    ///
+    /// Call this when your service starts to shut down, or it waits for open streams forever. The
+    /// node keeps running.
+    pub fn shutdown(&self) {
+        self.closing.cancel();
+    }
+}
+
+/// The options of an [`Api`].
+#[derive(Debug)]
+#[must_use]
+pub struct ApiBuilder {
+    pub(crate) config: HttpConfig,
+    loopback: Loopback,
+    installs_recorder: bool,
+}
+
+impl ApiBuilder {
+    /// Sets whether loopback clients need the token. The default is [`Loopback::Auto`].
+    pub fn loopback(mut self, loopback: Loopback) -> Self {
+        self.loopback = loopback;
+        self
+    }
+
+    /// Sets whether to install a Prometheus recorder if the process has none. The default is `true`.
+    ///
+    /// An existing recorder is never replaced. Without Purlin's recorder, `/metrics` responds with
+    /// 501 and the metrics go to your recorder. Those that a scrape would compute are then updated
+    /// every 10 seconds.
+    pub fn install_recorder(mut self, install: bool) -> Self {
+        self.installs_recorder = install;
+        self
+    }
+
+    /// Starts the API for `node`.
+    ///
+    /// # Panics
+    /// If called outside a tokio runtime.
+    #[must_use]
+    pub fn start(self, node: Node) -> Api {
+        let closing = CancellationToken::new();
+        let routes = self.spawn(node, &closing, &TaskTracker::new());
+        Api { routes, _close_on_drop: Arc::new(closing.clone().drop_guard()), closing }
+    }
+
+    /// Spawns the background tasks, which run until `closing` is cancelled, and returns the routes.
+    pub(crate) fn spawn(
+        self,
+        node: Node,
+        closing: &CancellationToken,
+        tasks: &TaskTracker,
+    ) -> Router {
+        if self.installs_recorder
+            && let Err(error) = telemetry::install_metrics()
+        {
+            tracing::info!(%error, "/metrics is disabled");
+        }
+        telemetry::describe();
+        let local_addr = self.config.bind;
+        let app = Arc::new(App::new(node, self.config, local_addr, self.loopback, closing));
+        app.host.answer_questions();
+        tasks.spawn(run_background(Arc::clone(&app)));
+        routes::router(&app)
+    }
+}
+
+/// Returns the OpenAPI 3.1 document that a node serves at `/openapi.json`.
+#[must_use]
+pub fn openapi_json() -> String {
+    serde_json::json!(routes::Description::openapi()).to_string()
+}
+
+async fn run_background(app: Arc<App>) {
+    tokio::select! {
+        biased;
+        () = app.closing.cancelled() => {}
+        () = app.host.note_members(|| app.gate.leave_loopback()) => {}
+        () = maintain_metrics(&app) => {}
+    }
+}
+
+async fn maintain_metrics(app: &App) {
+    loop {
+        tokio::time::sleep(telemetry::UPKEEP).await;
+        match app.recorder {
+            Ok(recorder) => recorder.run_upkeep(),
+            // Scrapes of another recorder do not pass through this crate.
+            Err(_) => app.host.measure(&app.process_cost()),
+        }
+    }
+}
+
+/// Passes a request from the enclosing service to the routes.
+async fn dispatch(State(api): State<Api>, mut request: Request) -> Response {
+    // Remove the enclosing router's path parameters, which would be added to those of our routes.
+    let outer = std::mem::take(request.extensions_mut());
+    if request.method() == Method::GET
+        && request.uri().path() == "/"
+        && let Some(OriginalUri(uri)) = outer.get()
+        && let Some(mount) = uri.path().rsplit('/').next().filter(|last| !last.is_empty())
+    {
+        // Without a final slash, a browser resolves relative URLs against the parent path.
+        let mut page = console::page_with_base(&format!("./{mount}/"));
+        harden_headers(page.headers_mut());
+        return page;
+    }
+    // A client with an unknown address counts as remote, so it needs the token.
+    let unknown = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+    let peer = outer.get::<ConnectInfo<SocketAddr>>().map_or(unknown, |info| info.0);
+    request.extensions_mut().insert(PeerAddr(peer));
+    if let Some(uri) = edge::restore_dots(request.uri()) {
+        *request.uri_mut() = uri;
+    }
+    edge::handle(api.routes, request).await
+}
