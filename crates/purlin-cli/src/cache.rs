@@ -36,8 +36,8 @@ pub(crate) async fn cache(client: &Client, command: &CacheCommand, output: &mut 
             if done.written {
                 return Ok(());
             }
-            let held = if *if_absent { "a value already" } else { "nothing" };
-            Err(Failure::NotDone(format!("{key:?} holds {held}")))
+            let held = if *if_absent { "already exists" } else { "not found" };
+            Err(Failure::NotDone(format!("{key:?} {held}")))
         }
         CacheCommand::Incr { cache, key, by, ttl } => {
             let query = [Some(format!("op=increment&by={by}")), ttl.map(ttl_ms)];
@@ -85,7 +85,7 @@ async fn change(
     let answer: CacheAnswer =
         client.send(Method::POST, &format!("{path}?{}", query.join("&")), Vec::new()).await?;
     if !answer.done {
-        return Err(Failure::NotDone(format!("{key:?} holds nothing")));
+        return Err(Failure::NotDone(format!("{key:?} not found")));
     }
     if output.is_json() {
         return output.json(&answer);

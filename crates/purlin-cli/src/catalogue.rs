@@ -19,7 +19,7 @@ pub(crate) async fn catalogue(
     match command {
         StateCommand::Ls { prefix, set } => {
             let path = format!("/v1/state/{set}/keys?prefix={}", segment(prefix));
-            let head = ["NAME", "KIND", "ENTRIES", "SIZE", "LAST BY"];
+            let head = ["NAME", "KIND", "ENTRIES", "SIZE", "LAST WRITER"];
             list::<CatalogueReport>(client, &path, &head, output).await
         }
         StateCommand::Watch { prefix, set, count } => {
@@ -63,7 +63,7 @@ fn change_line(change: &StateChange, output: &Output) -> String {
         let key = text_of(change.key.as_deref(), change.key_base64.as_deref());
         name = format!("{name} {key}");
     }
-    let told = change.told_by.as_ref().map(|node| format!(", told by {node}"));
+    let told = change.told_by.as_ref().map(|node| format!(", from {node}"));
     let (tone, how) = match &change.now {
         None if change.cause == "expired" => (Tone::Doubtful, "expired".to_owned()),
         None => (Tone::Bad, "deleted".to_owned()),
@@ -87,7 +87,7 @@ fn how(change: &StateChange) -> String {
         let key = text_of(entry.key.as_deref(), entry.key_base64.as_deref());
         format!("{key} = {:?}", text_of(entry.value.as_deref(), entry.value_base64.as_deref()))
     });
-    let removed = change.removed.iter().map(|path| format!("without {path}"));
+    let removed = change.removed.iter().map(|path| format!("removed {path}"));
     let nested: Vec<String> = written.chain(removed).collect();
     match now.on {
         Some(on) => (if on { "on" } else { "off" }).to_owned(),

@@ -86,7 +86,7 @@ pub(crate) async fn chaos(args: &ChaosArgs, output: &mut Output) -> Done {
     }
     let seed = args.seed.unwrap_or_else(|| purlin::core::Rng::from_os().next_u64() >> 32);
     let folder = files::new_private_dir(&std::env::temp_dir(), "purlin-chaos-")
-        .map_err(|error| Failure::NotDone(format!("cannot make a folder: {error}")))?;
+        .map_err(|error| Failure::NotDone(format!("cannot create a directory: {error}")))?;
     let ran = run(args, seed, &folder, output).await;
     // After an error, the folder is worth keeping only if a node was set up in it.
     let is_telling = match &ran {
@@ -100,7 +100,7 @@ pub(crate) async fn chaos(args: &ChaosArgs, output: &mut Output) -> Done {
     }
     let mut report = ran.inspect_err(|_| {
         if is_kept {
-            output.note(&format!("what the nodes left is in {}", folder.display()));
+            output.note(&format!("the nodes' files are in {}", folder.display()));
         }
     })?;
     if is_kept {
@@ -136,7 +136,7 @@ fn ended(word: &str, why: Option<String>, output: &mut Output, what: &str) -> Do
         (_, None) if output.is_json() => Ok(()),
         (_, None) => {
             let holds = output.toned(Tone::Good, "holds");
-            output.line(&format!("{holds}: one order explains {what}; no lock had two holders"))
+            output.line(&format!("{holds}: {what} are linearizable; no lock had two holders"))
         }
     }
 }
@@ -161,7 +161,7 @@ impl Ground {
                 return Err(Failure::NotDone(format!("--faults {}: {why}", kind.as_str())));
             }
             let names: Vec<&str> = out.iter().map(|kind| kind.as_str()).collect();
-            output.note(&format!("without {}: {why}", names.join(", ")));
+            output.note(&format!("skipping faults {}: {why}", names.join(", ")));
             kinds.retain(|kind| !out.contains(kind));
             Ok(())
         };
@@ -170,7 +170,7 @@ impl Ground {
             // The clients get an extra host.
             match Network::of(usize::from(args.nodes) + 1) {
                 Ok(made) => network = Some(made),
-                Err(why) => leave_out(&needs_network, &format!("no network of our own: {why}"))?,
+                Err(why) => leave_out(&needs_network, &format!("no network namespaces: {why}"))?,
             }
         }
         let mut with_disks = is_wanted(Kind::Disk);
@@ -235,7 +235,7 @@ async fn run(
     };
     drop(thread);
     recorder.finish().map_err(|error| {
-        Failure::NotDone(format!("history {} lacks something: {error}", path.display()))
+        Failure::NotDone(format!("history {} is incomplete: {error}", path.display()))
     })?;
 
     let (operations, verdict) = history::check(&path)?;
@@ -263,7 +263,7 @@ async fn run(
 }
 
 fn stopped() -> Failure {
-    Failure::NotDone("stopped before it was over".to_owned())
+    Failure::NotDone("interrupted before the run finished".to_owned())
 }
 
 fn millis(time: Duration) -> u64 {
@@ -317,7 +317,7 @@ impl Nemesis<'_> {
                 return Err(Failure::NotDone(ended));
             }
             if Instant::now() >= until {
-                let text = format!("the cluster serves nobody within {SERVES_WITHIN:?}");
+                let text = format!("the cluster served no request within {SERVES_WITHIN:?}");
                 return Err(Failure::NotDone(text));
             }
             sleep(Duration::from_millis(20)).await;
@@ -332,7 +332,7 @@ impl Nemesis<'_> {
         let (at, lasts) = (self.recorder.now().as_secs_f64(), lasts.as_secs_f64());
         let Counts { done, not_done, unknown } = self.recorder.counts();
         let counts =
-            output.toned(Tone::Quiet, &format!("{done} done, {not_done} not, {unknown} unknown"));
+            output.toned(Tone::Quiet, &format!("{done} done, {not_done} not done, {unknown} unknown"));
         output.line(&format!("{at:7.1} s  {what} for {lasts:.1} s  {counts}"))?;
         output.flush()
     }
@@ -351,7 +351,7 @@ fn tell(report: &Report, args: &ChaosArgs, output: &mut Output) -> Done {
         report.faults.iter().map(|(kind, times)| format!("{kind} {times}")).collect();
     output.line(&format!("faults           {}", faults.join(", ")))?;
     output.line(&format!("packets dropped  {}", report.packets_dropped))?;
-    output.line(&format!("longest silence  {} ms", report.longest_silence_ms))?;
+    output.line(&format!("longest outage   {} ms", report.longest_silence_ms))?;
     if let Some(path) = &report.history {
         let path = path.display();
         output.line(&format!("history          {path}"))?;

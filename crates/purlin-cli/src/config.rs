@@ -162,7 +162,7 @@ mod tests {
     type Reader = fn(&Path) -> String;
 
     #[test]
-    fn no_message_repeats_a_part_of_a_secret_however_its_file_is_damaged() {
+    fn no_message_leaks_a_secret_from_a_damaged_file() {
         let dir = tempfile::tempdir().unwrap();
         DevAuthority::in_dir(dir.path()).unwrap().store_for("n1", dir.path()).unwrap();
         let token = dir.path().join("token");
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn check_refuses_a_token_and_a_filter_that_a_start_would_refuse() {
+    fn check_refuses_the_settings_that_a_start_would_refuse() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("token"), "short\n").unwrap();
         let text = "[node]\nname = \"n1\"\n[http]\ntoken_file = \"token\"\n[log]\nlevel = \"a[{b=c}]=x=info\"\n";

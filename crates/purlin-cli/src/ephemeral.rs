@@ -41,7 +41,7 @@ pub(crate) async fn ephemeral(
         }
         EphemeralCommand::Ls { prefix } => {
             let path = format!("/v1/ephemeral?limit=10000&prefix={}", segment(prefix));
-            list::<EphemeralReport>(client, &path, &["KEY", "BY", "ENDS", "VALUE"], output).await
+            list::<EphemeralReport>(client, &path, &["KEY", "WRITER", "EXPIRES", "VALUE"], output).await
         }
         EphemeralCommand::Watch { prefix, count } => watch(client, prefix, *count, output).await,
     }
@@ -55,8 +55,8 @@ impl Page for EphemeralReport {
     fn rows(&self) -> Vec<Row> {
         let row = |entry: &EntryReport| {
             let ends = entry.expires_in_ms.map_or_else(
-                || "stays".to_owned(),
-                |ms| format!("ends in {}", human_micros(ms.saturating_mul(1_000))),
+                || "never".to_owned(),
+                |ms| format!("in {}", human_micros(ms.saturating_mul(1_000))),
             );
             vec![
                 (Tone::Strong, key_text(entry)),

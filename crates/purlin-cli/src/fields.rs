@@ -50,7 +50,7 @@ mod tests {
     use super::unify;
 
     #[test]
-    fn entries_carry_both_names_and_fields_of_users_stay_alone() {
+    fn aliases_are_added_only_to_entries() {
         let mut page = json!({ "entries": [
             { "key": "a", "hlc": "1.0.n", "value": "x" },
             { "name_base64": "/w==", "metadata": { "name": "of the user" } },

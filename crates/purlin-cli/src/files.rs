@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn random_text_has_the_length_asked_for_and_differs() {
+    fn random_hex_returns_fresh_text_of_the_requested_length() {
         let (one, other) = (random_hex::<32>(), random_hex::<32>());
         assert_eq!(one.len(), 64);
         assert_ne!(one, other);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_folder_is_nobody_elses() {
+    fn a_new_directory_is_private() {
         let parent = tempfile::tempdir().unwrap();
         let [one, other] = [(); 2].map(|()| new_private_dir(parent.path(), "a-").unwrap());
         assert_ne!(one, other);
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn writing_replaces_and_leaves_nothing_beside() {
+    fn an_atomic_write_leaves_only_the_new_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.b");
         write(&path, b"one", Access::Public).unwrap();

@@ -26,7 +26,7 @@ pub(crate) async fn flag(client: &Client, command: &FlagCommand, output: &mut Ou
     match command {
         FlagCommand::Ls { prefix } => {
             let path = format!("/v1/flags?limit=10000&prefix={}", segment(prefix));
-            list::<FlagsReport>(client, &path, &["FLAG", "STANDS", "BY", "WHY"], output).await
+            list::<FlagsReport>(client, &path, &["FLAG", "STATE", "WRITER", "WHY"], output).await
         }
         FlagCommand::Get { name } => {
             let report = get(client, name).await?;
@@ -72,14 +72,14 @@ pub(crate) async fn flag(client: &Client, command: &FlagCommand, output: &mut Ou
 }
 
 async fn get(client: &Client, name: &str) -> Result<FlagReport, Failure> {
-    find(client, name).await?.ok_or_else(|| Failure::NotDone(format!("there is no flag {name:?}")))
+    find(client, name).await?.ok_or_else(|| Failure::NotDone(format!("flag {name:?} not found")))
 }
 
 async fn find(client: &Client, name: &str) -> Result<Option<FlagReport>, Failure> {
     let Some(bytes) = client.find(&path(name)).await? else { return Ok(None) };
     serde_json::from_slice(&bytes)
         .map(Some)
-        .map_err(|error| Failure::NotDone(format!("the answer cannot be read: {error}")))
+        .map_err(|error| Failure::NotDone(format!("invalid response: {error}")))
 }
 
 fn definition(report: FlagReport) -> FlagDefinition {
@@ -186,7 +186,7 @@ async fn audit(client: &Client, name: &str, output: &mut Output) -> Done {
     let Some(changes) = report.audit else {
         // A missing history differs from an empty one: the node hides it from clients without the
         // token.
-        let why = report.audit_note.unwrap_or_else(|| "the node does not show it".to_owned());
+        let why = report.audit_note.unwrap_or_else(|| "the audit trail needs the token".to_owned());
         return Err(Failure::NotDone(why));
     };
     if output.is_json() {

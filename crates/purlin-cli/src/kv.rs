@@ -72,7 +72,7 @@ pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output
         }
         KvCommand::Ls { prefix } => {
             let path = format!("/v1/kv?limit=1000&prefix={}", segment(prefix));
-            list::<KvPage>(client, &path, &["KEY", "VERSION", "ENDS", "VALUE"], output).await
+            list::<KvPage>(client, &path, &["KEY", "VERSION", "EXPIRES", "VALUE"], output).await
         }
         KvCommand::Watch { prefix, from, count } => {
             watch(client, prefix, *from, *count, output).await
@@ -110,7 +110,7 @@ async fn cas(client: &Client, key: &str, expected: &str, value: &str, output: &m
     }
     Err(Failure::NotDone(match result.and_then(|result| result.entry.as_ref()) {
         Some(entry) => format!("{key:?} is {}, not {expected:?}", value_text(entry)),
-        None => format!("{key:?} holds nothing"),
+        None => format!("{key:?} not found"),
     }))
 }
 
@@ -168,8 +168,8 @@ impl Page for KvPage {
         let row = |entry: &KvEntry| {
             let ends = match (&entry.lease, entry.expires_in_ms) {
                 (Some(lease), _) => format!("with lease {lease}"),
-                (None, Some(ms)) => format!("ends in {}", human_micros(ms.saturating_mul(1_000))),
-                (None, None) => "stays".to_owned(),
+                (None, Some(ms)) => format!("in {}", human_micros(ms.saturating_mul(1_000))),
+                (None, None) => "never".to_owned(),
             };
             vec![
                 (Tone::Strong, entry.key.clone()),

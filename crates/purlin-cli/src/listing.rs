@@ -50,7 +50,7 @@ async fn print_pages(
     loop {
         let answer: Value = client.get(&format!("{path}{after}")).await?;
         let page = parse(&answer)
-            .map_err(|error| Failure::NotDone(format!("a listing cannot be read: {error}")))?;
+            .map_err(|error| Failure::NotDone(format!("invalid page in the response: {error}")))?;
         if output.is_json() {
             match &mut document {
                 None => document = Some(answer),
@@ -64,7 +64,7 @@ async fn print_pages(
             continue;
         }
         if page.is_cut_short() {
-            output.note("there are more than these");
+            output.note("the list is truncated");
         }
         return match &mut document {
             Some(document) => {
@@ -99,7 +99,7 @@ mod tests {
     use super::append;
 
     #[test]
-    fn pages_make_one_document_with_all_rows_and_the_first_revision() {
+    fn pages_merge_into_one_document_at_the_first_revision() {
         let mut document = json!({ "entries": [1, 2], "next": "2", "revision": 7 });
         append(&mut document, json!({ "entries": [3], "next": "3", "revision": 8 }));
         append(&mut document, json!({ "entries": [], "odd": [4], "next": null, "revision": 9 }));

@@ -36,10 +36,10 @@ pub(crate) async fn registry(
         RegistryCommand::Whereis { name, scope } => {
             let path = format!("/v1/registry/{}?scope={}", segment(name), segment(&scope.scope));
             let Some(found) = client.find(&path).await? else {
-                return Err(Failure::NotDone(format!("nobody has the name {name:?}")));
+                return Err(Failure::NotDone(format!("name {name:?} is not registered")));
             };
             let found: RegistryEntry = serde_json::from_slice(&found)
-                .map_err(|error| Failure::NotDone(format!("the answer cannot be read: {error}")))?;
+                .map_err(|error| Failure::NotDone(format!("invalid response: {error}")))?;
             if output.is_json() {
                 return output.json(&found);
             }
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metadata_is_a_few_words() {
+    fn metadata_is_formatted_as_key_value_pairs() {
         assert_eq!(words(&BTreeMap::new()), "");
         let two = [("a", "1"), ("b", "x y")].map(|(k, v)| (k.to_owned(), v.to_owned()));
         assert_eq!(words(&two.into()), "  a=1 b=x y");

@@ -211,7 +211,7 @@ impl Output {
     /// Writes a JSON document received from a node, adding the field aliases that all commands use.
     pub(crate) fn json_of_node(&mut self, text: &str) -> Done {
         let mut value: serde_json::Value = serde_json::from_str(text)
-            .map_err(|error| Failure::NotDone(format!("the node sent no JSON: {error}")))?;
+            .map_err(|error| Failure::NotDone(format!("the node sent invalid JSON: {error}")))?;
         crate::fields::unify(&mut value);
         self.json(&value)
     }
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pipe_gets_what_is_stored() {
+    fn a_pipe_gets_unmodified_bytes() {
         let (mut output, written) = output(OutputForm::Text, false);
         output.value(HOSTILE.as_bytes()).unwrap();
         output.line(HOSTILE).unwrap();
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_stand_below_each_other_whatever_the_characters_are() {
+    fn columns_align_by_display_width() {
         let (mut output, written) = output(OutputForm::Text, false);
         let rows = ["日本語", "u\u{308}ber", "plain"]
             .map(|key| vec![(Tone::Strong, key.to_owned()), (Tone::Quiet, "|".to_owned())]);
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn quantities_read_with_one_decimal() {
+    fn quantities_are_formatted_with_one_decimal() {
         assert_eq!(human_micros(950), "950 µs");
         assert_eq!(human_micros(12_345), "12.3 ms");
         assert_eq!(human_micros(4_560_000), "4.5 s");

@@ -112,7 +112,7 @@ async fn track(
                 // Another node takes over the presence if the first becomes unreachable.
                 if kept_by.as_ref() != Some(&tracked.entry.node) || missed {
                     output.note(&format!(
-                        "{} is present, kept by {}; Ctrl-C ends it",
+                        "{} is present on {}; press Ctrl-C to leave",
                         tracked.entry.key, tracked.entry.node
                     ));
                 }
@@ -167,7 +167,7 @@ fn counts_line(counts: &PresenceCounts, output: &Output) -> String {
         format!("{count}  {}  {nodes}", topic.topic).trim_end().to_owned()
     };
     match counts.topics.is_empty() {
-        true => "nobody is present anywhere".to_owned(),
+        true => "no presences".to_owned(),
         false => counts.topics.iter().map(line).collect::<Vec<_>>().join("\n"),
     }
 }

@@ -52,22 +52,22 @@ pub(crate) async fn run(client: &Client, args: &RunArgs, output: &mut Output) ->
     }
     let ProgramReport { name, node, fence, state, reason, .. } = &ran.program;
     let text = match (ran.ran.as_str(), node) {
-        (_, None) if state == "over" => format!("{name} has run and is over"),
+        (_, None) if state == "over" => format!("{name} has finished"),
         // The contacted node may not know the placement yet.
-        ("already", None) => format!("{name} is there already: {state}"),
+        ("already", None) => format!("{name} already exists: {state}"),
         (_, None) => format!("{name} is being started"),
         ("already", Some(node)) => match reason {
-            Some(reason) => format!("{name} is there already: {reason}"),
-            None => format!("{name} is there already: {state} on {node}"),
+            Some(reason) => format!("{name} already exists: {reason}"),
+            None => format!("{name} already exists: {state} on {node}"),
         },
-        ("released", Some(node)) => format!("{name} is started again on {node}"),
+        ("released", Some(node)) => format!("{name} was restarted on {node}"),
         (_, Some(node)) => match fence {
-            Some(fence) => format!("{name} runs on {node}, fence {fence}"),
+            Some(fence) => format!("{name} runs on {node}, fencing token {fence}"),
             None => format!("{name} runs on {node}"),
         },
     };
     output.line(&text)?;
-    output.note(&format!("purlin logs -f {name} shows what it writes"));
+    output.note(&format!("follow its output with `purlin logs -f {name}`"));
     Ok(())
 }
 
@@ -157,8 +157,8 @@ pub(crate) async fn stop_at(
             Err(Failure::Exited(NOT_KNOWN_TO_HAVE_ENDED))
         }
         (false, false) => {
-            let reason = stopped.reason.as_deref().unwrap_or("its node did not confirm its end");
-            let text = format!("{name} may still run: {reason}. It starts nowhere again");
+            let reason = stopped.reason.as_deref().unwrap_or("its node did not confirm the exit");
+            let text = format!("{name} may still be running: {reason}; it will not be restarted");
             Err(Failure::Unknown(text))
         }
     }
@@ -232,7 +232,7 @@ impl Printer {
                     serde_json::from_str(&event.data).map_err(unreadable)?;
                 // A new run starts here, so end the unfinished lines of the previous run.
                 self.write(output, WholeLines::end)?;
-                output.note(&format!("output kept by {}", source.node));
+                output.note(&format!("output from {}", source.node));
             }
             "gap" => output.note(&format!("lines may be missing here: {}", event.data)),
             "end" => return serde_json::from_str(&event.data).map(Some).map_err(unreadable),

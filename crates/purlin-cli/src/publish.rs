@@ -154,7 +154,7 @@ async fn first_batch(
 
 /// Adds the number of lines known to be published to a failure's message.
 fn with_count(failure: Failure, published: u64) -> Failure {
-    let add = |text: String| format!("{text}; {published} lines before were published");
+    let add = |text: String| format!("{text}; {published} earlier lines were published");
     match failure {
         Failure::Unknown(text) => Failure::Unknown(add(text)),
         Failure::Unreachable(text) if published == 0 => Failure::Unreachable(text),
@@ -191,7 +191,7 @@ fn report(
     ))?;
     if undelivered > 0 {
         output.note(&format!(
-            "{undelivered} of them did not go out to some other node: its link was down or full"
+            "{undelivered} of them did not reach every node: a link was down or full"
         ));
     }
     Ok(())
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_line_without_end_is_refused_at_the_limit_and_those_before_are_kept() {
+    async fn input_is_accepted_only_up_to_an_endless_line() {
         let (sender, mut receiver) = mpsc::channel(8);
         let source = tokio::spawn(async move {
             let first = Bytes::from_static(b"one\ntwo\n");
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_long_line_that_ends_is_refused_as_well() {
+    async fn a_complete_line_above_the_limit_is_refused() {
         let (sender, mut receiver) = mpsc::channel(8);
         sender.send(Ok(Bytes::from_static(b"123456789\nshort\n"))).await.unwrap();
         drop(sender);
@@ -353,12 +353,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_waits_together_travels_together() {
+    async fn available_lines_share_a_batch() {
         assert_eq!(batches(&["a\nb", "c\n", "d"]).await, ["a\nbc\n", "d"]);
     }
 
     #[tokio::test]
-    async fn no_line_is_cut_and_none_is_lost() {
+    async fn batches_contain_every_line_whole() {
         let chunks =
             ["x".repeat(100_000), "y\n\n".to_owned(), "z".repeat(300_000), "\nend\n".to_owned()];
         let text = chunks.concat();
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_lines_and_a_last_piece_count() {
+    fn empty_or_unterminated_lines_are_counted() {
         assert_eq!(count_lines(b"\n\na"), 3);
         assert_eq!(count_lines(b""), 0);
     }

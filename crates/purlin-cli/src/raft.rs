@@ -20,7 +20,7 @@ use crate::{
 
 const GROUPS: [&str; 8] =
     ["GROUP", "ROLE", "TERM", "LEADER", "COMMITTED", "APPLIED", "LAG", "CHANGES"];
-const MEMBERS: [&str; 6] = ["NODE", "VOTES", "ZONE", "MATCHED", "LAG", "HEARD"];
+const MEMBERS: [&str; 6] = ["NODE", "VOTER", "ZONE", "MATCHED", "LAG", "LAST REPLY"];
 
 pub(crate) use log::log;
 
@@ -58,7 +58,7 @@ pub(crate) async fn raft(client: &Client, command: &RaftCommand, output: &mut Ou
                 Some(found) => members(found, output),
                 None => {
                     let node = &report.node;
-                    Err(Failure::NotDone(format!("{node} is a member of no group {group:?}")))
+                    Err(Failure::NotDone(format!("{node} is not a member of group {group:?}")))
                 }
             }
         }
@@ -69,7 +69,7 @@ pub(crate) async fn raft(client: &Client, command: &RaftCommand, output: &mut Ou
             if output.is_json() {
                 return output.json(&report);
             }
-            output.line(&format!("{group} goes on"))
+            output.line(&format!("{group} has resumed"))
         }
         RaftCommand::Recover { group, yes_lose } => {
             let request = RaftRecoverRequest { group: group.clone(), yes_lose: *yes_lose };
@@ -90,7 +90,7 @@ pub(crate) async fn raft(client: &Client, command: &RaftCommand, output: &mut Ou
             if output.is_json() {
                 return output.json(&report);
             }
-            output.line(&format!("{group} has ended"))
+            output.line(&format!("{group} was deleted"))
         }
         RaftCommand::Transfer { group, to } => {
             let request = RaftTransferRequest { group: group.clone(), to: to.clone() };
@@ -98,7 +98,7 @@ pub(crate) async fn raft(client: &Client, command: &RaftCommand, output: &mut Ou
             if output.is_json() {
                 return output.json(&report);
             }
-            output.line(&format!("{to} leads {group}"))
+            output.line(&format!("{to} is the leader of {group}"))
         }
     }
 }
@@ -117,7 +117,7 @@ fn recovery(report: &RaftRecoveryReport, output: &mut Output) -> Done {
     }
     match report.done {
         true => Ok(()),
-        false => Err(Failure::NotDone("nothing was changed; --yes-lose does it".to_owned())),
+        false => Err(Failure::NotDone("nothing was changed; pass --yes-lose to recover".to_owned())),
     }
 }
 
@@ -126,7 +126,7 @@ fn off(report: &RaftGroupsReport) -> Done {
         return Ok(());
     }
     let node = &report.node;
-    Err(Failure::NotDone(format!("{node} takes part in no groups: raft.voters names nobody")))
+    Err(Failure::NotDone(format!("Raft is disabled on {node}: set raft.voters")))
 }
 
 fn index(index: Option<u64>) -> String {
@@ -181,7 +181,7 @@ fn warn_of_zones(critical: &[String], output: &mut Output) -> Done {
     if critical.is_empty() {
         return Ok(());
     }
-    output.line(&format!("the loss of {} would cost the majority", critical.join(" or of ")))
+    output.line(&format!("the group loses its majority if {} fails", critical.join(" or ")))
 }
 
 fn members(found: &RaftGroupReport, output: &mut Output) -> Done {
@@ -196,7 +196,7 @@ fn members(found: &RaftGroupReport, output: &mut Output) -> Done {
                 let heard = it.heard_ms.map_or_else(|| "never".to_owned(), |ms| format!("{ms} ms"));
                 (index(it.matched_index), it.lag.to_string(), heard)
             }
-            None if is_leader => (index(found.last_index), "0".to_owned(), "leads".to_owned()),
+            None if is_leader => (index(found.last_index), "0".to_owned(), "leader".to_owned()),
             // Only the leader knows the followers' progress.
             None => ("-".to_owned(), "-".to_owned(), "-".to_owned()),
         };
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lag_of_a_group_is_that_of_the_member_that_lacks_most() {
+    fn the_lag_of_a_group_is_that_of_its_slowest_member() {
         let at = GROUPS.iter().position(|head| *head == "LAG").unwrap();
         let follower = |node, lag| {
             format!(r#"{{"node": "{node}", "matched_index": 1, "lag": {lag}, "heard_ms": 1}}"#)

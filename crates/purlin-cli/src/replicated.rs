@@ -116,7 +116,7 @@ pub(crate) async fn map(client: &Client, command: &MapCommand, output: &mut Outp
     match command {
         MapCommand::Ls { name } => {
             let path = format!("{}?limit=10000", whole(name));
-            list::<MapReport>(client, &path, &["KEY", "BY", "VALUE"], output).await
+            list::<MapReport>(client, &path, &["KEY", "WRITER", "VALUE"], output).await
         }
         MapCommand::Get { name, key } => read(client, &one(name, key), key, output).await,
         MapCommand::Put { name, key, value, kind } => {
@@ -278,7 +278,7 @@ pub(crate) async fn text(client: &Client, command: &TextCommand, output: &mut Ou
 /// Prints the value at `path` as it is.
 pub(crate) async fn read(client: &Client, path: &str, key: &str, output: &mut Output) -> Done {
     let Some(value) = client.find(path).await? else {
-        let text = format!("{key:?} holds nothing");
+        let text = format!("{key:?} not found");
         return Err(Failure::Refused { code: "absent".to_owned(), text });
     };
     if !output.is_json() {
@@ -344,8 +344,8 @@ fn object_in(what: &str, bytes: &[u8]) -> Result<serde_json::Map<String, Value>,
     }
     match serde_json::from_str(&text) {
         Ok(Value::Object(fields)) => Ok(fields),
-        Ok(_) => Err(wrong(&"is no JSON object")),
-        Err(error) => Err(wrong(&format!("is no JSON: {error}"))),
+        Ok(_) => Err(wrong(&"is not a JSON object")),
+        Err(error) => Err(wrong(&format!("is not valid JSON: {error}"))),
     }
 }
 
@@ -386,7 +386,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_file_is_no_object_and_a_byte_order_mark_is_no_part_of_one() {
+    fn only_a_json_object_is_accepted_as_a_document() {
         for empty in ["", "\n", "\u{feff}\r\n"] {
             let refused = object_in("the transaction", empty.as_bytes()).unwrap_err();
             assert_eq!(refused.text(), Some("the transaction is empty"), "{empty:?}");
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn slashes_divide_keys_and_nothing_in_a_key_is_a_direction() {
+    fn a_key_path_keeps_slashes_unless_it_has_dot_segments() {
         for (key, path) in [
             ("a", "a"),
             ("eu/de/vat", "eu/de/vat"),

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_has_kind_data_and_id() {
+    fn all_fields_of_an_event_are_parsed() {
         let events = parse(&[b": hello\n\nid: 7\nevent: gap\ndata: {\"missed\":1}\n\ndata:x\n\n"]);
         assert_eq!(
             events,

@@ -58,7 +58,7 @@ pub(crate) async fn status(client: &Client, output: &mut Output) -> Done {
         })?;
     } else {
         let facts: NodeFacts = serde_json::from_value(node)
-            .map_err(|error| Failure::NotDone(format!("cannot read the node's answer: {error}")))?;
+            .map_err(|error| Failure::NotDone(format!("invalid response: {error}")))?;
         print(&facts, &members, &alarms, output)?;
     }
     match alarms.iter().any(|alarm| alarm.severity == Severity::Error) {
@@ -100,7 +100,7 @@ fn print(
         summary(members)
     ))?;
     output.line(&format!(
-        "asked    {} {}, incarnation {}, version {}{uptime}",
+        "node     {} {}, incarnation {}, version {}{uptime}",
         output.toned(Tone::Strong, &facts.name),
         facts.state.as_deref().unwrap_or_default(),
         facts.incarnation.map_or_else(|| "?".to_owned(), |incarnation| incarnation.to_string()),

@@ -75,7 +75,7 @@ async fn all(client: &Client, output: &mut Output) -> Done {
         return output.json_entry(&report);
     }
     let rows: Vec<Row> = report.supervisors.iter().map(row).collect();
-    table(&["SUPERVISOR", "CHILDREN", "MOVES", "CUT", "PLANNER", "NODES"], &rows, output)
+    table(&["SUPERVISOR", "CHILDREN", "MOVES", "GATE", "PLANNER", "NODES"], &rows, output)
 }
 
 fn row(it: &SupervisorReport) -> Row {
@@ -156,9 +156,9 @@ async fn set(client: &Client, name: &str, verb: &str, output: &mut Output) -> Do
     if output.is_json() {
         return output.json(&report);
     }
-    let does = if report.paused { "no longer levels the load" } else { "levels the load" };
+    let does = if report.paused { "paused rebalancing" } else { "resumed rebalancing" };
     let name = output.toned(Tone::Strong, &report.name);
-    output.line(&format!("{name} {does}, on all nodes"))
+    output.line(&format!("{name} {does} on all nodes"))
 }
 
 async fn rebalance(client: &Client, name: &str, output: &mut Output) -> Done {
@@ -168,11 +168,11 @@ async fn rebalance(client: &Client, name: &str, output: &mut Output) -> Done {
         return output.json(&report);
     }
     let moves = match report.moves {
-        0 => "nothing has to move".to_owned(),
-        1 => "1 child moves".to_owned(),
-        more => format!("{more} children move, one after the other"),
+        0 => "no moves are needed".to_owned(),
+        1 => "moving 1 child".to_owned(),
+        more => format!("moving {more} children, one at a time"),
     };
-    let waits = if report.paused && report.moves > 0 { ", once it is resumed" } else { "" };
+    let waits = if report.paused && report.moves > 0 { " once rebalancing is resumed" } else { "" };
     output.line(&format!("{moves}{waits}"))
 }
 
@@ -187,7 +187,7 @@ async fn release(client: &Client, path: &str, output: &mut Output) -> Done {
         return output.json(&child);
     }
     let node = child.node.map(|node| format!(" on {node}")).unwrap_or_default();
-    output.line(&format!("{} is started again{node}", child.id))
+    output.line(&format!("{} was restarted{node}", child.id))
 }
 
 async fn move_child(client: &Client, path: &str, output: &mut Output) -> Done {
@@ -213,5 +213,5 @@ fn happened(event: &ChildEvent, output: &Output) -> String {
     let what = output.toned_cell(tone, &event.what, 15);
     let node = event.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
     let cause = event.cause.as_ref().map(|cause| format!("  {cause}")).unwrap_or_default();
-    format!("{what}  {}{node}, fence {}{cause}", event.id, event.fence)
+    format!("{what}  {}{node}, fencing token {}{cause}", event.id, event.fence)
 }

@@ -73,7 +73,7 @@ pub(crate) fn clean_json(text: &str) -> Cow<'_, str> {
     let mut cleaned = String::with_capacity(text.len());
     for c in text.chars() {
         if is_raw(c) {
-            write!(cleaned, "\\u{:04x}", u32::from(c)).expect("a string takes all text");
+            write!(cleaned, "\\u{:04x}", u32::from(c)).expect("writing to a String cannot fail");
         } else {
             cleaned.push(c);
         }
@@ -115,7 +115,7 @@ mod tests {
         ["\u{1b}[2J", "\u{1b}]52;c;aGk=\u{7}", "\u{1b}]0;root\u{1b}\\", "\u{9b}2J", "\u{1b}[31"];
 
     #[test]
-    fn a_line_keeps_colours_and_no_other_escape_sequence() {
+    fn a_line_keeps_only_colour_sequences() {
         let text = "a\tb\u{1b}[1;31mred\u{1b}[0m\0\u{7}\r\nend\n";
         assert_eq!(clean_line(text), "a\tb\u{1b}[1;31mred\u{1b}[0m\u{fffd}\u{fffd}\r\nend\n");
         for hostile in HOSTILE {
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn wide_and_combining_characters_take_the_columns_they_are_shown_in() {
+    fn width_counts_terminal_columns() {
         for (text, columns) in
             [("abc", 3), ("日本", 4), ("u\u{308}", 1), ("é", 1), ("🦀", 2), ("", 0)]
         {

@@ -86,7 +86,7 @@ fn print(event: &Event, output: &mut Output, format: FormatChange<'_>) -> Result
         return Ok(true);
     }
     let text = format(&event.data, output)
-        .map_err(|error| Failure::NotDone(format!("a change cannot be read: {error}")))?;
+        .map_err(|error| Failure::NotDone(format!("invalid change event: {error}")))?;
     output.line(&text)?;
     Ok(true)
 }
@@ -97,7 +97,7 @@ mod tests {
     use crate::args::OutputForm;
 
     #[test]
-    fn every_event_of_a_stream_but_its_frame_is_a_change() {
+    fn every_event_except_control_events_is_a_change() {
         let mut output = Output::new(OutputForm::Text);
         let mut is_change = |kind: &str| {
             let (kind, data) = (kind.to_owned(), "7".to_owned());

@@ -5,7 +5,7 @@
 #![cfg(target_os = "linux")]
 #![expect(
     clippy::print_stdout,
-    reason = "a skipped test says so, a timed one says how long it took"
+    reason = "tests print skip reasons and timings"
 )]
 
 #[path = "namespaces/cluster.rs"]
@@ -34,7 +34,7 @@ use writers::{Fate, Readable, Writer};
 const REQUIRED: &str = "PURLIN_NAMESPACES_REQUIRED";
 
 #[test]
-fn one_way_loss_between_two_members_takes_nobody_down() {
+fn one_way_loss_between_two_members_marks_no_member_down() {
     let Some((_alone, cluster)) = three_nodes() else {
         return;
     };
@@ -44,14 +44,14 @@ fn one_way_loss_between_two_members_takes_nobody_down() {
 }
 
 #[test]
-fn a_cut_shows_on_both_sides_within_3_s_and_heals_by_itself_within_5_s() {
+fn membership_follows_a_partition_until_it_heals() {
     let Some((_alone, cluster)) = three_nodes() else {
         return;
     };
     let before = cluster.lives();
     cluster.network.cut(&[1, 2], &[3]);
     let shown = cluster.wait_until(
-        "n1 and n2 call n3 down, n3 calls both down",
+        "each side reports the other as down",
         Duration::from_secs(3),
         |latest| latest.iter().all(sees_the_cut),
     );
@@ -65,9 +65,9 @@ fn a_cut_shows_on_both_sides_within_3_s_and_heals_by_itself_within_5_s() {
     let dropped = cluster.network.heal();
     let healed = cluster.wait_until_all_alive(Duration::from_secs(5));
 
-    assert!(dropped > 0, "the cut dropped nothing, so it proved nothing");
-    assert_eq!(cluster.lives(), before, "a cut must not cost anybody its identity");
-    println!("cut shown after {shown:?}, healed after {healed:?}");
+    assert!(dropped > 0, "the partition dropped no packets");
+    assert_eq!(cluster.lives(), before, "a partition must not change any incarnation");
+    println!("partition detected after {shown:?}, healed after {healed:?}");
 }
 
 /// Whether the sampled node reports the other side of the partition {n1, n2} | {n3} as down.
@@ -79,7 +79,7 @@ fn sees_the_cut(sample: &Sample) -> bool {
 }
 
 #[test]
-fn the_smaller_side_of_a_cut_stops_its_programs_and_the_larger_goes_on_with_them() {
+fn programs_move_to_the_majority_side_of_a_partition() {
     let split = "[exec]\nenabled = true\nsplit = \"keep-majority\"\n";
     if let Some((_alone, cluster)) = nodes(3, split) {
         a_program_goes_on_where_most_nodes_are(&cluster);
@@ -98,7 +98,7 @@ fn a_program_goes_on_where_most_nodes_are(cluster: &Cluster) {
     const PATIENCE: Duration = Duration::from_secs(60);
     let script = "echo pid $$; sleep 1000";
     let run = ["run", "--singleton", "nightly", "--", "sh", "-c", script];
-    wait_for("it runs", PATIENCE, cluster, || cluster.ask(1, &run));
+    wait_for("the program runs", PATIENCE, cluster, || cluster.ask(1, &run));
     // Returns the number of the host that runs the program, and the program's fencing token.
     let place = |host: usize| {
         let json = cluster.ask(host, &["--output", "json", "ps", "nightly"])?;
@@ -112,24 +112,24 @@ fn a_program_goes_on_where_most_nodes_are(cluster: &Cluster) {
         said.lines().rev().find_map(|line| line.strip_prefix("pid ")?.parse::<i32>().ok())
     };
     let is_gone = |pid: i32| !std::path::Path::new(&format!("/proc/{pid}")).exists();
-    let (small, fence) = wait_for("all know where", PATIENCE, cluster, || {
+    let (small, fence) = wait_for("all nodes have its placement", PATIENCE, cluster, || {
         place(1).filter(|at| [2, 3].iter().all(|host| place(*host) == Some(*at)))
     });
-    let first = wait_for("its number is known", PATIENCE, cluster, || pid(small));
+    let first = wait_for("its pid is known", PATIENCE, cluster, || pid(small));
     let large: Vec<usize> = (1..=3).filter(|host| *host != small).collect();
     cluster.network.cut(&[small], &large);
-    wait_for("the small side stops it", PATIENCE, cluster, || is_gone(first).then_some(()));
-    let (on, later) = wait_for("the large side runs it", PATIENCE, cluster, || {
+    wait_for("the minority side stops the program", PATIENCE, cluster, || is_gone(first).then_some(()));
+    let (on, later) = wait_for("the majority side runs the program", PATIENCE, cluster, || {
         place(large[0]).filter(|(on, later)| *on != small && *later > fence)
     });
-    let second = wait_for("its number is known", PATIENCE, cluster, || pid(on));
-    assert!(!is_gone(second), "the small side has ended what runs on the large one");
+    let second = wait_for("its pid is known", PATIENCE, cluster, || pid(on));
+    assert!(!is_gone(second), "the minority side has stopped its copy");
     let dropped = cluster.network.heal();
-    assert!(dropped > 0, "the cut dropped nothing, so it proved nothing");
+    assert!(dropped > 0, "the partition dropped no packets");
     cluster.wait_until_all_alive(PATIENCE);
     // The program may have restarted to get a greater fencing token than any copy that ran during
     // the partition.
-    wait_for("all know one, and only it runs", PATIENCE, cluster, || {
+    wait_for("all nodes agree on the one running copy", PATIENCE, cluster, || {
         let at = place(1).filter(|(_, now)| *now >= later)?;
         let all_know = [2, 3].iter().all(|host| place(*host) == Some(at));
         let all = (1..=3)
@@ -161,7 +161,7 @@ fn wait_for<T>(
 }
 
 #[test]
-fn a_quarter_of_all_datagrams_lost_kills_nobody() {
+fn losing_a_quarter_of_all_datagrams_marks_no_member_down() {
     let Some((_alone, cluster)) = three_nodes() else {
         return;
     };
@@ -173,16 +173,16 @@ fn a_quarter_of_all_datagrams_lost_kills_nobody() {
 }
 
 #[test]
-fn a_cut_in_one_direction_leaves_the_other_open() {
+fn a_one_way_partition_leaves_the_other_direction_open() {
     let Some(network) = network(2) else {
         return;
     };
     assert!(passes(&network, 1, 2) && passes(&network, 2, 1));
     network.cut_one_way(1, 2);
-    assert!(!passes(&network, 1, 2), "the cut lets datagrams through");
-    assert!(passes(&network, 2, 1), "the cut stops the way back as well");
+    assert!(!passes(&network, 1, 2), "the partition lets datagrams through");
+    assert!(passes(&network, 2, 1), "the partition also blocks the other direction");
     assert!(network.heal() > 0, "the drops were not counted");
-    assert!(passes(&network, 1, 2), "healing did not end the cut");
+    assert!(passes(&network, 1, 2), "healing did not end the partition");
 }
 
 /// Whether one of several datagrams from one host reaches the other.
@@ -213,7 +213,7 @@ fn passes(network: &Network, from: usize, to: usize) -> bool {
 /// Writes to three of five nodes for a minute, while two nodes are killed and restarted and a
 /// partition forms and heals. A fourth writer's node is isolated, killed, and loses its disk.
 #[test]
-fn what_was_acknowledged_survives_kills_and_a_partition() {
+fn acknowledged_writes_survive_kills_during_a_partition() {
     let Some((_alone, mut cluster)) = nodes(5, "") else {
         return;
     };
@@ -255,7 +255,7 @@ fn what_was_acknowledged_survives_kills_and_a_partition() {
     until(60);
     records.extend(writers.into_iter().map(Writer::stop));
 
-    assert!(dropped > 0, "the cuts dropped nothing, so they proved nothing");
+    assert!(dropped > 0, "the partitions dropped no packets");
     let (readable, after) = all_alike(&cluster, hosts, Duration::from_secs(60));
     match writers::check(&records, &readable) {
         Ok(verdict) => println!(
@@ -276,7 +276,7 @@ fn what_was_acknowledged_survives_kills_and_a_partition() {
 /// Runs `purlin chaos` for about half a minute, with a seed that injects every kind of fault early.
 /// Then forges a line in the exported history to show that the checker detects violations.
 #[test]
-fn eight_clients_see_one_order_while_nodes_are_killed_paused_cut_off_and_full() {
+fn eight_clients_see_a_linearizable_history_under_faults() {
     if network(1).is_none() {
         return;
     }
@@ -298,7 +298,7 @@ fn eight_clients_see_one_order_while_nodes_are_killed_paused_cut_off_and_full() 
         let faults = said.lines().find(|line| line.starts_with("faults"));
         assert!(faults.is_some_and(|faults| faults.contains(kind)), "no {kind}: {said}");
     }
-    assert!(!said.contains("packets dropped  0"), "the cuts dropped nothing: {said}");
+    assert!(!said.contains("packets dropped  0"), "the partitions dropped nothing: {said}");
     println!("{said}");
 
     // The exported file can be checked again, and a single impossible read must fail the check.
@@ -310,7 +310,7 @@ fn eight_clients_see_one_order_while_nodes_are_killed_paused_cut_off_and_full() 
     let write = text.lines().find(is_write).expect("something was written");
     let mut read: serde_json::Value = serde_json::from_str(write).expect("a line is JSON");
     read["op"] = "read".into();
-    read["value"] = "nobody wrote this".into();
+    read["value"] = "never written".into();
     std::fs::write(&history, format!("{text}{read}\n")).expect("the history once more");
     let (code, said) = purlin(&["--check", path]);
     assert!(code == Some(1) && said.contains("not linearizable"), "{code:?}: {said}");
@@ -372,7 +372,7 @@ fn network(hosts: usize) -> Option<Network> {
     match Network::of(hosts) {
         Ok(network) => Some(network),
         Err(why) if std::env::var_os(REQUIRED).is_some() => {
-            panic!("{REQUIRED} is set, and there is no network namespace to be had: {why}")
+            panic!("{REQUIRED} is set, and network namespaces are unavailable: {why}")
         }
         Err(why) => {
             println!("SKIPPED: network namespaces are not available here: {why}");
@@ -389,12 +389,12 @@ fn assert_nobody_falls(cluster: &Cluster, cut: Instant, lasts: Duration) {
     assert_eq!(
         history.false_verdicts(3),
         Vec::<String>::new(),
-        "what the nodes said:\n{}\n{}",
+        "member lists:\n{}\n{}",
         history.told(cut),
         cluster.logs()
     );
     // A longer gap between samples could hide a member that was briefly down.
     let gap = history.longest_gap();
-    assert!(gap < Duration::from_secs(3), "a node was not heard for {gap:?}");
+    assert!(gap < Duration::from_secs(3), "a node did not respond for {gap:?}");
     cluster.wait_until_all_alive(Duration::from_secs(5));
 }

@@ -1,6 +1,6 @@
 //! Tests of OS programs that run as Purlin processes, with the real binary as their guard.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot set up its scene has failed")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 #[path = "../../purlin-dist/tests/reached/mod.rs"]
 mod reached;
@@ -108,7 +108,7 @@ impl Program {
     }
 
     async fn wait_for_line(&self, begins: &str) -> String {
-        until(&format!("it says {begins:?}"), || async {
+        until(&format!("the program prints {begins:?}"), || async {
             self.said(LogStream::Out).await.into_iter().find(|line| line.starts_with(begins))
         })
         .await
@@ -161,11 +161,11 @@ fn guard_of(pid: i32) -> Pid {
 }
 
 async fn wait_until_gone(pid: i32) {
-    until(&format!("{pid} is gone"), || async { is_gone(pid).then_some(()) }).await;
+    until(&format!("{pid} has exited"), || async { is_gone(pid).then_some(()) }).await;
 }
 
 #[tokio::test]
-async fn a_program_is_told_who_it_is_and_its_output_and_status_are_kept() {
+async fn a_program_gets_its_identity_from_the_environment() {
     let scene = Scene::new();
     let script = "echo $PURLIN_CHILD $PURLIN_FENCE $PURLIN_RESTARTS $PURLIN_NODE_NAME $FRUIT; \
                   pwd; echo oops >&2; cat; exit 3";
@@ -187,7 +187,7 @@ async fn a_program_is_told_who_it_is_and_its_output_and_status_are_kept() {
 }
 
 #[tokio::test]
-async fn the_end_of_a_program_is_the_end_of_its_process_and_says_how() {
+async fn the_exit_status_of_a_program_becomes_the_exit_reason() {
     let scene = Scene::new();
     for (script, expected) in [
         ("exit 0", ExitReason::Normal),
@@ -205,7 +205,7 @@ async fn the_end_of_a_program_is_the_end_of_its_process_and_says_how() {
             let process = program.process.clone();
             async move { process.exited().await }
         });
-        until("somebody waits", || async {
+        until("the receiver is alive", || async {
             (program.process.untyped().info().monitors > 0).then_some(())
         })
         .await;
@@ -217,7 +217,7 @@ async fn the_end_of_a_program_is_the_end_of_its_process_and_says_how() {
 }
 
 #[tokio::test]
-async fn asked_to_stop_it_gets_its_signal_and_its_last_words_are_kept() {
+async fn a_stopped_program_receives_its_stop_signal() {
     let scene = Scene::new();
     let mut spec = sh("trap 'echo bye; exit 0' INT; echo ready; while :; do sleep 0.05; done");
     spec.stop_signal = StopSignal::Int;
@@ -232,7 +232,7 @@ async fn asked_to_stop_it_gets_its_signal_and_its_last_words_are_kept() {
 }
 
 #[tokio::test]
-async fn it_hears_a_signal_that_its_node_was_started_to_ignore() {
+async fn a_program_receives_a_signal_that_its_node_ignores() {
     // A node started in the background of a shell script ignores SIGINT in the same way.
     let script = "echo $$; trap - INT; while :; do sleep 0.05; done";
     let ignoring = format!("trap '' INT; exec {} \"$@\"", env!("CARGO_BIN_EXE_purlin"));
@@ -253,7 +253,7 @@ async fn it_hears_a_signal_that_its_node_was_started_to_ignore() {
 }
 
 #[tokio::test]
-async fn one_that_ignores_its_signal_is_killed_with_all_it_started() {
+async fn a_program_that_ignores_its_signal_is_killed_with_its_descendants() {
     let scene = Scene::new();
     let mut spec =
         sh("trap '' TERM; sleep 1000 & echo same $!; setsid sleep 1000 & echo other $!; \
@@ -274,18 +274,18 @@ async fn one_that_ignores_its_signal_is_killed_with_all_it_started() {
 }
 
 #[tokio::test]
-async fn what_a_program_leaves_behind_ends_with_it() {
+async fn descendants_are_killed_when_a_program_exits() {
     let scene = Scene::new();
     let program = scene.start("setsid sleep 1000 & echo left $!; exit 0").await;
     let left = program.wait_for_pid("left").await;
-    until("it has ended", || async { (!program.process.is_alive()).then_some(()) }).await;
+    until("the group has ended", || async { (!program.process.is_alive()).then_some(()) }).await;
     wait_until_gone(left).await;
     let note = program.last_note().await;
     assert_eq!(note, "ended: exit status 0; a process it had left behind was killed");
 }
 
 #[tokio::test]
-async fn a_process_that_is_killed_takes_its_program_along() {
+async fn killing_a_process_kills_its_program() {
     let scene = Scene::new();
     let program = scene.start("trap '' TERM; setsid sleep 1000 & echo left $!; wait").await;
     let (pid, left) = (program.status().await.pid, program.wait_for_pid("left").await);
@@ -295,7 +295,7 @@ async fn a_process_that_is_killed_takes_its_program_along() {
 }
 
 #[tokio::test]
-async fn a_guard_that_is_killed_takes_the_program_along_and_the_process_says_so() {
+async fn killing_a_guard_kills_its_program() {
     let scene = Scene::new();
     let program = scene.start("sleep 1000 & echo same $!; wait").await;
     let (pid, same) = (program.status().await.pid, program.wait_for_pid("same").await);
@@ -330,7 +330,7 @@ async fn a_guard_outlives_the_signals_that_ask_its_node_to_stop() {
 
 /// The test blocks the runtime, as if the node were stopped, swapped out or paused.
 #[tokio::test]
-async fn a_singleton_does_not_outlast_the_silence_of_its_node() {
+async fn a_singleton_is_killed_when_its_node_stalls() {
     let scene = Scene::new();
     let mut spec = sh("echo ready; sleep 1000");
     spec.singleton = true;
@@ -377,7 +377,7 @@ async fn a_singleton_ends_with_its_lease_before_another_node_starts_it_with_a_gr
 }
 
 #[tokio::test]
-async fn what_cannot_start_says_why_and_leaves_nothing() {
+async fn a_failed_start_reports_its_cause() {
     let scene = Scene::new();
     type Spoil = fn(&mut ExecSpec);
     let cases: [(Spoil, &str); 8] = [
@@ -397,7 +397,7 @@ async fn what_cannot_start_says_why_and_leaves_nothing() {
         let mut spec = sh("echo never");
         spoil(&mut spec);
         let error = scene.try_start(spec).await.err().unwrap();
-        assert!(error.to_string().contains(expected), "{error:?} does not say {expected:?}");
+        assert!(error.to_string().contains(expected), "{error:?} does not contain {expected:?}");
         // The failure applies only to this node: another node may be able to run the program.
         assert!(matches!(error, SpawnError::Init(ExitReason::Stopped(_))), "{error:?}");
     }
@@ -406,12 +406,12 @@ async fn what_cannot_start_says_why_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn memory_is_limited_for_real() {
+async fn the_memory_limit_is_enforced() {
     let scene = Scene::new();
     let mut spec = ExecSpec::new("dd").args(["if=/dev/zero", "of=/dev/null", "bs=256M", "count=1"]);
     spec.memory_max = Some(64 << 20);
     let program = scene.try_start(spec).await.unwrap();
-    until("it has ended", || async { (!program.process.is_alive()).then_some(()) }).await;
+    until("the group has ended", || async { (!program.process.is_alive()).then_some(()) }).await;
     let said = program.said(LogStream::Err).await.join(" ");
     assert!(said.contains("memory exhausted"), "{said}");
 }
@@ -438,12 +438,12 @@ async fn a_program_runs_as_another_user_if_the_node_may_change_it() {
 }
 
 #[tokio::test]
-async fn a_flood_of_garbage_is_bounded_and_holds_up_nobody() {
+async fn a_flood_of_output_stays_bounded() {
     let scene = Scene::new();
     let program = scene.start("cat /dev/zero & cat /dev/urandom >&2").await;
     let limits = LogLimits::default();
     let log = until("there is a log", || scene.host.logs.get("job")).await;
-    until("it has been filled over and over", || async {
+    until("the log has overflowed several times", || async {
         (log.after(1, 1).missed > 0).then_some(())
     })
     .await;

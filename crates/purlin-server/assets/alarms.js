@@ -1,6 +1,6 @@
-// What is wrong now, on top of the first page: the sentences of /v1/alarms.
+// Shows the alarms of /v1/alarms at the top of the overview.
 
-import { byId, h, reconcile, say } from "./draw.js";
+import { byId, h, reconcile, setText } from "./draw.js";
 
 const LEVELS = { error: "Error", warning: "Warning" };
 
@@ -9,7 +9,7 @@ export function showAlarms({ alarms }) {
     () => h("li", { class: "callout" }, h("strong"), " ", h("span")),
     (row, alarm) => {
       row.dataset.severity = alarm.severity;
-      say(row.children[0], `${LEVELS[alarm.severity] ?? alarm.severity}${alarm.node ? ` on ${alarm.node}` : ""}`);
-      say(row.children[1], alarm.text);
+      setText(row.children[0], `${LEVELS[alarm.severity] ?? alarm.severity}${alarm.node ? ` on ${alarm.node}` : ""}`);
+      setText(row.children[1], alarm.text);
     });
 }

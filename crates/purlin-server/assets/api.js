@@ -1,10 +1,10 @@
-// Talking to the node: the token, JSON requests, and event streams that come back by themselves.
+// The API client: the token, JSON requests, and event streams that reconnect automatically.
 
 const KEY = "purlin-token";
 // The root of the API. It has a path prefix if the API is mounted in another service.
 const BASE = new URL("..", import.meta.url).href.slice(0, -1);
 
-/** Moves `#token=...` from the address bar into this tab's storage, so that no one copies it along. */
+/** Moves `#token=...` from the address bar into this tab's storage, so that a copied URL does not leak it. */
 export function adoptToken() {
   const found = new URLSearchParams(location.hash.slice(1)).get("token");
   if (found) {
@@ -26,8 +26,8 @@ function headers(more = {}) {
   return secret ? { ...more, authorization: `Bearer ${secret}` } : more;
 }
 
-/** An answer that was a problem document, or no answer at all. */
-export class Refusal extends Error {
+/** An error response, with its problem document if it has one. */
+export class ApiError extends Error {
   constructor(problem, status) {
     super(problem.detail ?? problem.title ?? `HTTP ${status}`);
     this.problem = problem;
@@ -35,14 +35,14 @@ export class Refusal extends Error {
   }
 }
 
-/** A value as text, whatever its bytes are. */
+/** Fetches a raw value as text. */
 export async function requestText(path) {
   const response = await fetch(BASE + keepDots(path), { headers: headers(), cache: "no-store" });
   const text = await response.text();
   if (response.ok) return text;
   let problem = {};
   try { problem = JSON.parse(text); } catch { /* not a problem document */ }
-  throw new Refusal(problem, response.status);
+  throw new ApiError(problem, response.status);
 }
 
 export async function request(path, init = {}) {
@@ -50,11 +50,11 @@ export async function request(path, init = {}) {
   const text = await response.text();
   let body = {};
   try { body = text ? JSON.parse(text) : {}; } catch { body = { detail: text.slice(0, 200) }; }
-  if (!response.ok) throw new Refusal(body, response.status);
+  if (!response.ok) throw new ApiError(body, response.status);
   return body;
 }
 
-/** The address with names `.` and `..` written so that the browser does not take them out of the path. */
+/** Escapes the path segments `.` and `..`, which the browser would remove. */
 function keepDots(address) {
   const [path, ...query] = address.split("?");
   const kept = path.split("/").map((name) => (name === "." || name === ".." ? `%FF${name}` : name)).join("/");
@@ -64,7 +64,7 @@ function keepDots(address) {
 /** A topic or pattern as path segments: slashes stay, everything else is escaped. */
 export const segments = (text) => text.split("/").map(encodeURIComponent).join("/");
 
-const FIRST_WAIT_MS = 300, LONGEST_WAIT_MS = 5000, SILENCE_MS = 20000;
+const FIRST_WAIT_MS = 300, LONGEST_WAIT_MS = 5000, IDLE_TIMEOUT_MS = 20000;
 
 // All streams of this tab share one connection: over HTTP/1.1 a browser opens at most six to a host, over
 // all of its tabs. While the tab is hidden there is none.
@@ -73,8 +73,8 @@ let controller = null, wake = null, running = false, again = false, wait = FIRST
 
 /**
  * Follows an event stream until `stop()`; reconnects with growing, jittered waits and resumes after
- * the last event id. `on.event(name, data, id)`, `on.open()`, `on.lost(error, waitMs)`, `on.heard()`;
- * `on.missed()` when a stream without ids began anew, so that events of the time between are missing.
+ * the last event id. `on.event(name, data, id)`, `on.open()`, `on.lost(error, waitMs)`, `on.received()`;
+ * `on.missed()` when a stream without ids reconnects, so that events may be missing.
  */
 export function follow(path, on) {
   const follower = { path: keepDots(path), on, lastId: null, isOpen: false, wasOpen: false };
@@ -87,7 +87,7 @@ export function follow(path, on) {
   };
 }
 
-/** Opens the connection anew, for the streams that there are by then. */
+/** Reconnects with the current set of streams. */
 function reopen() {
   again = true;
   controller?.abort();
@@ -114,8 +114,8 @@ async function run() {
     if (again) continue;
     const pause = wait * (0.75 + Math.random() / 2);
     for (const follower of opened) if (followers.has(follower)) follower.on.lost?.(problem, pause);
-    // A refusal for good reason (no token, bad pattern) does not get better by asking fast.
-    wait = problem instanceof Refusal && problem.status < 500 ? LONGEST_WAIT_MS : Math.min(wait * 1.8, LONGEST_WAIT_MS);
+    // Retry client errors (no token, invalid pattern) at the longest interval.
+    wait = problem instanceof ApiError && problem.status < 500 ? LONGEST_WAIT_MS : Math.min(wait * 1.8, LONGEST_WAIT_MS);
     await pauseFor(pause);
   }
   running = false;
@@ -124,42 +124,42 @@ async function run() {
 async function connect(opened) {
   const mine = controller = new AbortController();
   const open = opened.map(({ path, lastId }) => `open=${encodeURIComponent(lastId ? `${path}#${lastId}` : path)}`).join("&");
-  let silence = null;
-  const heard = () => {
-    clearTimeout(silence);
-    silence = setTimeout(() => mine.abort(new Error("the node fell silent")), SILENCE_MS);
-    for (const follower of opened) follower.on.heard?.();
+  let idleTimer = null;
+  const received = () => {
+    clearTimeout(idleTimer);
+    idleTimer = setTimeout(() => mine.abort(new Error("the node stopped sending")), IDLE_TIMEOUT_MS);
+    for (const follower of opened) follower.on.received?.();
   };
-  silence = setTimeout(() => mine.abort(new Error("the node does not answer")), SILENCE_MS);
+  idleTimer = setTimeout(() => mine.abort(new Error("the node does not answer")), IDLE_TIMEOUT_MS);
   try {
     const response = await fetch(`${BASE}/v1/streams?${open}`, { headers: headers({ accept: "text/event-stream" }), cache: "no-store", signal: mine.signal });
     if (!response.ok) {
       let problem = {};
       try { problem = await response.json(); } catch { /* not a problem document */ }
-      throw new Refusal(problem, response.status);
+      throw new ApiError(problem, response.status);
     }
-    heard();
+    received();
     wait = FIRST_WAIT_MS;
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     let rest = "";
     for (;;) {
       const { value, done } = await reader.read();
       if (done) return;
-      heard();
+      received();
       rest += value;
       let at;
       while ((at = rest.indexOf("\n\n")) >= 0) {
-        take(opened, rest.slice(0, at));
+        dispatch(opened, rest.slice(0, at));
         rest = rest.slice(at + 2);
       }
     }
   } finally {
-    clearTimeout(silence);
+    clearTimeout(idleTimer);
   }
 }
 
-/** Hands an event on; it is named `N/NAME` after the stream it is of. One without a number is for all. */
-function take(opened, block) {
+/** Parses an event named `N/NAME` and delivers it to stream N. An event without a number goes to all streams. */
+function dispatch(opened, block) {
   let name = "message", data = "", id = null;
   for (const line of block.split("\n")) {
     if (line.startsWith("data: ")) data += line.slice(6);
@@ -169,13 +169,13 @@ function take(opened, block) {
   if (!data) return;
   const [, number, own] = name.match(/^(\d+)\/(.*)$/s) ?? [null, null, name];
   for (const follower of number === null ? opened : [opened[number]]) {
-    if (followers.has(follower)) tell(follower, own, JSON.parse(data), id);
+    if (followers.has(follower)) deliver(follower, own, JSON.parse(data), id);
   }
 }
 
-function tell(follower, name, data, id) {
+function deliver(follower, name, data, id) {
   if (name === "refused") {
-    follower.on.lost?.(new Refusal(data.problem, data.status), LONGEST_WAIT_MS);
+    follower.on.lost?.(new ApiError(data.problem, data.status), LONGEST_WAIT_MS);
     setTimeout(() => { if (followers.has(follower)) reopen(); }, LONGEST_WAIT_MS);
     return;
   }

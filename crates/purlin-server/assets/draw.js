@@ -1,4 +1,4 @@
-// Small helpers for elements. Text only ever enters as text: nothing here parses markup.
+// DOM and formatting helpers. They never parse markup, so untrusted text is safe.
 
 const SVG = "http://www.w3.org/2000/svg";
 
@@ -15,23 +15,23 @@ export const h = (tag, attributes = {}, ...children) => fill(document.createElem
 export const s = (tag, attributes = {}, ...children) => fill(document.createElementNS(SVG, tag), attributes, children);
 export const byId = (id) => document.getElementById(id);
 
-/** Sets text only when it differs, so that screen readers and selections are left in peace. */
-export function say(node, text) {
+/** Sets text only when it differs, so that screen readers and selections are not disturbed. */
+export function setText(node, text) {
   if (node.textContent !== text) node.textContent = text;
 }
 
 /** Makes `parent`'s children match `items` by key, keeping elements that stay. */
 export function reconcile(parent, items, key, create, update) {
   const old = new Map([...parent.children].map((child) => [child.dataset.key, child]));
-  let place = parent.firstElementChild;
+  let cursor = parent.firstElementChild;
   for (const item of items) {
     const name = String(key(item));
     let node = old.get(name);
     if (node) old.delete(name);
     else { node = create(item); node.dataset.key = name; }
     update(node, item);
-    if (node === place) place = place.nextElementSibling;
-    else parent.insertBefore(node, place);
+    if (node === cursor) cursor = cursor.nextElementSibling;
+    else parent.insertBefore(node, cursor);
   }
   for (const gone of old.values()) gone.remove();
 }

@@ -1,6 +1,6 @@
-// The table of members, worst first only in colour: the order stays by name so that eyes can rest.
+// The table of members. It is sorted by name, so rows do not move when a state changes.
 
-import { byId, flash, h, micros, reconcile, say } from "./draw.js";
+import { byId, flash, h, micros, reconcile, setText } from "./draw.js";
 
 const body = byId("members").querySelector("tbody");
 const before = new Map();
@@ -20,11 +20,11 @@ export function showMembers(view, own) {
       h("td", { class: "node-cell" }, h("strong"), h("span", { class: "here" }), h("small")),
       h("td", { class: "state-cell" }, h("span", { class: "tag" }), h("span", { class: "drain-note" })),
       h("td", { class: "zone-cell" }, h("span"), h("small")), h("td", { class: "num", "data-label": "RTT" }),
-      h("td", { class: "incarnation", "data-label": "incarnation" }), h("td", { class: "accuse-cell", "data-label": "suspected by" })),
+      h("td", { class: "incarnation", "data-label": "incarnation" }), h("td", { class: "suspicion-cell", "data-label": "suspected by" })),
     (row, m) => {
-      const [name, state, zone, rtt, incarnation, accuse] = row.children;
-      say(name.querySelector("strong"), m.name);
-      say(name.querySelector(".here"), m.name === own ? "this node" : "");
+      const [name, state, zone, rtt, incarnation, suspicion] = row.children;
+      setText(name.querySelector("strong"), m.name);
+      setText(name.querySelector(".here"), m.name === own ? "this node" : "");
       const small = name.querySelector("small"), url = urlOf(m);
       if (small.dataset.url !== String(url)) {
         small.dataset.url = String(url);
@@ -32,19 +32,19 @@ export function showMembers(view, own) {
       }
       const tag = state.querySelector(".tag");
       tag.dataset.state = m.state;
-      say(tag, m.state);
-      say(state.querySelector(".drain-note"), m.draining && (m.state === "alive" || m.state === "suspect") ? "draining" : "");
-      say(zone.firstChild, m.zone ?? "–");
-      say(zone.lastChild, m.region ?? "");
-      say(rtt, m.name === own ? "self" : micros(m.state === "alive" || m.state === "suspect" ? m.rtt_us : null));
-      say(incarnation, String(m.incarnation));
+      setText(tag, m.state);
+      setText(state.querySelector(".drain-note"), m.draining && (m.state === "alive" || m.state === "suspect") ? "draining" : "");
+      setText(zone.firstChild, m.zone ?? "–");
+      setText(zone.lastChild, m.region ?? "");
+      setText(rtt, m.name === own ? "self" : micros(m.state === "alive" || m.state === "suspect" ? m.rtt_us : null));
+      setText(incarnation, String(m.incarnation));
       const by = m.suspected_by ?? [];
-      say(accuse, by.length ? by.join(", ") : "–");
-      accuse.dataset.none = String(by.length === 0);
-      accuse.classList.toggle("quiet", by.length === 0);
+      setText(suspicion, by.length ? by.join(", ") : "–");
+      suspicion.dataset.none = String(by.length === 0);
+      suspicion.classList.toggle("quiet", by.length === 0);
       const now = `${m.state} ${m.draining}`, was = before.get(m.id ?? m.name);
       if (was !== undefined && was !== now) flash(row);
       before.set(m.id ?? m.name, now);
     });
-  say(byId("members-note"), `as ${own || "this node"} sees them, epoch ${view.epoch}`);
+  setText(byId("members-note"), `as ${own || "this node"} sees them, epoch ${view.epoch}`);
 }

@@ -1,7 +1,7 @@
-// Publish a message; listen to a pattern.
+// The panel for publishing a message and subscribing to a pattern.
 
 import { follow, request, segments } from "./api.js";
-import { byId, h, say } from "./draw.js";
+import { byId, h, setText } from "./draw.js";
 
 const KEPT = 300;
 const feed = byId("feed"), holder = byId("feed-holder"), note = byId("sub-note"), go = byId("sub-go");
@@ -21,10 +21,10 @@ function append(row) {
     while (feed.children.length > KEPT) feed.firstElementChild.remove();
     byId("feed-empty").hidden = feed.children.length > 0;
     if (pinned) holder.scrollTop = holder.scrollHeight;
-    if (stream) say(note, `${received.toLocaleString("en")} received`);
+    if (stream) setText(note, `${received.toLocaleString("en")} received`);
   });
 }
-const remark = (text) => append(() => h("li", {}, h("span", { class: "said" }, text)));
+const remark = (text) => append(() => h("li", {}, h("span", { class: "remark" }, text)));
 
 function payloadText(message) {
   if (message.payload !== undefined) return message.payload;
@@ -36,9 +36,9 @@ function payloadText(message) {
 function stop() {
   stream?.stop();
   stream = null;
-  say(go, "Subscribe");
+  setText(go, "Subscribe");
   go.dataset.on = "false";
-  say(note, received ? `stopped after ${received.toLocaleString("en")}` : "not subscribed");
+  setText(note, received ? `stopped after ${received.toLocaleString("en")}` : "not subscribed");
 }
 
 export function listen(pattern) {
@@ -49,13 +49,13 @@ export function listen(pattern) {
   byId("sub-pattern").value = pattern;
   // A browser tab is the slow reader here: it must never hold a publisher back.
   stream = follow(`/v1/topics/${segments(pattern)}/stream?policy=drop-oldest&buffer=1024`, {
-    open() { say(note, "listening"); },
-    missed() { remark("The connection was opened anew; messages sent meanwhile are not here."); },
+    open() { setText(note, "subscribed"); },
+    missed() { remark("Reconnected. Messages published in between are missing."); },
     lost(problem, wait) {
-      say(note, "reconnecting");
+      setText(note, "reconnecting");
       if (problem?.status === 422 || problem?.status === 400) { remark(problem.message); stop(); return; }
       if (problem?.status === 401 || problem?.status === 403) remark(problem.message);
-      else if (received) remark(`The stream was lost; trying again in ${(wait / 1000).toFixed(1)} s. Messages sent meanwhile are not here.`);
+      else if (received) remark(`The stream was lost; trying again in ${(wait / 1000).toFixed(1)} s. Messages published in between are missing.`);
     },
     event(name, data) {
       if (name === "message") {
@@ -65,7 +65,7 @@ export function listen(pattern) {
       else if (name === "end") remark(data.detail);
     },
   });
-  say(go, "Stop");
+  setText(go, "Stop");
   go.dataset.on = "true";
 }
 
@@ -78,14 +78,14 @@ export function startMessages() {
     event.preventDefault();
     const topic = byId("pub-topic").value.trim(), text = byId("pub-text").value, result = byId("pub-result");
     result.dataset.bad = "false";
-    say(result, "sending");
+    setText(result, "sending");
     try {
       const done = await request(`/v1/topics/${segments(topic)}`, { method: "POST", body: text, headers: { "content-type": "text/plain; charset=utf-8" } });
-      say(result, done.summary ?? `published to ${done.topic}`);
+      setText(result, done.summary ?? `published to ${done.topic}`);
     } catch (error) {
       result.dataset.bad = "true";
       const outcome = error.problem?.outcome;
-      say(result, outcome === "not_done" ? `Not published: ${error.message}` : `It may or may not have been published: ${error.message}`);
+      setText(result, outcome === "not_done" ? `Not published: ${error.message}` : `It may or may not have been published: ${error.message}`);
     }
   });
   byId("pub-text").addEventListener("keydown", (event) => {

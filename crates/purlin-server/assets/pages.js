@@ -1,8 +1,10 @@
-// Which page is shown: the part after # in the address, so that the back key and links work.
+// Routes by URL fragment, so that links and the back button work.
 
 import { byId } from "./draw.js";
 
-const PAGES = ["overview", "processes", "supervisors", "presence", "state", "agreement", "caches", "flags"];
+const PAGES = ["overview", "processes", "supervisors", "presence", "state", "consensus", "caches", "flags"];
+// Former page names, which bookmarks may still use.
+const ALIASES = new Map([["agreement", "consensus"]]);
 const shown = new Map(), hidden = new Map();
 let current = null;
 
@@ -14,12 +16,12 @@ export function whenHidden(name, stop) { hidden.set(name, stop); }
 
 export const isShown = (name) => !byId(`page-${name}`).hidden;
 
-/** What stands behind the page's name in the address. */
+/** Returns the part of the fragment after the page name. */
 export const restOfAddress = () => decodeURIComponent(location.hash.slice(1).split("/").slice(1).join("/"));
 
 export function showPage() {
-  const asked = location.hash.slice(1).split("/")[0];
-  const name = PAGES.includes(asked) ? asked : "overview";
+  const requested = location.hash.slice(1).split("/")[0];
+  const name = PAGES.includes(requested) ? requested : ALIASES.get(requested) ?? "overview";
   for (const page of PAGES) {
     byId(`page-${page}`).hidden = page !== name;
     const link = byId(`nav-${page}`);

@@ -3,5 +3,5 @@
   try {
     const chosen = localStorage.getItem("purlin-theme");
     if (chosen === "light" || chosen === "dark") document.documentElement.dataset.theme = chosen;
-  } catch { /* storage may be off: the system's preference stands */ }
+  } catch { /* storage may be disabled: use the system's preference */ }
 })();

@@ -1,10 +1,10 @@
 // Rates per topic with a minute of history, drawn as one path each.
 
-import { byId, h, rate, reconcile, s, say } from "./draw.js";
+import { byId, h, rate, reconcile, s, setText } from "./draw.js";
 
 const SAMPLES = 60, SHOWN_MAX = 12, W = 120, H = 34;
 const history = new Map();
-let looks = 0;
+let samplesTaken = 0;
 const list = byId("topics");
 
 function spark(values) {
@@ -22,29 +22,29 @@ export function showTopics(topics, onPick) {
     if (!now.has(name) && values.every((v) => v === 0)) history.delete(name);
   }
   for (const t of topics.topics) {
-    // A topic that is new was silent before, which a line from zero says best.
-    const values = history.get(t.topic) ?? Array(Math.min(looks, SAMPLES - 1)).fill(0);
+    // A new topic had no messages before, so its history starts with zeros.
+    const values = history.get(t.topic) ?? Array(Math.min(samplesTaken, SAMPLES - 1)).fill(0);
     values.push(t.rate_per_s);
     if (values.length > SAMPLES) values.shift();
     history.set(t.topic, values);
   }
-  looks += 1;
+  samplesTaken += 1;
   const shown = [...topics.topics].sort((a, b) => b.rate_per_s - a.rate_per_s || a.topic.localeCompare(b.topic)).slice(0, SHOWN_MAX);
   byId("topics-empty").hidden = shown.length > 0;
   reconcile(list, shown, (t) => t.topic,
     (t) => h("li", {},
-      h("button", { type: "button", title: "Listen to this topic", onclick: () => onPick(t.topic) }),
+      h("button", { type: "button", title: "Subscribe to this topic", onclick: () => onPick(t.topic) }),
       h("span", { class: "rate" }), h("small"),
       s("svg", { class: "spark", viewBox: `0 0 ${W} ${H}`, preserveAspectRatio: "none", "aria-hidden": "true" }, s("path", { class: "area" }), s("path", { class: "line" }))),
     (row, t) => {
       const [name, figure, small, svg] = row.children;
-      say(name, t.topic);
+      setText(name, t.topic);
       const { line, area } = spark(history.get(t.topic));
       svg.children[0].setAttribute("d", area);
       svg.children[1].setAttribute("d", line);
-      say(figure, rate(t.rate_per_s));
-      say(small, t.summary);
+      setText(figure, rate(t.rate_per_s));
+      setText(small, t.summary);
     });
   const more = topics.topics.length - shown.length;
-  say(byId("topics-note"), more > 0 ? `the ${shown.length} busiest; ${more} more` : "messages per second through this node");
+  setText(byId("topics-note"), more > 0 ? `the ${shown.length} busiest; ${more} more` : "messages per second through this node");
 }

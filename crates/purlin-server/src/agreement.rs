@@ -23,7 +23,7 @@ pub(crate) fn answer(node: &Node) {
         std::future::ready(Ok(groups.expect("groups are plain data")))
     });
     if let Err(error) = served {
-        tracing::debug!(%error, "groups are told already");
+        tracing::debug!(%error, "the groups RPC is already registered");
     }
 }
 

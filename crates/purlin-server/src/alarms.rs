@@ -60,7 +60,7 @@ pub(crate) fn answer(node: &Node) {
         std::future::ready(Ok(alarms))
     });
     if let Err(error) = served {
-        tracing::debug!(%error, "alarms are answered already");
+        tracing::debug!(%error, "the alarms RPC is already registered");
     }
 }
 
@@ -225,17 +225,17 @@ impl Voters {
     fn sentence(&self, names: &[&str], keeps_coordination: bool) -> String {
         let missing: Vec<&str> = self.all.difference(&self.alive).map(NodeName::as_str).collect();
         let effect = match (keeps_coordination, names) {
-            (true, [_]) => "keys, locks, elections and leases take no writes".to_owned(),
+            (true, [_]) => "keys, locks, elections and leases refuse writes".to_owned(),
             (true, _) => format!(
-                "keys, locks, elections, leases and {} more groups take no writes",
+                "keys, locks, elections, leases and {} more groups refuse writes",
                 names.len() - 1
             ),
-            (false, [name]) => format!("group {name} takes no writes"),
-            (false, _) => format!("group {} and {} more take no writes", names[0], names.len() - 1),
+            (false, [name]) => format!("group {name} refuses writes"),
+            (false, _) => format!("group {} and {} more refuse writes", names[0], names.len() - 1),
         };
         let wanted = self.quorum().saturating_sub(self.alive.len());
         format!(
-            "no majority: {} of {} voters reachable ({} not), so {effect} until {wanted} more {} back",
+            "no majority: {} of {} voters reachable (missing: {}), so {effect} until {wanted} more {} back",
             self.alive.len(),
             self.all.len(),
             missing.join(", "),
@@ -328,7 +328,7 @@ fn program_alarms<'a>(
             | ChildStatus::Blocked { .. } => Severity::Error,
             _ => Severity::Warning,
         },
-        text: format!("program {name} does not run: {status}"),
+        text: format!("program {name} is not running: {status}"),
         node: None,
     };
     let mut alarms: Vec<_> =
@@ -337,7 +337,7 @@ fn program_alarms<'a>(
     let count = alarms.len();
     alarms.truncate(PROGRAMS_NAMED_MAX + 1);
     if let Some(rest) = alarms.get_mut(PROGRAMS_NAMED_MAX) {
-        rest.text = format!("programs that do not run: {count} in all; `purlin ps` lists them");
+        rest.text = format!("{count} programs are not running; `purlin ps` lists them");
     }
     alarms
 }
@@ -366,12 +366,12 @@ mod tests {
     }
 
     #[test]
-    fn the_sentence_names_cause_effect_and_remedy() {
+    fn the_no_majority_alarm_explains_the_outage() {
         let text = voters(&["n1", "n2", "n3"], &["n1"], 0).sentence(&["main"], true);
         assert_eq!(
             text,
-            "no majority: 1 of 3 voters reachable (n2, n3 not), so keys, locks, elections and leases \
-             take no writes until 1 more is back"
+            "no majority: 1 of 3 voters reachable (missing: n2, n3), so keys, locks, elections and leases \
+             refuse writes until 1 more is back"
         );
     }
 
@@ -382,7 +382,7 @@ mod tests {
         let unplaceable = ChildStatus::NoNode { missing: "no node in zone-2".into() };
         let programs = std::iter::repeat_n(("job", &interrupted), 9).chain([("web", &unplaceable)]);
         let alarms = program_alarms(programs);
-        assert_eq!(alarms[0].text, "program web does not run: no node in zone-2");
+        assert_eq!(alarms[0].text, "program web is not running: no node in zone-2");
         assert_eq!(alarms.len(), PROGRAMS_NAMED_MAX + 1);
     }
 

@@ -89,8 +89,8 @@ impl App {
             Err(_full) => Err(Problem::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "too_many_streams",
-                "This node serves as many streams as it may",
-                format!("all {} event streams of this node are taken", self.config.streams_max),
+                "Too many event streams",
+                format!("all {} event streams of this node are in use (http.streams_max)", self.config.streams_max),
             )
             .ended(Outcome::NotDone, &Advice::RetryElsewhere(None))),
         }

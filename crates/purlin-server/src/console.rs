@@ -54,7 +54,7 @@ pub(crate) fn asset(name: &str, request: &HeaderMap) -> Response {
         return Problem::new(
             StatusCode::NOT_FOUND,
             "no_such_route",
-            "There is nothing at this path",
+            "Route not found",
             format!("the console has no file {name:?}"),
         )
         .into_response();
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn every_file_the_page_and_its_modules_name_exists() {
+    fn every_referenced_asset_exists() {
         let page = Page { base: "/", version: "0" }.render().unwrap();
         let named =
             [quoted_after(&page, "href=\"/console/"), quoted_after(&page, "src=\"/console/")]
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_needs_another_origin_or_what_the_content_policy_forbids() {
+    fn the_console_obeys_its_content_security_policy() {
         let page = Page { base: "/", version: "0" }.render().unwrap();
         for forbidden in
             [" style=\"", " onclick", " onload", "<style", "javascript:", "//cdn", "https://"]
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_browser_that_has_the_file_is_told_so() {
+    fn a_cached_asset_gets_304() {
         let first = asset("console.css", &HeaderMap::new());
         assert_eq!(first.status(), StatusCode::OK);
         assert_eq!(first.headers()[header::CONTENT_TYPE], "text/css");

@@ -30,11 +30,11 @@ pub(crate) fn entry(key: &str, entry: &Entry, now: Option<LogTime>) -> KvEntry {
 
 /// 503: this node has no coordination group configured.
 pub(crate) fn not_enabled() -> Problem {
-    let detail = "raft.voters names nobody on this node: keys, locks and elections are elsewhere";
+    let detail = "keys, locks and elections are disabled on this node: set raft.voters";
     Problem::new(
         StatusCode::SERVICE_UNAVAILABLE,
         "not_enabled",
-        "This node takes no part in agreement",
+        "Consensus is not enabled on this node",
         detail,
     )
     .ended(purlin_core::Outcome::NotDone, &Advice::RetryElsewhere(None))
@@ -46,7 +46,7 @@ pub(crate) fn kv_refused(error: &KvError) -> Problem {
         KvError::Compacted(_) => Problem::new(
             StatusCode::GONE,
             "compacted",
-            "Changes this old are no longer kept",
+            "The requested revision was compacted",
             error.to_string(),
         ),
         KvError::Ask(error) => ask_refused(error),
@@ -56,7 +56,7 @@ pub(crate) fn kv_refused(error: &KvError) -> Problem {
 
 /// 409: the key does not have the expected version.
 pub(crate) fn version_mismatch(version: u64, detail: String) -> Problem {
-    let title = "The value there has another version";
+    let title = "Version mismatch";
     Problem::new(StatusCode::CONFLICT, "version_mismatch", title, detail)
         .found_version((version > 0).then(|| version.to_string()))
 }
@@ -64,9 +64,9 @@ pub(crate) fn version_mismatch(version: u64, detail: String) -> Problem {
 pub(crate) fn lock_refused(error: &LockError) -> Problem {
     let held = |title| Problem::new(StatusCode::CONFLICT, "held", title, error.to_string());
     match error {
-        LockError::Taken { .. } => held("Another holds it"),
-        LockError::TimedOut { .. } => held("Others held it for as long as there was to wait"),
-        LockError::Lost(_) => lease_over("the lease ended while it was waited for"),
+        LockError::Taken { .. } => held("Held by another client"),
+        LockError::TimedOut { .. } => held("Timed out in the queue"),
+        LockError::Lost(_) => lease_over("the lease ended while the request was queued"),
         LockError::Ask(error) => return ask_refused(error),
         _ => return unavailable("refused", error.to_string()),
     }
@@ -75,7 +75,7 @@ pub(crate) fn lock_refused(error: &LockError) -> Problem {
 
 /// 410: the lease has ended or never existed.
 pub(crate) fn lease_over(detail: &str) -> Problem {
-    Problem::new(StatusCode::GONE, "lease_over", "The lease is over, or never was", detail)
+    Problem::new(StatusCode::GONE, "lease_over", "The lease has ended or does not exist", detail)
 }
 
 pub(crate) fn ask_refused(error: &AskError) -> Problem {
@@ -103,13 +103,13 @@ fn command_refused(error: &CommandError) -> Problem {
         CommandError::Unknown => Problem::new(
             StatusCode::GATEWAY_TIMEOUT,
             "unknown",
-            "It was not answered in time and may have been done",
+            "The request timed out with an unknown outcome",
             text,
         ),
         _ => Problem::new(
             StatusCode::BAD_GATEWAY,
             "group_failed",
-            "The group did not do it as it was asked",
+            "The Raft group failed to process the request",
             text,
         ),
     }
@@ -127,7 +127,7 @@ pub(crate) fn read_refused(error: &ReadError) -> Problem {
 }
 
 fn unavailable(code: &str, detail: String) -> Problem {
-    let title = "The group cannot do it now";
+    let title = "The Raft group is unavailable";
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, code, title, detail)
 }
 
@@ -144,7 +144,7 @@ fn machine_refused(refused: &Refused) -> Problem {
         Refused::OverQuota { field, value, limit } => Problem::new(
             StatusCode::INSUFFICIENT_STORAGE,
             "over_quota",
-            "There is no room for it",
+            "Quota exceeded",
             text,
         )
         .about(field, &value.to_string(), &limit.to_string()),

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_name_full_of_traps_does_not_shift_the_fields() {
+    fn parentheses_in_a_command_name_do_not_shift_the_fields() {
         let stat = "7 (a ) b (c) R 1 2 3 4 5 6 7 8 9 10 250 50 0 0 20 0 9 0 1";
         assert_eq!(cpu_seconds(stat), Some(3.0));
         assert_eq!(cpu_seconds("nonsense"), None);
@@ -88,7 +88,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn this_process_uses_memory_and_has_a_thread() {
+    fn the_resource_usage_of_this_process_is_readable() {
         let cost = CostMeter::default().read(Instant::default());
         assert!(cost.rss_bytes.unwrap() > 100_000, "{cost:?}");
         assert!(open_files_max().unwrap() > 2);

@@ -65,11 +65,11 @@ pub(crate) async fn handle(mut router: Router, request: Request) -> Response {
 /// Records a handler panic and builds the 500 response. Any such panic is a bug.
 fn panicked(path: &str) -> Response {
     metrics::counter!("purlin_server_panics_total").increment(1);
-    tracing::error!(path, "a request made its handler panic");
+    tracing::error!(path, "an HTTP handler panicked");
     let mut response = Problem::new(
         StatusCode::INTERNAL_SERVER_ERROR,
         "panicked",
-        "This node failed while it handled the request",
+        "Internal error",
         format!("the handler of {path} panicked; the node's log has the message"),
     )
     .ended(Outcome::Unknown, &Advice::GiveUp)
@@ -172,9 +172,9 @@ pub(crate) fn refuse_crowded(
     drop(Unread::of(request, closing));
     metrics::counter!("purlin_server_connections_refused_total").increment(1);
     let detail = format!(
-        "all {connections_max} HTTP connections of this node are taken (http.connections_max)"
+        "all {connections_max} HTTP connections of this node are in use (http.connections_max)"
     );
-    let title = "This node serves as many connections as it may";
+    let title = "Too many connections";
     let mut response =
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", title, detail)
             .ended(Outcome::NotDone, &Advice::RetryElsewhere(None))
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn dots_that_clients_keep_from_their_url_parser_come_back() {
+    fn escaped_dot_segments_are_restored() {
         for (sent, meant) in [
             ("/v1/caches/%FF./cart", Some("/v1/caches/./cart")),
             ("/v1/kv/%ff..?read=stale", Some("/v1/kv/..?read=stale")),

@@ -87,7 +87,7 @@ impl Host {
         let writers = self.origins.all();
         let written = tokio::task::spawn_blocking(move || data.record_writers(&writers)).await;
         if let Ok(Err(error)) = written {
-            tracing::warn!(%error, "names of writers will be missing after a restart");
+            tracing::warn!(%error, "cannot persist the names of writers; they will be missing after a restart");
         }
     }
 
@@ -215,7 +215,7 @@ impl Host {
 
     pub(crate) fn node_report(&self, process: ProcessCost) -> NodeReport {
         let view = self.node.cluster().view();
-        let me = self.me(&view).expect("a view holds the node whose view it is");
+        let me = self.me(&view).expect("a view contains its own node");
         NodeReport {
             name: me.id.name.to_string(),
             id: me.id.to_string(),
@@ -357,7 +357,7 @@ fn is_loopback(ip: IpAddr) -> bool {
 /// Converts a count for a gauge or rate, where 53 bits of precision are enough.
 fn to_f64(count: u64) -> f64 {
     let (high, low) = (count >> 32, count & u64::from(u32::MAX));
-    let part = |half: u64| f64::from(u32::try_from(half).expect("half of 64 bits are 32"));
+    let part = |half: u64| f64::from(u32::try_from(half).expect("each half has 32 bits"));
     part(high) * 4_294_967_296.0 + part(low)
 }
 
@@ -444,7 +444,7 @@ fn topic_report(stats: &TopicStats) -> TopicReport {
         local_subscribers: stats.subscribers as u64,
         delivered: stats.delivered,
         lost: stats.lost,
-        summary: format!("{messages} so far, {} delivered here", stats.delivered),
+        summary: format!("{messages} in total, {} delivered on this node", stats.delivered),
     }
 }
 
@@ -453,7 +453,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_configuration_names_other_machines_by_address_or_seed() {
+    fn a_remote_address_or_seed_is_detected_in_the_configuration() {
         for (settings, expected) in [
             ("", false),
             ("seeds = [\"127.0.0.1:7401\", \"localhost:7402\", \"[::1]:7403\"]", false),

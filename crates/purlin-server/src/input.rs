@@ -50,7 +50,7 @@ impl Params {
                 let bound =
                     if known.is_empty() { "no parameters".to_owned() } else { known.join(", ") };
                 let detail =
-                    format!("query parameter {name:?} is not known here; this route takes {bound}");
+                    format!("unknown query parameter {name:?}; this route takes {bound}");
                 return Err(Problem::bad_input(&name, &value, &bound, detail));
             }
             if params.iter().any(|(other, _)| *other == name) {
@@ -88,7 +88,7 @@ impl Params {
                     name,
                     text,
                     &range,
-                    format!("{name} of {text:?} is not a number from {range}"),
+                    format!("{name} must be a number from {range}, not {text:?}"),
                 ))
             }
         }
@@ -104,7 +104,7 @@ impl Params {
                     name,
                     text,
                     "true or false",
-                    format!("{name} of {text:?} is neither true nor false"),
+                    format!("{name} must be true or false, not {text:?}"),
                 )),
             })
             .transpose()
@@ -119,7 +119,7 @@ pub(crate) fn repeated(uri: &Uri, name: &str) -> Result<Vec<String>, Problem> {
         let value = decode_query(name, value)?;
         if given != name {
             let detail =
-                format!("query parameter {given:?} is not known here; this route takes {name}");
+                format!("unknown query parameter {given:?}; this route takes {name}");
             return Err(Problem::bad_input(given, &value, name, detail));
         }
         values.push(value);
@@ -168,8 +168,8 @@ pub(crate) fn unsupported(field: &str, value: &str, bound: &str) -> Problem {
     Problem::new(
         StatusCode::UNSUPPORTED_MEDIA_TYPE,
         "unsupported_media",
-        "The body is of a kind this route does not read",
-        format!("{field} of {value:?} is not read here; send {bound}"),
+        "Unsupported media type or encoding",
+        format!("{field} {value:?} is not supported; send {bound}"),
     )
     .about(field, value, bound)
 }
@@ -200,7 +200,7 @@ pub(crate) fn cut_off(detail: String) -> Problem {
     Problem::new(
         StatusCode::REQUEST_TIMEOUT,
         "body_cut_off",
-        "The body did not arrive in full",
+        "Incomplete request body",
         detail,
     )
     .ended(Outcome::NotDone, &Advice::Retry)
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_decoded_and_bounded() {
+    fn query_values_are_validated_after_decoding() {
         let params = read("policy=a%2Fb+c&buffer=7").unwrap();
         assert_eq!(params.get("policy"), Some("a/b c"));
         assert_eq!(params.number("buffer", &(1..=9_u32)).unwrap(), Some(7));
@@ -237,16 +237,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_above_its_bound_is_413_and_one_that_never_ends_408() {
+    async fn a_body_above_its_limit_gets_413() {
         let within = Duration::from_millis(20);
         let problem = whole_body("the message", Body::from("12345"), 4, within).await.unwrap_err();
         assert_eq!(problem.document().status, 413);
-        let endless =
+assert_eq!(whole_body("the message", Body::from("1234"), 4, within).await.unwrap(), "1234");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_body_that_never_ends_gets_408() {
+let within = Duration::from_secs(30);
+let endless =
             Body::from_stream(futures_util::stream::pending::<Result<Bytes, std::io::Error>>());
         assert_eq!(
             whole_body("the message", endless, 4, within).await.unwrap_err().document().status,
-            408
-        );
-        assert_eq!(whole_body("the message", Body::from("1234"), 4, within).await.unwrap(), "1234");
-    }
+            408); }
 }

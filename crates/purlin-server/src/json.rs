@@ -121,7 +121,7 @@ impl JsonObject {
     /// Deserializes the object as `T`. `bound` describes the expected body in the error.
     pub(crate) fn read<T: DeserializeOwned>(self, bound: &str) -> Result<T, Problem> {
         T::deserialize(Strict(Value::Object(self.fields))).map_err(|error| {
-            let detail = format!("the body cannot be used: {error}");
+            let detail = format!("invalid body: {error}");
             Problem::bad_input("body", &self.excerpt, bound, detail)
         })
     }
@@ -139,7 +139,7 @@ fn kind_of(value: &Value) -> &'static str {
         Value::Null => "null",
         Value::Bool(_) => "true or false",
         Value::Number(_) => "a number",
-        Value::String(_) => "a text",
+        Value::String(_) => "a string",
         Value::Array(_) => "an array",
         Value::Object(_) => "an object",
     }
@@ -298,14 +298,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_but_white_space_is_no_object() {
+    fn a_blank_body_counts_as_missing() {
         for body in ["", " \r\n", "\u{feff}", "\u{feff}\n"] {
             assert!(JsonObject::parse(body.as_bytes()).unwrap().is_none(), "{body:?}");
         }
     }
 
     #[test]
-    fn a_byte_order_mark_is_skipped_or_named() {
+    fn only_a_utf8_byte_order_mark_is_accepted() {
         let flag: FlagDefinition = read("\u{feff}{\"killed\": true}").unwrap();
         assert!(flag.killed);
         let problem = JsonObject::parse(b"\xff\xfe{\0}\0").unwrap_err();
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_flag_is_reads_as_serde_json_reads_it() {
+    fn strict_parsing_of_a_valid_body_matches_serde_json() {
         let given = json!({
             "description": "x", "killed": true, "otherwise": {"basis_points": 1250},
             "rules": [{"actors": ["ada"], "groups": [], "attributes": {"country": ["de"]},

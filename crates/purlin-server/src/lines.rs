@@ -77,14 +77,14 @@ mod tests {
     }
 
     #[test]
-    fn carriage_returns_and_empty_lines_are_kept() {
+    fn splitting_removes_only_line_feeds() {
         assert_eq!(cut(&[b"a\r\n\nb"], 9).unwrap(), ["a\r", "", "b"]);
         assert_eq!(cut(&[b"\n"], 9).unwrap(), [""]);
         assert!(cut(&[b""], 9).unwrap().is_empty());
     }
 
     #[test]
-    fn a_line_of_exactly_the_bound_passes_and_one_more_byte_does_not() {
+    fn the_line_limit_is_inclusive() {
         assert_eq!(cut(&[b"abc", b"d\n"], 4).unwrap(), ["abcd"]);
         assert_eq!(cut(&[b"abcd"], 4).unwrap(), ["abcd"]);
         for chunks in [[&b"abc"[..], b"de\n"], [b"abcde", b""], [b"abcde\n", b""]] {
@@ -94,7 +94,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn joining_the_lines_gives_the_body_back_wherever_it_was_cut(
+        fn lines_do_not_depend_on_chunk_boundaries(
             chunks in prop::collection::vec(prop::collection::vec(prop::sample::select(vec![b'a', b'\n', b'\r', 0xff]), 0..9), 0..9),
         ) {
             let body = chunks.concat();

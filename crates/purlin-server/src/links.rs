@@ -73,7 +73,7 @@ pub(crate) fn answer(node: &Node) {
     });
     if let Err(error) = served {
         // Another HTTP server on this node has already registered the same handlers.
-        tracing::debug!(%error, "links are answered already");
+        tracing::debug!(%error, "the links RPC is already registered");
     }
 }
 
@@ -165,15 +165,15 @@ pub(crate) async fn ping(node: &Node, name: &NodeName) -> Result<PingReport, Pro
 }
 
 fn unreachable(status: StatusCode, detail: String) -> Problem {
-    Problem::new(status, "unreachable", "The member did not answer", detail)
+    Problem::new(status, "unreachable", "The member is unreachable", detail)
 }
 
 fn no_such_member(node: &Node, name: &NodeName) -> Problem {
     let known: Vec<String> =
         node.cluster().view().members.iter().map(|member| member.id.name.to_string()).collect();
     let known = known.join(", ");
-    let detail = format!("no member is called {name}; this node knows {known}");
-    Problem::new(StatusCode::NOT_FOUND, "no_such_member", "No member has this name", detail).about(
+    let detail = format!("unknown member {name}; the members are {known}");
+    Problem::new(StatusCode::NOT_FOUND, "no_such_member", "Member not found", detail).about(
         "node",
         name.as_str(),
         &known,
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_is_up_only_if_membership_and_connection_agree() {
+    fn a_link_is_up_only_to_a_connected_alive_member() {
         assert_eq!(LinkState::of(State::Alive, true), LinkState::Up);
         assert_eq!(LinkState::of(State::Alive, false), LinkState::Down);
         assert_eq!(LinkState::of(State::Suspect, true), LinkState::Suspect);

@@ -108,7 +108,7 @@ pub(crate) async fn run(
                         tracing::error!(%peer, "an HTTP connection ended in a panic");
                     }
                 }
-                () = cut.cancelled() => tracing::debug!(%peer, "an HTTP connection was cut"),
+                () = cut.cancelled() => tracing::debug!(%peer, "an HTTP connection was aborted"),
             }
             metrics::gauge!("purlin_server_connections").decrement(1.0);
             drop(place);

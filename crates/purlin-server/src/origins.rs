@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_life_that_was_met_has_a_name_and_any_other_its_tag() {
+    fn only_a_recorded_incarnation_is_shown_by_name() {
         let origins = Origins::default();
         let met: NodeId = "n1@7".parse().unwrap();
         origins.note_one(&met);
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_life_remembers_names_its_writes_in_the_next() {
+    fn recorded_writers_keep_their_names_after_a_restart() {
         let (before, after) = (Origins::default(), Origins::default());
         let met: NodeId = "n1@7".parse().unwrap();
         before.note_one(&met);

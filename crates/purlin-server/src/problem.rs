@@ -123,7 +123,7 @@ impl Problem {
         Self::new(
             StatusCode::UNPROCESSABLE_ENTITY,
             "bad_input",
-            "An input has a value this route cannot use",
+            "Invalid input",
             detail,
         )
         .about(field, value, bound)
@@ -208,10 +208,10 @@ impl utoipa::IntoResponses for ReadRefusals {
     fn responses() -> BTreeMap<String, RefOr<utoipa::openapi::Response>> {
         described(&[
             ("401", "The token is missing or wrong"),
-            ("404", "There is nothing of that name"),
+            ("404", "Not found"),
             ("409", "The name holds another kind of value"),
-            ("422", "An input cannot be used"),
-            ("503", "This node cannot serve it now"),
+            ("422", "Invalid input"),
+            ("503", "This node is temporarily unable to serve the request"),
         ])
     }
 }
@@ -220,15 +220,15 @@ impl utoipa::IntoResponses for WriteRefusals {
     fn responses() -> BTreeMap<String, RefOr<utoipa::openapi::Response>> {
         described(&[
             ("401", "The token is missing or wrong"),
-            ("403", "The request comes from a page of somebody else"),
-            ("404", "There is nothing of that name"),
+            ("403", "A request without a token has a foreign Host or Origin"),
+            ("404", "Not found"),
             ("408", "The body did not arrive"),
             ("409", "The name holds another kind of value, or another version than expected"),
             ("413", "The value is too large"),
-            ("422", "An input cannot be used"),
-            ("500", "It holds in memory, but is not known to be on disk: outcome `unknown`"),
-            ("503", "The clock refuses to stamp the write"),
-            ("507", "The set has as many keys as it may"),
+            ("422", "Invalid input"),
+            ("500", "Applied in memory, but not confirmed on disk: outcome `unknown`"),
+            ("503", "The node is draining, or its clock cannot issue a timestamp"),
+            ("507", "The key limit is reached"),
         ])
     }
 }
@@ -237,14 +237,14 @@ impl utoipa::IntoResponses for GroupRefusals {
     fn responses() -> BTreeMap<String, RefOr<utoipa::openapi::Response>> {
         described(&[
             ("401", "The token is missing or wrong"),
-            ("403", "The request comes from a page of somebody else"),
-            ("404", "This node is a member of no such group"),
+            ("403", "A request without a token has a foreign Host or Origin"),
+            ("404", "This node is not a member of the group"),
             ("408", "The body did not arrive"),
-            ("409", "The group cannot do that, or this node takes part in none"),
+            ("409", "The group refuses the operation, or Raft is disabled on this node"),
             ("413", "The body is too large"),
-            ("422", "An input cannot be used"),
-            ("503", "The leader was not reached, or hears no majority"),
-            ("504", "Nobody can tell whether it was done"),
+            ("422", "Invalid input"),
+            ("503", "The leader is unreachable or has no majority"),
+            ("504", "The outcome is unknown"),
         ])
     }
 }
@@ -286,9 +286,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_document_names_the_field_the_value_and_the_bound() {
+    fn a_bad_input_problem_identifies_the_input() {
         let problem =
-            Problem::bad_input("buffer", "0", "1 to 65536 messages", "buffer of 0 holds nothing");
+            Problem::bad_input("buffer", "0", "1 to 65536 messages", "buffer must not be 0");
         let json = serde_json::to_value(problem.document()).unwrap();
         assert_eq!(json["status"], 422);
         assert_eq!(json["type"], "urn:purlin:problem:bad_input");
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_token_that_was_sent_can_be_called_invalid() {
+    fn the_challenge_reports_invalid_token_only_if_one_was_sent() {
         let challenge = |code| {
             let problem = Problem::new(StatusCode::UNAUTHORIZED, code, "x", "y");
             let response = problem.into_response();

@@ -57,7 +57,7 @@ pub(crate) fn answer(node: &Node) {
         }
     });
     if let Err(error) = served {
-        tracing::debug!(%error, "processes are told already");
+        tracing::debug!(%error, "the processes RPC is already registered");
     }
 }
 

@@ -146,13 +146,13 @@ fn document(head: &[u8], head_bytes_max: usize) -> Bytes {
     let (code, title, detail) = match status {
         StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE | StatusCode::URI_TOO_LONG => (
             "head_too_large",
-            "The head of the request exceeds its limit",
-            format!("the address and the headers together exceed limit {head_bytes_max} bytes"),
+            "The request headers are too large",
+            format!("the URL and the headers together exceed limit {head_bytes_max} bytes"),
         ),
         _ => (
             "malformed_request",
-            "This is not a request of HTTP/1.1",
-            "the head of the request cannot be read as HTTP/1.1; HTTPS is not spoken here"
+            "Malformed request",
+            "the request is not valid HTTP/1.1; this port does not serve HTTPS"
                 .to_owned(),
         ),
     };
@@ -254,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_keeps_the_status_and_the_date() {
+    fn a_protocol_error_keeps_the_head_of_the_original_response() {
         let given = b"HTTP/1.1 431 Request Header Fields Too Large\r\nconnection: close\r\ncontent-length: 0\r\ndate: Wed, 23 Dec 2026 07:00:00 GMT\r\n\r\n";
         let text = String::from_utf8(document(given, 65_536).to_vec()).unwrap();
         let (head, body) = text.split_once("\r\n\r\n").unwrap();

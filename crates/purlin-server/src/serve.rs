@@ -121,7 +121,7 @@ fn within_open_files(connections_max: usize) -> usize {
             connections_max,
             fits,
             files_max,
-            "this process may open too few files for http.connections_max: raise its limit (ulimit -n)"
+            "the open file limit is too low for http.connections_max: raise it (ulimit -n)"
         );
     }
     fits

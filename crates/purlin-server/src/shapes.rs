@@ -70,7 +70,7 @@ impl PartialSchema for Binary {
         ObjectBuilder::new()
             .schema_type(Type::String)
             .format(Some(format))
-            .description(Some("Any bytes, as they are"))
+            .description(Some("Raw bytes"))
             .into()
     }
 }

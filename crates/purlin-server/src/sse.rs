@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_says_when_it_is_finished() {
+    async fn a_finished_stream_sends_an_end_event() {
         let text = text_of(respond(Counting(0), CancellationToken::new())).await;
         assert!(text.contains("id: 3\nevent: tick\ndata: \"a\\nb\u{2028}\"\n\n"), "{text}");
         assert!(text.trim_end().ends_with("\"detail\":\"nothing more to send\"}"), "{text}");
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_stream_sends_a_comment() {
+    async fn an_idle_stream_sends_a_comment() {
         let mut body =
             respond(Counting(4), CancellationToken::new()).into_body().into_data_stream();
         assert_eq!(body.next().await.unwrap().unwrap(), ": purlin\n\n");

@@ -94,8 +94,8 @@ fn cursor_bytes(text: &str) -> Result<Vec<u8>, Problem> {
         Some(Err(_)) => Err(Problem::bad_input(
             "after",
             text,
-            "a key, or the `next` of the page before",
-            format!("after of {text:?} is no cursor"),
+            "a key, or the `next` value of the previous page",
+            format!("invalid cursor {text:?}: pass the \"next\" value of the previous page"),
         )),
     }
 }
@@ -151,7 +151,7 @@ pub(crate) fn set_report(set: &ReplicaSet) -> ReplicaSetReport {
         id: peer.node.to_string(),
         version: peer.version,
         incompatible: peer.incompatible.map(|theirs| {
-            format!("it speaks {theirs} of replica messages, this node {}", Versions::OURS)
+            format!("the peer supports {theirs} of the replica protocol, this node {}", Versions::OURS)
         }),
         keeps: peer.keeps.as_ref().map(prefixes),
         refused: peer.refused,
@@ -219,7 +219,7 @@ pub(crate) fn refused(error: &StateError) -> Problem {
         }
         StateError::Write(WriteError::OnlyGrows { key, kind }) => {
             let name = String::from_utf8_lossy(key.key()).into_owned();
-            let title = "Nothing is ever removed from it";
+            let title = "A grow-only value does not allow removals";
             conflict("only_grows", title).about("name", &name, &format!("a {kind} only grows"))
         }
         StateError::Write(WriteError::Text(TextError::OutOfRange { at, chars })) => {
@@ -231,7 +231,7 @@ pub(crate) fn refused(error: &StateError) -> Problem {
         StateError::Write(WriteError::Text(error)) => Problem::new(
             StatusCode::INSUFFICIENT_STORAGE,
             "text_full",
-            "The text was written in as many places as it may",
+            "The text has too many fragments",
             error.to_string(),
         ),
         StateError::Write(WriteError::Path { keys, .. }) => {
@@ -246,26 +246,26 @@ pub(crate) fn refused(error: &StateError) -> Problem {
             Problem::new(
                 StatusCode::UNPROCESSABLE_ENTITY,
                 "counter_overflow",
-                "The counter would leave its range",
+                "Counter overflow",
                 error.to_string(),
             )
             .about("by", &by.to_string(), bound)
         }
         StateError::Write(WriteError::Overwritten { is, .. }) => {
-            conflict("version_mismatch", "The value there has another version")
+            conflict("version_mismatch", "Version mismatch")
                 .found_version(is.map(|version| version.to_string()))
         }
         StateError::Write(WriteError::OutsideInterest { key, keeps }) => Problem::new(
             StatusCode::MISDIRECTED_REQUEST,
             "outside_interest",
-            "This node does not keep such keys",
+            "This node does not replicate the key",
             error.to_string(),
         )
         .about("name", &String::from_utf8_lossy(key.key()), &keeps.to_string()),
         StateError::Full { max, .. } => Problem::new(
             StatusCode::INSUFFICIENT_STORAGE,
             "state_full",
-            "The set has as many keys as it may",
+            "The key limit is reached",
             error.to_string(),
         )
         .about("keys", &error.to_string(), &format!("{max} keys")),
@@ -278,7 +278,7 @@ pub(crate) fn refused(error: &StateError) -> Problem {
         StateError::Write(_) | StateError::Clock(_) | _ => Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "clock_refused",
-            "This node's clock refuses to stamp the write",
+            "This node's clock cannot issue a timestamp",
             error.to_string(),
         ),
     };
@@ -290,10 +290,10 @@ pub(crate) fn absent(field: &str, name: &str) -> Problem {
     Problem::new(
         StatusCode::NOT_FOUND,
         "absent",
-        "There is nothing of that name",
-        format!("{field} {name:?} holds nothing on this node"),
+        "Not found",
+        format!("{field} {name:?} not found on this node"),
     )
-    .about(field, name, "something that was written")
+    .about(field, name, "an existing name")
 }
 
 /// Waits until earlier writes are on disk, if the set is durable.
@@ -308,9 +308,9 @@ fn not_persisted(error: &AppendError, again: &Advice) -> Problem {
     Problem::new(
         StatusCode::INTERNAL_SERVER_ERROR,
         "not_persisted",
-        "The change is made but not known to be on disk",
+        "The write is not confirmed on disk",
         format!(
-            "it holds in memory and goes to the other nodes, but this node's disk said: {error}"
+            "the write is applied in memory and being replicated, but the disk failed: {error}"
         ),
     )
     .ended(Outcome::Unknown, again)
@@ -326,7 +326,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_leads_back_to_its_key_text_or_not() {
+    fn a_cursor_round_trips_for_any_key() {
         for key in [&b"a/b"[..], b"\xff\0", b"base64:YQ=="] {
             assert_eq!(cursor_bytes(&cursor(key)).unwrap(), key);
         }
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_ends_by_number_or_by_bytes_and_holds_at_least_one_row() {
+    fn a_page_ends_at_the_first_limit_after_one_row() {
         let page = Page { after: None, limit: 3 };
         let rows = |sizes: &[usize]| -> Vec<(Bytes, usize)> {
             let row = |(at, &size): (usize, &usize)| (Bytes::from(at.to_string()), size);
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_that_failed_is_unknown_not_failed() {
+    fn a_failed_flush_has_an_unknown_outcome() {
         let problem = not_persisted(&AppendError::Write("disk full".to_owned()), &Advice::Retry);
         assert_eq!(problem.document().outcome, "unknown");
         assert!(problem.document().detail.contains("disk full"));

@@ -16,7 +16,7 @@ pub(crate) fn event_report(event: &ClusterEvent) -> EventReport {
         }
         Event::Suspected { by, .. } => (
             format!("{name} is suspect"),
-            by.as_ref().map(|by| format!("{by} gets no answer from it")),
+            by.as_ref().map(|by| format!("it did not respond to probes from {by}")),
             "suspect",
         ),
         Event::Refuted { was: State::Down, .. } => {
@@ -28,10 +28,10 @@ pub(crate) fn event_report(event: &ClusterEvent) -> EventReport {
         }
         Event::Left { .. } => (format!("{name} left"), None, "left"),
         Event::MetaChanged { .. } => {
-            (format!("{name} says something new of itself"), None, "plain")
+            (format!("{name} changed its metadata"), None, "plain")
         }
         Event::Draining { .. } => {
-            (format!("{name} drains"), Some("it takes no new work".to_owned()), "left")
+            (format!("{name} is draining"), Some("it takes no new work".to_owned()), "left")
         }
     };
     EventReport {
@@ -49,7 +49,7 @@ pub(crate) fn event_report(event: &ClusterEvent) -> EventReport {
 
 fn why_sentence(why: &str) -> &str {
     match why {
-        "silent" => "nobody got an answer from it",
+        "silent" => "it stopped responding to probes",
         "refused" => "its connections were reset and its address refuses new ones",
         "superseded" => "a newer incarnation of it has joined",
         other => other,

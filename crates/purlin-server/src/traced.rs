@@ -63,17 +63,17 @@ mod tests {
     }
 
     #[test]
-    fn a_message_carries_the_trace_and_its_state() {
+    fn a_message_carries_the_trace_context() {
         let traced = read(&[(PARENT, EXAMPLE), (STATE, "a=1"), (STATE, "b=2, c=3")]);
         let message = traced.on(Publication::new("x").key("k"));
         assert_eq!(message.headers().get(PARENT), Some(EXAMPLE));
         assert_eq!(message.headers().get(STATE), Some("a=1,b=2,c=3"));
         let full = traced.on(Publication::new("x").key(&"k".repeat(HEADERS_BYTES_MAX - 20)));
-        assert_eq!(full.headers().len(), 1, "what the publisher says goes first");
+        assert_eq!(full.headers().len(), 1, "the publisher's headers take priority");
     }
 
     #[test]
-    fn a_state_without_one_good_parent_counts_for_nothing() {
+    fn tracestate_is_ignored_without_one_valid_traceparent() {
         for headers in [
             &[(STATE, "a=1")][..],
             &[(PARENT, "00-nonsense"), (STATE, "a=1")],

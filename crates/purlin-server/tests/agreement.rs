@@ -14,7 +14,7 @@ const OUTSIDE: usize = 3;
 
 async fn put(world: &World, at: usize, key: &str, value: &str) -> u64 {
     let url = format!("{}/v1/kv/{key}", world.url(at));
-    eventually("it is written", async || {
+    eventually("the write succeeds", async || {
         let answer = world.http.put(&url).body(value.to_owned()).send().await.unwrap();
         let is_done = answer.status().is_success();
         let body: Value = answer.json().await.unwrap();
@@ -24,7 +24,7 @@ async fn put(world: &World, at: usize, key: &str, value: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_ends_only_for_who_says_that_it_may_be_lost_and_main_never() {
+async fn only_a_confirmed_request_ends_a_group_other_than_main() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::start_agreeing(1, 1, dir.path()).await;
     let voters = [world.node(0).id().name.clone()].into();
@@ -38,13 +38,13 @@ async fn a_group_ends_only_for_who_says_that_it_may_be_lost_and_main_never() {
     };
     assert_eq!(end("tenant/7", false).await, 409);
     assert_eq!(end("main", true).await, 409);
-    eventually("it has ended", async || (end("tenant/7", true).await == 200).then_some(())).await;
+    eventually("the group has ended", async || (end("tenant/7", true).await == 200).then_some(())).await;
     assert_eq!(raft.names(), ["main"]);
     world.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn voters_are_spread_over_zones_with_the_fewest_changes_and_a_dry_run_changes_nothing() {
+async fn voters_are_spread_over_zones_with_the_fewest_changes() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::start_agreeing(4, 3, dir.path()).await;
     world.all_alive().await;
@@ -61,7 +61,7 @@ async fn voters_are_spread_over_zones_with_the_fewest_changes_and_a_dry_run_chan
     };
     let spread = async |dry_run: bool| {
         let body = json!({"group": "main", "spread": 3, "dry_run": dry_run});
-        eventually("it is chosen", async || {
+        eventually("the voters are chosen", async || {
             let (status, answer) = ask(&body).await;
             (status == 200).then(|| answer["members"].clone())
         })
@@ -93,7 +93,7 @@ async fn voters_are_spread_over_zones_with_the_fewest_changes_and_a_dry_run_chan
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_a_vote_serves_lists_watches_and_elections_as_the_others_do() {
+async fn a_node_outside_the_group_serves_the_coordination_routes() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::start_agreeing(4, 3, dir.path()).await;
     let mut watch = world.open(OUTSIDE, "/v1/kv-watch?prefix=a/").await;
@@ -141,7 +141,7 @@ async fn a_node_without_a_vote_serves_lists_watches_and_elections_as_the_others_
         assert_eq!(one, locks["locks"][0]);
     }
     // Only the leader knows its followers' progress, but any node can collect it.
-    eventually("all voters are known, and that they keep up", async || {
+    eventually("all followers have caught up", async || {
         let report = world.get(&format!("{outside}/v1/raft/groups?everywhere=true")).await;
         let nodes = report["nodes"].as_array().unwrap();
         assert_eq!(nodes.len(), 4, "{report}");
@@ -229,7 +229,7 @@ impl Described {
             "string" => value.is_string(),
             "array" => value.is_array(),
             "object" => value.is_object(),
-            other => panic!("{at}: {other} is no type"),
+            other => panic!("{at}: {other} is not a type"),
         };
         let is_right = match &schema["type"] {
             Value::Null => true,
@@ -259,7 +259,7 @@ impl Described {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_made_from_the_description_gets_what_it_promises() {
+async fn responses_match_the_openapi_description() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::start_agreeing(1, 1, dir.path()).await;
     for (method, path, body) in [

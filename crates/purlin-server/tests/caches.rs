@@ -10,7 +10,7 @@ use serde_json::json;
 use world::World;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_node_caches_every_node_reads_removes_and_counts() {
+async fn a_cached_value_is_available_through_every_node() {
     let world = World::start(3).await;
     world.all_alive().await;
     let path = "/v1/caches/cart/user/42?ttl_ms=60000";
@@ -43,7 +43,7 @@ async fn what_one_node_caches_every_node_reads_removes_and_counts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn numbers_are_counted_values_taken_and_caches_cleared_from_any_node() {
+async fn cache_operations_work_through_any_node() {
     let world = World::start(3).await;
     world.all_alive().await;
     let visits = "/v1/caches/hits/page?op=increment";
@@ -91,7 +91,7 @@ async fn numbers_are_counted_values_taken_and_caches_cleared_from_any_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_cache_cannot_take_is_refused_with_its_bound() {
+async fn invalid_cache_requests_are_refused() {
     let world = World::start(1).await;
     let large = vec![7_u8; (1 << 20) + 1];
     let (status, problem) = world.ask(0, Method::PUT, "/v1/caches/c/k", large).await;
@@ -113,6 +113,6 @@ async fn what_a_cache_cannot_take_is_refused_with_its_bound() {
     let (status, _) = world.ask(0, Method::GET, "/v1/caches/nobody/k", "").await;
     assert_eq!(status, StatusCode::NOT_FOUND);
     let (_, all) = world.ask(0, Method::GET, "/v1/caches", "").await;
-    assert_eq!(all["caches"].as_array().unwrap().len(), 1, "looking opens nothing: {all}");
+    assert_eq!(all["caches"].as_array().unwrap().len(), 1, "a read must not open a cache: {all}");
     world.stop().await;
 }

@@ -3,7 +3,7 @@
 //! With `PURLIN_PICTURES=DIR`, tests save light, dark and narrow screenshots to that directory.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail like tests do")]
-#![expect(clippy::print_stdout, reason = "a skipped test says so")]
+#![expect(clippy::print_stdout, reason = "a skipped test prints the reason")]
 
 #[allow(dead_code, reason = "shared by several test programs, each of which uses a part of it")]
 mod world;
@@ -54,7 +54,7 @@ fn look_at(page: &Page, name: &str) {
     ] {
         page.show(width, height, dark);
         page.until(&format!("{name} fits into {width} px"), "document.readyState === 'complete'");
-        assert!(page.fits(), "{name} sticks out at {width} px");
+        assert!(page.fits(), "{name} overflows at {width} px");
         if let Some(folder) = &folder {
             std::fs::create_dir_all(folder).unwrap();
             page.picture(&folder.join(format!("{name}-{how}.png")));
@@ -69,7 +69,7 @@ fn track(world: &World, at: usize, topic: &str, key: &str, metadata: &[(&str, &s
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_agreement_page_shows_who_leads_what_is_held_and_which_way_a_cut_goes() {
+async fn the_consensus_page_shows_the_state_of_a_group() {
     let Some(browser) = browser() else { return };
     let dir = tempfile::tempdir().unwrap();
     let world = World::start_agreeing(4, 3, dir.path()).await;
@@ -82,7 +82,7 @@ async fn the_agreement_page_shows_who_leads_what_is_held_and_which_way_a_cut_goe
     let nasty = "<img src=x onerror=alert(1)> \u{202e}dessertod\u{0}";
     on.kv().put("a/markup", nasty).await.unwrap();
     on.kv().put("a/bytes", vec![0xff, 0xfe, 0x00]).await.unwrap();
-    let long = "words that go on ".repeat(40) + "to the end";
+    let long = "a very long text ".repeat(40) + "to the end";
     on.kv().put("a/long", long).await.unwrap();
     let options = |owner: &str| LockOptions {
         ttl: std::time::Duration::from_secs(600),
@@ -94,7 +94,7 @@ async fn the_agreement_page_shows_who_leads_what_is_held_and_which_way_a_cut_goe
     for owner in ["bob@db2", "cleo@db3"] {
         let (locks, options) = (on.locks(), options(owner));
         waiting.push(tokio::spawn(async move { locks.lock("nightly/backup", options).await }));
-        eventually("it waits behind the others", async || {
+        eventually("the request is queued", async || {
             let claimants = on.locks().held("nightly/backup").await.ok()??;
             (claimants.waiting == waiting.len() as u64).then_some(())
         })
@@ -103,64 +103,65 @@ async fn the_agreement_page_shows_who_leads_what_is_held_and_which_way_a_cut_goe
     let says = LockOptions { value: "http://10.0.0.7:80".into(), ..options("scheduler-7") };
     let led = on.elections().campaign("scheduler", says).await.unwrap();
 
-    let page = block_in_place(|| browser.open(&format!("{}/#agreement", world.url(3))));
+    // Open the page by its former name, which must keep working.
+let page = block_in_place(|| browser.open(&format!("{}/#agreement", world.url(3))));
     block_in_place(|| {
-        page.sees("#groups", "leads");
+        page.sees("#groups", "leader n");
         page.sees("#groups", "3 voters; coordination, version 1");
-        page.sees("#voters", "follows");
-        page.sees("#agreed", "<img src=x onerror=alert(1)> \\u202edessertod\\u0000");
-        page.sees("#agreed", "3 bytes, not text");
-        page.sees_no("#agreed", "to the end");
-        page.click("#agreed tbody tr:nth-child(2) .key-name");
-        page.sees("#agreed", "to the end");
-        page.click("#agreed tbody tr:nth-child(2) .key-name");
-        page.sees_no("#agreed", "to the end");
-        page.sees("#agreed", "shop/096");
-        page.sees_no("#agreed", "shop/149");
-        page.click("#agreed-more");
-        page.sees("#agreed", "shop/149");
+        page.sees("#voters", "follower");
+        page.sees("#kv", "<img src=x onerror=alert(1)> \\u202edessertod\\u0000");
+        page.sees("#kv", "3 bytes, not text");
+        page.sees_no("#kv", "to the end");
+        page.click("#kv tbody tr:nth-child(2) .key-name");
+        page.sees("#kv", "to the end");
+        page.click("#kv tbody tr:nth-child(2) .key-name");
+        page.sees_no("#kv", "to the end");
+        page.sees("#kv", "shop/096");
+        page.sees_no("#kv", "shop/149");
+        page.click("#kv-more");
+        page.sees("#kv", "shop/149");
         page.sees("#locks", "ada@db1");
-        page.sees("#locks", "2 wait: bob@db2, cleo@db3");
-        page.sees("#elections", "says http://10.0.0.7:80");
-        look_at(&page, "agreement");
-        page.types("#agreed-prefix", "a/");
-        page.sees_no("#agreed", "shop/");
-        page.types("#agreed-prefix", "nothing/");
-        page.sees("#agreed-empty", "No key begins with nothing/");
-        page.types("#agreed-prefix", " ");
+        page.sees("#locks", "2 waiting: bob@db2, cleo@db3");
+        page.sees("#elections", "value http://10.0.0.7:80");
+        look_at(&page, "consensus");
+        page.types("#kv-prefix", "a/");
+        page.sees_no("#kv", "shop/");
+        page.types("#kv-prefix", "nothing/");
+        page.sees("#kv-empty", "No key begins with nothing/");
+        page.types("#kv-prefix", " ");
     });
 
     // A voter that can send but not receive must not depose the leader. The page explains the
     // one-way partition.
     let raft = |at: usize| world.node(at).raft().unwrap();
     let leads = |at: &usize| raft(*at).statuses()[0].role == Role::Leader;
-    let leader = eventually("one leads", async || (0..3).find(leads)).await;
-    let deaf = (leader + 1) % 3;
-    let name = world.node(deaf).id().name.clone();
-    for at in (0..3).filter(|at| *at != deaf) {
+    let leader = eventually("a leader is elected", async || (0..3).find(leads)).await;
+    let partitioned = (leader + 1) % 3;
+    let name = world.node(partitioned).id().name.clone();
+    for at in (0..3).filter(|at| *at != partitioned) {
         let rule = FaultRule::one_way_cut(name.clone(), Direction::Outgoing);
         world.node(at).transport().faults().add(rule).unwrap();
     }
     block_in_place(|| {
-        let what = format!("{name} and n{}, which leads, do not hear each other", leader + 1);
-        page.sees("#groups-why", &what);
-        page.sees("#voters", "cut off");
-        look_at(&page, "agreement-deaf");
+        let what = format!("{name} and the leader n{} cannot reach each other", leader + 1);
+        page.sees("#groups-problems", &what);
+        page.sees("#voters", "partitioned");
+        look_at(&page, "consensus-partitioned");
     });
     for at in 0..3 {
         world.node(at).transport().faults().clear();
     }
-    block_in_place(|| page.sees_no("#groups-why", "do not hear"));
+    block_in_place(|| page.sees_no("#groups-problems", "cannot reach"));
     // The page also explains frequent leader changes while all voters are alive.
     for round in 0..4 {
         let to = world.node(round % 3).id().name.clone();
-        eventually("it leads", async || {
+        eventually("leadership is transferred", async || {
             raft(0).transfer("main", &to, std::time::Duration::from_secs(5)).await.ok()
         })
         .await;
     }
     block_in_place(|| {
-        page.sees("#groups-why", "times in a minute, and no voter is down");
+        page.sees("#groups-problems", "times in a minute, and no voter is down");
         assert_eq!(page.complaints(), Vec::<String>::new());
     });
     led.resign(std::time::Duration::from_secs(5)).await;
@@ -171,7 +172,7 @@ async fn the_agreement_page_shows_who_leads_what_is_held_and_which_way_a_cut_goe
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_presence_wall_shows_who_is_where_and_how_they_come_and_go() {
+async fn the_presence_page_follows_changes() {
     let Some((browser, world)) = scene(3).await else { return };
     let names = ["bob", "cleo", "dev", "eve", "fred", "grace", "heidi", "ivan", "judy", "kim"];
     let crowd: Vec<Tracked> = names
@@ -197,56 +198,56 @@ async fn the_presence_wall_shows_who_is_where_and_how_they_come_and_go() {
     let page = block_in_place(|| browser.open(&format!("{}/#presence", world.url(0))));
     block_in_place(|| {
         // The largest topic is selected by default.
-        page.sees("#rooms", "room/7");
-        page.sees("#rooms", "n1 5 · n2 4 · n3 3");
-        page.sees("#h-wall", "room/7");
-        page.sees("#wall-note", "11 keys, 12 presences, live");
-        page.sees("#wall", "device=desk");
-        page.sees("#comings-empty", "Nobody has come or gone since.");
+        page.sees("#presence-topics", "room/7");
+        page.sees("#presence-topics", "n1 5 · n2 4 · n3 3");
+        page.sees("#h-presences", "room/7");
+        page.sees("#presences-note", "11 keys, 12 presences, live");
+        page.sees("#presences", "device=desk");
+        page.sees("#presence-events-empty", "No joins or leaves yet.");
     });
     // An update, a join and a leave.
     ada.update(Metadata::from_iter([("device", "phone"), ("status", "away")])).unwrap();
-    block_in_place(|| page.sees("#comings", "status online → away"));
+    block_in_place(|| page.sees("#presence-events", "status online → away"));
     let lou = track(&world, 1, "room/7", "lou", &[("device", "watch")]);
     block_in_place(|| {
-        page.sees("#comings", "lou came");
-        page.sees("#wall", "device=watch");
-        page.sees("#rooms", "n1 5 · n2 5 · n3 3");
+        page.sees("#presence-events", "lou joined");
+        page.sees("#presences", "device=watch");
+        page.sees("#presence-topics", "n1 5 · n2 5 · n3 3");
         look_at(&page, "presence");
-        page.types("#wall-search", "watch");
-        page.sees_no("#wall", "grace");
-        page.sees("#wall", "lou");
-        page.types("#wall-search", "nobody at all");
-        page.sees("#wall-empty", "Nobody fits the search.");
-        page.types("#wall-search", " ");
-        page.sees("#wall", "grace");
+        page.types("#presences-search", "watch");
+        page.sees_no("#presences", "grace");
+        page.sees("#presences", "lou");
+        page.types("#presences-search", "no such key");
+        page.sees("#presences-empty", "No presence matches the search.");
+        page.types("#presences-search", " ");
+        page.sees("#presences", "grace");
     });
     drop(lou);
-    block_in_place(|| page.sees("#comings", "said goodbye, on n2"));
+    block_in_place(|| page.sees("#presence-events", "untracked, on n2"));
     // A stopped node's presences disappear after their clients have had time to reconnect.
     world.stop_node(2).await;
     block_in_place(|| {
-        page.sees_no("#wall-nodes", "n3");
-        page.sees_no("#rooms", "street");
-        page.sees("#comings", "on n3");
+        page.sees_no("#presences-nodes", "n3");
+        page.sees_no("#presence-topics", "street");
+        page.sees("#presence-events", "on n3");
     });
     // Select another topic, first from the list and then by URL.
     block_in_place(|| {
-        page.click("#rooms li:nth-child(2) button");
-        page.sees("#h-wall", "docs/plan");
-        page.sees("#wall", "cursor=12:3");
+        page.click("#presence-topics li:nth-child(2) button");
+        page.sees("#h-presences", "docs/plan");
+        page.sees("#presences", "cursor=12:3");
         page.go(&format!("{}/#presence/room%2F7", world.url(1)));
-        page.sees("#h-wall", "room/7");
-        page.sees("#wall", "heidi");
+        page.sees("#h-presences", "room/7");
+        page.sees("#presences", "heidi");
         assert_eq!(page.complaints(), Vec::<String>::new());
     });
     drop(crowd);
-    block_in_place(|| page.sees_no("#wall", "heidi"));
+    block_in_place(|| page.sees_no("#presences", "heidi"));
     world.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn processes_of_all_nodes_are_searched_and_their_names_followed() {
+async fn the_processes_page_covers_all_nodes() {
     let Some((browser, world)) = scene(2).await else { return };
     let spawn = async |at: usize| {
         let processes = world.node(at).processes();
@@ -274,21 +275,21 @@ async fn processes_of_all_nodes_are_searched_and_their_names_followed() {
         page.types("#processes-search", &there.pid().to_string());
         page.sees("#processes-note", "1, live");
         page.types("#processes-search", "nothing of the kind");
-        page.sees("#processes-empty", "No process fits the search.");
+        page.sees("#processes-empty", "No process matches the search.");
     });
     there.kill();
     block_in_place(|| {
-        page.sees("#changes", "cart/bob is gone from n2#");
+        page.sees("#changes", "cart/bob was removed from n2#");
         page.sees_no("#names", "cart/bob");
         page.types("#names-prefix", "cart/z");
-        page.sees("#names-empty", "No name fits.");
+        page.sees("#names-empty", "No name matches.");
         assert_eq!(page.complaints(), Vec::<String>::new());
     });
     world.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn children_are_seen_where_they_run_and_a_plan_is_shown_before_it_is_made() {
+async fn the_supervisors_page_manages_children() {
     let Some((browser, world)) = scene(2).await else { return };
     for at in 0..2 {
         world.node(at).supervisor("carts").unwrap().register_kind(Carts).unwrap();
@@ -337,14 +338,14 @@ async fn children_are_seen_where_they_run_and_a_plan_is_shown_before_it_is_made(
     carts.stop_child("bob").await.unwrap();
     block_in_place(|| {
         page.sees("#child-events", "bob was stopped");
-        page.sees("#children-empty", "No child fits.");
+        page.sees("#children-empty", "No child matches.");
         assert_eq!(page.complaints(), Vec::<String>::new());
     });
     world.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tabs_do_not_keep_each_other_waiting_and_a_hidden_one_has_no_stream() {
+async fn a_tab_uses_one_connection_only_while_visible() {
     let Some(browser) = browser() else { return };
     // Each presence page uses three streams, and a browser opens at most six connections per host.
     let world = World::start_with(1, |config| config.streams_max = 12).await;
@@ -354,8 +355,8 @@ async fn tabs_do_not_keep_each_other_waiting_and_a_hidden_one_has_no_stream() {
         .map(|_| {
             block_in_place(|| {
                 let page = browser.open(&url);
-                page.sees("#wall-note", "1 key, 1 presence, live");
-                page.sees("#pulse-text", "live");
+                page.sees("#presences-note", "1 key, 1 presence, live");
+                page.sees("#connection-text", "live");
                 page
             })
         })
@@ -368,7 +369,7 @@ async fn tabs_do_not_keep_each_other_waiting_and_a_hidden_one_has_no_stream() {
     };
     block_in_place(|| pages.iter().for_each(|page| hide(page, true)));
     // The hidden pages have closed all their streams if `streams_max` new ones can be opened.
-    eventually("the hidden pages are gone", async || {
+    eventually("the hidden pages have closed their streams", async || {
         let mut streams = Vec::new();
         for _ in 0..12 {
             streams.push(world.try_open(0, "/v1/events", None).await.ok()?);
@@ -379,8 +380,8 @@ async fn tabs_do_not_keep_each_other_waiting_and_a_hidden_one_has_no_stream() {
     let _bob = track(&world, 0, "room/7", "bob", &[]);
     block_in_place(|| {
         hide(&pages[0], false);
-        pages[0].sees("#wall", "bob");
-        pages[0].sees("#pulse-text", "live");
+        pages[0].sees("#presences", "bob");
+        pages[0].sees("#connection-text", "live");
         assert_eq!(pages[0].complaints(), Vec::<String>::new());
     });
     world.stop().await;

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use world::{SseReader, TOKEN, World, eventually};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_node_shows_every_member_with_all_that_is_known_of_it() {
+async fn every_node_reports_the_details_of_every_member() {
     let world = World::start(2).await;
     for url in world.urls() {
         let members = eventually("both members are alive and measured", async || {
@@ -41,7 +41,7 @@ async fn every_node_shows_every_member_with_all_that_is_known_of_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_tells_about_itself_its_links_and_a_ping() {
+async fn a_node_reports_its_connectivity() {
     let world = World::start(2).await;
     let url = world.url(0);
     world.all_alive().await;
@@ -73,7 +73,7 @@ async fn a_node_tells_about_itself_its_links_and_a_ping() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn listings_and_health_and_metrics_answer() {
+async fn the_monitoring_routes_respond() {
     let world = World::start(1).await;
     let url = world.url(0);
     assert_eq!(world.get(&format!("{url}/v1/health/live")).await, json!({"status": "live"}));
@@ -102,7 +102,7 @@ async fn listings_and_health_and_metrics_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn configuration_is_shown_and_secrets_are_not() {
+async fn configuration_is_shown_without_secrets() {
     let world = World::start(1).await;
     let config = world.get(&format!("{}/v1/config", world.url(0))).await;
     let keys = config["keys"].as_array().unwrap();
@@ -189,7 +189,7 @@ async fn every_refusal_is_a_problem_document() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_may_do_what_holds_over_real_sockets() {
+async fn access_rules_apply_over_real_sockets() {
     let world = World::start(1).await;
     let url = world.url(0);
     let port = url.rsplit(':').next().unwrap();
@@ -247,7 +247,7 @@ async fn a_port_in_use_is_named_with_the_setting_to_change() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_payload_crosses_to_a_subscriber_on_another_node_unharmed() {
+async fn any_payload_reaches_a_remote_subscriber_unchanged() {
     let world = World::start(2).await;
     world.all_alive().await;
     let (mut stream, ready) = world.subscribe(1, "/v1/topics/any/**/stream").await;
@@ -275,7 +275,7 @@ async fn any_payload_crosses_to_a_subscriber_on_another_node_unharmed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hundred_thousand_lines_arrive_on_the_other_node_complete_and_in_order() {
+async fn streamed_lines_all_reach_another_node_in_order() {
     const LINES: usize = 100_000;
     let world = World::start(2).await;
     world.all_alive().await;
@@ -286,7 +286,7 @@ async fn a_hundred_thousand_lines_arrive_on_the_other_node_complete_and_in_order
     let reading = tokio::spawn(async move {
         let mut lines = Vec::with_capacity(LINES);
         while lines.len() < LINES {
-            let event = stream.next().await.expect("the stream goes on until all lines are here");
+            let event = stream.next().await.expect("the stream stays open");
             assert_eq!(event.name, "message", "nothing may be missing: {}", event.data);
             lines.push(String::from_utf8(event.payload()).unwrap());
         }
@@ -315,7 +315,7 @@ async fn a_hundred_thousand_lines_arrive_on_the_other_node_complete_and_in_order
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_reader_is_told_how_much_it_missed() {
+async fn a_slow_reader_gets_the_number_of_missed_messages() {
     let world = World::start(1).await;
     let mut stream = world.open(0, "/v1/topics/flood/stream?policy=drop-oldest&buffer=4").await;
     assert_eq!(stream.next().await.unwrap().data["buffer"], 4);
@@ -338,7 +338,7 @@ async fn a_slow_reader_is_told_how_much_it_missed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_resume_after_the_last_id_and_end_with_a_reason() {
+async fn membership_events_resume_after_the_last_id() {
     let world = World::start(2).await;
     world.all_alive().await;
     let mut first = world.open(0, "/v1/events").await;
@@ -352,7 +352,7 @@ async fn events_resume_after_the_last_id_and_end_with_a_reason() {
     let mut whole = world.open(0, "/v1/events?follow=false").await;
     let mut after = Vec::new();
     let end = loop {
-        let event = whole.next().await.expect("a stream ends by saying so");
+        let event = whole.next().await.expect("the stream sends an end event");
         if event.name == "end" {
             break event;
         }
@@ -377,7 +377,7 @@ async fn events_resume_after_the_last_id_and_end_with_a_reason() {
 
     world.shutdown_http(0).await;
     let end = loop {
-        let event = resumed.next().await.expect("a stopping node says so");
+        let event = resumed.next().await.expect("the stream sends an end event");
         if event.name == "end" {
             break event;
         }
@@ -387,7 +387,7 @@ async fn events_resume_after_the_last_id_and_end_with_a_reason() {
 
 async fn eventually_event(stream: &mut SseReader, kind: &str, node: &str) -> world::Event {
     loop {
-        let event = stream.next().await.expect("the stream goes on");
+        let event = stream.next().await.expect("the stream stays open");
         if event.name == kind && event.data["node"] == node {
             return event;
         }
@@ -413,7 +413,7 @@ async fn the_console_gets_everything_from_one_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drain_over_http_takes_the_node_out_of_rotation_and_out_of_the_cluster() {
+async fn a_drain_over_http_removes_the_node_from_the_cluster() {
     let world = World::start(2).await;
     world.all_alive().await;
     let drain =
@@ -439,7 +439,7 @@ async fn a_drain_over_http_takes_the_node_out_of_rotation_and_out_of_the_cluster
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_that_pauses_slows_the_publisher_on_another_node_and_misses_nothing() {
+async fn a_paused_reader_pushes_back_on_a_remote_publisher() {
     const LINES: usize = 8192;
     let world = World::start(2).await;
     world.all_alive().await;
@@ -450,7 +450,7 @@ async fn a_reader_that_pauses_slows_the_publisher_on_another_node_and_misses_not
         world.http.post(format!("{}/v1/topics/slow?split=lines", world.url(0))).body(body);
     let publishing =
         tokio::spawn(async move { request.send().await.unwrap().json::<Value>().await.unwrap() });
-    let stuck_at = eventually("the publisher stands still", async || {
+    let stuck_at = eventually("the publisher is blocked", async || {
         let sent = async || {
             let topics = world.get(&format!("{}/v1/topics", world.url(0))).await;
             topics["topics"][0]["messages"].as_u64().unwrap_or(0)
@@ -491,7 +491,7 @@ async fn raw(world: &World, bytes: &[u8]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_and_half_requests_end_their_connection_and_nothing_else() {
+async fn a_malformed_request_ends_only_its_own_connection() {
     let world = World::start(1).await;
     let long_head =
         format!("GET /v1/node HTTP/1.1\r\nhost: localhost\r\nx: {}\r\n\r\n", "h".repeat(1 << 20));
@@ -533,7 +533,7 @@ async fn garbage_and_half_requests_end_their_connection_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_sends_all_of_a_body_too_large_reads_why_it_was_refused() {
+async fn a_client_that_sends_a_whole_oversized_body_receives_the_error() {
     let world = World::start(1).await;
     let body = vec![b'x'; 24 << 20];
     for (path, length, status) in [
@@ -554,13 +554,13 @@ async fn a_client_that_sends_all_of_a_body_too_large_reads_why_it_was_refused() 
         );
         stream.write_all(head.as_bytes()).await.unwrap();
         // Imitate a client that sends the whole body before it reads.
-        stream.write_all(&body).await.expect("the node reads on");
+        stream.write_all(&body).await.expect("the node reads the whole body");
         stream
             .write_all(if length.contains("chunked") { b"\r\n0\r\n\r\n" } else { b"" })
             .await
             .unwrap();
         let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.expect("the connection ends in peace");
+        stream.read_to_string(&mut answer).await.expect("the connection is not reset");
         assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{path}: {answer}");
         assert!(answer.contains("\"outcome\":\"not_done\""), "{path}: {answer}");
     }
@@ -568,7 +568,7 @@ async fn a_client_that_sends_all_of_a_body_too_large_reads_why_it_was_refused() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn idle_clients_cannot_keep_a_node_from_saying_how_it_is() {
+async fn idle_clients_cannot_block_health_checks() {
     let world = World::start_with(1, |config| config.connections_max = 8).await;
     let addr = world.url(0).strip_prefix("http://").unwrap();
     let mut idle = Vec::new();
@@ -596,7 +596,7 @@ async fn idle_clients_cannot_keep_a_node_from_saying_how_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_called_dot_is_reached_and_nothing_else_is() {
+async fn an_escaped_dot_segment_addresses_only_its_own_object() {
     let world = World::start(1).await;
     world.all_alive().await;
     for (path, value) in [("cart/a", "apples"), ("%FF./cart", "dots"), ("%FF../%FF.", "more")] {
@@ -615,7 +615,7 @@ async fn what_is_called_dot_is_reached_and_nothing_else_is() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn several_streams_share_one_connection_and_a_refused_one_ends_none() {
+async fn several_streams_share_one_connection() {
     let world = World::start(2).await;
     world.all_alive().await;
     let open =
@@ -656,7 +656,7 @@ async fn several_streams_share_one_connection_and_a_refused_one_ends_none() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn streams_above_their_bound_are_refused_and_places_come_back() {
+async fn streams_are_refused_only_while_the_limit_is_reached() {
     let world = World::start_with(1, |config| config.streams_max = 2).await;
     let first = world.open(0, "/v1/events").await;
     let second = world.open(0, "/v1/topics/a/stream").await;
@@ -667,13 +667,13 @@ async fn streams_above_their_bound_are_refused_and_places_come_back() {
     );
     assert_eq!(problem["advice"], "retry_elsewhere");
     drop((first, second));
-    eventually("a place is free again", async || world.try_open(0, "/v1/events", None).await.ok())
+    eventually("a stream permit is free", async || world.try_open(0, "/v1/events", None).await.ok())
         .await;
     world.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn beyond_loopback_everything_but_health_and_the_page_needs_the_token() {
+async fn a_remote_client_needs_the_token_for_cluster_data() {
     // Connecting a UDP socket reveals this machine's address without sending anything.
     let probe = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
     let here = match probe.connect("192.0.2.1:9").and_then(|()| probe.local_addr()) {

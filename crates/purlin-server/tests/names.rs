@@ -25,7 +25,7 @@ async fn cart(world: &World, at: usize) -> ProcessRef<Cart> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_registered_on_one_node_is_listed_and_found_on_every_other() {
+async fn a_name_registered_on_one_node_is_visible_on_another() {
     let world = World::start(2).await;
     world.all_alive().await;
     let process = cart(&world, 0).await;
@@ -79,7 +79,7 @@ async fn a_name_registered_on_one_node_is_listed_and_found_on_every_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_of_names_and_groups_are_streamed_with_reasons_and_resumed_by_id() {
+async fn a_registry_watch_resumes_after_the_last_id() {
     let world = World::start(2).await;
     world.all_alive().await;
     let mut names = world.open(1, "/v1/registry-watch?prefix=cart%2F").await;
@@ -109,10 +109,10 @@ async fn changes_of_names_and_groups_are_streamed_with_reasons_and_resumed_by_id
     let members = world.get(&format!("{}/v1/groups/carts", world.url(1))).await;
     assert_eq!(members["members"][0]["pid"], process.pid().to_string());
     drop(names);
-    process.stop(ExitReason::failed("no room"));
+    process.stop(ExitReason::failed("cart full"));
     let left = groups.next().await.unwrap();
     assert_eq!((&left.data["why"], &left.data["now"]), (&json!("crashed"), &json!(null)));
-    assert_eq!(left.data["error"], "failed: no room");
+    assert_eq!(left.data["error"], "failed: cart full");
     // A client that resumes receives exactly the events that it missed.
     let path = "/v1/registry-watch?prefix=cart%2F";
     let mut names = world.open_after(1, path, change.id.as_deref()).await;
@@ -129,7 +129,7 @@ async fn changes_of_names_and_groups_are_streamed_with_reasons_and_resumed_by_id
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_listing_cannot_use_is_refused_by_name() {
+async fn an_invalid_listing_parameter_is_named_in_the_error() {
     let world = World::start(1).await;
     for (path, field) in [
         ("/v1/registry?scope=", "scope"),
@@ -151,7 +151,7 @@ async fn what_a_listing_cannot_use_is_refused_by_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn presence_is_said_on_one_node_listed_on_another_and_streamed_with_reasons() {
+async fn a_presence_tracked_on_one_node_is_visible_on_another() {
     let world = World::start(2).await;
     world.all_alive().await;
     let put = async |at: usize, path: &str, body: &'static str| {
@@ -228,7 +228,7 @@ async fn presence_is_said_on_one_node_listed_on_another_and_streamed_with_reason
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn processes_of_every_node_are_searched_and_a_silent_one_is_named() {
+async fn a_process_search_covers_every_node() {
     let world = World::start(2).await;
     world.all_alive().await;
     let (first, second) = (cart(&world, 0).await, cart(&world, 1).await);
@@ -267,7 +267,7 @@ async fn processes_of_every_node_are_searched_and_a_silent_one_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_who_comes_late_may_begin_with_recent_changes() {
+async fn a_new_watch_can_start_with_recent_changes() {
     let world = World::start(1).await;
     let process = cart(&world, 0).await;
     let registry = world.node(0).registry().scope("late").unwrap();
@@ -291,7 +291,7 @@ async fn a_reader_who_comes_late_may_begin_with_recent_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn children_are_listed_planned_for_and_followed_on_every_node() {
+async fn any_node_reports_the_children_of_a_supervisor() {
     let world = World::start(2).await;
     world.all_alive().await;
     for at in 0..2 {
@@ -359,12 +359,12 @@ async fn children_are_listed_planned_for_and_followed_on_every_node() {
     }
     let all = world.get(&url).await;
     let mut names = all["supervisors"].as_array().unwrap().iter().map(|it| &it["name"]);
-    assert!(names.all(|name| name != "nobody"), "to look makes none: {all}");
+    assert!(names.all(|name| name != "nobody"), "a read must not create a supervisor: {all}");
     world.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_child_is_released_moved_and_stopped_through_any_node_by_who_has_the_token() {
+async fn an_administrator_manages_a_child_through_any_node() {
     let world = World::start(2).await;
     world.all_alive().await;
     let carts = [0, 1].map(|at| world.node(at).supervisor("carts").unwrap());
@@ -376,7 +376,7 @@ async fn a_child_is_released_moved_and_stopped_through_any_node_by_who_has_the_t
     carts[0].start_child::<Carts>("cart/1", &(), options).await.unwrap();
     let url = format!("{}/v1/supervisors/carts/children", world.url(1));
     let until = async |state: &str| {
-        eventually(&format!("n2 knows it {state}"), async || {
+        eventually(&format!("n2 sees the child as {state}"), async || {
             let page = world.get(&format!("{url}?prefix=cart%2F1")).await;
             (page["children"][0]["state"] == state).then(|| page["children"][0].clone())
         })
@@ -421,7 +421,7 @@ async fn a_child_is_released_moved_and_stopped_through_any_node_by_who_has_the_t
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_keeps_a_copy_of_a_topic_by_one_stream_and_comes_back_to_it() {
+async fn presence_sync_keeps_a_copy_across_reconnects() {
     let world = World::start(2).await;
     world.all_alive().await;
     let presence = world.node(0).presence();
@@ -484,7 +484,7 @@ async fn a_client_keeps_a_copy_of_a_topic_by_one_stream_and_comes_back_to_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_wants_numbers_is_sent_numbers_and_no_rows() {
+async fn presence_counts_are_streamed_without_entries() {
     let world = World::start(2).await;
     world.all_alive().await;
     let track = |at: usize, topic: &str, key: &str| {

@@ -27,7 +27,7 @@ async fn ask(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_runs_stops_or_reads_a_program_without_the_token() {
+async fn managing_a_program_needs_the_token() {
     let world = World::start(1).await;
     let run = r#"{"command": ["true"]}"#;
     for token in [None, Some("wrong")] {
@@ -45,7 +45,7 @@ async fn nobody_runs_stops_or_reads_a_program_without_the_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_in_which_no_node_may_run_programs_says_how_to_allow_it() {
+async fn running_a_program_with_exec_disabled_names_the_setting() {
     let world = World::start(1).await;
     let (status, problem) =
         ask(&world, Method::PUT, "/v1/supervised/job", Some(TOKEN), r#"{"command": ["true"]}"#)
@@ -57,7 +57,7 @@ async fn a_cluster_in_which_no_node_may_run_programs_says_how_to_allow_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_requests_name_what_is_wrong_with_them() {
+async fn invalid_program_requests_are_not_done() {
     let world = World::start(1).await;
     let put = |path: &'static str, body: String| (Method::PUT, path, body, 422);
     let run = |rest: &str| format!(r#"{{"command": ["true"]{rest}}}"#);

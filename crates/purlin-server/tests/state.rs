@@ -112,7 +112,7 @@ async fn every_kind_written_on_one_node_is_read_on_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_kinds_bad_input_and_values_above_the_bound_are_refused_by_name() {
+async fn invalid_state_requests_are_refused_with_a_specific_code() {
     let world = World::start(1).await;
     put(&world, 0, "/v1/registers/r", "x").await;
     put(&world, 0, "/v1/maps/m/k", "x").await;
@@ -178,7 +178,7 @@ async fn wrong_kinds_bad_input_and_values_above_the_bound_are_refused_by_name() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ephemeral_values_end_by_themselves_and_conditions_hold_on_the_version_seen() {
+async fn an_ephemeral_value_obeys_the_options_of_its_write() {
     let world = World::start(2).await;
     world.all_alive().await;
     let mut watch = world.open(1, "/v1/ephemeral-watch?prefix=lease/").await;
@@ -220,7 +220,7 @@ async fn ephemeral_values_end_by_themselves_and_conditions_hold_on_the_version_s
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn listings_come_in_pages_whose_cursors_lead_through_all_of_it() {
+async fn cursors_page_through_a_whole_listing() {
     let world = World::start(1).await;
     for at in 0..25 {
         put(&world, 0, &format!("/v1/maps/m/{at:02}"), "v").await;
@@ -274,7 +274,7 @@ async fn changes_within_a_second(world: &World) {
         let changed = Instant::now();
         put(world, 0, "/v1/flags/shop/timed", body).await;
         for at in 0..3 {
-            eventually("the change counts", async || {
+            eventually("the change takes effect", async || {
                 let path = "/v1/flags/shop/timed/evaluate";
                 let (_, answer) = world.ask(at, Method::POST, path, "{}").await;
                 (answer["on"] == on).then_some(())
@@ -291,7 +291,7 @@ async fn changes_within_a_second(world: &World) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flag_change_counts_on_every_node_within_a_second_and_says_who_and_why() {
+async fn a_flag_change_takes_effect_on_every_node() {
     let world = World::start(3).await;
     world.all_alive().await;
     changes_within_a_second(&world).await;
@@ -309,7 +309,7 @@ async fn a_flag_change_counts_on_every_node_within_a_second_and_says_who_and_why
         world.ask(0, Method::PUT, "/v1/flags/shop/new-cart", body.to_string()).await;
     assert_eq!(status, StatusCode::OK, "{answer}");
     for at in 0..3 {
-        eventually("the rule counts", async || {
+        eventually("the rule takes effect", async || {
             let (_, answer) = world.ask(at, Method::POST, path, ada.clone()).await;
             (answer["on"] == true && answer["rule"] == 0).then_some(())
         })
@@ -373,7 +373,7 @@ async fn a_flag_change_counts_on_every_node_within_a_second_and_says_who_and_why
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_acknowledged_is_there_after_the_whole_cluster_was_restarted() {
+async fn acknowledged_writes_survive_a_restart_of_all_nodes() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::start_kept(3, dir.path()).await;
     world.all_alive().await;
@@ -408,7 +408,7 @@ async fn what_was_acknowledged_is_there_after_the_whole_cluster_was_restarted() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_kind_is_made_by_its_type_and_found_by_its_name_on_another_node() {
+async fn the_type_parameter_selects_the_kind_of_a_new_value() {
     let world = World::start(2).await;
     world.all_alive().await;
     let post = async |at: usize, path: &str, body: &'static str| {
@@ -540,7 +540,7 @@ async fn every_kind_is_made_by_its_type_and_found_by_its_name_on_another_node() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watcher_sees_every_kind_change_in_order_and_from_where() {
+async fn a_watch_delivers_changes_of_every_kind_in_order() {
     let world = World::start(2).await;
     world.all_alive().await;
     let mut watch = world.open(1, "/v1/state/crdt/watch?prefix=w/").await;
@@ -615,7 +615,7 @@ async fn a_watcher_sees_every_kind_change_in_order_and_from_where() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_changed_a_flag_is_told_to_administrators_only() {
+async fn the_audit_trail_of_a_flag_needs_the_token() {
     let world = World::start(1).await;
     put(&world, 0, "/v1/flags/f", "{\"otherwise\":\"on\",\"who\":\"ada\",\"why\":\"launch\"}")
         .await;

@@ -12,7 +12,7 @@ pub(crate) enum KvCommand {
     #[command(after_help = "\
 Examples:
   purlin kv get config/limits
-  purlin kv get config/limits --read stale       what the node asked has, also without a majority")]
+  purlin kv get config/limits --read stale       read the node's copy; needs no majority")]
     Get {
         /// The key
         key: String,
@@ -68,7 +68,7 @@ Examples:
   purlin kv cas state idle busy
   purlin kv cas counter 41 42
 
-Exit code 1 if another value is there. An absent key has none: `put --if-absent` makes it.")]
+Exit code 1 if the key has another value or is absent. To create a key, use `put --if-absent`.")]
     Cas {
         /// The key
         key: String,
@@ -90,7 +90,7 @@ Examples:
 
 Conditions: {\"key\": K, \"is\": \"=\", ...} with version, modified, value or exists, and
 {\"lock\": NAME, \"token\": N}, which holds as long as that grant does.
-Exit code 1 when a condition did not hold: then `else` was done.")]
+Exit code 1 when a condition did not hold; the `else` operations then ran.")]
     Txn {
         /// The transaction as JSON; if '-' or omitted, standard input is read
         txn: Option<String>,
@@ -106,10 +106,10 @@ Exit code 1 when a condition did not hold: then `else` was done.")]
     #[command(after_help = "\
 Examples:
   purlin kv watch config/
-  purlin kv watch --from 0                       everything that is still kept
+  purlin kv watch --from 0                       all retained changes
   purlin kv watch --count 1 --output json
 
-When the node goes away, it goes on elsewhere from the revision it had come to.")]
+If the node becomes unreachable, the watch resumes on another node from its last revision.")]
     Watch {
         /// Only keys with this prefix
         #[arg(default_value = "")]

@@ -21,7 +21,7 @@ Examples:
   purlin registry ls
   purlin registry ls cart/ --scope shop
   purlin registry ls --shared                    keys that several processes share
-  purlin registry ls --local --node n2           names that only n2 knows")]
+  purlin registry ls --local --node n2           names local to n2")]
     Ls {
         /// Only names with this prefix
         #[arg(default_value = "")]
@@ -97,7 +97,7 @@ pub(crate) enum PresenceCommand {
 Examples:
   purlin presence ls
   purlin presence ls --prefix room/
-  purlin presence ls room/7                      who is in it")]
+  purlin presence ls room/7                      its presences")]
     Ls {
         /// The topic whose presences to list
         topic: Option<String>,
@@ -111,7 +111,7 @@ Examples:
   purlin presence track room/7 ada
   purlin presence track room/7 ada --meta device=phone --meta mood=good --session phone
 
-Renews a lease while it runs. If it is killed, the presence ends when the lease is over.")]
+Renews a lease while it runs. If it is killed, the presence ends when the lease expires.")]
     Track {
         /// The topic
         topic: String,
@@ -154,6 +154,6 @@ Renews a lease while it runs. If it is killed, the presence ends when the lease 
 }
 
 pub(super) fn pair(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("it looks like name=value")?;
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
 }

@@ -43,22 +43,22 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "N")]
     pub(crate) cpus: Option<f64>,
     /// Only on nodes in this zone (node.zone)
-    #[arg(long, help_heading = "Where it runs")]
+    #[arg(long, help_heading = "Placement")]
     pub(crate) zone: Option<String>,
     /// Only on nodes in this region (node.region)
-    #[arg(long, help_heading = "Where it runs")]
+    #[arg(long, help_heading = "Placement")]
     pub(crate) region: Option<String>,
     /// Only on nodes with this role (node.roles); may be given several times
-    #[arg(long, help_heading = "Where it runs")]
+    #[arg(long, help_heading = "Placement")]
     pub(crate) role: Vec<String>,
     /// Only on nodes with this label (node.labels), as NAME=VALUE; may be given several times
-    #[arg(long, value_name = "NAME=VALUE", value_parser = pair, help_heading = "Where it runs")]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = pair, help_heading = "Placement")]
     pub(crate) label: Vec<(String, String)>,
     /// On the same node as the named program, if that program runs and its node is eligible
-    #[arg(long, value_name = "NAME", help_heading = "Where it runs")]
+    #[arg(long, value_name = "NAME", help_heading = "Placement")]
     pub(crate) with: Option<String>,
     /// Avoid nodes that run another program with the same --apart value, if possible
-    #[arg(long, value_name = "TEXT", help_heading = "Where it runs")]
+    #[arg(long, value_name = "TEXT", help_heading = "Placement")]
     pub(crate) apart: Option<String>,
 }
 

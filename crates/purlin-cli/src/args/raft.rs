@@ -13,8 +13,8 @@ Examples:
   purlin raft groups
   purlin raft groups --output json | jq -r '.groups[] | select(.role == \"leader_without_quorum\") | .name'
 
-It is what the answering node sees; --node asks another. LAG is how many entries the member lacks that
-is furthest behind: only the leader knows.")]
+Shows the contacted node's view; choose another with --node. LAG is the number of entries by which the
+slowest member is behind. Only the leader reports it.")]
     Groups,
     /// List or change the members of a group
     #[command(after_help = "\
@@ -22,8 +22,8 @@ Examples:
   purlin raft members main
   purlin raft members main --voters n1,n2,n4      n4 instead of n3; it catches up before it votes
   purlin raft members main --voters n1,n2,n3 --learners n4
-  purlin raft members main --spread 3 --dry-run   who would vote, so that one zone may be lost
-  purlin raft members main --spread 3             they do; who votes already stays if that allows it
+  purlin raft members main --spread 3 --dry-run   preview voters that survive the loss of a zone
+  purlin raft members main --spread 3             apply that, keeping current voters if possible
 
 Several changes are made at once. A node must run with raft.voters set to be a member. A node that is down
 or drained, or whose disk is full, is not chosen.")]
@@ -63,10 +63,10 @@ Examples:
   purlin --node http://survivor:7600 raft recover main
   purlin --node http://survivor:7600 raft recover main --yes-lose
 
-Without --yes-lose it changes nothing and says what survives and what may be lost. The node that is
-asked is the only member afterwards; add others with purlin raft members. Nobody who was given up may
-come back cut off from it. Who comes back and meets it stops; the same command there throws its old
-log away, so that it can be made a member again.")]
+Without --yes-lose, it only reports what would be kept and what may be lost. Afterwards the contacted
+node is the only member; add others with `purlin raft members`. Never restart former members where they
+cannot reach this node. A former member that reaches it stops the group: run the same command there
+to discard its old log, then add it again.")]
     Recover {
         /// Group name
         group: String,
@@ -79,7 +79,7 @@ log away, so that it can be made a member again.")]
 Examples:
   purlin --node http://n3:7600 raft leave tenant/7
 
-The others go on without it. The last one that votes cannot leave: it ends the group.")]
+The group continues with its other members. The last voter cannot leave: use `purlin raft end`.")]
     Leave {
         /// Group name
         group: String,
@@ -89,8 +89,8 @@ The others go on without it. The last one that votes cannot leave: it ends the g
 Examples:
   purlin raft end tenant/7 --yes-lose
 
-Without --yes-lose it changes nothing. Every member drops the group's log and snapshots; one that is away
-does when it comes back. The name cannot be used again while a member remembers it. The group main
+Without --yes-lose it changes nothing. Every member drops the group's log and snapshots; an
+unreachable member does so when it returns. The name cannot be reused while a member has a record of it. The group main
 cannot be ended.")]
     End {
         /// Group name
@@ -113,7 +113,7 @@ Examples:
   purlin raft log verify DATA_DIR/raft/log
   purlin raft log verify DATA_DIR/raft/log --output json | jq '.groups[] | select(.in_doubt)'
 
-The node must not run. Exit code 0: all of it checks. 1: something is damaged or missing.")]
+Stop the node first. Exit code 0: the log is intact. 1: records are damaged or missing.")]
     Verify {
         /// Directory of the log
         dir: PathBuf,
@@ -124,9 +124,9 @@ Examples:
   purlin raft log repair DATA_DIR/raft/log
   purlin raft log repair DATA_DIR/raft/log --yes-lose
 
-Without --yes-lose it only says what it would give up. The node must not run. A group that is in
-doubt goes back to what it had in front of the damage. It may have forgotten entries and votes that
-others count on, so it comes back as a new member: it votes when the others have brought it up to date.")]
+Stop the node first. Without --yes-lose, it only reports what would be lost.
+A group marked IN DOUBT is truncated to its entries before the damage. The node may have lost entries
+and votes, so it rejoins that group as a new member and votes only after it has caught up.")]
     Repair {
         /// Directory of the log
         dir: PathBuf,

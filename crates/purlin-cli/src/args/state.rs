@@ -21,7 +21,7 @@ Examples:
   purlin counter add stock/apples -- -3
   purlin counter add since-lunch 5 --type resettable_counter
 
-Not repeatable blindly: when the exit code is 3, read the counter before adding again.")]
+Adding is not idempotent: when the exit code is 3, read the counter before adding again.")]
     Add {
         /// The counter
         name: String,
@@ -60,9 +60,9 @@ pub(crate) enum SetCommand {
 Examples:
   purlin set add tags red 'deep blue'
   purlin set add banned mallory --type remove_wins_set
-  purlin set add options -- -x --verbose         what looks like an option stands behind --
+  purlin set add options -- -x --verbose         put elements that start with - after --
 
-When one side of a cut adds what another removes, the add wins; in a remove_wins_set the removal.
+An add wins over a concurrent removal, except in a remove_wins_set.
 Nothing is ever removed from a grow_set.")]
     Add {
         /// The set
@@ -117,7 +117,7 @@ Examples:
   purlin map put files logo.png - < logo.png
   purlin map put shop eu/de/vat 19 --type nested_map
 
-In a nested_map slashes divide the keys of maps in maps; `map delete shop eu` removes a whole map.")]
+In a nested_map a slash separates keys; `map delete shop eu` removes the submap eu.")]
     Put {
         /// The map
         name: String,
@@ -159,8 +159,8 @@ Examples:
   purlin register put motd 'back at noon'
   purlin register put owner ada --multi
 
-Of two writes at the same time the later by hybrid time holds; with --multi both stay until
-somebody who saw both writes again.")]
+Of two concurrent writes, the later hybrid timestamp wins. With --multi, both are kept until a node
+that has received both writes again.")]
     Put {
         /// The register
         name: String,
@@ -196,7 +196,7 @@ Examples:
   purlin switch on alarm
   purlin switch on line --type disable_wins
 
-When one side of a cut turns it on and another off, on wins; in one of type disable_wins off.")]
+Of two concurrent changes, on wins. With the type disable_wins, off wins.")]
     On {
         /// The switch
         name: String,
@@ -247,7 +247,7 @@ Examples:
   purlin text insert notes ', bread'
   purlin text insert notes 'Milk' --at 0 --delete 4
 
-Characters count from 0 in the text as the node asked has it.")]
+Positions count characters from 0 in the contacted node's copy.")]
     Insert {
         /// Name of the text
         name: String,
@@ -418,8 +418,8 @@ Examples:
   purlin ephemeral put leader n1 --if-absent --ttl 10s
   v=$(purlin ephemeral put leader n1) && purlin ephemeral put leader n2 --if-version $v
 
-Conditions are checked against what the node asked has seen; two sides of a partition may both
-succeed, and the later write holds.")]
+Conditions are checked against the contacted node's replica; two sides of a partition may both
+succeed, and the later write wins.")]
     Put {
         /// The key
         key: String,
@@ -506,8 +506,8 @@ Examples:
   purlin flag set shop/new-cart - --why 'staff first' < new-cart.json
   purlin flag set beta '{\"rules\": [{\"groups\": [\"staff\"], \"then\": \"on\"}], \"otherwise\": \"off\"}'
 
-Rules are read from the top and the first that matches decides; `otherwise` holds when none does.
-The kill switch stays as it is unless the definition says `killed`.")]
+Rules are read from the top and the first that matches decides; `otherwise` applies if none does.
+The kill switch stays as it is unless the definition sets `killed`.")]
     Set {
         /// The flag
         name: String,
@@ -538,7 +538,7 @@ Examples:
   purlin flag percent shop/new-cart 10 --why 'first tenth'
   purlin flag percent shop/new-cart 0.5
 
-Whoever had it at 10 % has it at 20 % too: growing a share takes it from nobody.")]
+Raising the percentage only adds actors: those included at 10 % are also included at 20 %.")]
     Percent {
         /// The flag
         name: String,
@@ -592,7 +592,7 @@ Prints `on` or `off` and the reason; an unknown flag is off. The exit code is 0 
     },
     /// Delete a flag, which turns it off for all actors; its audit history is kept
     #[command(
-        after_help = "Examples:\n  purlin flag delete shop/new-cart --why 'launched for good'"
+        after_help = "Examples:\n  purlin flag delete shop/new-cart --why 'fully launched'"
     )]
     Delete {
         /// The flag
@@ -618,7 +618,7 @@ fn basis_points(text: &str) -> Result<u16, String> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_percentage_has_two_decimals_and_ends_at_everybody() {
+    fn a_percentage_parses_to_basis_points() {
         for (text, points) in
             [("0", 0), ("10", 1000), ("0.5", 50), ("33.33", 3333), ("100", 10_000)]
         {

@@ -50,7 +50,7 @@ Examples:
   purlin supervisor release rooms chess/7
   purlin supervisor ls rooms --output json | jq -r '.children[] | select(.state == \"quarantined\") | .id'
 
-Its failures are forgotten. Exit code 1 if it is not in quarantine. Needs the token.")]
+Clears the child's failure history. Exit code 1 if it is not in quarantine. Needs the token.")]
     Release {
         /// The supervisor
         name: String,
@@ -62,8 +62,8 @@ Its failures are forgotten. Exit code 1 if it is not in quarantine. Needs the to
 Examples:
   purlin supervisor stop rooms chess/7
 
-It handles what waits for it and ends; no node starts it again. The exit code is 3 if its node did not confirm its
-end. Needs the token.")]
+The child handles its queued messages and exits. It is not restarted. Exit code 3 if its node did not
+confirm the exit. Needs the token.")]
     Stop {
         /// The supervisor
         name: String,
@@ -75,8 +75,8 @@ end. Needs the token.")]
 Examples:
   purlin supervisor move rooms chess/7 n2
 
-Its state goes with it, if its kind gives any; a program begins anew. Levelling the load may move it again:
-see purlin supervisor pause. Exit code 3 if it may still arrive. Needs the token.")]
+The child's state is handed off if its kind supports that; a program is restarted. Rebalancing may move
+it again: see `purlin supervisor pause`. Exit code 3 if the outcome is unknown. Needs the token.")]
     Move {
         /// The supervisor
         name: String,
@@ -102,20 +102,20 @@ see purlin supervisor pause. Exit code 3 if it may still arrive. Needs the token
     /// Simulate a partition and show which side would keep running under each split policy
     #[command(after_help = "\
 Examples:
-  purlin supervisor simulate-split --cut n3/*           the members there are now, n3 cut off
+  purlin supervisor simulate-split --cut n3/*           the current members, with n3 isolated
   purlin supervisor simulate-split --cut n1,n2/n3..n5 --members n1..n5
                                                         no cluster needed; the oldest first
   purlin supervisor simulate-split --crash n4,n5 --members n1..n5 --policy keep-majority
   purlin supervisor simulate-split --broken n1~n2 --members n1..n3
-                                                        two that only meet through the third
+                                                        n1 and n2 each reach only n3
 
-Nothing is cut: this only computes. A * stands for all members not named elsewhere. Policies:
-  none                    every side goes on
-  keep-majority           more than half of the voters; of two halves the one with the least name
+The cluster is not affected. A * stands for all members not named elsewhere. Policies, and the side that keeps running:
+  none                    every side
+  keep-majority           more than half of the voters; on a tie, the side with the lowest name
   static-quorum=SIZE      at least SIZE voters
-  keep-oldest             the side of the oldest, unless that one is alone
+  keep-oldest             the side of the oldest member, unless it is alone
   keep-oldest-even-alone  the side of the oldest
-  down-all                nobody
+  down-all                no side
   lease                   the side that gets a lease")]
     SimulateSplit(SimulateSplitArgs),
 }
@@ -123,13 +123,13 @@ Nothing is cut: this only computes. A * stands for all members not named elsewhe
 #[derive(Debug, Args)]
 pub(crate) struct SimulateSplitArgs {
     /// Sides of the partition: members separated by commas, sides by slashes
-    #[arg(long, value_name = "A,B/C", help_heading = "What breaks")]
+    #[arg(long, value_name = "A,B/C", help_heading = "Faults")]
     pub(crate) cut: Option<String>,
     /// Pairs that do not reach each other directly: A~B, separated by commas
-    #[arg(long, value_name = "A~B,...", help_heading = "What breaks")]
+    #[arg(long, value_name = "A~B,...", help_heading = "Faults")]
     pub(crate) broken: Option<String>,
     /// Members that crash, separated by commas
-    #[arg(long, value_name = "A,...", help_heading = "What breaks")]
+    #[arg(long, value_name = "A,...", help_heading = "Faults")]
     pub(crate) crash: Option<String>,
     /// Members of a hypothetical cluster, oldest first, such as n1..n5 [default: the contacted
     /// node's members]

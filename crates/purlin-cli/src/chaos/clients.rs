@@ -53,7 +53,7 @@ impl Clients {
     pub(crate) async fn run(self, mut is_over: watch::Receiver<bool>) -> Result<(), String> {
         let http = reqwest::Client::builder().no_proxy().connect_timeout(CONNECT_WITHIN);
         let http = http.tcp_nodelay(true).timeout(ANSWER_WITHIN).build();
-        let http = http.map_err(|error| format!("cannot make an HTTP client: {error}"))?;
+        let http = http.map_err(|error| format!("cannot create an HTTP client: {error}"))?;
         let mut rng = Rng::from_seed(self.seed);
         let all = Arc::new(self);
         let client = |number, rng| {
@@ -137,7 +137,7 @@ impl Client {
     }
 
     fn now(&self) -> u64 {
-        u64::try_from(self.all.recorder.now().as_nanos()).expect("584 years are enough")
+        u64::try_from(self.all.recorder.now().as_nanos()).expect("a run is shorter than 584 years")
     }
 
     fn begin(&self, op: Op, key: &str) -> Record {
@@ -263,7 +263,7 @@ impl Client {
         self.write_fenced(&lock, grant.token).await;
         sleep(if is_late { LOCK_TTL + LOCK_TTL / 2 } else { self.rng.jitter(PAUSE_MAX) }).await;
         let held_until = until.min(self.all.recorder.now());
-        record.held_until_ns = Some(u64::try_from(held_until.as_nanos()).expect("as now"));
+        record.held_until_ns = Some(u64::try_from(held_until.as_nanos()).expect("a run is shorter than 584 years"));
         self.write_fenced(&lock, grant.token).await;
         let release = format!("/v1/locks/{lock}?lease={}", segment(&grant.lease));
         // If the release fails, the lease expires on its own.
@@ -351,8 +351,8 @@ impl Client {
             // If connecting failed, the request was never sent.
             let outcome = if error.is_connect() { Outcome::NotDone } else { Outcome::Unknown };
             let what =
-                if error.is_timeout() { "no answer in time" } else { "the connection broke" };
-            (outcome, if error.is_connect() { "not reached" } else { what }.to_owned())
+                if error.is_timeout() { "timed out" } else { "the connection broke" };
+            (outcome, if error.is_connect() { "unreachable" } else { what }.to_owned())
         })?;
         if response.status().is_success() {
             return Ok(response);

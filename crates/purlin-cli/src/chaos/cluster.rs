@@ -152,7 +152,7 @@ impl Cluster {
         }
         for (disk, site) in self.disks.iter().zip(&self.sites) {
             disk.free().map_err(|error| {
-                Failure::NotDone(format!("cannot make room for {} again: {error}", site.name))
+                Failure::NotDone(format!("cannot free the disk of {}: {error}", site.name))
             })?;
         }
         for node in 1..=self.sites.len() {
@@ -173,7 +173,7 @@ impl Cluster {
             if let Some(status) = status {
                 *slot = None;
                 let words = site.last_words(LAST_LINES);
-                ended.push(format!("{} ended by itself, {status}:\n{words}", site.name));
+                ended.push(format!("{} exited unexpectedly, {status}:\n{words}", site.name));
             }
         }
         ended
@@ -255,7 +255,7 @@ impl Disk {
     /// Mounts a tmpfs at `folder`. Requires root.
     pub(crate) fn mount(folder: &Path, name: &str) -> Result<Self, String> {
         sweep();
-        let refused = |error: io::Error| format!("cannot make {}: {error}", folder.display());
+        let refused = |error: io::Error| format!("cannot create {}: {error}", folder.display());
         fs::create_dir_all(folder).map_err(refused)?;
         let label = format!("purlin-{}-{name}", std::process::id());
         let options = format!("size={DISK_BYTES},mode=0700");

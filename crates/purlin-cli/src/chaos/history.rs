@@ -215,7 +215,7 @@ pub(crate) fn check(path: &Path) -> Result<(Counts, Verdict), Failure> {
     for (number, line) in lines.enumerate() {
         let refused = |error: &dyn fmt::Display| {
             let (path, number) = (path.display(), number + 1);
-            Failure::NotDone(format!("{path}, line {number}, is no record of a history: {error}"))
+            Failure::NotDone(format!("{path}, line {number}: invalid history record: {error}"))
         };
         let line = text::decode(&line.map_err(unreadable)?).map_err(|error| refused(&error))?;
         if line.is_empty() {
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_what_is_checked() {
+    fn a_recorded_linearizable_history_passes() {
         let mut lost = record(Op::Write, Some("b"), 20, 30);
         lost.outcome = Outcome::Unknown;
         let all = [record(Op::Write, Some("a"), 0, 10), lost, record(Op::Read, Some("b"), 40, 50)];
@@ -311,13 +311,13 @@ mod tests {
     }
 
     #[test]
-    fn a_forged_loss_of_an_answered_write_is_violated() {
+    fn a_lost_acknowledged_write_is_a_violation() {
         let all = [record(Op::Write, Some("a"), 0, 10), record(Op::Read, None, 40, 50)];
         assert!(matches!(checked(&all).1, Verdict::Violated(why) if why.contains("\"k\"")));
     }
 
     #[test]
-    fn a_forged_second_holder_and_a_write_of_the_past_are_violated() {
+    fn broken_mutual_exclusion_is_a_violation() {
         let held = |client, token, from, until| {
             let (token, held_until_ns) = (Some(token), Some(until));
             Record { client, token, held_until_ns, ..record(Op::Lock, None, from - 1, from) }
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_history_without_records_proves_nothing() {
+    fn an_empty_history_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("history");
         for empty in ["", "\n\n", "\u{feff}"] {
@@ -349,11 +349,11 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_no_record_is_named() {
+    fn an_invalid_record_is_reported_with_its_line_number() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("history");
         std::fs::write(&path, "{\"client\": 1}\n").unwrap();
-        let Err(Failure::NotDone(text)) = check(&path) else { panic!("it was read") };
+        let Err(Failure::NotDone(text)) = check(&path) else { panic!("the invalid record was accepted") };
         assert!(text.contains("line 1"), "{text}");
     }
 }

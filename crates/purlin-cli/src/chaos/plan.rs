@@ -78,8 +78,8 @@ impl std::fmt::Display for Fault {
         match self {
             Self::Kill(nodes) => write!(f, "{} killed", names(nodes)),
             Self::Pause(node) => write!(f, "n{node} paused"),
-            Self::Cut { one, other } => write!(f, "{} cut off from {}", names(one), names(other)),
-            Self::OneWay { from, to } => write!(f, "{} not heard by {}", names(from), names(to)),
+            Self::Cut { one, other } => write!(f, "{} partitioned from {}", names(one), names(other)),
+            Self::OneWay { from, to } => write!(f, "packets from {} to {} dropped", names(from), names(to)),
             Self::Loss { percent } => write!(f, "{percent} % of all datagrams lost"),
             Self::Disk(node) => write!(f, "disk of n{node} full"),
         }
@@ -131,7 +131,7 @@ impl Plan {
             self.deck.clone_from(&self.kinds);
             self.rng.shuffle(&mut self.deck);
         }
-        match self.deck.pop().expect("there is a kind") {
+        match self.deck.pop().expect("the deck was just refilled") {
             Kind::Kill => {
                 // Sometimes kill all nodes at once, which loses all state held only in memory.
                 let many = if self.rng.chance(0.2) { self.nodes } else { 1 };
@@ -151,7 +151,7 @@ impl Plan {
             Kind::Loss => {
                 let (least, most) = LOST_PERCENT;
                 let more = self.rng.below((most - least) as usize + 1);
-                Fault::Loss { percent: least + u32::try_from(more).expect("a percentage") }
+                Fault::Loss { percent: least + u32::try_from(more).expect("a percentage fits in u32") }
             }
             Kind::Disk => Fault::Disk(1 + self.rng.below(self.nodes)),
         }
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_gives_the_same_faults_and_another_gives_others() {
+    fn the_seed_determines_the_faults() {
         assert_eq!(steps(7), steps(7));
         assert_ne!(steps(7), steps(8));
     }
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_has_two_sides_that_are_all_nodes() {
+    fn a_partition_divides_all_nodes_into_two_sides() {
         for fault in steps(5).into_iter().flat_map(|step| step.faults) {
             if let Fault::Cut { one, other } | Fault::OneWay { from: one, to: other } = fault {
                 let mut all = [one.clone(), other.clone()].concat();

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_of_the_other_stream_does_not_cut_an_unfinished_one() {
+    fn the_other_stream_does_not_split_an_unfinished_line() {
         let half = [line("stdout", "half", true)];
         let rest = [line("stderr", "oops", false), line("stdout", " a line", false)];
         let chunks: [&[_]; 2] = [&half, &rest];
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prompt_is_shown_to_people_before_its_line_ends_and_then_goes_on() {
+    fn a_terminal_shows_a_prompt_before_its_line_ends() {
         let mut lines = WholeLines::new(true, false);
         let mut out = Vec::new();
         lines.take(&line("stdout", "name? ", true), &mut out);
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_of_a_line_without_an_end_is_bounded_and_nothing_of_it_is_lost() {
+    fn an_endless_line_passes_through_a_bounded_buffer() {
         let piece = line("stdout", &"x".repeat(16 << 10), true);
         let (mut lines, mut out) = (WholeLines::new(false, false), Vec::new());
         for _ in 0..200 {

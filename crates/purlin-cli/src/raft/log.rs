@@ -24,7 +24,7 @@ pub(crate) fn log(command: &RaftLogCommand, output: &mut Output) -> Done {
 /// Locks the data directory that contains `dir`, so that no node writes to the log concurrently.
 fn locked(dir: &Path) -> Result<Option<Box<dyn DiskLock>>, Failure> {
     if !dir.is_dir() {
-        return Err(Failure::NotDone(format!("{} is no directory", dir.display())));
+        return Err(Failure::NotDone(format!("{} is not a directory", dir.display())));
     }
     let absolute = dir.canonicalize().map_err(Failure::not_done)?;
     let mut locks = absolute.ancestors().take(3).map(|above| above.join("lock"));
@@ -48,7 +48,7 @@ fn verify_log(dir: &Path, output: &mut Output) -> Done {
     }
     Err(Failure::NotDone(format!(
         "the log is damaged; restore {dir} from a copy, or see what `purlin raft log repair {dir}` \
-         would give up",
+         would discard",
         dir = dir.display()
     )))
 }
@@ -63,14 +63,15 @@ fn repair_log(dir: &Path, yes_lose: bool, output: &mut Output) -> Done {
     }
     if !yes_lose {
         return Err(Failure::NotDone(
-            "nothing was changed. With --yes-lose what is marked LOST goes, and the node comes back as a \
-             new member of each group in doubt: the others bring it up to date, if they are a majority"
+            "nothing was changed; pass --yes-lose to discard the entries marked LOST. The \
+             node then rejoins each group in doubt as a new member, and catches up if the \
+             other members form a majority"
                 .to_owned(),
         ));
     }
     // An interrupted repair can be retried: the damage stays detectable until the repair completes.
     repair(&RealDisk, dir).map_err(|error| Failure::Unknown(error.to_string()))?;
-    output.note("repaired: what was marked LOST is gone, and the node starts again");
+    output.note("repaired: the entries marked LOST were discarded, and the node can start");
     Ok(())
 }
 
@@ -95,7 +96,7 @@ fn show(found: &Verified, output: &mut Output) -> Done {
     ))?;
     if found.torn_bytes > 0 {
         output.line(&format!(
-            "{} of a write that a crash cut off; it was never acknowledged",
+            "{} of a write that a crash interrupted; it was never acknowledged",
             human_bytes(found.torn_bytes)
         ))?;
     }
@@ -126,13 +127,13 @@ fn show(found: &Verified, output: &mut Output) -> Done {
 fn told(damage: &Damage) -> String {
     let path = damage.path.display();
     let place = if damage.bytes.is_empty() {
-        format!("{path} or the end of the segment in front of it is missing")
+        format!("{path} or the end of the previous segment is missing")
     } else {
         format!("{path} between bytes {} and {}", damage.bytes.start, damage.bytes.end)
     };
     let groups = match &damage.groups {
-        None => "any group may have had something there".to_owned(),
-        Some(groups) if groups.is_empty() => "no group had anything there".to_owned(),
+        None => "any group may be affected".to_owned(),
+        Some(groups) if groups.is_empty() => "no group is affected".to_owned(),
         Some(groups) => {
             let groups: Vec<String> = groups.iter().map(ToString::to_string).collect();
             format!("of groups {}", groups.join(", "))

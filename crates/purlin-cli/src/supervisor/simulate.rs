@@ -119,7 +119,7 @@ fn configs(args: &SimulateSplitArgs, cluster: &Cluster) -> Result<Vec<SplitConfi
     };
     if count == 0 {
         let role = args.role.as_deref().unwrap_or_default();
-        return Err(Failure::Usage(format!("no member has the role {role:?}: nobody would count")));
+        return Err(Failure::Usage(format!("no member has the role {role:?}, so there are no voters")));
     }
     let majority = u32::try_from(count / 2 + 1).ok().and_then(NonZeroU32::new);
     let mut policies: Vec<Policy> = Vec::new();
@@ -147,7 +147,7 @@ fn cut(args: &SimulateSplitArgs, cluster: &Cluster) -> Result<Cut, Failure> {
         && cluster.down.is_empty()
     {
         return Err(Failure::Usage(
-            "nothing breaks: give --cut n1,n2/n3, --broken n1~n2 or --crash n1".to_owned(),
+            "no fault to simulate: give --cut n1,n2/n3, --broken n1~n2 or --crash n1".to_owned(),
         ));
     }
     let mut cut = Cut { crashed: cluster.down.clone(), ..Cut::default() };
@@ -160,10 +160,10 @@ fn cut(args: &SimulateSplitArgs, cluster: &Cluster) -> Result<Cut, Failure> {
     for pair in args.broken.iter().flat_map(|text| text.split(',')) {
         let (a, b) = pair
             .split_once('~')
-            .ok_or_else(|| Failure::Usage(format!("--broken {pair:?} is no pair such as n1~n2")))?;
+            .ok_or_else(|| Failure::Usage(format!("--broken {pair:?} is not a pair such as n1~n2")))?;
         let (a, b) = (name("--broken", a)?, name("--broken", b)?);
         if a == b {
-            return Err(Failure::Usage(format!("--broken {pair:?}: a member reaches itself")));
+            return Err(Failure::Usage(format!("--broken {pair:?}: the two members must differ")));
         }
         cut.broken.insert((a, b));
     }
@@ -177,7 +177,7 @@ fn is_member(node: &NodeName, cluster: &Cluster) -> Result<(), Failure> {
     if cluster.facts.contains_key(node) {
         return Ok(());
     }
-    Err(Failure::Usage(format!("{node} is no member; there are {}", known(cluster))))
+    Err(Failure::Usage(format!("{node} is not a member; the members are {}", known(cluster))))
 }
 
 fn sides(text: &str, cluster: &Cluster) -> Result<Vec<BTreeSet<NodeName>>, Failure> {
@@ -215,7 +215,7 @@ fn sides(text: &str, cluster: &Cluster) -> Result<Vec<BTreeSet<NodeName>>, Failu
         (Some(at), _) => sides[at].extend(nowhere),
         (None, Some(node)) => {
             return Err(Failure::Usage(format!(
-                "--cut {text:?} does not say where {node} is; * stands for all others"
+                "--cut {text:?} omits {node}; * stands for all others"
             )));
         }
         (None, None) => {}
@@ -253,11 +253,11 @@ fn range(flag: &str, part: &str, first: &str, last: &str) -> Result<Vec<NodeName
     let (stem, from) = first.split_at(first.len() - digits);
     let to = last.strip_prefix(stem).unwrap_or(last);
     let (Ok(from), Ok(to)) = (from.parse::<usize>(), to.parse::<usize>()) else {
-        return Err(Failure::Usage(format!("{flag}: {part:?} is no range such as n1..n5")));
+        return Err(Failure::Usage(format!("{flag}: {part:?} is not a range such as n1..n5")));
     };
     if from > to || to - from >= VOTERS_MAX {
         return Err(Failure::Usage(format!(
-            "{flag}: {part:?} does not go up, or by more than {VOTERS_MAX} members"
+            "{flag}: {part:?} must be an ascending range of at most {VOTERS_MAX} members"
         )));
     }
     (from..=to).map(|n| name(flag, &format!("{stem}{n}"))).collect()
@@ -310,8 +310,8 @@ fn text(outcomes: &[(Policy, Vec<Side>)], output: &mut Output) -> Done {
 fn outcome(sides: &[Side]) -> (Tone, String) {
     match sides.iter().filter(|side| side.keeps()).count() {
         0 => (Tone::Doubtful, "all stop".to_owned()),
-        1 => (Tone::Good, "one goes on".to_owned()),
-        more => (Tone::Bad, format!("{more} RUN APART")),
+        1 => (Tone::Good, "one side runs".to_owned()),
+        more => (Tone::Bad, format!("SPLIT BRAIN: {more} RUN")),
     }
 }
 
@@ -325,8 +325,8 @@ fn cell(side: &Side) -> String {
         }
     }
     let verb = |opinion: &Opinion, nodes: usize| match (opinion.keeps, nodes) {
-        (true, 1) => "goes on",
-        (true, _) => "go on",
+        (true, 1) => "runs",
+        (true, _) => "run",
         (false, 1) => "stops",
         (false, _) => "stop",
     };
@@ -381,17 +381,17 @@ mod tests {
     }
 
     #[test]
-    fn a_range_stands_for_its_members() {
+    fn a_range_expands_to_its_members() {
         let names = |text| {
             list("--members", text).unwrap().iter().map(NodeName::to_string).collect::<Vec<_>>()
         };
         assert_eq!(names("n1..n3,db"), ["n1", "n2", "n3", "db"]);
         assert_eq!(names("web-9..11"), ["web-9", "web-10", "web-11"]);
         for (text, what) in [
-            ("n1..x", "is no range"),
-            ("n..n3", "is no range"),
-            ("n5..n1", "does not go up"),
-            ("n1..n99999", "does not go up"),
+            ("n1..x", "is not a range"),
+            ("n..n3", "is not a range"),
+            ("n5..n1", "must be an ascending range"),
+            ("n1..n99999", "must be an ascending range"),
             ("n1,,n2", "is empty"),
             ("n1,a b", "has ' ' at byte 1"),
         ] {
@@ -414,11 +414,11 @@ mod tests {
         assert_eq!(on("n1/*").unwrap(), [1, 4]);
         assert_eq!(on("n1,*/n4").unwrap(), [4, 1]);
         for (text, what) in [
-            ("n1,n2/n3", "does not say where n4 is; * stands for all others"),
+            ("n1,n2/n3", "omits n4; * stands for all others"),
             ("n1..n5", "has one side"),
             ("n1/n1,*", "has n1 twice"),
             ("*/n1/*", "has * twice"),
-            ("n1/n9,*", "n9 is no member; there are n1, n2, n3, n4, n5"),
+            ("n1/n9,*", "n9 is not a member; the members are n1, n2, n3, n4, n5"),
             ("n1//*", "is empty"),
             ("", "is empty"),
         ] {
@@ -428,20 +428,20 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_what_would() {
+    fn invalid_arguments_are_refused_with_an_explanation() {
         let with = |change: fn(&mut SimulateSplitArgs)| {
             let mut args = args("n1/*");
             change(&mut args);
             refusal(cut(&args, &five()).and_then(|_| configs(&args, &five())))
         };
-        assert!(with(|args| args.cut = None).starts_with("nothing breaks: give --cut"));
+        assert!(with(|args| args.cut = None).starts_with("no fault to simulate: give --cut"));
         assert!(
-            with(|args| args.broken = Some("n1-n2".into())).contains("is no pair such as n1~n2")
+            with(|args| args.broken = Some("n1-n2".into())).contains("is not a pair such as n1~n2")
         );
         assert!(
-            with(|args| args.broken = Some("n1~n1".into())).contains("a member reaches itself")
+            with(|args| args.broken = Some("n1~n1".into())).contains("the two members must differ")
         );
-        assert!(with(|args| args.crash = Some("n7".into())).contains("n7 is no member"));
+        assert!(with(|args| args.crash = Some("n7".into())).contains("n7 is not a member"));
         assert!(
             with(|args| args.role = Some("db".into())).contains("no member has the role \"db\"")
         );
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn a_side_whose_nodes_differ_says_who_does_what() {
+    fn nodes_that_decide_differently_are_listed_separately() {
         let mut args = args("n1..n4/n5");
         args.broken = Some("n1~n2".to_owned());
         let (cluster, config) =

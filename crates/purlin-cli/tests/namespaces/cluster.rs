@@ -66,7 +66,7 @@ impl Cluster {
     /// If that takes longer than `within`. The message includes the membership history.
     pub(crate) fn wait_until_all_alive(&self, within: Duration) -> Duration {
         let members = self.size;
-        self.wait_until("everybody calls everybody alive", within, |latest| {
+        self.wait_until("every node reports all members as alive", within, |latest| {
             latest.iter().all(|sample| sample.all_alive(members))
         })
     }
@@ -97,7 +97,7 @@ impl Cluster {
             }
         }
         panic!(
-            "not within {within:?}: {what}\nwhat the nodes said:\n{}\n{}",
+            "not within {within:?}: {what}\nmember lists:\n{}\n{}",
             history.told(started),
             self.logs()
         );

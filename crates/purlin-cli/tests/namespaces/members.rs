@@ -64,13 +64,13 @@ impl History {
                         match sample.state_of(host) {
                             Some("alive" | "suspect") => {}
                             Some(state) => {
-                                found.push(format!("n{} called n{host} {state}", sample.host));
+                                found.push(format!("n{} reported n{host} as {state}", sample.host));
                             }
                             None => found.push(format!("n{} forgot n{host}", sample.host)),
                         }
                     }
                     if said.len() > members {
-                        found.push(format!("n{} knows strangers: {said:?}", sample.host));
+                        found.push(format!("n{} lists unknown members: {said:?}", sample.host));
                     }
                 }
             }
@@ -108,7 +108,7 @@ impl History {
             };
             if last.get(&sample.host) != Some(&now) {
                 let after = sample.at.saturating_duration_since(since).as_secs_f64();
-                writeln!(text, "  {after:6.2} s  n{}: {now}", sample.host).expect("a string grows");
+                writeln!(text, "  {after:6.2} s  n{}: {now}", sample.host).expect("writing to a String cannot fail");
                 last.insert(sample.host, now);
             }
         }
@@ -172,13 +172,13 @@ mod tests {
     }
 
     #[test]
-    fn a_suspicion_is_no_verdict() {
+    fn a_suspicion_does_not_count_as_down() {
         let history = History { samples: vec![sample(1, &["alive", "suspect", "alive"])] };
         assert_eq!(history.false_verdicts(3), Vec::<String>::new());
     }
 
     #[test]
-    fn a_forged_history_with_a_verdict_a_gap_or_a_silence_is_caught() {
+    fn a_down_missing_or_unresponsive_member_is_caught() {
         let mut silent = sample(3, &[]);
         silent.said = Err("connection refused".to_owned());
         let history = History {
@@ -190,12 +190,12 @@ mod tests {
         };
         assert_eq!(
             history.false_verdicts(3),
-            ["n1 called n2 down", "n2 forgot n3", "n3 did not answer: connection refused"]
+            ["n1 reported n2 as down", "n2 forgot n3", "n3 did not answer: connection refused"]
         );
     }
 
     #[test]
-    fn a_member_listed_twice_is_not_taken_for_one() {
+    fn a_member_listed_twice_is_an_error() {
         let body = r#"{"members":[{"name":"n1","state":"alive","incarnation":1},
                                   {"name":"n1","state":"down","incarnation":2}]}"#;
         assert!(parse(body).unwrap_err().contains("listed twice"));

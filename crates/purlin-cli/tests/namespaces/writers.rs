@@ -401,10 +401,10 @@ impl<'a> Story<'a> {
         let mut ops = BTreeSet::new();
         for value in read {
             let op = self.by.iter().position(|(_, wrote, _)| *wrote == Some(*value));
-            ops.insert(op.ok_or_else(|| format!("{key} shows {value}, which nobody wrote"))?);
+            ops.insert(op.ok_or_else(|| format!("{key} shows {value}, which no client wrote"))?);
         }
         updates::check(&self.did, &BTreeMap::from([((), ops)]), concurrent)
-            .map_err(|violation| format!("{key}: {violation}; read {read:?}, told {:?}", self.by))
+            .map_err(|violation| format!("{key}: {violation}; read {read:?}, history {:?}", self.by))
     }
 
     /// Records each writer's last write as lost if it was `Doomed` and is absent from `read`.
@@ -423,7 +423,7 @@ impl<'a> Story<'a> {
 }
 
 #[test]
-fn a_forged_loss_is_found_unless_the_disk_was_doomed() {
+fn a_lost_write_is_caught_unless_its_disk_was_wiped() {
     let put = |fate| Record {
         writer: 1,
         acts: vec![(Act::Put { key: "k".to_owned(), value: "1.0".to_owned() }, Told::Done, fate)],

@@ -35,7 +35,7 @@ fn waiting(cluster: &Cluster, name: &str) -> u64 {
 }
 
 #[test]
-fn keys_are_agreed_on_and_a_condition_that_does_not_hold_has_its_own_exit_code() {
+fn a_failed_kv_condition_exits_with_code_1() {
     let cluster = Cluster::start(3);
     until_led(&cluster);
     assert_eq!(cluster.done(1, &["kv", "put", "a/b", "one", "--if-absent"]), "1");
@@ -62,7 +62,7 @@ fn keys_are_agreed_on_and_a_condition_that_does_not_hold_has_its_own_exit_code()
     let keys: Vec<&str> = watched.lines().filter_map(|line| line.split(' ').nth(2)).collect();
     assert_eq!(keys, ["a/b", "a/b", "a/c", "a/b"]);
     cluster.done(1, &["kv", "put", "short", "v", "--ttl", "200ms"]);
-    wait_until("it ends by itself", PATIENCE, || {
+    wait_until("the key expires", PATIENCE, || {
         (cluster.ask(3, &["kv", "get", "short"]).0 == Some(1)).then_some(())
     });
     cluster.done(3, &["kv", "delete", "a/c"]);
@@ -70,7 +70,7 @@ fn keys_are_agreed_on_and_a_condition_that_does_not_hold_has_its_own_exit_code()
 }
 
 #[test]
-fn a_command_runs_under_a_lock_with_a_fence_and_its_exit_code_is_handed_on() {
+fn a_command_runs_while_its_lock_is_held() {
     let cluster = Cluster::start(3);
     until_led(&cluster);
     let (code, out, err) = cluster
@@ -89,7 +89,7 @@ fn a_command_runs_under_a_lock_with_a_fence_and_its_exit_code_is_handed_on() {
         2,
         &["lock", "job", "--ttl", "60s", "--", "sh", "-c", "echo $PURLIN_FENCE"],
     );
-    wait_until("it waits", PATIENCE, || (waiting(&cluster, "job") == 1).then_some(()));
+    wait_until("the second command is queued", PATIENCE, || (waiting(&cluster, "job") == 1).then_some(()));
     let (code, _, err) = cluster.ask(3, &["lock", "job", "--wait", "0s", "--", "true"]);
     assert!(code == Some(1) && err.contains("held"), "{err}");
     fs::write(&flag, "").unwrap();
@@ -100,7 +100,7 @@ fn a_command_runs_under_a_lock_with_a_fence_and_its_exit_code_is_handed_on() {
     assert!(second > first, "{second} after {first}");
     let (code, _, err) = cluster.ask(1, &["lock", "job", "--", "/no/such/program"]);
     assert!(code == Some(1) && err.contains("/no/such/program"), "{err}");
-    wait_until("it is free", PATIENCE, || {
+    wait_until("the lock is free", PATIENCE, || {
         let locks = get_json(cluster.http_port, "/v1/locks")?;
         locks["locks"].as_array().is_some_and(Vec::is_empty).then_some(())
     });
@@ -113,7 +113,7 @@ fn a_key_ends_with_the_lease_it_was_written_with() {
     let port = cluster.http_port;
     // Renewing and releasing a lease are idempotent, so they can be retried.
     let again = |method: &str, path: &str| {
-        wait_until("it is answered", PATIENCE, || ask_json(method, port, path))
+        wait_until("the node responds", PATIENCE, || ask_json(method, port, path))
     };
     let granted = again("POST", "/v1/kv-leases?ttl_ms=600000&owner=me");
     let lease = granted["lease"].as_str().unwrap();
@@ -130,7 +130,7 @@ fn a_key_ends_with_the_lease_it_was_written_with() {
     let script = format!("{purlin} put of-lock v --lease $PURLIN_LEASE && {purlin} get of-lock");
     let held = ["lock", "job", "--ttl", "60s", "--", "sh", "-c", &script];
     assert_eq!(cluster.done(1, &held), "1\nv");
-    wait_until("it is gone", PATIENCE, || {
+    wait_until("the key is removed", PATIENCE, || {
         (cluster.ask(3, &["kv", "get", "of-lock"]).0 == Some(1)).then_some(())
     });
 }
@@ -154,31 +154,31 @@ fn a_command_is_stopped_when_its_lock_can_no_longer_be_renewed() {
     cluster.signal(3, Signal::SIGKILL);
     // The command ignores SIGTERM, so it is killed.
     assert_eq!(holder.wait().unwrap().code(), Some(137));
-    wait_until("the command is gone", PATIENCE, || is_gone(pid).then_some(()));
+    wait_until("the command has exited", PATIENCE, || is_gone(pid).then_some(()));
 }
 
 #[test]
-fn a_command_does_not_outlive_its_lock_when_that_is_killed_or_stopped() {
+fn a_command_does_not_outlive_its_lock_process() {
     let cluster = Cluster::start(3);
     until_led(&cluster);
     // If the holder is killed, the command is killed at once, long before the lease expires.
     let (mut killed, pid) = hold_stubbornly(&cluster, "killed", "3600s");
     killed.kill().unwrap();
     killed.wait().unwrap();
-    wait_until("the command is gone", PATIENCE, || is_gone(pid).then_some(()));
+    wait_until("the command has exited", PATIENCE, || is_gone(pid).then_some(()));
     // If the holder is stopped, renewals stop and the command is killed by the time the lease
     // expires.
     let (mut stopped, pid) = hold_stubbornly(&cluster, "stopped", "5s");
     let number = Pid::from_raw(i32::try_from(stopped.id()).unwrap());
     kill(number, Signal::SIGSTOP).unwrap();
-    wait_until("the command is gone", PATIENCE, || is_gone(pid).then_some(()));
+    wait_until("the command has exited", PATIENCE, || is_gone(pid).then_some(()));
     cluster.done(2, &["lock", "stopped", "--ttl", "60s", "--", "true"]);
     stopped.kill().unwrap();
     stopped.wait().unwrap();
 }
 
 #[test]
-fn one_is_elected_everybody_sees_who_and_the_next_follows() {
+fn observers_see_each_leader_of_an_election() {
     let cluster = Cluster::start(3);
     until_led(&cluster);
     let flag = cluster.scene.path("resign");
@@ -210,7 +210,7 @@ fn one_is_elected_everybody_sees_who_and_the_next_follows() {
 /// Kills two of three nodes and recovers the group on the survivor. The two must not form a
 /// majority when they restart.
 #[test]
-fn a_survivor_goes_on_alone_when_told_to_and_the_lost_majority_cannot_come_back_as_one() {
+fn a_recovered_survivor_replaces_the_lost_majority() {
     let mut cluster = Cluster::start(3);
     until_led(&cluster);
     cluster.done(2, &["kv", "put", "kept", "yes"]);
@@ -243,7 +243,7 @@ fn a_survivor_goes_on_alone_when_told_to_and_the_lost_majority_cannot_come_back_
         cluster.start_by_hand(node);
     }
     for node in [2, 3] {
-        wait_until("it was told that it was given up", PATIENCE, || {
+        wait_until("the former member detects the recovery", PATIENCE, || {
             let report = get_json(cluster.http_port + node - 1, "/v1/raft/groups")?;
             let why = report["groups"][0]["stopped_reason"].as_str()?.to_owned();
             why.contains("purlin raft recover").then_some(())

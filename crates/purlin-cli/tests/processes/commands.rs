@@ -8,7 +8,7 @@ use std::{
 use crate::support::{Cluster, PATIENCE, told, wait_until};
 
 #[test]
-fn ping_measures_and_knows_who_is_not_there() {
+fn ping_succeeds_only_for_a_member() {
     let cluster = Cluster::start(2);
     let (code, out, err) = cluster.ask(1, &["ping", "n2"]);
     assert_eq!(code, Some(0), "{err}");
@@ -19,7 +19,7 @@ fn ping_measures_and_knows_who_is_not_there() {
 }
 
 #[test]
-fn drain_waits_until_the_node_has_left_and_its_process_has_ended() {
+fn drain_waits_until_the_node_has_exited() {
     let cluster = Cluster::start(3);
     let (code, out, err) = told(&cluster.scene.run(&["drain", "n3"]));
     // The ports must be free immediately, without a retry.
@@ -59,7 +59,7 @@ fn drain_without_a_name_needs_an_explicit_node() {
 }
 
 #[test]
-fn events_tell_what_happened_and_follow_what_happens() {
+fn events_prints_membership_changes() {
     let cluster = Cluster::start(2);
     let mut follow = cluster
         .at(1, &["events", "--follow"])
@@ -70,7 +70,7 @@ fn events_tell_what_happened_and_follow_what_happens() {
     let told_so_far = std::sync::Arc::default();
     crate::support::collect(follow.stdout.take().unwrap(), std::sync::Arc::clone(&told_so_far));
     cluster.signal(2, nix::sys::signal::Signal::SIGKILL);
-    wait_until("the death of n2 is told", PATIENCE, || {
+    wait_until("n2 is reported down", PATIENCE, || {
         told_so_far
             .lock()
             .unwrap()
@@ -86,7 +86,7 @@ fn events_tell_what_happened_and_follow_what_happens() {
 }
 
 #[test]
-fn members_shows_a_table_and_watch_shows_changes() {
+fn members_watch_prints_changes() {
     let cluster = Cluster::start(2);
     let (code, out, _) = told(&cluster.scene.run(&["members"]));
     assert_eq!(code, Some(0));
@@ -111,24 +111,24 @@ fn members_shows_a_table_and_watch_shows_changes() {
 }
 
 #[test]
-fn a_node_that_does_not_answer_is_passed_over() {
+fn an_unresponsive_node_is_skipped() {
     let cluster = Cluster::start(3);
     // A paused node still accepts connections, so only a response timeout detects it.
     cluster.signal(1, nix::sys::signal::Signal::SIGSTOP);
     let (code, out, err) = told(&cluster.scene.run(&["status"]));
     cluster.signal(1, nix::sys::signal::Signal::SIGCONT);
     assert_eq!(code, Some(0), "{err}");
-    assert!(out.contains("asked    n2"), "{out}");
+    assert!(out.contains("node     n2"), "{out}");
 }
 
 #[test]
-fn a_cut_is_simulated_for_the_members_there_are_and_for_imagined_ones() {
+fn simulate_split_accepts_real_or_hypothetical_members() {
     let cluster = Cluster::start(2);
     let cut = ["supervisor", "simulate-split", "--cut", "n2/*", "--policy", "keep-majority"];
     let (code, out, err) = cluster.ask(1, &cut);
     assert_eq!(code, Some(0), "{err}");
-    assert!(out.contains("one goes on"), "{out}");
-    assert!(out.contains("goes on: half of the voters; n1 decides"), "{out}");
+    assert!(out.contains("one side runs"), "{out}");
+    assert!(out.contains("runs: half of the voters; n1 decides"), "{out}");
     let cut = ["supervisor", "simulate-split", "--cut", "n1/n2/n3", "--members", "n1..n3"];
     let (code, out, err) = told(&cluster.scene.run(&[&cut[..], &["--output", "json"]].concat()));
     assert_eq!(code, Some(0), "{err}");
@@ -137,11 +137,11 @@ fn a_cut_is_simulated_for_the_members_there_are_and_for_imagined_ones() {
     assert_eq!((&apart["policy"], &apart["sides_that_go_on"]), (&"none".into(), &3.into()));
     let (code, _, err) = told(&cluster.scene.run(&[&cut[..], &["--crash", "n9"]].concat()));
     assert_eq!(code, Some(2), "{err}");
-    assert!(err.contains("n9 is no member; there are n1, n2, n3"), "{err}");
+    assert!(err.contains("n9 is not a member; the members are n1, n2, n3"), "{err}");
 }
 
 #[test]
-fn supervisors_are_listed_and_one_that_is_not_there_is_told_apart() {
+fn supervisor_ls_fails_only_for_an_unknown_supervisor() {
     let cluster = Cluster::start(2);
     let (code, out, err) = cluster.ask(1, &["supervisor", "ls"]);
     assert_eq!(code, Some(0), "{err}");

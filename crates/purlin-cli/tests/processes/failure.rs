@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 #[test]
-fn a_killed_node_is_down_for_the_others_and_comes_back_under_a_new_incarnation() {
+fn a_killed_node_rejoins_with_a_new_incarnation() {
     let mut cluster = Cluster::start(3);
     let mut lives = vec![cluster.latest(1, "n2").unwrap().incarnation];
     // Detection must take under two seconds. A busy machine may miss that deadline occasionally, so
@@ -18,7 +18,7 @@ fn a_killed_node_is_down_for_the_others_and_comes_back_under_a_new_incarnation()
     let mut noticed = Vec::new();
     while noticed.iter().all(|after| *after >= Duration::from_secs(2)) {
         assert!(noticed.len() < 5, "down after {noticed:?}, never within two seconds");
-        let before = *lives.last().expect("its first life is there from the start");
+        let before = *lives.last().expect("the first incarnation is listed");
         cluster.signal(2, Signal::SIGKILL);
         let killed = Instant::now();
         for node in [1, 3] {
@@ -30,7 +30,7 @@ fn a_killed_node_is_down_for_the_others_and_comes_back_under_a_new_incarnation()
         cluster.start_by_hand(2);
         let [one, other] = [1, 3].map(|node| {
             wait_until_or(
-                "the new life is alive",
+                "the new incarnation is alive",
                 PATIENCE,
                 || {
                     cluster
@@ -61,7 +61,7 @@ fn a_killed_node_is_down_for_the_others_and_comes_back_under_a_new_incarnation()
 }
 
 #[test]
-fn a_paused_node_is_suspected_then_down_then_back_and_nobody_else_flaps() {
+fn pausing_a_node_changes_only_its_own_membership_state() {
     let cluster = Cluster::start(3);
     let before = cluster.latest(1, "n2").unwrap();
     cluster.signal(2, Signal::SIGSTOP);
@@ -102,19 +102,19 @@ fn a_paused_node_is_suspected_then_down_then_back_and_nobody_else_flaps() {
         let other = if node == 1 { "n3" } else { "n1" };
         assert!(!told_of(other).contains(&"down".to_owned()), "n{node}: {out}");
     }
-    assert!(is_suspected_first, "nobody suspected n2 before it was down");
+    assert!(is_suspected_first, "no member suspected n2 before it was down");
 }
 
 /// Asserts that n1 and n3 report each other as alive or suspect.
 fn nobody_else_flaps(cluster: &Cluster) {
     for (node, other) in [(1, "n3"), (3, "n1")] {
         let Some(Member { state, .. }) = cluster.latest(node, other) else { continue };
-        assert!(matches!(state.as_str(), "alive" | "suspect"), "n{node} says {other} is {state}");
+        assert!(matches!(state.as_str(), "alive" | "suspect"), "n{node} reports {other} as {state}");
     }
 }
 
 #[test]
-fn chaos_that_fails_half_way_keeps_what_its_nodes_left_and_says_where() {
+fn a_failed_chaos_run_keeps_the_files_of_its_nodes() {
     let scene = Scene::new();
     let history = scene.path("none/history.jsonl");
     let args =
@@ -122,7 +122,7 @@ fn chaos_that_fails_half_way_keeps_what_its_nodes_left_and_says_where() {
     let output = scene.purlin(&args).env("TMPDIR", scene.path("")).output().unwrap();
     let (code, _, err) = told(&output);
     assert_eq!(code, Some(1), "{err}");
-    let folder = err.lines().find_map(|line| line.strip_prefix("what the nodes left is in "));
+    let folder = err.lines().find_map(|line| line.strip_prefix("the nodes' files are in "));
     let log = Path::new(folder.unwrap_or_else(|| panic!("no folder: {err}"))).join("n1/log");
     assert!(log.exists(), "{err}");
 }

@@ -40,7 +40,7 @@ impl Running {
     fn wait_until_in(&self, lines: &Mutex<Vec<String>>, text: &str) {
         let all = |lines: &Mutex<Vec<String>>| lines.lock().unwrap().join("\n");
         wait_until_or(
-            &format!("it says {text:?}"),
+            &format!("the command prints {text:?}"),
             PATIENCE,
             || all(lines).contains(text).then_some(()),
             || format!("{}\n{}", all(&self.said), all(&self.noted)),
@@ -62,7 +62,7 @@ impl Drop for Running {
 }
 
 #[test]
-fn presences_are_seen_by_all_and_those_of_a_killed_node_go_with_the_verdict() {
+fn presences_of_a_killed_node_are_removed_when_it_is_down() {
     let cluster = Cluster::start(3);
     let watch = Running::start(&cluster, 1, &["presence", "watch", "room/7"]);
     watch.wait_until_noted("watching presences");
@@ -91,7 +91,7 @@ fn presences_are_seen_by_all_and_those_of_a_killed_node_go_with_the_verdict() {
     drop(ada);
     cluster.signal(3, Signal::SIGKILL);
     watch.wait_until_said("node_down");
-    wait_until("nobody is present for n2 either", PATIENCE, || {
+    wait_until("n2 lists no presences", PATIENCE, || {
         let (code, out, err) = cluster.ask(2, &["presence", "ls", "--output", "json"]);
         assert_eq!((code, err.as_str()), (Some(0), ""));
         (out.contains("\"topics\":[]") || out.contains("\"topics\": []")).then_some(())
@@ -99,7 +99,7 @@ fn presences_are_seen_by_all_and_those_of_a_killed_node_go_with_the_verdict() {
 }
 
 #[test]
-fn names_and_groups_of_a_fresh_cluster_are_empty_and_an_absent_one_is_not_done() {
+fn a_new_cluster_has_no_names_or_groups() {
     let cluster = Cluster::start(1);
     for args in [&["registry", "ls"][..], &["registry", "ls", "--local"], &["groups", "ls"]] {
         let (code, _, err) = cluster.ask(1, args);
@@ -107,5 +107,5 @@ fn names_and_groups_of_a_fresh_cluster_are_empty_and_an_absent_one_is_not_done()
     }
     let (code, _, err) = cluster.ask(1, &["registry", "whereis", "cart/42"]);
     assert_eq!(code, Some(1));
-    assert!(err.contains("nobody has the name"), "{err}");
+    assert!(err.contains("is not registered"), "{err}");
 }

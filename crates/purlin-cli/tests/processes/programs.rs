@@ -53,7 +53,7 @@ impl Following {
 
     fn wait_until_said(&self, text: &str) {
         wait_until_or(
-            &format!("it says {text:?}"),
+            &format!("the command prints {text:?}"),
             PATIENCE,
             || self.said.lock().unwrap().iter().any(|line| line.contains(text)).then_some(()),
             || self.said.lock().unwrap().join("\n"),
@@ -69,7 +69,7 @@ impl Drop for Following {
 }
 
 #[test]
-fn a_program_runs_elsewhere_when_its_node_is_killed_and_no_copy_of_it_is_left() {
+fn a_program_fails_over_when_its_node_is_killed() {
     let mut cluster = Cluster::start(3);
     let script = "echo here $PURLIN_NODE_NAME fence $PURLIN_FENCE again $PURLIN_RESTARTS; \
                   setsid sleep 1000 & echo pids $$ $!; wait";
@@ -81,7 +81,7 @@ fn a_program_runs_elsewhere_when_its_node_is_killed_and_no_copy_of_it_is_left() 
     let (dead, fence) = (number(&first["node"]), first["fence"].as_u64().unwrap());
     let here = format!("here n{dead} fence {fence} again 0");
     let (reader, other) = if dead == 1 { (2, 3) } else { (1, 5 - dead) };
-    let pids: Vec<i32> = wait_until("it has said who it is", PATIENCE, || {
+    let pids: Vec<i32> = wait_until("the program has printed its pids", PATIENCE, || {
         let (_, out, _) = logs(&cluster, reader, &["nightly"]);
         let pids = out.lines().find_map(|line| line.strip_prefix("pids "))?;
         assert!(out.contains(&here), "{out}");
@@ -91,16 +91,16 @@ fn a_program_runs_elsewhere_when_its_node_is_killed_and_no_copy_of_it_is_left() 
     // Running the same program again succeeds. A different program with the same name is refused.
     let (code, out, err) = cluster.ask(reader, &run);
     assert_eq!(code, Some(0), "{err}");
-    assert!(out.contains("is there already"), "{out}");
+    assert!(out.contains("already exists"), "{out}");
     let (code, _, err) = cluster.ask(1, &["run", "nightly", "--", "true"]);
     assert_eq!(code, Some(1), "{err}");
-    assert!(err.contains("is something else already"), "{err}");
+    assert!(err.contains("already exists with other settings"), "{err}");
 
     let following = Following::start(&cluster, reader, "nightly");
     following.wait_until_said(&here);
     cluster.signal(dead, Signal::SIGKILL);
     for pid in pids {
-        wait_until(&format!("{pid} is gone"), PATIENCE, || is_gone(pid).then_some(()));
+        wait_until(&format!("{pid} has exited"), PATIENCE, || is_gone(pid).then_some(()));
     }
     let second = wait_until("it runs elsewhere", PATIENCE, || {
         program(&cluster, reader, "nightly")
@@ -131,7 +131,7 @@ fn a_program_runs_elsewhere_when_its_node_is_killed_and_no_copy_of_it_is_left() 
     assert_eq!((code, out.trim()), (Some(0), "nightly has ended"), "{err}");
     let mut following = following;
     assert!(following.child.wait().unwrap().success());
-    wait_until("nobody knows it any more", PATIENCE, || {
+    wait_until("no node lists the program", PATIENCE, || {
         let gone = |node| {
             let (code, out, _) = cluster.ask(node, &["ps"]);
             code == Some(0) && !out.contains("nightly")
@@ -147,7 +147,7 @@ fn a_program_runs_elsewhere_when_its_node_is_killed_and_no_copy_of_it_is_left() 
 }
 
 #[test]
-fn a_program_that_fails_again_and_again_is_left_alone_until_it_is_run_again() {
+fn a_repeatedly_failing_program_is_quarantined_until_run_again() {
     let cluster = Cluster::start(1);
     let go = cluster.scene.path("go");
     let script =
@@ -165,17 +165,17 @@ fn a_program_that_fails_again_and_again_is_left_alone_until_it_is_run_again() {
     fs::write(go, "").unwrap();
     let (code, out, err) = cluster.ask(1, &run);
     assert_eq!(code, Some(0), "{err}");
-    assert!(out.contains("is started again"), "{out}");
+    assert!(out.contains("was restarted"), "{out}");
     wait_for_state(&cluster, 1, "sick", "running");
 }
 
 #[test]
-fn a_program_runs_where_it_is_pinned_to_and_a_sick_one_is_released_by_name() {
+fn operators_control_the_placement_of_programs() {
     let cluster = Cluster::start(3);
     for node in 1..=3 {
         let (name, zone) = (format!("at-{node}"), format!("zone-{node}"));
         // Retry: n1 can place a program on a node only after learning that the node runs programs.
-        let out = wait_until("it runs", PATIENCE, || {
+        let out = wait_until("the program runs", PATIENCE, || {
             let run = ["run", &name, "--zone", &zone, "--", "sleep", "1000"];
             let (code, out, _) = cluster.ask(1, &run);
             (code == Some(0)).then_some(out)
@@ -187,7 +187,7 @@ fn a_program_runs_where_it_is_pinned_to_and_a_sick_one_is_released_by_name() {
     let (code, out, err) = cluster.ask(2, &["supervisor", "move", "exec", "at-1", "n3"]);
     assert_eq!((code, out.trim()), (Some(0), "at-1 moved from n1 to n3"), "{err}");
     let (code, _, err) = cluster.ask(2, &["supervisor", "release", "exec", "at-2"]);
-    assert!(code == Some(1) && err.contains("there is nothing to release it from"), "{err}");
+    assert!(code == Some(1) && err.contains("not quarantined or interrupted"), "{err}");
     let (code, out, err) = cluster.ask(2, &["supervisor", "stop", "exec", "at-2"]);
     assert_eq!((code, out.trim()), (Some(0), "at-2 has ended"), "{err}");
     let run = ["run", "sick", "--", "sh", "-c", "exit 7"];
@@ -195,11 +195,11 @@ fn a_program_runs_where_it_is_pinned_to_and_a_sick_one_is_released_by_name() {
     assert_eq!(code, Some(0), "{err}");
     wait_for_state(&cluster, 2, "sick", "quarantined");
     let (code, out, err) = cluster.ask(2, &["supervisor", "release", "exec", "sick"]);
-    assert!(code == Some(0) && out.starts_with("sick is started again on n"), "{out}{err}");
+    assert!(code == Some(0) && out.starts_with("sick was restarted on n"), "{out}{err}");
 }
 
 #[test]
-fn what_cannot_be_run_is_refused_in_a_sentence_and_nothing_of_it_stays() {
+fn a_program_that_cannot_start_is_refused_with_the_reason() {
     let cluster = Cluster::start(1);
     let cases: [(&[&str], i32, &str); 9] = [
         (&["run", "job"], 2, "COMMAND"),
@@ -215,7 +215,7 @@ fn what_cannot_be_run_is_refused_in_a_sentence_and_nothing_of_it_stays() {
     for (args, expected, text) in cases {
         let (code, out, err) = cluster.ask(1, args);
         assert_eq!(code, Some(expected), "{args:?}: {out}{err}");
-        assert!(err.contains(text), "{args:?}: {err:?} does not say {text:?}");
+        assert!(err.contains(text), "{args:?}: {err:?} does not contain {text:?}");
     }
     let (code, out, err) = cluster.ask(1, &["ps", "--output", "json"]);
     assert_eq!(code, Some(0), "{err}");
@@ -237,20 +237,20 @@ fn what_cannot_be_run_is_refused_in_a_sentence_and_nothing_of_it_stays() {
         || (logs(&cluster, 1, &["once"]).1 == expected).then_some(()),
         || format!("{:?}", logs(&cluster, 1, &["once"])),
     );
-    wait_until("it is forgotten", PATIENCE, || {
+    wait_until("the program is removed", PATIENCE, || {
         program(&cluster, 1, "once").is_none().then_some(())
     });
 }
 
 /// Output that a program writes during a drain is on disk when the node exits.
 #[test]
-fn the_last_words_of_a_program_outlive_its_node() {
+fn the_last_output_of_a_program_outlives_its_node() {
     let mut cluster = Cluster::start(1);
     let script =
         "trap 'seq -f \"bye %.0f\" 5000; exit 0' TERM; echo ready; while :; do sleep 1; done";
     let (code, _, err) = cluster.ask(1, &["run", "job", "--", "sh", "-c", script]);
     assert_eq!(code, Some(0), "{err}");
-    wait_until("it listens", PATIENCE, || {
+    wait_until("the signal handler is installed", PATIENCE, || {
         logs(&cluster, 1, &["job"]).1.contains("ready").then_some(())
     });
     cluster.signal_up(Signal::SIGTERM);
@@ -281,7 +281,7 @@ fn programs_need_the_token() {
 /// script has printed `ready`.
 fn run_job(cluster: &Cluster, zone: &str, options: &[&str], script: &str) -> Following {
     let run = [&["run", "job", "--zone", zone], options, &["--", "sh", "-c", script]].concat();
-    wait_until("it runs", PATIENCE, || (cluster.ask(1, &run).0 == Some(0)).then_some(()));
+    wait_until("the program runs", PATIENCE, || (cluster.ask(1, &run).0 == Some(0)).then_some(()));
     let following = Following::start(cluster, 1, "job");
     following.wait_until_said("ready");
     following
@@ -344,6 +344,6 @@ fn operators_learn_that_a_drain_interrupted_a_program() {
     let once = ["--restart", "never"];
     let mut following = run_job(&cluster, "zone-2", &once, "echo ready; sleep 1000");
     let (_, _, err) = cluster.ask(1, &["drain", "n2", "--deadline", "3s"]);
-    assert!(err.contains("program job does not run"), "{err}");
+    assert!(err.contains("program job is not running"), "{err}");
     wait_until("`logs -f` ends", PATIENCE, || following.child.try_wait().unwrap());
 }

@@ -33,7 +33,7 @@ fn hurt_log(scene: &Scene) -> (PathBuf, PathBuf) {
 }
 
 #[test]
-fn a_damaged_log_is_described_and_repaired_only_when_the_loss_is_accepted() {
+fn a_damaged_log_is_repaired_only_when_the_loss_is_accepted() {
     let scene = Scene::new();
     let (dir, segment) = hurt_log(&scene);
     let dir = dir.to_str().unwrap();
@@ -63,7 +63,7 @@ fn a_damaged_log_is_described_and_repaired_only_when_the_loss_is_accepted() {
 }
 
 #[test]
-fn a_log_is_not_looked_at_while_its_node_runs() {
+fn a_log_cannot_be_verified_while_its_node_runs() {
     let cluster = Cluster::start(1);
     let dir = cluster.dir().join("n1/data/raft/log");
     std::fs::create_dir_all(&dir).unwrap();

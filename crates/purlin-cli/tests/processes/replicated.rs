@@ -9,13 +9,13 @@ use crate::support::{Cluster, PATIENCE, told, wait_until};
 
 /// Waits until `node` answers `args` with `wanted`.
 fn seen(cluster: &Cluster, node: u16, args: &[&str], wanted: &str) {
-    wait_until(&format!("{args:?} says {wanted:?}"), PATIENCE, || {
+    wait_until(&format!("{args:?} prints {wanted:?}"), PATIENCE, || {
         (cluster.ask(node, args).1.trim_end() == wanted).then_some(())
     });
 }
 
 #[test]
-fn what_one_node_was_told_every_node_says_and_a_no_has_its_own_exit_code() {
+fn state_written_through_one_node_is_read_through_another() {
     let cluster = Cluster::start(3);
 
     assert_eq!(cluster.done(1, &["counter", "get", "visits"]), "0");
@@ -65,7 +65,7 @@ fn what_one_node_was_told_every_node_says_and_a_no_has_its_own_exit_code() {
     cluster
         .done(1, &["ephemeral", "put", "leader", "n2", "--if-version", &version, "--ttl", "30s"]);
     seen(&cluster, 3, &["ephemeral", "get", "leader"], "n2");
-    assert!(cluster.done(3, &["ephemeral", "ls"]).contains("ends in"));
+    assert!(cluster.done(3, &["ephemeral", "ls"]).contains("in "));
     cluster.done(3, &["ephemeral", "delete", "leader"]);
 
     cluster.done(1, &["cache", "put", "cart", "user/42", "apples", "--ttl", "10m"]);
@@ -79,7 +79,7 @@ fn what_one_node_was_told_every_node_says_and_a_no_has_its_own_exit_code() {
     assert_eq!(cluster.done(3, &["cache", "incr", "hits", "page", "-1"]).trim(), "2");
     cluster.done(1, &["cache", "touch", "hits", "page", "--ttl", "5m"]);
     assert_eq!(cluster.done(1, &["cache", "take", "hits", "page"]).trim(), "2");
-    wait_until("all tell of their caches", PATIENCE, || {
+    wait_until("all nodes report their caches", PATIENCE, || {
         let everywhere = cluster.done(2, &["cache", "stats", "--everywhere"]);
         let of_hits = everywhere.lines().filter(|line| line.contains("hits")).count();
         (everywhere.contains("n3") && of_hits >= 3).then_some(())
@@ -91,7 +91,7 @@ fn what_one_node_was_told_every_node_says_and_a_no_has_its_own_exit_code() {
 }
 
 #[test]
-fn a_flag_goes_from_staff_to_a_share_to_everybody_and_its_history_says_who_and_why() {
+fn a_flag_is_rolled_out_from_the_command_line() {
     let cluster = Cluster::start(2);
     let staff = r#"{"description": "new cart", "rules": [{"groups": ["staff"], "then": "on"}]}"#;
     cluster.done(1, &["flag", "set", "shop/cart", staff, "--who", "ada", "--why", "staff first"]);
@@ -146,7 +146,7 @@ fn a_flag_goes_from_staff_to_a_share_to_everybody_and_its_history_says_who_and_w
 }
 
 #[test]
-fn every_kind_is_made_read_and_followed_from_the_command_line() {
+fn every_crdt_kind_works_from_the_command_line() {
     let cluster = Cluster::start(2);
     let url = cluster.url(2);
     let mut watch = cluster.scene.purlin(&["--node", &url, "state", "watch", "w/", "--count", "4"]);
@@ -203,7 +203,7 @@ fn every_kind_is_made_read_and_followed_from_the_command_line() {
     for line in ["at 0: -0 +\"milk\"", "at 4: -0 +\", eggs\"", "at 0: -1 +\"M\"", "deleted"] {
         assert!(followed.contains(line), "{line} in {followed}");
     }
-    assert!(followed.contains("told by n1"), "{followed}");
+    assert!(followed.contains("from n1"), "{followed}");
 
     let listed = cluster.done(2, &["state", "ls"]);
     for part in ["served", "grow_counter", "remove_wins_set", "nested_map", "disable_wins"] {

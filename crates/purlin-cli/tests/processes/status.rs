@@ -31,13 +31,13 @@ fn readiness(cluster: &Cluster) -> String {
 }
 
 #[test]
-fn a_lost_majority_is_an_error_of_status_and_readiness() {
+fn a_lost_majority_is_reported_as_an_error() {
     let cluster = Cluster::start(3);
     wait_for_status(&cluster, 0, "3 alive");
     assert!(readiness(&cluster).starts_with("HTTP/1.1 200"));
     cluster.signal(2, Signal::SIGKILL);
     cluster.signal(3, Signal::SIGKILL);
-    wait_for_status(&cluster, 1, "no majority: 1 of 3 voters reachable (n2, n3 not)");
+    wait_for_status(&cluster, 1, "no majority: 1 of 3 voters reachable (missing: n2, n3)");
     let answer = readiness(&cluster);
     assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("no majority"), "{answer}");
 }

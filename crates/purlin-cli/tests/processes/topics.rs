@@ -29,7 +29,7 @@ impl Listener {
             "sub has subscribed",
             PATIENCE,
             || listener.notes().contains("subscribed to").then_some(()),
-            || "it said nothing".to_owned(),
+            || "no output".to_owned(),
         );
         listener.assert_running();
         listener
@@ -82,7 +82,7 @@ fn assert_same(file: &Path, arrived: &Path, cluster: &Cluster, notes: &str) {
 }
 
 #[test]
-fn a_file_of_100_000_lines_arrives_complete_and_in_order() {
+fn a_file_of_100_000_lines_arrives_unchanged() {
     let cluster = Cluster::start(3);
     let file = big_file(cluster.scene.dir.path(), LINES);
     let arrived = cluster.scene.path("arrived.txt");
@@ -100,7 +100,7 @@ fn a_file_of_100_000_lines_arrives_complete_and_in_order() {
 }
 
 #[test]
-fn the_death_of_a_third_node_half_way_disturbs_nothing() {
+fn killing_a_third_node_does_not_affect_delivery() {
     let cluster = Cluster::start(3);
     let file = big_file(cluster.scene.dir.path(), LINES);
     let arrived = cluster.scene.path("arrived.txt");
@@ -174,7 +174,7 @@ fn a_slow_line_is_not_kept_waiting_for_the_next() {
 }
 
 #[test]
-fn one_text_is_one_message_and_json_tells_topic_and_publisher() {
+fn a_text_argument_is_published_as_one_message() {
     let cluster = Cluster::start(2);
     let arrived = cluster.scene.path("arrived");
     let mut listener = Listener::start(
@@ -194,7 +194,7 @@ fn one_text_is_one_message_and_json_tells_topic_and_publisher() {
 }
 
 #[test]
-fn a_reader_that_has_seen_enough_ends_sub_quietly() {
+fn sub_exits_quietly_when_its_output_is_closed() {
     let cluster = Cluster::start(1);
     let mut listener = cluster
         .at(1, &["sub", "feed"])
@@ -217,7 +217,7 @@ fn a_reader_that_has_seen_enough_ends_sub_quietly() {
 }
 
 #[test]
-fn sub_says_what_may_be_missing_when_its_node_comes_back() {
+fn sub_warns_of_missing_messages_after_a_reconnect() {
     let mut cluster = Cluster::start(2);
     let arrived = cluster.scene.path("arrived");
     let listener = Listener::start(&mut cluster.at(2, &["sub", "feed"]), &arrived);

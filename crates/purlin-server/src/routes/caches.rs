@@ -33,7 +33,7 @@ const EVERYWHERE_WITHIN: Duration = Duration::from_secs(2);
 /// Lists this node's caches, including those in which it only stores entries for other nodes.
 #[utoipa::path(
     get, path = "/v1/caches", tag = "caches", operation_id = "caches_list", security((), ("token" = [])),
-    params(("everywhere" = Option<bool>, Query, description = "`true`: those of every member, too; it has 2 s to answer")),
+    params(("everywhere" = Option<bool>, Query, description = "`true`: also query every member, with a timeout of 2 s")),
     responses(
         (status = 200, body = CachesReport),
         (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
@@ -63,11 +63,11 @@ pub(super) async fn list(
 /// Returns the statistics of a cache on this node.
 #[utoipa::path(
     get, path = "/v1/caches/{cache}", tag = "caches", security((), ("token" = [])),
-    params(("cache" = String, Path, description = "Its name")),
+    params(("cache" = String, Path, description = "The name")),
     responses(
         (status = 200, body = CacheReport),
         (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "It is not open on this node", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 404, description = "The cache is not open on this node", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
     ),
 )]
@@ -88,15 +88,15 @@ pub(super) async fn stats(
 #[utoipa::path(
     get, path = "/v1/caches/{cache}/{key}", tag = "caches", operation_id = "caches_get", security((), ("token" = [])),
     params(
-        ("cache" = String, Path, description = "Its name"),
-        ("key" = String, Path, description = "Slashes as they are or as %2F"),
+        ("cache" = String, Path, description = "The name"),
+        ("key" = String, Path, description = "Slashes may be literal or %2F"),
     ),
     responses(
         (status = 200, description = "The value", content_type = "application/octet-stream", body = Binary),
         (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
         (status = 404, body = ProblemDocument, content_type = "application/problem+json"),
         (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "Nobody who should hold it answered", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "No replica responded", body = ProblemDocument, content_type = "application/problem+json"),
     ),
 )]
 pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Response, Problem> {
@@ -121,23 +121,23 @@ pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Respons
     put, path = "/v1/caches/{cache}/{key}", tag = "caches", operation_id = "caches_put", security((), ("token" = [])),
     params(
         ("cache" = String, Path, description = "1 to 64 letters, digits, '.', '_' or '-'"),
-        ("key" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("ttl_ms" = Option<u64>, Query, description = "How long it counts: 1 to a year of milliseconds; default as the cache says"),
+        ("key" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("ttl_ms" = Option<u64>, Query, description = "Time to live in milliseconds, from 1 ms to a year; default: the cache's setting"),
         ("if_absent" = Option<bool>, Query, description = "`true`: only if there is no value"),
         ("if_present" = Option<bool>, Query, description = "`true`: only if there is a value"),
-        ("kind" = Option<String>, Query, description = "What to open it as if need be: `partitioned` (default), `replicated`, `near` or `local`"),
+        ("kind" = Option<String>, Query, description = "The kind of cache to open, if it is not open yet: `partitioned` (default), `replicated`, `near` or `local`"),
     ),
     request_body(content = Binary, description = "At most 1 MiB", content_type = "application/octet-stream"),
     responses(
         (status = 200, body = CacheWritten),
         (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "A foreign page or name", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "A request without a token has a foreign Host or Origin", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 408, description = "The body did not arrive", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 413, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 415, description = "An encoded body", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 415, description = "The content encoding is not supported", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "Not on all nodes that should hold it; `outcome` says whether on some", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 507, description = "As many caches as there may be", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The write did not reach all replicas; with outcome `unknown` it may have reached some", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 507, description = "The cache limit is reached", body = ProblemDocument, content_type = "application/problem+json"),
     ),
 )]
 pub(super) async fn put(
@@ -152,7 +152,7 @@ pub(super) async fn put(
     let if_absent = params.flag("if_absent")?.unwrap_or(false);
     let if_present = params.flag("if_present")?.unwrap_or(false);
     if if_absent && if_present {
-        let detail = "if_absent and if_present cannot both hold".to_owned();
+        let detail = "if_absent and if_present are mutually exclusive".to_owned();
         return Err(Problem::bad_input("if_present", "true", "one of the two conditions", detail));
     }
     let kind = params.get("kind").map(kind).transpose()?;
@@ -175,20 +175,20 @@ pub(super) async fn put(
 #[utoipa::path(
     post, path = "/v1/caches/{cache}/{key}", tag = "caches", security((), ("token" = [])),
     params(
-        ("cache" = String, Path, description = "1 to 64 letters, digits, '.', '_' or '-'; opened with the default bounds if need be"),
-        ("key" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("op" = String, Query, description = "`increment`: adds `by` to decimal text, nothing there being 0; `take`: removes the value and gives it; `touch`: a new `ttl_ms` from now"),
+        ("cache" = String, Path, description = "1 to 64 letters, digits, '.', '_' or '-'; opened with the default limits if necessary"),
+        ("key" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("op" = String, Query, description = "`increment`: adds `by` to a decimal value, where a missing key counts as 0; `take`: removes and returns the value; `touch`: restarts the time to live"),
         ("by" = Option<i64>, Query, description = "For `increment`; default 1"),
-        ("ttl_ms" = Option<u64>, Query, description = "For `touch`, and for a number that begins: 1 to a year of milliseconds; default as the cache says"),
+        ("ttl_ms" = Option<u64>, Query, description = "Time to live in milliseconds for `touch` or a newly created number, from 1 ms to a year; default: the cache's setting"),
     ),
     responses(
         (status = 200, body = CacheAnswer),
         (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "A foreign page or name", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "What is there is no number, or the sum exceeds 64 bits", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "A request without a token has a foreign Host or Origin", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 409, description = "The value is not a number, or the sum exceeds 64 bits", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "Not on all nodes that should hold it; `outcome` says whether on some", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 507, description = "As many caches as there may be", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The write did not reach all replicas; with outcome `unknown` it may have reached some", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 507, description = "The cache limit is reached", body = ProblemDocument, content_type = "application/problem+json"),
     ),
 )]
 pub(super) async fn change(
@@ -236,7 +236,7 @@ fn op(text: &str) -> Result<Op, Problem> {
         "touch" => Ok(Op::Touch),
         other => {
             let bound = "increment, take or touch";
-            Err(Problem::bad_input("op", other, bound, format!("op {other:?} is not known")))
+            Err(Problem::bad_input("op", other, bound, format!("op must be {bound}, not {other:?}")))
         }
     }
 }
@@ -262,15 +262,15 @@ fn open(app: &App, name: &str, wanted: Option<Kind>) -> Result<RawCache, Problem
 #[utoipa::path(
     delete, path = "/v1/caches/{cache}/{key}", tag = "caches", operation_id = "caches_remove", security((), ("token" = [])),
     params(
-        ("cache" = String, Path, description = "Its name"),
-        ("key" = String, Path, description = "Slashes as they are or as %2F"),
+        ("cache" = String, Path, description = "The name"),
+        ("key" = String, Path, description = "Slashes may be literal or %2F"),
     ),
     responses(
         (status = 200, body = CacheWritten),
         (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "A foreign page or name", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "A request without a token has a foreign Host or Origin", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "Not on all nodes that should hold it; `outcome` says whether on some", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The write did not reach all replicas; with outcome `unknown` it may have reached some", body = ProblemDocument, content_type = "application/problem+json"),
     ),
 )]
 pub(super) async fn remove(
@@ -287,13 +287,13 @@ pub(super) async fn remove(
 /// Clears a cache on all reachable nodes.
 #[utoipa::path(
     delete, path = "/v1/caches/{cache}", tag = "caches", security((), ("token" = [])),
-    params(("cache" = String, Path, description = "Its name")),
+    params(("cache" = String, Path, description = "The name")),
     responses(
         (status = 200, body = CacheWritten),
         (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "A foreign page or name", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "A request without a token has a foreign Host or Origin", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "A node did not confirm; `outcome` says whether others may have", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "A node did not confirm; with outcome `unknown` others may have been cleared", body = ProblemDocument, content_type = "application/problem+json"),
     ),
 )]
 pub(super) async fn clear(
@@ -323,18 +323,18 @@ fn kind(text: &str) -> Result<Kind, Problem> {
         "replicated" => Ok(Kind::Replicated),
         other => {
             let bound = "local, near, partitioned or replicated";
-            Err(Problem::bad_input("kind", other, bound, format!("kind {other:?} is not known")))
+            Err(Problem::bad_input("kind", other, bound, format!("kind must be {bound}, not {other:?}")))
         }
     }
 }
 
 fn absent(field: &str, name: &str) -> Problem {
-    let detail = format!("{field} {name:?} holds nothing");
-    let title = "There is nothing of that name";
+    let detail = format!("{field} {name:?} not found");
+    let title = "Not found";
     Problem::new(StatusCode::NOT_FOUND, "absent", title, detail).about(
         field,
         name,
-        "something that was written and has not ended",
+        "an existing name",
     )
 }
 
@@ -344,19 +344,19 @@ fn refused(error: &CacheError) -> Problem {
         CacheError::TooManyCaches { .. } => Problem::new(
             StatusCode::INSUFFICIENT_STORAGE,
             "too_many_caches",
-            "This node has as many caches as it may",
+            "Too many caches",
             error.to_string(),
         ),
         CacheError::NotANumber { .. } | CacheError::Overflow { .. } => Problem::new(
             StatusCode::CONFLICT,
             "not_addable",
-            "The value under this key cannot be added to",
+            "The value cannot be incremented",
             error.to_string(),
         ),
         _ if error.outcome() == Outcome::Unknown => Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "not_on_all_nodes",
-            "Not on all nodes that should hold it",
+            "The write did not reach all replicas",
             error.to_string(),
         ),
         CacheError::State(error @ purlin::replica::StateError::Leaving) => {
@@ -365,13 +365,13 @@ fn refused(error: &CacheError) -> Problem {
         CacheError::Unreachable(_) | CacheError::Clock(_) => Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "unreachable",
-            "Nobody who should hold it took part",
+            "No replica is reachable",
             error.to_string(),
         ),
         _ => Problem::new(
             StatusCode::UNPROCESSABLE_ENTITY,
             "bad_input",
-            "An input has a value this route cannot use",
+            "Invalid input",
             error.to_string(),
         ),
     };

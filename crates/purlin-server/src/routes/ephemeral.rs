@@ -30,7 +30,7 @@ const TTL_MS_MAX: u64 = 366 * 24 * 3_600_000;
 /// `Purlin-Expires-In-Ms`.
 #[utoipa::path(
     get, path = "/v1/ephemeral/{key}", tag = "ephemeral", operation_id = "ephemeral_get", security((), ("token" = [])),
-    params(("key" = String, Path, description = "Slashes as they are or as %2F")),
+    params(("key" = String, Path, description = "Slashes may be literal or %2F")),
     responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), ReadRefusals),
 )]
 pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Response, Problem> {
@@ -46,9 +46,9 @@ pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Respons
 #[utoipa::path(
     put, path = "/v1/ephemeral/{key}", tag = "ephemeral", operation_id = "ephemeral_put", security((), ("token" = [])),
     params(
-        ("key" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("ttl_ms" = Option<u64>, Query, description = "How long it counts: 1 to a year of milliseconds; default for ever"),
-        ("if_version" = Option<String>, Query, description = "Only if this is the version there"),
+        ("key" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("ttl_ms" = Option<u64>, Query, description = "Time to live in milliseconds, from 1 ms to a year; default: no expiry"),
+        ("if_version" = Option<String>, Query, description = "Only if the key currently has this version"),
         ("if_absent" = Option<bool>, Query, description = "`true`: only if there is no value"),
     ),
     request_body(content = Binary, description = "At most 1 MiB", content_type = "application/octet-stream"),
@@ -66,7 +66,7 @@ pub(super) async fn put(
     let expected = version(&params)?;
     let if_absent = params.flag("if_absent")?.unwrap_or(false);
     if if_absent && expected.is_some() {
-        let detail = "if_version and if_absent=true exclude each other";
+        let detail = "if_version and if_absent=true are mutually exclusive";
         return Err(Problem::bad_input("if_absent", "true", "one condition", detail));
     }
     let value = value(&app, &headers, body).await?;
@@ -93,7 +93,7 @@ fn version(params: &Params) -> Result<Option<HlcTimestamp>, Problem> {
     delete, path = "/v1/ephemeral/{key}", tag = "ephemeral", operation_id = "ephemeral_remove", security((), ("token" = [])),
     params(
         ("key" = String, Path, description = "The key"),
-        ("if_version" = Option<String>, Query, description = "Only if this is the version there"),
+        ("if_version" = Option<String>, Query, description = "Only if the key currently has this version"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
@@ -115,8 +115,8 @@ pub(super) async fn remove(
 #[utoipa::path(
     get, path = "/v1/ephemeral", tag = "ephemeral", operation_id = "ephemeral_list", security((), ("token" = [])),
     params(
-        ("prefix" = Option<String>, Query, description = "Only keys that begin with this"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("prefix" = Option<String>, Query, description = "Only keys with this prefix"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000; a page also ends at 4 MiB"),
     ),
     responses((status = 200, body = EphemeralReport), ReadRefusals),
@@ -146,7 +146,7 @@ pub(super) async fn list(
 /// the initial state.
 #[utoipa::path(
     get, path = "/v1/ephemeral-watch", tag = "ephemeral", operation_id = "ephemeral_watch", security((), ("token" = [])),
-    params(("prefix" = Option<String>, Query, description = "Only keys that begin with this")),
+    params(("prefix" = Option<String>, Query, description = "Only keys with this prefix")),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = EphemeralChange),
         ReadRefusals,

@@ -27,12 +27,12 @@ use purlin_cluster::view::{ClusterEvent, Events};
 #[utoipa::path(
     get, path = "/v1/events", tag = "cluster", operation_id = "cluster_events", security((), ("token" = [])),
     params(
-        ("follow" = Option<bool>, Query, description = "`false`: end after what is remembered; default true"),
+        ("follow" = Option<bool>, Query, description = "`false`: end after the retained events; default true"),
         ("Last-Event-ID" = Option<String>, Header, description = "The id of the last event seen"),
     ),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = crate::shapes::EventReport),
-        (status = 204, description = "With `follow=false`: nothing followed the last event seen"),
+        (status = 204, description = "With `follow=false`: there is no event after `Last-Event-ID`"),
         (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
         (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
         (status = 503, description = "Too many streams", body = ProblemDocument, content_type = "application/problem+json"),

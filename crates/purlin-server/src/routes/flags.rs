@@ -38,8 +38,8 @@ const NOBODY: &str = "anonymous";
 #[utoipa::path(
     get, path = "/v1/flags", tag = "flags", operation_id = "flags_list", security((), ("token" = [])),
     params(
-        ("prefix" = Option<String>, Query, description = "Only names that begin with this"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("prefix" = Option<String>, Query, description = "Only names with this prefix"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
     responses((status = 200, body = FlagsReport), ReadRefusals),
@@ -91,9 +91,9 @@ pub(super) async fn get(
     put, path = "/v1/flags/{name}", tag = "flags", operation_id = "flags_put", security((), ("token" = [])),
     params(
         ("name" = String, Path, description = "1 to 256 letters, digits, `-`, `_`, `.` and `/`"),
-        ("if_version" = Option<String>, Query, description = "Only if nobody changed it since, as far as it is known here"),
-        ("Purlin-Who" = Option<String>, Header, description = "Who changes it, unless the body says"),
-        ("Purlin-Why" = Option<String>, Header, description = "Why, unless the body says"),
+        ("if_version" = Option<String>, Query, description = "Only if the flag has this version on this node"),
+        ("Purlin-Who" = Option<String>, Header, description = "The author of the change, unless the body has `who`"),
+        ("Purlin-Why" = Option<String>, Header, description = "The reason for the change, unless the body has `why`"),
     ),
     request_body(content = FlagDefinition, content_type = "application/json"),
     responses((status = 200, body = WrittenReport), WriteRefusals),
@@ -134,10 +134,10 @@ fn check_version(expected: &str, is: Option<HlcTimestamp>) -> Result<(), Problem
     }
     let now = is.map(|version| version.to_string());
     let detail = match &now {
-        Some(version) => format!("the flag was changed meanwhile; its version is {version}"),
-        None => "the flag was removed meanwhile".to_owned(),
+        Some(version) => format!("the flag was changed concurrently; its version is {version}"),
+        None => "the flag was removed concurrently".to_owned(),
     };
-    let title = "The value there has another version";
+    let title = "Version mismatch";
     Err(Problem::new(StatusCode::CONFLICT, "version_mismatch", title, detail)
         .ended(purlin_core::Outcome::NotDone, &Advice::Retry)
         .found_version(now))
@@ -148,8 +148,8 @@ fn check_version(expected: &str, is: Option<HlcTimestamp>) -> Result<(), Problem
     delete, path = "/v1/flags/{name}", tag = "flags", operation_id = "flags_remove", security((), ("token" = [])),
     params(
         ("name" = String, Path, description = "The flag"),
-        ("Purlin-Who" = Option<String>, Header, description = "Who removes it"),
-        ("Purlin-Why" = Option<String>, Header, description = "Why"),
+        ("Purlin-Who" = Option<String>, Header, description = "The author of the change"),
+        ("Purlin-Why" = Option<String>, Header, description = "The reason for the change"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
@@ -237,8 +237,8 @@ pub(super) async fn act(
             evaluate(&app, &name, body).map(IntoResponse::into_response)
         }
         _ => {
-            let detail = format!("{} is not a flag's name and then /kill or /evaluate", uri.path());
-            let title = "There is nothing at this path";
+            let detail = format!("{} must end in NAME/kill or NAME/evaluate", uri.path());
+            let title = "Route not found";
             Err(Problem::new(StatusCode::NOT_FOUND, "no_such_route", title, detail))
         }
     }
@@ -253,7 +253,7 @@ fn reason(headers: &HeaderMap, body: &mut JsonObject) -> Result<Reason, Problem>
                 .get(header)
                 .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())),
             Some(other) => {
-                let detail = format!("{field} of {other} is no text");
+                let detail = format!("{field} must be a string, not {other}");
                 Err(Problem::bad_input(field, &other.to_string(), "text", detail))
             }
         }
@@ -378,11 +378,11 @@ fn explain(
     let who = asker
         .actor
         .as_deref()
-        .map_or_else(|| "nobody in particular".to_owned(), |actor| format!("{actor:?}"));
+        .map_or_else(|| "an anonymous actor".to_owned(), |actor| format!("{actor:?}"));
     let is = if on { "on" } else { "off" };
     let decided = |rollout: Rollout| match rollout {
         Rollout::BasisPoints(_) if asker.actor.is_none() => {
-            format!("{}, and without an actor there is nobody to count", share(rollout))
+            format!("{}, and a percentage needs an actor", share(rollout))
         }
         Rollout::BasisPoints(_) if on => format!("{}, and {who} is among them", share(rollout)),
         Rollout::BasisPoints(_) => format!("{}, and {who} is not among them", share(rollout)),
@@ -416,7 +416,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_described_definition_is_the_one_that_is_kept() {
+    fn the_api_form_of_a_flag_matches_its_stored_form() {
         let given = json!({
             "description": "new cart", "killed": true, "otherwise": {"basis_points": 1250},
             "rules": [{"actors": ["ada"], "groups": ["staff"], "attributes": {"country": ["de"]},
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn who_and_why_stand_in_the_body_or_in_headers_and_the_body_wins() {
+    fn audit_fields_in_the_body_override_the_headers() {
         let mut headers = HeaderMap::new();
         headers.insert("purlin-who", "bob".parse().unwrap());
         headers.insert("purlin-why", "because".parse().unwrap());

@@ -16,10 +16,10 @@ use crate::{
 #[utoipa::path(
     get, path = "/v1/processes", tag = "inspect", security((), ("token" = [])),
     params(
-        ("search" = Option<String>, Query, description = "Only those whose name, kind or identity holds this, in any case"),
-        ("limit" = Option<usize>, Query, description = "How many of each node, 1 to 10,000; default 10,000"),
-        ("everywhere" = Option<bool>, Query, description = "`true`: those of every member, too; it has 2 s to answer"),
-        ("summaries" = Option<bool>, Query, description = "`true`: ask the first 256 for a word about their state, for at most 250 ms"),
+        ("search" = Option<String>, Query, description = "Only processes whose name, kind or pid contains this text, ignoring case"),
+        ("limit" = Option<usize>, Query, description = "Maximum results per node, 1 to 10,000; default 10,000"),
+        ("everywhere" = Option<bool>, Query, description = "`true`: also query every member, with a timeout of 2 s"),
+        ("summaries" = Option<bool>, Query, description = "`true`: request a state summary from the first 256 processes, with a timeout of 250 ms"),
     ),
     responses(
         (status = 200, body = ProcessesReport),

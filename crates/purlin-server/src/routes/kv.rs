@@ -55,7 +55,7 @@ fn promise(params: &Params) -> Result<Promise, Problem> {
                 "read",
                 other,
                 bound,
-                format!("read of {other:?} is no promise"),
+                format!("read must be {bound}, not {other:?}"),
             ))
         }
     }
@@ -69,7 +69,7 @@ fn promise(params: &Params) -> Result<Promise, Problem> {
 #[utoipa::path(
     get, path = "/v1/kv/{key}", tag = "kv", operation_id = "kv_get", security((), ("token" = [])),
     params(
-        ("key" = String, Path, description = "Slashes as they are or as %2F"),
+        ("key" = String, Path, description = "Slashes may be literal or %2F"),
         ("read" = Option<String>, Query, description = "`linearizable` (default), `lease` or `stale`"),
     ),
     responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), ReadRefusals),
@@ -98,10 +98,10 @@ pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Respons
 #[utoipa::path(
     put, path = "/v1/kv/{key}", tag = "kv", operation_id = "kv_put", security((), ("token" = [])),
     params(
-        ("key" = String, Path, description = "1 to 512 bytes; slashes as they are or as %2F"),
-        ("if_version" = Option<u64>, Query, description = "Only if this is the version there; 0: only if it is absent"),
-        ("ttl_ms" = Option<u64>, Query, description = "Removed by itself after so long: 100 to 30 days of milliseconds"),
-        ("lease" = Option<String>, Query, description = "Removed when this lease ends: one of `/v1/kv-leases`, or of a lock or office. Not together with `ttl_ms`"),
+        ("key" = String, Path, description = "1 to 512 bytes; slashes may be literal or %2F"),
+        ("if_version" = Option<u64>, Query, description = "Only if the key currently has this version; 0: only if it is absent"),
+        ("ttl_ms" = Option<u64>, Query, description = "Time to live in milliseconds, from 100 ms to 30 days"),
+        ("lease" = Option<String>, Query, description = "Remove the key when this lease ends. Leases come from `/v1/kv-leases`, locks and elections. Excludes `ttl_ms`"),
     ),
     request_body(content = Binary, description = "At most 1 MiB", content_type = "application/octet-stream"),
     responses((status = 200, body = KvWritten), WriteRefusals),
@@ -129,8 +129,8 @@ pub(super) async fn put(
 #[utoipa::path(
     delete, path = "/v1/kv/{key}", tag = "kv", operation_id = "kv_remove", security((), ("token" = [])),
     params(
-        ("key" = String, Path, description = "Slashes as they are or as %2F"),
-        ("if_version" = Option<u64>, Query, description = "Only if this is the version there"),
+        ("key" = String, Path, description = "Slashes may be literal or %2F"),
+        ("if_version" = Option<u64>, Query, description = "Only if the key currently has this version"),
     ),
     responses((status = 200, body = KvDeleted), WriteRefusals),
 )]
@@ -150,8 +150,8 @@ pub(super) async fn remove(
 #[utoipa::path(
     get, path = "/v1/kv", tag = "kv", operation_id = "kv_list", security((), ("token" = [])),
     params(
-        ("prefix" = Option<String>, Query, description = "Only keys that begin with this"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("prefix" = Option<String>, Query, description = "Only keys with this prefix"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 1,000 (default); a page also ends at about 1 MiB"),
         ("read" = Option<String>, Query, description = "`linearizable` (default; `lease` is the same here) or `stale`"),
     ),
@@ -237,7 +237,7 @@ fn bytes(
             Err(error) => Err(Problem::bad_input(field, &code, "base64", error.to_string())),
         },
         (Some(_), Some(code)) => {
-            let detail = "value and value_base64 exclude each other";
+            let detail = "value and value_base64 are mutually exclusive";
             Err(Problem::bad_input(field, &code, "one of the two", detail))
         }
     }
@@ -248,7 +248,7 @@ fn condition(asked: TxnCondition) -> Result<Condition, Problem> {
     let odd = || {
         let bound = "key and one of version, modified, value, value_base64, exists; or lock or \
                      election, and token";
-        Problem::bad_input("if", &shown, bound, format!("a condition has {bound}"))
+        Problem::bad_input("if", &shown, bound, format!("a condition needs {bound}"))
     };
     let is = match asked.is.as_deref() {
         None | Some("=") => Relation::Equal,
@@ -256,7 +256,7 @@ fn condition(asked: TxnCondition) -> Result<Condition, Problem> {
         Some("<") => Relation::Less,
         Some(">") => Relation::Greater,
         Some(other) => {
-            let detail = format!("is of {other:?} is no comparison");
+            let detail = format!("`is` must be =, !=, < or >, not {other:?}");
             return Err(Problem::bad_input("is", other, "=, !=, < or >", detail));
         }
     };
@@ -290,8 +290,8 @@ fn condition(asked: TxnCondition) -> Result<Condition, Problem> {
 
 fn lease_number(text: &str) -> Result<u64, Problem> {
     text.parse().map_err(|_not_a_number| {
-        let detail = format!("lease of {text:?} is no lease");
-        Problem::bad_input("lease", text, "the lease of a grant", detail)
+        let detail = format!("lease must be a number, not {text:?}");
+        Problem::bad_input("lease", text, "a lease id", detail)
     })
 }
 
@@ -307,7 +307,7 @@ fn operation(asked: TxnOperation) -> Result<Operation, Problem> {
         (None, None, Some(key)) => Ok(Operation::Delete { key }),
         _ => {
             let bound = "exactly one of put, get and delete";
-            Err(Problem::bad_input("then", &shown, bound, format!("an operation has {bound}")))
+            Err(Problem::bad_input("then", &shown, bound, format!("an operation needs {bound}")))
         }
     }
 }
@@ -318,8 +318,8 @@ fn operation(asked: TxnOperation) -> Result<Operation, Problem> {
 #[utoipa::path(
     post, path = "/v1/kv-leases", tag = "kv", security((), ("token" = [])),
     params(
-        ("ttl_ms" = Option<u64>, Query, description = "How long it holds after each renewal: 100 to 30 days of milliseconds, default 10,000"),
-        ("owner" = Option<String>, Query, description = "What the client calls itself, for people: at most 256 bytes"),
+        ("ttl_ms" = Option<u64>, Query, description = "Lease duration in milliseconds, from 100 ms to 30 days; default 10,000"),
+        ("owner" = Option<String>, Query, description = "A display name for the client, at most 256 bytes"),
     ),
     responses((status = 200, body = LeaseReport), WriteRefusals),
 )]
@@ -342,7 +342,7 @@ pub(super) async fn grant(
     params(("lease" = String, Path, description = "The lease")),
     responses(
         (status = 200, body = LeaseReport),
-        (status = 410, description = "The lease is over, and the keys with it", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
+        (status = 410, description = "The lease has ended, and its keys were removed", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
         WriteRefusals,
     ),
 )]
@@ -358,7 +358,7 @@ pub(super) async fn renew(
             let expires_in_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
             Ok(Json(LeaseReport { lease, expires_in_ms }))
         }
-        None => Err(lease_over(&format!("lease {lease} is over, or never was"))),
+        None => Err(lease_over(&format!("lease {lease} has ended or does not exist"))),
     }
 }
 
@@ -387,8 +387,8 @@ pub(super) async fn revoke(
 #[utoipa::path(
     get, path = "/v1/kv-watch", tag = "kv", operation_id = "kv_watch", security((), ("token" = [])),
     params(
-        ("prefix" = Option<String>, Query, description = "Only keys that begin with this"),
-        ("from" = Option<u64>, Query, description = "Begin with what came behind this revision; default: from now on"),
+        ("prefix" = Option<String>, Query, description = "Only keys with this prefix"),
+        ("from" = Option<u64>, Query, description = "Start after this revision; default: the current revision"),
         ("Last-Event-ID" = Option<String>, Header, description = "The id of the last event seen"),
     ),
     responses(

@@ -47,9 +47,9 @@ const PAGE_MAX: usize = 1_000;
     params(
         ("name" = String, Path, description = "1 to 256 bytes"),
         ("mode" = Option<String>, Query, description = "`exclusive` (default) or `shared`"),
-        ("ttl_ms" = Option<u64>, Query, description = "How long the lease holds after each renewal: 100 to 30 days of milliseconds, default 10,000"),
+        ("ttl_ms" = Option<u64>, Query, description = "Lease duration in milliseconds, from 100 ms to 30 days; default 10,000"),
         ("wait_ms" = Option<u64>, Query, description = "How long to wait: 0 (default) to 600,000"),
-        ("owner" = Option<String>, Query, description = "What the client calls itself, for people: at most 256 bytes"),
+        ("owner" = Option<String>, Query, description = "A display name for the client, at most 256 bytes"),
     ),
     responses((status = 200, body = GrantReport), WriteRefusals),
 )]
@@ -65,7 +65,7 @@ pub(super) async fn acquire(
         None | Some("exclusive") => locks.lock(&name, options).await,
         Some("shared") => locks.lock_shared(&name, options).await,
         Some(other) => {
-            let detail = format!("mode of {other:?} is not known");
+            let detail = format!("mode must be exclusive or shared, not {other:?}");
             return Err(Problem::bad_input("mode", other, "exclusive or shared", detail));
         }
     };
@@ -97,7 +97,7 @@ fn hand_over(guard: purlin::agreement::client::Guard) -> GrantReport {
     ),
     responses(
         (status = 200, body = GrantReport),
-        (status = 410, description = "The lease is over: stop", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
+        (status = 410, description = "The lease has ended: stop the protected work", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
         WriteRefusals,
     ),
 )]
@@ -123,7 +123,7 @@ async fn renew_claim(
             let expires_in_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
             Ok(Json(GrantReport { token, lease: lease.to_string(), expires_in_ms }))
         }
-        None => Err(lease_over(&format!("lease {lease} holds {:?} no more", resource.name))),
+        None => Err(lease_over(&format!("lease {lease} no longer holds {:?}", resource.name))),
     }
 }
 
@@ -184,7 +184,7 @@ pub(super) async fn get(
 #[utoipa::path(
     get, path = "/v1/locks", tag = "locks", operation_id = "locks_list", security((), ("token" = [])),
     params(
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 1,000, default 1,000"),
     ),
     responses((status = 200, body = LocksReport), ReadRefusals),
@@ -240,7 +240,7 @@ fn claim(claimant: &Claimant) -> ClaimReport {
 #[utoipa::path(
     get, path = "/v1/elections", tag = "elections", security((), ("token" = [])),
     params(
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 1,000, default 1,000"),
     ),
     responses((status = 200, body = ElectionsReport), ReadRefusals),
@@ -274,9 +274,9 @@ pub(super) async fn elections(
     post, path = "/v1/elections/{name}", tag = "elections", security((), ("token" = [])),
     params(
         ("name" = String, Path, description = "1 to 256 bytes"),
-        ("ttl_ms" = Option<u64>, Query, description = "How long the lease holds after each renewal: 100 to 30 days of milliseconds, default 10,000"),
+        ("ttl_ms" = Option<u64>, Query, description = "Lease duration in milliseconds, from 100 ms to 30 days; default 10,000"),
         ("wait_ms" = Option<u64>, Query, description = "How long to wait: 0 (default) to 600,000"),
-        ("owner" = Option<String>, Query, description = "What the candidate calls itself: at most 256 bytes"),
+        ("owner" = Option<String>, Query, description = "A display name for the candidate, at most 256 bytes"),
     ),
     request_body(content = Binary, description = "At most 4 KiB", content_type = "application/octet-stream"),
     responses((status = 200, body = GrantReport), WriteRefusals),
@@ -304,7 +304,7 @@ pub(super) async fn campaign(
     ),
     responses(
         (status = 200, body = GrantReport),
-        (status = 410, description = "The lease is over: stop", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
+        (status = 410, description = "The lease has ended: stop the protected work", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
         WriteRefusals,
     ),
 )]

@@ -41,11 +41,11 @@ const GROUPS: &str = "/v1/groups/";
 #[utoipa::path(
     get, path = "/v1/registry", tag = "names", security((), ("token" = [])),
     params(
-        ("prefix" = Option<String>, Query, description = "Only names that start with this; default: all"),
+        ("prefix" = Option<String>, Query, description = "Only names with this prefix; default: all"),
         ("scope" = Option<String>, Query, description = "Names of this scope; default `default`"),
         ("shared" = Option<bool>, Query, description = "`true`: shared keys instead of unique names"),
-        ("local" = Option<bool>, Query, description = "`true`: names and keys that only the answering node knows, at most 10,000"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("local" = Option<bool>, Query, description = "`true`: this node's local names and keys, at most 10,000"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
     responses((status = 200, body = RegistryReport), ReadRefusals),
@@ -62,7 +62,7 @@ pub(super) async fn registry(
             .into_iter()
             .find(|name| params.get(name).is_some())
         {
-            let detail = format!("local=true lists everything of this node; {other} is not for it");
+            let detail = format!("{other} cannot be combined with local=true");
             return Err(Problem::bad_input(other, "given", "no local=true", detail));
         }
         return Ok(Json(app.host.local_registry(prefix)));
@@ -93,8 +93,8 @@ pub(super) async fn registry(
 #[utoipa::path(
     get, path = "/v1/registry-scopes", tag = "names", security((), ("token" = [])),
     params(
-        ("prefix" = Option<String>, Query, description = "Only scopes that start with this; default: all"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("prefix" = Option<String>, Query, description = "Only scopes with this prefix; default: all"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
     responses((status = 200, body = ScopesReport), ReadRefusals),
@@ -115,13 +115,13 @@ pub(super) async fn scopes(
 #[utoipa::path(
     get, path = "/v1/registry/{name}", tag = "names", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "Slashes as they are or as %2F"),
+        ("name" = String, Path, description = "Slashes may be literal or %2F"),
         ("scope" = Option<String>, Query, description = "A name of this scope; default `default`"),
     ),
     responses(
         (status = 200, body = RegistryEntry),
         ReadRefusals,
-        (status = 404, description = "Nobody has it", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
+        (status = 404, description = "The name is not registered", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
     ),
 )]
 pub(super) async fn name(
@@ -143,9 +143,9 @@ pub(super) async fn name(
 #[utoipa::path(
     get, path = "/v1/registry-watch", tag = "names", security((), ("token" = [])),
     params(
-        ("prefix" = Option<String>, Query, description = "Only names that start with this"),
+        ("prefix" = Option<String>, Query, description = "Only names with this prefix"),
         ("scope" = Option<String>, Query, description = "Names of this scope; default `default`"),
-        ("recent" = Option<u64>, Query, description = "How many of the latest changes, of all scopes, are looked through first when no id is given; 0 to 10,000, default 0"),
+        ("recent" = Option<u64>, Query, description = "Without `Last-Event-ID`: start this many changes back, counted over all scopes; 0 to 10,000, default 0"),
         ("Last-Event-ID" = Option<String>, Header, description = "The id of the last event seen"),
     ),
     responses(
@@ -171,9 +171,9 @@ pub(super) async fn watch_registry(
 #[utoipa::path(
     get, path = "/v1/groups", tag = "names", operation_id = "names_groups", security((), ("token" = [])),
     params(
-        ("prefix" = Option<String>, Query, description = "Only groups that start with this; default: all"),
+        ("prefix" = Option<String>, Query, description = "Only groups with this prefix; default: all"),
         ("scope" = Option<String>, Query, description = "Groups of this scope; default `default`"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
     responses((status = 200, body = GroupsReport), ReadRefusals),
@@ -200,9 +200,9 @@ pub(super) async fn groups(
 #[utoipa::path(
     get, path = "/v1/groups/{group}", tag = "names", operation_id = "names_members", security((), ("token" = [])),
     params(
-        ("group" = String, Path, description = "Slashes as they are or as %2F"),
+        ("group" = String, Path, description = "Slashes may be literal or %2F"),
         ("scope" = Option<String>, Query, description = "A group of this scope; default `default`"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
     responses((status = 200, body = GroupMembersReport), ReadRefusals),
@@ -227,7 +227,7 @@ pub(super) async fn members(
 #[utoipa::path(
     get, path = "/v1/groups-watch", tag = "names", security((), ("token" = [])),
     params(
-        ("prefix" = Option<String>, Query, description = "Only groups that start with this"),
+        ("prefix" = Option<String>, Query, description = "Only groups with this prefix"),
         ("scope" = Option<String>, Query, description = "Groups of this scope; default `default`"),
         ("Last-Event-ID" = Option<String>, Header, description = "The id of the last event seen"),
     ),
@@ -263,7 +263,7 @@ fn groups_of(app: &App, params: &Params) -> Result<Groups, Problem> {
 
 /// Reports an invalid scope, the only error that a read can cause.
 fn refused(scope: &str, error: &DistError) -> Problem {
-    let bound = "1 to 255 bytes without a zero byte, and of a scope that may be opened";
+    let bound = "1 to 255 bytes without a zero byte, within the limit on scopes";
     Problem::bad_input("scope", scope, bound, error.to_string())
         .ended(error.outcome(), &error.advice())
 }
@@ -282,7 +282,7 @@ pub(super) fn cut<T>(found: &mut Vec<T>, limit: usize) -> Option<&T> {
 pub(super) fn cursor(after: Option<&str>) -> Result<Option<Cursor>, Problem> {
     let parse = |text: &str| {
         text.parse::<Cursor>().map_err(|error| {
-            Problem::bad_input("after", text, "the `next` of a page", error.to_string())
+            Problem::bad_input("after", text, "the `next` value of the previous page", error.to_string())
         })
     };
     after.map(parse).transpose()

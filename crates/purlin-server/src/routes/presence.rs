@@ -44,8 +44,8 @@ const EVERY_MS_DEFAULT: u64 = 100;
 #[utoipa::path(
     get, path = "/v1/presence", tag = "presence", security((), ("token" = [])),
     params(
-        ("prefix" = Option<String>, Query, description = "Only topics that start with this; default: all"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("prefix" = Option<String>, Query, description = "Only topics with this prefix; default: all"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
     responses((status = 200, body = PresencesReport), ReadRefusals),
@@ -72,7 +72,7 @@ pub(super) async fn topics(
     get, path = "/v1/presence/{topic}", tag = "presence", operation_id = "presence_list", security((), ("token" = [])),
     params(
         ("topic" = String, Path, description = "Slashes as %2F"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
     responses((status = 200, body = PresenceReport), ReadRefusals),
@@ -99,7 +99,7 @@ pub(super) async fn list(
     get, path = "/v1/presence/{topic}/{key}", tag = "presence", operation_id = "presence_get", security((), ("token" = [])),
     params(
         ("topic" = String, Path, description = "Slashes as %2F"),
-        ("key" = String, Path, description = "Slashes as they are or as %2F"),
+        ("key" = String, Path, description = "Slashes may be literal or %2F"),
     ),
     responses((status = 200, body = PresenceReport), ReadRefusals),
 )]
@@ -128,8 +128,8 @@ pub(super) async fn get(
     put, path = "/v1/presence/{topic}/{key}", tag = "presence", operation_id = "presence_put", security((), ("token" = [])),
     params(
         ("topic" = String, Path, description = "1 to 255 bytes; slashes as %2F"),
-        ("key" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("session" = Option<String>, Query, description = "At most 255 bytes; default: the only one"),
+        ("key" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("session" = Option<String>, Query, description = "Distinguishes presences of one key; at most 255 bytes, default empty"),
         ("ttl_ms" = Option<u64>, Query, description = "100 to 86,400,000, default 30,000"),
     ),
     request_body(content = Option<BTreeMap<String, String>>, description = "At most 4 KiB of names and values", content_type = "application/json"),
@@ -144,7 +144,7 @@ pub(super) async fn put(
     let (topic, key) = topic_and_key(&uri)?;
     let ttl_ms = params.number("ttl_ms", &LEASE_MS)?.unwrap_or(LEASE_MS_DEFAULT);
     let metadata: BTreeMap<String, String> =
-        body.unwrap_or_default().read("a JSON object of texts")?;
+        body.unwrap_or_default().read("a JSON object of strings")?;
     let (session, lease) =
         (params.get("session").unwrap_or_default(), Duration::from_millis(ttl_ms));
     let metadata = metadata.into_iter().collect();
@@ -159,8 +159,8 @@ pub(super) async fn put(
     delete, path = "/v1/presence/{topic}/{key}", tag = "presence", operation_id = "presence_remove", security((), ("token" = [])),
     params(
         ("topic" = String, Path, description = "Slashes as %2F"),
-        ("key" = String, Path, description = "Slashes as they are or as %2F"),
-        ("session" = Option<String>, Query, description = "As it was given; default: the only one"),
+        ("key" = String, Path, description = "Slashes may be literal or %2F"),
+        ("session" = Option<String>, Query, description = "The session given when the presence was tracked; default empty"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
@@ -209,7 +209,7 @@ pub(super) async fn watch(
     get, path = "/v1/presence-sync", tag = "presence", security((), ("token" = [])),
     params(
         ("topic" = String, Query, description = "The topic"),
-        ("calm_ms" = Option<u64>, Query, description = "How long leaves of a drained node are held back: 0 to 60,000, default 5,000"),
+        ("calm_ms" = Option<u64>, Query, description = "Delay for leaves caused by a drain: 0 to 60,000, default 5,000"),
         ("Last-Event-ID" = Option<String>, Header, description = "The last id seen"),
     ),
     responses(
@@ -270,8 +270,8 @@ impl Source for Syncing {
 #[utoipa::path(
     get, path = "/v1/presence-counts", tag = "presence", security((), ("token" = [])),
     params(
-        ("prefix" = Option<String>, Query, description = "Only topics that start with this; default: all"),
-        ("every_ms" = Option<u64>, Query, description = "Changes are told at most this often: 10 to 60,000, default 100"),
+        ("prefix" = Option<String>, Query, description = "Only topics with this prefix; default: all"),
+        ("every_ms" = Option<u64>, Query, description = "Minimum interval between events: 10 to 60,000, default 100"),
         ("Last-Event-ID" = Option<String>, Header, description = "The last id seen"),
     ),
     responses(
@@ -312,7 +312,7 @@ impl Source for Counting {
 
 fn topic_of(params: &Params) -> Result<&str, Problem> {
     params.get("topic").ok_or_else(|| {
-        let detail = "query parameter \"topic\" says whose presences to watch";
+        let detail = "query parameter \"topic\" is required";
         Problem::bad_input("topic", "", "a topic", detail)
     })
 }
@@ -332,25 +332,25 @@ fn refused(error: &DistError) -> Problem {
         DistError::TooMany { .. } => Problem::new(
             StatusCode::INSUFFICIENT_STORAGE,
             "too_many_presences",
-            "This node keeps as many presences as it may",
+            "Too many presences on this node",
             error.to_string(),
         ),
         DistError::TooManyOfKey { .. } => Problem::new(
             StatusCode::INSUFFICIENT_STORAGE,
             "too_many_presences_of_key",
-            "This key has as many presences in this topic as it may",
+            "Too many presences of this key in this topic",
             error.to_string(),
         ),
         DistError::State(_) => Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "not_now",
-            "This node cannot write it now",
+            "This node is temporarily unable to write",
             error.to_string(),
         ),
         _ => Problem::new(
             StatusCode::UNPROCESSABLE_ENTITY,
             "bad_input",
-            "An input has a value this route cannot use",
+            "Invalid input",
             error.to_string(),
         ),
     };

@@ -59,8 +59,8 @@ pub(super) async fn status(
     get, path = "/v1/state/{set}/keys", tag = "state", security((), ("token" = [])),
     params(
         ("set" = String, Path, description = "`crdt` or `ephemeral`; flags are at /v1/flags"),
-        ("prefix" = Option<String>, Query, description = "Only names that begin with this"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("prefix" = Option<String>, Query, description = "Only names with this prefix"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 500, default 500"),
     ),
     responses((status = 200, body = CatalogueReport), ReadRefusals),
@@ -86,8 +86,8 @@ fn set_of<'a>(app: &'a App, uri: &'a Uri, end: &str) -> Result<(&'a str, &'a Rep
         name @ "crdt" => Ok((name, app.host.crdt())),
         name @ "ephemeral" => Ok((name, app.host.ephemeral())),
         other => {
-            let detail = format!("there is no set {other:?} to be looked through");
-            let title = "There is nothing of that name";
+            let detail = format!("set must be crdt or ephemeral, not {other:?}");
+            let title = "Not found";
             Err(Problem::new(StatusCode::NOT_FOUND, "absent", title, detail).about(
                 "set",
                 other,
@@ -106,7 +106,7 @@ fn set_of<'a>(app: &'a App, uri: &'a Uri, end: &str) -> Result<(&'a str, &'a Rep
     get, path = "/v1/state/{set}/watch", tag = "state", operation_id = "state_watch", security((), ("token" = [])),
     params(
         ("set" = String, Path, description = "`crdt` or `ephemeral`"),
-        ("prefix" = Option<String>, Query, description = "Only names that begin with this"),
+        ("prefix" = Option<String>, Query, description = "Only names with this prefix"),
     ),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = StateChange),

@@ -45,7 +45,7 @@ pub(super) struct Streams(pub(super) Router);
 /// Each stream needs the access level of its own route and counts towards the stream limit.
 #[utoipa::path(
     get, path = "/v1/streams", tag = "console", security((), ("token" = [])),
-    params(("open" = Vec<String>, Query, description = "Path and query of a stream, such as `/v1/events`; behind a `#` the id of the last event seen. 1 to 16 times")),
+    params(("open" = Vec<String>, Query, description = "Path and query of a stream, such as `/v1/events`, optionally followed by `#` and the last event id. Give it 1 to 16 times")),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = String),
         ReadRefusals,
@@ -78,7 +78,7 @@ fn inner(request: &Request, path: &str) -> Result<Request, Problem> {
         None => (path, None),
     };
     let refused = || {
-        let detail = format!("open of {path:?} is not the path of a stream with its last id");
+        let detail = format!("open must be the path of a stream, not {path:?}");
         Problem::bad_input("open", path, "PATH?QUERY#ID, such as /v1/events", detail)
     };
     let mut inner = Request::get(path).body(Body::empty()).map_err(|_not_a_path| refused())?;
@@ -117,7 +117,7 @@ async fn open(router: Router, request: Request) -> Pin<Box<dyn Stream<Item = Byt
             None
         }
         status if status.is_success() => {
-            let detail = "there is something else than a stream of events at this path";
+            let detail = "this path is not an event stream";
             Some(Problem::bad_input("open", "", "the path of a stream", detail).into_json())
         }
         _ => Some(body.to_vec()),

@@ -50,8 +50,8 @@ const PAGE_BYTES: u32 = 64 << 10;
 #[utoipa::path(
     get, path = "/v1/supervised", tag = "programs", operation_id = "programs_list", security((), ("token" = [])),
     params(
-        ("prefix" = Option<String>, Query, description = "Only names that start with this; default: all"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("prefix" = Option<String>, Query, description = "Only names with this prefix; default: all"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
     responses((status = 200, body = SupervisedReport), ReadRefusals),
@@ -76,7 +76,7 @@ pub(super) async fn list(
 /// Returns a program's placement and status.
 #[utoipa::path(
     get, path = "/v1/supervised/{name}", tag = "programs", operation_id = "programs_get", security((), ("token" = [])),
-    params(("name" = String, Path, description = "Its name")),
+    params(("name" = String, Path, description = "The name")),
     responses((status = 200, body = ProgramReport), ReadRefusals),
 )]
 pub(super) async fn get(
@@ -98,8 +98,8 @@ pub(super) async fn get(
     params(("name" = String, Path, description = "1 to 128 of a-z, A-Z, 0-9, '.', '_' and '-', the first a letter or digit")),
     request_body(content = RunRequest, content_type = "application/json"),
     responses(
-        (status = 200, description = "It was there already, exactly so", body = RanReport),
-        (status = 201, description = "It runs", body = RanReport),
+        (status = 200, description = "An identical program already exists", body = RanReport),
+        (status = 201, description = "The program is running", body = RanReport),
         WriteRefusals,
     ),
 )]
@@ -132,7 +132,7 @@ pub(super) async fn put(
 /// and waits for it to exit. Its output remains readable.
 #[utoipa::path(
     delete, path = "/v1/supervised/{name}", tag = "programs", operation_id = "programs_remove", security(("token" = [])),
-    params(("name" = String, Path, description = "Its name")),
+    params(("name" = String, Path, description = "The name")),
     responses((status = 200, body = StoppedReport), WriteRefusals),
 )]
 pub(super) async fn remove(
@@ -159,10 +159,10 @@ pub(super) async fn remove(
 #[utoipa::path(
     get, path = "/v1/supervised/{name}/logs", tag = "programs", security(("token" = [])),
     params(
-        ("name" = String, Path, description = "Its name"),
-        ("follow" = Option<bool>, Query, description = "`false`: end after the last line there is; default true"),
-        ("tail" = Option<u32>, Query, description = "Begin with so many of the last lines, 0 to 1,000,000; default: all that is kept in memory"),
-        ("node" = Option<String>, Query, description = "What this node has of it, instead of the latest"),
+        ("name" = String, Path, description = "The name"),
+        ("follow" = Option<bool>, Query, description = "`false`: end after the last existing line; default true"),
+        ("tail" = Option<u32>, Query, description = "Start with this many of the last lines, 0 to 1,000,000; default: all lines in memory"),
+        ("node" = Option<String>, Query, description = "Read the output stored on this node; default: the node with the latest output"),
         ("Last-Event-ID" = Option<String>, Header, description = "The id of the last line seen"),
     ),
     responses(
@@ -371,9 +371,9 @@ fn check_wish(wish: &Wish) -> Result<(), Problem> {
     let one = one.into_iter().filter_map(|(field, text)| Some((field, text.as_ref()?)));
     let roles = wish.roles.iter().map(|role| ("roles", role));
     let labels = wish.labels.keys().map(|name| ("labels", name));
-    let refused = |field, text| Err(Problem::bad_input(field, "", "what the message says", text));
+    let refused = |field, text| Err(Problem::bad_input(field, "", "see `detail`", text));
     if let Some((field, _)) = one.chain(roles).chain(labels).find(|(_, text)| text.is_empty()) {
-        let text = format!("{field} of 0 bytes is outside 1 to {WISH_TEXT_BYTES_MAX}");
+        let text = format!("{field} must have 1 to {WISH_TEXT_BYTES_MAX} bytes, not 0");
         return refused(field, text);
     }
     wish.check().or_else(|error| refused("wish", error.to_string()))
@@ -391,12 +391,12 @@ fn node_name(text: &str) -> Result<NodeName, Problem> {
 
 fn out_of_bounds(error: &SpecError) -> Problem {
     let text = error.to_string();
-    Problem::bad_input(error.field(), "", "what the message says", text)
+    Problem::bad_input(error.field(), "", "see `detail`", text)
 }
 
 fn no_program(name: &str) -> Problem {
-    let detail = format!("nobody runs a program {name:?}");
-    Problem::new(StatusCode::NOT_FOUND, "absent", "There is no program of that name", detail).about(
+    let detail = format!("program {name:?} not found");
+    Problem::new(StatusCode::NOT_FOUND, "absent", "Program not found", detail).about(
         "name",
         name,
         "a program of GET /v1/supervised",
@@ -417,7 +417,7 @@ fn no_log(name: &str, error: &LogError) -> Problem {
 }
 
 fn unwritable(detail: &str) -> Problem {
-    let title = "This node cannot write it now";
+    let title = "This node is temporarily unable to write";
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not_now", title, detail)
         .ended(Outcome::NotDone, &Advice::Retry)
 }
@@ -433,23 +433,23 @@ fn not_run(name: &str, error: &RunError) -> Problem {
         }
         RunError::Start(StartChildError::Exists { .. }) => {
             let detail =
-                format!("{name} is something else already: stop it first, or choose another name");
-            let title = "There is another program of that name";
+                format!("{name} already exists with other settings: stop it first, or rename this one");
+            let title = "The program name is in use";
             Problem::new(StatusCode::CONFLICT, "exists", title, detail)
         }
         RunError::Start(StartChildError::Kind(_)) => {
             new(StatusCode::UNPROCESSABLE_ENTITY, "cannot_start", "The program did not start")
         }
         RunError::Start(StartChildError::TooMany { .. }) => {
-            let title = "There are as many programs as there may be";
+            let title = "Too many programs";
             new(StatusCode::INSUFFICIENT_STORAGE, "too_many", title)
         }
         RunError::Start(StartChildError::Unknown { .. }) => new(
             StatusCode::GATEWAY_TIMEOUT,
             "no_answer",
-            "The node that was to start it did not answer",
+            "The node chosen to start the program did not respond",
         ),
-        _ => new(StatusCode::SERVICE_UNAVAILABLE, "not_now", "No node can start it now"),
+        _ => new(StatusCode::SERVICE_UNAVAILABLE, "not_now", "No node is available to start the child"),
     };
     problem.ended(error.outcome(), &error.advice())
 }
@@ -459,7 +459,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_id_of_a_line_names_the_node_and_its_life() {
+    fn a_line_id_round_trips_through_its_text() {
         let node = NodeId { name: NodeName::parse("n2").unwrap(), incarnation: Incarnation(7) };
         let id = LineId::parse(&LineId::text(&node, 12)).unwrap();
         assert_eq!((id.node, id.incarnation, id.seq), (node.name, node.incarnation, 12));

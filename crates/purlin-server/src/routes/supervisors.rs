@@ -78,8 +78,8 @@ fn report(supervisor: &Supervisor) -> SupervisorReport {
     get, path = "/v1/supervisors/{name}/children", tag = "supervisors", security((), ("token" = [])),
     params(
         ("name" = String, Path, description = "The supervisor"),
-        ("prefix" = Option<String>, Query, description = "Only ids that start with this; default: all"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("prefix" = Option<String>, Query, description = "Only ids with this prefix; default: all"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
     responses((status = 200, body = ChildrenReport), ReadRefusals),
@@ -104,9 +104,9 @@ pub(super) async fn children(
     post, path = "/v1/supervisors/{name}/children/{id}/release", tag = "supervisors", operation_id = "supervisors_release", security(("token" = [])),
     params(
         ("name" = String, Path, description = "The supervisor"),
-        ("id" = String, Path, description = "The child, its slashes as %2F"),
+        ("id" = String, Path, description = "The child's id, with slashes as %2F"),
     ),
-    responses((status = 200, description = "It is being started", body = ChildReport), ReadRefusals),
+    responses((status = 200, description = "The child is starting", body = ChildReport), ReadRefusals),
 )]
 pub(super) async fn release(
     Named(supervisor): Named,
@@ -124,7 +124,7 @@ pub(super) async fn release(
     delete, path = "/v1/supervisors/{name}/children/{id}", tag = "supervisors", security(("token" = [])),
     params(
         ("name" = String, Path, description = "The supervisor"),
-        ("id" = String, Path, description = "The child, its slashes as %2F"),
+        ("id" = String, Path, description = "The child's id, with slashes as %2F"),
     ),
     responses((status = 200, body = StoppedReport), ReadRefusals),
 )]
@@ -152,10 +152,10 @@ pub(super) async fn stop(
     post, path = "/v1/supervisors/{name}/children/{id}/move", tag = "supervisors", security(("token" = [])),
     params(
         ("name" = String, Path, description = "The supervisor"),
-        ("id" = String, Path, description = "The child, its slashes as %2F"),
-        ("to" = String, Query, description = "The node it is to run on"),
+        ("id" = String, Path, description = "The child's id, with slashes as %2F"),
+        ("to" = String, Query, description = "The destination node"),
     ),
-    responses((status = 200, description = "It is there", body = MoveReport), ReadRefusals),
+    responses((status = 200, description = "The child has moved", body = MoveReport), ReadRefusals),
 )]
 pub(super) async fn move_child(
     State(app): State<Arc<App>>,
@@ -170,29 +170,29 @@ pub(super) async fn move_child(
     let lives = hosts.iter().filter(|host| host.name.as_str() == wanted);
     let to = lives.max_by_key(|host| host.incarnation).ok_or_else(|| {
         let names: Vec<&str> = hosts.iter().map(|host| host.name.as_str()).collect();
-        let bound = format!("a node that takes children of this kind: {}", names.join(", "));
+        let bound = format!("a node that runs children of this kind: {}", names.join(", "));
         let detail =
-            format!("to of {wanted:?} is no node that takes children of kind {:?}", child.kind);
+            format!("node {wanted:?} does not run children of kind {:?}", child.kind);
         Problem::bad_input("to", wanted, &bound, detail)
     })?;
     if supervisor.name() == PROGRAMS && child.options.restart == Restart::Temporary {
         let detail =
-            format!("program {id:?} runs once (`restart` is `never`): moved, it would begin again");
+            format!("cannot move program {id:?}: `restart` is `never`, and a move restarts it");
         let title = "The program runs once";
         return Err(Problem::new(StatusCode::CONFLICT, "runs_once", title, detail)
             .ended(Outcome::NotDone, &Advice::GiveUp));
     }
     let Some(from) = child.node().filter(|_| child.pid().is_some()) else {
-        let detail = format!("child {id:?} is {}: only one that runs can be moved", child.state());
-        let title = "The child does not run";
+        let detail = format!("child {id:?} is {}: only a running child can be moved", child.state());
+        let title = "The child is not running";
         return Err(Problem::new(StatusCode::CONFLICT, "not_running", title, detail)
             .ended(Outcome::NotDone, &Advice::Retry));
     };
     let is_there = from == to
         || supervisor.move_child(&id, to).await.map_err(|error| refused(&name, &error))?;
     if !is_there {
-        let detail = format!("child {id:?} is not known to have come to {to}; its events say why");
-        let title = "The child was not seen to arrive";
+        let detail = format!("the move of child {id:?} to {to} is unconfirmed; check its events");
+        let title = "The outcome of the move is unknown";
         // The source node may have replied too late and may still be moving the child.
         return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not_moved", title, detail)
             .ended(Outcome::Unknown, &Advice::Retry));
@@ -228,7 +228,7 @@ pub(super) async fn plan(
     post, path = "/v1/supervisors/{name}/rebalance", tag = "supervisors", security(("token" = [])),
     params(("name" = String, Path, description = "The supervisor")),
     responses(
-        (status = 202, description = "The moves are made one after the other", body = RebalanceReport),
+        (status = 202, description = "Rebalancing has started", body = RebalanceReport),
         ReadRefusals,
     ),
 )]
@@ -268,7 +268,7 @@ pub(super) async fn resume(Named(supervisor): Named) -> Result<Json<SupervisorRe
     get, path = "/v1/supervisors/{name}/events", tag = "supervisors", operation_id = "supervisors_events", security((), ("token" = [])),
     params(
         ("name" = String, Path, description = "The supervisor"),
-        ("recent" = Option<u64>, Query, description = "How many of the latest events are told first when no id is given; 0 to 10,000, default 0"),
+        ("recent" = Option<u64>, Query, description = "Without `Last-Event-ID`: start with this many recent events; 0 to 10,000, default 0"),
         ("Last-Event-ID" = Option<String>, Header, description = "The id of the last event seen"),
     ),
     responses(
@@ -323,12 +323,12 @@ fn not_released(id: &str, state: &str, error: &SupervisorError) -> Problem {
     match error {
         SupervisorError::Absent(_) => absent("child", id),
         _ if matches!(state, "quarantined" | "interrupted") => {
-            let title = "No node can start it now";
+            let title = "No node is available to start the child";
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not_now", title, error.to_string())
                 .ended(Outcome::NotDone, &Advice::Retry)
         }
         _ => {
-            let detail = format!("child {id:?} is {state}: there is nothing to release it from");
+            let detail = format!("child {id:?} is {state}, not quarantined or interrupted");
             let title = "The child is not in quarantine";
             Problem::new(StatusCode::CONFLICT, "not_quarantined", title, detail)
         }

@@ -81,7 +81,7 @@ pub(super) async fn list(
 #[utoipa::path(
     post, path = "/v1/topics/{topic}", tag = "topics", security((), ("token" = [])),
     params(
-        ("topic" = String, Path, description = "Slashes as they are or as %2F"),
+        ("topic" = String, Path, description = "Slashes may be literal or %2F"),
         ("split" = Option<String>, Query, description = "`lines`: one message per line"),
         ("key" = Option<String>, Query, description = "For subscribers that conflate: only the newest message of a key is kept"),
     ),
@@ -89,12 +89,12 @@ pub(super) async fn list(
     responses(
         (status = 200, body = PublishReport),
         (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "A foreign page or name", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 408, description = "The body broke off; `published` lines of it went out", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "A request without a token has a foreign Host or Origin", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 408, description = "The body is incomplete; `published` counts the lines already published", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 413, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 415, description = "An encoded body", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 415, description = "The content encoding is not supported", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "No room; `published` lines went out", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "Subscribers are full; `published` counts the lines already published", body = ProblemDocument, content_type = "application/problem+json"),
     ),
 )]
 pub(super) async fn publish(
@@ -118,7 +118,7 @@ pub(super) async fn publish(
                 "split",
                 other,
                 "lines",
-                format!("split of {other:?} is not known"),
+                format!("split must be lines, not {other:?}"),
             ));
         }
     };
@@ -200,7 +200,7 @@ async fn publish_lines(
         let cut = match chunk {
             Some(Ok(chunk)) => cutter.feed(chunk, &mut lines),
             Some(Err(_broken)) => {
-                return Err(cut_off("the connection broke inside the lines".to_owned())
+                return Err(cut_off("the connection broke before the end of the body".to_owned())
                     .after_publishing(tally.published));
             }
             None => break,
@@ -265,9 +265,9 @@ impl Tally {
     fn report(self, topic: &TopicHandle) -> PublishReport {
         let plural = |count: u64| if count == 1 { "" } else { "s" };
         let places = match (self.local_subscribers, self.remote_nodes) {
-            (0, 0) => "nobody listens".to_owned(),
+            (0, 0) => "no subscribers".to_owned(),
             (local, 0) => format!("{local} subscriber{} here", plural(local)),
-            (0, remote) => format!("{remote} other node{} listen", plural(remote)),
+            (0, remote) => format!("subscribers on {remote} other node{}", plural(remote)),
             (local, remote) => {
                 format!(
                     "{local} subscriber{} here, {remote} other node{}",
@@ -298,7 +298,7 @@ fn refused(error: &PublishError) -> Problem {
         PublishError::Full { .. } => Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "subscribers_full",
-            "Some subscribers had no room for too long",
+            "Subscriber queues stayed full until the timeout",
             error.to_string(),
         ),
         PublishError::ShutDown | PublishError::NotAPeer(_) => Problem::new(
@@ -311,7 +311,7 @@ fn refused(error: &PublishError) -> Problem {
             Problem::new(
                 StatusCode::UNPROCESSABLE_ENTITY,
                 "bad_input",
-                "An input has a value this route cannot use",
+                "Invalid input",
                 error.to_string(),
             )
         }
@@ -329,9 +329,9 @@ fn refused(error: &PublishError) -> Problem {
 #[utoipa::path(
     get, path = "/v1/topics/{pattern}/stream", tag = "topics", security((), ("token" = [])),
     params(
-        ("pattern" = String, Path, description = "Slashes as they are or as %2F"),
+        ("pattern" = String, Path, description = "Slashes may be literal or %2F"),
         ("policy" = Option<String>, Query, description = "`push-back` (default), `drop-oldest`, `conflate` or `disconnect`"),
-        ("buffer" = Option<u32>, Query, description = "Messages that may wait: 1 to 65536, default 1024"),
+        ("buffer" = Option<u32>, Query, description = "Buffer size in messages: 1 to 65536, default 1024"),
     ),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = crate::shapes::MessageReport),
@@ -349,7 +349,7 @@ pub(super) async fn stream(State(app): State<Arc<App>>, uri: Uri) -> Result<Resp
         return Err(Problem::new(
             StatusCode::NOT_FOUND,
             "no_such_route",
-            "There is nothing at this path",
+            "Route not found",
             detail,
         ));
     };
@@ -368,7 +368,7 @@ pub(super) async fn stream(State(app): State<Arc<App>>, uri: Uri) -> Result<Resp
         Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "not_subscribed",
-            "This node takes no more subscriptions",
+            "This node refused the subscription",
             error.to_string(),
         )
         .ended(error.outcome(), &error.advice())
@@ -393,7 +393,7 @@ fn overflow(policy: &str) -> Result<Overflow, Problem> {
                 "policy",
                 other,
                 bound,
-                format!("policy of {other:?} is not one of {bound}"),
+                format!("policy must be {bound}, not {other:?}"),
             ))
         }
     }
@@ -401,8 +401,8 @@ fn overflow(policy: &str) -> Result<Overflow, Problem> {
 
 fn bad_topic(field: &str, text: &str, error: &TopicError) -> Problem {
     let bound = match field {
-        "topic" => "1 to 255 bytes, levels divided by /, no wildcards, no white space",
-        _ => "1 to 255 bytes, levels divided by /, * for one level, ** at the end, no white space",
+        "topic" => "1 to 255 bytes, levels separated by /, no wildcards, no white space",
+        _ => "1 to 255 bytes, levels separated by /, * for one level, ** at the end, no white space",
     };
     Problem::bad_input(field, text, bound, error.to_string())
 }
@@ -474,7 +474,7 @@ mod tests {
     use crate::shapes::MessageReport;
 
     #[test]
-    fn what_is_written_is_what_the_shape_promises() {
+    fn the_borrowed_message_serializes_like_its_schema() {
         for (payload, payload_base64) in [(Some("a\nb"), None), (None, Some("/w==".to_owned()))] {
             let line = MessageLine {
                 topic: "a/b",

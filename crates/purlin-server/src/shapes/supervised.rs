@@ -316,11 +316,10 @@ impl StoppedReport {
         let reason = (stopped != Stopped::Ended).then(|| {
             match child.and_then(ChildInfo::node) {
                 Some(node) => format!(
-                    "{} did not confirm its end; it ends there within its grace, or when that node can be \
-                     reached again",
+                    "{} did not confirm the exit; the child stops within its grace period, or when that node is reachable again",
                     node.name
                 ),
-                None => "a node that may run it did not answer".to_owned(),
+                None => "a node that may be running the child did not respond".to_owned(),
             }
         });
         Self { ended: stopped == Stopped::Ended, reason }
@@ -336,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_says_everything_a_spec_can_and_defaults_are_the_libraries() {
+    fn a_run_request_converts_to_the_equivalent_spec() {
         let spec = parse(r#"{"command": ["a", "b"]}"#).spec().unwrap();
         assert_eq!(spec, ExecSpec::new("a").args(["b"]));
         let all = r#"{"command": ["a"], "env": {"X": "1"}, "cwd": "/tmp", "user": "nobody",
@@ -350,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_asks_of_its_node_what_a_child_can() {
+    fn a_run_request_carries_all_placement_constraints() {
         assert_eq!(parse(r#"{"command": ["a"]}"#).wish(), Wish::default());
         let all = r#"{"command": ["a"], "zone": "z", "region": "r", "roles": ["gpu"],
             "labels": {"disk": "ssd"}, "with": "db", "apart": "web"}"#;
@@ -366,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_out_of_bounds_names_its_field() {
+    fn a_validation_error_names_its_field() {
         for (json, field) in [
             (r#"{"command": []}"#, "command"),
             (r#"{"command": ["a"], "cpus": 0}"#, "cpus in thousandths"),

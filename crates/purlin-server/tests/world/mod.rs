@@ -31,7 +31,7 @@ pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, found).await.unwrap_or_else(|_| panic!("never seen: {what}"))
+    tokio::time::timeout(PATIENCE, found).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"))
 }
 
 /// One server-sent event.
@@ -134,7 +134,7 @@ impl World {
         let world = Self::start_as(count, |_| {}, Some(dir), Some(names.join(","))).await;
         for at in 0..count {
             let url = format!("{}/v1/kv?limit=1", world.url(at));
-            eventually("somebody leads", async || {
+            eventually("a leader is elected", async || {
                 (world.try_get(&url).await.0 == StatusCode::OK).then_some(())
             })
             .await;
@@ -270,7 +270,7 @@ impl World {
     ///
     /// Returns the `ready` event too.
     pub(crate) async fn subscribe(&self, at: usize, path: &str) -> (SseReader, Event) {
-        eventually("everybody knows of the subscription", async || {
+        eventually("all nodes have the subscription", async || {
             let mut stream = self.open(at, path).await;
             let ready = stream.next().await.unwrap();
             assert_eq!(ready.name, "ready", "{}", ready.data);

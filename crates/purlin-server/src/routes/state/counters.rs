@@ -24,8 +24,8 @@ impl Family for Counters {
 #[utoipa::path(
     get, path = "/v1/counters/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`counter` (a new one), `grow_counter` or `resettable_counter`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "`counter`, `grow_counter` or `resettable_counter`; default: the existing type, else `counter`"),
     ),
     responses((status = 200, body = CounterReport), ReadRefusals),
 )]
@@ -55,8 +55,8 @@ pub(in crate::routes) fn count(cell: &purlin_replica::Cell, kind: Kind) -> i128 
 #[utoipa::path(
     post, path = "/v1/counters/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`counter` (a new one), `grow_counter` or `resettable_counter`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "`counter`, `grow_counter` or `resettable_counter`; default: the existing type, else `counter`"),
     ),
     request_body(content = CounterRequest, content_type = "application/json"),
     responses((status = 200, body = CounterReport), WriteRefusals),
@@ -72,14 +72,14 @@ pub(in crate::routes) async fn add(
             of.written(set.reset(name).map(drop), &Advice::Retry).await?;
         }
         (CounterRequest { by: None, reset: true }, kind) => {
-            let detail = format!("a {kind} cannot be reset; ask for type=resettable_counter");
+            let detail = format!("a {kind} cannot be reset; use type=resettable_counter");
             return Err(Problem::bad_input("reset", "true", "a resettable_counter", detail));
         }
         (CounterRequest { by: Some(by), reset: false }, kind) => {
             let done = match (kind, u64::try_from(by)) {
                 (Kind::GrowCounter, Ok(by)) => set.grow(name, by).map(drop),
                 (Kind::GrowCounter, Err(_)) => {
-                    let detail = format!("by of {by}: a grow_counter only grows");
+                    let detail = format!("by must not be negative for a grow_counter: {by}");
                     return Err(Problem::bad_input("by", &by.to_string(), "0 or more", detail));
                 }
                 (Kind::ResettableCounter, _) => set.add_resettable(name, by).map(drop),
@@ -90,7 +90,7 @@ pub(in crate::routes) async fn add(
         (CounterRequest { by, reset }, _) => {
             let said = if reset { "both `by` and `reset`" } else { "neither `by` nor `reset`" };
             let value = format!("by {by:?}, reset {reset}");
-            let detail = format!("the body has {said}; a change of a counter is one of them");
+            let detail = format!("the body has {said}; give exactly one");
             return Err(Problem::bad_input("body", &value, bound, detail));
         }
     }
@@ -101,8 +101,8 @@ pub(in crate::routes) async fn add(
 #[utoipa::path(
     delete, path = "/v1/counters/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`counter` (a new one), `grow_counter` or `resettable_counter`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "`counter`, `grow_counter` or `resettable_counter`; default: the existing type, else `counter`"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]

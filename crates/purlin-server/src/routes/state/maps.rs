@@ -51,9 +51,9 @@ impl Target<Maps> {
 #[utoipa::path(
     get, path = "/v1/maps/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("type" = Option<String>, Query, description = "`map` (a new one; of any size) or `nested_map` (maps in maps, 1 MiB together); default: the one it has"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("type" = Option<String>, Query, description = "`map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map`"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000; a page also ends at 4 MiB"),
     ),
     responses((status = 200, body = MapReport), ReadRefusals),
@@ -75,8 +75,8 @@ pub(in crate::routes) async fn map(of: Target<Maps>) -> Result<Json<MapReport>, 
 #[utoipa::path(
     delete, path = "/v1/maps/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("type" = Option<String>, Query, description = "`map` (a new one; of any size) or `nested_map` (maps in maps, 1 MiB together); default: the one it has"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("type" = Option<String>, Query, description = "`map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map`"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
@@ -93,9 +93,9 @@ pub(in crate::routes) async fn remove_map(
 #[utoipa::path(
     get, path = "/v1/maps/{name}/{key}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("key" = String, Path, description = "Slashes as they are or as %2F; with the name at most 1,022 bytes. In a `nested_map` the path: slashes divide its keys, and stand in them as %2F"),
-        ("type" = Option<String>, Query, description = "`map` (a new one; of any size) or `nested_map` (maps in maps, 1 MiB together); default: the one it has"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("key" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes. In a `nested_map` a slash separates keys, and %2F is a slash inside a key"),
+        ("type" = Option<String>, Query, description = "`map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map`"),
     ),
     responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), ReadRefusals),
 )]
@@ -116,9 +116,9 @@ pub(in crate::routes) async fn field(of: Target<Maps>) -> Result<Response, Probl
 #[utoipa::path(
     put, path = "/v1/maps/{name}/{key}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("key" = String, Path, description = "Slashes as they are or as %2F; with the name at most 1,022 bytes. In a `nested_map` the path: slashes divide its keys, and stand in them as %2F"),
-        ("type" = Option<String>, Query, description = "`map` (a new one; of any size) or `nested_map` (maps in maps, 1 MiB together); default: the one it has"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("key" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes. In a `nested_map` a slash separates keys, and %2F is a slash inside a key"),
+        ("type" = Option<String>, Query, description = "`map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map`"),
     ),
     request_body(content = Binary, description = "At most 1 MiB", content_type = "application/octet-stream"),
     responses((status = 200, body = WrittenReport), WriteRefusals),
@@ -142,9 +142,9 @@ pub(in crate::routes) async fn put_field(
 #[utoipa::path(
     delete, path = "/v1/maps/{name}/{key}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("key" = String, Path, description = "Slashes as they are or as %2F; with the name at most 1,022 bytes. In a `nested_map` the path: slashes divide its keys, and stand in them as %2F"),
-        ("type" = Option<String>, Query, description = "`map` (a new one; of any size) or `nested_map` (maps in maps, 1 MiB together); default: the one it has"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("key" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes. In a `nested_map` a slash separates keys, and %2F is a slash inside a key"),
+        ("type" = Option<String>, Query, description = "`map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map`"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]

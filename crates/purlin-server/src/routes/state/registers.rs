@@ -36,8 +36,8 @@ impl Family for Values {
 #[utoipa::path(
     get, path = "/v1/registers/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`register`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "Always `register`"),
     ),
     responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), ReadRefusals),
 )]
@@ -52,8 +52,8 @@ pub(in crate::routes) async fn register(of: Target<Registers>) -> Result<Respons
 #[utoipa::path(
     put, path = "/v1/registers/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`register`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "Always `register`"),
     ),
     request_body(content = Binary, description = "At most 1 MiB", content_type = "application/octet-stream"),
     responses((status = 200, body = WrittenReport), WriteRefusals),
@@ -72,8 +72,8 @@ pub(in crate::routes) async fn put_register(
 #[utoipa::path(
     delete, path = "/v1/registers/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`register`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "Always `register`"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
@@ -88,8 +88,8 @@ pub(in crate::routes) async fn remove_register(
 #[utoipa::path(
     get, path = "/v1/values/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`multi_value`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "Always `multi_value`"),
     ),
     responses((status = 200, body = ValuesReport), ReadRefusals),
 )]
@@ -109,8 +109,8 @@ pub(in crate::routes) async fn values(of: Target<Values>) -> Result<Json<ValuesR
 #[utoipa::path(
     put, path = "/v1/values/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`multi_value`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "Always `multi_value`"),
     ),
     request_body(content = Binary, description = "At most 1 MiB", content_type = "application/octet-stream"),
     responses((status = 200, body = WrittenReport), WriteRefusals),
@@ -129,8 +129,8 @@ pub(in crate::routes) async fn put_value(
 #[utoipa::path(
     delete, path = "/v1/values/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`multi_value`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "Always `multi_value`"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]

@@ -40,9 +40,9 @@ impl Target<Sets> {
 #[utoipa::path(
     get, path = "/v1/sets/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("type" = Option<String>, Query, description = "`set` (a new one; an add wins), `grow_set` or `remove_wins_set`; default: the one it has"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("type" = Option<String>, Query, description = "`set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000; a page also ends at 4 MiB"),
     ),
     responses((status = 200, body = SetReport), ReadRefusals),
@@ -67,8 +67,8 @@ pub(in crate::routes) async fn set(of: Target<Sets>) -> Result<Json<SetReport>, 
 #[utoipa::path(
     delete, path = "/v1/sets/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("type" = Option<String>, Query, description = "`set` (a new one; an add wins), `grow_set` or `remove_wins_set`; default: the one it has"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("type" = Option<String>, Query, description = "`set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
@@ -82,9 +82,9 @@ pub(in crate::routes) async fn remove_set(
 #[utoipa::path(
     get, path = "/v1/sets/{name}/{element}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("element" = String, Path, description = "Slashes as they are or as %2F; with the name at most 1,022 bytes"),
-        ("type" = Option<String>, Query, description = "`set` (a new one; an add wins), `grow_set` or `remove_wins_set`; default: the one it has"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("element" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes"),
+        ("type" = Option<String>, Query, description = "`set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`"),
     ),
     responses((status = 200, body = ElementReport), ReadRefusals),
 )]
@@ -102,9 +102,9 @@ pub(in crate::routes) async fn element(of: Target<Sets>) -> Result<Json<ElementR
 #[utoipa::path(
     put, path = "/v1/sets/{name}/{element}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("element" = String, Path, description = "Slashes as they are or as %2F; with the name at most 1,022 bytes"),
-        ("type" = Option<String>, Query, description = "`set` (a new one; an add wins), `grow_set` or `remove_wins_set`; default: the one it has"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("element" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes"),
+        ("type" = Option<String>, Query, description = "`set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`"),
     ),
     responses((status = 200, body = ElementReport), WriteRefusals),
 )]
@@ -119,9 +119,9 @@ pub(in crate::routes) async fn insert(of: Target<Sets>) -> Result<Json<ElementRe
 #[utoipa::path(
     delete, path = "/v1/sets/{name}/{element}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("element" = String, Path, description = "Slashes as they are or as %2F; with the name at most 1,022 bytes"),
-        ("type" = Option<String>, Query, description = "`set` (a new one; an add wins), `grow_set` or `remove_wins_set`; default: the one it has"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("element" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes"),
+        ("type" = Option<String>, Query, description = "`set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]

@@ -34,8 +34,8 @@ impl Target<Switches> {
 #[utoipa::path(
     get, path = "/v1/switches/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`enable_wins` (a new one) or `disable_wins`: what holds when both happen on two sides of a cut; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "`enable_wins` or `disable_wins`: which of two concurrent changes wins; default: the existing type, else `enable_wins`"),
     ),
     responses((status = 200, body = SwitchReport), ReadRefusals),
 )]
@@ -47,8 +47,8 @@ pub(in crate::routes) async fn switch(of: Target<Switches>) -> Json<SwitchReport
 #[utoipa::path(
     put, path = "/v1/switches/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`enable_wins` (a new one) or `disable_wins`: what holds when both happen on two sides of a cut; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "`enable_wins` or `disable_wins`: which of two concurrent changes wins; default: the existing type, else `enable_wins`"),
     ),
     request_body(content = SwitchRequest, content_type = "application/json"),
     responses((status = 200, body = SwitchReport), WriteRefusals),
@@ -67,8 +67,8 @@ pub(in crate::routes) async fn put_switch(
 #[utoipa::path(
     delete, path = "/v1/switches/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`enable_wins` (a new one) or `disable_wins`: what holds when both happen on two sides of a cut; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "`enable_wins` or `disable_wins`: which of two concurrent changes wins; default: the existing type, else `enable_wins`"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]

@@ -75,7 +75,7 @@ fn kind(
         kind.ok_or_else(|| {
             let words: Vec<&str> = kinds.iter().map(|kind| kind.word()).collect();
             let bound = words.join(", ");
-            let detail = format!("there is no type {word:?} here; this route knows {bound}");
+            let detail = format!("type must be one of {bound}, not {word:?}");
             Problem::bad_input("type", word, &bound, detail)
         })
     });

@@ -43,8 +43,8 @@ impl Target<Texts> {
 #[utoipa::path(
     get, path = "/v1/texts/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`text`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "Always `text`"),
     ),
     responses((status = 200, description = "The text", content_type = "text/plain", body = String), ReadRefusals),
 )]
@@ -63,8 +63,8 @@ pub(in crate::routes) async fn text(of: Target<Texts>) -> Result<Response, Probl
 #[utoipa::path(
     put, path = "/v1/texts/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`text`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "Always `text`"),
     ),
     request_body(content = String, content_type = "text/plain"),
     responses((status = 200, body = TextReport), WriteRefusals),
@@ -76,7 +76,7 @@ pub(in crate::routes) async fn put_text(
 ) -> Result<Json<TextReport>, Problem> {
     let body = value(&of.app, &headers, body).await?;
     let text = std::str::from_utf8(&body).map_err(|error| {
-        Problem::bad_input("body", "(not text)", "UTF-8", format!("the body is no text: {error}"))
+        Problem::bad_input("body", "(not text)", "UTF-8", format!("the body is not UTF-8: {error}"))
     })?;
     of.changed(of.set().replace_text(of.name.clone(), text)).await
 }
@@ -88,8 +88,8 @@ pub(in crate::routes) async fn put_text(
 #[utoipa::path(
     post, path = "/v1/texts/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`text`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "Always `text`"),
     ),
     request_body(content = SpliceRequest, content_type = "application/json"),
     responses((status = 200, body = TextReport), WriteRefusals),
@@ -120,8 +120,8 @@ pub(in crate::routes) async fn splice(
 #[utoipa::path(
     delete, path = "/v1/texts/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`text`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "Always `text`"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
