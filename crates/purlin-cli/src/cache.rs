@@ -82,15 +82,15 @@ async fn change(
     output: &mut Output,
 ) -> Done {
     let query: Vec<String> = query.into_iter().flatten().collect();
-    let answer: CacheAnswer =
+    let response: CacheAnswer =
         client.send(Method::POST, &format!("{path}?{}", query.join("&")), Vec::new()).await?;
-    if !answer.done {
+    if !response.done {
         return Err(Failure::NotDone(format!("{key:?} not found")));
     }
     if output.is_json() {
-        return output.json(&answer);
+        return output.json(&response);
     }
-    match (answer.value, answer.value_base64) {
+    match (response.value, response.value_base64) {
         (Some(text), _) => output.value(text.as_bytes()),
         (None, Some(encoded)) => {
             let decoded = STANDARD.decode(encoded);

@@ -63,18 +63,19 @@ fn change_line(change: &StateChange, output: &Output) -> String {
         let key = text_of(change.key.as_deref(), change.key_base64.as_deref());
         name = format!("{name} {key}");
     }
-    let told = change.told_by.as_ref().map(|node| format!(", from {node}"));
-    let (tone, how) = match &change.now {
+    let sender = change.told_by.as_ref().map(|node| format!(", from {node}"));
+    let (tone, describe_change) = match &change.now {
         None if change.cause == "expired" => (Tone::Doubtful, "expired".to_owned()),
         None => (Tone::Bad, "deleted".to_owned()),
-        Some(_) => (Tone::Good, how(change)),
+        Some(_) => (Tone::Good, describe_change(change)),
     };
-    let kind = output.toned(Tone::Quiet, &format!("({}{})", change.kind, told.unwrap_or_default()));
-    format!("{name} {} {kind}", output.toned(tone, &how))
+    let kind =
+        output.toned(Tone::Quiet, &format!("({}{})", change.kind, sender.unwrap_or_default()));
+    format!("{name} {} {kind}", output.toned(tone, &describe_change))
 }
 
 /// Describes a change in a few words.
-fn how(change: &StateChange) -> String {
+fn describe_change(change: &StateChange) -> String {
     let now = change.now.clone().unwrap_or_default();
     if let (Some(by), Some(count)) = (change.by, now.count) {
         return format!("{by:+} = {count}");

@@ -53,7 +53,7 @@ use crate::{
 const SERVES_WITHIN: Duration = Duration::from_secs(60);
 /// How long clients keep running after the last heal, so that pending operations finish and their
 /// effects are observed.
-const QUIET_AT_THE_END: Duration = Duration::from_secs(2);
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// The result of a run, as printed by `--output json`.
 #[derive(Debug, Serialize)]
@@ -89,11 +89,11 @@ pub(crate) async fn chaos(args: &ChaosArgs, output: &mut Output) -> Done {
         .map_err(|error| Failure::NotDone(format!("cannot create a directory: {error}")))?;
     let ran = run(args, seed, &folder, output).await;
     // After an error, the folder is worth keeping only if a node was set up in it.
-    let is_telling = match &ran {
+    let is_worth_keeping = match &ran {
         Ok(report) => report.verdict != "holds",
         Err(_) => folder.join("n1").exists(),
     };
-    let is_kept = args.keep || is_telling;
+    let is_kept = args.keep || is_worth_keeping;
     if !is_kept {
         // Ignore errors: any leftovers are in the system's temporary directory.
         fs::remove_dir_all(&folder).ok();
@@ -106,7 +106,7 @@ pub(crate) async fn chaos(args: &ChaosArgs, output: &mut Output) -> Done {
     if is_kept {
         report.folder = Some(folder);
     }
-    tell(&report, args, output)
+    print_report(&report, args, output)
 }
 
 /// Checks an existing history file.
@@ -142,22 +142,22 @@ fn ended(word: &str, why: Option<String>, output: &mut Output, what: &str) -> Do
 }
 
 /// The environment of a run: its network, whether nodes get small disks, and the kinds of fault.
-struct Ground {
+struct Environment {
     network: Option<Network>,
     with_disks: bool,
     kinds: Vec<Kind>,
 }
 
-impl Ground {
+impl Environment {
     /// Sets up the requested kinds of fault, or by default all that this machine supports.
     fn find(args: &ChaosArgs, folder: &Path, output: &mut Output) -> Result<Self, Failure> {
-        let is_asked = |kind| args.faults.contains(&kind);
-        let is_wanted = |kind| args.faults.is_empty() || is_asked(kind);
+        let is_requested = |kind| args.faults.contains(&kind);
+        let is_wanted = |kind| args.faults.is_empty() || is_requested(kind);
         let needs_network = [Kind::Cut, Kind::OneWay, Kind::Loss];
         let mut kinds: Vec<Kind> =
             Kind::value_variants().iter().copied().filter(|kind| is_wanted(*kind)).collect();
         let mut leave_out = |out: &[Kind], why: &str| {
-            if let Some(kind) = out.iter().find(|kind| is_asked(**kind)) {
+            if let Some(kind) = out.iter().find(|kind| is_requested(**kind)) {
                 return Err(Failure::NotDone(format!("--faults {}: {why}", kind.as_str())));
             }
             let names: Vec<&str> = out.iter().map(|kind| kind.as_str()).collect();
@@ -189,10 +189,10 @@ async fn run(
     output: &mut Output,
 ) -> Result<Report, Failure> {
     let mut signals = Signals::new()?;
-    let ground = Ground::find(args, folder, output)?;
+    let environment = Environment::find(args, folder, output)?;
     let nodes = usize::from(args.nodes);
-    let plan = Plan::new(seed, nodes, ground.kinds);
-    let mut cluster = Cluster::start(folder, nodes, ground.network, ground.with_disks)?;
+    let plan = Plan::new(seed, nodes, environment.kinds);
+    let mut cluster = Cluster::start(folder, nodes, environment.network, environment.with_disks)?;
 
     let path = args.history.clone().unwrap_or_else(|| folder.join("history.jsonl"));
     let recorder = Recorder::create(&path).map_err(|error| {
@@ -206,16 +206,16 @@ async fn run(
         seed,
         recorder: Arc::clone(&recorder),
     };
-    let (over, is_over) = watch::channel(false);
-    let (told, served) = oneshot::channel();
+    let (stop, should_stop) = watch::channel(false);
+    let (result_sender, served) = oneshot::channel();
     let thread = cluster.on_clients_host(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let served = match runtime {
-            Ok(runtime) => runtime.block_on(clients.run(is_over)),
+            Ok(runtime) => runtime.block_on(clients.run(should_stop)),
             Err(error) => Err(format!("cannot start clients: {error}")),
         };
         // The receiver is dropped if the run was interrupted.
-        told.send(served).ok();
+        result_sender.send(served).ok();
     });
 
     let mut nemesis = Nemesis { cluster: &mut cluster, recorder: &recorder, ended: None };
@@ -225,9 +225,9 @@ async fn run(
         faults = nemesis.run(plan, args.lasts, output) => faults?,
     };
     let node_ended = nemesis.ended;
-    sleep(QUIET_AT_THE_END).await;
+    sleep(SETTLE_TIME).await;
     // Stop the clients. Their thread exits when they finish.
-    over.send(true).ok();
+    stop.send(true).ok();
     let served = tokio::select! {
         biased;
         () = signals.next() => return Err(stopped()),
@@ -254,7 +254,7 @@ async fn run(
         seed,
         lasted_ms: millis(args.lasts),
         operations,
-        longest_silence_ms: millis(recorder.longest_silence()),
+        longest_silence_ms: millis(recorder.longest_outage()),
         faults,
         packets_dropped: cluster.packets_dropped,
         history: (args.history.is_some() || args.keep || verdict != "holds").then_some(path),
@@ -297,7 +297,7 @@ impl Nemesis<'_> {
                 *faults.entry(fault.kind().as_str()).or_default() += 1;
             }
             let what: Vec<String> = step.iter().map(ToString::to_string).collect();
-            self.tell(&what.join(", "), lasts, output)?;
+            self.print_fault(&what.join(", "), lasts, output)?;
             sleep(lasts).await;
             let ended = self.cluster.ended();
             if let Some(first) = ended.into_iter().next() {
@@ -325,20 +325,20 @@ impl Nemesis<'_> {
         Ok(())
     }
 
-    fn tell(&self, what: &str, lasts: Duration, output: &mut Output) -> Done {
+    fn print_fault(&self, what: &str, lasts: Duration, output: &mut Output) -> Done {
         if output.is_json() {
             return Ok(());
         }
         let (at, lasts) = (self.recorder.now().as_secs_f64(), lasts.as_secs_f64());
         let Counts { done, not_done, unknown } = self.recorder.counts();
-        let counts =
-            output.toned(Tone::Quiet, &format!("{done} done, {not_done} not done, {unknown} unknown"));
+        let counts = output
+            .toned(Tone::Quiet, &format!("{done} done, {not_done} not done, {unknown} unknown"));
         output.line(&format!("{at:7.1} s  {what} for {lasts:.1} s  {counts}"))?;
         output.flush()
     }
 }
 
-fn tell(report: &Report, args: &ChaosArgs, output: &mut Output) -> Done {
+fn print_report(report: &Report, args: &ChaosArgs, output: &mut Output) -> Done {
     let why = report.why.clone();
     if output.is_json() {
         output.json(report)?;

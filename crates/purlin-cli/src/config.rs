@@ -141,18 +141,18 @@ mod tests {
     use super::*;
     use crate::{client::Endpoint, files};
 
-    /// Whether `said` repeats a part of `secret`, as text or as a list of byte values.
-    fn repeats(said: &str, secret: &str) -> bool {
-        let numbers = said.split(|c: char| !c.is_ascii_digit());
+    /// Whether `message` repeats a part of `secret`, as text or as a list of byte values.
+    fn repeats(message: &str, secret: &str) -> bool {
+        let numbers = message.split(|c: char| !c.is_ascii_digit());
         let bytes: Vec<u8> = numbers.filter_map(|number| number.parse().ok()).collect();
         secret.as_bytes().windows(8).any(|part| {
             let is_there = |text: &[u8]| text.windows(part.len()).any(|found| found == part);
-            is_there(said.as_bytes()) || is_there(&bytes)
+            is_there(message.as_bytes()) || is_there(&bytes)
         })
     }
 
     /// Formats a result as it would appear in an error message or a log.
-    fn told<T: Debug, E: Debug + ToString>(read: Result<T, E>) -> String {
+    fn formatted<T: Debug, E: Debug + ToString>(read: Result<T, E>) -> String {
         match read {
             Ok(value) => format!("{value:?}"),
             Err(error) => format!("{}\n{error:?}", error.to_string()),
@@ -171,14 +171,14 @@ mod tests {
             ("node.key", |dir| {
                 let [ca, cert, key] = ["ca.pem", "node.pem", "node.key"].map(|name| dir.join(name));
                 // Users commonly pass a key where a certificate is expected.
-                told(TlsIdentity::from_pem_files(&ca, &cert, &key))
-                    + &told(TlsIdentity::from_pem_files(&key, &key, &key))
-                    + &told(TlsIdentity::from_pem_files(&ca, &key, &key))
+                formatted(TlsIdentity::from_pem_files(&ca, &cert, &key))
+                    + &formatted(TlsIdentity::from_pem_files(&key, &key, &key))
+                    + &formatted(TlsIdentity::from_pem_files(&ca, &key, &key))
             }),
-            ("ca.key", |dir| told(Authority::load(dir))),
+            ("ca.key", |dir| formatted(Authority::load(dir))),
             ("gossip.key", |dir| {
-                told(GossipKeys::from_file(&dir.join("gossip.key")))
-                    + &told(DevAuthority::in_dir(dir))
+                formatted(GossipKeys::from_file(&dir.join("gossip.key")))
+                    + &formatted(DevAuthority::in_dir(dir))
             }),
             ("token", |dir| {
                 let text = format!(
@@ -188,7 +188,7 @@ mod tests {
                 let config = Sources::new().text(text).load().unwrap();
                 let token = files::read_token(&dir.join("token")).ok();
                 let endpoint = Endpoint { url: "http://127.0.0.1:1".to_owned(), token };
-                told(node::token(&config)) + &format!("{endpoint:?}")
+                formatted(node::token(&config)) + &format!("{endpoint:?}")
             }),
         ];
         let damages: [fn(&str) -> Vec<u8>; 9] = [
@@ -211,9 +211,9 @@ mod tests {
             for (number, damage) in damages.iter().enumerate() {
                 fs::write(&path, damage(&whole)).unwrap();
                 assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o77, 0);
-                let said = read(dir.path());
-                assert!(!said.is_empty());
-                assert!(!repeats(&said, secret), "{name}, damage {number}: {said}");
+                let message = read(dir.path());
+                assert!(!message.is_empty());
+                assert!(!repeats(&message, secret), "{name}, damage {number}: {message}");
             }
             fs::write(&path, &whole).unwrap();
         }

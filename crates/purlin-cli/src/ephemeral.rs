@@ -41,7 +41,8 @@ pub(crate) async fn ephemeral(
         }
         EphemeralCommand::Ls { prefix } => {
             let path = format!("/v1/ephemeral?limit=10000&prefix={}", segment(prefix));
-            list::<EphemeralReport>(client, &path, &["KEY", "WRITER", "EXPIRES", "VALUE"], output).await
+            list::<EphemeralReport>(client, &path, &["KEY", "WRITER", "EXPIRES", "VALUE"], output)
+                .await
         }
         EphemeralCommand::Watch { prefix, count } => watch(client, prefix, *count, output).await,
     }

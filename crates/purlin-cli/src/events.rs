@@ -30,7 +30,7 @@ pub(crate) async fn events(client: &Client, args: &EventsArgs, output: &mut Outp
 }
 
 #[derive(Debug, Default, Deserialize)]
-struct Happening {
+struct EventFields {
     at_ms: Option<u64>,
     kind: Option<String>,
     node: Option<String>,
@@ -51,15 +51,15 @@ fn print(event: &Event, output: &mut Output) -> Done {
     if output.is_json() {
         return output.json_of_node(&event.data);
     }
-    let happening: Happening = serde_json::from_str(&event.data).unwrap_or_default();
-    let kind = happening.kind.as_deref().unwrap_or(&event.kind);
-    let tone = match happening.tone.as_deref() {
+    let fields: EventFields = serde_json::from_str(&event.data).unwrap_or_default();
+    let kind = fields.kind.as_deref().unwrap_or(&event.kind);
+    let tone = match fields.tone.as_deref() {
         None | Some("plain") => Tone::Strong,
-        Some(mood) => Tone::of_state(mood),
+        Some(state) => Tone::of_state(state),
     };
-    let time = happening.at_ms.map_or_else(|| "        ".to_owned(), time_of_day);
+    let time = fields.at_ms.map_or_else(|| "        ".to_owned(), time_of_day);
     let kind = output.toned_cell(tone, kind, 16);
-    let rest = match (happening.text, happening.detail, happening.node) {
+    let rest = match (fields.text, fields.detail, fields.node) {
         (Some(text), Some(detail), _) => format!("{text}: {detail}"),
         (Some(text), None, _) => text,
         (None, _, Some(node)) => node,

@@ -23,8 +23,8 @@ const SHOWN_CHARS: usize = 60;
 pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output) -> Done {
     let path = |key: &str| format!("/v1/kv/{}", segment(key));
     match command {
-        KvCommand::Get { key, read: promise } => {
-            let path = format!("{}?read={}", path(key), promise.as_str());
+        KvCommand::Get { key, read: consistency } => {
+            let path = format!("{}?read={}", path(key), consistency.as_str());
             read(client, &path, key, output).await
         }
         KvCommand::Put { key, value, ttl, lease, if_version, if_absent } => {
@@ -41,7 +41,7 @@ pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output
             let path = format!("{}?{}", path(key), query.join("&"));
             let value = value_of(value.as_deref())?;
             let written: KvWritten = client.send(Method::PUT, &path, value).await?;
-            say_written(&written, output)
+            print_written(&written, output)
         }
         KvCommand::Delete { key, if_version } => {
             let query = if_version.map(|version| format!("?if_version={version}"));
@@ -63,7 +63,7 @@ pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output
             if output.is_json() {
                 output.json_entry(&report)?;
             } else {
-                say_txn(&report, output)?;
+                print_txn(&report, output)?;
             }
             if report.succeeded {
                 return Ok(());
@@ -80,7 +80,7 @@ pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output
     }
 }
 
-fn say_written(written: &KvWritten, output: &mut Output) -> Done {
+fn print_written(written: &KvWritten, output: &mut Output) -> Done {
     if output.is_json() {
         return output.json(written);
     }
@@ -103,7 +103,7 @@ async fn cas(client: &Client, key: &str, expected: &str, value: &str, output: &m
     let result = report.results.first();
     if report.succeeded {
         let version = result.and_then(|result| result.version).unwrap_or_default();
-        return say_written(&KvWritten { version, revision: report.revision }, output);
+        return print_written(&KvWritten { version, revision: report.revision }, output);
     }
     if output.is_json() {
         output.json_entry(&report)?;
@@ -123,7 +123,7 @@ fn refused_by_nodes(failure: Failure) -> Failure {
     }
 }
 
-fn say_txn(report: &TxnReport, output: &mut Output) -> Done {
+fn print_txn(report: &TxnReport, output: &mut Output) -> Done {
     for result in &report.results {
         let line = match (&result.entry, result.version, result.removed) {
             (Some(entry), ..) => {

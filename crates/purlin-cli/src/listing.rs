@@ -48,13 +48,13 @@ async fn print_pages(
     let (mut after, mut rows) = (String::new(), Vec::new());
     let mut document = None;
     loop {
-        let answer: Value = client.get(&format!("{path}{after}")).await?;
-        let page = parse(&answer)
+        let response: Value = client.get(&format!("{path}{after}")).await?;
+        let page = parse(&response)
             .map_err(|error| Failure::NotDone(format!("invalid page in the response: {error}")))?;
         if output.is_json() {
             match &mut document {
-                None => document = Some(answer),
-                Some(document) => append(document, answer),
+                None => document = Some(response),
+                Some(document) => append(document, response),
             }
         } else {
             rows.extend(page.rows());

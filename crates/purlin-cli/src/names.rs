@@ -44,7 +44,7 @@ pub(crate) async fn registry(
                 return output.json(&found);
             }
             let kind = output.toned(Tone::Quiet, &found.kind);
-            output.line(&format!("{}  {kind}{}", found.pid, words(&found.metadata)))
+            output.line(&format!("{}  {kind}{}", found.pid, format_metadata(&found.metadata)))
         }
         RegistryCommand::Watch { prefix, scope, count } => {
             let (what, scope) = (format!("names {prefix:?}"), segment(&scope.scope));
@@ -69,7 +69,7 @@ impl Page for RegistryReport {
                 (Tone::Strong, entry.name.clone()),
                 (Tone::Quiet, entry.pid.clone()),
                 (Tone::Quiet, entry.kind.clone()),
-                (Tone::Quiet, words(&entry.metadata).trim_start().to_owned()),
+                (Tone::Quiet, format_metadata(&entry.metadata).trim_start().to_owned()),
             ]
         };
         self.entries.iter().map(row).collect()
@@ -124,7 +124,7 @@ impl Page for GroupMembersReport {
                 vec![
                     (Tone::Strong, member.pid.clone()),
                     (Tone::Quiet, member.kind.clone()),
-                    (Tone::Quiet, words(&member.metadata).trim_start().to_owned()),
+                    (Tone::Quiet, format_metadata(&member.metadata).trim_start().to_owned()),
                 ]
             })
             .collect()
@@ -132,10 +132,10 @@ impl Page for GroupMembersReport {
 }
 
 /// Formats metadata as `  key=value key=value`, or as an empty string if there is none.
-pub(crate) fn words(metadata: &BTreeMap<String, String>) -> String {
-    let words = metadata.iter().map(|(key, value)| format!(" {key}={value}"));
-    let words: String = words.collect();
-    if words.is_empty() { words } else { format!(" {words}") }
+pub(crate) fn format_metadata(metadata: &BTreeMap<String, String>) -> String {
+    let format_metadata = metadata.iter().map(|(key, value)| format!(" {key}={value}"));
+    let format_metadata: String = format_metadata.collect();
+    if format_metadata.is_empty() { format_metadata } else { format!(" {format_metadata}") }
 }
 
 fn change_line(change: &NameChange, output: &Output) -> String {
@@ -161,8 +161,8 @@ mod tests {
 
     #[test]
     fn metadata_is_formatted_as_key_value_pairs() {
-        assert_eq!(words(&BTreeMap::new()), "");
+        assert_eq!(format_metadata(&BTreeMap::new()), "");
         let two = [("a", "1"), ("b", "x y")].map(|(k, v)| (k.to_owned(), v.to_owned()));
-        assert_eq!(words(&two.into()), "  a=1 b=x y");
+        assert_eq!(format_metadata(&two.into()), "  a=1 b=x y");
     }
 }

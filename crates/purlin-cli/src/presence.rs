@@ -12,7 +12,7 @@ use crate::{
     client::{Client, segment},
     exit::{Done, Failure},
     listing::{Page, Row, list},
-    names::words,
+    names::format_metadata,
     output::{Output, Tone},
     signals::Signals,
     watching::watch,
@@ -81,7 +81,7 @@ impl Page for PresenceReport {
                 vec![
                     (Tone::Strong, entry.key.clone()),
                     (Tone::Quiet, entry.node.clone()),
-                    (Tone::Quiet, words(&entry.metadata).trim_start().to_owned()),
+                    (Tone::Quiet, format_metadata(&entry.metadata).trim_start().to_owned()),
                 ]
             })
             .collect()
@@ -100,26 +100,26 @@ async fn track(
     // Install the handlers before printing anything: a reader of the output may send a signal at
     // once. A signal during a renewal is handled after that renewal.
     let mut stop = Signals::new()?;
-    let mut kept_by = None;
+    let mut owner = None;
     let mut missed = false;
     loop {
         match client.send::<PresenceTracked>(Method::PUT, renew, meta.clone()).await {
             Ok(tracked) => {
-                if output.is_json() && kept_by.is_none() {
+                if output.is_json() && owner.is_none() {
                     output.json(&tracked)?;
                     output.flush()?;
                 }
                 // Another node takes over the presence if the first becomes unreachable.
-                if kept_by.as_ref() != Some(&tracked.entry.node) || missed {
+                if owner.as_ref() != Some(&tracked.entry.node) || missed {
                     output.note(&format!(
                         "{} is present on {}; press Ctrl-C to leave",
                         tracked.entry.key, tracked.entry.node
                     ));
                 }
-                (kept_by, missed) = (Some(tracked.entry.node), false);
+                (owner, missed) = (Some(tracked.entry.node), false);
             }
             // Keep trying: the lease may outlast a brief outage.
-            Err(failure @ (Failure::Unreachable(_) | Failure::Unknown(_))) if kept_by.is_some() => {
+            Err(failure @ (Failure::Unreachable(_) | Failure::Unknown(_))) if owner.is_some() => {
                 if !missed {
                     output.note(failure.text().unwrap_or_default());
                 }
@@ -148,10 +148,11 @@ fn change_line(change: &PresenceChange, output: &Output) -> String {
     let what = output.toned_cell(tone, what, 6);
     let entry = entry.as_ref();
     let node = entry.map(|entry| entry.node.clone()).unwrap_or_default();
-    let metadata = entry.map(|entry| words(&entry.metadata)).unwrap_or_default();
-    let said = |it: &Option<String>| it.clone().unwrap_or_else(|| "nothing".to_owned());
+    let metadata = entry.map(|entry| format_metadata(&entry.metadata)).unwrap_or_default();
+    let value_text = |it: &Option<String>| it.clone().unwrap_or_else(|| "nothing".to_owned());
     let fields = change.fields.iter();
-    let fields = fields.map(|it| format!("{} {} -> {}", it.name, said(&it.before), said(&it.now)));
+    let fields = fields
+        .map(|it| format!("{} {} -> {}", it.name, value_text(&it.before), value_text(&it.now)));
     let fields = match fields.collect::<Vec<_>>().join(", ") {
         fields if fields.is_empty() => fields,
         fields => format!("  ({fields})"),

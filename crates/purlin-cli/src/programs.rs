@@ -10,7 +10,7 @@ use purlin_server::shapes::{
 };
 use reqwest::Method;
 
-use self::lines::WholeLines;
+use self::lines::LineAssembler;
 use crate::{
     args::{LogsArgs, PsArgs, RunArgs, StopArgs},
     client::{Client, segment},
@@ -24,13 +24,13 @@ use crate::{
 /// The response timeout of a stop request, in addition to the child's grace period.
 const STOPPED_WITHIN: Duration = Duration::from_secs(60);
 /// The exit code for an unknown outcome, used when the JSON report has already been printed.
-const NOT_KNOWN_TO_HAVE_ENDED: u8 = 3;
+const EXIT_UNKNOWN: u8 = 3;
 
 pub(crate) async fn run(client: &Client, args: &RunArgs, output: &mut Output) -> Done {
     let request = RunRequest {
         command: args.command.clone(),
         env: args.env.iter().cloned().collect::<BTreeMap<_, _>>(),
-        cwd: args.cwd.clone().or_else(|| here(client)),
+        cwd: args.cwd.clone().or_else(|| local_cwd(client)),
         user: args.user.clone(),
         stop_signal: Some(args.stop_signal.clone()),
         grace_ms: Some(u64::try_from(args.grace.as_millis()).unwrap_or(u64::MAX)),
@@ -73,7 +73,7 @@ pub(crate) async fn run(client: &Client, args: &RunArgs, output: &mut Output) ->
 
 /// Returns the current directory if the contacted node is on this machine. On another machine the
 /// path would be meaningless.
-fn here(client: &Client) -> Option<String> {
+fn local_cwd(client: &Client) -> Option<String> {
     let url = reqwest::Url::parse(&client.endpoints().first()?.url).ok()?;
     let host = url.host_str()?.trim_matches(['[', ']']);
     let is_here = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
@@ -154,7 +154,7 @@ pub(crate) async fn stop_at(
         (true, false) => output.line(&format!("{name} has ended")),
         (false, true) => {
             output.json(&stopped)?;
-            Err(Failure::Exited(NOT_KNOWN_TO_HAVE_ENDED))
+            Err(Failure::Exited(EXIT_UNKNOWN))
         }
         (false, false) => {
             let reason = stopped.reason.as_deref().unwrap_or("its node did not confirm the exit");
@@ -172,16 +172,16 @@ pub(crate) async fn logs(client: &Client, args: &LogsArgs, output: &mut Output) 
     if let Some(node) = &args.on {
         path.push_str(&format!("&node={}", segment(node)));
     }
-    let mut printer = Printer { lines: WholeLines::new(output.is_terminal(), args.timestamps) };
+    let mut printer = Printer { lines: LineAssembler::new(output.is_terminal(), args.timestamps) };
     let end = printer.print_all(client, &path, args.follow, output).await;
     // Print unfinished lines even after an error.
-    printer.write(output, WholeLines::end)?;
+    printer.write(output, LineAssembler::end)?;
     end
 }
 
 /// Prints a program's output, keeping standard output and standard error separate.
 struct Printer {
-    lines: WholeLines,
+    lines: LineAssembler,
 }
 
 impl Printer {
@@ -206,7 +206,7 @@ impl Printer {
                             }
                         }
                     }
-                    self.write(output, WholeLines::pause)?;
+                    self.write(output, LineAssembler::pause)?;
                 }
                 StreamItem::Disconnected if !follow => {
                     let text =
@@ -231,7 +231,7 @@ impl Printer {
                 let source: LogSourceReport =
                     serde_json::from_str(&event.data).map_err(unreadable)?;
                 // A new run starts here, so end the unfinished lines of the previous run.
-                self.write(output, WholeLines::end)?;
+                self.write(output, LineAssembler::end)?;
                 output.note(&format!("output from {}", source.node));
             }
             "gap" => output.note(&format!("lines may be missing here: {}", event.data)),
@@ -245,7 +245,7 @@ impl Printer {
     fn write(
         &mut self,
         output: &mut Output,
-        step: impl FnOnce(&mut WholeLines, &mut Vec<lines::Write>),
+        step: impl FnOnce(&mut LineAssembler, &mut Vec<lines::Write>),
     ) -> Done {
         let mut out = Vec::new();
         step(&mut self.lines, &mut out);

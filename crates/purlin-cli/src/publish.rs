@@ -50,8 +50,8 @@ pub(crate) async fn publish(client: &Client, args: &PubArgs, output: &mut Output
     match args.text.as_deref() {
         Some(text) if text != "-" => {
             let started = Instant::now();
-            let answer: Published = client.post(&path, text).await?;
-            report(args, &answer, text.len() as u64, started.elapsed(), output)
+            let response: Published = client.post(&path, text).await?;
+            report(args, &response, text.len() as u64, started.elapsed(), output)
         }
         _ => publish_lines(client, &format!("{path}?split=lines"), args, output).await,
     }
@@ -143,9 +143,9 @@ async fn first_batch(
     for endpoint in client.endpoints() {
         match client.post_to(endpoint, path, batch.clone()).await {
             Err(Failure::Unreachable(why)) => last = Some(why),
-            answer => {
+            response => {
                 *node = Some(Client::of(vec![endpoint.clone()])?);
-                return answer;
+                return response;
             }
         }
     }

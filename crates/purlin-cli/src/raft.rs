@@ -31,7 +31,7 @@ pub(crate) async fn raft(client: &Client, command: &RaftCommand, output: &mut Ou
             if output.is_json() {
                 return output.json(&report);
             }
-            off(&report)?;
+            require_enabled(&report)?;
             let rows: Vec<_> = report.groups.iter().map(group_row).collect();
             table(&GROUPS, &rows, output)
         }
@@ -53,7 +53,7 @@ pub(crate) async fn raft(client: &Client, command: &RaftCommand, output: &mut Ou
         }
         RaftCommand::Members { group, .. } => {
             let report: RaftGroupsReport = client.get("/v1/raft/groups").await?;
-            off(&report)?;
+            require_enabled(&report)?;
             match named(&report, group) {
                 Some(found) => members(found, output),
                 None => {
@@ -117,11 +117,13 @@ fn recovery(report: &RaftRecoveryReport, output: &mut Output) -> Done {
     }
     match report.done {
         true => Ok(()),
-        false => Err(Failure::NotDone("nothing was changed; pass --yes-lose to recover".to_owned())),
+        false => {
+            Err(Failure::NotDone("nothing was changed; pass --yes-lose to recover".to_owned()))
+        }
     }
 }
 
-fn off(report: &RaftGroupsReport) -> Done {
+fn require_enabled(report: &RaftGroupsReport) -> Done {
     if report.enabled {
         return Ok(());
     }
@@ -191,17 +193,18 @@ fn members(found: &RaftGroupReport, output: &mut Output) -> Done {
     let row = |node: &String, votes: &str| {
         let follower = found.followers.iter().find(|it| it.node == *node);
         let is_leader = found.leader.as_ref() == Some(node);
-        let (matched, lag, heard) = match follower {
+        let (matched, lag, last_reply) = match follower {
             Some(it) => {
-                let heard = it.heard_ms.map_or_else(|| "never".to_owned(), |ms| format!("{ms} ms"));
-                (index(it.matched_index), it.lag.to_string(), heard)
+                let last_reply =
+                    it.heard_ms.map_or_else(|| "never".to_owned(), |ms| format!("{ms} ms"));
+                (index(it.matched_index), it.lag.to_string(), last_reply)
             }
             None if is_leader => (index(found.last_index), "0".to_owned(), "leader".to_owned()),
             // Only the leader knows the followers' progress.
             None => ("-".to_owned(), "-".to_owned(), "-".to_owned()),
         };
         let mut row = member_row(node, votes, &found.zones);
-        row.extend([matched, lag, heard].map(|text| (Tone::Quiet, text)));
+        row.extend([matched, lag, last_reply].map(|text| (Tone::Quiet, text)));
         row
     };
     let voters = found.voters.iter().map(|node| row(node, "yes"));

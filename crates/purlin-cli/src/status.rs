@@ -12,7 +12,7 @@ use crate::{
 
 /// `GET /v1/node`, the part `status` prints.
 #[derive(Debug, Deserialize)]
-struct NodeFacts {
+struct NodeSummary {
     name: String,
     #[serde(default)]
     cluster: Option<String>,
@@ -57,7 +57,7 @@ pub(crate) async fn status(client: &Client, output: &mut Output) -> Done {
             alarms: &alarms,
         })?;
     } else {
-        let facts: NodeFacts = serde_json::from_value(node)
+        let facts: NodeSummary = serde_json::from_value(node)
             .map_err(|error| Failure::NotDone(format!("invalid response: {error}")))?;
         print(&facts, &members, &alarms, output)?;
     }
@@ -85,7 +85,7 @@ pub(crate) async fn alarms(client: &Client) -> Result<Vec<AlarmReport>, Failure>
 }
 
 fn print(
-    facts: &NodeFacts,
+    facts: &NodeSummary,
     members: &Members,
     alarms: &[AlarmReport],
     output: &mut Output,

@@ -64,7 +64,7 @@ pub(crate) async fn supervisor(
         }
         SupervisorCommand::Events { name, recent, count } => {
             let path = format!("/v1/supervisors/{}/events?recent={recent}", segment(name));
-            watch(&client()?, &path, "child", *count, output, happened).await
+            watch(&client()?, &path, "child", *count, output, event_line).await
         }
     }
 }
@@ -156,9 +156,9 @@ async fn set(client: &Client, name: &str, verb: &str, output: &mut Output) -> Do
     if output.is_json() {
         return output.json(&report);
     }
-    let does = if report.paused { "paused rebalancing" } else { "resumed rebalancing" };
+    let action = if report.paused { "paused rebalancing" } else { "resumed rebalancing" };
     let name = output.toned(Tone::Strong, &report.name);
-    output.line(&format!("{name} {does} on all nodes"))
+    output.line(&format!("{name} {action} on all nodes"))
 }
 
 async fn rebalance(client: &Client, name: &str, output: &mut Output) -> Done {
@@ -204,7 +204,7 @@ async fn move_child(client: &Client, path: &str, output: &mut Output) -> Done {
     output.line(&format!("{id} {text}"))
 }
 
-fn happened(event: &ChildEvent, output: &Output) -> String {
+fn event_line(event: &ChildEvent, output: &Output) -> String {
     let tone = match event.what.as_str() {
         "started" | "restarted" | "moved" => Tone::Good,
         "slept" | "removed" | "replaced" => Tone::Quiet,

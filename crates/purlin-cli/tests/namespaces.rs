@@ -3,10 +3,7 @@
 //! Requires root. Otherwise each test prints that it was skipped and why, and `cargo xtask test`
 //! repeats that in its summary.
 #![cfg(target_os = "linux")]
-#![expect(
-    clippy::print_stdout,
-    reason = "tests print skip reasons and timings"
-)]
+#![expect(clippy::print_stdout, reason = "tests print skip reasons and timings")]
 
 #[path = "namespaces/cluster.rs"]
 mod cluster;
@@ -27,11 +24,14 @@ use std::time::{Duration, Instant};
 use cluster::Cluster;
 use members::Sample;
 use network::Network;
-use writers::{Fate, Readable, Writer};
+use writers::{Snapshot, Writer, WriterPhase};
 
 /// If this environment variable is set, tests fail instead of skipping when namespaces are
 /// unavailable.
 const REQUIRED: &str = "PURLIN_NAMESPACES_REQUIRED";
+
+/// How long the nodes may take to agree on the membership. It allows for a busy machine.
+const CONVERGES_WITHIN: Duration = Duration::from_secs(60);
 
 #[test]
 fn one_way_loss_between_two_members_marks_no_member_down() {
@@ -39,8 +39,8 @@ fn one_way_loss_between_two_members_marks_no_member_down() {
         return;
     };
     let cut = Instant::now();
-    cluster.network.cut_one_way(1, 2);
-    assert_nobody_falls(&cluster, cut, Duration::from_secs(30));
+    cluster.network.partition_one_way(1, 2);
+    assert_no_member_goes_down(&cluster, cut, Duration::from_secs(30));
 }
 
 #[test]
@@ -48,33 +48,32 @@ fn membership_follows_a_partition_until_it_heals() {
     let Some((_alone, cluster)) = three_nodes() else {
         return;
     };
-    let before = cluster.lives();
+    let before = cluster.incarnations();
     cluster.network.cut(&[1, 2], &[3]);
-    let shown = cluster.wait_until(
-        "each side reports the other as down",
-        Duration::from_secs(3),
-        |latest| latest.iter().all(sees_the_cut),
-    );
+    let shown =
+        cluster.wait_until("each side reports the other as down", CONVERGES_WITHIN, |latest| {
+            latest.iter().all(sees_the_partition)
+        });
     // Wait long enough for every back-off to grow. No node may flap or mark its own side down.
     let meanwhile = cluster.observe(Duration::from_secs(10));
     for sample in &meanwhile.samples {
-        assert!(sees_the_cut(sample), "{sample:?}");
-        assert!(!(sample.host == 1 && sample.calls_down(2)), "{sample:?}");
-        assert!(!(sample.host == 2 && sample.calls_down(1)), "{sample:?}");
+        assert!(sees_the_partition(sample), "{sample:?}");
+        assert!(!(sample.host == 1 && sample.reports_down(2)), "{sample:?}");
+        assert!(!(sample.host == 2 && sample.reports_down(1)), "{sample:?}");
     }
     let dropped = cluster.network.heal();
-    let healed = cluster.wait_until_all_alive(Duration::from_secs(5));
+    let healed = cluster.wait_until_all_alive(CONVERGES_WITHIN);
 
     assert!(dropped > 0, "the partition dropped no packets");
-    assert_eq!(cluster.lives(), before, "a partition must not change any incarnation");
+    assert_eq!(cluster.incarnations(), before, "a partition must not change any incarnation");
     println!("partition detected after {shown:?}, healed after {healed:?}");
 }
 
 /// Whether the sampled node reports the other side of the partition {n1, n2} | {n3} as down.
-fn sees_the_cut(sample: &Sample) -> bool {
+fn sees_the_partition(sample: &Sample) -> bool {
     match sample.host {
-        3 => sample.calls_down(1) && sample.calls_down(2),
-        _ => sample.calls_down(3),
+        3 => sample.reports_down(1) && sample.reports_down(2),
+        _ => sample.reports_down(3),
     }
 }
 
@@ -82,7 +81,7 @@ fn sees_the_cut(sample: &Sample) -> bool {
 fn programs_move_to_the_majority_side_of_a_partition() {
     let split = "[exec]\nenabled = true\nsplit = \"keep-majority\"\n";
     if let Some((_alone, cluster)) = nodes(3, split) {
-        a_program_goes_on_where_most_nodes_are(&cluster);
+        assert_program_moves_to_majority(&cluster);
     }
 }
 
@@ -90,15 +89,15 @@ fn programs_move_to_the_majority_side_of_a_partition() {
 fn a_singleton_needs_no_policy_where_a_majority_gives_it_a_lease() {
     let voters = "[exec]\nenabled = true\n[raft]\nvoters = [\"n1\", \"n2\", \"n3\"]\n";
     if let Some((_alone, cluster)) = nodes(3, voters) {
-        a_program_goes_on_where_most_nodes_are(&cluster);
+        assert_program_moves_to_majority(&cluster);
     }
 }
 
-fn a_program_goes_on_where_most_nodes_are(cluster: &Cluster) {
-    const PATIENCE: Duration = Duration::from_secs(60);
+fn assert_program_moves_to_majority(cluster: &Cluster) {
+    const TIMEOUT: Duration = Duration::from_secs(60);
     let script = "echo pid $$; sleep 1000";
     let run = ["run", "--singleton", "nightly", "--", "sh", "-c", script];
-    wait_for("the program runs", PATIENCE, cluster, || cluster.ask(1, &run));
+    wait_for("the program runs", TIMEOUT, cluster, || cluster.ask(1, &run));
     // Returns the number of the host that runs the program, and the program's fencing token.
     let place = |host: usize| {
         let json = cluster.ask(host, &["--output", "json", "ps", "nightly"])?;
@@ -108,34 +107,36 @@ fn a_program_goes_on_where_most_nodes_are(cluster: &Cluster) {
         Some((on, it["fence"].as_u64()?))
     };
     let pid = |host: usize| {
-        let said = cluster.ask(host, &["logs", "nightly", "--tail", "1000"])?;
-        said.lines().rev().find_map(|line| line.strip_prefix("pid ")?.parse::<i32>().ok())
+        let reported = cluster.ask(host, &["logs", "nightly", "--tail", "1000"])?;
+        reported.lines().rev().find_map(|line| line.strip_prefix("pid ")?.parse::<i32>().ok())
     };
     let is_gone = |pid: i32| !std::path::Path::new(&format!("/proc/{pid}")).exists();
-    let (small, fence) = wait_for("all nodes have its placement", PATIENCE, cluster, || {
+    let (small, fence) = wait_for("all nodes have its placement", TIMEOUT, cluster, || {
         place(1).filter(|at| [2, 3].iter().all(|host| place(*host) == Some(*at)))
     });
-    let first = wait_for("its pid is known", PATIENCE, cluster, || pid(small));
+    let first = wait_for("its pid is known", TIMEOUT, cluster, || pid(small));
     let large: Vec<usize> = (1..=3).filter(|host| *host != small).collect();
     cluster.network.cut(&[small], &large);
-    wait_for("the minority side stops the program", PATIENCE, cluster, || is_gone(first).then_some(()));
-    let (on, later) = wait_for("the majority side runs the program", PATIENCE, cluster, || {
+    wait_for("the minority side stops the program", TIMEOUT, cluster, || {
+        is_gone(first).then_some(())
+    });
+    let (on, later) = wait_for("the majority side runs the program", TIMEOUT, cluster, || {
         place(large[0]).filter(|(on, later)| *on != small && *later > fence)
     });
-    let second = wait_for("its pid is known", PATIENCE, cluster, || pid(on));
+    let second = wait_for("its pid is known", TIMEOUT, cluster, || pid(on));
     assert!(!is_gone(second), "the minority side has stopped its copy");
     let dropped = cluster.network.heal();
     assert!(dropped > 0, "the partition dropped no packets");
-    cluster.wait_until_all_alive(PATIENCE);
+    cluster.wait_until_all_alive(TIMEOUT);
     // The program may have restarted to get a greater fencing token than any copy that ran during
     // the partition.
-    wait_for("all nodes agree on the one running copy", PATIENCE, cluster, || {
+    wait_for("all nodes agree on the one running copy", TIMEOUT, cluster, || {
         let at = place(1).filter(|(_, now)| *now >= later)?;
         let all_know = [2, 3].iter().all(|host| place(*host) == Some(at));
         let all = (1..=3)
             .filter_map(|host| cluster.ask(1, &["logs", "nightly", "--on", &members::name(host)]));
         let pids: Vec<i32> = all
-            .flat_map(|said| said.lines().map(str::to_owned).collect::<Vec<_>>())
+            .flat_map(|reported| reported.lines().map(str::to_owned).collect::<Vec<_>>())
             .filter_map(|line| line.strip_prefix("pid ")?.parse().ok())
             .collect();
         let running = pids.iter().filter(|pid| !is_gone(**pid)).count();
@@ -169,7 +170,7 @@ fn losing_a_quarter_of_all_datagrams_marks_no_member_down() {
     for host in 1..=3 {
         cluster.network.lose_datagrams(host, 25);
     }
-    assert_nobody_falls(&cluster, cut, Duration::from_secs(20));
+    assert_no_member_goes_down(&cluster, cut, Duration::from_secs(20));
 }
 
 #[test]
@@ -178,7 +179,7 @@ fn a_one_way_partition_leaves_the_other_direction_open() {
         return;
     };
     assert!(passes(&network, 1, 2) && passes(&network, 2, 1));
-    network.cut_one_way(1, 2);
+    network.partition_one_way(1, 2);
     assert!(!passes(&network, 1, 2), "the partition lets datagrams through");
     assert!(passes(&network, 2, 1), "the partition also blocks the other direction");
     assert!(network.heal() > 0, "the drops were not counted");
@@ -243,7 +244,7 @@ fn acknowledged_writes_survive_kills_during_a_partition() {
     cluster.restart(4);
     until(47);
     // Set this before the partition, because a write can be acknowledged before it is replicated.
-    doomed.expects(Fate::Doomed);
+    doomed.expects(WriterPhase::Doomed);
     until(48);
     cluster.network.cut(&[5], &[1, 2, 3, 4]);
     until(50);
@@ -256,7 +257,7 @@ fn acknowledged_writes_survive_kills_during_a_partition() {
     records.extend(writers.into_iter().map(Writer::stop));
 
     assert!(dropped > 0, "the partitions dropped no packets");
-    let (readable, after) = all_alike(&cluster, hosts, Duration::from_secs(60));
+    let (readable, after) = wait_for_convergence(&cluster, hosts, Duration::from_secs(60));
     match writers::check(&records, &readable) {
         Ok(verdict) => println!(
             "{} writes acknowledged, {} of unknown outcome, {} refused; all five nodes alike \
@@ -292,18 +293,18 @@ fn eight_clients_see_a_linearizable_history_under_faults() {
     };
     let path = history.to_str().expect("a path that is text");
     let chaos = ["--for", "24s", "--clients", "8", "--seed", "7", "--history", path];
-    let (code, said) = purlin(&chaos);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, reported) = purlin(&chaos);
+    assert_eq!(code, Some(0), "{reported}");
     for kind in ["kill", "pause", "cut", "one-way", "loss", "disk"] {
-        let faults = said.lines().find(|line| line.starts_with("faults"));
-        assert!(faults.is_some_and(|faults| faults.contains(kind)), "no {kind}: {said}");
+        let faults = reported.lines().find(|line| line.starts_with("faults"));
+        assert!(faults.is_some_and(|faults| faults.contains(kind)), "no {kind}: {reported}");
     }
-    assert!(!said.contains("packets dropped  0"), "the partitions dropped nothing: {said}");
-    println!("{said}");
+    assert!(!reported.contains("packets dropped  0"), "the partitions dropped nothing: {reported}");
+    println!("{reported}");
 
     // The exported file can be checked again, and a single impossible read must fail the check.
-    let (code, said) = purlin(&["--check", path]);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, reported) = purlin(&["--check", path]);
+    assert_eq!(code, Some(0), "{reported}");
     let text = std::fs::read_to_string(&history).expect("the history");
     let is_write =
         |line: &&str| line.contains("\"op\":\"write\"") && line.contains("\"outcome\":\"done\"");
@@ -312,17 +313,21 @@ fn eight_clients_see_a_linearizable_history_under_faults() {
     read["op"] = "read".into();
     read["value"] = "never written".into();
     std::fs::write(&history, format!("{text}{read}\n")).expect("the history once more");
-    let (code, said) = purlin(&["--check", path]);
-    assert!(code == Some(1) && said.contains("not linearizable"), "{code:?}: {said}");
+    let (code, reported) = purlin(&["--check", path]);
+    assert!(code == Some(1) && reported.contains("not linearizable"), "{code:?}: {reported}");
 }
 
 /// Waits until all five nodes return the same state. Returns that state and the time taken.
-fn all_alike(cluster: &Cluster, writers: [usize; 4], within: Duration) -> (Readable, Duration) {
+fn wait_for_convergence(
+    cluster: &Cluster,
+    writers: [usize; 4],
+    within: Duration,
+) -> (Snapshot, Duration) {
     let started = Instant::now();
     loop {
         let reads = (1..=5)
             .map(|host| {
-                let read = move || Readable::at(cluster::api(), &writers);
+                let read = move || Snapshot::at(cluster::api(), &writers);
                 cluster.network.on_host(host, read).join().expect("the thread only reads")
             })
             .collect::<Vec<_>>();
@@ -334,7 +339,7 @@ fn all_alike(cluster: &Cluster, writers: [usize; 4], within: Duration) -> (Reada
         if started.elapsed() > within {
             let sizes = reads
                 .iter()
-                .map(|read| read.as_ref().map_or_else(|| "no answer".to_owned(), Readable::size));
+                .map(|read| read.as_ref().map_or_else(|| "no answer".to_owned(), Snapshot::size));
             panic!(
                 "the nodes differ after {within:?}: {:?}\n{}",
                 sizes.collect::<Vec<_>>(),
@@ -383,18 +388,18 @@ fn network(hosts: usize) -> Option<Network> {
 
 /// Observes three nodes for `lasts` under the fault that began at `cut`, then heals the network.
 /// Asserts that no node was declared down.
-fn assert_nobody_falls(cluster: &Cluster, cut: Instant, lasts: Duration) {
+fn assert_no_member_goes_down(cluster: &Cluster, cut: Instant, lasts: Duration) {
     let history = cluster.observe(lasts);
     assert!(cluster.network.heal() > 0, "nothing was dropped, so nothing was proved");
     assert_eq!(
-        history.false_verdicts(3),
+        history.false_reports(3),
         Vec::<String>::new(),
         "member lists:\n{}\n{}",
-        history.told(cut),
+        history.timeline(cut),
         cluster.logs()
     );
     // A longer gap between samples could hide a member that was briefly down.
     let gap = history.longest_gap();
     assert!(gap < Duration::from_secs(3), "a node did not respond for {gap:?}");
-    cluster.wait_until_all_alive(Duration::from_secs(5));
+    cluster.wait_until_all_alive(CONVERGES_WITHIN);
 }

@@ -32,10 +32,10 @@ use purlin::{
 };
 use reached::Reached;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The parts of a node that are needed to run programs.
-struct Scene {
+struct Fixture {
     processes: Processes,
     host: Arc<ExecHost>,
     fence: AtomicU64,
@@ -47,7 +47,7 @@ struct Program {
     me: NodeId,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         Self::guarded_by(GuardCommand::program(env!("CARGO_BIN_EXE_purlin")))
     }
@@ -84,7 +84,7 @@ impl Scene {
             fence: self.fence.fetch_add(1, Ordering::Relaxed),
             restarts: 2,
         };
-        let options = SpawnOptions { terminate_within: PATIENCE, ..SpawnOptions::default() };
+        let options = SpawnOptions { terminate_within: TIMEOUT, ..SpawnOptions::default() };
         let process = self.processes.spawn_remote::<Exec>(args, options).await?;
         Ok(Program { process, logs: self.host.logs.clone(), me: self.host.node.clone() })
     }
@@ -100,7 +100,7 @@ fn sh(script: &str) -> ExecSpec {
 
 impl Program {
     /// Returns the lines written to `stream` so far.
-    async fn said(&self, stream: LogStream) -> Vec<String> {
+    async fn printed(&self, stream: LogStream) -> Vec<String> {
         let Some(log) = self.logs.get("job").await else { return Vec::new() };
         let page = log.after(0, usize::MAX);
         let lines = page.lines.into_iter().filter(|line| line.stream == stream);
@@ -109,7 +109,7 @@ impl Program {
 
     async fn wait_for_line(&self, begins: &str) -> String {
         until(&format!("the program prints {begins:?}"), || async {
-            self.said(LogStream::Out).await.into_iter().find(|line| line.starts_with(begins))
+            self.printed(LogStream::Out).await.into_iter().find(|line| line.starts_with(begins))
         })
         .await
     }
@@ -125,12 +125,12 @@ impl Program {
     }
 
     async fn end(&self) -> ExitReason {
-        tokio::time::timeout(PATIENCE, self.process.exited()).await.unwrap()
+        tokio::time::timeout(TIMEOUT, self.process.exited()).await.unwrap()
     }
 
     /// Returns the last note that the node added to the program's log.
     async fn last_note(&self) -> String {
-        self.said(LogStream::Note).await.pop().unwrap()
+        self.printed(LogStream::Note).await.pop().unwrap()
     }
 }
 
@@ -143,7 +143,7 @@ async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut look: impl FnMu
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, looking).await.unwrap_or_else(|_| panic!("not in time: {what}"))
+    tokio::time::timeout(TIMEOUT, looking).await.unwrap_or_else(|_| panic!("not in time: {what}"))
 }
 
 fn is_gone(pid: i32) -> bool {
@@ -166,21 +166,21 @@ async fn wait_until_gone(pid: i32) {
 
 #[tokio::test]
 async fn a_program_gets_its_identity_from_the_environment() {
-    let scene = Scene::new();
+    let fixture = Fixture::new();
     let script = "echo $PURLIN_CHILD $PURLIN_FENCE $PURLIN_RESTARTS $PURLIN_NODE_NAME $FRUIT; \
                   pwd; echo oops >&2; cat; exit 3";
     let mut spec = sh(script);
     spec.env.insert("FRUIT".to_owned(), "two pears".to_owned());
     spec.cwd = Some("/usr".to_owned());
     // The program may exit before its start is reported.
-    let program = scene.try_start(spec).await.unwrap();
+    let program = fixture.try_start(spec).await.unwrap();
     let reason = program.end().await;
     until("the end is noted", || async {
         program.last_note().await.starts_with("ended").then_some(())
     })
     .await;
-    assert_eq!(program.said(LogStream::Out).await, ["job 7 2 n2 two pears", "/usr"]);
-    assert_eq!(program.said(LogStream::Err).await, ["oops"]);
+    assert_eq!(program.printed(LogStream::Out).await, ["job 7 2 n2 two pears", "/usr"]);
+    assert_eq!(program.printed(LogStream::Err).await, ["oops"]);
     assert_eq!(program.last_note().await, "ended: exit status 3");
     let expected = ExitReason::failed("exit status 3");
     assert!(reason == expected || reason == ExitReason::NoProcess, "{reason}");
@@ -188,7 +188,7 @@ async fn a_program_gets_its_identity_from_the_environment() {
 
 #[tokio::test]
 async fn the_exit_status_of_a_program_becomes_the_exit_reason() {
-    let scene = Scene::new();
+    let fixture = Fixture::new();
     for (script, expected) in [
         ("exit 0", ExitReason::Normal),
         ("exit 3", ExitReason::failed("exit status 3")),
@@ -198,7 +198,7 @@ async fn the_exit_status_of_a_program_becomes_the_exit_reason() {
         let dir = tempfile::tempdir().unwrap();
         let go = dir.path().join("go");
         let wait = format!("while [ ! -e {} ]; do sleep 0.02; done; {script}", go.display());
-        let program = scene.start(&wait).await;
+        let program = fixture.start(&wait).await;
         let status = program.status().await;
         assert_eq!((&*status.name, status.restarts, status.node), ("job", 2, program.me.clone()));
         let end = tokio::spawn({
@@ -210,7 +210,7 @@ async fn the_exit_status_of_a_program_becomes_the_exit_reason() {
         })
         .await;
         std::fs::write(go, "").unwrap();
-        let reason = tokio::time::timeout(PATIENCE, end).await.unwrap().unwrap();
+        let reason = tokio::time::timeout(TIMEOUT, end).await.unwrap().unwrap();
         assert_eq!(reason, expected, "{script}");
         assert!(is_gone(status.pid));
     }
@@ -218,16 +218,16 @@ async fn the_exit_status_of_a_program_becomes_the_exit_reason() {
 
 #[tokio::test]
 async fn a_stopped_program_receives_its_stop_signal() {
-    let scene = Scene::new();
+    let fixture = Fixture::new();
     let mut spec = sh("trap 'echo bye; exit 0' INT; echo ready; while :; do sleep 0.05; done");
     spec.stop_signal = StopSignal::Int;
-    spec.grace = PATIENCE;
-    let program = scene.try_start(spec).await.unwrap();
+    spec.grace = TIMEOUT;
+    let program = fixture.try_start(spec).await.unwrap();
     program.wait_for_line("ready").await;
     program.process.stop(ExitReason::Shutdown);
     program.end().await;
-    assert_eq!(program.said(LogStream::Out).await, ["ready", "bye"]);
-    let notes = program.said(LogStream::Note).await;
+    assert_eq!(program.printed(LogStream::Out).await, ["ready", "bye"]);
+    let notes = program.printed(LogStream::Note).await;
     assert_eq!(notes[1..], ["stopping with SIGINT: shutdown", "ended: exit status 0"]);
 }
 
@@ -240,11 +240,11 @@ async fn a_program_receives_a_signal_that_its_node_ignores() {
     let wrapper = dir.path().join("ignoring.sh");
     std::fs::write(&wrapper, format!("#!/bin/sh\n{ignoring}\n")).unwrap();
     std::fs::set_permissions(&wrapper, Permissions::from_mode(0o755)).unwrap();
-    let scene = Scene::guarded_by(GuardCommand::program(&wrapper));
+    let fixture = Fixture::guarded_by(GuardCommand::program(&wrapper));
     let mut spec = sh(script);
     spec.stop_signal = StopSignal::Int;
-    spec.grace = PATIENCE;
-    let program = scene.try_start(spec).await.unwrap();
+    spec.grace = TIMEOUT;
+    let program = fixture.try_start(spec).await.unwrap();
     let pid = program.status().await.pid;
     program.wait_for_line(&pid.to_string()).await;
     program.process.stop(ExitReason::Shutdown);
@@ -254,12 +254,12 @@ async fn a_program_receives_a_signal_that_its_node_ignores() {
 
 #[tokio::test]
 async fn a_program_that_ignores_its_signal_is_killed_with_its_descendants() {
-    let scene = Scene::new();
+    let fixture = Fixture::new();
     let mut spec =
         sh("trap '' TERM; sleep 1000 & echo same $!; setsid sleep 1000 & echo other $!; \
          setsid setsid sh -c 'echo grand $$; exec sleep 1000' & while :; do sleep 0.05; done");
     spec.grace = Duration::from_millis(50);
-    let program = scene.try_start(spec).await.unwrap();
+    let program = fixture.try_start(spec).await.unwrap();
     let mut pids = vec![program.status().await.pid];
     for word in ["same", "other", "grand"] {
         pids.push(program.wait_for_pid(word).await);
@@ -275,8 +275,8 @@ async fn a_program_that_ignores_its_signal_is_killed_with_its_descendants() {
 
 #[tokio::test]
 async fn descendants_are_killed_when_a_program_exits() {
-    let scene = Scene::new();
-    let program = scene.start("setsid sleep 1000 & echo left $!; exit 0").await;
+    let fixture = Fixture::new();
+    let program = fixture.start("setsid sleep 1000 & echo left $!; exit 0").await;
     let left = program.wait_for_pid("left").await;
     until("the group has ended", || async { (!program.process.is_alive()).then_some(()) }).await;
     wait_until_gone(left).await;
@@ -286,8 +286,8 @@ async fn descendants_are_killed_when_a_program_exits() {
 
 #[tokio::test]
 async fn killing_a_process_kills_its_program() {
-    let scene = Scene::new();
-    let program = scene.start("trap '' TERM; setsid sleep 1000 & echo left $!; wait").await;
+    let fixture = Fixture::new();
+    let program = fixture.start("trap '' TERM; setsid sleep 1000 & echo left $!; wait").await;
     let (pid, left) = (program.status().await.pid, program.wait_for_pid("left").await);
     program.process.kill();
     wait_until_gone(pid).await;
@@ -296,8 +296,8 @@ async fn killing_a_process_kills_its_program() {
 
 #[tokio::test]
 async fn killing_a_guard_kills_its_program() {
-    let scene = Scene::new();
-    let program = scene.start("sleep 1000 & echo same $!; wait").await;
+    let fixture = Fixture::new();
+    let program = fixture.start("sleep 1000 & echo same $!; wait").await;
     let (pid, same) = (program.status().await.pid, program.wait_for_pid("same").await);
     kill(guard_of(pid), Signal::SIGKILL).unwrap();
     program.end().await;
@@ -313,10 +313,10 @@ async fn killing_a_guard_kills_its_program() {
 /// closes.
 #[tokio::test]
 async fn a_guard_outlives_the_signals_that_ask_its_node_to_stop() {
-    let scene = Scene::new();
+    let fixture = Fixture::new();
     let mut spec = sh("trap 'echo bye; exit 0' TERM; echo ready; while :; do sleep 0.02; done");
-    spec.grace = PATIENCE;
-    let program = scene.try_start(spec).await.unwrap();
+    spec.grace = TIMEOUT;
+    let program = fixture.try_start(spec).await.unwrap();
     program.wait_for_line("ready").await;
     let guard = guard_of(program.status().await.pid);
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGQUIT] {
@@ -324,17 +324,17 @@ async fn a_guard_outlives_the_signals_that_ask_its_node_to_stop() {
     }
     program.process.stop(ExitReason::Shutdown);
     program.end().await;
-    assert_eq!(program.said(LogStream::Out).await, ["ready", "bye"]);
+    assert_eq!(program.printed(LogStream::Out).await, ["ready", "bye"]);
     assert_eq!(program.last_note().await, "ended: exit status 0");
 }
 
 /// The test blocks the runtime, as if the node were stopped, swapped out or paused.
 #[tokio::test]
 async fn a_singleton_is_killed_when_its_node_stalls() {
-    let scene = Scene::new();
+    let fixture = Fixture::new();
     let mut spec = sh("echo ready; sleep 1000");
     spec.singleton = true;
-    let program = scene.try_start(spec).await.unwrap();
+    let program = fixture.try_start(spec).await.unwrap();
     program.wait_for_line("ready").await;
     let pid = program.status().await.pid;
     for _ in 0..600 {
@@ -353,7 +353,7 @@ async fn a_singleton_is_killed_when_its_node_stalls() {
 async fn a_singleton_ends_with_its_lease_before_another_node_starts_it_with_a_greater_token() {
     let leases = Arc::new(SoleLeases::new(Arc::new(SystemClock::new())));
     let reached = Reached::new(&leases);
-    let [one, other] = [Scene::leased("n1", reached.clone()), Scene::leased("n2", leases)];
+    let [one, other] = [Fixture::leased("n1", reached.clone()), Fixture::leased("n2", leases)];
     // A program that handles SIGTERM gets a moment to exit cleanly.
     let script = "trap 'echo bye; exit 0' TERM; echo fence $PURLIN_FENCE; \
                   while :; do sleep 0.02; done";
@@ -367,20 +367,20 @@ async fn a_singleton_ends_with_its_lease_before_another_node_starts_it_with_a_gr
     let second = tokio::spawn(async move { other.try_start(spec).await.unwrap() });
     assert!(!is_gone(status.pid) && !second.is_finished());
     reached.cut(true);
-    let second = tokio::time::timeout(PATIENCE, second).await.unwrap().unwrap();
+    let second = tokio::time::timeout(TIMEOUT, second).await.unwrap().unwrap();
     assert!(is_gone(status.pid), "two run at once");
     second.wait_for_line("fence 2").await;
     first.end().await;
-    assert_eq!(first.said(LogStream::Out).await, ["fence 1", "bye"]);
-    let notes = first.said(LogStream::Note).await;
+    assert_eq!(first.printed(LogStream::Out).await, ["fence 1", "bye"]);
+    let notes = first.printed(LogStream::Note).await;
     assert!(notes.iter().any(|note| note.starts_with("it must end: ")), "{notes:?}");
 }
 
 #[tokio::test]
 async fn a_failed_start_reports_its_cause() {
-    let scene = Scene::new();
-    type Spoil = fn(&mut ExecSpec);
-    let cases: [(Spoil, &str); 8] = [
+    let fixture = Fixture::new();
+    type BreakSpec = fn(&mut ExecSpec);
+    let cases: [(BreakSpec, &str); 8] = [
         (|spec| spec.command = "/no/such/program".into(), "cannot run /no/such/program: No such"),
         (|spec| spec.command = "no-such-program".into(), "cannot run no-such-program: No such"),
         (|spec| spec.command = "/etc/passwd".into(), "cannot run /etc/passwd: Permission denied"),
@@ -396,38 +396,38 @@ async fn a_failed_start_reports_its_cause() {
     for (spoil, expected) in cases {
         let mut spec = sh("echo never");
         spoil(&mut spec);
-        let error = scene.try_start(spec).await.err().unwrap();
+        let error = fixture.try_start(spec).await.err().unwrap();
         assert!(error.to_string().contains(expected), "{error:?} does not contain {expected:?}");
         // The failure applies only to this node: another node may be able to run the program.
         assert!(matches!(error, SpawnError::Init(ExitReason::Stopped(_))), "{error:?}");
     }
-    let log = scene.host.logs.get("job").await.unwrap().after(0, usize::MAX);
+    let log = fixture.host.logs.get("job").await.unwrap().after(0, usize::MAX);
     assert!(log.lines.iter().all(|line| line.text.starts_with("cannot start: ")), "{log:?}");
 }
 
 #[tokio::test]
 async fn the_memory_limit_is_enforced() {
-    let scene = Scene::new();
+    let fixture = Fixture::new();
     let mut spec = ExecSpec::new("dd").args(["if=/dev/zero", "of=/dev/null", "bs=256M", "count=1"]);
     spec.memory_max = Some(64 << 20);
-    let program = scene.try_start(spec).await.unwrap();
+    let program = fixture.try_start(spec).await.unwrap();
     until("the group has ended", || async { (!program.process.is_alive()).then_some(()) }).await;
-    let said = program.said(LogStream::Err).await.join(" ");
-    assert!(said.contains("memory exhausted"), "{said}");
+    let printed = program.printed(LogStream::Err).await.join(" ");
+    assert!(printed.contains("memory exhausted"), "{printed}");
 }
 
 #[tokio::test]
 async fn a_program_runs_as_another_user_if_the_node_may_change_it() {
-    let scene = Scene::new();
+    let fixture = Fixture::new();
     let mut spec = sh("id -u; id -G; echo $HOME $USER; grep -c . /proc/self/fd/0; sleep 1000");
     spec.user = Some("nobody".to_owned());
-    match scene.try_start(spec).await {
+    match fixture.try_start(spec).await {
         Ok(program) if nix::unistd::geteuid().is_root() => {
             program.wait_for_line("/").await;
-            let said = program.said(LogStream::Out).await;
-            assert_ne!(said[0], "0");
-            assert!(!said[1].split(' ').any(|group| group == "0"), "{said:?}");
-            assert!(said[2].ends_with(" nobody"), "{said:?}");
+            let printed = program.printed(LogStream::Out).await;
+            assert_ne!(printed[0], "0");
+            assert!(!printed[1].split(' ').any(|group| group == "0"), "{printed:?}");
+            assert!(printed[2].ends_with(" nobody"), "{printed:?}");
         }
         Ok(_) => panic!("not root, and it runs as another user"),
         Err(error) => {
@@ -439,10 +439,10 @@ async fn a_program_runs_as_another_user_if_the_node_may_change_it() {
 
 #[tokio::test]
 async fn a_flood_of_output_stays_bounded() {
-    let scene = Scene::new();
-    let program = scene.start("cat /dev/zero & cat /dev/urandom >&2").await;
+    let fixture = Fixture::new();
+    let program = fixture.start("cat /dev/zero & cat /dev/urandom >&2").await;
     let limits = LogLimits::default();
-    let log = until("there is a log", || scene.host.logs.get("job")).await;
+    let log = until("there is a log", || fixture.host.logs.get("job")).await;
     until("the log has overflowed several times", || async {
         (log.after(1, 1).missed > 0).then_some(())
     })

@@ -9,13 +9,13 @@ use purlin_net::rpc::Method;
 use crate::shapes::{RaftGroupReport, RaftGroupsReport, RaftNodeReport};
 
 /// The timeout for replies from other nodes.
-const EVERYWHERE_WITHIN: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reply is JSON, so this release ignores fields that a later release adds.
 const GROUPS: Method<(), Vec<u8>> = Method::new("purlin.groups");
 
 /// Registers the RPC handler that reports this node's groups to other nodes.
-pub(crate) fn answer(node: &Node) {
+pub(crate) fn register_rpc(node: &Node) {
     // The node owns the handler, so capturing the node would create a reference cycle.
     let raft = node.raft().cloned();
     let served = node.rpc().serve(GROUPS, move |_, ()| {
@@ -47,11 +47,11 @@ pub(crate) fn here(node: &Node) -> RaftGroupsReport {
 pub(crate) async fn everywhere(node: &Node) -> Vec<RaftNodeReport> {
     let (name, own) = (node.id().name.to_string(), groups(node.raft()));
     let mut nodes = vec![RaftNodeReport { node: name, groups: own, problem: None }];
-    let answers = node.rpc().multi_call(&Selector::all(), GROUPS, &(), EVERYWHERE_WITHIN).await;
-    for (id, answer) in answers {
+    let replies = node.rpc().multi_call(&Selector::all(), GROUPS, &(), REPLY_TIMEOUT).await;
+    for (id, reply) in replies {
         let read = |bytes: Vec<u8>| serde_json::from_slice(&bytes).map_err(|e| e.to_string());
-        let told = answer.map_err(|error| error.to_string()).and_then(read);
-        let (groups, problem) = match told {
+        let reported = reply.map_err(|error| error.to_string()).and_then(read);
+        let (groups, problem) = match reported {
             Ok(groups) => (groups, None),
             Err(problem) => (Vec::new(), Some(problem)),
         };

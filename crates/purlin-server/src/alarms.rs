@@ -32,13 +32,13 @@ use crate::shapes::{AlarmReport, AlarmsReport, Severity};
 const ALARMS: Method<(), Vec<u8>> = Method::new("purlin.alarms");
 
 /// The timeout for replies from other nodes.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Free space below which no new log segment fits.
 const FULL_BELOW_BYTES: u64 = 16 << 20;
 
 /// Free space below which an operator should act before the disk is full.
-const SCARCE_BELOW_BYTES: u64 = 512 << 20;
+const LOW_BELOW_BYTES: u64 = 512 << 20;
 
 /// The maximum number of programs that are checked.
 const PROGRAMS_READ_MAX: usize = 1_000;
@@ -52,9 +52,9 @@ const PROGRAMS_NAMED_MAX: usize = 5;
 const START_GRACE: Duration = Duration::from_secs(30);
 
 /// Registers the RPC handler that reports this node's local alarms to other nodes.
-pub(crate) fn answer(node: &Node) {
+pub(crate) fn register_rpc(node: &Node) {
     // The node owns the handler, so capturing the node would create a reference cycle.
-    let own = Own::of(node);
+    let own = LocalChecks::of(node);
     let served = node.rpc().serve(ALARMS, move |_, ()| {
         let alarms = serde_json::to_vec(&own.alarms()).expect("alarms are plain data");
         std::future::ready(Ok(alarms))
@@ -66,14 +66,13 @@ pub(crate) fn answer(node: &Node) {
 
 /// Collects the cluster-wide alarms and the local alarms of every member, errors first.
 pub(crate) async fn everywhere(node: &Node) -> AlarmsReport {
-    let mut alarms = of_cluster(node);
-    alarms.extend(Own::of(node).alarms());
+    let mut alarms = cluster_alarms(node);
+    alarms.extend(LocalChecks::of(node).alarms());
     let mut unanswered = Vec::new();
-    let answers = node.rpc().multi_call(&Selector::all(), ALARMS, &(), ANSWER_WITHIN).await;
-    for (id, answer) in answers {
-        match answer.ok().and_then(|bytes| serde_json::from_slice::<Vec<AlarmReport>>(&bytes).ok())
-        {
-            Some(told) => alarms.extend(told),
+    let replies = node.rpc().multi_call(&Selector::all(), ALARMS, &(), REPLY_TIMEOUT).await;
+    for (id, reply) in replies {
+        match reply.ok().and_then(|bytes| serde_json::from_slice::<Vec<AlarmReport>>(&bytes).ok()) {
+            Some(reported) => alarms.extend(reported),
             None => unanswered.push(id.name.to_string()),
         }
     }
@@ -103,7 +102,7 @@ pub(crate) fn unready(node: &Node) -> Vec<String> {
 }
 
 /// The parts of a node from which its local alarms are computed.
-struct Own {
+struct LocalChecks {
     node: NodeName,
     data_dir: PathBuf,
     transport: Transport,
@@ -111,7 +110,7 @@ struct Own {
     clock: Arc<dyn Clock>,
 }
 
-impl Own {
+impl LocalChecks {
     fn of(node: &Node) -> Self {
         Self {
             node: node.id().name.clone(),
@@ -167,7 +166,7 @@ fn space_alarm(data_dir: &Path, free: u64) -> Option<(Severity, String)> {
             ),
         ));
     }
-    (free < SCARCE_BELOW_BYTES).then(|| {
+    (free < LOW_BELOW_BYTES).then(|| {
         let text = format!(
             "the disk of {at} has {mib} MiB free: when it is full, writes on this node fail"
         );
@@ -182,7 +181,7 @@ fn disk_alarm(_: &Path) -> Option<(Severity, String)> {
 }
 
 /// Derives the cluster-wide alarms from this node's view of members, groups and programs.
-fn of_cluster(node: &Node) -> Vec<AlarmReport> {
+fn cluster_alarms(node: &Node) -> Vec<AlarmReport> {
     let groups = node.raft().map(Raft::statuses).unwrap_or_default();
     let mut alarms = without_majority(node, &groups);
     alarms.extend(failing_programs(node));
@@ -222,7 +221,7 @@ impl Voters {
     }
 
     /// Builds the alarm text for the groups in `names`, which all have these voters.
-    fn sentence(&self, names: &[&str], keeps_coordination: bool) -> String {
+    fn alarm_text(&self, names: &[&str], keeps_coordination: bool) -> String {
         let missing: Vec<&str> = self.all.difference(&self.alive).map(NodeName::as_str).collect();
         let effect = match (keeps_coordination, names) {
             (true, [_]) => "keys, locks, elections and leases refuse writes".to_owned(),
@@ -284,7 +283,7 @@ fn without_majority(node: &Node, groups: &[GroupStatus]) -> Vec<AlarmReport> {
         .iter()
         .map(|(voters, names)| {
             let coordinates = names.iter().any(|name| Some(*name) == coordination.as_deref());
-            let text = Voters::of(voters, &view).sentence(names, coordinates);
+            let text = Voters::of(voters, &view).alarm_text(names, coordinates);
             alarm("no_majority", Severity::Error, text)
         })
         .collect();
@@ -367,7 +366,7 @@ mod tests {
 
     #[test]
     fn the_no_majority_alarm_explains_the_outage() {
-        let text = voters(&["n1", "n2", "n3"], &["n1"], 0).sentence(&["main"], true);
+        let text = voters(&["n1", "n2", "n3"], &["n1"], 0).alarm_text(&["main"], true);
         assert_eq!(
             text,
             "no majority: 1 of 3 voters reachable (missing: n2, n3), so keys, locks, elections and leases \

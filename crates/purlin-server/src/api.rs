@@ -152,7 +152,7 @@ impl ApiBuilder {
         telemetry::describe();
         let local_addr = self.config.bind;
         let app = Arc::new(App::new(node, self.config, local_addr, self.loopback, closing));
-        app.host.answer_questions();
+        app.host.register_rpcs();
         tasks.spawn(run_background(Arc::clone(&app)));
         routes::router(&app)
     }
@@ -168,7 +168,7 @@ async fn run_background(app: Arc<App>) {
     tokio::select! {
         biased;
         () = app.closing.cancelled() => {}
-        () = app.host.note_members(|| app.gate.leave_loopback()) => {}
+        () = app.host.track_members(|| app.gate.leave_loopback()) => {}
         () = maintain_metrics(&app) => {}
     }
 }

@@ -18,7 +18,7 @@ use crate::{
     access::{Access, Caller, Gate},
     config::HttpConfig,
     console::CONTENT_POLICY,
-    cost::CostMeter,
+    cost::UsageMeter,
     host::Host,
     listen::PeerAddr,
     live::Sampler,
@@ -36,7 +36,7 @@ pub(crate) struct App {
     pub(crate) message_bytes_max: usize,
     pub(crate) gate: Gate,
     pub(crate) sampler: Sampler,
-    pub(crate) cost: CostMeter,
+    pub(crate) cost: UsageMeter,
     pub(crate) clock: SystemClock,
     pub(crate) closing: CancellationToken,
     pub(crate) recorder: Result<&'static PrometheusHandle, MetricsError>,
@@ -56,7 +56,7 @@ impl App {
         let mut own_names = config.own_names.clone();
         own_names.extend(host.http_addr());
         let gate = Gate::new(config.token.clone(), local_addr, &own_names).trusting(loopback);
-        if host.is_meant_for_other_machines() {
+        if host.has_remote_config() {
             gate.leave_loopback();
         }
         let node_limit = host.pubsub().limits().message_bytes_max;
@@ -66,7 +66,7 @@ impl App {
             gate,
             host,
             sampler: Sampler::default(),
-            cost: CostMeter::default(),
+            cost: UsageMeter::default(),
             clock: SystemClock::new(),
             closing: closing.clone(),
             recorder: telemetry::installed_recorder(),
@@ -90,7 +90,10 @@ impl App {
                 StatusCode::SERVICE_UNAVAILABLE,
                 "too_many_streams",
                 "Too many event streams",
-                format!("all {} event streams of this node are in use (http.streams_max)", self.config.streams_max),
+                format!(
+                    "all {} event streams of this node are in use (http.streams_max)",
+                    self.config.streams_max
+                ),
             )
             .ended(Outcome::NotDone, &Advice::RetryElsewhere(None))),
         }
@@ -113,7 +116,7 @@ pub(crate) async fn guard(
     next: Next,
 ) -> Response {
     let started = guarded.app.clock.now();
-    let method = method_word(request.method());
+    let method = method_label(request.method());
     let peer = request
         .extensions()
         .get::<PeerAddr>()
@@ -133,7 +136,7 @@ pub(crate) async fn guard(
     response
 }
 
-fn method_word(method: &Method) -> &'static str {
+fn method_label(method: &Method) -> &'static str {
     match *method {
         Method::GET => "GET",
         Method::HEAD => "HEAD",

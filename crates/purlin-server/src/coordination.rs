@@ -66,7 +66,7 @@ pub(crate) fn lock_refused(error: &LockError) -> Problem {
     match error {
         LockError::Taken { .. } => held("Held by another client"),
         LockError::TimedOut { .. } => held("Timed out in the queue"),
-        LockError::Lost(_) => lease_over("the lease ended while the request was queued"),
+        LockError::Lost(_) => lease_ended("the lease ended while the request was queued"),
         LockError::Ask(error) => return ask_refused(error),
         _ => return unavailable("refused", error.to_string()),
     }
@@ -74,7 +74,7 @@ pub(crate) fn lock_refused(error: &LockError) -> Problem {
 }
 
 /// 410: the lease has ended or never existed.
-pub(crate) fn lease_over(detail: &str) -> Problem {
+pub(crate) fn lease_ended(detail: &str) -> Problem {
     Problem::new(StatusCode::GONE, "lease_over", "The lease has ended or does not exist", detail)
 }
 
@@ -141,12 +141,9 @@ fn machine_refused(refused: &Refused) -> Problem {
             Problem::bad_input(field, &value.to_string(), &format!("at most {limit}"), text)
         }
         Refused::Malformed { field, value, why } => Problem::bad_input(field, value, why, text),
-        Refused::OverQuota { field, value, limit } => Problem::new(
-            StatusCode::INSUFFICIENT_STORAGE,
-            "over_quota",
-            "Quota exceeded",
-            text,
-        )
-        .about(field, &value.to_string(), &limit.to_string()),
+        Refused::OverQuota { field, value, limit } => {
+            Problem::new(StatusCode::INSUFFICIENT_STORAGE, "over_quota", "Quota exceeded", text)
+                .about(field, &value.to_string(), &limit.to_string())
+        }
     }
 }

@@ -16,11 +16,11 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Reads resource usage. Keeps the previous reading to compute CPU utilisation.
 #[derive(Debug, Default)]
-pub(crate) struct CostMeter {
+pub(crate) struct UsageMeter {
     last: Mutex<Option<(Instant, f64, Option<f64>)>>,
 }
 
-impl CostMeter {
+impl UsageMeter {
     /// Reads the current usage. CPU utilisation is averaged over at least half a second, because
     /// ticks are too coarse for shorter intervals.
     pub(crate) fn read(&self, now: Instant) -> ProcessCost {
@@ -89,7 +89,7 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn the_resource_usage_of_this_process_is_readable() {
-        let cost = CostMeter::default().read(Instant::default());
+        let cost = UsageMeter::default().read(Instant::default());
         assert!(cost.rss_bytes.unwrap() > 100_000, "{cost:?}");
         assert!(open_files_max().unwrap() > 2);
         assert!(cost.threads.unwrap() >= 1 && cost.cpu_percent.is_none(), "{cost:?}");

@@ -30,13 +30,13 @@ use purlin_process::with_trace;
 use tokio_util::sync::CancellationToken;
 use tower::Service as _;
 
-use crate::{app::harden_headers, problem::Problem, traced::Traced};
+use crate::{app::harden_headers, problem::Problem, traced::TraceHeaders};
 
 /// How long the rest of a body is read after an early response.
-const READ_ON_FOR: Duration = Duration::from_secs(10);
+const DISCARD_BODY_FOR: Duration = Duration::from_secs(10);
 
 /// Restores dot segments in `request`, wraps its body and passes it to `router`.
-pub(crate) async fn answer(
+pub(crate) async fn respond(
     router: Router,
     mut request: Request<Incoming>,
     closing: CancellationToken,
@@ -44,20 +44,20 @@ pub(crate) async fn answer(
     if let Some(uri) = restore_dots(request.uri()) {
         *request.uri_mut() = uri;
     }
-    handle(router, Unread::of(request, closing).map(axum::body::Body::new)).await
+    handle(router, DrainOnDrop::of(request, closing).map(axum::body::Body::new)).await
 }
 
 /// Passes `request` to `router`. Responds with 500 if the handler panics.
 pub(crate) async fn handle(mut router: Router, request: Request) -> Response {
     let path = request.uri().path().to_owned();
-    let trace = Traced::read(request.headers()).parent;
+    let trace = TraceHeaders::read(request.headers()).parent;
     let handling = AssertUnwindSafe(router.call(request)).catch_unwind();
     let handled = match trace {
         Some(trace) => with_trace(trace, handling).await,
         None => handling.await,
     };
     match handled {
-        Ok(answered) => answered.unwrap_or_else(|never| match never {}),
+        Ok(response) => response.unwrap_or_else(|never| match never {}),
         Err(_panic) => panicked(&path),
     }
 }
@@ -100,21 +100,21 @@ pub(crate) fn restore_dots(uri: &Uri) -> Option<Uri> {
 }
 
 /// A request body that is read and discarded for a limited time if its handler drops it early.
-struct Unread {
+struct DrainOnDrop {
     body: Option<Incoming>,
     /// Whether the client is still waiting for `100 Continue` before it sends the body.
     awaits_continue: bool,
     closing: CancellationToken,
 }
 
-impl Unread {
+impl DrainOnDrop {
     fn of(request: Request<Incoming>, closing: CancellationToken) -> Request<Self> {
         let awaits_continue = request.headers().contains_key(header::EXPECT);
         request.map(|body| Self { body: Some(body), awaits_continue, closing })
     }
 }
 
-impl HttpBody for Unread {
+impl HttpBody for DrainOnDrop {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -140,7 +140,7 @@ impl HttpBody for Unread {
     }
 }
 
-impl Drop for Unread {
+impl Drop for DrainOnDrop {
     fn drop(&mut self) {
         let Some(body) = self.body.take() else { return };
         // The runtime may already have shut down when the process exits.
@@ -148,28 +148,28 @@ impl Drop for Unread {
             && !body.is_end_stream()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            runtime.spawn(read_on(body, self.closing.clone()));
+            runtime.spawn(discard_body(body, self.closing.clone()));
         }
     }
 }
 
 /// Reads and discards the rest of `body`. On timeout or shutdown, the connection is closed.
-async fn read_on(mut body: Incoming, closing: CancellationToken) {
+async fn discard_body(mut body: Incoming, closing: CancellationToken) {
     let reading = async { while let Some(Ok(_)) = body.frame().await {} };
     tokio::select! {
         biased;
         () = closing.cancelled() => {}
-        _ = tokio::time::timeout(READ_ON_FOR, reading) => {}
+        _ = tokio::time::timeout(DISCARD_BODY_FOR, reading) => {}
     }
 }
 
 /// Responds with 503 to a request on a connection above the connection limit.
-pub(crate) fn refuse_crowded(
+pub(crate) fn refuse_over_limit(
     request: Request<Incoming>,
     connections_max: usize,
     closing: CancellationToken,
 ) -> Response {
-    drop(Unread::of(request, closing));
+    drop(DrainOnDrop::of(request, closing));
     metrics::counter!("purlin_server_connections_refused_total").increment(1);
     let detail = format!(
         "all {connections_max} HTTP connections of this node are in use (http.connections_max)"
@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn escaped_dot_segments_are_restored() {
-        for (sent, meant) in [
+        for (sent, expected) in [
             ("/v1/caches/%FF./cart", Some("/v1/caches/./cart")),
             ("/v1/kv/%ff..?read=stale", Some("/v1/kv/..?read=stale")),
             ("/v1/topics/a/%fF./b/%FF..", Some("/v1/topics/a/./b/..")),
@@ -220,7 +220,7 @@ mod tests {
             ("/v1/kv/%2E", None),
         ] {
             let restored = restore_dots(&sent.parse().unwrap()).map(|uri| uri.to_string());
-            assert_eq!(restored.as_deref(), meant, "{sent}");
+            assert_eq!(restored.as_deref(), expected, "{sent}");
         }
     }
 }

@@ -28,7 +28,7 @@ use crate::{
     links,
     origins::Origins,
     problem::Problem,
-    processes::{self, Ask, ROWS_MAX},
+    processes::{self, ProcessQuery, ROWS_MAX},
     shapes::{
         AlarmsReport, ConfigKey, ConfigReport, DrainReport, LinksReport, MemberCounts,
         MemberReport, MembersReport, NodeReport, PingReport, ProcessCost, ProcessesReport,
@@ -51,9 +51,9 @@ pub(crate) struct Host {
 impl Host {
     pub(crate) fn new(node: Node) -> Self {
         let origins = Origins::default();
-        origins.note_named(node.crdt().earlier_writers().iter().cloned());
-        origins.note_named(node.data_dir().map(|data| data.writers()).unwrap_or_default());
-        origins.note_one(node.id());
+        origins.record_tags(node.crdt().earlier_writers().iter().cloned());
+        origins.record_tags(node.data_dir().map(|data| data.writers()).unwrap_or_default());
+        origins.record_node(node.id());
         Self { node, origins }
     }
 
@@ -64,13 +64,13 @@ impl Host {
 
     /// Records every member, so that its writes can be attributed after it has left. Calls
     /// `leave_loopback` when a member has a non-loopback address. Never returns.
-    pub(crate) async fn note_members(&self, leave_loopback: impl Fn()) {
+    pub(crate) async fn track_members(&self, leave_loopback: impl Fn()) {
         let mut views = self.view_changes();
         let mut view = self.node.cluster().view();
         // This node was recorded in `new` but has not been persisted yet.
         let mut has_new = true;
         loop {
-            has_new |= self.origins.note(&view);
+            has_new |= self.origins.record_members(&view);
             if view.members.iter().any(|member| !is_loopback(member.addr().ip())) {
                 leave_loopback();
             }
@@ -92,8 +92,8 @@ impl Host {
     }
 
     /// Whether the cluster configuration contains a non-loopback address or seed.
-    pub(crate) fn is_meant_for_other_machines(&self) -> bool {
-        names_other_machines(&self.node.config().cluster)
+    pub(crate) fn has_remote_config(&self) -> bool {
+        has_remote_address(&self.node.config().cluster)
     }
 
     pub(crate) fn wall(&self) -> WallTime {
@@ -167,11 +167,11 @@ impl Host {
     }
 
     /// Registers the RPC handlers for ping, links, processes, groups and alarms.
-    pub(crate) fn answer_questions(&self) {
-        links::answer(&self.node);
-        processes::answer(&self.node);
-        agreement::answer(&self.node);
-        alarms::answer(&self.node);
+    pub(crate) fn register_rpcs(&self) {
+        links::register_rpc(&self.node);
+        processes::register_rpc(&self.node);
+        agreement::register_rpc(&self.node);
+        alarms::register_rpc(&self.node);
     }
 
     /// Collects the current alarms of the cluster.
@@ -294,10 +294,14 @@ impl Host {
     }
 
     /// The processes of this node, and with `everywhere` those of every member.
-    pub(crate) async fn processes(&self, ask: &Ask, everywhere: bool) -> ProcessesReport {
-        let mut report = processes::here(self.node.processes(), ask).await;
+    pub(crate) async fn processes(
+        &self,
+        query: &ProcessQuery,
+        everywhere: bool,
+    ) -> ProcessesReport {
+        let mut report = processes::here(self.node.processes(), query).await;
         if everywhere {
-            report.nodes = processes::everywhere(&self.node, ask).await;
+            report.nodes = processes::everywhere(&self.node, query).await;
         }
         report
     }
@@ -340,7 +344,7 @@ impl Host {
     }
 }
 
-fn names_other_machines(cluster: &ClusterSection) -> bool {
+fn has_remote_address(cluster: &ClusterSection) -> bool {
     let addr = cluster.advertise.unwrap_or(cluster.bind);
     let is_elsewhere = |seed: &String| {
         let host = seed.rsplit_once(':').map_or(seed.as_str(), |(host, _port)| host);
@@ -464,7 +468,7 @@ mod tests {
         ] {
             let text = format!("[node]\nname = \"n1\"\n[cluster]\n{settings}\n");
             let config = purlin::Sources::new().text(text).load().unwrap();
-            assert_eq!(names_other_machines(&config.cluster), expected, "{settings}");
+            assert_eq!(has_remote_address(&config.cluster), expected, "{settings}");
         }
     }
 }

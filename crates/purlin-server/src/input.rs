@@ -49,8 +49,7 @@ impl Params {
             if !known.contains(&name.as_str()) {
                 let bound =
                     if known.is_empty() { "no parameters".to_owned() } else { known.join(", ") };
-                let detail =
-                    format!("unknown query parameter {name:?}; this route takes {bound}");
+                let detail = format!("unknown query parameter {name:?}; this route takes {bound}");
                 return Err(Problem::bad_input(&name, &value, &bound, detail));
             }
             if params.iter().any(|(other, _)| *other == name) {
@@ -118,8 +117,7 @@ pub(crate) fn repeated(uri: &Uri, name: &str) -> Result<Vec<String>, Problem> {
         let (given, value) = pair.split_once('=').unwrap_or((pair, ""));
         let value = decode_query(name, value)?;
         if given != name {
-            let detail =
-                format!("unknown query parameter {given:?}; this route takes {name}");
+            let detail = format!("unknown query parameter {given:?}; this route takes {name}");
             return Err(Problem::bad_input(given, &value, name, detail));
         }
         values.push(value);
@@ -197,13 +195,8 @@ pub(crate) async fn whole_body(
 
 /// 408: the body was not received completely.
 pub(crate) fn cut_off(detail: String) -> Problem {
-    Problem::new(
-        StatusCode::REQUEST_TIMEOUT,
-        "body_cut_off",
-        "Incomplete request body",
-        detail,
-    )
-    .ended(Outcome::NotDone, &Advice::Retry)
+    Problem::new(StatusCode::REQUEST_TIMEOUT, "body_cut_off", "Incomplete request body", detail)
+        .ended(Outcome::NotDone, &Advice::Retry)
 }
 
 #[cfg(test)]
@@ -241,15 +234,17 @@ mod tests {
         let within = Duration::from_millis(20);
         let problem = whole_body("the message", Body::from("12345"), 4, within).await.unwrap_err();
         assert_eq!(problem.document().status, 413);
-assert_eq!(whole_body("the message", Body::from("1234"), 4, within).await.unwrap(), "1234");
-}
+        assert_eq!(whole_body("the message", Body::from("1234"), 4, within).await.unwrap(), "1234");
+    }
 
-#[tokio::test(start_paused = true)]
-async fn a_body_that_never_ends_gets_408() {
-let within = Duration::from_secs(30);
-let endless =
+    #[tokio::test(start_paused = true)]
+    async fn a_body_that_never_ends_gets_408() {
+        let within = Duration::from_secs(30);
+        let endless =
             Body::from_stream(futures_util::stream::pending::<Result<Bytes, std::io::Error>>());
         assert_eq!(
             whole_body("the message", endless, 4, within).await.unwrap_err().document().status,
-            408); }
+            408
+        );
+    }
 }

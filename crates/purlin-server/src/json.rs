@@ -33,7 +33,7 @@ const BODY_BYTES_MAX: usize = 2 << 20;
 const EXCERPT_BYTES: usize = 512;
 
 /// The UTF-8 byte-order mark, which is skipped.
-const MARK: &[u8] = b"\xef\xbb\xbf";
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// A request body that is a JSON object. Use `Option<JsonObject>` if the body is optional.
 #[derive(Debug)]
@@ -88,7 +88,7 @@ fn check_media(headers: &HeaderMap) -> Result<(), Problem> {
 impl JsonObject {
     /// Parses a body. Returns `None` if it is empty or only white space.
     pub(crate) fn parse(body: &[u8]) -> Result<Option<Self>, Problem> {
-        let text = body.strip_prefix(MARK).unwrap_or(body);
+        let text = body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body);
         if text.trim_ascii().is_empty() {
             return Ok(None);
         }
@@ -100,8 +100,8 @@ impl JsonObject {
             return Err(refused(detail.to_owned()));
         }
         match serde_json::from_slice(text) {
-            Ok(Unique(Value::Object(fields))) => Ok(Some(Self { fields, excerpt })),
-            Ok(Unique(other)) => {
+            Ok(UniqueFields(Value::Object(fields))) => Ok(Some(Self { fields, excerpt })),
+            Ok(UniqueFields(other)) => {
                 Err(refused(format!("the body is {}, not a JSON object", kind_of(&other))))
             }
             Err(error) => Err(refused(format!("the body is not JSON: {error}"))),
@@ -120,7 +120,7 @@ impl JsonObject {
 
     /// Deserializes the object as `T`. `bound` describes the expected body in the error.
     pub(crate) fn read<T: DeserializeOwned>(self, bound: &str) -> Result<T, Problem> {
-        T::deserialize(Strict(Value::Object(self.fields))).map_err(|error| {
+        T::deserialize(StrictDeserializer(Value::Object(self.fields))).map_err(|error| {
             let detail = format!("invalid body: {error}");
             Problem::bad_input("body", &self.excerpt, bound, detail)
         })
@@ -146,9 +146,9 @@ fn kind_of(value: &Value) -> &'static str {
 }
 
 /// A JSON value whose deserializer rejects duplicate fields instead of silently choosing one.
-struct Unique(Value);
+struct UniqueFields(Value);
 
-impl<'de> Deserialize<'de> for Unique {
+impl<'de> Deserialize<'de> for UniqueFields {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(UniqueVisitor).map(Self)
     }
@@ -193,7 +193,7 @@ impl<'de> Visitor<'de> for UniqueVisitor {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
         let mut array = Vec::new();
-        while let Some(Unique(item)) = items.next_element()? {
+        while let Some(UniqueFields(item)) = items.next_element()? {
             array.push(item);
         }
         Ok(Value::Array(array))
@@ -201,7 +201,7 @@ impl<'de> Visitor<'de> for UniqueVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
         let mut fields = Map::new();
-        while let Some((name, Unique(value))) = entries.next_entry::<String, _>()? {
+        while let Some((name, UniqueFields(value))) = entries.next_entry::<String, _>()? {
             if fields.contains_key(&name) {
                 return Err(A::Error::custom(format!("field {name:?} is given twice")));
             }
@@ -212,9 +212,9 @@ impl<'de> Visitor<'de> for UniqueVisitor {
 }
 
 /// A deserializer that reads structs only from objects, never from arrays, at every depth.
-struct Strict(Value);
+struct StrictDeserializer(Value);
 
-impl<'de> IntoDeserializer<'de, serde_json::Error> for Strict {
+impl<'de> IntoDeserializer<'de, serde_json::Error> for StrictDeserializer {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -222,7 +222,7 @@ impl<'de> IntoDeserializer<'de, serde_json::Error> for Strict {
     }
 }
 
-impl<'de> Deserializer<'de> for Strict {
+impl<'de> Deserializer<'de> for StrictDeserializer {
     type Error = serde_json::Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
@@ -292,9 +292,9 @@ mod tests {
     use crate::shapes::{FlagDefinition, TxnRequest};
 
     fn read<T: DeserializeOwned>(body: &str) -> Result<T, String> {
-        let said = |problem: Problem| problem.document().detail.clone();
-        let object = JsonObject::parse(body.as_bytes()).map_err(said)?;
-        object.ok_or("nothing")?.read("an object").map_err(said)
+        let detail = |problem: Problem| problem.document().detail.clone();
+        let object = JsonObject::parse(body.as_bytes()).map_err(detail)?;
+        object.ok_or("nothing")?.read("an object").map_err(detail)
     }
 
     #[test]

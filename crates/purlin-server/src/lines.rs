@@ -13,12 +13,12 @@ pub(crate) struct LineTooLong;
 /// Splits chunks into lines and buffers the unfinished last line. Holds at most `bytes_max` plus
 /// one chunk.
 #[derive(Debug)]
-pub(crate) struct Lines {
+pub(crate) struct LineSplitter {
     unfinished: BytesMut,
     bytes_max: usize,
 }
 
-impl Lines {
+impl LineSplitter {
     /// Refuses lines longer than `bytes_max`.
     pub(crate) fn new(bytes_max: usize) -> Self {
         Self { unfinished: BytesMut::new(), bytes_max }
@@ -66,29 +66,29 @@ mod tests {
 
     use super::*;
 
-    fn cut(chunks: &[&[u8]], bytes_max: usize) -> Result<Vec<Bytes>, LineTooLong> {
-        let mut cutter = Lines::new(bytes_max);
+    fn split(chunks: &[&[u8]], bytes_max: usize) -> Result<Vec<Bytes>, LineTooLong> {
+        let mut splitter = LineSplitter::new(bytes_max);
         let mut lines = Vec::new();
         for chunk in chunks {
-            cutter.feed(Bytes::copy_from_slice(chunk), &mut lines)?;
+            splitter.feed(Bytes::copy_from_slice(chunk), &mut lines)?;
         }
-        lines.extend(cutter.last());
+        lines.extend(splitter.last());
         Ok(lines)
     }
 
     #[test]
     fn splitting_removes_only_line_feeds() {
-        assert_eq!(cut(&[b"a\r\n\nb"], 9).unwrap(), ["a\r", "", "b"]);
-        assert_eq!(cut(&[b"\n"], 9).unwrap(), [""]);
-        assert!(cut(&[b""], 9).unwrap().is_empty());
+        assert_eq!(split(&[b"a\r\n\nb"], 9).unwrap(), ["a\r", "", "b"]);
+        assert_eq!(split(&[b"\n"], 9).unwrap(), [""]);
+        assert!(split(&[b""], 9).unwrap().is_empty());
     }
 
     #[test]
     fn the_line_limit_is_inclusive() {
-        assert_eq!(cut(&[b"abc", b"d\n"], 4).unwrap(), ["abcd"]);
-        assert_eq!(cut(&[b"abcd"], 4).unwrap(), ["abcd"]);
+        assert_eq!(split(&[b"abc", b"d\n"], 4).unwrap(), ["abcd"]);
+        assert_eq!(split(&[b"abcd"], 4).unwrap(), ["abcd"]);
         for chunks in [[&b"abc"[..], b"de\n"], [b"abcde", b""], [b"abcde\n", b""]] {
-            assert_eq!(cut(&chunks, 4), Err(LineTooLong), "{chunks:?}");
+            assert_eq!(split(&chunks, 4), Err(LineTooLong), "{chunks:?}");
         }
     }
 
@@ -99,7 +99,7 @@ mod tests {
         ) {
             let body = chunks.concat();
             let slices: Vec<&[u8]> = chunks.iter().map(Vec::as_slice).collect();
-            let lines = cut(&slices, 1 << 20).unwrap();
+            let lines = split(&slices, 1 << 20).unwrap();
             let mut expected: Vec<&[u8]> = body.split(|&byte| byte == b'\n').collect();
             if expected.last().is_some_and(|last| last.is_empty()) {
                 expected.pop();

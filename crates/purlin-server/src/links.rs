@@ -62,7 +62,7 @@ impl LinkState {
 }
 
 /// Registers the RPC handlers for ping and links.
-pub(crate) fn answer(node: &Node) {
+pub(crate) fn register_rpc(node: &Node) {
     let rpc = node.rpc();
     // The node owns the handler. Capturing the node would create a reference cycle, and its data
     // directory would never be released.
@@ -120,8 +120,8 @@ pub(crate) async fn collect(node: &Node) -> LinksReport {
             Some(_) | None => silent.push(member.id.name.to_string()),
         }
     }
-    for (id, answer) in node.rpc().rpc().multi_call(&peers, LINKS, &(), LINKS_WITHIN).await {
-        match answer {
+    for (id, reply) in node.rpc().rpc().multi_call(&peers, LINKS, &(), LINKS_WITHIN).await {
+        match reply {
             Ok(links) => nodes.push(report(&id.name, links)),
             Err(_no_answer) => silent.push(id.name.to_string()),
         }

@@ -22,7 +22,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     edge,
-    refusals::{Answer, Explained, Turn},
+    refusals::{ConnectionPhase, ErrorRewriter, TrackedBody},
 };
 
 /// The client's address, stored in every request's extensions.
@@ -31,37 +31,37 @@ pub(crate) struct PeerAddr(pub(crate) SocketAddr);
 
 /// The bounds of a listener.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Bounds {
+pub(crate) struct ListenerLimits {
     pub(crate) connections_max: usize,
     pub(crate) head_within: Duration,
     pub(crate) head_bytes_max: usize,
 }
 
-/// The two stages of a shutdown: `closing` lets open requests finish, and `cut` aborts the rest.
+/// The two stages of a shutdown: `closing` lets open requests finish, and `abort` aborts the rest.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Ending {
+pub(crate) struct Shutdown {
     pub(crate) closing: CancellationToken,
-    pub(crate) cut: CancellationToken,
+    pub(crate) abort: CancellationToken,
 }
 
 /// The request head timeout for connections above the connection limit.
-const CROWDED_HEAD_WITHIN: Duration = Duration::from_secs(2);
+const OVER_LIMIT_HEAD_WITHIN: Duration = Duration::from_secs(2);
 
 /// The maximum number of connections served above the connection limit. Another one closes the
 /// oldest, which has most likely sent nothing.
-const CROWDED_MAX: usize = 128;
+const OVER_LIMIT_MAX: usize = 128;
 
 /// Accepts connections until shutdown, and spawns a task in `open` for each.
 pub(crate) async fn run(
     listener: TcpListener,
     router: Router,
-    bounds: Bounds,
-    ending: Ending,
+    limits: ListenerLimits,
+    shutdown: Shutdown,
     open: TaskTracker,
 ) {
-    let Ending { closing, cut } = ending;
-    let room = Arc::new(Semaphore::new(bounds.connections_max));
-    let mut crowd: VecDeque<CancellationToken> = VecDeque::new();
+    let Shutdown { closing, abort } = shutdown;
+    let permits = Arc::new(Semaphore::new(limits.connections_max));
+    let mut over_limit: VecDeque<CancellationToken> = VecDeque::new();
     loop {
         let accepted = tokio::select! {
             biased;
@@ -77,26 +77,26 @@ pub(crate) async fn run(
                 continue;
             }
         };
-        let place = Arc::clone(&room).try_acquire_owned().ok();
-        let cut = match &place {
-            Some(_) => cut.clone(),
+        let permit = Arc::clone(&permits).try_acquire_owned().ok();
+        let abort = match &permit {
+            Some(_) => abort.clone(),
             // Still answer health checks, or idle clients could make the node appear down.
             None => {
-                if crowd.len() == CROWDED_MAX {
-                    crowd.pop_front().inspect(CancellationToken::cancel);
+                if over_limit.len() == OVER_LIMIT_MAX {
+                    over_limit.pop_front().inspect(CancellationToken::cancel);
                 }
-                let cut = cut.child_token();
-                crowd.push_back(cut.clone());
-                cut
+                let abort = abort.child_token();
+                over_limit.push_back(abort.clone());
+                abort
             }
         };
         let connection = Connection {
             peer,
             router: router.clone(),
-            bounds,
+            limits,
             closing: closing.clone(),
-            is_crowded: place.is_none(),
-            turn: Arc::default(),
+            is_over_limit: permit.is_none(),
+            phase: Arc::default(),
         };
         open.spawn(async move {
             metrics::gauge!("purlin_server_connections").increment(1.0);
@@ -108,10 +108,10 @@ pub(crate) async fn run(
                         tracing::error!(%peer, "an HTTP connection ended in a panic");
                     }
                 }
-                () = cut.cancelled() => tracing::debug!(%peer, "an HTTP connection was aborted"),
+                () = abort.cancelled() => tracing::debug!(%peer, "an HTTP connection was aborted"),
             }
             metrics::gauge!("purlin_server_connections").decrement(1.0);
-            drop(place);
+            drop(permit);
         });
     }
 }
@@ -121,16 +121,16 @@ pub(crate) async fn run(
 struct Connection {
     peer: SocketAddr,
     router: Router,
-    bounds: Bounds,
+    limits: ListenerLimits,
     closing: CancellationToken,
     /// Whether the connection is above the limit. It then gets one request, and only health checks
     /// succeed.
-    is_crowded: bool,
-    turn: Arc<Turn>,
+    is_over_limit: bool,
+    phase: Arc<ConnectionPhase>,
 }
 
 /// Sets the socket options for event streams.
-fn tune(stream: &TcpStream) -> std::io::Result<()> {
+fn set_socket_options(stream: &TcpStream) -> std::io::Result<()> {
     // By default the kernel buffers megabytes and wakes the writer only when a third of them is
     // sent. A subscriber that reads 100 kB/s would seem stalled for more than ten seconds.
     #[cfg(target_os = "linux")]
@@ -141,23 +141,23 @@ fn tune(stream: &TcpStream) -> std::io::Result<()> {
 
 impl Connection {
     async fn serve(self, stream: TcpStream) {
-        let (peer, bounds, closing) = (self.peer, self.bounds, self.closing.clone());
-        if let Err(error) = tune(&stream) {
+        let (peer, limits, closing) = (self.peer, self.limits, self.closing.clone());
+        if let Err(error) = set_socket_options(&stream) {
             tracing::debug!(%error, %peer, "cannot set socket options");
         }
-        let stream = Explained::new(stream, Arc::clone(&self.turn), bounds.head_bytes_max);
-        let head_within = match self.is_crowded {
-            true => bounds.head_within.min(CROWDED_HEAD_WITHIN),
-            false => bounds.head_within,
+        let stream = ErrorRewriter::new(stream, Arc::clone(&self.phase), limits.head_bytes_max);
+        let head_within = match self.is_over_limit {
+            true => limits.head_within.min(OVER_LIMIT_HEAD_WITHIN),
+            false => limits.head_within,
         };
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new())
             .header_read_timeout(head_within)
-            .keep_alive(!self.is_crowded)
-            .max_buf_size(bounds.head_bytes_max);
+            .keep_alive(!self.is_over_limit)
+            .max_buf_size(limits.head_bytes_max);
         let service = service_fn(move |request| {
             let this = self.clone();
-            async move { Ok::<_, Infallible>(this.answer(request).await) }
+            async move { Ok::<_, Infallible>(this.respond(request).await) }
         });
         let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
         let ended = tokio::select! {
@@ -173,15 +173,15 @@ impl Connection {
         }
     }
 
-    async fn answer(self, mut request: Request<Incoming>) -> Response<Answer> {
-        self.turn.begin();
+    async fn respond(self, mut request: Request<Incoming>) -> Response<TrackedBody> {
+        self.phase.begin();
         request.extensions_mut().insert(PeerAddr(self.peer));
-        let response = if self.is_crowded && !request.uri().path().starts_with("/v1/health/") {
-            edge::refuse_crowded(request, self.bounds.connections_max, self.closing)
+        let response = if self.is_over_limit && !request.uri().path().starts_with("/v1/health/") {
+            edge::refuse_over_limit(request, self.limits.connections_max, self.closing)
         } else {
-            edge::answer(self.router, request, self.closing).await
+            edge::respond(self.router, request, self.closing).await
         };
-        response.map(|body| Answer::new(body, self.turn))
+        response.map(|body| TrackedBody::new(body, self.phase))
     }
 }
 
@@ -197,7 +197,7 @@ mod tests {
         client.set_recv_buffer_size(64 << 10).unwrap();
         let _client = client.connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
-        tune(&stream).unwrap();
+        set_socket_options(&stream).unwrap();
         stream.writable().await.unwrap();
         let buffered: usize = std::iter::from_fn(|| stream.try_write(&[0; 4096]).ok()).sum();
         assert!(buffered < 512 << 10, "{buffered}");

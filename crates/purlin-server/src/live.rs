@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The sampling interval. Membership changes are sent immediately.
-const EVERY: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A snapshot of the state that has no change notifications and must be polled.
 #[derive(Debug, Clone)]
@@ -51,7 +51,7 @@ impl Sampler {
     }
 
     /// Whether no watchers remain. If so, marks the sampler as stopped, and its task must exit.
-    fn is_over(&self) -> bool {
+    fn stop_if_unwatched(&self) -> bool {
         let mut is_running = self.is_running.lock();
         *is_running = self.samples.receiver_count() > 0;
         !*is_running
@@ -59,7 +59,7 @@ impl Sampler {
 }
 
 async fn sample(app: Arc<App>) {
-    let mut ticks = tokio::time::interval(EVERY);
+    let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {
@@ -67,7 +67,7 @@ async fn sample(app: Arc<App>) {
             () = app.closing.cancelled() => return,
             _ = ticks.tick() => {}
         }
-        if app.sampler.is_over() {
+        if app.sampler.stop_if_unwatched() {
             app.sampler.samples.send_replace(None);
             return;
         }

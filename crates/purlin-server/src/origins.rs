@@ -9,7 +9,7 @@ use purlin_core::{NodeId, NodeName, hlc::NodeTag};
 
 /// The limit on recorded incarnations. Above it, the map is cleared and refilled from the current
 /// members.
-const LIVES_MAX: usize = 65_536;
+const INCARNATIONS_MAX: usize = 65_536;
 
 /// The incarnations that this node has seen, including those from before its own restarts.
 #[derive(Debug, Default)]
@@ -20,9 +20,9 @@ pub(crate) struct Origins {
 impl Origins {
     /// Records the members of `view`, so that their writes can be attributed after they have left.
     /// Returns whether any is new.
-    pub(crate) fn note(&self, view: &View) -> bool {
-        let lives = view.members.iter().map(|member| &member.id);
-        self.note_named(lives.map(|id| (NodeTag::of(id), id.name.clone())))
+    pub(crate) fn record_members(&self, view: &View) -> bool {
+        let incarnations = view.members.iter().map(|member| &member.id);
+        self.record_tags(incarnations.map(|id| (NodeTag::of(id), id.name.clone())))
     }
 
     /// Returns the node name for `tag`, or the tag in hex if it is unknown.
@@ -32,18 +32,21 @@ impl Origins {
     }
 
     /// Records one incarnation.
-    pub(crate) fn note_one(&self, id: &NodeId) {
-        self.note_named([(NodeTag::of(id), id.name.clone())]);
+    pub(crate) fn record_node(&self, id: &NodeId) {
+        self.record_tags([(NodeTag::of(id), id.name.clone())]);
     }
 
     /// Records incarnations by their tags. Returns whether any is new.
-    pub(crate) fn note_named(&self, lives: impl IntoIterator<Item = (NodeTag, NodeName)>) -> bool {
+    pub(crate) fn record_tags(
+        &self,
+        incarnations: impl IntoIterator<Item = (NodeTag, NodeName)>,
+    ) -> bool {
         let mut names = self.names.write();
-        if names.len() > LIVES_MAX {
+        if names.len() > INCARNATIONS_MAX {
             names.clear();
         }
         let before = names.len();
-        names.extend(lives);
+        names.extend(incarnations);
         names.len() != before
     }
 
@@ -63,19 +66,19 @@ mod tests {
     #[test]
     fn only_a_recorded_incarnation_is_shown_by_name() {
         let origins = Origins::default();
-        let met: NodeId = "n1@7".parse().unwrap();
-        origins.note_one(&met);
-        assert_eq!(origins.name(NodeTag::of(&met)), "n1");
+        let known: NodeId = "n1@7".parse().unwrap();
+        origins.record_node(&known);
+        assert_eq!(origins.name(NodeTag::of(&known)), "n1");
         assert_eq!(origins.name(NodeTag(0xab)), "00000000000000ab");
     }
 
     #[test]
     fn recorded_writers_keep_their_names_after_a_restart() {
         let (before, after) = (Origins::default(), Origins::default());
-        let met: NodeId = "n1@7".parse().unwrap();
-        before.note_one(&met);
-        assert!(after.note_named(before.all()));
-        assert!(!after.note_named(before.all()), "nothing new the second time");
-        assert_eq!(after.name(NodeTag::of(&met)), "n1");
+        let known: NodeId = "n1@7".parse().unwrap();
+        before.record_node(&known);
+        assert!(after.record_tags(before.all()));
+        assert!(!after.record_tags(before.all()), "nothing new the second time");
+        assert_eq!(after.name(NodeTag::of(&known)), "n1");
     }
 }

@@ -120,13 +120,8 @@ impl Problem {
         bound: &str,
         detail: impl Into<String>,
     ) -> Self {
-        Self::new(
-            StatusCode::UNPROCESSABLE_ENTITY,
-            "bad_input",
-            "Invalid input",
-            detail,
-        )
-        .about(field, value, bound)
+        Self::new(StatusCode::UNPROCESSABLE_ENTITY, "bad_input", "Invalid input", detail)
+            .about(field, value, bound)
     }
 
     /// 413: a body or message exceeds its limit. No part of it was used.

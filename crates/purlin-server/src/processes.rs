@@ -19,14 +19,14 @@ pub(crate) const ROWS_MAX: usize = 10_000;
 const SUMMARIES_MAX: usize = 256;
 const SUMMARY_WITHIN: Duration = Duration::from_millis(250);
 /// The timeout for replies from other nodes.
-const EVERYWHERE_WITHIN: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reply is JSON, so this release ignores fields that a later release adds.
-const PROCESSES: Method<Ask, Vec<u8>> = Method::new("purlin.processes");
+const PROCESSES: Method<ProcessQuery, Vec<u8>> = Method::new("purlin.processes");
 
 /// A query for processes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Ask {
+pub(crate) struct ProcessQuery {
     /// A case-insensitive substring of the name, kind or pid.
     pub(crate) search: String,
     /// The maximum number of results.
@@ -35,8 +35,8 @@ pub(crate) struct Ask {
     pub(crate) summaries: bool,
 }
 
-impl Ask {
-    fn fits(&self, process: &AnyProcess) -> bool {
+impl ProcessQuery {
+    fn matches(&self, process: &AnyProcess) -> bool {
         let holds = |text: &str| text.to_lowercase().contains(&self.search);
         self.search.is_empty()
             || holds(process.kind())
@@ -46,13 +46,13 @@ impl Ask {
 }
 
 /// Registers the RPC handler that lists this node's processes for other nodes.
-pub(crate) fn answer(node: &Node) {
+pub(crate) fn register_rpc(node: &Node) {
     // The node owns the handler, so capturing the node would create a reference cycle.
     let processes = node.processes().clone();
-    let served = node.rpc().serve(PROCESSES, move |_, ask: Ask| {
+    let served = node.rpc().serve(PROCESSES, move |_, query: ProcessQuery| {
         let processes = processes.clone();
         async move {
-            let report = here(&processes, &ask).await;
+            let report = here(&processes, &query).await;
             Ok(serde_json::to_vec(&report).expect("rows are plain data"))
         }
     });
@@ -62,16 +62,16 @@ pub(crate) fn answer(node: &Node) {
 }
 
 /// Lists the matching processes of this node, oldest first.
-pub(crate) async fn here(processes: &Processes, ask: &Ask) -> ProcessesReport {
-    let ask = Ask { search: ask.search.to_lowercase(), ..*ask };
+pub(crate) async fn here(processes: &Processes, query: &ProcessQuery) -> ProcessesReport {
+    let query = ProcessQuery { search: query.search.to_lowercase(), ..*query };
     let all = processes.all();
-    let mut fitting = all.iter().filter(|process| ask.fits(process));
-    let shown: Vec<&AnyProcess> = fitting.by_ref().take(ask.limit.min(ROWS_MAX)).collect();
-    let truncated = fitting.next().is_some();
-    let asked = if ask.summaries { &shown[..shown.len().min(SUMMARIES_MAX)] } else { &[] };
-    let told = join_all(asked.iter().map(|process| process.summary(SUMMARY_WITHIN))).await;
-    let told = told.into_iter().map(Result::ok).chain(std::iter::repeat(None));
-    let rows = shown.iter().map(|process| process.info()).zip(told);
+    let mut matching = all.iter().filter(|process| query.matches(process));
+    let shown: Vec<&AnyProcess> = matching.by_ref().take(query.limit.min(ROWS_MAX)).collect();
+    let truncated = matching.next().is_some();
+    let queried = if query.summaries { &shown[..shown.len().min(SUMMARIES_MAX)] } else { &[] };
+    let reported = join_all(queried.iter().map(|process| process.summary(SUMMARY_WITHIN))).await;
+    let reported = reported.into_iter().map(Result::ok).chain(std::iter::repeat(None));
+    let rows = shown.iter().map(|process| process.info()).zip(reported);
     ProcessesReport {
         node: processes.node().name.to_string(),
         processes: rows.map(|(info, summary)| report(info, summary)).collect(),
@@ -83,16 +83,16 @@ pub(crate) async fn here(processes: &Processes, ask: &Ask) -> ProcessesReport {
 
 /// Lists the matching processes of every member. A member that does not reply is listed with the
 /// error.
-pub(crate) async fn everywhere(node: &Node, ask: &Ask) -> Vec<NodeProcessesReport> {
+pub(crate) async fn everywhere(node: &Node, query: &ProcessQuery) -> Vec<NodeProcessesReport> {
     let all = Selector::all();
     let (own, others) = tokio::join!(
-        here(node.processes(), ask),
-        node.rpc().multi_call(&all, PROCESSES, ask, EVERYWHERE_WITHIN),
+        here(node.processes(), query),
+        node.rpc().multi_call(&all, PROCESSES, query, REPLY_TIMEOUT),
     );
     let mut nodes = vec![node_report(own)];
-    for (id, answer) in others {
+    for (id, reply) in others {
         let read = |bytes: Vec<u8>| serde_json::from_slice(&bytes).map_err(|e| e.to_string());
-        nodes.push(match answer.map_err(|error| error.to_string()).and_then(read) {
+        nodes.push(match reply.map_err(|error| error.to_string()).and_then(read) {
             Ok(report) => node_report(report),
             Err(problem) => NodeProcessesReport {
                 node: id.name.to_string(),
@@ -118,7 +118,7 @@ fn report(info: ProcessInfo, summary: Option<String>) -> ProcessReport {
         pid: info.pid.to_string(),
         name: info.name,
         kind: info.kind.to_owned(),
-        phase: phase_word(info.phase).to_owned(),
+        phase: phase_name(info.phase).to_owned(),
         handling: info.handling.map(str::to_owned),
         mailbox_messages: info.mailbox_messages as u64,
         mailbox_messages_max: info.mailbox_messages_max as u64,
@@ -132,7 +132,7 @@ fn report(info: ProcessInfo, summary: Option<String>) -> ProcessReport {
     }
 }
 
-fn phase_word(phase: Phase) -> &'static str {
+fn phase_name(phase: Phase) -> &'static str {
     match phase {
         Phase::Starting => "starting",
         Phase::Running => "running",

@@ -31,50 +31,50 @@ use crate::{app::harden_headers, problem::Problem};
 
 /// How long to keep reading from a refused client, so that a TCP reset does not discard the
 /// response.
-const READ_ON_FOR: Duration = Duration::from_secs(2);
+const DISCARD_BODY_FOR: Duration = Duration::from_secs(2);
 
 /// The phase of a connection's request-response cycle.
 #[derive(Debug, Default)]
-pub(crate) struct Turn(AtomicU8);
+pub(crate) struct ConnectionPhase(AtomicU8);
 
 /// hyper waits for a request, or reads one.
 const READING: u8 = 0;
 /// A handler is running, or its response is being sent.
-const ANSWERING: u8 = 1;
+const RESPONDING: u8 = 1;
 /// hyper has the whole response. The next flush returns the connection to `READING`.
-const ANSWERED: u8 = 2;
+const RESPONDED: u8 = 2;
 
-impl Turn {
+impl ConnectionPhase {
     /// Records that hyper has passed a request to the service.
     pub(crate) fn begin(&self) {
-        self.0.store(ANSWERING, Ordering::Relaxed);
+        self.0.store(RESPONDING, Ordering::Relaxed);
     }
 
-    fn is(&self, turn: u8) -> bool {
-        self.0.load(Ordering::Relaxed) == turn
+    fn is(&self, phase: u8) -> bool {
+        self.0.load(Ordering::Relaxed) == phase
     }
 
     fn flushed(&self) {
-        if self.is(ANSWERED) {
+        if self.is(RESPONDED) {
             self.0.store(READING, Ordering::Relaxed);
         }
     }
 }
 
-/// A response body that sets the connection's phase to `ANSWERED` when hyper drops it.
+/// A response body that sets the connection's phase to `RESPONDED` when hyper drops it.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct TrackedBody {
     body: Body,
-    turn: Arc<Turn>,
+    phase: Arc<ConnectionPhase>,
 }
 
-impl Answer {
-    pub(crate) fn new(body: Body, turn: Arc<Turn>) -> Self {
-        Self { body, turn }
+impl TrackedBody {
+    pub(crate) fn new(body: Body, phase: Arc<ConnectionPhase>) -> Self {
+        Self { body, phase }
     }
 }
 
-impl HttpBody for Answer {
+impl HttpBody for TrackedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -94,38 +94,38 @@ impl HttpBody for Answer {
     }
 }
 
-impl Drop for Answer {
+impl Drop for TrackedBody {
     fn drop(&mut self) {
-        self.turn.0.store(ANSWERED, Ordering::Relaxed);
+        self.phase.0.store(RESPONDED, Ordering::Relaxed);
     }
 }
 
 /// A connection on which hyper's refusals become problem documents.
 #[derive(Debug)]
-pub(crate) struct Explained<S> {
+pub(crate) struct ErrorRewriter<S> {
     stream: S,
-    turn: Arc<Turn>,
+    phase: Arc<ConnectionPhase>,
     head_bytes_max: usize,
     /// The unsent bytes of the response that replaces hyper's.
     refusal: Option<Bytes>,
     /// The deadline for reading the rest of a refused request.
-    reads_on: Option<Pin<Box<Sleep>>>,
+    discard_deadline: Option<Pin<Box<Sleep>>>,
 }
 
-impl<S> Explained<S> {
-    pub(crate) fn new(stream: S, turn: Arc<Turn>, head_bytes_max: usize) -> Self {
-        Self { stream, turn, head_bytes_max, refusal: None, reads_on: None }
+impl<S> ErrorRewriter<S> {
+    pub(crate) fn new(stream: S, phase: Arc<ConnectionPhase>, head_bytes_max: usize) -> Self {
+        Self { stream, phase, head_bytes_max, refusal: None, discard_deadline: None }
     }
 
     /// Discards hyper's response and queues a problem document for the next flush.
-    fn explain(&mut self, head: &[u8]) {
+    fn replace_response(&mut self, head: &[u8]) {
         if self.refusal.is_none() {
             self.refusal = Some(document(head, self.head_bytes_max));
         }
     }
 }
 
-impl<S: AsyncWrite + Unpin> Explained<S> {
+impl<S: AsyncWrite + Unpin> ErrorRewriter<S> {
     fn poll_refusal(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while let Some(refusal) = self.refusal.as_mut().filter(|refusal| !refusal.is_empty()) {
             let sent = ready!(Pin::new(&mut self.stream).poll_write(context, refusal))?;
@@ -152,8 +152,7 @@ fn document(head: &[u8], head_bytes_max: usize) -> Bytes {
         _ => (
             "malformed_request",
             "Malformed request",
-            "the request is not valid HTTP/1.1; this port does not serve HTTPS"
-                .to_owned(),
+            "the request is not valid HTTP/1.1; this port does not serve HTTPS".to_owned(),
         ),
     };
     let document = Problem::new(status, code, title, detail).into_json();
@@ -179,7 +178,7 @@ fn document(head: &[u8], head_bytes_max: usize) -> Bytes {
     text.into()
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Explained<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ErrorRewriter<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -189,14 +188,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for Explained<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Explained<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ErrorRewriter<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if self.turn.is(READING) {
-            self.explain(bytes);
+        if self.phase.is(READING) {
+            self.replace_response(bytes);
             return Poll::Ready(Ok(bytes.len()));
         }
         Pin::new(&mut self.stream).poll_write(context, bytes)
@@ -207,8 +206,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Explained<S> {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if self.turn.is(READING) {
-            self.explain(slices.first().map_or(&[][..], |slice| slice));
+        if self.phase.is(READING) {
+            self.replace_response(slices.first().map_or(&[][..], |slice| slice));
             return Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()));
         }
         Pin::new(&mut self.stream).poll_write_vectored(context, slices)
@@ -221,22 +220,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Explained<S> {
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_refusal(context))?;
         ready!(Pin::new(&mut self.stream).poll_flush(context))?;
-        self.turn.flushed();
+        self.phase.flushed();
         Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.reads_on.is_none() {
+        if self.discard_deadline.is_none() {
             ready!(self.poll_refusal(context))?;
             ready!(Pin::new(&mut self.stream).poll_shutdown(context))?;
             if self.refusal.is_none() {
                 return Poll::Ready(Ok(()));
             }
-            self.reads_on = Some(Box::pin(tokio::time::sleep(READ_ON_FOR)));
+            self.discard_deadline = Some(Box::pin(tokio::time::sleep(DISCARD_BODY_FOR)));
         }
         let mut scratch = [0; 8 * 1024];
         loop {
-            let time = self.reads_on.as_mut().expect("set above");
+            let time = self.discard_deadline.as_mut().expect("set above");
             if time.as_mut().poll(context).is_ready() {
                 return Poll::Ready(Ok(()));
             }

@@ -10,7 +10,7 @@ use crate::{
     api::{Api, ApiBuilder},
     config::HttpConfig,
     cost::open_files_max,
-    listen::{self, Bounds, Ending},
+    listen::{self, ListenerLimits, Shutdown},
 };
 
 /// Why HTTP cannot be served. Nothing was started.
@@ -96,19 +96,19 @@ impl Bound {
     /// Serves `node` until [`Server::shutdown`], which does not stop the node.
     #[must_use]
     pub fn serve(self, node: Node) -> Server {
-        let ending = Ending::default();
+        let shutdown = Shutdown::default();
         let tasks = TaskTracker::new();
         let connections_max = within_open_files(self.api.config.connections_max);
-        let bounds = Bounds {
+        let limits = ListenerLimits {
             connections_max,
             head_within: self.api.config.head_within,
             head_bytes_max: HEAD_BYTES_MAX,
         };
         let shutdown_within = self.api.config.shutdown_within;
-        let router = self.api.spawn(node, &ending.closing, &tasks);
-        tasks.spawn(listen::run(self.listener, router, bounds, ending.clone(), tasks.clone()));
+        let router = self.api.spawn(node, &shutdown.closing, &tasks);
+        tasks.spawn(listen::run(self.listener, router, limits, shutdown.clone(), tasks.clone()));
         tracing::info!(addr = %self.local_addr, "serving HTTP");
-        Server { local_addr: self.local_addr, ending, tasks, shutdown_within }
+        Server { local_addr: self.local_addr, shutdown, tasks, shutdown_within }
     }
 }
 
@@ -150,7 +150,7 @@ pub async fn serve(node: Node, config: HttpConfig) -> Result<Server, ServeError>
 #[derive(Debug)]
 pub struct Server {
     local_addr: SocketAddr,
-    ending: Ending,
+    shutdown: Shutdown,
     tasks: TaskTracker,
     shutdown_within: std::time::Duration,
 }
@@ -168,11 +168,11 @@ impl Server {
     /// # Cancel safety
     /// If the future is dropped, the server still stops accepting and ends its streams.
     pub async fn shutdown(self) -> bool {
-        self.ending.closing.cancel();
+        self.shutdown.closing.cancel();
         self.tasks.close();
         let ended_in_time =
             tokio::time::timeout(self.shutdown_within, self.tasks.wait()).await.is_ok();
-        self.ending.cut.cancel();
+        self.shutdown.abort.cancel();
         self.tasks.wait().await;
         ended_in_time
     }
@@ -180,7 +180,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.ending.closing.cancel();
+        self.shutdown.closing.cancel();
         self.tasks.close();
     }
 }

@@ -151,7 +151,10 @@ pub(crate) fn set_report(set: &ReplicaSet) -> ReplicaSetReport {
         id: peer.node.to_string(),
         version: peer.version,
         incompatible: peer.incompatible.map(|theirs| {
-            format!("the peer supports {theirs} of the replica protocol, this node {}", Versions::OURS)
+            format!(
+                "the peer supports {theirs} of the replica protocol, this node {}",
+                Versions::OURS
+            )
         }),
         keeps: peer.keeps.as_ref().map(prefixes),
         refused: peer.refused,

@@ -24,12 +24,10 @@ pub(crate) fn event_report(event: &ClusterEvent) -> EventReport {
         }
         Event::Refuted { .. } => (format!("{name} refuted the suspicion"), None, "alive"),
         Event::Down { why, .. } => {
-            (format!("{name} is down"), Some(why_sentence(why.as_str()).to_owned()), "down")
+            (format!("{name} is down"), Some(down_reason(why.as_str()).to_owned()), "down")
         }
         Event::Left { .. } => (format!("{name} left"), None, "left"),
-        Event::MetaChanged { .. } => {
-            (format!("{name} changed its metadata"), None, "plain")
-        }
+        Event::MetaChanged { .. } => (format!("{name} changed its metadata"), None, "plain"),
         Event::Draining { .. } => {
             (format!("{name} is draining"), Some("it takes no new work".to_owned()), "left")
         }
@@ -47,7 +45,7 @@ pub(crate) fn event_report(event: &ClusterEvent) -> EventReport {
     }
 }
 
-fn why_sentence(why: &str) -> &str {
+fn down_reason(why: &str) -> &str {
     match why {
         "silent" => "it stopped responding to probes",
         "refused" => "its connections were reset and its address refuses new ones",

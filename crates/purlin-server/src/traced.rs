@@ -10,12 +10,12 @@ const STATE: &str = "tracestate";
 
 /// The trace context from a request's headers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Traced {
+pub(crate) struct TraceHeaders {
     pub(crate) parent: Option<TraceContext>,
     state: Option<TraceState>,
 }
 
-impl Traced {
+impl TraceHeaders {
     /// Parses `traceparent` and `tracestate`. Ignores a malformed header, and a state without a
     /// parent.
     pub(crate) fn read(headers: &HeaderMap) -> Self {
@@ -54,12 +54,12 @@ mod tests {
 
     const EXAMPLE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
-    fn read(headers: &[(&'static str, &str)]) -> Traced {
+    fn read(headers: &[(&'static str, &str)]) -> TraceHeaders {
         let mut map = HeaderMap::new();
         for (name, value) in headers {
             map.append(*name, value.parse().unwrap());
         }
-        Traced::read(&map)
+        TraceHeaders::read(&map)
     }
 
     #[test]
@@ -79,7 +79,7 @@ mod tests {
             &[(PARENT, "00-nonsense"), (STATE, "a=1")],
             &[(PARENT, EXAMPLE), (PARENT, EXAMPLE), (STATE, "a=1")],
         ] {
-            assert_eq!(read(headers), Traced::default(), "{headers:?}");
+            assert_eq!(read(headers), TraceHeaders::default(), "{headers:?}");
         }
         assert_eq!(read(&[(PARENT, EXAMPLE), (STATE, "A=?=")]).state, None);
     }

@@ -591,9 +591,7 @@ Prints `on` or `off` and the reason; an unknown flag is off. The exit code is 0 
         name: String,
     },
     /// Delete a flag, which turns it off for all actors; its audit history is kept
-    #[command(
-        after_help = "Examples:\n  purlin flag delete shop/new-cart --why 'fully launched'"
-    )]
+    #[command(after_help = "Examples:\n  purlin flag delete shop/new-cart --why 'fully launched'")]
     Delete {
         /// The flag
         name: String,

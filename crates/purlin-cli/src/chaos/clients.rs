@@ -22,7 +22,7 @@ const OPERATIONS_PER_KEY: u64 = 500;
 const LOCKS: usize = 2;
 /// The connect timeout and the response timeout.
 const CONNECT_WITHIN: Duration = Duration::from_millis(500);
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest pause between two operations of a client.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// The lease duration of a lock, and the longest wait to acquire it.
@@ -42,17 +42,17 @@ pub(crate) struct Clients {
 }
 
 /// A response, or the outcome and reason of a failed request.
-type Answer<T> = Result<T, (Outcome, String)>;
+type RequestResult<T> = Result<T, (Outcome, String)>;
 
 impl Clients {
-    /// Runs all clients until `is_over` is true. Then checks that every node serves again, and
+    /// Runs all clients until `should_stop` is true. Then checks that every node serves again, and
     /// reads the keys of every round once more.
     ///
     /// # Errors
     /// Names the node that did not recover, the key that is unreadable, or a client's failure.
-    pub(crate) async fn run(self, mut is_over: watch::Receiver<bool>) -> Result<(), String> {
+    pub(crate) async fn run(self, mut should_stop: watch::Receiver<bool>) -> Result<(), String> {
         let http = reqwest::Client::builder().no_proxy().connect_timeout(CONNECT_WITHIN);
-        let http = http.tcp_nodelay(true).timeout(ANSWER_WITHIN).build();
+        let http = http.tcp_nodelay(true).timeout(RESPONSE_TIMEOUT).build();
         let http = http.map_err(|error| format!("cannot create an HTTP client: {error}"))?;
         let mut rng = Rng::from_seed(self.seed);
         let all = Arc::new(self);
@@ -63,16 +63,16 @@ impl Clients {
         };
         let mut busy = JoinSet::new();
         for number in 1..=all.count {
-            let (mut client, is_over) = (client(number, rng.fork()), is_over.clone());
+            let (mut client, should_stop) = (client(number, rng.fork()), should_stop.clone());
             busy.spawn(async move {
-                while !*is_over.borrow() {
+                while !*should_stop.borrow() {
                     client.act().await;
                     sleep(client.rng.jitter(PAUSE_MAX)).await;
                 }
             });
         }
         // An error means that the sender was dropped.
-        is_over.wait_for(|is_over| *is_over).await.ok();
+        should_stop.wait_for(|should_stop| *should_stop).await.ok();
         while let Some(done) = busy.join_next().await {
             done.map_err(|error| format!("a client has failed: {error}"))?;
         }
@@ -123,11 +123,11 @@ impl Client {
             _ => self.hold().await,
         }
         if self.rng.chance(0.02) {
-            self.go_elsewhere();
+            self.switch_node();
         }
     }
 
-    fn go_elsewhere(&mut self) {
+    fn switch_node(&mut self) {
         self.at = (self.at + 1) % self.all.urls.len();
     }
 
@@ -146,13 +146,13 @@ impl Client {
 
     /// Records the end time and outcome, and returns the response if there is one. Switches to
     /// another node on failure.
-    fn end<T>(&mut self, record: &mut Record, answer: Answer<T>) -> Option<T> {
+    fn end<T>(&mut self, record: &mut Record, result: RequestResult<T>) -> Option<T> {
         record.end_ns = self.now();
-        match answer {
-            Ok(answer) => Some(answer),
+        match result {
+            Ok(result) => Some(result),
             Err((outcome, why)) => {
                 (record.outcome, record.error) = (outcome, Some(why));
-                self.go_elsewhere();
+                self.switch_node();
                 None
             }
         }
@@ -160,8 +160,8 @@ impl Client {
 
     async fn read(&mut self, key: String) -> bool {
         let mut record = self.begin(Op::Read, &key);
-        let answer = self.get(&key).await;
-        if let Some((value, revision)) = self.end(&mut record, answer) {
+        let result = self.get(&key).await;
+        if let Some((value, revision)) = self.end(&mut record, result) {
             (record.value, record.revision) = (value.clone(), revision);
             self.seen.insert(key, value);
         }
@@ -174,8 +174,8 @@ impl Client {
         let mut record = self.begin(Op::Write, &key);
         record.value = Some(value.clone());
         let path = format!("/v1/kv/{key}");
-        let answer = self.send::<KvWritten>(Method::PUT, &path, value.clone().into_bytes()).await;
-        if let Some(written) = self.end(&mut record, answer) {
+        let result = self.send::<KvWritten>(Method::PUT, &path, value.clone().into_bytes()).await;
+        if let Some(written) = self.end(&mut record, result) {
             record.revision = Some(written.revision);
             self.seen.insert(key, Some(value));
         }
@@ -185,8 +185,8 @@ impl Client {
     async fn delete(&mut self, key: String) {
         let mut record = self.begin(Op::Delete, &key);
         let path = format!("/v1/kv/{key}");
-        let answer = self.send::<KvDeleted>(Method::DELETE, &path, Vec::new()).await;
-        if let Some(deleted) = self.end(&mut record, answer) {
+        let result = self.send::<KvDeleted>(Method::DELETE, &path, Vec::new()).await;
+        if let Some(deleted) = self.end(&mut record, result) {
             record.revision = Some(deleted.revision);
             self.seen.insert(key, None);
         }
@@ -223,8 +223,8 @@ impl Client {
         let then = vec![TxnOperation { put: Some(put), ..TxnOperation::default() }];
         let txn = TxnRequest { conditions: vec![condition], then, ..TxnRequest::default() };
         let body = serde_json::to_vec(&txn).expect("a request is plain data");
-        let answer = self.send::<TxnReport>(Method::POST, "/v1/kv-txn", body).await;
-        let report = self.end(record, answer)?;
+        let result = self.send::<TxnReport>(Method::POST, "/v1/kv-txn", body).await;
+        let report = self.end(record, result)?;
         record.revision = Some(report.revision);
         record.succeeded = Some(report.succeeded);
         Some(report.succeeded)
@@ -242,8 +242,8 @@ impl Client {
             wait.as_millis(),
             self.number
         );
-        let answer = self.send::<GrantReport>(Method::POST, &path, Vec::new()).await;
-        let Some(grant) = self.end(&mut record, answer) else {
+        let result = self.send::<GrantReport>(Method::POST, &path, Vec::new()).await;
+        let Some(grant) = self.end(&mut record, result) else {
             self.all.recorder.note(&record);
             return;
         };
@@ -263,7 +263,8 @@ impl Client {
         self.write_fenced(&lock, grant.token).await;
         sleep(if is_late { LOCK_TTL + LOCK_TTL / 2 } else { self.rng.jitter(PAUSE_MAX) }).await;
         let held_until = until.min(self.all.recorder.now());
-        record.held_until_ns = Some(u64::try_from(held_until.as_nanos()).expect("a run is shorter than 584 years"));
+        record.held_until_ns =
+            Some(u64::try_from(held_until.as_nanos()).expect("a run is shorter than 584 years"));
         self.write_fenced(&lock, grant.token).await;
         let release = format!("/v1/locks/{lock}?lease={}", segment(&grant.lease));
         // If the release fails, the lease expires on its own.
@@ -312,7 +313,7 @@ impl Client {
         Ok(())
     }
 
-    async fn get(&self, key: &str) -> Answer<(Option<String>, Option<u64>)> {
+    async fn get(&self, key: &str) -> RequestResult<(Option<String>, Option<u64>)> {
         let path = format!("/v1/kv/{key}");
         let response = match self.request(Method::GET, &path, Vec::new()).await {
             Ok(response) => response,
@@ -332,7 +333,7 @@ impl Client {
         method: Method,
         path: &str,
         body: Vec<u8>,
-    ) -> Answer<T> {
+    ) -> RequestResult<T> {
         let response = self.request(method, path, body).await?;
         response.json().await.map_err(|error| (Outcome::Unknown, error.to_string()))
     }
@@ -343,15 +344,14 @@ impl Client {
         method: Method,
         path: &str,
         body: Vec<u8>,
-    ) -> Answer<reqwest::Response> {
+    ) -> RequestResult<reqwest::Response> {
         let url = format!("{}{path}", self.all.urls[self.at]);
         let request =
             self.http.request(method, url).bearer_auth(self.all.token.reveal()).body(body);
         let response = request.send().await.map_err(|error| {
             // If connecting failed, the request was never sent.
             let outcome = if error.is_connect() { Outcome::NotDone } else { Outcome::Unknown };
-            let what =
-                if error.is_timeout() { "timed out" } else { "the connection broke" };
+            let what = if error.is_timeout() { "timed out" } else { "the connection broke" };
             (outcome, if error.is_connect() { "unreachable" } else { what }.to_owned())
         })?;
         if response.status().is_success() {

@@ -17,7 +17,7 @@ use nix::{
 use super::{
     network::Network,
     plan::Fault,
-    site::{Site, make_keys},
+    site::{NodeSetup, make_keys},
 };
 use crate::{
     exit::Failure,
@@ -39,7 +39,7 @@ const LAST_LINES: usize = 12;
 /// folder.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    sites: Vec<Site>,
+    setups: Vec<NodeSetup>,
     nodes: Vec<Option<Child>>,
     /// A small disk per node. Empty if disk faults are disabled.
     disks: Vec<Disk>,
@@ -62,24 +62,24 @@ impl Cluster {
             .map_err(|error| Failure::NotDone(format!("cannot find this program: {error}")))?;
         make_keys(&binary, folder, &files::random_hex::<32>()).map_err(Failure::NotDone)?;
         let names: Vec<String> = (1..=count).map(|node| format!("n{node}")).collect();
-        let places = places(count, network.as_ref())?;
+        let node_addresses = node_addresses(count, network.as_ref())?;
         let voters: Vec<_> =
             names.iter().take(VOTERS_MAX).map(|name| format!("\"{name}\"")).collect();
-        let site = |(name, (address, http)): (&String, &(String, String))| Site {
+        let site = |(name, (address, http)): (&String, &(String, String))| NodeSetup {
             name: name.clone(),
             cluster: folder.to_owned(),
             address: address.clone(),
             http: http.clone(),
-            seeds: places.iter().map(|(address, _)| address.clone()).collect(),
+            seeds: node_addresses.iter().map(|(address, _)| address.clone()).collect(),
             // Take snapshots often, so that faults also interrupt them.
             more: format!(
                 "[raft]\nvoters = [{}]\nsnapshot_every = 2000\nkeep_behind = 500\n",
                 voters.join(", ")
             ),
         };
-        let sites: Vec<Site> = names.iter().zip(&places).map(site).collect();
+        let setups: Vec<NodeSetup> = names.iter().zip(&node_addresses).map(site).collect();
         let mut cluster = Self {
-            sites,
+            setups,
             nodes: Vec::new(),
             disks: Vec::new(),
             network,
@@ -87,7 +87,7 @@ impl Cluster {
             packets_dropped: 0,
         };
         for node in 1..=count {
-            let site = &cluster.sites[node - 1];
+            let site = &cluster.setups[node - 1];
             site.prepare(&cluster.binary).map_err(Failure::NotDone)?;
             if with_disks {
                 let disk = Disk::mount(&site.folder().join("data"), &site.name);
@@ -101,12 +101,12 @@ impl Cluster {
 
     /// The URL of each node.
     pub(crate) fn urls(&self) -> Vec<String> {
-        self.sites.iter().map(|site| format!("http://{}", site.http)).collect()
+        self.setups.iter().map(|site| format!("http://{}", site.http)).collect()
     }
 
     /// Reads the bearer token for clients.
     pub(crate) fn token(&self) -> Result<Secret, Failure> {
-        let path = self.sites[0].cluster.join("token");
+        let path = self.setups[0].cluster.join("token");
         files::read_token(&path).map_err(Failure::NotDone)
     }
 
@@ -116,7 +116,7 @@ impl Cluster {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> thread::JoinHandle<T> {
         match &self.network {
-            Some(network) => network.on_host(self.sites.len() + 1, work),
+            Some(network) => network.on_host(self.setups.len() + 1, work),
             None => thread::spawn(work),
         }
     }
@@ -129,10 +129,10 @@ impl Cluster {
             Fault::Cut { one, other } => self.network().cut(one, other),
             Fault::OneWay { from, to } => {
                 let pairs = from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to)));
-                pairs.for_each(|(from, to)| self.network().cut_one_way(from, to));
+                pairs.for_each(|(from, to)| self.network().partition_one_way(from, to));
             }
             Fault::Loss { percent } => {
-                (1..=self.sites.len())
+                (1..=self.setups.len())
                     .for_each(|node| self.network().lose_datagrams(node, *percent));
             }
             Fault::Disk(node) => {
@@ -150,12 +150,12 @@ impl Cluster {
         if let Some(network) = &self.network {
             self.packets_dropped += network.heal();
         }
-        for (disk, site) in self.disks.iter().zip(&self.sites) {
+        for (disk, site) in self.disks.iter().zip(&self.setups) {
             disk.free().map_err(|error| {
                 Failure::NotDone(format!("cannot free the disk of {}: {error}", site.name))
             })?;
         }
-        for node in 1..=self.sites.len() {
+        for node in 1..=self.setups.len() {
             self.signal(node, Signal::SIGCONT);
             if self.nodes[node - 1].is_none() {
                 self.run(node)?;
@@ -167,12 +167,12 @@ impl Cluster {
     /// Describes each node that exited unexpectedly, with the tail of its log.
     pub(crate) fn ended(&mut self) -> Vec<String> {
         let mut ended = Vec::new();
-        for (slot, site) in self.nodes.iter_mut().zip(&self.sites) {
+        for (slot, site) in self.nodes.iter_mut().zip(&self.setups) {
             let status: Option<ExitStatus> =
                 slot.as_mut().and_then(|node| node.try_wait().ok().flatten());
             if let Some(status) = status {
                 *slot = None;
-                let words = site.last_words(LAST_LINES);
+                let words = site.log_tail(LAST_LINES);
                 ended.push(format!("{} exited unexpectedly, {status}:\n{words}", site.name));
             }
         }
@@ -184,7 +184,7 @@ impl Cluster {
     }
 
     fn run(&mut self, node: usize) -> Result<(), Failure> {
-        let site = &self.sites[node - 1];
+        let site = &self.setups[node - 1];
         let command = match &self.network {
             Some(network) => network.command(node, &self.binary.to_string_lossy()),
             None => Command::new(&self.binary),
@@ -223,13 +223,16 @@ impl Drop for Cluster {
 }
 
 /// Returns the cluster address and HTTP address of each node.
-fn places(count: usize, network: Option<&Network>) -> Result<Vec<(String, String)>, Failure> {
+fn node_addresses(
+    count: usize,
+    network: Option<&Network>,
+) -> Result<Vec<(String, String)>, Failure> {
     if let Some(network) = network {
-        let place = |node| {
+        let addresses = |node| {
             let host = network.address(node);
             (format!("{host}:{CLUSTER_PORT}"), format!("{host}:{HTTP_PORT}"))
         };
-        return Ok((1..=count).map(place).collect());
+        return Ok((1..=count).map(addresses).collect());
     }
     // Keep the sockets bound until all ports are chosen, so that no port is chosen twice.
     let ports = || -> io::Result<(TcpListener, UdpSocket, TcpListener)> {
@@ -239,10 +242,10 @@ fn places(count: usize, network: Option<&Network>) -> Result<Vec<(String, String
     };
     let refused = |error: io::Error| Failure::NotDone(format!("cannot find free ports: {error}"));
     let held: Vec<_> = (0..count).map(|_| ports()).collect::<io::Result<_>>().map_err(refused)?;
-    let place = |(cluster, _, http): &(TcpListener, UdpSocket, TcpListener)| {
+    let addresses = |(cluster, _, http): &(TcpListener, UdpSocket, TcpListener)| {
         Ok((cluster.local_addr()?.to_string(), http.local_addr()?.to_string()))
     };
-    held.iter().map(place).collect::<io::Result<_>>().map_err(refused)
+    held.iter().map(addresses).collect::<io::Result<_>>().map_err(refused)
 }
 
 /// A small disk in memory. Unmounted when dropped.

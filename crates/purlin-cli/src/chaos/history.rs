@@ -132,15 +132,15 @@ impl Counts {
 #[derive(Debug)]
 pub(crate) struct Recorder {
     began: Instant,
-    written: Mutex<Written>,
+    written: Mutex<RecorderState>,
 }
 
 #[derive(Debug)]
-struct Written {
+struct RecorderState {
     file: BufWriter<File>,
     counts: Counts,
     last_done: Duration,
-    longest_silence: Duration,
+    longest_outage: Duration,
     /// The first write error. If set, the file is incomplete.
     failed: Option<io::Error>,
 }
@@ -148,8 +148,8 @@ struct Written {
 impl Recorder {
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
         let (file, counts) = (BufWriter::new(File::create(path)?), Counts::default());
-        let (last_done, longest_silence) = (Duration::ZERO, Duration::ZERO);
-        let written = Written { file, counts, last_done, longest_silence, failed: None };
+        let (last_done, longest_outage) = (Duration::ZERO, Duration::ZERO);
+        let written = RecorderState { file, counts, last_done, longest_outage, failed: None };
         Ok(Self { began: Instant::now(), written: Mutex::new(written) })
     }
 
@@ -163,8 +163,8 @@ impl Recorder {
         written.counts.count(record.outcome);
         if record.outcome == Outcome::Done {
             let at = Duration::from_nanos(record.end_ns);
-            let silence = at.saturating_sub(written.last_done);
-            written.longest_silence = written.longest_silence.max(silence);
+            let outage = at.saturating_sub(written.last_done);
+            written.longest_outage = written.longest_outage.max(outage);
             written.last_done = written.last_done.max(at);
         }
         let line = serde_json::to_writer(&mut written.file, record).map_err(io::Error::from);
@@ -178,8 +178,8 @@ impl Recorder {
     }
 
     /// The longest interval in which no operation had the outcome done.
-    pub(crate) fn longest_silence(&self) -> Duration {
-        self.written.lock().longest_silence
+    pub(crate) fn longest_outage(&self) -> Duration {
+        self.written.lock().longest_outage
     }
 
     /// Flushes the file, or returns the first write error.
@@ -353,7 +353,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("history");
         std::fs::write(&path, "{\"client\": 1}\n").unwrap();
-        let Err(Failure::NotDone(text)) = check(&path) else { panic!("the invalid record was accepted") };
+        let Err(Failure::NotDone(text)) = check(&path) else {
+            panic!("the invalid record was accepted")
+        };
         assert!(text.contains("line 1"), "{text}");
     }
 }

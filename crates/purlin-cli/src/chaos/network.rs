@@ -92,7 +92,7 @@ impl Network {
     }
 
     /// Drops everything that `from` sends to `to`, and nothing the other way.
-    pub(crate) fn cut_one_way(&self, from: usize, to: usize) {
+    pub(crate) fn partition_one_way(&self, from: usize, to: usize) {
         let source = self.address(from);
         self.must_nft(to, &format!("add rule inet faults input ip saddr {source} counter drop"));
     }
@@ -101,8 +101,8 @@ impl Network {
     pub(crate) fn cut(&self, one_side: &[usize], other_side: &[usize]) {
         for &one in one_side {
             for &other in other_side {
-                self.cut_one_way(one, other);
-                self.cut_one_way(other, one);
+                self.partition_one_way(one, other);
+                self.partition_one_way(other, one);
             }
         }
     }

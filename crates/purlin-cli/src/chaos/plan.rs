@@ -11,7 +11,7 @@ const QUIET: (Duration, Duration) = (Duration::from_millis(500), Duration::from_
 /// The range of a step's duration. Elections take tenths of a second, and client leases last 2 s.
 const LASTS: (Duration, Duration) = (Duration::from_millis(1000), Duration::from_millis(4000));
 /// The probability that a step draws a second, simultaneous fault.
-const TWICE: f64 = 0.25;
+const SECOND_FAULT_PROBABILITY: f64 = 0.25;
 /// The range of the datagram loss rate, in percent.
 const LOST_PERCENT: (u32, u32) = (10, 50);
 
@@ -78,8 +78,12 @@ impl std::fmt::Display for Fault {
         match self {
             Self::Kill(nodes) => write!(f, "{} killed", names(nodes)),
             Self::Pause(node) => write!(f, "n{node} paused"),
-            Self::Cut { one, other } => write!(f, "{} partitioned from {}", names(one), names(other)),
-            Self::OneWay { from, to } => write!(f, "packets from {} to {} dropped", names(from), names(to)),
+            Self::Cut { one, other } => {
+                write!(f, "{} partitioned from {}", names(one), names(other))
+            }
+            Self::OneWay { from, to } => {
+                write!(f, "packets from {} to {} dropped", names(from), names(to))
+            }
             Self::Loss { percent } => write!(f, "{percent} % of all datagrams lost"),
             Self::Disk(node) => write!(f, "disk of n{node} full"),
         }
@@ -114,7 +118,7 @@ impl Plan {
 
     pub(crate) fn next(&mut self) -> Step {
         let mut faults = vec![self.fault()];
-        if self.rng.chance(TWICE) {
+        if self.rng.chance(SECOND_FAULT_PROBABILITY) {
             let second = self.fault();
             // Two faults of the same kind could undo each other.
             if second.kind() != faults[0].kind() {
@@ -151,7 +155,9 @@ impl Plan {
             Kind::Loss => {
                 let (least, most) = LOST_PERCENT;
                 let more = self.rng.below((most - least) as usize + 1);
-                Fault::Loss { percent: least + u32::try_from(more).expect("a percentage fits in u32") }
+                Fault::Loss {
+                    percent: least + u32::try_from(more).expect("a percentage fits in u32"),
+                }
             }
             Kind::Disk => Fault::Disk(1 + self.rng.below(self.nodes)),
         }

@@ -12,7 +12,7 @@ use std::{
 
 /// The location and configuration of a node.
 #[derive(Debug, Clone)]
-pub(crate) struct Site {
+pub(crate) struct NodeSetup {
     pub(crate) name: String,
     /// The cluster's folder. The node uses the subfolder `name`.
     pub(crate) cluster: PathBuf,
@@ -26,7 +26,7 @@ pub(crate) struct Site {
     pub(crate) more: String,
 }
 
-impl Site {
+impl NodeSetup {
     /// Creates the node's folder, certificate and configuration. Call [`make_keys`] first.
     pub(crate) fn prepare(&self, binary: &Path) -> Result<(), String> {
         let folder = self.folder();
@@ -67,7 +67,7 @@ impl Site {
     }
 
     /// Returns the last `lines` lines of the node's log.
-    pub(crate) fn last_words(&self, lines: usize) -> String {
+    pub(crate) fn log_tail(&self, lines: usize) -> String {
         let log = fs::read_to_string(self.folder().join("log")).unwrap_or_default();
         let all: Vec<&str> = log.lines().collect();
         all[all.len().saturating_sub(lines)..].join("\n")
@@ -91,6 +91,6 @@ fn cert(binary: &Path, folder: &Path, arguments: &[&str]) -> Result<(), String> 
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(format!("purlin cert {}: {}", arguments.join(" "), said.trim()))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(format!("purlin cert {}: {}", arguments.join(" "), stderr.trim()))
 }

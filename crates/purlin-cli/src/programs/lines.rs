@@ -16,7 +16,7 @@ pub(super) type Write = (bool, String);
 
 /// Reassembles the lines of one program.
 #[derive(Debug)]
-pub(super) struct WholeLines {
+pub(super) struct LineAssembler {
     /// Whether the output goes to a terminal.
     is_terminal: bool,
     /// Whether each line begins with its time and node.
@@ -37,7 +37,7 @@ struct Unfinished {
     is_cut: bool,
 }
 
-impl WholeLines {
+impl LineAssembler {
     pub(super) fn new(is_terminal: bool, timestamps: bool) -> Self {
         Self { is_terminal, timestamps, unfinished: BTreeMap::new(), open: None }
     }
@@ -72,10 +72,11 @@ impl WholeLines {
             return;
         }
         // Show one unfinished line at a time: two would keep interrupting each other.
-        let mut news = self.unfinished.iter().filter(|(_, line)| line.text.len() > line.written);
+        let mut unwritten =
+            self.unfinished.iter().filter(|(_, line)| line.text.len() > line.written);
         let shown = match &self.open {
-            Some(open) => news.find(|(stream, _)| *stream == open),
-            None => news.next(),
+            Some(open) => unwritten.find(|(stream, _)| *stream == open),
+            None => unwritten.next(),
         };
         if let Some(stream) = shown.map(|(stream, _)| stream.clone()) {
             self.write(&stream, false, out);
@@ -104,7 +105,7 @@ impl WholeLines {
         let written = mem::replace(&mut line.written, line.text.len());
         let mut text = line.text[written..].to_owned();
         if self.is_terminal {
-            text = harmless(&text);
+            text = sanitize(&text);
         }
         if ends {
             text.push('\n');
@@ -116,7 +117,7 @@ impl WholeLines {
 
 /// Replaces the control characters that could make a terminal beep, clear the screen, write to the
 /// clipboard or send a reply. Keeps colour sequences.
-fn harmless(text: &str) -> String {
+fn sanitize(text: &str) -> String {
     const REPLACEMENT: char = '\u{fffd}';
     let mut shown = String::with_capacity(text.len());
     let mut rest = text;
@@ -150,7 +151,7 @@ mod tests {
 
     /// Feeds `chunks` with a pause after each. Returns standard output and standard error.
     fn shown(is_terminal: bool, chunks: &[&[LogLineReport]]) -> [String; 2] {
-        let (mut lines, mut out) = (WholeLines::new(is_terminal, false), Vec::new());
+        let (mut lines, mut out) = (LineAssembler::new(is_terminal, false), Vec::new());
         for chunk in chunks {
             chunk.iter().for_each(|line| lines.take(line, &mut out));
             lines.pause(&mut out);
@@ -174,7 +175,7 @@ mod tests {
 
     #[test]
     fn a_terminal_shows_a_prompt_before_its_line_ends() {
-        let mut lines = WholeLines::new(true, false);
+        let mut lines = LineAssembler::new(true, false);
         let mut out = Vec::new();
         lines.take(&line("stdout", "name? ", true), &mut out);
         lines.pause(&mut out);
@@ -185,7 +186,7 @@ mod tests {
     #[test]
     fn an_endless_line_passes_through_a_bounded_buffer() {
         let piece = line("stdout", &"x".repeat(16 << 10), true);
-        let (mut lines, mut out) = (WholeLines::new(false, false), Vec::new());
+        let (mut lines, mut out) = (LineAssembler::new(false, false), Vec::new());
         for _ in 0..200 {
             lines.take(&piece, &mut out);
             assert!(lines.unfinished["stdout"].text.len() <= HELD_BYTES_MAX);
@@ -205,7 +206,7 @@ mod tests {
             ("\u{9b}2J\u{1b}", "\u{fffd}2J\u{fffd}"),
             ("\u{1b}[1;31", "\u{fffd}[1;31"),
         ] {
-            assert_eq!(harmless(text), expected, "{text:?}");
+            assert_eq!(sanitize(text), expected, "{text:?}");
         }
     }
 }

@@ -101,7 +101,11 @@ fn show(found: &Verified, output: &mut Output) -> Done {
         ))?;
     }
     for damage in &found.damage {
-        output.line(&format!("{}: {}", output.toned(Tone::Bad, "damaged"), told(damage)))?;
+        output.line(&format!(
+            "{}: {}",
+            output.toned(Tone::Bad, "damaged"),
+            describe_damage(damage)
+        ))?;
     }
     let rows: Vec<Vec<(Tone, String)>> = found
         .groups
@@ -124,9 +128,9 @@ fn show(found: &Verified, output: &mut Output) -> Done {
     table(&["GROUP", "FIRST", "NEXT", "LOST", "IN DOUBT"], &rows, output)
 }
 
-fn told(damage: &Damage) -> String {
+fn describe_damage(damage: &Damage) -> String {
     let path = damage.path.display();
-    let place = if damage.bytes.is_empty() {
+    let location = if damage.bytes.is_empty() {
         format!("{path} or the end of the previous segment is missing")
     } else {
         format!("{path} between bytes {} and {}", damage.bytes.start, damage.bytes.end)
@@ -140,8 +144,8 @@ fn told(damage: &Damage) -> String {
         }
     };
     match damage.records.end - damage.records.start {
-        0 => format!("{place}; {groups}"),
-        lost => format!("{place}: {lost} records, {groups}"),
+        0 => format!("{location}; {groups}"),
+        lost => format!("{location}: {lost} records, {groups}"),
     }
 }
 

@@ -61,7 +61,7 @@ pub(super) async fn simulate_split(
     output: &mut Output,
 ) -> Done {
     let cluster = match &args.members {
-        Some(members) => imagined(&list("--members", members)?)?,
+        Some(members) => hypothetical(&list("--members", members)?)?,
         None => live(&Client::new(global)?).await?,
     };
     let cut = cut(args, &cluster)?;
@@ -93,7 +93,7 @@ async fn live(client: &Client) -> Result<Cluster, Failure> {
 }
 
 /// Builds a hypothetical cluster from `names`, which are ordered oldest first.
-fn imagined(names: &[NodeName]) -> Result<Cluster, Failure> {
+fn hypothetical(names: &[NodeName]) -> Result<Cluster, Failure> {
     let facts: BTreeMap<_, _> = (0..)
         .zip(names)
         .map(|(since, name)| (name.clone(), Fact { since, roles: BTreeSet::new() }))
@@ -119,7 +119,9 @@ fn configs(args: &SimulateSplitArgs, cluster: &Cluster) -> Result<Vec<SplitConfi
     };
     if count == 0 {
         let role = args.role.as_deref().unwrap_or_default();
-        return Err(Failure::Usage(format!("no member has the role {role:?}, so there are no voters")));
+        return Err(Failure::Usage(format!(
+            "no member has the role {role:?}, so there are no voters"
+        )));
     }
     let majority = u32::try_from(count / 2 + 1).ok().and_then(NonZeroU32::new);
     let mut policies: Vec<Policy> = Vec::new();
@@ -158,9 +160,9 @@ fn cut(args: &SimulateSplitArgs, cluster: &Cluster) -> Result<Cut, Failure> {
         cut.sides = sides(text, cluster)?;
     }
     for pair in args.broken.iter().flat_map(|text| text.split(',')) {
-        let (a, b) = pair
-            .split_once('~')
-            .ok_or_else(|| Failure::Usage(format!("--broken {pair:?} is not a pair such as n1~n2")))?;
+        let (a, b) = pair.split_once('~').ok_or_else(|| {
+            Failure::Usage(format!("--broken {pair:?} is not a pair such as n1~n2"))
+        })?;
         let (a, b) = (name("--broken", a)?, name("--broken", b)?);
         if a == b {
             return Err(Failure::Usage(format!("--broken {pair:?}: the two members must differ")));
@@ -369,7 +371,7 @@ mod tests {
     }
 
     fn five() -> Cluster {
-        imagined(&list("--members", "n1..n5").unwrap()).unwrap()
+        hypothetical(&list("--members", "n1..n5").unwrap()).unwrap()
     }
 
     fn refusal<T>(result: Result<T, Failure>) -> String {
@@ -395,11 +397,11 @@ mod tests {
             ("n1,,n2", "is empty"),
             ("n1,a b", "has ' ' at byte 1"),
         ] {
-            let said = refusal(list("--members", text));
-            assert!(said.contains(what), "{text}: {said}");
+            let message = refusal(list("--members", text));
+            assert!(message.contains(what), "{text}: {message}");
         }
         assert_eq!(
-            refusal(imagined(&list("--members", "n1,n2,n1").unwrap())),
+            refusal(hypothetical(&list("--members", "n1,n2,n1").unwrap())),
             "--members has n1 twice"
         );
     }
@@ -422,8 +424,8 @@ mod tests {
             ("n1//*", "is empty"),
             ("", "is empty"),
         ] {
-            let said = refusal(on(text));
-            assert!(said.contains(what), "{text}: {said}");
+            let message = refusal(on(text));
+            assert!(message.contains(what), "{text}: {message}");
         }
     }
 

@@ -14,20 +14,20 @@ use tempfile::TempDir;
 
 use crate::members::{History, Sample, name};
 use crate::network::Network;
-use crate::site::{Site, make_keys};
+use crate::site::{NodeSetup, make_keys};
 
 /// The poll interval per node. It is far shorter than any deadline tested here.
 const EVERY: Duration = Duration::from_millis(100);
 
 /// The timeout for a cluster to start and converge on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster on a network that supports fault injection.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) network: Network,
     pub(crate) size: usize,
-    sites: Vec<Site>,
+    setups: Vec<NodeSetup>,
     nodes: Vec<Child>,
     folder: TempDir,
 }
@@ -40,7 +40,7 @@ impl Cluster {
         make_keys(Path::new(binary()), folder.path(), TOKEN)
             .expect("keys as an operator makes them");
         let seeds = [1, 2].map(|host| format!("{}:7400", network.address(host)));
-        let site = |host| Site {
+        let site = |host| NodeSetup {
             name: name(host),
             cluster: folder.path().to_owned(),
             address: format!("{}:7400", network.address(host)),
@@ -48,15 +48,15 @@ impl Cluster {
             seeds: seeds.to_vec(),
             more: more.to_owned(),
         };
-        let sites: Vec<Site> = (1..=size).map(site).collect();
-        let mut cluster = Self { network, size, sites, nodes: Vec::new(), folder };
+        let setups: Vec<NodeSetup> = (1..=size).map(site).collect();
+        let mut cluster = Self { network, size, setups, nodes: Vec::new(), folder };
         for host in 1..=size {
-            let site = &cluster.sites[host - 1];
+            let site = &cluster.setups[host - 1];
             site.prepare(Path::new(binary())).expect("the files of a node");
             let node = cluster.spawn(host);
             cluster.nodes.push(node);
         }
-        cluster.wait_until_all_alive(PATIENCE);
+        cluster.wait_until_all_alive(TIMEOUT);
         cluster
     }
 
@@ -98,16 +98,16 @@ impl Cluster {
         }
         panic!(
             "not within {within:?}: {what}\nmember lists:\n{}\n{}",
-            history.told(started),
+            history.timeline(started),
             self.logs()
         );
     }
 
     /// Returns the incarnation of every member, as reported by n1.
-    pub(crate) fn lives(&self) -> BTreeMap<String, u64> {
+    pub(crate) fn incarnations(&self) -> BTreeMap<String, u64> {
         let sample = self.network.on_host(1, || Sample::take(1, api())).join();
-        let said = sample.expect("the thread only asks").said.expect("n1 answers");
-        said.into_iter().map(|(name, (_, incarnation))| (name, incarnation)).collect()
+        let reported = sample.expect("the thread only asks").reported.expect("n1 answers");
+        reported.into_iter().map(|(name, (_, incarnation))| (name, incarnation)).collect()
     }
 
     /// Samples every node's member list for `period`.
@@ -141,7 +141,7 @@ impl Cluster {
     pub(crate) fn logs(&self) -> String {
         let mut text = String::new();
         for host in 1..=self.size {
-            let tail = self.sites[host - 1].last_words(40);
+            let tail = self.setups[host - 1].log_tail(40);
             text.push_str(&format!("--- log of n{host}\n{tail}\n"));
         }
         text
@@ -149,14 +149,14 @@ impl Cluster {
 
     /// Starts polling every node, each from its own host.
     fn watch(&self) -> Watch {
-        let (told, samples) = mpsc::channel();
+        let (timeline, samples) = mpsc::channel();
         let stop = Arc::new(AtomicBool::new(false));
         let threads = (1..=self.size)
             .map(|host| {
-                let (told, stop) = (told.clone(), Arc::clone(&stop));
+                let (timeline, stop) = (timeline.clone(), Arc::clone(&stop));
                 self.network.on_host(host, move || {
                     while !stop.load(Ordering::Relaxed) {
-                        if told.send(Sample::take(host, api())).is_err() {
+                        if timeline.send(Sample::take(host, api())).is_err() {
                             break;
                         }
                         thread::sleep(EVERY);
@@ -181,13 +181,13 @@ impl Cluster {
 
     /// Deletes the data directory of a stopped node.
     pub(crate) fn lose_disk(&self, host: usize) {
-        let data = self.sites[host - 1].folder().join("data");
+        let data = self.setups[host - 1].folder().join("data");
         fs::remove_dir_all(data).expect("the node kept data there");
     }
 
     fn spawn(&self, host: usize) -> Child {
         let command = self.network.command(host, binary());
-        self.sites[host - 1].spawn(command).expect("a node process")
+        self.setups[host - 1].spawn(command).expect("a node process")
     }
 }
 

@@ -14,31 +14,31 @@ pub(crate) struct Sample {
     pub(crate) at: Instant,
     pub(crate) host: usize,
     /// State and incarnation by member name, or the error if the request failed.
-    pub(crate) said: Result<BTreeMap<String, (String, u64)>, String>,
+    pub(crate) reported: Result<BTreeMap<String, (String, u64)>, String>,
 }
 
 impl Sample {
     /// Queries the node at `api` in the calling thread's network namespace.
     pub(crate) fn take(host: usize, api: SocketAddr) -> Self {
         let at = Instant::now();
-        let said = get(api, "/v1/members").and_then(|body| parse(&body));
-        Self { at, host, said }
+        let reported = get(api, "/v1/members").and_then(|body| parse(&body));
+        Self { at, host, reported }
     }
 
     /// Whether the node lists exactly `members` members, all `alive`.
     pub(crate) fn all_alive(&self, members: usize) -> bool {
-        self.said.as_ref().is_ok_and(|said| {
-            said.len() == members && said.values().all(|(state, _)| state == "alive")
+        self.reported.as_ref().is_ok_and(|reported| {
+            reported.len() == members && reported.values().all(|(state, _)| state == "alive")
         })
     }
 
     /// Whether the sampled node reports the node on `host` as `down`.
-    pub(crate) fn calls_down(&self, host: usize) -> bool {
+    pub(crate) fn reports_down(&self, host: usize) -> bool {
         self.state_of(host) == Some("down")
     }
 
     fn state_of(&self, host: usize) -> Option<&str> {
-        let (state, _) = self.said.as_ref().ok()?.get(&name(host))?;
+        let (state, _) = self.reported.as_ref().ok()?.get(&name(host))?;
         Some(state)
     }
 }
@@ -54,12 +54,12 @@ impl History {
     /// neither `alive` nor `suspect`, or a node that did not respond.
     ///
     /// A fault may make a running member suspect, but must not get it declared down.
-    pub(crate) fn false_verdicts(&self, members: usize) -> Vec<String> {
+    pub(crate) fn false_reports(&self, members: usize) -> Vec<String> {
         let mut found = Vec::new();
         for sample in &self.samples {
-            match &sample.said {
+            match &sample.reported {
                 Err(why) => found.push(format!("n{} did not answer: {why}", sample.host)),
-                Ok(said) => {
+                Ok(reported) => {
                     for host in 1..=members {
                         match sample.state_of(host) {
                             Some("alive" | "suspect") => {}
@@ -69,8 +69,8 @@ impl History {
                             None => found.push(format!("n{} forgot n{host}", sample.host)),
                         }
                     }
-                    if said.len() > members {
-                        found.push(format!("n{} lists unknown members: {said:?}", sample.host));
+                    if reported.len() > members {
+                        found.push(format!("n{} lists unknown members: {reported:?}", sample.host));
                     }
                 }
             }
@@ -92,15 +92,15 @@ impl History {
     }
 
     /// Formats the changes in each node's member list, one per line, for a failing test's output.
-    pub(crate) fn told(&self, since: Instant) -> String {
+    pub(crate) fn timeline(&self, since: Instant) -> String {
         let mut text = String::new();
         let mut last: BTreeMap<usize, String> = BTreeMap::new();
         let mut samples: Vec<&Sample> = self.samples.iter().collect();
         samples.sort_by_key(|sample| sample.at);
         for sample in samples {
-            let now = match &sample.said {
+            let now = match &sample.reported {
                 Err(why) => why.clone(),
-                Ok(said) => said
+                Ok(reported) => reported
                     .iter()
                     .map(|(name, (state, incarnation))| format!("{name}@{incarnation} {state}"))
                     .collect::<Vec<_>>()
@@ -108,7 +108,8 @@ impl History {
             };
             if last.get(&sample.host) != Some(&now) {
                 let after = sample.at.saturating_duration_since(since).as_secs_f64();
-                writeln!(text, "  {after:6.2} s  n{}: {now}", sample.host).expect("writing to a String cannot fail");
+                writeln!(text, "  {after:6.2} s  n{}: {now}", sample.host)
+                    .expect("writing to a String cannot fail");
                 last.insert(sample.host, now);
             }
         }
@@ -126,24 +127,24 @@ fn parse(body: &str) -> Result<BTreeMap<String, (String, u64)>, String> {
     let json: serde_json::Value =
         serde_json::from_str(body).map_err(|error| format!("no JSON: {error}: {body}"))?;
     let members = json["members"].as_array().ok_or("no `members`")?;
-    let mut said = BTreeMap::new();
+    let mut reported = BTreeMap::new();
     for member in members {
         let name = member["name"].as_str().ok_or("a member without `name`")?;
         let state = member["state"].as_str().ok_or("a member without `state`")?;
         let incarnation = member["incarnation"].as_u64().ok_or("a member without `incarnation`")?;
-        if said.insert(name.to_owned(), (state.to_owned(), incarnation)).is_some() {
+        if reported.insert(name.to_owned(), (state.to_owned(), incarnation)).is_some() {
             return Err(format!("{name} is listed twice: {body}"));
         }
     }
-    Ok(said)
+    Ok(reported)
 }
 
 /// Sends a GET request over a plain socket, to keep the checker independent of the code under test.
 fn get(api: SocketAddr, path: &str) -> Result<String, String> {
-    const PATIENCE: Duration = Duration::from_secs(2);
+    const TIMEOUT: Duration = Duration::from_secs(2);
     let fault = |error: std::io::Error| error.to_string();
-    let mut stream = TcpStream::connect_timeout(&api, PATIENCE).map_err(fault)?;
-    stream.set_read_timeout(Some(PATIENCE)).map_err(fault)?;
+    let mut stream = TcpStream::connect_timeout(&api, TIMEOUT).map_err(fault)?;
+    stream.set_read_timeout(Some(TIMEOUT)).map_err(fault)?;
     let head = format!("Host: {api}\r\nAuthorization: Bearer {TOKEN}\r\nConnection: close");
     write!(stream, "GET {path} HTTP/1.1\r\n{head}\r\n\r\n").map_err(fault)?;
     let mut answer = String::new();
@@ -163,24 +164,24 @@ mod tests {
     use super::*;
 
     fn sample(host: usize, states: &[&str]) -> Sample {
-        let said = states
+        let reported = states
             .iter()
             .enumerate()
             .map(|(index, state)| (name(index + 1), ((*state).to_owned(), 7)))
             .collect();
-        Sample { at: Instant::now(), host, said: Ok(said) }
+        Sample { at: Instant::now(), host, reported: Ok(reported) }
     }
 
     #[test]
     fn a_suspicion_does_not_count_as_down() {
         let history = History { samples: vec![sample(1, &["alive", "suspect", "alive"])] };
-        assert_eq!(history.false_verdicts(3), Vec::<String>::new());
+        assert_eq!(history.false_reports(3), Vec::<String>::new());
     }
 
     #[test]
     fn a_down_missing_or_unresponsive_member_is_caught() {
         let mut silent = sample(3, &[]);
-        silent.said = Err("connection refused".to_owned());
+        silent.reported = Err("connection refused".to_owned());
         let history = History {
             samples: vec![
                 sample(1, &["alive", "down", "alive"]),
@@ -189,7 +190,7 @@ mod tests {
             ],
         };
         assert_eq!(
-            history.false_verdicts(3),
+            history.false_reports(3),
             ["n1 reported n2 as down", "n2 forgot n3", "n3 did not answer: connection refused"]
         );
     }

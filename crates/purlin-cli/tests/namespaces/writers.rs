@@ -20,14 +20,14 @@ const OWN_KEYS: usize = 400;
 const SHARED_KEYS: usize = 50;
 
 /// How long an answer may take before its outcome counts as unknown.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 const MAP: &str = "soak-map";
 const SET: &str = "soak-set";
 
 /// The outcome of an operation, as its writer observed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Told {
+pub(crate) enum Outcome {
     /// The node acknowledged the operation.
     Done,
     /// The node refused the operation or was unreachable.
@@ -53,66 +53,69 @@ enum Act {
 #[derive(Debug)]
 pub(crate) struct Record {
     writer: usize,
-    acts: Vec<(Act, Told, Fate)>,
+    acts: Vec<(Act, Outcome, WriterPhase)>,
 }
 
 /// What the test plans for the node that a writer uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Fate {
+pub(crate) enum WriterPhase {
     /// The node keeps its disk.
-    Lasting = 0,
+    Kept = 0,
     /// The node is being isolated and will lose its disk.
     Doomed = 1,
     /// The writer must stop.
-    Over = 2,
+    Stopped = 2,
 }
 
 /// A writer thread running on one host.
 #[derive(Debug)]
 pub(crate) struct Writer {
-    fate: Arc<AtomicU8>,
+    phase: Arc<AtomicU8>,
     thread: thread::JoinHandle<Record>,
 }
 
 impl Writer {
     /// Starts to write to the node on `host`, from that host.
     pub(crate) fn start(network: &Network, host: usize, api: SocketAddr) -> Self {
-        let fate = Arc::new(AtomicU8::new(Fate::Lasting as u8));
-        let told = Arc::clone(&fate);
-        let thread = network.on_host(host, move || write(host, api, &told));
-        Self { fate, thread }
+        let phase = Arc::new(AtomicU8::new(WriterPhase::Kept as u8));
+        let outcome = Arc::clone(&phase);
+        let thread = network.on_host(host, move || write(host, api, &outcome));
+        Self { phase, thread }
     }
 
-    pub(crate) fn expects(&self, fate: Fate) {
-        self.fate.store(fate as u8, Ordering::SeqCst);
+    pub(crate) fn expects(&self, phase: WriterPhase) {
+        self.phase.store(phase as u8, Ordering::SeqCst);
     }
 
     pub(crate) fn stop(self) -> Record {
-        self.expects(Fate::Over);
+        self.expects(WriterPhase::Stopped);
         self.thread.join().expect("a writer only writes")
     }
 }
 
-fn write(writer: usize, api: SocketAddr, fate: &AtomicU8) -> Record {
+fn write(writer: usize, api: SocketAddr, phase: &AtomicU8) -> Record {
     let mut client = Client { api, connection: None };
     let mut acts = Vec::new();
     for turn in 0.. {
-        let now = match fate.load(Ordering::SeqCst) {
-            0 => Fate::Lasting,
-            1 => Fate::Doomed,
+        let now = match phase.load(Ordering::SeqCst) {
+            0 => WriterPhase::Kept,
+            1 => WriterPhase::Doomed,
             _ => break,
         };
         let act = next(writer, turn);
-        let told = client.act(writer, &act);
-        if told == Told::NotDone {
+        let outcome = client.act(writer, &act);
+        if outcome == Outcome::NotDone {
             // The node is down. Pause, then send a new operation instead of retrying.
             thread::sleep(Duration::from_millis(50));
         }
         // An operation is `Doomed` if that was set at its start or at its end.
-        let now =
-            if fate.load(Ordering::SeqCst) == Fate::Doomed as u8 { Fate::Doomed } else { now };
-        acts.push((act, told, now));
+        let now = if phase.load(Ordering::SeqCst) == WriterPhase::Doomed as u8 {
+            WriterPhase::Doomed
+        } else {
+            now
+        };
+        acts.push((act, outcome, now));
     }
     Record { writer, acts }
 }
@@ -137,7 +140,7 @@ struct Client {
 }
 
 impl Client {
-    fn act(&mut self, writer: usize, act: &Act) -> Told {
+    fn act(&mut self, writer: usize, act: &Act) -> Outcome {
         let (method, path, body) = match act {
             Act::Put { key, value } => ("PUT", format!("/v1/maps/{MAP}/{key}"), value.clone()),
             Act::Add { element } => ("PUT", format!("/v1/sets/{SET}/{element}"), String::new()),
@@ -147,21 +150,21 @@ impl Client {
             Act::Count => ("POST", counter(writer), r#"{"by": 1}"#.to_owned()),
         };
         match self.ask(method, &path, &body) {
-            Ok((200, _)) => Told::Done,
+            Ok((200, _)) => Outcome::Done,
             Ok((_, body)) => match serde_json::from_slice::<Value>(&body) {
-                Ok(problem) if problem["outcome"] == "not_done" => Told::NotDone,
-                _ => Told::Unknown,
+                Ok(problem) if problem["outcome"] == "not_done" => Outcome::NotDone,
+                _ => Outcome::Unknown,
             },
             Err(outcome) => outcome,
         }
     }
 
     /// Sends one request. If connecting fails, the outcome is not done.
-    fn ask(&mut self, method: &str, path: &str, body: &str) -> Result<(u16, Vec<u8>), Told> {
+    fn ask(&mut self, method: &str, path: &str, body: &str) -> Result<(u16, Vec<u8>), Outcome> {
         if self.connection.is_none() {
-            let stream = TcpStream::connect_timeout(&self.api, PATIENCE)
-                .map_err(|_refused| Told::NotDone)?;
-            stream.set_read_timeout(Some(PATIENCE)).expect("a timeout that is not zero");
+            let stream = TcpStream::connect_timeout(&self.api, TIMEOUT)
+                .map_err(|_refused| Outcome::NotDone)?;
+            stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout that is not zero");
             stream.set_nodelay(true).expect("an open socket");
             self.connection = Some(BufReader::new(stream));
         }
@@ -169,7 +172,7 @@ impl Client {
         if answer.is_none() {
             self.connection = None;
         }
-        answer.ok_or(Told::Unknown)
+        answer.ok_or(Outcome::Unknown)
     }
 
     fn exchange(&mut self, method: &str, path: &str, body: &str) -> Option<(u16, Vec<u8>)> {
@@ -233,13 +236,13 @@ fn counter(writer: usize) -> String {
 
 /// The map, set and counters as read from one node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Readable {
+pub(crate) struct Snapshot {
     map: BTreeMap<String, String>,
     set: BTreeSet<String>,
     counters: BTreeMap<usize, i64>,
 }
 
-impl Readable {
+impl Snapshot {
     /// Reads the state from the node at `api` in the calling thread's network namespace.
     pub(crate) fn at(api: SocketAddr, writers: &[usize]) -> Option<Self> {
         let mut client = Client { api, connection: None };
@@ -288,23 +291,23 @@ pub(crate) struct Verdict {
 ///
 /// # Errors
 /// Describes a value that was lost without a disk loss, reappeared, or was never written.
-pub(crate) fn check(records: &[Record], readable: &Readable) -> Result<Verdict, String> {
+pub(crate) fn check(records: &[Record], readable: &Snapshot) -> Result<Verdict, String> {
     let mut verdict = Verdict::default();
-    let mut keys: BTreeMap<&str, Story<'_>> = BTreeMap::new();
-    let mut elements: BTreeMap<&str, Story<'_>> = BTreeMap::new();
+    let mut keys: BTreeMap<&str, KeyHistory<'_>> = BTreeMap::new();
+    let mut elements: BTreeMap<&str, KeyHistory<'_>> = BTreeMap::new();
     for record in records {
         let mut counted = (0, 0, 0);
-        for (act, told, fate) in &record.acts {
-            match told {
-                Told::Done => verdict.acknowledged += 1,
-                Told::Unknown => verdict.unknown += 1,
-                Told::NotDone => {
+        for (act, outcome, phase) in &record.acts {
+            match outcome {
+                Outcome::Done => verdict.acknowledged += 1,
+                Outcome::Unknown => verdict.unknown += 1,
+                Outcome::NotDone => {
                     verdict.refused += 1;
                     continue;
                 }
             }
-            let is_sure = *told == Told::Done && *fate == Fate::Lasting;
-            let excused = (*told == Told::Done && !is_sure).then_some(record.writer);
+            let is_sure = *outcome == Outcome::Done && *phase == WriterPhase::Kept;
+            let excused = (*outcome == Outcome::Done && !is_sure).then_some(record.writer);
             match act {
                 Act::Put { key, value } => keys.entry(key).or_default().write(
                     record.writer,
@@ -321,9 +324,9 @@ pub(crate) fn check(records: &[Record], readable: &Readable) -> Result<Verdict, 
                 Act::Remove { element } => {
                     elements.entry(element).or_default().remove(record.writer, is_sure);
                 }
-                Act::Count => match (told, is_sure) {
+                Act::Count => match (outcome, is_sure) {
                     (_, true) => counted.0 += 1,
-                    (Told::Done, false) => counted.1 += 1,
+                    (Outcome::Done, false) => counted.1 += 1,
                     _ => counted.2 += 1,
                 },
             }
@@ -348,33 +351,33 @@ pub(crate) fn check(records: &[Record], readable: &Readable) -> Result<Verdict, 
     for key in readable.map.keys() {
         keys.entry(key).or_default();
     }
-    for (key, story) in &keys {
+    for (key, history) in &keys {
         let read: BTreeSet<&str> =
             readable.map.get(*key).map_or_else(BTreeSet::new, |value| BTreeSet::from([&**value]));
-        story.check(key, &read, Concurrent::OneWins)?;
-        story.note_losses(key, &read, &mut verdict);
+        history.check(key, &read, Concurrent::OneWins)?;
+        history.note_losses(key, &read, &mut verdict);
     }
     for element in &readable.set {
         elements.entry(element).or_default();
     }
-    for (element, story) in &elements {
+    for (element, history) in &elements {
         let read =
             if readable.set.contains(*element) { &BTreeSet::from([*element]) } else { &none };
-        story.check(element, read, Concurrent::Kept)?;
-        story.note_losses(element, read, &mut verdict);
+        history.check(element, read, Concurrent::Kept)?;
+        history.note_losses(element, read, &mut verdict);
     }
     Ok(verdict)
 }
 
 /// The operations on one key.
 #[derive(Debug, Default)]
-struct Story<'a> {
+struct KeyHistory<'a> {
     did: Vec<Did<()>>,
     /// Per operation: the writer, the value, and whether a `Doomed` node acknowledged it.
     by: Vec<(usize, Option<&'a str>, bool)>,
 }
 
-impl<'a> Story<'a> {
+impl<'a> KeyHistory<'a> {
     fn write(&mut self, writer: usize, value: &'a str, is_sure: bool, doomed: bool) {
         self.did(writer, Some(value), is_sure, doomed);
     }
@@ -403,8 +406,9 @@ impl<'a> Story<'a> {
             let op = self.by.iter().position(|(_, wrote, _)| *wrote == Some(*value));
             ops.insert(op.ok_or_else(|| format!("{key} shows {value}, which no client wrote"))?);
         }
-        updates::check(&self.did, &BTreeMap::from([((), ops)]), concurrent)
-            .map_err(|violation| format!("{key}: {violation}; read {read:?}, history {:?}", self.by))
+        updates::check(&self.did, &BTreeMap::from([((), ops)]), concurrent).map_err(|violation| {
+            format!("{key}: {violation}; read {read:?}, history {:?}", self.by)
+        })
     }
 
     /// Records each writer's last write as lost if it was `Doomed` and is absent from `read`.
@@ -424,14 +428,18 @@ impl<'a> Story<'a> {
 
 #[test]
 fn a_lost_write_is_caught_unless_its_disk_was_wiped() {
-    let put = |fate| Record {
+    let put = |phase| Record {
         writer: 1,
-        acts: vec![(Act::Put { key: "k".to_owned(), value: "1.0".to_owned() }, Told::Done, fate)],
+        acts: vec![(
+            Act::Put { key: "k".to_owned(), value: "1.0".to_owned() },
+            Outcome::Done,
+            phase,
+        )],
     };
-    let nothing = Readable::default();
-    assert!(check(&[put(Fate::Lasting)], &nothing).unwrap_err().contains("is lost"));
-    let verdict = check(&[put(Fate::Doomed)], &nothing).unwrap();
+    let nothing = Snapshot::default();
+    assert!(check(&[put(WriterPhase::Kept)], &nothing).unwrap_err().contains("is lost"));
+    let verdict = check(&[put(WriterPhase::Doomed)], &nothing).unwrap();
     assert_eq!(verdict.lost_with_the_disk, ["k = 1.0"]);
-    let count = Record { writer: 1, acts: vec![(Act::Count, Told::Done, Fate::Lasting)] };
+    let count = Record { writer: 1, acts: vec![(Act::Count, Outcome::Done, WriterPhase::Kept)] };
     assert!(check(&[count], &nothing).unwrap_err().contains("counter of writer 1 is 0"));
 }

@@ -14,7 +14,7 @@ use nix::{
 };
 
 /// Waits until a leader is elected and every node accepts writes.
-fn until_led(cluster: &Cluster) {
+fn wait_for_leader(cluster: &Cluster) {
     for node in 1..=cluster.nodes {
         wait_until("there is a leader", PATIENCE, || {
             (cluster.ask(node, &["kv", "put", "led", "yes"]).0 == Some(0)).then_some(())
@@ -37,7 +37,7 @@ fn waiting(cluster: &Cluster, name: &str) -> u64 {
 #[test]
 fn a_failed_kv_condition_exits_with_code_1() {
     let cluster = Cluster::start(3);
-    until_led(&cluster);
+    wait_for_leader(&cluster);
     assert_eq!(cluster.done(1, &["kv", "put", "a/b", "one", "--if-absent"]), "1");
     for node in 1..=3 {
         assert_eq!(cluster.done(node, &["kv", "get", "a/b"]), "one");
@@ -72,7 +72,7 @@ fn a_failed_kv_condition_exits_with_code_1() {
 #[test]
 fn a_command_runs_while_its_lock_is_held() {
     let cluster = Cluster::start(3);
-    until_led(&cluster);
+    wait_for_leader(&cluster);
     let (code, out, err) = cluster
         .ask(1, &["lock", "job", "--ttl", "60s", "--", "sh", "-c", "echo $PURLIN_FENCE; exit 7"]);
     assert_eq!(code, Some(7), "{err}");
@@ -89,7 +89,9 @@ fn a_command_runs_while_its_lock_is_held() {
         2,
         &["lock", "job", "--ttl", "60s", "--", "sh", "-c", "echo $PURLIN_FENCE"],
     );
-    wait_until("the second command is queued", PATIENCE, || (waiting(&cluster, "job") == 1).then_some(()));
+    wait_until("the second command is queued", PATIENCE, || {
+        (waiting(&cluster, "job") == 1).then_some(())
+    });
     let (code, _, err) = cluster.ask(3, &["lock", "job", "--wait", "0s", "--", "true"]);
     assert!(code == Some(1) && err.contains("held"), "{err}");
     fs::write(&flag, "").unwrap();
@@ -109,7 +111,7 @@ fn a_command_runs_while_its_lock_is_held() {
 #[test]
 fn a_key_ends_with_the_lease_it_was_written_with() {
     let cluster = Cluster::start(3);
-    until_led(&cluster);
+    wait_for_leader(&cluster);
     let port = cluster.http_port;
     // Renewing and releasing a lease are idempotent, so they can be retried.
     let again = |method: &str, path: &str| {
@@ -136,7 +138,7 @@ fn a_key_ends_with_the_lease_it_was_written_with() {
 }
 
 /// Runs a command that ignores SIGTERM under a lock. Returns the holder and the command's pid.
-fn hold_stubbornly(cluster: &Cluster, name: &str, ttl: &str) -> (Child, i32) {
+fn hold_ignoring_sigterm(cluster: &Cluster, name: &str, ttl: &str) -> (Child, i32) {
     let script = "trap '' TERM; echo $$; while true; do sleep 0.05; done";
     let mut holder = begin(cluster, 1, &["lock", name, "--ttl", ttl, "--", "sh", "-c", script]);
     let mut lines = BufReader::new(holder.stdout.take().unwrap()).lines();
@@ -147,8 +149,8 @@ fn hold_stubbornly(cluster: &Cluster, name: &str, ttl: &str) -> (Child, i32) {
 #[test]
 fn a_command_is_stopped_when_its_lock_can_no_longer_be_renewed() {
     let cluster = Cluster::start(3);
-    until_led(&cluster);
-    let (mut holder, pid) = hold_stubbornly(&cluster, "job", "15s");
+    wait_for_leader(&cluster);
+    let (mut holder, pid) = hold_ignoring_sigterm(&cluster, "job", "15s");
     // Without a majority the lease cannot be renewed.
     cluster.signal(2, Signal::SIGKILL);
     cluster.signal(3, Signal::SIGKILL);
@@ -160,15 +162,15 @@ fn a_command_is_stopped_when_its_lock_can_no_longer_be_renewed() {
 #[test]
 fn a_command_does_not_outlive_its_lock_process() {
     let cluster = Cluster::start(3);
-    until_led(&cluster);
+    wait_for_leader(&cluster);
     // If the holder is killed, the command is killed at once, long before the lease expires.
-    let (mut killed, pid) = hold_stubbornly(&cluster, "killed", "3600s");
+    let (mut killed, pid) = hold_ignoring_sigterm(&cluster, "killed", "3600s");
     killed.kill().unwrap();
     killed.wait().unwrap();
     wait_until("the command has exited", PATIENCE, || is_gone(pid).then_some(()));
     // If the holder is stopped, renewals stop and the command is killed by the time the lease
     // expires.
-    let (mut stopped, pid) = hold_stubbornly(&cluster, "stopped", "5s");
+    let (mut stopped, pid) = hold_ignoring_sigterm(&cluster, "stopped", "5s");
     let number = Pid::from_raw(i32::try_from(stopped.id()).unwrap());
     kill(number, Signal::SIGSTOP).unwrap();
     wait_until("the command has exited", PATIENCE, || is_gone(pid).then_some(()));
@@ -180,7 +182,7 @@ fn a_command_does_not_outlive_its_lock_process() {
 #[test]
 fn observers_see_each_leader_of_an_election() {
     let cluster = Cluster::start(3);
-    until_led(&cluster);
+    wait_for_leader(&cluster);
     let flag = cluster.scene.path("resign");
     let lead = format!("while [ ! -e {} ]; do sleep 0.05; done", flag.display());
     let elect = |node: u16, owner: &str, lead: &str| {
@@ -212,7 +214,7 @@ fn observers_see_each_leader_of_an_election() {
 #[test]
 fn a_recovered_survivor_replaces_the_lost_majority() {
     let mut cluster = Cluster::start(3);
-    until_led(&cluster);
+    wait_for_leader(&cluster);
     cluster.done(2, &["kv", "put", "kept", "yes"]);
     let recover = |cluster: &Cluster, node: u16, more: &[&str]| {
         cluster.ask(node, &[&["raft", "recover", "main"][..], more].concat())

@@ -29,11 +29,11 @@ impl Running {
         Self { child, said, noted }
     }
 
-    fn wait_until_said(&self, text: &str) {
+    fn wait_for_stdout(&self, text: &str) {
         self.wait_until_in(&self.said, text);
     }
 
-    fn wait_until_noted(&self, text: &str) {
+    fn wait_for_stderr(&self, text: &str) {
         self.wait_until_in(&self.noted, text);
     }
 
@@ -65,9 +65,9 @@ impl Drop for Running {
 fn presences_of_a_killed_node_are_removed_when_it_is_down() {
     let cluster = Cluster::start(3);
     let watch = Running::start(&cluster, 1, &["presence", "watch", "room/7"]);
-    watch.wait_until_noted("watching presences");
+    watch.wait_for_stderr("watching presences");
     let eve = Running::start(&cluster, 2, &["presence", "track", "room/7", "eve"]);
-    watch.wait_until_said("eve");
+    watch.wait_for_stdout("eve");
     let args = ["presence", "track", "room/7", "ada", "--meta", "device=phone", "--lease", "10m"];
     let ada = Running::start(&cluster, 3, &args);
     let listed = |node: u16| {
@@ -81,16 +81,16 @@ fn presences_of_a_killed_node_are_removed_when_it_is_down() {
             .then_some(())
     });
     let counts = Running::start(&cluster, 1, &["presence", "counts", "--prefix", "room/"]);
-    counts.wait_until_said("room/7  n2 1, n3 1");
+    counts.wait_for_stdout("room/7  n2 1, n3 1");
     // Ctrl-C removes the presence.
     assert_eq!(eve.end(), Some(0));
-    counts.wait_until_said("room/7  n3 1");
-    watch.wait_until_said("unregistered");
+    counts.wait_for_stdout("room/7  n3 1");
+    watch.wait_for_stdout("unregistered");
     // A killed node's presence must be removed before its lease expires. The lease is longer than
     // the test timeout.
     drop(ada);
     cluster.signal(3, Signal::SIGKILL);
-    watch.wait_until_said("node_down");
+    watch.wait_for_stdout("node_down");
     wait_until("n2 lists no presences", PATIENCE, || {
         let (code, out, err) = cluster.ask(2, &["presence", "ls", "--output", "json"]);
         assert_eq!((code, err.as_str()), (Some(0), ""));

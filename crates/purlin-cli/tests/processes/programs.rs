@@ -37,12 +37,12 @@ fn logs(cluster: &Cluster, node: u16, args: &[&str]) -> (Option<i32>, String, St
 }
 
 /// A background `purlin logs -f` with its captured output.
-struct Following {
+struct LogFollower {
     child: Child,
     said: Arc<Mutex<Vec<String>>>,
 }
 
-impl Following {
+impl LogFollower {
     fn start(cluster: &Cluster, node: u16, name: &str) -> Self {
         let mut command = cluster.at(node, &["logs", "-f", name]);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
@@ -51,7 +51,7 @@ impl Following {
         Self { child, said }
     }
 
-    fn wait_until_said(&self, text: &str) {
+    fn wait_for_stdout(&self, text: &str) {
         wait_until_or(
             &format!("the command prints {text:?}"),
             PATIENCE,
@@ -61,7 +61,7 @@ impl Following {
     }
 }
 
-impl Drop for Following {
+impl Drop for LogFollower {
     fn drop(&mut self) {
         drop(self.child.kill());
         drop(self.child.wait());
@@ -96,8 +96,8 @@ fn a_program_fails_over_when_its_node_is_killed() {
     assert_eq!(code, Some(1), "{err}");
     assert!(err.contains("already exists with other settings"), "{err}");
 
-    let following = Following::start(&cluster, reader, "nightly");
-    following.wait_until_said(&here);
+    let following = LogFollower::start(&cluster, reader, "nightly");
+    following.wait_for_stdout(&here);
     cluster.signal(dead, Signal::SIGKILL);
     for pid in pids {
         wait_until(&format!("{pid} has exited"), PATIENCE, || is_gone(pid).then_some(()));
@@ -109,7 +109,7 @@ fn a_program_fails_over_when_its_node_is_killed() {
     let now = second["fence"].as_u64().unwrap();
     assert!(now > fence, "{second}");
     let here_now = format!("here {} fence {now} again 1", second["node"].as_str().unwrap());
-    following.wait_until_said(&here_now);
+    following.wait_for_stdout(&here_now);
     // Both surviving nodes return the output, whichever of them runs the program.
     for node in [reader, other] {
         wait_until("its output is read", PATIENCE, || {
@@ -279,11 +279,11 @@ fn programs_need_the_token() {
 
 /// Runs `script` as the program `job` in `zone`, and returns a follower of its log at n1 once the
 /// script has printed `ready`.
-fn run_job(cluster: &Cluster, zone: &str, options: &[&str], script: &str) -> Following {
+fn run_job(cluster: &Cluster, zone: &str, options: &[&str], script: &str) -> LogFollower {
     let run = [&["run", "job", "--zone", zone], options, &["--", "sh", "-c", script]].concat();
     wait_until("the program runs", PATIENCE, || (cluster.ask(1, &run).0 == Some(0)).then_some(()));
-    let following = Following::start(cluster, 1, "job");
-    following.wait_until_said("ready");
+    let following = LogFollower::start(cluster, 1, "job");
+    following.wait_for_stdout("ready");
     following
 }
 
@@ -296,7 +296,7 @@ fn stopping_job(cluster: &Cluster) -> std::path::PathBuf {
     );
     let following = run_job(cluster, "zone-2", &[], &script);
     let mut stop = cluster.at(1, &["stop", "job"]).spawn().unwrap();
-    following.wait_until_said("stopping");
+    following.wait_for_stdout("stopping");
     stop.kill().unwrap();
     stop.wait().unwrap();
     exited
@@ -335,7 +335,7 @@ fn a_follower_gets_the_last_lines_of_a_program_that_a_drain_cannot_move() {
     let script = "trap 'sleep 3; echo last; exit' TERM; echo ready; sleep 1000 & wait";
     let following = run_job(&cluster, "zone-2", &[], script);
     cluster.done(1, &["drain", "n2"]);
-    following.wait_until_said("last");
+    following.wait_for_stdout("last");
 }
 
 #[test]

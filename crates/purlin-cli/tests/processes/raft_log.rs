@@ -9,7 +9,7 @@ use crate::support::{Cluster, Scene, told};
 
 /// Creates a log of two groups and corrupts entry 3 of group 1. Returns the log's directory and the
 /// path of its first segment.
-fn hurt_log(scene: &Scene) -> (PathBuf, PathBuf) {
+fn damaged_log(scene: &Scene) -> (PathBuf, PathBuf) {
     let dir = scene.path("log");
     let config = SharedLogConfig { segment_bytes: 64 << 10, ..SharedLogConfig::default() };
     let log = SharedLog::open(RealDisk::shared(), &dir, config).unwrap();
@@ -35,7 +35,7 @@ fn hurt_log(scene: &Scene) -> (PathBuf, PathBuf) {
 #[test]
 fn a_damaged_log_is_repaired_only_when_the_loss_is_accepted() {
     let scene = Scene::new();
-    let (dir, segment) = hurt_log(&scene);
+    let (dir, segment) = damaged_log(&scene);
     let dir = dir.to_str().unwrap();
     let refused = SharedLog::open(RealDisk::shared(), dir.as_ref(), SharedLogConfig::default());
     let text = refused.unwrap_err().to_string();

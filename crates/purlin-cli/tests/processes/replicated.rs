@@ -65,7 +65,7 @@ fn state_written_through_one_node_is_read_through_another() {
     cluster
         .done(1, &["ephemeral", "put", "leader", "n2", "--if-version", &version, "--ttl", "30s"]);
     seen(&cluster, 3, &["ephemeral", "get", "leader"], "n2");
-    assert!(cluster.done(3, &["ephemeral", "ls"]).contains("in "));
+    assert!(cluster.done(3, &["ephemeral", "ls"]).contains("  in "));
     cluster.done(3, &["ephemeral", "delete", "leader"]);
 
     cluster.done(1, &["cache", "put", "cart", "user/42", "apples", "--ttl", "10m"]);

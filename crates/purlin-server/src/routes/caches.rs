@@ -28,7 +28,7 @@ const PREFIX: &str = "/v1/caches/";
 const TTL_MS_MAX: u64 = 366 * 24 * 3_600_000;
 
 /// The timeout for members to report their caches.
-const EVERYWHERE_WITHIN: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Lists this node's caches, including those in which it only stores entries for other nodes.
 #[utoipa::path(
@@ -49,7 +49,7 @@ pub(super) async fn list(
     let reports = |stats: Vec<CacheStats>| stats.into_iter().map(CacheReport::from).collect();
     let mut nodes = Vec::new();
     if params.flag("everywhere")?.unwrap_or(false) {
-        for (node, end) in all.stats_everywhere(EVERYWHERE_WITHIN).await {
+        for (node, end) in all.stats_everywhere(REPLY_TIMEOUT).await {
             let (caches, problem) = match end {
                 Ok(stats) => (reports(stats), None),
                 Err(error) => (Vec::new(), Some(error.to_string())),
@@ -236,7 +236,12 @@ fn op(text: &str) -> Result<Op, Problem> {
         "touch" => Ok(Op::Touch),
         other => {
             let bound = "increment, take or touch";
-            Err(Problem::bad_input("op", other, bound, format!("op must be {bound}, not {other:?}")))
+            Err(Problem::bad_input(
+                "op",
+                other,
+                bound,
+                format!("op must be {bound}, not {other:?}"),
+            ))
         }
     }
 }
@@ -323,7 +328,12 @@ fn kind(text: &str) -> Result<Kind, Problem> {
         "replicated" => Ok(Kind::Replicated),
         other => {
             let bound = "local, near, partitioned or replicated";
-            Err(Problem::bad_input("kind", other, bound, format!("kind must be {bound}, not {other:?}")))
+            Err(Problem::bad_input(
+                "kind",
+                other,
+                bound,
+                format!("kind must be {bound}, not {other:?}"),
+            ))
         }
     }
 }

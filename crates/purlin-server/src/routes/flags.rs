@@ -32,7 +32,7 @@ use crate::{
 const PREFIX: &str = "/v1/flags/";
 
 /// The author recorded for a change if the request names none.
-const NOBODY: &str = "anonymous";
+const DEFAULT_AUTHOR: &str = "anonymous";
 
 /// Lists flags in name order, each with its definition and last change.
 #[utoipa::path(
@@ -107,7 +107,7 @@ pub(super) async fn put(
     let params = Params::read(&uri, &["if_version"])?;
     let name = rest_of(&uri, PREFIX)?;
     let reason = reason(&headers, &mut body)?;
-    let says_killed = body.has("killed");
+    let sets_killed = body.has("killed");
     let mut flag: Flag =
         body.read("a flag's definition: description, killed, otherwise, rules, who, why")?;
     let flags = app.host.flags();
@@ -115,7 +115,7 @@ pub(super) async fn put(
     if let Some(expected) = params.get("if_version") {
         check_version(expected, present.as_ref().map(|flag| flag.version))?;
     }
-    if !says_killed {
+    if !sets_killed {
         // An edit must not turn off a kill switch that its author may not have seen.
         flag.killed = present.is_some_and(|present| present.flag.killed);
     }
@@ -212,9 +212,9 @@ pub(super) fn evaluate(
         attributes: request.attributes,
     };
     let flags = app.host.flags();
-    let answer = flags.evaluate(name, &asker);
+    let evaluation = flags.evaluate(name, &asker);
     let flag = flags.get(name);
-    Ok(Json(explain(answer.on, answer.because, flag.as_deref(), &asker)))
+    Ok(Json(explain(evaluation.on, evaluation.because, flag.as_deref(), &asker)))
 }
 
 /// Dispatches a `POST` to `kill` or `evaluate` by the last segment, as flag names may contain
@@ -246,7 +246,7 @@ pub(super) async fn act(
 
 /// Removes `who` and `why` from the body and returns them, falling back to the headers.
 fn reason(headers: &HeaderMap, body: &mut JsonObject) -> Result<Reason, Problem> {
-    let mut said = |field: &str, header: &str| -> Result<Option<String>, Problem> {
+    let mut given = |field: &str, header: &str| -> Result<Option<String>, Problem> {
         match body.take(field) {
             Some(Value::String(text)) => Ok(Some(text)),
             None | Some(Value::Null) => Ok(headers
@@ -258,9 +258,9 @@ fn reason(headers: &HeaderMap, body: &mut JsonObject) -> Result<Reason, Problem>
             }
         }
     };
-    let who = said("who", "purlin-who")?.filter(|who| !who.trim().is_empty());
-    let why = said("why", "purlin-why")?.unwrap_or_default();
-    Ok(Reason { who: who.unwrap_or_else(|| NOBODY.to_owned()), why })
+    let who = given("who", "purlin-who")?.filter(|who| !who.trim().is_empty());
+    let why = given("why", "purlin-why")?.unwrap_or_default();
+    Ok(Reason { who: who.unwrap_or_else(|| DEFAULT_AUTHOR.to_owned()), why })
 }
 
 fn flag_refused(error: &FlagsError) -> Problem {
@@ -435,10 +435,10 @@ mod tests {
         headers.insert("purlin-why", "because".parse().unwrap());
         let object = |body: Value| JsonObject::parse(body.to_string().as_bytes()).unwrap().unwrap();
         let mut body = object(json!({"who": "ada", "otherwise": "on"}));
-        let said = reason(&headers, &mut body).unwrap();
-        assert_eq!((said.who.as_str(), said.why.as_str()), ("ada", "because"));
+        let given = reason(&headers, &mut body).unwrap();
+        assert_eq!((given.who.as_str(), given.why.as_str()), ("ada", "because"));
         assert!(!body.has("who") && body.has("otherwise"));
-        assert_eq!(reason(&HeaderMap::new(), &mut object(json!({}))).unwrap().who, NOBODY);
+        assert_eq!(reason(&HeaderMap::new(), &mut object(json!({}))).unwrap().who, DEFAULT_AUTHOR);
         assert!(reason(&headers, &mut object(json!({"why": 7}))).is_err());
     }
 }

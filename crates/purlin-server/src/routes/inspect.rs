@@ -8,7 +8,7 @@ use crate::{
     app::App,
     input::Params,
     problem::{Problem, ProblemDocument},
-    processes::{Ask, ROWS_MAX},
+    processes::{ProcessQuery, ROWS_MAX},
     shapes::{ConfigReport, ProcessesReport},
 };
 
@@ -32,13 +32,13 @@ pub(super) async fn processes(
     uri: Uri,
 ) -> Result<Json<ProcessesReport>, Problem> {
     let params = Params::read(&uri, &["search", "limit", "everywhere", "summaries"])?;
-    let ask = Ask {
+    let query = ProcessQuery {
         search: params.get("search").unwrap_or_default().to_owned(),
         limit: params.number("limit", &(1..=ROWS_MAX))?.unwrap_or(ROWS_MAX),
         summaries: params.flag("summaries")?.unwrap_or(false),
     };
     let everywhere = params.flag("everywhere")?.unwrap_or(false);
-    Ok(Json(app.host.processes(&ask, everywhere).await))
+    Ok(Json(app.host.processes(&query, everywhere).await))
 }
 
 /// Lists this node's configuration keys, each with its value and source. Secrets are stored in

@@ -20,7 +20,7 @@ use purlin::agreement::{
 use super::state::{rest_of, value};
 use crate::{
     app::App,
-    coordination::{ask_refused, entry, kv_refused, lease_over},
+    coordination::{ask_refused, entry, kv_refused, lease_ended},
     input::{Params, Path},
     json::JsonObject,
     problem::{Problem, ReadRefusals, WriteRefusals},
@@ -38,17 +38,17 @@ const PREFIX: &str = "/v1/kv/";
 const LEASE_TTL_MS: u64 = 10_000;
 
 /// The consistency level of a read.
-enum Promise {
+enum ReadConsistency {
     Linearizable,
     Lease,
     Stale,
 }
 
-fn promise(params: &Params) -> Result<Promise, Problem> {
+fn consistency(params: &Params) -> Result<ReadConsistency, Problem> {
     match params.get("read") {
-        None | Some("linearizable") => Ok(Promise::Linearizable),
-        Some("lease") => Ok(Promise::Lease),
-        Some("stale") => Ok(Promise::Stale),
+        None | Some("linearizable") => Ok(ReadConsistency::Linearizable),
+        Some("lease") => Ok(ReadConsistency::Lease),
+        Some("stale") => Ok(ReadConsistency::Stale),
         Some(other) => {
             let bound = "linearizable, lease or stale";
             Err(Problem::bad_input(
@@ -78,10 +78,10 @@ pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Respons
     let params = Params::read(&uri, &["read"])?;
     let key = rest_of(&uri, PREFIX)?;
     let kv = app.host.coordinator()?.kv();
-    let got = match promise(&params)? {
-        Promise::Linearizable => kv.get(&key).await,
-        Promise::Lease => kv.get_leased(&key).await,
-        Promise::Stale => kv.get_stale(&key),
+    let got = match consistency(&params)? {
+        ReadConsistency::Linearizable => kv.get(&key).await,
+        ReadConsistency::Lease => kv.get_leased(&key).await,
+        ReadConsistency::Stale => kv.get_stale(&key),
     };
     let Got { entry, revision } = got.map_err(|error| kv_refused(&error))?;
     let entry = entry.ok_or_else(|| absent("key", &key))?;
@@ -163,9 +163,11 @@ pub(super) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<K
     let prefix = params.get("prefix").unwrap_or_default();
     let after = params.get("after");
     let kv = app.host.coordinator()?.kv();
-    let page = match promise(&params)? {
-        Promise::Linearizable | Promise::Lease => kv.scan(prefix, after, limit).await,
-        Promise::Stale => kv.scan_stale(prefix, after, limit),
+    let page = match consistency(&params)? {
+        ReadConsistency::Linearizable | ReadConsistency::Lease => {
+            kv.scan(prefix, after, limit).await
+        }
+        ReadConsistency::Stale => kv.scan_stale(prefix, after, limit),
     };
     let page = page.map_err(|error| kv_refused(&error))?;
     let now = Some(page.now);
@@ -243,14 +245,14 @@ fn bytes(
     }
 }
 
-fn condition(asked: TxnCondition) -> Result<Condition, Problem> {
-    let shown = serde_json::to_string(&asked).unwrap_or_default();
-    let odd = || {
+fn condition(request: TxnCondition) -> Result<Condition, Problem> {
+    let shown = serde_json::to_string(&request).unwrap_or_default();
+    let invalid = || {
         let bound = "key and one of version, modified, value, value_base64, exists; or lock or \
                      election, and token";
         Problem::bad_input("if", &shown, bound, format!("a condition needs {bound}"))
     };
-    let is = match asked.is.as_deref() {
+    let is = match request.is.as_deref() {
         None | Some("=") => Relation::Equal,
         Some("!=") => Relation::NotEqual,
         Some("<") => Relation::Less,
@@ -260,14 +262,22 @@ fn condition(asked: TxnCondition) -> Result<Condition, Problem> {
             return Err(Problem::bad_input("is", other, "=, !=, < or >", detail));
         }
     };
-    let value = bytes("value_base64", asked.value, asked.value_base64)?;
-    let resource = match (asked.lock, asked.election) {
+    let value = bytes("value_base64", request.value, request.value_base64)?;
+    let resource = match (request.lock, request.election) {
         (Some(name), None) => Some(Resource::new(Kind::Lock, &name)),
         (None, Some(name)) => Some(Resource::new(Kind::Election, &name)),
         (None, None) => None,
-        (Some(_), Some(_)) => return Err(odd()),
+        (Some(_), Some(_)) => return Err(invalid()),
     };
-    match (asked.key, asked.version, asked.modified, value, asked.exists, resource, asked.token) {
+    match (
+        request.key,
+        request.version,
+        request.modified,
+        value,
+        request.exists,
+        resource,
+        request.token,
+    ) {
         (Some(key), Some(than), None, None, None, None, None) => {
             Ok(Condition::Version { key, is, than })
         }
@@ -284,7 +294,7 @@ fn condition(asked: TxnCondition) -> Result<Condition, Problem> {
         (None, None, None, None, None, Some(resource), Some(token)) if is == Relation::Equal => {
             Ok(Condition::Held { resource, token })
         }
-        _ => Err(odd()),
+        _ => Err(invalid()),
     }
 }
 
@@ -295,9 +305,9 @@ fn lease_number(text: &str) -> Result<u64, Problem> {
     })
 }
 
-fn operation(asked: TxnOperation) -> Result<Operation, Problem> {
-    let shown = serde_json::to_string(&asked).unwrap_or_default();
-    match (asked.put, asked.get, asked.delete) {
+fn operation(request: TxnOperation) -> Result<Operation, Problem> {
+    let shown = serde_json::to_string(&request).unwrap_or_default();
+    match (request.put, request.get, request.delete) {
         (Some(put), None, None) => {
             let value = bytes("value_base64", put.value, put.value_base64)?.unwrap_or_default();
             let lease = put.lease.as_deref().map(lease_number).transpose()?;
@@ -358,7 +368,7 @@ pub(super) async fn renew(
             let expires_in_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
             Ok(Json(LeaseReport { lease, expires_in_ms }))
         }
-        None => Err(lease_over(&format!("lease {lease} has ended or does not exist"))),
+        None => Err(lease_ended(&format!("lease {lease} has ended or does not exist"))),
     }
 }
 
@@ -410,17 +420,17 @@ pub(super) async fn watch(
     let watch = kv.watch(&prefix, from).await.map_err(|error| kv_refused(&error))?;
     let revision = watch.revision();
     stream.frames.json("ready", Some(&revision.to_string()), &ReadyReport { revision });
-    let source = Watching { kv, prefix, watch };
+    let source = KvSource { kv, prefix, watch };
     Ok(stream.respond(source))
 }
 
-struct Watching {
+struct KvSource {
     kv: Kv,
     prefix: String,
     watch: Watch,
 }
 
-impl Source for Watching {
+impl Source for KvSource {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
         match self.watch.next_revision().await {
             Ok(changes) => {

@@ -19,7 +19,7 @@ use purlin::agreement::{
 use super::state::value;
 use crate::{
     app::App,
-    coordination::{ask_refused, lease_over, lock_refused, read_refused},
+    coordination::{ask_refused, lease_ended, lock_refused, read_refused},
     input::{Params, Path},
     problem::{Problem, ReadRefusals, WriteRefusals},
     shapes::{
@@ -69,7 +69,7 @@ pub(super) async fn acquire(
             return Err(Problem::bad_input("mode", other, "exclusive or shared", detail));
         }
     };
-    Ok(Json(hand_over(guard.map_err(|error| lock_refused(&error))?)))
+    Ok(Json(detach(guard.map_err(|error| lock_refused(&error))?)))
 }
 
 fn options(params: &Params, value: Bytes) -> Result<LockOptions, Problem> {
@@ -81,7 +81,7 @@ fn options(params: &Params, value: Bytes) -> Result<LockOptions, Problem> {
 }
 
 /// Stops renewing the lease without releasing it. The client renews it from now on.
-fn hand_over(guard: purlin::agreement::client::Guard) -> GrantReport {
+fn detach(guard: purlin::agreement::client::Guard) -> GrantReport {
     let expires_in_ms = u64::try_from(guard.remaining().as_millis()).unwrap_or(u64::MAX);
     let (token, lease) = (guard.token(), guard.lease().to_string());
     guard.leave();
@@ -123,7 +123,7 @@ async fn renew_claim(
             let expires_in_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
             Ok(Json(GrantReport { token, lease: lease.to_string(), expires_in_ms }))
         }
-        None => Err(lease_over(&format!("lease {lease} no longer holds {:?}", resource.name))),
+        None => Err(lease_ended(&format!("lease {lease} no longer holds {:?}", resource.name))),
     }
 }
 
@@ -291,13 +291,13 @@ pub(super) async fn campaign(
     let params = Params::read(&uri, &["ttl_ms", "wait_ms", "owner"])?;
     let value = value(&app, &headers, body).await?;
     let elections = app.host.coordinator()?.elections();
-    let led = elections.campaign(&name, options(&params, value)?).await;
-    Ok(Json(hand_over(led.map_err(|error| lock_refused(&error))?.into_guard())))
+    let elected = elections.campaign(&name, options(&params, value)?).await;
+    Ok(Json(detach(elected.map_err(|error| lock_refused(&error))?.into_guard())))
 }
 
 /// Renews the leader's lease.
 #[utoipa::path(
-    post, path = "/v1/elections/{name}/renew", tag = "elections", security((), ("token" = [])),
+    post, path = "/v1/elections/{name}/renew", tag = "elections", operation_id = "renew_office", security((), ("token" = [])),
     params(
         ("name" = String, Path, description = "The election"),
         ("lease" = String, Query, description = "The lease of the grant"),
@@ -353,14 +353,14 @@ pub(super) async fn observe(
     Params::read(&uri, &[])?;
     let stream = app.open_stream()?;
     let observer = app.host.coordinator()?.elections().observe(&name);
-    Ok(stream.respond(Observing { observer }))
+    Ok(stream.respond(LeaderSource { observer }))
 }
 
-struct Observing {
+struct LeaderSource {
     observer: Observer,
 }
 
-impl Source for Observing {
+impl Source for LeaderSource {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
         let next: Result<Option<Leader>, ReadError> = self.observer.next().await;
         match next {

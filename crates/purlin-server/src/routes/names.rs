@@ -282,7 +282,12 @@ pub(super) fn cut<T>(found: &mut Vec<T>, limit: usize) -> Option<&T> {
 pub(super) fn cursor(after: Option<&str>) -> Result<Option<Cursor>, Problem> {
     let parse = |text: &str| {
         text.parse::<Cursor>().map_err(|error| {
-            Problem::bad_input("after", text, "the `next` value of the previous page", error.to_string())
+            Problem::bad_input(
+                "after",
+                text,
+                "the `next` value of the previous page",
+                error.to_string(),
+            )
         })
     };
     after.map(parse).transpose()

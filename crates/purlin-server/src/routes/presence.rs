@@ -35,7 +35,7 @@ const LEASE_MS_DEFAULT: u64 = 30_000;
 /// The number of presences per `page` event, small enough for proxy buffers.
 const SYNC_PAGE: usize = 200;
 /// The allowed delay for leaves caused by a drain.
-const CALM_MS: std::ops::RangeInclusive<u64> = 0..=60_000;
+const LEAVE_DELAY_MS: std::ops::RangeInclusive<u64> = 0..=60_000;
 /// The allowed range and the default of the interval between `counts` events.
 const EVERY_MS: std::ops::RangeInclusive<u64> = 10..=60_000;
 const EVERY_MS_DEFAULT: u64 = 100;
@@ -224,39 +224,40 @@ pub(super) async fn sync(
 ) -> Result<Response, Problem> {
     let params = Params::read(&uri, &["topic", "calm_ms"])?;
     let topic = topic_of(&params)?;
-    let calm_for = params.number("calm_ms", &CALM_MS)?.map_or(CALM_FOR, Duration::from_millis);
+    let calm_for =
+        params.number("calm_ms", &LEAVE_DELAY_MS)?.map_or(CALM_FOR, Duration::from_millis);
     let after = ResumeFrom::read(&app, &headers)?.seq();
     let stream = app.open_stream()?;
     let options = FeedOptions { page: SYNC_PAGE, calm_for };
     let feed = app.host.dist().presence().feed(topic, after, options);
     let me = app.host.id().incarnation;
-    Ok(stream.respond(Syncing { feed, me }))
+    Ok(stream.respond(SyncSource { feed, me }))
 }
 
 /// The event source for one client of `/v1/presence-sync`.
-struct Syncing {
+struct SyncSource {
     feed: Feed,
     me: Incarnation,
 }
 
-impl Syncing {
-    fn write(&self, frames: &mut Frames, fed: &Fed) {
+impl SyncSource {
+    fn write(&self, frames: &mut Frames, item: &Fed) {
         let id = self.feed.place().map(|seq| event_id(self.me, seq));
-        match fed {
+        match item {
             Fed::Page(page) => frames.json("page", id.as_deref(), &PresencePage::from(page)),
             Fed::Diff(diff) => frames.json("diff", id.as_deref(), &PresenceDiff::from(diff)),
         }
     }
 }
 
-impl Source for Syncing {
+impl Source for SyncSource {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
-        let fed = self.feed.next().await;
-        self.write(frames, &fed);
+        let item = self.feed.next().await;
+        self.write(frames, &item);
         while !frames.is_full()
-            && let Some(fed) = self.feed.try_next()
+            && let Some(item) = self.feed.try_next()
         {
-            self.write(frames, &fed);
+            self.write(frames, &item);
         }
         Next::More
     }
@@ -292,16 +293,16 @@ pub(super) async fn counts(
     let every = Duration::from_millis(every_ms);
     let counts = app.host.dist().presence().watch_counts(prefix, after, every);
     let me = app.host.id().incarnation;
-    Ok(stream.respond(Counting { counts, me }))
+    Ok(stream.respond(CountsSource { counts, me }))
 }
 
 /// The event source for one client of `/v1/presence-counts`.
-struct Counting {
+struct CountsSource {
     counts: Counts,
     me: Incarnation,
 }
 
-impl Source for Counting {
+impl Source for CountsSource {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
         let counted = self.counts.next().await;
         let id = self.counts.place().map(|seq| event_id(self.me, seq));

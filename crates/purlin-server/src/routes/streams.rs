@@ -68,7 +68,7 @@ pub(super) async fn streams(
         opened.push(Box::pin(chunks.map(move |chunk| (at, chunk))) as Chunks);
     }
     // Only the inner streams count towards the stream limit.
-    Ok(EventStream::new(app.closing.clone(), None).respond(Joined { opened }))
+    Ok(EventStream::new(app.closing.clone(), None).respond(Multiplexer { opened }))
 }
 
 /// Builds the request for one inner stream, with the client's address and credentials.
@@ -129,11 +129,11 @@ async fn open(router: Router, request: Request) -> Pin<Box<dyn Stream<Item = Byt
     Box::pin(stream::iter([frames.take()]))
 }
 
-struct Joined {
+struct Multiplexer {
     opened: SelectAll<Chunks>,
 }
 
-impl Source for Joined {
+impl Source for Multiplexer {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
         match self.opened.next().await {
             Some((at, chunk)) => {

@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// The maximum number of concurrent queries for the fencing tokens of singletons.
-const ASKED_AT_ONCE: usize = 64;
+const CONCURRENT_QUERIES_MAX: usize = 64;
 /// The maximum value of the `tail` parameter.
 const TAIL_MAX: u32 = 1_000_000;
 /// How long a log read waits for new lines on the node that stores them.
@@ -69,7 +69,7 @@ pub(super) async fn list(
     let reports = stream::iter(found).map(async move |(program, status)| {
         ProgramReport::of(&program, &status, programs.fence(&program).await)
     });
-    let programs = reports.buffered(ASKED_AT_ONCE).collect().await;
+    let programs = reports.buffered(CONCURRENT_QUERIES_MAX).collect().await;
     Ok(Json(SupervisedReport { programs, next }))
 }
 
@@ -114,7 +114,7 @@ pub(super) async fn put(
     let request: RunRequest = body.read("{\"command\": [PROGRAM, ARGUMENT, ...]} and settings")?;
     let programs = app.host.programs();
     let wish = request.wish();
-    check_wish(&wish)?;
+    check_constraints(&wish)?;
     let spec = request.spec().map_err(|error| out_of_bounds(&error))?;
     let ran = programs.run(&name, spec, wish).await.map_err(|error| not_run(&name, &error))?;
     let (status, ran) = match ran {
@@ -124,7 +124,7 @@ pub(super) async fn put(
     };
     // A program that runs once may already have exited and been removed.
     let program = report(programs, &name).await;
-    let program = program.unwrap_or_else(|_over| ProgramReport::over(&name));
+    let program = program.unwrap_or_else(|_finished| ProgramReport::over(&name));
     Ok((status, Json(RanReport { ran: ran.to_owned(), program })))
 }
 
@@ -202,17 +202,20 @@ pub(super) async fn logs(
         is_fixed: fixed.is_some(),
         from,
         follow,
-        life: resumed.map(|id| NodeId { name: id.node, incarnation: id.incarnation }),
-        is_lost: false,
+        last_source: resumed.map(|id| NodeId { name: id.node, incarnation: id.incarnation }),
+        is_unreachable: false,
     };
-    let is_complete = source.life.is_some() && !follow;
+    let is_complete = source.last_source.is_some() && !follow;
     // Read once before streaming, so that a missing log produces an error response.
     let first = source.read(0).await.map_err(|error| no_log(&source.name, &error))?;
-    if is_complete && first.page.lines.is_empty() && source.life.as_ref() == Some(&first.node) {
+    if is_complete
+        && first.page.lines.is_empty()
+        && source.last_source.as_ref() == Some(&first.node)
+    {
         // A browser's `EventSource` reconnects until it gets 204.
         return Ok(StatusCode::NO_CONTENT.into_response());
     }
-    source.tell(first, &mut stream.frames);
+    source.write_lines(first, &mut stream.frames);
     Ok(stream.respond(source))
 }
 
@@ -251,9 +254,9 @@ struct LogSource {
     from: ReadFrom,
     follow: bool,
     /// The incarnation whose lines were sent last.
-    life: Option<NodeId>,
+    last_source: Option<NodeId>,
     /// Whether the last read failed.
-    is_lost: bool,
+    is_unreachable: bool,
 }
 
 impl LogSource {
@@ -264,9 +267,9 @@ impl LogSource {
     }
 
     /// Writes the lines of one read to `frames`. Returns whether there were any.
-    fn tell(&mut self, read: purlin::dist::exec::LogRead, frames: &mut Frames) -> bool {
-        self.is_lost = false;
-        if self.life.as_ref() != Some(&read.node) {
+    fn write_lines(&mut self, read: purlin::dist::exec::LogRead, frames: &mut Frames) -> bool {
+        self.is_unreachable = false;
+        if self.last_source.as_ref() != Some(&read.node) {
             let (node, incarnation) = (read.node.name.to_string(), read.node.incarnation.0);
             frames.json("source", None, &LogSourceReport { node, incarnation });
         }
@@ -282,7 +285,7 @@ impl LogSource {
             frames.json("line", Some(&id), &line);
         }
         self.from = ReadFrom::After { life: read.node.incarnation.0, seq: read.page.next };
-        self.life = Some(read.node);
+        self.last_source = Some(read.node);
         any
     }
 
@@ -294,11 +297,11 @@ impl LogSource {
         let child = self.programs.which(&self.name)?.child;
         // Switch only once the program runs there. Until then there is nothing to read.
         let node = child.pid()?.node;
-        (self.life.as_ref() != Some(&node)).then_some(node)
+        (self.last_source.as_ref() != Some(&node)).then_some(node)
     }
 
     /// Whether the output is complete: the program was removed or interrupted, and has exited.
-    async fn is_over(&self) -> bool {
+    async fn has_ended(&self) -> bool {
         // If this call fails, the node cannot serve log reads either, or runs an earlier release.
         matches!(self.programs.status(&self.name), None | Some(ChildStatus::Interrupted { .. }))
             && !self.programs.runs_at(&self.node, &self.name).await.unwrap_or(false)
@@ -310,8 +313,8 @@ impl Source for LogSource {
         loop {
             // Check before reading, so that lines written just before an exit or move are not
             // missed.
-            let (moved, is_over) = (self.moved_to(), self.is_over().await);
-            let wait_ms = if !self.follow || moved.is_some() || is_over {
+            let (moved, has_ended) = (self.moved_to(), self.has_ended().await);
+            let wait_ms = if !self.follow || moved.is_some() || has_ended {
                 0
             } else if self.programs.which(&self.name).is_none() {
                 // The program is stopping. Wait briefly, so that the stream ends soon after it
@@ -322,24 +325,24 @@ impl Source for LogSource {
             };
             match self.read(wait_ms).await {
                 Ok(read) => {
-                    if self.tell(read, frames) || !frames.is_empty() {
+                    if self.write_lines(read, frames) || !frames.is_empty() {
                         return Next::More;
                     }
                     if !self.follow {
                         return Next::Ended(End::finished());
                     }
-                    if is_over {
+                    if has_ended {
                         let detail = "the program has ended";
                         return Next::Ended(End::new("finished", detail));
                     }
                 }
                 Err(error) => {
-                    if !self.follow || is_over {
+                    if !self.follow || has_ended {
                         return Next::Ended(End::new("closed", error.to_string()));
                     }
                     if moved.is_none() {
-                        if !self.is_lost {
-                            self.is_lost = true;
+                        if !self.is_unreachable {
+                            self.is_unreachable = true;
                             frames.gap("unreachable", None);
                             return Next::More;
                         }
@@ -361,7 +364,7 @@ async fn report(programs: &Programs, name: &str) -> Result<ProgramReport, Proble
 }
 
 /// Refuses placement constraints that no node could satisfy, whatever its metadata.
-fn check_wish(wish: &Wish) -> Result<(), Problem> {
+fn check_constraints(wish: &Wish) -> Result<(), Problem> {
     let one = [
         ("zone", &wish.zone),
         ("region", &wish.region),
@@ -432,8 +435,9 @@ fn not_run(name: &str, error: &RunError) -> Problem {
             new(StatusCode::CONFLICT, "exec_disabled", title)
         }
         RunError::Start(StartChildError::Exists { .. }) => {
-            let detail =
-                format!("{name} already exists with other settings: stop it first, or rename this one");
+            let detail = format!(
+                "{name} already exists with other settings: stop it first, or rename this one"
+            );
             let title = "The program name is in use";
             Problem::new(StatusCode::CONFLICT, "exists", title, detail)
         }
@@ -449,7 +453,11 @@ fn not_run(name: &str, error: &RunError) -> Problem {
             "no_answer",
             "The node chosen to start the program did not respond",
         ),
-        _ => new(StatusCode::SERVICE_UNAVAILABLE, "not_now", "No node is available to start the child"),
+        _ => new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "not_now",
+            "No node is available to start the child",
+        ),
     };
     problem.ended(error.outcome(), &error.advice())
 }

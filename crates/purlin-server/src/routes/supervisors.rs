@@ -109,7 +109,7 @@ pub(super) async fn children(
     responses((status = 200, description = "The child is starting", body = ChildReport), ReadRefusals),
 )]
 pub(super) async fn release(
-    Named(supervisor): Named,
+    SupervisorPath(supervisor): SupervisorPath,
     Path((_name, id)): Path<(String, String)>,
 ) -> Result<Json<ChildReport>, Problem> {
     let state = child(&supervisor, &id)?.state();
@@ -130,7 +130,7 @@ pub(super) async fn release(
 )]
 pub(super) async fn stop(
     State(app): State<Arc<App>>,
-    Named(supervisor): Named,
+    SupervisorPath(supervisor): SupervisorPath,
     Path((_name, id)): Path<(String, String)>,
 ) -> Result<Json<StoppedReport>, Problem> {
     let before = supervisor.which(&id);
@@ -167,12 +167,11 @@ pub(super) async fn move_child(
     let child = child(&supervisor, &id)?;
     let hosts = supervisor.hosts(&child.kind);
     let wanted = params.get("to").unwrap_or_default();
-    let lives = hosts.iter().filter(|host| host.name.as_str() == wanted);
-    let to = lives.max_by_key(|host| host.incarnation).ok_or_else(|| {
+    let incarnations = hosts.iter().filter(|host| host.name.as_str() == wanted);
+    let to = incarnations.max_by_key(|host| host.incarnation).ok_or_else(|| {
         let names: Vec<&str> = hosts.iter().map(|host| host.name.as_str()).collect();
         let bound = format!("a node that runs children of this kind: {}", names.join(", "));
-        let detail =
-            format!("node {wanted:?} does not run children of kind {:?}", child.kind);
+        let detail = format!("node {wanted:?} does not run children of kind {:?}", child.kind);
         Problem::bad_input("to", wanted, &bound, detail)
     })?;
     if supervisor.name() == PROGRAMS && child.options.restart == Restart::Temporary {
@@ -183,14 +182,15 @@ pub(super) async fn move_child(
             .ended(Outcome::NotDone, &Advice::GiveUp));
     }
     let Some(from) = child.node().filter(|_| child.pid().is_some()) else {
-        let detail = format!("child {id:?} is {}: only a running child can be moved", child.state());
+        let detail =
+            format!("child {id:?} is {}: only a running child can be moved", child.state());
         let title = "The child is not running";
         return Err(Problem::new(StatusCode::CONFLICT, "not_running", title, detail)
             .ended(Outcome::NotDone, &Advice::Retry));
     };
-    let is_there = from == to
+    let has_arrived = from == to
         || supervisor.move_child(&id, to).await.map_err(|error| refused(&name, &error))?;
-    if !is_there {
+    if !has_arrived {
         let detail = format!("the move of child {id:?} to {to} is unconfirmed; check its events");
         let title = "The outcome of the move is unknown";
         // The source node may have replied too late and may still be moving the child.
@@ -232,7 +232,9 @@ pub(super) async fn plan(
         ReadRefusals,
     ),
 )]
-pub(super) async fn rebalance(Named(supervisor): Named) -> (StatusCode, Json<RebalanceReport>) {
+pub(super) async fn rebalance(
+    SupervisorPath(supervisor): SupervisorPath,
+) -> (StatusCode, Json<RebalanceReport>) {
     let (moves, paused) = (supervisor.rebalance() as u64, supervisor.is_paused());
     (StatusCode::ACCEPTED, Json(RebalanceReport { moves, paused }))
 }
@@ -243,7 +245,9 @@ pub(super) async fn rebalance(Named(supervisor): Named) -> (StatusCode, Json<Reb
     params(("name" = String, Path, description = "The supervisor")),
     responses((status = 200, body = SupervisorReport), ReadRefusals),
 )]
-pub(super) async fn pause(Named(supervisor): Named) -> Result<Json<SupervisorReport>, Problem> {
+pub(super) async fn pause(
+    SupervisorPath(supervisor): SupervisorPath,
+) -> Result<Json<SupervisorReport>, Problem> {
     supervisor.pause().map_err(|error| refused(supervisor.name(), &error))?;
     Ok(Json(report(&supervisor)))
 }
@@ -254,7 +258,9 @@ pub(super) async fn pause(Named(supervisor): Named) -> Result<Json<SupervisorRep
     params(("name" = String, Path, description = "The supervisor")),
     responses((status = 200, body = SupervisorReport), ReadRefusals),
 )]
-pub(super) async fn resume(Named(supervisor): Named) -> Result<Json<SupervisorReport>, Problem> {
+pub(super) async fn resume(
+    SupervisorPath(supervisor): SupervisorPath,
+) -> Result<Json<SupervisorReport>, Problem> {
     supervisor.resume().map_err(|error| refused(supervisor.name(), &error))?;
     Ok(Json(report(&supervisor)))
 }
@@ -293,9 +299,9 @@ pub(super) async fn events(
 }
 
 /// Extracts the supervisor named in the path, for routes without query parameters.
-pub(super) struct Named(Supervisor);
+pub(super) struct SupervisorPath(Supervisor);
 
-impl FromRequestParts<Arc<App>> for Named {
+impl FromRequestParts<Arc<App>> for SupervisorPath {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, Problem> {

@@ -22,11 +22,11 @@ use serde::Serialize;
 use crate::{
     app::App,
     input::{Params, cut_off, decode_path, media_type, refuse_encoded, whole_body},
-    lines::Lines,
+    lines::LineSplitter,
     problem::{Problem, ProblemDocument},
     shapes::{Binary, End, LagReport, PublishReport, StreamReport, TopicsReport},
     sse::{Frames, Next, Source},
-    traced::Traced,
+    traced::TraceHeaders,
 };
 
 /// Media types whose bodies are split into one message per line.
@@ -122,31 +122,31 @@ pub(super) async fn publish(
             ));
         }
     };
-    let stamp = Stamp {
+    let stamp = MessageMetadata {
         content_type: payload_type(&headers, media.as_deref(), is_split),
         key: params.get("key"),
-        traced: Traced::read(&headers),
+        traced: TraceHeaders::read(&headers),
     };
     if is_split {
         return publish_lines(&app, &topic, &stamp, body).await.map(Json);
     }
     let payload =
         whole_body("the message", body, app.message_bytes_max, app.config.body_within).await?;
-    let mut tally = Tally::default();
-    tally.publish(&topic, stamp.on(payload), MESSAGE_WITHIN).await?;
-    Ok(Json(tally.report(&topic)))
+    let mut counts = PublishCounts::default();
+    counts.publish(&topic, stamp.on(payload), MESSAGE_WITHIN).await?;
+    Ok(Json(counts.report(&topic)))
 }
 
 const PREFIX: &str = "/v1/topics/";
 
 /// The metadata attached to every message of one request.
-struct Stamp<'a> {
+struct MessageMetadata<'a> {
     content_type: Option<&'a str>,
     key: Option<&'a str>,
-    traced: Traced,
+    traced: TraceHeaders,
 }
 
-impl Stamp<'_> {
+impl MessageMetadata<'_> {
     fn on(&self, payload: Bytes) -> Publication {
         let publication = Publication::new(payload);
         let publication = match self.content_type {
@@ -183,40 +183,40 @@ fn payload_type<'a>(
 async fn publish_lines(
     app: &Arc<App>,
     topic: &TopicHandle,
-    stamp: &Stamp<'_>,
+    stamp: &MessageMetadata<'_>,
     body: Body,
 ) -> Result<PublishReport, Problem> {
-    let mut tally = Tally::default();
-    let mut cutter = Lines::new(app.message_bytes_max);
+    let mut counts = PublishCounts::default();
+    let mut splitter = LineSplitter::new(app.message_bytes_max);
     let mut lines = Vec::new();
     let mut chunks = body.into_data_stream();
     loop {
         let chunk = tokio::select! {
             // Check shutdown first, so that a client that never pauses cannot delay it.
             biased;
-            () = app.closing.cancelled() => return Err(stopping(tally.published)),
+            () = app.closing.cancelled() => return Err(stopping(counts.published)),
             chunk = chunks.next() => chunk,
         };
-        let cut = match chunk {
-            Some(Ok(chunk)) => cutter.feed(chunk, &mut lines),
+        let split = match chunk {
+            Some(Ok(chunk)) => splitter.feed(chunk, &mut lines),
             Some(Err(_broken)) => {
                 return Err(cut_off("the connection broke before the end of the body".to_owned())
-                    .after_publishing(tally.published));
+                    .after_publishing(counts.published));
             }
             None => break,
         };
         for line in lines.drain(..) {
-            tally.publish(topic, stamp.on(line), LINE_WITHIN).await?;
+            counts.publish(topic, stamp.on(line), LINE_WITHIN).await?;
         }
-        cut.map_err(|_too_long| {
-            let line = format!("line {}", tally.published + 1);
-            Problem::too_large(&line, app.message_bytes_max).after_publishing(tally.published)
+        split.map_err(|_too_long| {
+            let line = format!("line {}", counts.published + 1);
+            Problem::too_large(&line, app.message_bytes_max).after_publishing(counts.published)
         })?;
     }
-    if let Some(last) = cutter.last() {
-        tally.publish(topic, stamp.on(last), LINE_WITHIN).await?;
+    if let Some(last) = splitter.last() {
+        counts.publish(topic, stamp.on(last), LINE_WITHIN).await?;
     }
-    Ok(tally.report(topic))
+    Ok(counts.report(topic))
 }
 
 fn stopping(published: u64) -> Problem {
@@ -228,7 +228,7 @@ fn stopping(published: u64) -> Problem {
 
 /// Counts what one request has published.
 #[derive(Debug, Default)]
-struct Tally {
+struct PublishCounts {
     published: u64,
     bytes: u64,
     local_subscribers: u64,
@@ -236,7 +236,7 @@ struct Tally {
     undelivered: u64,
 }
 
-impl Tally {
+impl PublishCounts {
     /// Publishes one message, waiting for push-back up to `within`.
     async fn publish(
         &mut self,
@@ -264,7 +264,7 @@ impl Tally {
 
     fn report(self, topic: &TopicHandle) -> PublishReport {
         let plural = |count: u64| if count == 1 { "" } else { "s" };
-        let places = match (self.local_subscribers, self.remote_nodes) {
+        let recipients = match (self.local_subscribers, self.remote_nodes) {
             (0, 0) => "no subscribers".to_owned(),
             (local, 0) => format!("{local} subscriber{} here", plural(local)),
             (0, remote) => format!("subscribers on {remote} other node{}", plural(remote)),
@@ -284,7 +284,7 @@ impl Tally {
             remote_nodes: self.remote_nodes,
             undelivered: self.undelivered,
             summary: format!(
-                "published {} message{}; {places}",
+                "published {} message{}; {recipients}",
                 self.published,
                 plural(self.published)
             ),
@@ -402,7 +402,9 @@ fn overflow(policy: &str) -> Result<Overflow, Problem> {
 fn bad_topic(field: &str, text: &str, error: &TopicError) -> Problem {
     let bound = match field {
         "topic" => "1 to 255 bytes, levels separated by /, no wildcards, no white space",
-        _ => "1 to 255 bytes, levels separated by /, * for one level, ** at the end, no white space",
+        _ => {
+            "1 to 255 bytes, levels separated by /, * for one level, ** at the end, no white space"
+        }
     };
     Problem::bad_input(field, text, bound, error.to_string())
 }

@@ -25,7 +25,7 @@ pub(super) fn watch<T: Serialize + 'static>(
     let mut stream = app.open_stream()?;
     let changes = set.watch();
     stream.frames.json("ready", None, &WatchReport { prefix: prefix.clone() });
-    let source = Watching { app, prefix, changes, report };
+    let source = ChangeSource { app, prefix, changes, report };
     Ok(stream.respond(source))
 }
 
@@ -40,14 +40,14 @@ pub(super) fn cause(change: &Change) -> (String, Option<String>) {
     (word.to_owned(), told_by)
 }
 
-struct Watching<T> {
+struct ChangeSource<T> {
     app: Arc<App>,
     prefix: String,
     changes: Receiver<Change>,
     report: fn(&App, &Change) -> T,
 }
 
-impl<T: Serialize> Watching<T> {
+impl<T: Serialize> ChangeSource<T> {
     fn write(&self, frames: &mut Frames, change: &Change) {
         if change.key.starts_with(self.prefix.as_bytes()) {
             frames.json("change", None, &(self.report)(&self.app, change));
@@ -55,7 +55,7 @@ impl<T: Serialize> Watching<T> {
     }
 }
 
-impl<T: Serialize + 'static> Source for Watching<T> {
+impl<T: Serialize + 'static> Source for ChangeSource<T> {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
         while frames.is_empty() {
             match self.changes.recv().await {

@@ -38,14 +38,14 @@ pub(in crate::routes) fn value_response(app: &App, written: &Written) -> Respons
     let mut response = Response::new(Body::from(written.value.clone()));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-    let mut say = |name: &'static str, text: String| {
+    let mut set_header = |name: &'static str, text: String| {
         let text = HeaderValue::try_from(text).expect("timestamps and node names are ASCII");
         headers.insert(header::HeaderName::from_static(name), text);
     };
-    say("purlin-version", written.at.to_string());
-    say("purlin-origin", app.host.origins().name(written.at.node()));
+    set_header("purlin-version", written.at.to_string());
+    set_header("purlin-origin", app.host.origins().name(written.at.node()));
     if let Some(ms) = crate::state::expires_in_ms(written, app.host.wall()) {
-        say("purlin-expires-in-ms", ms.to_string());
+        set_header("purlin-expires-in-ms", ms.to_string());
     }
     response
 }

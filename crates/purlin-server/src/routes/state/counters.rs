@@ -29,14 +29,14 @@ impl Family for Counters {
     ),
     responses((status = 200, body = CounterReport), ReadRefusals),
 )]
-pub(in crate::routes) async fn counter(of: Target<Counters>) -> Json<CounterReport> {
-    report(&of)
+pub(in crate::routes) async fn counter(target: Target<Counters>) -> Json<CounterReport> {
+    report(&target)
 }
 
-fn report(of: &Target<Counters>) -> Json<CounterReport> {
-    let cell = of.set().get(of.name.as_bytes()).unwrap_or_default();
-    let value = count(&cell, of.kind);
-    Json(CounterReport { name: of.name.clone(), kind: of.word(), value })
+fn report(target: &Target<Counters>) -> Json<CounterReport> {
+    let cell = target.set().get(target.name.as_bytes()).unwrap_or_default();
+    let value = count(&cell, target.kind);
+    Json(CounterReport { name: target.name.clone(), kind: target.word(), value })
 }
 
 /// Returns the cell's value as a counter of `kind`.
@@ -62,14 +62,14 @@ pub(in crate::routes) fn count(cell: &purlin_replica::Cell, kind: Kind) -> i128 
     responses((status = 200, body = CounterReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn add(
-    of: Target<Counters>,
+    target: Target<Counters>,
     body: JsonObject,
 ) -> Result<Json<CounterReport>, Problem> {
     let bound = "{\"by\": a number of 64 bits} or {\"reset\": true}";
-    let (set, name) = (of.set(), of.name.clone());
-    match (body.read(bound)?, of.kind) {
+    let (set, name) = (target.set(), target.name.clone());
+    match (body.read(bound)?, target.kind) {
         (CounterRequest { by: None, reset: true }, Kind::ResettableCounter) => {
-            of.written(set.reset(name).map(drop), &Advice::Retry).await?;
+            target.written(set.reset(name).map(drop), &Advice::Retry).await?;
         }
         (CounterRequest { by: None, reset: true }, kind) => {
             let detail = format!("a {kind} cannot be reset; use type=resettable_counter");
@@ -85,16 +85,16 @@ pub(in crate::routes) async fn add(
                 (Kind::ResettableCounter, _) => set.add_resettable(name, by).map(drop),
                 _ => set.add(name, by).map(drop),
             };
-            of.written(done, &Advice::GiveUp).await?;
+            target.written(done, &Advice::GiveUp).await?;
         }
         (CounterRequest { by, reset }, _) => {
-            let said = if reset { "both `by` and `reset`" } else { "neither `by` nor `reset`" };
+            let given = if reset { "both `by` and `reset`" } else { "neither `by` nor `reset`" };
             let value = format!("by {by:?}, reset {reset}");
-            let detail = format!("the body has {said}; give exactly one");
+            let detail = format!("the body has {given}; give exactly one");
             return Err(Problem::bad_input("body", &value, bound, detail));
         }
     }
-    Ok(report(&of))
+    Ok(report(&target))
 }
 
 /// Removes a counter. Increments that this node has not yet received survive.
@@ -107,7 +107,7 @@ pub(in crate::routes) async fn add(
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn remove_counter(
-    of: Target<Counters>,
+    target: Target<Counters>,
 ) -> Result<Json<RemovedReport>, Problem> {
-    of.remove().await
+    target.remove().await
 }

@@ -58,17 +58,17 @@ impl Target<Maps> {
     ),
     responses((status = 200, body = MapReport), ReadRefusals),
 )]
-pub(in crate::routes) async fn map(of: Target<Maps>) -> Result<Json<MapReport>, Problem> {
-    let page = of.page()?;
-    let mut found = if of.is_nested() {
-        of.leaves(&page)?
+pub(in crate::routes) async fn map(target: Target<Maps>) -> Result<Json<MapReport>, Problem> {
+    let page = target.page()?;
+    let mut found = if target.is_nested() {
+        target.leaves(&page)?
     } else {
-        of.map()?.entries(page.after.as_deref(), page.limit + 1)
+        target.map()?.entries(page.after.as_deref(), page.limit + 1)
     };
     let next = page.cut(&mut found, pair_key, |(key, written)| key.len() + written.value.len());
-    let (origins, now) = (of.app.host.origins(), of.app.host.wall());
+    let (origins, now) = (target.app.host.origins(), target.app.host.wall());
     let entries = found.iter().map(|(key, it)| entry(key, it, origins, now)).collect();
-    Ok(Json(MapReport { kind: of.word(), name: of.name, entries, next }))
+    Ok(Json(MapReport { kind: target.word(), name: target.name, entries, next }))
 }
 
 /// Removes all entries of a map. Writes that this node has not yet received survive.
@@ -81,12 +81,12 @@ pub(in crate::routes) async fn map(of: Target<Maps>) -> Result<Json<MapReport>, 
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn remove_map(
-    of: Target<Maps>,
+    target: Target<Maps>,
 ) -> Result<Json<RemovedReport>, Problem> {
-    if of.is_nested() {
-        return of.remove().await;
+    if target.is_nested() {
+        return target.remove().await;
     }
-    of.removed(of.map()?.clear().map(|count| count > 0)).await
+    target.removed(target.map()?.clear().map(|count| count > 0)).await
 }
 
 /// Returns the raw value of a map key, with the headers `Purlin-Version` and `Purlin-Origin`.
@@ -99,15 +99,15 @@ pub(in crate::routes) async fn remove_map(
     ),
     responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), ReadRefusals),
 )]
-pub(in crate::routes) async fn field(of: Target<Maps>) -> Result<Response, Problem> {
-    let key = of.entry()?;
-    let written = if of.is_nested() {
-        let cell = of.set().get(of.name.as_bytes()).unwrap_or_default();
-        cell.leaf(&of.path()?).cloned()
+pub(in crate::routes) async fn field(target: Target<Maps>) -> Result<Response, Problem> {
+    let key = target.entry()?;
+    let written = if target.is_nested() {
+        let cell = target.set().get(target.name.as_bytes()).unwrap_or_default();
+        cell.leaf(&target.path()?).cloned()
     } else {
-        of.map()?.get(&key)
+        target.map()?.get(&key)
     };
-    Ok(value_response(&of.app, &written.ok_or_else(|| absent("key", &key))?))
+    Ok(value_response(&target.app, &written.ok_or_else(|| absent("key", &key))?))
 }
 
 /// Stores the body as the value of a map key. A write wins over a concurrent removal. Of two
@@ -124,17 +124,17 @@ pub(in crate::routes) async fn field(of: Target<Maps>) -> Result<Response, Probl
     responses((status = 200, body = WrittenReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn put_field(
-    of: Target<Maps>,
+    target: Target<Maps>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let value = value(&of.app, &headers, body).await?;
-    let done = if of.is_nested() {
-        of.set().put_at(of.name.clone(), of.path()?, value)
+    let value = value(&target.app, &headers, body).await?;
+    let done = if target.is_nested() {
+        target.set().put_at(target.name.clone(), target.path()?, value)
     } else {
-        of.map()?.put(of.entry()?, value)
+        target.map()?.put(target.entry()?, value)
     };
-    Ok(written_response(of.written(done, &Advice::Retry).await?))
+    Ok(written_response(target.written(done, &Advice::Retry).await?))
 }
 
 /// Removes a map key, or a value or whole submap of a `nested_map`. Writes that this node has not
@@ -149,12 +149,12 @@ pub(in crate::routes) async fn put_field(
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn remove_field(
-    of: Target<Maps>,
+    target: Target<Maps>,
 ) -> Result<Json<RemovedReport>, Problem> {
-    let done = if of.is_nested() {
-        of.set().remove_at(of.name.clone(), of.path()?)
+    let done = if target.is_nested() {
+        target.set().remove_at(target.name.clone(), target.path()?)
     } else {
-        of.map()?.remove(of.entry()?)
+        target.map()?.remove(target.entry()?)
     };
-    of.removed(done).await
+    target.removed(done).await
 }

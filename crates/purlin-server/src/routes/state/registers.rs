@@ -41,10 +41,12 @@ impl Family for Values {
     ),
     responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), ReadRefusals),
 )]
-pub(in crate::routes) async fn register(of: Target<Registers>) -> Result<Response, Problem> {
-    let cell = of.set().get(of.name.as_bytes());
+pub(in crate::routes) async fn register(target: Target<Registers>) -> Result<Response, Problem> {
+    let cell = target.set().get(target.name.as_bytes());
     let written = cell.as_ref().and_then(|cell| cell.register());
-    written.map(|it| value_response(&of.app, it)).ok_or_else(|| absent("register", &of.name))
+    written
+        .map(|it| value_response(&target.app, it))
+        .ok_or_else(|| absent("register", &target.name))
 }
 
 /// Stores the body as a register's value. Of two concurrent writes, the later hybrid timestamp
@@ -59,13 +61,13 @@ pub(in crate::routes) async fn register(of: Target<Registers>) -> Result<Respons
     responses((status = 200, body = WrittenReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn put_register(
-    of: Target<Registers>,
+    target: Target<Registers>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let value = value(&of.app, &headers, body).await?;
-    let done = of.set().put(of.name.clone(), value, None);
-    Ok(written_response(of.written(done, &Advice::Retry).await?))
+    let value = value(&target.app, &headers, body).await?;
+    let done = target.set().put(target.name.clone(), value, None);
+    Ok(written_response(target.written(done, &Advice::Retry).await?))
 }
 
 /// Removes a register's value. Writes that this node has not yet received survive.
@@ -78,9 +80,9 @@ pub(in crate::routes) async fn put_register(
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn remove_register(
-    of: Target<Registers>,
+    target: Target<Registers>,
 ) -> Result<Json<RemovedReport>, Problem> {
-    of.remove().await
+    target.remove().await
 }
 
 /// Returns all values of a multi-value register, or 404 if it has none. There are several after
@@ -93,12 +95,15 @@ pub(in crate::routes) async fn remove_register(
     ),
     responses((status = 200, body = ValuesReport), ReadRefusals),
 )]
-pub(in crate::routes) async fn values(of: Target<Values>) -> Result<Json<ValuesReport>, Problem> {
-    let cell = of.set().get(of.name.as_bytes()).ok_or_else(|| absent("name", &of.name))?;
+pub(in crate::routes) async fn values(
+    target: Target<Values>,
+) -> Result<Json<ValuesReport>, Problem> {
+    let cell =
+        target.set().get(target.name.as_bytes()).ok_or_else(|| absent("name", &target.name))?;
     let is_text = |value: &&Bytes| std::str::from_utf8(value).is_ok();
     let (text, other): (Vec<&Bytes>, Vec<&Bytes>) = cell.values().partition(is_text);
     Ok(Json(ValuesReport {
-        name: of.name,
+        name: target.name,
         values: text.iter().map(|it| String::from_utf8_lossy(it).into_owned()).collect(),
         values_base64: other.iter().map(|it| STANDARD.encode(it)).collect(),
     }))
@@ -116,12 +121,12 @@ pub(in crate::routes) async fn values(of: Target<Values>) -> Result<Json<ValuesR
     responses((status = 200, body = WrittenReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn put_value(
-    of: Target<Values>,
+    target: Target<Values>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<WrittenReport>, Problem> {
-    let value = value(&of.app, &headers, body).await?;
-    of.written(of.set().set_value(of.name.clone(), value), &Advice::Retry).await?;
+    let value = value(&target.app, &headers, body).await?;
+    target.written(target.set().set_value(target.name.clone(), value), &Advice::Retry).await?;
     Ok(Json(WrittenReport { version: None }))
 }
 
@@ -135,7 +140,7 @@ pub(in crate::routes) async fn put_value(
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn remove_values(
-    of: Target<Values>,
+    target: Target<Values>,
 ) -> Result<Json<RemovedReport>, Problem> {
-    of.remove().await
+    target.remove().await
 }

@@ -47,15 +47,15 @@ impl Target<Sets> {
     ),
     responses((status = 200, body = SetReport), ReadRefusals),
 )]
-pub(in crate::routes) async fn set(of: Target<Sets>) -> Result<Json<SetReport>, Problem> {
-    let page = of.page()?;
-    let mut found = of.elements()?.elements(page.after.as_deref(), page.limit + 1);
+pub(in crate::routes) async fn set(target: Target<Sets>) -> Result<Json<SetReport>, Problem> {
+    let page = target.page()?;
+    let mut found = target.elements()?.elements(page.after.as_deref(), page.limit + 1);
     let next = page.cut(&mut found, |element| element, Bytes::len);
     let (text, other) =
         found.into_iter().map(|element| text_or_base64(&element)).unzip::<_, _, Vec<_>, Vec<_>>();
     Ok(Json(SetReport {
-        kind: of.word(),
-        name: of.name,
+        kind: target.word(),
+        name: target.name,
         elements: text.into_iter().flatten().collect(),
         elements_base64: other.into_iter().flatten().collect(),
         next,
@@ -73,9 +73,9 @@ pub(in crate::routes) async fn set(of: Target<Sets>) -> Result<Json<SetReport>, 
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn remove_set(
-    of: Target<Sets>,
+    target: Target<Sets>,
 ) -> Result<Json<RemovedReport>, Problem> {
-    of.removed(of.elements()?.clear().map(|count| count > 0)).await
+    target.removed(target.elements()?.clear().map(|count| count > 0)).await
 }
 
 /// Checks whether a set contains an element. Responds with 404 if it does not.
@@ -88,10 +88,12 @@ pub(in crate::routes) async fn remove_set(
     ),
     responses((status = 200, body = ElementReport), ReadRefusals),
 )]
-pub(in crate::routes) async fn element(of: Target<Sets>) -> Result<Json<ElementReport>, Problem> {
-    let element = of.entry()?;
-    if of.elements()?.contains(&element) {
-        Ok(of.report(element))
+pub(in crate::routes) async fn element(
+    target: Target<Sets>,
+) -> Result<Json<ElementReport>, Problem> {
+    let element = target.entry()?;
+    if target.elements()?.contains(&element) {
+        Ok(target.report(element))
     } else {
         Err(absent("element", &element))
     }
@@ -108,10 +110,12 @@ pub(in crate::routes) async fn element(of: Target<Sets>) -> Result<Json<ElementR
     ),
     responses((status = 200, body = ElementReport), WriteRefusals),
 )]
-pub(in crate::routes) async fn insert(of: Target<Sets>) -> Result<Json<ElementReport>, Problem> {
-    let element = of.entry()?;
-    of.written(of.elements()?.insert(&element), &Advice::Retry).await?;
-    Ok(of.report(element))
+pub(in crate::routes) async fn insert(
+    target: Target<Sets>,
+) -> Result<Json<ElementReport>, Problem> {
+    let element = target.entry()?;
+    target.written(target.elements()?.insert(&element), &Advice::Retry).await?;
+    Ok(target.report(element))
 }
 
 /// Removes an element from a set. Adds that this node has not yet received survive, except in a
@@ -126,7 +130,7 @@ pub(in crate::routes) async fn insert(of: Target<Sets>) -> Result<Json<ElementRe
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn remove_element(
-    of: Target<Sets>,
+    target: Target<Sets>,
 ) -> Result<Json<RemovedReport>, Problem> {
-    of.removed(of.elements()?.remove(of.entry()?)).await
+    target.removed(target.elements()?.remove(target.entry()?)).await
 }

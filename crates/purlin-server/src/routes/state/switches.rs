@@ -39,8 +39,8 @@ impl Target<Switches> {
     ),
     responses((status = 200, body = SwitchReport), ReadRefusals),
 )]
-pub(in crate::routes) async fn switch(of: Target<Switches>) -> Json<SwitchReport> {
-    of.report()
+pub(in crate::routes) async fn switch(target: Target<Switches>) -> Json<SwitchReport> {
+    target.report()
 }
 
 /// Turns a switch on or off.
@@ -54,12 +54,14 @@ pub(in crate::routes) async fn switch(of: Target<Switches>) -> Json<SwitchReport
     responses((status = 200, body = SwitchReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn put_switch(
-    of: Target<Switches>,
+    target: Target<Switches>,
     body: JsonObject,
 ) -> Result<Json<SwitchReport>, Problem> {
     let SwitchRequest { on } = body.read("{\"on\": true or false}")?;
-    of.written(of.set().switch(of.name.clone(), of.wins(), on), &Advice::Retry).await?;
-    Ok(of.report())
+    target
+        .written(target.set().switch(target.name.clone(), target.wins(), on), &Advice::Retry)
+        .await?;
+    Ok(target.report())
 }
 
 /// Removes a switch, which then reads as off and has no kind. Changes that this node has not yet
@@ -73,7 +75,7 @@ pub(in crate::routes) async fn put_switch(
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn remove_switch(
-    of: Target<Switches>,
+    target: Target<Switches>,
 ) -> Result<Json<RemovedReport>, Problem> {
-    of.remove().await
+    target.remove().await
 }

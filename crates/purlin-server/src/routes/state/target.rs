@@ -68,9 +68,9 @@ fn kind(
     kinds: &[Kind],
     set: &ReplicaSet,
     name: &str,
-    asked: Option<&str>,
+    requested: Option<&str>,
 ) -> Result<Kind, Problem> {
-    let asked = asked.map(|word| {
+    let requested = requested.map(|word| {
         let kind = word.parse::<Kind>().ok().filter(|kind| kinds.contains(kind));
         kind.ok_or_else(|| {
             let words: Vec<&str> = kinds.iter().map(|kind| kind.word()).collect();
@@ -80,8 +80,8 @@ fn kind(
         })
     });
     let held = set.kinds_of(name.as_bytes());
-    let kind = match asked.transpose()? {
-        Some(asked) => asked,
+    let kind = match requested.transpose()? {
+        Some(requested) => requested,
         None => held.into_iter().find(|kind| kinds.contains(kind)).unwrap_or(kinds[0]),
     };
     set.expect_kind(name.as_bytes(), kind).map_err(|error| refused(&error))?;

@@ -48,10 +48,10 @@ impl Target<Texts> {
     ),
     responses((status = 200, description = "The text", content_type = "text/plain", body = String), ReadRefusals),
 )]
-pub(in crate::routes) async fn text(of: Target<Texts>) -> Result<Response, Problem> {
-    let cell = of.set().get(of.name.as_bytes());
+pub(in crate::routes) async fn text(target: Target<Texts>) -> Result<Response, Problem> {
+    let cell = target.set().get(target.name.as_bytes());
     let text = cell.as_ref().and_then(|cell| cell.text());
-    let text = text.ok_or_else(|| absent("text", &of.name))?;
+    let text = text.ok_or_else(|| absent("text", &target.name))?;
     let chars = HeaderValue::from(text.chars());
     let kind = (header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     let headers = [kind, (header::HeaderName::from_static("purlin-chars"), chars)];
@@ -70,15 +70,15 @@ pub(in crate::routes) async fn text(of: Target<Texts>) -> Result<Response, Probl
     responses((status = 200, body = TextReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn put_text(
-    of: Target<Texts>,
+    target: Target<Texts>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<TextReport>, Problem> {
-    let body = value(&of.app, &headers, body).await?;
+    let body = value(&target.app, &headers, body).await?;
     let text = std::str::from_utf8(&body).map_err(|error| {
         Problem::bad_input("body", "(not text)", "UTF-8", format!("the body is not UTF-8: {error}"))
     })?;
-    of.changed(of.set().replace_text(of.name.clone(), text)).await
+    target.changed(target.set().replace_text(target.name.clone(), text)).await
 }
 
 /// Deletes and inserts characters at one position. The position refers to this node's text when the
@@ -95,12 +95,12 @@ pub(in crate::routes) async fn put_text(
     responses((status = 200, body = TextReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn splice(
-    of: Target<Texts>,
+    target: Target<Texts>,
     body: JsonObject,
 ) -> Result<Json<TextReport>, Problem> {
     let request: SpliceRequest = body.read("{\"at\", \"delete\", \"insert\"}")?;
     let index = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
-    let (name, set) = (of.name.clone(), of.set());
+    let (name, set) = (target.name.clone(), target.set());
     let done = match request.at {
         Some(at) => {
             let end = index(at.saturating_add(request.delete));
@@ -108,12 +108,12 @@ pub(in crate::routes) async fn splice(
         }
         None if request.delete == 0 => set.append_text(name, &request.insert),
         None => {
-            let chars = index(of.chars());
+            let chars = index(target.chars());
             let at = chars.saturating_add(1);
             Err(WriteError::from(TextError::OutOfRange { at, chars }).into())
         }
     };
-    of.changed(done).await
+    target.changed(done).await
 }
 
 /// Removes the part of a text that this node has received.
@@ -126,7 +126,7 @@ pub(in crate::routes) async fn splice(
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn remove_text(
-    of: Target<Texts>,
+    target: Target<Texts>,
 ) -> Result<Json<RemovedReport>, Problem> {
-    of.remove().await
+    target.remove().await
 }

@@ -2,14 +2,15 @@
 //!
 //! With `PURLIN_PICTURES=DIR`, tests save light, dark and narrow screenshots to that directory.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests fail like tests do")]
 #![expect(clippy::print_stdout, reason = "a skipped test prints the reason")]
-
-#[allow(dead_code, reason = "shared by several test programs, each of which uses a part of it")]
-mod world;
 
 use std::path::PathBuf;
 
+use crate::cluster::{
+    TestCluster,
+    carts::{Cart, Carts},
+    eventually,
+};
 use purlin::{
     agreement::{Role, client::LockOptions},
     dist::{Tracked, supervisor::ChildOptions},
@@ -18,13 +19,8 @@ use purlin::{
 };
 use purlin_browser::{Browser, Page};
 use tokio::task::block_in_place;
-use world::{
-    World,
-    carts::{Cart, Carts},
-    eventually,
-};
 
-fn browser() -> Option<Browser> {
+pub(crate) fn browser() -> Option<Browser> {
     match block_in_place(Browser::start) {
         Ok(browser) => Some(browser),
         Err(why) => {
@@ -35,15 +31,15 @@ fn browser() -> Option<Browser> {
 }
 
 /// Starts a browser and a cluster of `nodes` nodes. Returns `None` if there is no browser.
-async fn scene(nodes: usize) -> Option<(Browser, World)> {
+async fn start_with_browser(nodes: usize) -> Option<(Browser, TestCluster)> {
     let browser = browser()?;
-    let world = World::start(nodes).await;
-    world.all_alive().await;
-    Some((browser, world))
+    let cluster = TestCluster::start(nodes).await;
+    cluster.all_alive().await;
+    Some((browser, cluster))
 }
 
 /// Checks that the page does not overflow, in both colour schemes and at several widths.
-fn look_at(page: &Page, name: &str) {
+fn check_layout(page: &Page, name: &str) {
     let folder = std::env::var_os("PURLIN_PICTURES").map(PathBuf::from);
     for (width, height, dark, how) in [
         (1_600, 1_000, false, "light"),
@@ -63,19 +59,25 @@ fn look_at(page: &Page, name: &str) {
     page.show(1_600, 1_000, false);
 }
 
-fn track(world: &World, at: usize, topic: &str, key: &str, metadata: &[(&str, &str)]) -> Tracked {
+fn track(
+    cluster: &TestCluster,
+    at: usize,
+    topic: &str,
+    key: &str,
+    metadata: &[(&str, &str)],
+) -> Tracked {
     let metadata = metadata.iter().copied().collect::<Metadata>();
-    world.node(at).presence().track_while_held(topic, key, metadata).unwrap()
+    cluster.node(at).presence().track_while_held(topic, key, metadata).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_consensus_page_shows_the_state_of_a_group() {
     let Some(browser) = browser() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let world = World::start_agreeing(4, 3, dir.path()).await;
-    world.all_alive().await;
+    let cluster = TestCluster::start_with_voters(4, 3, dir.path()).await;
+    cluster.all_alive().await;
     // Use the node outside the group, which has no local copy of the data.
-    let on = world.node(3).coordinator().unwrap().clone();
+    let on = cluster.node(3).coordinator().unwrap().clone();
     for n in 0..150 {
         on.kv().put(&format!("shop/{n:03}"), format!("cart {n}")).await.unwrap();
     }
@@ -100,11 +102,11 @@ async fn the_consensus_page_shows_the_state_of_a_group() {
         })
         .await;
     }
-    let says = LockOptions { value: "http://10.0.0.7:80".into(), ..options("scheduler-7") };
-    let led = on.elections().campaign("scheduler", says).await.unwrap();
+    let candidate = LockOptions { value: "http://10.0.0.7:80".into(), ..options("scheduler-7") };
+    let led = on.elections().campaign("scheduler", candidate).await.unwrap();
 
     // Open the page by its former name, which must keep working.
-let page = block_in_place(|| browser.open(&format!("{}/#agreement", world.url(3))));
+    let page = block_in_place(|| browser.open(&format!("{}/#agreement", cluster.url(3))));
     block_in_place(|| {
         page.sees("#groups", "leader n");
         page.sees("#groups", "3 voters; coordination, version 1");
@@ -123,7 +125,7 @@ let page = block_in_place(|| browser.open(&format!("{}/#agreement", world.url(3)
         page.sees("#locks", "ada@db1");
         page.sees("#locks", "2 waiting: bob@db2, cleo@db3");
         page.sees("#elections", "value http://10.0.0.7:80");
-        look_at(&page, "consensus");
+        check_layout(&page, "consensus");
         page.types("#kv-prefix", "a/");
         page.sees_no("#kv", "shop/");
         page.types("#kv-prefix", "nothing/");
@@ -133,28 +135,28 @@ let page = block_in_place(|| browser.open(&format!("{}/#agreement", world.url(3)
 
     // A voter that can send but not receive must not depose the leader. The page explains the
     // one-way partition.
-    let raft = |at: usize| world.node(at).raft().unwrap();
+    let raft = |at: usize| cluster.node(at).raft().unwrap();
     let leads = |at: &usize| raft(*at).statuses()[0].role == Role::Leader;
     let leader = eventually("a leader is elected", async || (0..3).find(leads)).await;
     let partitioned = (leader + 1) % 3;
-    let name = world.node(partitioned).id().name.clone();
+    let name = cluster.node(partitioned).id().name.clone();
     for at in (0..3).filter(|at| *at != partitioned) {
         let rule = FaultRule::one_way_cut(name.clone(), Direction::Outgoing);
-        world.node(at).transport().faults().add(rule).unwrap();
+        cluster.node(at).transport().faults().add(rule).unwrap();
     }
     block_in_place(|| {
         let what = format!("{name} and the leader n{} cannot reach each other", leader + 1);
         page.sees("#groups-problems", &what);
         page.sees("#voters", "partitioned");
-        look_at(&page, "consensus-partitioned");
+        check_layout(&page, "consensus-partitioned");
     });
     for at in 0..3 {
-        world.node(at).transport().faults().clear();
+        cluster.node(at).transport().faults().clear();
     }
     block_in_place(|| page.sees_no("#groups-problems", "cannot reach"));
     // The page also explains frequent leader changes while all voters are alive.
     for round in 0..4 {
-        let to = world.node(round % 3).id().name.clone();
+        let to = cluster.node(round % 3).id().name.clone();
         eventually("leadership is transferred", async || {
             raft(0).transfer("main", &to, std::time::Duration::from_secs(5)).await.ok()
         })
@@ -168,34 +170,34 @@ let page = block_in_place(|| browser.open(&format!("{}/#agreement", world.url(3)
     drop(held);
     waiting.iter().for_each(tokio::task::JoinHandle::abort);
     drop(page);
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_presence_page_follows_changes() {
-    let Some((browser, world)) = scene(3).await else { return };
+    let Some((browser, cluster)) = start_with_browser(3).await else { return };
     let names = ["bob", "cleo", "dev", "eve", "fred", "grace", "heidi", "ivan", "judy", "kim"];
     let crowd: Vec<Tracked> = names
         .iter()
         .enumerate()
         .map(|(n, name)| {
             let device = ["phone", "desk", "tablet"][n % 3];
-            track(&world, n % 3, "room/7", name, &[("device", device), ("status", "online")])
+            track(&cluster, n % 3, "room/7", name, &[("device", device), ("status", "online")])
         })
         .collect();
     let phone = [("device", "phone"), ("status", "online")];
-    let ada = track(&world, 0, "room/7", "ada", &phone);
-    let _desk = track(&world, 1, "room/7", "ada", &[("device", "desk")]);
-    let _street = track(&world, 2, "street", "zoe", &[]);
-    let _docs = [0, 1].map(|at| track(&world, at, "docs/plan", "max", &[("cursor", "12:3")]));
+    let ada = track(&cluster, 0, "room/7", "ada", &phone);
+    let _desk = track(&cluster, 1, "room/7", "ada", &[("device", "desk")]);
+    let _street = track(&cluster, 2, "street", "zoe", &[]);
+    let _docs = [0, 1].map(|at| track(&cluster, at, "docs/plan", "max", &[("cursor", "12:3")]));
     // Wait for replication first. A presence that arrived later would be shown as a join.
     eventually("n1 knows of all", async || {
         let counts = ["room/7", "street", "docs/plan"];
-        let counts = counts.map(|topic| world.node(0).presence().count(topic));
+        let counts = counts.map(|topic| cluster.node(0).presence().count(topic));
         (counts == [12, 1, 2]).then_some(())
     })
     .await;
-    let page = block_in_place(|| browser.open(&format!("{}/#presence", world.url(0))));
+    let page = block_in_place(|| browser.open(&format!("{}/#presence", cluster.url(0))));
     block_in_place(|| {
         // The largest topic is selected by default.
         page.sees("#presence-topics", "room/7");
@@ -208,12 +210,12 @@ async fn the_presence_page_follows_changes() {
     // An update, a join and a leave.
     ada.update(Metadata::from_iter([("device", "phone"), ("status", "away")])).unwrap();
     block_in_place(|| page.sees("#presence-events", "status online → away"));
-    let lou = track(&world, 1, "room/7", "lou", &[("device", "watch")]);
+    let lou = track(&cluster, 1, "room/7", "lou", &[("device", "watch")]);
     block_in_place(|| {
         page.sees("#presence-events", "lou joined");
         page.sees("#presences", "device=watch");
         page.sees("#presence-topics", "n1 5 · n2 5 · n3 3");
-        look_at(&page, "presence");
+        check_layout(&page, "presence");
         page.types("#presences-search", "watch");
         page.sees_no("#presences", "grace");
         page.sees("#presences", "lou");
@@ -225,7 +227,7 @@ async fn the_presence_page_follows_changes() {
     drop(lou);
     block_in_place(|| page.sees("#presence-events", "untracked, on n2"));
     // A stopped node's presences disappear after their clients have had time to reconnect.
-    world.stop_node(2).await;
+    cluster.stop_node(2).await;
     block_in_place(|| {
         page.sees_no("#presences-nodes", "n3");
         page.sees_no("#presence-topics", "street");
@@ -236,32 +238,32 @@ async fn the_presence_page_follows_changes() {
         page.click("#presence-topics li:nth-child(2) button");
         page.sees("#h-presences", "docs/plan");
         page.sees("#presences", "cursor=12:3");
-        page.go(&format!("{}/#presence/room%2F7", world.url(1)));
+        page.go(&format!("{}/#presence/room%2F7", cluster.url(1)));
         page.sees("#h-presences", "room/7");
         page.sees("#presences", "heidi");
         assert_eq!(page.complaints(), Vec::<String>::new());
     });
     drop(crowd);
     block_in_place(|| page.sees_no("#presences", "heidi"));
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_processes_page_covers_all_nodes() {
-    let Some((browser, world)) = scene(2).await else { return };
+    let Some((browser, cluster)) = start_with_browser(2).await else { return };
     let spawn = async |at: usize| {
-        let processes = world.node(at).processes();
+        let processes = cluster.node(at).processes();
         processes.spawn_remote::<Cart>((), SpawnOptions::default()).await.unwrap()
     };
     let (here, there) = (spawn(0).await, spawn(1).await);
     let metadata = || Metadata::from_iter([("shop", "oslo")]);
-    world.node(0).registry().register("cart/ada", &here, metadata()).unwrap();
-    world.node(1).registry().register("cart/bob", &there, metadata()).unwrap();
+    cluster.node(0).registry().register("cart/ada", &here, metadata()).unwrap();
+    cluster.node(1).registry().register("cart/bob", &there, metadata()).unwrap();
     for (at, process) in [(0, &here), (1, &there)] {
         let pool = Metadata::from_iter([("pool of", format!("n{}", at + 1))]);
-        world.node(at).registry().register_shared("cart/pool", process, pool).unwrap();
+        cluster.node(at).registry().register_shared("cart/pool", process, pool).unwrap();
     }
-    let page = block_in_place(|| browser.open(&format!("{}/#processes", world.url(0))));
+    let page = block_in_place(|| browser.open(&format!("{}/#processes", cluster.url(0))));
     block_in_place(|| {
         page.sees("#processes-nodes", "n2");
         page.sees("#processes", "three apples");
@@ -271,7 +273,7 @@ async fn the_processes_page_covers_all_nodes() {
         page.sees("#names", "pool of=n1");
         page.sees("#names", "pool of=n2");
         page.sees("#changes", "cart/bob is n2#");
-        look_at(&page, "processes");
+        check_layout(&page, "processes");
         page.types("#processes-search", &there.pid().to_string());
         page.sees("#processes-note", "1, live");
         page.types("#processes-search", "nothing of the kind");
@@ -285,27 +287,28 @@ async fn the_processes_page_covers_all_nodes() {
         page.sees("#names-empty", "No name matches.");
         assert_eq!(page.complaints(), Vec::<String>::new());
     });
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_supervisors_page_manages_children() {
-    let Some((browser, world)) = scene(2).await else { return };
+    let Some((browser, cluster)) = start_with_browser(2).await else { return };
     for at in 0..2 {
-        world.node(at).supervisor("carts").unwrap().register_kind(Carts).unwrap();
+        cluster.node(at).supervisor("carts").unwrap().register_kind(Carts).unwrap();
     }
-    let carts = world.node(0).supervisor("carts").unwrap();
+    let carts = cluster.node(0).supervisor("carts").unwrap();
     for name in ["ada", "bob", "cleo"] {
         carts.start_child::<Carts>(name, &(), ChildOptions::default()).await.unwrap();
     }
-    let page =
-        block_in_place(|| browser.open(&format!("{}/#token={}", world.url(0), world::TOKEN)));
+    let page = block_in_place(|| {
+        browser.open(&format!("{}/#token={}", cluster.url(0), crate::cluster::TOKEN))
+    });
     block_in_place(|| {
-        page.go(&format!("{}/#supervisors", world.url(0)));
+        page.go(&format!("{}/#supervisors", cluster.url(0)));
         page.sees("#supervisors", "3 children");
         page.sees("#children", "cleo");
         page.sees("#child-events", "cleo runs on n");
-        look_at(&page, "supervisors");
+        check_layout(&page, "supervisors");
         page.click("#plan-show");
         page.sees("#plan-note", "ould move");
         page.click("#plan-pause");
@@ -320,7 +323,7 @@ async fn the_supervisors_page_manages_children() {
     let options = ChildOptions { quarantine, ..ChildOptions::default() };
     carts.start_child::<Carts>("b/sick", &(), options).await.unwrap();
     for at in 0..2 {
-        let carts = world.node(at).supervisor("carts").unwrap();
+        let carts = cluster.node(at).supervisor("carts").unwrap();
         if let Some(sick) = carts.local::<Cart>("b/sick").unwrap() {
             sick.kill();
         }
@@ -329,7 +332,7 @@ async fn the_supervisors_page_manages_children() {
         page.sees("#children", "quarantined");
         page.click("#children button:not([hidden])");
         page.sees("#release-note", "b/sick failed too often");
-        look_at(&page, "supervisors-release");
+        check_layout(&page, "supervisors-release");
         page.click("#release-go");
         page.sees("#release-note", "b/sick is being started again");
         page.sees_no("#children", "quarantined");
@@ -341,16 +344,16 @@ async fn the_supervisors_page_manages_children() {
         page.sees("#children-empty", "No child matches.");
         assert_eq!(page.complaints(), Vec::<String>::new());
     });
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tab_uses_one_connection_only_while_visible() {
     let Some(browser) = browser() else { return };
     // Each presence page uses three streams, and a browser opens at most six connections per host.
-    let world = World::start_with(1, |config| config.streams_max = 12).await;
-    let _ada = track(&world, 0, "room/7", "ada", &[("device", "phone")]);
-    let url = format!("{}/#presence/room%2F7", world.url(0));
+    let cluster = TestCluster::start_with(1, |config| config.streams_max = 12).await;
+    let _ada = track(&cluster, 0, "room/7", "ada", &[("device", "phone")]);
+    let url = format!("{}/#presence/room%2F7", cluster.url(0));
     let pages: Vec<Page> = (0..4)
         .map(|_| {
             block_in_place(|| {
@@ -372,17 +375,17 @@ async fn a_tab_uses_one_connection_only_while_visible() {
     eventually("the hidden pages have closed their streams", async || {
         let mut streams = Vec::new();
         for _ in 0..12 {
-            streams.push(world.try_open(0, "/v1/events", None).await.ok()?);
+            streams.push(cluster.try_open(0, "/v1/events", None).await.ok()?);
         }
         Some(())
     })
     .await;
-    let _bob = track(&world, 0, "room/7", "bob", &[]);
+    let _bob = track(&cluster, 0, "room/7", "bob", &[]);
     block_in_place(|| {
         hide(&pages[0], false);
         pages[0].sees("#presences", "bob");
         pages[0].sees("#connection-text", "live");
         assert_eq!(pages[0].complaints(), Vec::<String>::new());
     });
-    world.stop().await;
+    cluster.stop().await;
 }

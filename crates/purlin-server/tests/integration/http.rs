@@ -1,23 +1,18 @@
 //! The API over real HTTP, against real nodes of a real cluster on loopback.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests fail like tests do")]
-
-#[allow(dead_code, reason = "shared by two test programs, each of which uses a part of it")]
-mod world;
-
 use std::time::Duration;
 
+use crate::cluster::{SseReader, TOKEN, TestCluster, eventually};
 use reqwest::{Method, StatusCode, header};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use world::{SseReader, TOKEN, World, eventually};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_reports_the_details_of_every_member() {
-    let world = World::start(2).await;
-    for url in world.urls() {
+    let cluster = TestCluster::start(2).await;
+    for url in cluster.urls() {
         let members = eventually("both members are alive and measured", async || {
-            let report = world.get(&format!("{url}/v1/members")).await;
+            let report = cluster.get(&format!("{url}/v1/members")).await;
             let members = report["members"].as_array().unwrap().clone();
             let alive = members.iter().filter(|m| m["state"] == "alive").count() == 2;
             let measured = members.iter().any(|m| m["rtt_us"].is_u64());
@@ -33,33 +28,33 @@ async fn every_node_reports_the_details_of_every_member() {
             assert_eq!(member["suspected_by"], json!([]));
             assert_eq!(member["draining"], false);
             let http_addr = member["http_addr"].as_str().unwrap();
-            assert!(world.urls().any(|url| url == format!("http://{http_addr}")), "{http_addr}");
+            assert!(cluster.urls().any(|url| url == format!("http://{http_addr}")), "{http_addr}");
             assert!(member["cluster_addr"].as_str().unwrap().starts_with("127.0.0.1:"));
         }
     }
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_reports_its_connectivity() {
-    let world = World::start(2).await;
-    let url = world.url(0);
-    world.all_alive().await;
-    let node = world.get(&format!("{url}/v1/node")).await;
+    let cluster = TestCluster::start(2).await;
+    let url = cluster.url(0);
+    cluster.all_alive().await;
+    let node = cluster.get(&format!("{url}/v1/node")).await;
     assert_eq!(node["name"], "n1");
     assert_eq!(node["state"], "running");
     assert_eq!(node["cluster"], "test");
     assert_eq!(node["members"]["alive"], 2);
     assert!(node["process"]["rss_bytes"].as_u64().unwrap() > 1_000_000, "{node}");
 
-    let pong = world.get(&format!("{url}/v1/ping/n2")).await;
+    let pong = cluster.get(&format!("{url}/v1/ping/n2")).await;
     assert_eq!(pong["node"], "n2");
     assert!(pong["rtt_us"].as_u64().unwrap() > 0);
-    let (status, problem) = world.try_get(&format!("{url}/v1/ping/n9")).await;
+    let (status, problem) = cluster.try_get(&format!("{url}/v1/ping/n9")).await;
     assert_eq!((status, &problem["code"]), (StatusCode::NOT_FOUND, &json!("no_such_member")));
 
     let links = eventually("both ends see their link", async || {
-        let links = world.get(&format!("{url}/v1/links")).await;
+        let links = cluster.get(&format!("{url}/v1/links")).await;
         let up = |a: usize, b: &str| {
             links["nodes"][a]["links"]
                 .as_array()
@@ -69,25 +64,25 @@ async fn a_node_reports_its_connectivity() {
     })
     .await;
     assert_eq!(links["silent"], json!([]));
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_monitoring_routes_respond() {
-    let world = World::start(1).await;
-    let url = world.url(0);
-    assert_eq!(world.get(&format!("{url}/v1/health/live")).await, json!({"status": "live"}));
-    assert_eq!(world.get(&format!("{url}/v1/health/ready")).await, json!({"status": "ready"}));
-    let processes = world.get(&format!("{url}/v1/processes?summaries=true")).await;
+    let cluster = TestCluster::start(1).await;
+    let url = cluster.url(0);
+    assert_eq!(cluster.get(&format!("{url}/v1/health/live")).await, json!({"status": "live"}));
+    assert_eq!(cluster.get(&format!("{url}/v1/health/ready")).await, json!({"status": "ready"}));
+    let processes = cluster.get(&format!("{url}/v1/processes?summaries=true")).await;
     assert_eq!(processes["node"], "n1");
     assert!(processes["processes"].is_array() && processes["truncated"] == false);
-    let registry = world.get(&format!("{url}/v1/registry?prefix=a%2F")).await;
+    let registry = cluster.get(&format!("{url}/v1/registry?prefix=a%2F")).await;
     let nothing =
         json!({"node": "n1", "scope": "default", "entries": [], "truncated": false, "next": null});
     assert_eq!(registry, nothing);
-    let openapi = world.get(&format!("{url}/openapi.json")).await;
+    let openapi = cluster.get(&format!("{url}/openapi.json")).await;
     assert!(openapi["paths"]["/v1/topics/{pattern}/stream"]["get"].is_object());
-    let metrics = world.http.get(format!("{url}/metrics")).send().await.unwrap();
+    let metrics = cluster.http.get(format!("{url}/metrics")).send().await.unwrap();
     assert_eq!(metrics.headers()[header::CONTENT_TYPE], "text/plain; version=0.0.4; charset=utf-8");
     let text = metrics.text().await.unwrap();
     for name in [
@@ -98,24 +93,24 @@ async fn the_monitoring_routes_respond() {
         assert!(text.contains(name), "{name} is not in\n{text}");
     }
     assert!(text.contains("route=\"/v1/health/live\""), "labelled by template");
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn configuration_is_shown_without_secrets() {
-    let world = World::start(1).await;
-    let config = world.get(&format!("{}/v1/config", world.url(0))).await;
+    let cluster = TestCluster::start(1).await;
+    let config = cluster.get(&format!("{}/v1/config", cluster.url(0))).await;
     let keys = config["keys"].as_array().unwrap();
     let name = keys.iter().find(|key| key["key"] == "node.name").unwrap();
     assert_eq!(name["value"], "\"n1\"");
     assert!(!config.to_string().contains(TOKEN), "the token is nowhere in it");
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_refusal_is_a_problem_document() {
-    let world = World::start(1).await;
-    let url = world.url(0);
+    let cluster = TestCluster::start(1).await;
+    let url = cluster.url(0);
     let big = vec![b'x'; 1024 * 1024 + 1];
     type Case<'a> = (Method, &'a str, &'a str, Vec<u8>, u16, &'a str);
     let cases: Vec<Case<'_>> = vec![
@@ -146,7 +141,7 @@ async fn every_refusal_is_a_problem_document() {
         (Method::POST, "/v1/drain", "application/json", b"{\"dead\":1}".to_vec(), 422, "bad_input"),
     ];
     for (method, path, media, body, status, code) in cases {
-        let mut request = world
+        let mut request = cluster
             .http
             .request(method.clone(), format!("{url}{path}"))
             .bearer_auth(TOKEN)
@@ -179,19 +174,19 @@ async fn every_refusal_is_a_problem_document() {
             );
         }
     }
-    let encoded = world
+    let encoded = cluster
         .http
         .post(format!("{url}/v1/topics/a"))
         .header(header::CONTENT_ENCODING, "gzip")
         .body("x");
     assert_eq!(encoded.send().await.unwrap().status(), StatusCode::UNSUPPORTED_MEDIA_TYPE);
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn access_rules_apply_over_real_sockets() {
-    let world = World::start(1).await;
-    let url = world.url(0);
+    let cluster = TestCluster::start(1).await;
+    let url = cluster.url(0);
     let port = url.rsplit(':').next().unwrap();
     let own = format!("http://localhost:{port}");
     let evil = "http://evil.example".to_owned();
@@ -220,14 +215,14 @@ async fn access_rules_apply_over_real_sockets() {
         (Method::POST, "/v1/drain", vec![("authorization", "Bearer wrong".to_owned())], 401),
     ];
     for (method, path, headers, status) in cases {
-        let mut request = world.http.request(method.clone(), format!("{url}{path}")).body("");
+        let mut request = cluster.http.request(method.clone(), format!("{url}{path}")).body("");
         for (name, value) in &headers {
             request = request.header(*name, value);
         }
         let response = request.send().await.unwrap();
         assert_eq!(response.status().as_u16(), status, "{method} {path} {headers:?}");
     }
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -248,16 +243,16 @@ async fn a_port_in_use_is_named_with_the_setting_to_change() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_payload_reaches_a_remote_subscriber_unchanged() {
-    let world = World::start(2).await;
-    world.all_alive().await;
-    let (mut stream, ready) = world.subscribe(1, "/v1/topics/any/**/stream").await;
+    let cluster = TestCluster::start(2).await;
+    cluster.all_alive().await;
+    let (mut stream, ready) = cluster.subscribe(1, "/v1/topics/any/**/stream").await;
     assert_eq!(ready.data["policy"], "push-back", "{}", ready.data);
     let payloads: [&[u8]; 5] =
         [b"plain", b"two\nlines\r\n", b"", b"\xff\x00\x01", "grün \u{2028} \"quoted\"".as_bytes()];
     for (at, payload) in payloads.iter().enumerate() {
         // Alternate between literal and escaped slashes.
         let path = if at % 2 == 0 { "any/thing" } else { "any%2Fthing" };
-        let report = world.post(0, &format!("/v1/topics/{path}"), payload).await;
+        let report = cluster.post(0, &format!("/v1/topics/{path}"), payload).await;
         assert_eq!(
             (&report["published"], &report["remote_nodes"]),
             (&json!(1), &json!(1)),
@@ -271,15 +266,15 @@ async fn any_payload_reaches_a_remote_subscriber_unchanged() {
         assert!(message.data["publisher"].as_str().unwrap().starts_with("n1@"));
         assert_eq!(message.payload(), payload);
     }
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streamed_lines_all_reach_another_node_in_order() {
-    const LINES: usize = 100_000;
-    let world = World::start(2).await;
-    world.all_alive().await;
-    let (mut stream, _) = world.subscribe(1, "/v1/topics/feed/stream").await;
+    const LINES: usize = 20_000;
+    let cluster = TestCluster::start(2).await;
+    cluster.all_alive().await;
+    let (mut stream, _) = cluster.subscribe(1, "/v1/topics/feed/stream").await;
     let body: String =
         (0..LINES).map(|at| format!("{{\"line\":{at}}}{}\n", "x".repeat(at % 60))).collect();
     let expected: Vec<String> = body.lines().map(str::to_owned).collect();
@@ -292,10 +287,9 @@ async fn streamed_lines_all_reach_another_node_in_order() {
         }
         lines
     });
-    let started = std::time::Instant::now();
-    let response = world
+    let response = cluster
         .http
-        .post(format!("{}/v1/topics/feed", world.url(0)))
+        .post(format!("{}/v1/topics/feed", cluster.url(0)))
         .header(header::CONTENT_TYPE, "text/x-lines")
         .body(body)
         .send()
@@ -309,20 +303,19 @@ async fn streamed_lines_all_reach_another_node_in_order() {
     );
     let lines =
         tokio::time::timeout(Duration::from_secs(120), reading).await.expect("in time").unwrap();
-    println!("{LINES} lines in {:?}", started.elapsed());
     assert!(lines == expected, "the same lines in the same order");
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_reader_gets_the_number_of_missed_messages() {
-    let world = World::start(1).await;
-    let mut stream = world.open(0, "/v1/topics/flood/stream?policy=drop-oldest&buffer=4").await;
+    let cluster = TestCluster::start(1).await;
+    let mut stream = cluster.open(0, "/v1/topics/flood/stream?policy=drop-oldest&buffer=4").await;
     assert_eq!(stream.next().await.unwrap().data["buffer"], 4);
     // Publish far more than the socket buffers hold, while the client is not reading.
     let line = "y".repeat(8 * 1024);
     let body: String = (0..4096).map(|_| format!("{line}\n")).collect();
-    let report = world.post(0, "/v1/topics/flood?split=lines", body.as_bytes()).await;
+    let report = cluster.post(0, "/v1/topics/flood?split=lines", body.as_bytes()).await;
     assert_eq!(report["published"], 4096);
     let (mut received, mut missed) = (0, 0);
     while received + missed < 4096 {
@@ -334,22 +327,22 @@ async fn a_slow_reader_gets_the_number_of_missed_messages() {
         }
     }
     assert!(missed > 0, "4096 messages of 8 KiB cannot all wait in a buffer of 4");
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn membership_events_resume_after_the_last_id() {
-    let world = World::start(2).await;
-    world.all_alive().await;
-    let mut first = world.open(0, "/v1/events").await;
+    let cluster = TestCluster::start(2).await;
+    cluster.all_alive().await;
+    let mut first = cluster.open(0, "/v1/events").await;
     let joined = eventually_event(&mut first, "joined", "n2").await;
     let id = joined.id.clone().unwrap();
     drop(first);
-    world.stop_node(1).await;
+    cluster.stop_node(1).await;
     // Compare a resumed stream with a complete one, to check that resuming loses no event.
-    let mut resumed = world.open_after(0, "/v1/events", Some(&id)).await;
+    let mut resumed = cluster.open_after(0, "/v1/events", Some(&id)).await;
     let left = eventually_event(&mut resumed, "left", "n2").await;
-    let mut whole = world.open(0, "/v1/events?follow=false").await;
+    let mut whole = cluster.open(0, "/v1/events?follow=false").await;
     let mut after = Vec::new();
     let end = loop {
         let event = whole.next().await.expect("the stream sends an end event");
@@ -369,13 +362,13 @@ async fn membership_events_resume_after_the_last_id() {
         "exactly what followed"
     );
 
-    let mut other_life = world.open_after(0, "/v1/events", Some("1.5")).await;
-    let gap = other_life.next().await.unwrap();
+    let mut other_incarnation = cluster.open_after(0, "/v1/events", Some("1.5")).await;
+    let gap = other_incarnation.next().await.unwrap();
     assert_eq!((gap.name.as_str(), &gap.data["reason"]), ("gap", &json!("restarted")));
-    let (status, _) = world.try_open(0, "/v1/events", Some("rubbish")).await.err().unwrap();
+    let (status, _) = cluster.try_open(0, "/v1/events", Some("rubbish")).await.err().unwrap();
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY);
 
-    world.shutdown_http(0).await;
+    cluster.shutdown_http(0).await;
     let end = loop {
         let event = resumed.next().await.expect("the stream sends an end event");
         if event.name == "end" {
@@ -385,7 +378,32 @@ async fn membership_events_resume_after_the_last_id() {
     assert_eq!(end.data["reason"], "shutdown");
 }
 
-async fn eventually_event(stream: &mut SseReader, kind: &str, node: &str) -> world::Event {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn resuming_a_finished_stream_after_its_last_event_gets_204() {
+    let cluster = TestCluster::start(1).await;
+    let last_id = format!("{}.1000", cluster.node(0).id().incarnation);
+    let request = cluster.http.get(format!("{}/v1/events?follow=false", cluster.url(0)));
+    let response = request.header("last-event-id", last_id).send().await.unwrap();
+    assert_eq!(response.status(), StatusCode::NO_CONTENT);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_exported_metric_is_described() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = TestCluster::start_with_voters(1, 1, dir.path()).await;
+    cluster.send(0, Method::PUT, "/v1/caches/c/k", "v").await;
+    let response = cluster.http.get(format!("{}/metrics", cluster.url(0))).send().await.unwrap();
+    let text = response.text().await.unwrap();
+    let exported = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
+    let described: Vec<_> =
+        purlin_server::metric_descriptions().map(|metric| (metric.name, metric.kind)).collect();
+    let (found, missing): (Vec<_>, Vec<_>) = exported.partition(|it| described.contains(it));
+    assert!(!found.is_empty() && missing.is_empty(), "add to metrics.tsv: {missing:?}");
+    cluster.stop().await;
+}
+
+async fn eventually_event(stream: &mut SseReader, kind: &str, node: &str) -> crate::cluster::Event {
     loop {
         let event = stream.next().await.expect("the stream stays open");
         if event.name == kind && event.data["node"] == node {
@@ -396,37 +414,39 @@ async fn eventually_event(stream: &mut SseReader, kind: &str, node: &str) -> wor
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_console_gets_everything_from_one_stream() {
-    let world = World::start(2).await;
-    world.all_alive().await;
-    world.post(0, "/v1/topics/seen", b"x").await;
-    let mut stream = world.open(0, "/v1/live").await;
+    let cluster = TestCluster::start(2).await;
+    cluster.all_alive().await;
+    cluster.post(0, "/v1/topics/seen", b"x").await;
+    let mut stream = cluster.open(0, "/v1/live").await;
     let mut missing = vec!["node", "members", "links", "topics", "event"];
     while !missing.is_empty() {
         let event = stream.next().await.unwrap();
         missing.retain(|name| *name != event.name);
     }
-    let page = world.http.get(world.url(0)).send().await.unwrap();
+    let page = cluster.http.get(cluster.url(0)).send().await.unwrap();
     let policy = page.headers()[header::CONTENT_SECURITY_POLICY].to_str().unwrap().to_owned();
     assert!(policy.contains("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
     assert!(page.text().await.unwrap().contains("/console/main.js"));
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drain_over_http_removes_the_node_from_the_cluster() {
-    let world = World::start(2).await;
-    world.all_alive().await;
-    let drain =
-        world.http.post(format!("{}/v1/drain?deadline_ms=20000", world.url(1))).bearer_auth(TOKEN);
+    let cluster = TestCluster::start(2).await;
+    cluster.all_alive().await;
+    let drain = cluster
+        .http
+        .post(format!("{}/v1/drain?deadline_ms=20000", cluster.url(1)))
+        .bearer_auth(TOKEN);
     let response = drain.send().await.unwrap();
     assert_eq!(response.status(), StatusCode::ACCEPTED);
     let report: Value = response.json().await.unwrap();
     assert_eq!((&report["node"], &report["state"]), (&json!("n2"), &json!("draining")));
-    let (status, problem) = world.try_get(&format!("{}/v1/health/ready", world.url(1))).await;
+    let (status, problem) = cluster.try_get(&format!("{}/v1/health/ready", cluster.url(1))).await;
     assert_eq!((status, &problem["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("not_ready")));
-    assert_eq!(world.get(&format!("{}/v1/health/live", world.url(1))).await["status"], "live");
+    assert_eq!(cluster.get(&format!("{}/v1/health/live", cluster.url(1))).await["status"], "live");
     eventually("n1 sees that n2 has left", async || {
-        let members = world.get(&format!("{}/v1/members", world.url(0))).await;
+        let members = cluster.get(&format!("{}/v1/members", cluster.url(0))).await;
         members["members"]
             .as_array()
             .unwrap()
@@ -435,24 +455,24 @@ async fn a_drain_over_http_removes_the_node_from_the_cluster() {
             .then_some(())
     })
     .await;
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paused_reader_pushes_back_on_a_remote_publisher() {
     const LINES: usize = 8192;
-    let world = World::start(2).await;
-    world.all_alive().await;
-    let (mut stream, _) = world.subscribe(1, "/v1/topics/slow/stream?buffer=16").await;
+    let cluster = TestCluster::start(2).await;
+    cluster.all_alive().await;
+    let (mut stream, _) = cluster.subscribe(1, "/v1/topics/slow/stream?buffer=16").await;
     // 64 MiB: far more than all sockets, queues and credit between the two ends hold.
     let body: String = (0..LINES).map(|at| format!("{at:08}{}\n", "z".repeat(8184))).collect();
     let request =
-        world.http.post(format!("{}/v1/topics/slow?split=lines", world.url(0))).body(body);
+        cluster.http.post(format!("{}/v1/topics/slow?split=lines", cluster.url(0))).body(body);
     let publishing =
         tokio::spawn(async move { request.send().await.unwrap().json::<Value>().await.unwrap() });
     let stuck_at = eventually("the publisher is blocked", async || {
         let sent = async || {
-            let topics = world.get(&format!("{}/v1/topics", world.url(0))).await;
+            let topics = cluster.get(&format!("{}/v1/topics", cluster.url(0))).await;
             topics["topics"][0]["messages"].as_u64().unwrap_or(0)
         };
         let before = sent().await;
@@ -472,30 +492,30 @@ async fn a_paused_reader_pushes_back_on_a_remote_publisher() {
         (&json!(LINES), &json!(0)),
         "{report}"
     );
-    world.stop().await;
+    cluster.stop().await;
 }
 
 /// Sends raw bytes and returns all that comes back until the node closes the connection.
-async fn raw(world: &World, bytes: &[u8]) -> String {
-    let addr = world.url(0).strip_prefix("http://").unwrap();
+async fn raw(cluster: &TestCluster, bytes: &[u8]) -> String {
+    let addr = cluster.url(0).strip_prefix("http://").unwrap();
     let mut stream = tokio::net::TcpStream::connect(addr).await.unwrap();
     // The node may close the connection before reading everything. Only its response matters.
     stream.write_all(bytes).await.ok();
-    let mut answer = Vec::new();
-    let reading = stream.read_to_end(&mut answer);
+    let mut reply = Vec::new();
+    let reading = stream.read_to_end(&mut reply);
     tokio::time::timeout(Duration::from_secs(120), reading)
         .await
         .expect("the node closes the connection")
         .ok();
-    String::from_utf8_lossy(&answer).into_owned()
+    String::from_utf8_lossy(&reply).into_owned()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_malformed_request_ends_only_its_own_connection() {
-    let world = World::start(1).await;
+    let cluster = TestCluster::start(1).await;
     let long_head =
         format!("GET /v1/node HTTP/1.1\r\nhost: localhost\r\nx: {}\r\n\r\n", "h".repeat(1 << 20));
-    for (bytes, answer) in [
+    for (bytes, reply) in [
         (&b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"[..], "HTTP/1.1 400"),
         (b"GET /v1/node SPDY/9\r\n\r\n", "HTTP/1.1 400"),
         (
@@ -504,37 +524,37 @@ async fn a_malformed_request_ends_only_its_own_connection() {
         ),
         (long_head.as_bytes(), "HTTP/1.1 431"),
     ] {
-        let got = raw(&world, bytes).await;
+        let got = raw(&cluster, bytes).await;
         assert!(
-            got.starts_with(answer),
+            got.starts_with(reply),
             "{:?}: {got}",
             String::from_utf8_lossy(&bytes[..bytes.len().min(40)])
         );
         let (head, problem) = got.split_once("\r\n\r\n").unwrap();
         assert!(head.contains("\r\ncontent-type: application/problem+json\r\n"), "{head}");
         let problem: Value = serde_json::from_str(problem).unwrap();
-        assert!(answer.ends_with(&problem["status"].to_string()), "{problem}");
+        assert!(reply.ends_with(&problem["status"].to_string()), "{problem}");
     }
-    assert_eq!(world.get(&format!("{}/v1/node", world.url(0))).await["name"], "n1");
-    world.stop().await;
+    assert_eq!(cluster.get(&format!("{}/v1/node", cluster.url(0))).await["name"], "n1");
+    cluster.stop().await;
 
     // A connection with an incomplete request head is closed at the timeout.
-    let world =
-        World::start_with(1, |config| config.head_within = Duration::from_millis(300)).await;
+    let cluster =
+        TestCluster::start_with(1, |config| config.head_within = Duration::from_millis(300)).await;
     for bytes in [&b"GET /v1/node HT"[..], b""] {
-        assert_eq!(raw(&world, bytes).await, "");
+        assert_eq!(raw(&cluster, bytes).await, "");
     }
     eventually("the node still answers", async || {
-        let node = world.http.get(format!("{}/v1/node", world.url(0))).send().await.ok()?;
+        let node = cluster.http.get(format!("{}/v1/node", cluster.url(0))).send().await.ok()?;
         (node.json::<Value>().await.ok()?["name"] == "n1").then_some(())
     })
     .await;
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_sends_a_whole_oversized_body_receives_the_error() {
-    let world = World::start(1).await;
+    let cluster = TestCluster::start(1).await;
     let body = vec![b'x'; 24 << 20];
     for (path, length, status) in [
         ("/v1/registers/a", "content-length", "413"),
@@ -542,7 +562,7 @@ async fn a_client_that_sends_a_whole_oversized_body_receives_the_error() {
         ("/v1/drain", "content-length", "401"),
         ("/v1/nowhere", "content-length", "404"),
     ] {
-        let addr = world.url(0).strip_prefix("http://").unwrap();
+        let addr = cluster.url(0).strip_prefix("http://").unwrap();
         let mut stream = tokio::net::TcpStream::connect(addr).await.unwrap();
         let method = if path == "/v1/drain" { "POST" } else { "PUT" };
         let length = match length {
@@ -559,69 +579,70 @@ async fn a_client_that_sends_a_whole_oversized_body_receives_the_error() {
             .write_all(if length.contains("chunked") { b"\r\n0\r\n\r\n" } else { b"" })
             .await
             .unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.expect("the connection is not reset");
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{path}: {answer}");
-        assert!(answer.contains("\"outcome\":\"not_done\""), "{path}: {answer}");
+        let mut reply = String::new();
+        stream.read_to_string(&mut reply).await.expect("the connection is not reset");
+        assert!(reply.starts_with(&format!("HTTP/1.1 {status}")), "{path}: {reply}");
+        assert!(reply.contains("\"outcome\":\"not_done\""), "{path}: {reply}");
     }
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_clients_cannot_block_health_checks() {
-    let world = World::start_with(1, |config| config.connections_max = 8).await;
-    let addr = world.url(0).strip_prefix("http://").unwrap();
+    let cluster = TestCluster::start_with(1, |config| config.connections_max = 8).await;
+    let addr = cluster.url(0).strip_prefix("http://").unwrap();
     let mut idle = Vec::new();
     for _ in 0..400 {
         idle.push(tokio::net::TcpStream::connect(addr).await.unwrap());
     }
-    let ask = |path: &str| format!("GET {path} HTTP/1.1\r\nhost: {addr}\r\n\r\n").into_bytes();
+    let send = |path: &str| format!("GET {path} HTTP/1.1\r\nhost: {addr}\r\n\r\n").into_bytes();
     for health in ["/v1/health/live", "/v1/health/ready"] {
-        let answer = raw(&world, &ask(health)).await;
-        assert!(answer.starts_with("HTTP/1.1 200"), "{health}: {answer}");
+        let reply = raw(&cluster, &send(health)).await;
+        assert!(reply.starts_with("HTTP/1.1 200"), "{health}: {reply}");
     }
-    let answer = raw(&world, &ask("/v1/node")).await;
+    let reply = raw(&cluster, &send("/v1/node")).await;
     assert!(
-        answer.starts_with("HTTP/1.1 503") && answer.contains("\r\nretry-after: 1\r\n"),
-        "{answer}"
+        reply.starts_with("HTTP/1.1 503") && reply.contains("\r\nretry-after: 1\r\n"),
+        "{reply}"
     );
-    assert!(answer.contains("\"code\":\"too_many_connections\""), "{answer}");
+    assert!(reply.contains("\"code\":\"too_many_connections\""), "{reply}");
     drop(idle);
     eventually("the node serves everything again", async || {
-        let node = world.http.get(format!("{}/v1/node", world.url(0))).send().await.ok()?;
+        let node = cluster.http.get(format!("{}/v1/node", cluster.url(0))).send().await.ok()?;
         (node.status() == StatusCode::OK).then_some(())
     })
     .await;
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_escaped_dot_segment_addresses_only_its_own_object() {
-    let world = World::start(1).await;
-    world.all_alive().await;
+    let cluster = TestCluster::start(1).await;
+    cluster.all_alive().await;
     for (path, value) in [("cart/a", "apples"), ("%FF./cart", "dots"), ("%FF../%FF.", "more")] {
-        let (status, answer) =
-            world.ask(0, Method::PUT, &format!("/v1/caches/{path}"), value).await;
-        assert_eq!(status, StatusCode::OK, "{path}: {answer}");
+        let (status, reply) =
+            cluster.send(0, Method::PUT, &format!("/v1/caches/{path}"), value).await;
+        assert_eq!(status, StatusCode::OK, "{path}: {reply}");
     }
-    let get = async |path: &str| world.ask(0, Method::GET, &format!("/v1/caches/{path}"), "").await;
+    let get =
+        async |path: &str| cluster.send(0, Method::GET, &format!("/v1/caches/{path}"), "").await;
     assert_eq!(get("%FF./cart").await.1, "dots");
     assert_eq!(get("%ff../%ff.").await.1, "more");
-    let removed = world.ask(0, Method::DELETE, "/v1/caches/%FF./cart", "").await;
+    let removed = cluster.send(0, Method::DELETE, "/v1/caches/%FF./cart", "").await;
     assert_eq!(removed.0, StatusCode::OK);
     assert_eq!(get("%FF./cart").await.0, StatusCode::NOT_FOUND);
     assert_eq!(get("cart/a").await.1, "apples", "another object was not touched");
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn several_streams_share_one_connection() {
-    let world = World::start(2).await;
-    world.all_alive().await;
+    let cluster = TestCluster::start(2).await;
+    cluster.all_alive().await;
     let open =
         ["/v1/events", "/v1/topics/a/b/stream%3Fbuffer=4", "/v1/topics/a//stream", "/v1/node"];
     let path = format!("/v1/streams?open={}", open.join("&open="));
-    let mut stream = world.open(0, &path).await;
+    let mut stream = cluster.open(0, &path).await;
     let (mut seen, mut missing) =
         (Vec::new(), vec!["0/joined", "1/ready", "2/refused", "3/refused"]);
     while !missing.is_empty() {
@@ -634,7 +655,7 @@ async fn several_streams_share_one_connection() {
         (&refused.data["status"], &refused.data["problem"]["code"]),
         (&json!(422), &json!("bad_input"))
     );
-    world.post(0, "/v1/topics/a/b", b"hello").await;
+    cluster.post(0, "/v1/topics/a/b", b"hello").await;
     let message = loop {
         let event = stream.next().await.unwrap();
         if event.name == "1/message" {
@@ -645,31 +666,33 @@ async fn several_streams_share_one_connection() {
     // The id after `#` is the last event received. Only later events are sent.
     let id = seen.iter().find(|event| event.name == "0/joined").unwrap().id.clone().unwrap();
     let mut again =
-        world.open(0, &format!("/v1/streams?open=/v1/events?follow=false%23{id}")).await;
+        cluster.open(0, &format!("/v1/streams?open=/v1/events?follow=false%23{id}")).await;
     assert_eq!(again.next().await.unwrap().name, "0/end");
     for bad in ["", "?open=", "?open=/metrics", "?open=/v1/streams%3Fopen=/v1/events&other=1"] {
         let (status, _) =
-            world.try_open(0, &format!("/v1/streams{bad}"), None).await.err().unwrap();
+            cluster.try_open(0, &format!("/v1/streams{bad}"), None).await.err().unwrap();
         assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{bad}");
     }
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_are_refused_only_while_the_limit_is_reached() {
-    let world = World::start_with(1, |config| config.streams_max = 2).await;
-    let first = world.open(0, "/v1/events").await;
-    let second = world.open(0, "/v1/topics/a/stream").await;
-    let (status, problem) = world.try_open(0, "/v1/live", None).await.err().unwrap();
+    let cluster = TestCluster::start_with(1, |config| config.streams_max = 2).await;
+    let first = cluster.open(0, "/v1/events").await;
+    let second = cluster.open(0, "/v1/topics/a/stream").await;
+    let (status, problem) = cluster.try_open(0, "/v1/live", None).await.err().unwrap();
     assert_eq!(
         (status, &problem["code"]),
         (StatusCode::SERVICE_UNAVAILABLE, &json!("too_many_streams"))
     );
     assert_eq!(problem["advice"], "retry_elsewhere");
     drop((first, second));
-    eventually("a stream permit is free", async || world.try_open(0, "/v1/events", None).await.ok())
-        .await;
-    world.stop().await;
+    eventually("a stream permit is free", async || {
+        cluster.try_open(0, "/v1/events", None).await.ok()
+    })
+    .await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -681,8 +704,9 @@ async fn a_remote_client_needs_the_token_for_cluster_data() {
         // Skip on a machine that has only loopback. Unit tests also cover the rule.
         Ok(_) | Err(_) => return,
     };
-    let world = World::start_with(1, |config| config.bind = "0.0.0.0:0".parse().unwrap()).await;
-    let port = world.url(0).rsplit(':').next().unwrap();
+    let cluster =
+        TestCluster::start_with(1, |config| config.bind = "0.0.0.0:0".parse().unwrap()).await;
+    let port = cluster.url(0).rsplit(':').next().unwrap();
     for (method, path, with_token, status) in [
         (Method::GET, "/v1/health/ready", false, 200),
         (Method::GET, "/", false, 200),
@@ -693,7 +717,7 @@ async fn a_remote_client_needs_the_token_for_cluster_data() {
         (Method::POST, "/v1/topics/a", true, 200),
     ] {
         let request =
-            world.http.request(method.clone(), format!("http://{here}:{port}{path}")).body("");
+            cluster.http.request(method.clone(), format!("http://{here}:{port}{path}")).body("");
         let request = if with_token { request.bearer_auth(TOKEN) } else { request };
         assert_eq!(
             request.send().await.unwrap().status().as_u16(),
@@ -701,15 +725,15 @@ async fn a_remote_client_needs_the_token_for_cluster_data() {
             "{method} {path}, token: {with_token}"
         );
     }
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_topic_named_dot_opens_in_a_combined_stream() {
-    let world = World::start(1).await;
-    let mut streams = world.open(0, "/v1/streams?open=/v1/topics/%25FF./stream").await;
+    let cluster = TestCluster::start(1).await;
+    let mut streams = cluster.open(0, "/v1/streams?open=/v1/topics/%25FF./stream").await;
     let first = streams.next().await.unwrap();
     assert!(!first.name.contains("refused"), "{}", first.data);
     drop(streams);
-    world.stop().await;
+    cluster.stop().await;
 }

@@ -16,22 +16,24 @@ use serde_json::Value;
 pub(crate) const TOKEN: &str = "test-token-0123456789-abcdef";
 
 /// The timeout of every wait. It is generous because loaded machines are slow.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Polls `look` until it returns `Some`. Panics on timeout.
+/// Polls `poll` until it returns `Some`. Panics on timeout.
 pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
     what: &str,
-    mut look: impl FnMut() -> F,
+    mut poll: impl FnMut() -> F,
 ) -> T {
     let found = async {
         loop {
-            if let Some(found) = look().await {
+            if let Some(found) = poll().await {
                 return found;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, found).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"))
+    tokio::time::timeout(TIMEOUT, found)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting until {what}"))
 }
 
 /// One server-sent event.
@@ -69,7 +71,7 @@ impl SseReader {
 
     /// The next event; `None` when the connection has ended.
     pub(crate) async fn next(&mut self) -> Option<Event> {
-        tokio::time::timeout(PATIENCE, self.read()).await.expect("an event within a minute")
+        tokio::time::timeout(TIMEOUT, self.read()).await.expect("an event within a minute")
     }
 
     async fn read(&mut self) -> Option<Event> {
@@ -106,14 +108,14 @@ fn parse(block: &str) -> Option<Event> {
 
 /// A cluster of nodes n1, n2, ..., by default each in its own zone. If it is dropped without
 /// `stop`, the nodes run until the runtime shuts down.
-pub(crate) struct World {
+pub(crate) struct TestCluster {
     nodes: Vec<Node>,
     servers: Mutex<Vec<Option<Server>>>,
     urls: Vec<String>,
     pub(crate) http: reqwest::Client,
 }
 
-impl World {
+impl TestCluster {
     pub(crate) async fn start(count: usize) -> Self {
         Self::start_with(count, |_| {}).await
     }
@@ -122,24 +124,28 @@ impl World {
         Self::start_in(count, tune, None).await
     }
 
-    /// As [`World::start`], with each node's data in a folder of `dir`.
-    pub(crate) async fn start_kept(count: usize, dir: &std::path::Path) -> Self {
+    /// As [`TestCluster::start`], with each node's data in a folder of `dir`.
+    pub(crate) async fn start_durable(count: usize, dir: &std::path::Path) -> Self {
         Self::start_in(count, |_| {}, Some(dir)).await
     }
 
-    /// As [`World::start_kept`], and the first `voters` nodes vote in groups. The first two are in
+    /// As [`TestCluster::start_durable`], and the first `voters` nodes vote in groups. The first two are in
     /// one zone.
-    pub(crate) async fn start_agreeing(count: usize, voters: usize, dir: &std::path::Path) -> Self {
+    pub(crate) async fn start_with_voters(
+        count: usize,
+        voters: usize,
+        dir: &std::path::Path,
+    ) -> Self {
         let names: Vec<String> = (1..=voters).map(|n| format!("n{n}")).collect();
-        let world = Self::start_as(count, |_| {}, Some(dir), Some(names.join(","))).await;
+        let cluster = Self::start_as(count, |_| {}, Some(dir), Some(names.join(","))).await;
         for at in 0..count {
-            let url = format!("{}/v1/kv?limit=1", world.url(at));
+            let url = format!("{}/v1/kv?limit=1", cluster.url(at));
             eventually("a leader is elected", async || {
-                (world.try_get(&url).await.0 == StatusCode::OK).then_some(())
+                (cluster.try_get(&url).await.0 == StatusCode::OK).then_some(())
             })
             .await;
         }
-        world
+        cluster
     }
 
     async fn start_in(
@@ -157,7 +163,7 @@ impl World {
         voters: Option<String>,
     ) -> Self {
         let authority = DevAuthority::new().unwrap();
-        let mut world = Self {
+        let mut cluster = Self {
             nodes: Vec::new(),
             servers: Mutex::default(),
             urls: Vec::new(),
@@ -170,7 +176,7 @@ impl World {
             tune(&mut config);
             let bound = purlin_server::bind(config).await.unwrap();
             let addr = bound.local_addr();
-            let seeds = world
+            let seeds = cluster
                 .nodes
                 .iter()
                 .map(|node: &Node| node.cluster().view().get(&node.id().name).unwrap().addr());
@@ -203,11 +209,11 @@ impl World {
             // Retry: an earlier node in this process locks its data directory until its last task
             // exits.
             let node = eventually("the node starts", start).await;
-            world.servers.get_mut().unwrap().push(Some(bound.serve(node.clone())));
-            world.nodes.push(node);
-            world.urls.push(format!("http://{addr}"));
+            cluster.servers.get_mut().unwrap().push(Some(bound.serve(node.clone())));
+            cluster.nodes.push(node);
+            cluster.urls.push(format!("http://{addr}"));
         }
-        world
+        cluster
     }
 
     pub(crate) fn node(&self, at: usize) -> &Node {
@@ -225,7 +231,7 @@ impl World {
     /// Waits until every node sees all nodes as alive and as cache hosts.
     pub(crate) async fn all_alive(&self) {
         for node in &self.nodes {
-            node.cluster().wait_for_members(self.nodes.len(), PATIENCE).await.unwrap();
+            node.cluster().wait_for_members(self.nodes.len(), TIMEOUT).await.unwrap();
             eventually("the caches know all nodes", async || {
                 (node.caches().hosts().len() == self.nodes.len()).then_some(())
             })
@@ -234,7 +240,7 @@ impl World {
     }
 
     /// Sends a request to node `at`. Returns the status and the body.
-    pub(crate) async fn ask(
+    pub(crate) async fn send(
         &self,
         at: usize,
         method: Method,
@@ -261,7 +267,7 @@ impl World {
     }
 
     pub(crate) async fn post(&self, at: usize, path: &str, body: &[u8]) -> Value {
-        let (status, body) = self.ask(at, Method::POST, path, body.to_vec()).await;
+        let (status, body) = self.send(at, Method::POST, path, body.to_vec()).await;
         assert_eq!(status, StatusCode::OK, "{path}: {body}");
         body
     }

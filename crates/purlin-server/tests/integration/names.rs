@@ -1,44 +1,39 @@
 //! Names, groups and children over real HTTP, against a real cluster on loopback.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests fail like tests do")]
-
-#[allow(dead_code, reason = "shared by several test programs, each of which uses a part of it")]
-mod world;
-
 use std::time::Duration;
 
+use crate::cluster::{
+    TOKEN, TestCluster,
+    carts::{Cart, Carts},
+    eventually,
+};
 use purlin::{
     dist::supervisor::ChildOptions,
     process::{ExitReason, Intensity, Metadata, ProcessRef, SpawnOptions},
 };
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
-use world::{
-    TOKEN, World,
-    carts::{Cart, Carts},
-    eventually,
-};
 
-async fn cart(world: &World, at: usize) -> ProcessRef<Cart> {
-    let processes = world.node(at).processes();
+async fn cart(cluster: &TestCluster, at: usize) -> ProcessRef<Cart> {
+    let processes = cluster.node(at).processes();
     processes.spawn_remote::<Cart>((), SpawnOptions::default()).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_name_registered_on_one_node_is_visible_on_another() {
-    let world = World::start(2).await;
-    world.all_alive().await;
-    let process = cart(&world, 0).await;
-    let registry = world.node(0).registry();
+    let cluster = TestCluster::start(2).await;
+    cluster.all_alive().await;
+    let process = cart(&cluster, 0).await;
+    let registry = cluster.node(0).registry();
     for n in 0..5 {
         let metadata = Metadata::from_iter([("n", n.to_string())]);
         registry.register(&format!("cart/{n}"), &process, metadata).unwrap();
     }
     registry.register_shared("pool", &process, Metadata::default()).unwrap();
     registry.scope("night").unwrap().register("cart/0", &process, Metadata::default()).unwrap();
-    let url = format!("{}/v1/registry", world.url(1));
+    let url = format!("{}/v1/registry", cluster.url(1));
     let found = eventually("n2 knows it", async || {
-        let response = world.http.get(format!("{url}/cart/4")).send().await.unwrap();
+        let response = cluster.http.get(format!("{url}/cart/4")).send().await.unwrap();
         (response.status() == StatusCode::OK).then_some(response)
     })
     .await;
@@ -49,46 +44,46 @@ async fn a_name_registered_on_one_node_is_visible_on_another() {
     assert!(found["version"].is_string() && found["unique"] == true);
     // Test pagination once all names have been replicated.
     eventually("n2 knows the others", async || {
-        let all = world.get(&format!("{url}?prefix=cart%2F")).await;
+        let all = cluster.get(&format!("{url}?prefix=cart%2F")).await;
         (all["entries"].as_array().unwrap().len() == 5).then_some(())
     })
     .await;
-    let page = world.get(&format!("{url}?prefix=cart%2F&limit=3")).await;
+    let page = cluster.get(&format!("{url}?prefix=cart%2F&limit=3")).await;
     assert_eq!(page["entries"].as_array().unwrap().len(), 3);
     assert_eq!((&page["truncated"], &page["next"]), (&json!(true), &json!("cart/2")));
-    let page = world.get(&format!("{url}?prefix=cart%2F&limit=3&after=cart%2F2")).await;
+    let page = cluster.get(&format!("{url}?prefix=cart%2F&limit=3&after=cart%2F2")).await;
     assert_eq!(page["entries"][0]["name"], "cart/3");
     assert_eq!((&page["truncated"], &page["next"]), (&json!(false), &json!(null)));
     // Shared keys, other scopes and local names.
     eventually("the rest has arrived", async || {
-        let night = world.get(&format!("{url}?scope=night")).await;
-        let shared = world.get(&format!("{url}?shared=true")).await;
+        let night = cluster.get(&format!("{url}?scope=night")).await;
+        let shared = cluster.get(&format!("{url}?shared=true")).await;
         let is_there = |report: &Value| report["entries"].as_array().unwrap().len() == 1;
         (is_there(&night) && is_there(&shared) && shared["entries"][0]["name"] == "pool")
             .then_some(())
     })
     .await;
-    let here = world.node(1).processes();
+    let here = cluster.node(1).processes();
     here.spawn_remote::<Cart>((), SpawnOptions::named("only here")).await.unwrap();
-    let local = world.get(&format!("{url}?local=true")).await;
+    let local = cluster.get(&format!("{url}?local=true")).await;
     assert_eq!(
         (&local["entries"][0]["name"], &local["scope"]),
         (&json!("only here"), &json!(null))
     );
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_registry_watch_resumes_after_the_last_id() {
-    let world = World::start(2).await;
-    world.all_alive().await;
-    let mut names = world.open(1, "/v1/registry-watch?prefix=cart%2F").await;
-    let mut groups = world.open(1, "/v1/groups-watch").await;
+    let cluster = TestCluster::start(2).await;
+    cluster.all_alive().await;
+    let mut names = cluster.open(1, "/v1/registry-watch?prefix=cart%2F").await;
+    let mut groups = cluster.open(1, "/v1/groups-watch").await;
     let ready = names.next().await.unwrap();
     assert_eq!((ready.name.as_str(), &ready.data["revision"]), ("ready", &json!(0)));
     assert_eq!(groups.next().await.unwrap().name, "ready");
-    let process = cart(&world, 0).await;
-    let node = world.node(0);
+    let process = cart(&cluster, 0).await;
+    let node = cluster.node(0);
     node.registry().register("other", &process, Metadata::default()).unwrap();
     node.registry().register("cart/1", &process, Metadata::default()).unwrap();
     node.groups().join("carts", &process, Metadata::default()).unwrap();
@@ -104,9 +99,9 @@ async fn a_registry_watch_resumes_after_the_last_id() {
         (&joined.data["name"], &joined.data["why"]),
         (&json!("carts"), &json!("registered"))
     );
-    let listed = world.get(&format!("{}/v1/groups", world.url(1))).await;
+    let listed = cluster.get(&format!("{}/v1/groups", cluster.url(1))).await;
     assert_eq!(listed["groups"], json!([{"name": "carts", "members": 1}]));
-    let members = world.get(&format!("{}/v1/groups/carts", world.url(1))).await;
+    let members = cluster.get(&format!("{}/v1/groups/carts", cluster.url(1))).await;
     assert_eq!(members["members"][0]["pid"], process.pid().to_string());
     drop(names);
     process.stop(ExitReason::failed("cart full"));
@@ -115,7 +110,7 @@ async fn a_registry_watch_resumes_after_the_last_id() {
     assert_eq!(left.data["error"], "failed: cart full");
     // A client that resumes receives exactly the events that it missed.
     let path = "/v1/registry-watch?prefix=cart%2F";
-    let mut names = world.open_after(1, path, change.id.as_deref()).await;
+    let mut names = cluster.open_after(1, path, change.id.as_deref()).await;
     assert_eq!(names.next().await.unwrap().name, "ready");
     let gone = names.next().await.unwrap();
     assert_eq!(
@@ -123,14 +118,14 @@ async fn a_registry_watch_resumes_after_the_last_id() {
         (&json!("crashed"), &json!("cart/1"))
     );
     // An id from another incarnation produces a gap.
-    let mut names = world.open_after(1, path, Some("1.7")).await;
+    let mut names = cluster.open_after(1, path, Some("1.7")).await;
     assert_eq!(names.next().await.unwrap().name, "gap");
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_invalid_listing_parameter_is_named_in_the_error() {
-    let world = World::start(1).await;
+    let cluster = TestCluster::start(1).await;
     for (path, field) in [
         ("/v1/registry?scope=", "scope"),
         ("/v1/registry?limit=0", "limit"),
@@ -139,27 +134,27 @@ async fn an_invalid_listing_parameter_is_named_in_the_error() {
         ("/v1/registry?perfix=a", "perfix"),
         ("/v1/groups/a?after=x", "after"),
     ] {
-        let (status, problem) = world.ask(0, Method::GET, path, "").await;
+        let (status, problem) = cluster.send(0, Method::GET, path, "").await;
         assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{path}: {problem}");
         assert_eq!((&problem["field"], &problem["outcome"]), (&json!(field), &json!("not_done")));
     }
-    let (status, problem) = world.ask(0, Method::GET, "/v1/registry/nobody", "").await;
+    let (status, problem) = cluster.send(0, Method::GET, "/v1/registry/nobody", "").await;
     assert_eq!((status, &problem["code"]), (StatusCode::NOT_FOUND, &json!("absent")));
-    let nobody = world.get(&format!("{}/v1/groups/nobody", world.url(0))).await;
+    let nobody = cluster.get(&format!("{}/v1/groups/nobody", cluster.url(0))).await;
     assert_eq!((&nobody["count"], &nobody["members"]), (&json!(0), &json!([])));
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_presence_tracked_on_one_node_is_visible_on_another() {
-    let world = World::start(2).await;
-    world.all_alive().await;
+    let cluster = TestCluster::start(2).await;
+    cluster.all_alive().await;
     let put = async |at: usize, path: &str, body: &'static str| {
-        let url = format!("{}{path}", world.url(at));
-        let response = world.http.put(url).body(body).send().await.unwrap();
+        let url = format!("{}{path}", cluster.url(at));
+        let response = cluster.http.put(url).body(body).send().await.unwrap();
         (response.status(), response.json::<Value>().await.unwrap())
     };
-    let mut watch = world.open(1, "/v1/presence-watch?topic=room%2F7").await;
+    let mut watch = cluster.open(1, "/v1/presence-watch?topic=room%2F7").await;
     assert_eq!(watch.next().await.unwrap().name, "ready");
     let ada = "/v1/presence/room%2F7/ada?session=phone&ttl_ms=60000";
     let (status, tracked) = put(0, ada, "{\"device\": \"phone\"}").await;
@@ -178,22 +173,22 @@ async fn a_presence_tracked_on_one_node_is_visible_on_another() {
     assert_eq!(watch.next().await.unwrap().data["key"], "bob/x");
     let expired = watch.next().await.unwrap();
     assert_eq!((&expired.data["key"], &expired.data["why"]), (&json!("bob/x"), &json!("expired")));
-    let url = |path: &str| format!("{}{path}", world.url(1));
-    let list = world.get(&url("/v1/presence/room%2F7")).await;
+    let url = |path: &str| format!("{}{path}", cluster.url(1));
+    let list = cluster.get(&url("/v1/presence/room%2F7")).await;
     assert_eq!((&list["count"], list["entries"].as_array().unwrap().len()), (&json!(2), 2));
-    let one = world.get(&url("/v1/presence/room%2F7/ada")).await;
+    let one = cluster.get(&url("/v1/presence/room%2F7/ada")).await;
     assert_eq!(one["entries"].as_array().unwrap().len(), 2);
-    let topics = world.get(&url("/v1/presence?prefix=room")).await;
+    let topics = cluster.get(&url("/v1/presence?prefix=room")).await;
     assert_eq!(topics["topics"], json!([{"topic": "room/7", "count": 2}]));
     // Pagination.
-    let page = world.get(&url("/v1/presence/room%2F7?limit=1")).await;
+    let page = cluster.get(&url("/v1/presence/room%2F7?limit=1")).await;
     let next = page["next"].as_str().unwrap();
-    let page = world.get(&url(&format!("/v1/presence/room%2F7?limit=1&after={next}"))).await;
+    let page = cluster.get(&url(&format!("/v1/presence/room%2F7?limit=1&after={next}"))).await;
     assert_eq!((page["entries"].as_array().unwrap().len(), &page["next"]), (1, &json!(null)));
     // Only the node that owns a presence can remove it.
     let end = "/v1/presence/room%2F7/ada?session=phone";
     for (at, removed) in [(1, false), (0, true), (0, false)] {
-        let gone = world.http.delete(format!("{}{end}", world.url(at))).send().await.unwrap();
+        let gone = cluster.http.delete(format!("{}{end}", cluster.url(at))).send().await.unwrap();
         assert_eq!(gone.json::<Value>().await.unwrap(), json!({"removed": removed}), "{at}");
     }
     assert_eq!(watch.next().await.unwrap().data["why"], "unregistered");
@@ -210,7 +205,7 @@ async fn a_presence_tracked_on_one_node_is_visible_on_another() {
     let long = format!("/v1/presence/room/{}", "k".repeat(1_025));
     assert_eq!(put(0, &long, "").await.0, StatusCode::UNPROCESSABLE_ENTITY);
     // A key that reaches its own limit does not block other keys.
-    let presence = world.node(0).presence();
+    let presence = cluster.node(0).presence();
     let flood: Vec<_> = (0..1_000)
         .map(|_| presence.track_while_held("flood", "mal", Metadata::default()).unwrap())
         .collect();
@@ -222,25 +217,25 @@ async fn a_presence_tracked_on_one_node_is_visible_on_another() {
     );
     assert_eq!(put(0, "/v1/presence/flood/good", "").await.0, StatusCode::OK);
     drop(flood);
-    let (status, problem) = world.ask(0, Method::GET, "/v1/presence-watch", "").await;
+    let (status, problem) = cluster.send(0, Method::GET, "/v1/presence-watch", "").await;
     assert_eq!((status, &problem["field"]), (StatusCode::UNPROCESSABLE_ENTITY, &json!("topic")));
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_process_search_covers_every_node() {
-    let world = World::start(2).await;
-    world.all_alive().await;
-    let (first, second) = (cart(&world, 0).await, cart(&world, 1).await);
-    cart(&world, 1).await;
-    let url = format!("{}/v1/processes", world.url(0));
-    let here = world.get(&format!("{url}?search=cart")).await;
+    let cluster = TestCluster::start(2).await;
+    cluster.all_alive().await;
+    let (first, second) = (cart(&cluster, 0).await, cart(&cluster, 1).await);
+    cart(&cluster, 1).await;
+    let url = format!("{}/v1/processes", cluster.url(0));
+    let here = cluster.get(&format!("{url}?search=cart")).await;
     assert_eq!(here["processes"][0]["pid"], first.pid().to_string());
     assert_eq!((&here["nodes"], &here["truncated"]), (&json!([]), &json!(false)));
     // Retry, because a busy node may miss the timeout.
     let everywhere = async |query: String| {
         eventually("both answer", async || {
-            let all = world.get(&format!("{url}?everywhere=true&{query}")).await;
+            let all = cluster.get(&format!("{url}?everywhere=true&{query}")).await;
             let nodes = all["nodes"].as_array().unwrap().clone();
             nodes.iter().all(|node| node["problem"].is_null()).then_some(all)
         })
@@ -259,51 +254,52 @@ async fn a_process_search_covers_every_node() {
     assert_eq!(found, 1, "{one}");
     for (query, field) in [("limit=0", "limit"), ("everywhere=maybe", "everywhere"), ("a=b", "a")] {
         let (status, refused) =
-            world.ask(0, Method::GET, &format!("/v1/processes?{query}"), "").await;
+            cluster.send(0, Method::GET, &format!("/v1/processes?{query}"), "").await;
         assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{query}");
         assert!(refused["detail"].as_str().unwrap().contains(field), "{refused}");
     }
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_watch_can_start_with_recent_changes() {
-    let world = World::start(1).await;
-    let process = cart(&world, 0).await;
-    let registry = world.node(0).registry().scope("late").unwrap();
+    let cluster = TestCluster::start(1).await;
+    let process = cart(&cluster, 0).await;
+    let registry = cluster.node(0).registry().scope("late").unwrap();
     for n in 0..3 {
         registry.register(&format!("cart/{n}"), &process, Metadata::default()).unwrap();
     }
-    let url = world.url(0);
-    let scopes = world.get(&format!("{url}/v1/registry-scopes?prefix=la")).await;
+    let url = cluster.url(0);
+    let scopes = cluster.get(&format!("{url}/v1/registry-scopes?prefix=la")).await;
     assert_eq!(scopes, json!({"scopes": ["late"], "next": null}));
-    let mut watch = world.open(0, "/v1/registry-watch?scope=late&recent=10000").await;
+    let mut watch = cluster.open(0, "/v1/registry-watch?scope=late&recent=10000").await;
     assert_eq!(watch.next().await.unwrap().name, "ready");
     for name in ["cart/0", "cart/1", "cart/2"] {
         let change = watch.next().await.unwrap();
         assert_eq!((change.name.as_str(), &change.data["name"]), ("change", &json!(name)));
     }
-    let (status, refused) = world.ask(0, Method::GET, "/v1/registry-watch?recent=10001", "").await;
+    let (status, refused) =
+        cluster.send(0, Method::GET, "/v1/registry-watch?recent=10001", "").await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY);
     assert!(refused["detail"].as_str().unwrap().contains("10000"), "{refused}");
     drop(watch);
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_node_reports_the_children_of_a_supervisor() {
-    let world = World::start(2).await;
-    world.all_alive().await;
+    let cluster = TestCluster::start(2).await;
+    cluster.all_alive().await;
     for at in 0..2 {
-        world.node(at).supervisor("carts").unwrap().register_kind(Carts).unwrap();
+        cluster.node(at).supervisor("carts").unwrap().register_kind(Carts).unwrap();
     }
-    let carts = world.node(0).supervisor("carts").unwrap();
+    let carts = cluster.node(0).supervisor("carts").unwrap();
     for name in ["cart-0", "cart-1", "cart-2"] {
         carts.start_child::<Carts>(name, &(), ChildOptions::default()).await.unwrap();
     }
-    let url = format!("{}/v1/supervisors", world.url(1));
+    let url = format!("{}/v1/supervisors", cluster.url(1));
     let children = eventually("n2 knows all children", async || {
-        let (status, page) = world.try_get(&format!("{url}/carts/children?limit=2")).await;
+        let (status, page) = cluster.try_get(&format!("{url}/carts/children?limit=2")).await;
         let is_placed = page["children"][0]["fence"].as_u64().is_some_and(|fence| fence > 0);
         (status == StatusCode::OK && page["count"] == 3 && is_placed).then_some(page)
     })
@@ -312,10 +308,10 @@ async fn any_node_reports_the_children_of_a_supervisor() {
     assert_eq!((&first["id"], &first["kind"]), (&json!("cart-0"), &json!("cart")));
     assert!(first["fence"].as_u64().unwrap() > 0 && first["restarts"] == 0, "{first}");
     assert_eq!(children["next"], "cart-1");
-    let rest = world.get(&format!("{url}/carts/children?after=cart-1&prefix=cart-")).await;
+    let rest = cluster.get(&format!("{url}/carts/children?after=cart-1&prefix=cart-")).await;
     assert_eq!((&rest["children"][0]["id"], &rest["next"]), (&json!("cart-2"), &json!(null)));
     let all = eventually("n2 knows where they are", async || {
-        let all = world.get(&url).await;
+        let all = cluster.get(&url).await;
         let nodes = all["supervisors"][0]["nodes"].as_array()?.clone();
         let counted = nodes.iter().filter_map(|node| node["children"].as_u64());
         (counted.sum::<u64>() == 3).then_some(all)
@@ -326,69 +322,69 @@ async fn any_node_reports_the_children_of_a_supervisor() {
     assert_eq!(report["children"], 3);
     assert_eq!((&report["gate"], &report["paused"]), (&json!("open"), &json!(false)));
     // With `recent`, the stream includes past events.
-    let mut story = world.open(1, "/v1/supervisors/carts/events?recent=10000").await;
-    assert_eq!(story.next().await.unwrap().name, "ready");
+    let mut events = cluster.open(1, "/v1/supervisors/carts/events?recent=10000").await;
+    assert_eq!(events.next().await.unwrap().name, "ready");
     let mut started = std::collections::BTreeSet::new();
     while started.len() < 3 {
-        let event = story.next().await.unwrap();
+        let event = events.next().await.unwrap();
         if event.data["what"] == "started" {
             started.insert(event.data["id"].as_str().unwrap().to_owned());
         }
     }
     // Reading a plan needs no token, but controlling rebalancing does.
-    let plan = world.get(&format!("{url}/carts/plan")).await;
+    let plan = cluster.get(&format!("{url}/carts/plan")).await;
     assert!(plan["moves"].is_array() && plan["truncated"] == false, "{plan}");
     for act in ["rebalance", "pause", "resume"] {
-        let refused = world.http.post(format!("{url}/carts/{act}")).send().await.unwrap();
+        let refused = cluster.http.post(format!("{url}/carts/{act}")).send().await.unwrap();
         assert_eq!(refused.status(), StatusCode::UNAUTHORIZED, "{act}");
     }
     for (act, paused) in [("pause", true), ("resume", false)] {
-        let request = world.http.post(format!("{url}/carts/{act}")).bearer_auth(TOKEN);
+        let request = cluster.http.post(format!("{url}/carts/{act}")).bearer_auth(TOKEN);
         let report: Value = request.send().await.unwrap().json().await.unwrap();
         assert_eq!(report["paused"], paused, "{report}");
     }
-    let request = world.http.post(format!("{url}/carts/rebalance")).bearer_auth(TOKEN);
+    let request = cluster.http.post(format!("{url}/carts/rebalance")).bearer_auth(TOKEN);
     let response = request.send().await.unwrap();
     assert_eq!(response.status(), StatusCode::ACCEPTED);
     let moves: Value = response.json().await.unwrap();
     assert!(moves["moves"].is_u64() && moves["paused"] == false, "{moves}");
     for path in ["children", "plan", "events"] {
         let (status, _) =
-            world.ask(0, Method::GET, &format!("/v1/supervisors/nobody/{path}"), "").await;
+            cluster.send(0, Method::GET, &format!("/v1/supervisors/nobody/{path}"), "").await;
         assert_eq!(status, StatusCode::NOT_FOUND, "{path}");
     }
-    let all = world.get(&url).await;
+    let all = cluster.get(&url).await;
     let mut names = all["supervisors"].as_array().unwrap().iter().map(|it| &it["name"]);
     assert!(names.all(|name| name != "nobody"), "a read must not create a supervisor: {all}");
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_administrator_manages_a_child_through_any_node() {
-    let world = World::start(2).await;
-    world.all_alive().await;
-    let carts = [0, 1].map(|at| world.node(at).supervisor("carts").unwrap());
+    let cluster = TestCluster::start(2).await;
+    cluster.all_alive().await;
+    let carts = [0, 1].map(|at| cluster.node(at).supervisor("carts").unwrap());
     for carts in &carts {
         carts.register_kind(Carts).unwrap();
     }
     let quarantine = Intensity { restarts_max: 0, within: Duration::from_secs(600) };
     let options = ChildOptions { quarantine, ..ChildOptions::default() };
     carts[0].start_child::<Carts>("cart/1", &(), options).await.unwrap();
-    let url = format!("{}/v1/supervisors/carts/children", world.url(1));
+    let url = format!("{}/v1/supervisors/carts/children", cluster.url(1));
     let until = async |state: &str| {
         eventually(&format!("n2 sees the child as {state}"), async || {
-            let page = world.get(&format!("{url}?prefix=cart%2F1")).await;
+            let page = cluster.get(&format!("{url}?prefix=cart%2F1")).await;
             (page["children"][0]["state"] == state).then(|| page["children"][0].clone())
         })
         .await
     };
-    let ask = async |method: Method, rest: &str| {
-        let request = world.http.request(method, format!("{url}/cart%2F1{rest}"));
+    let send = async |method: Method, rest: &str| {
+        let request = cluster.http.request(method, format!("{url}/cart%2F1{rest}"));
         let response = request.bearer_auth(TOKEN).send().await.unwrap();
         (response.status().as_u16(), response.json::<Value>().await.unwrap())
     };
     until("running").await;
-    let (status, problem) = ask(Method::POST, "/release").await;
+    let (status, problem) = send(Method::POST, "/release").await;
     assert_eq!((status, &problem["code"]), (409, &json!("not_quarantined")), "{problem}");
     for carts in &carts {
         if let Some(cart) = carts.local::<Cart>("cart/1").unwrap() {
@@ -396,35 +392,35 @@ async fn an_administrator_manages_a_child_through_any_node() {
         }
     }
     until("quarantined").await;
-    let (status, problem) = ask(Method::POST, "/move?to=n1").await;
+    let (status, problem) = send(Method::POST, "/move?to=n1").await;
     assert_eq!((status, &problem["code"]), (409, &json!("not_running")), "{problem}");
-    let (status, child) = ask(Method::POST, "/release").await;
+    let (status, child) = send(Method::POST, "/release").await;
     assert_eq!((status, &child["id"]), (200, &json!("cart/1")), "{child}");
     let child = until("running").await;
     let (from, to) = if child["node"] == "n1" { ("n1", "n2") } else { ("n2", "n1") };
-    let (status, moved) = ask(Method::POST, &format!("/move?to={to}")).await;
+    let (status, moved) = send(Method::POST, &format!("/move?to={to}")).await;
     assert_eq!((status, &moved["from"], &moved["to"]), (200, &json!(from), &json!(to)), "{moved}");
-    let (status, problem) = ask(Method::POST, "/move?to=n9").await;
+    let (status, problem) = send(Method::POST, "/move?to=n9").await;
     assert_eq!((status, &problem["field"]), (422, &json!("to")), "{problem}");
     let acts = [(Method::POST, "/release"), (Method::POST, "/move?to=n1"), (Method::DELETE, "")];
     for (method, rest) in acts.clone() {
-        let request = world.http.request(method, format!("{url}/cart%2F1{rest}"));
+        let request = cluster.http.request(method, format!("{url}/cart%2F1{rest}"));
         assert_eq!(request.send().await.unwrap().status(), StatusCode::UNAUTHORIZED, "{rest}");
     }
-    let (status, stopped) = ask(Method::DELETE, "").await;
+    let (status, stopped) = send(Method::DELETE, "").await;
     assert_eq!((status, stopped), (200, json!({"ended": true})));
     for (method, rest) in acts {
-        let (status, problem) = ask(method, rest).await;
+        let (status, problem) = send(method, rest).await;
         assert_eq!((status, &problem["code"]), (404, &json!("absent")), "{rest}: {problem}");
     }
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn presence_sync_keeps_a_copy_across_reconnects() {
-    let world = World::start(2).await;
-    world.all_alive().await;
-    let presence = world.node(0).presence();
+    let cluster = TestCluster::start(2).await;
+    cluster.all_alive().await;
+    let presence = cluster.node(0).presence();
     let track = |key: &str, mood: &str| {
         let metadata = Metadata::from_iter([("mood", mood), ("device", "phone")]);
         presence.track_while_held("room", key, metadata).unwrap()
@@ -432,11 +428,11 @@ async fn presence_sync_keeps_a_copy_across_reconnects() {
     // More than a page.
     let held: Vec<_> = (0..250).map(|n| track(&format!("{n:03}"), "calm")).collect();
     eventually("n2 has them", async || {
-        (world.node(1).presence().count("room") == 250).then_some(())
+        (cluster.node(1).presence().count("room") == 250).then_some(())
     })
     .await;
     let path = "/v1/presence-sync?topic=room&calm_ms=0";
-    let mut sync = world.open(1, path).await;
+    let mut sync = cluster.open(1, path).await;
     let first = sync.next().await.unwrap();
     assert_eq!((first.name.as_str(), first.id), ("page", None), "the copy is not complete");
     assert_eq!((&first.data["first"], &first.data["last"]), (&json!(true), &json!(false)));
@@ -465,10 +461,10 @@ async fn presence_sync_keeps_a_copy_across_reconnects() {
     drop(held);
     let _ada = track("ada", "calm");
     eventually("n2 sees ada alone", async || {
-        (world.node(1).presence().count("room") == 1).then_some(())
+        (cluster.node(1).presence().count("room") == 1).then_some(())
     })
     .await;
-    let mut sync = world.open_after(1, path, diff.id.as_deref()).await;
+    let mut sync = cluster.open_after(1, path, diff.id.as_deref()).await;
     let (mut joins, mut leaves) = (Vec::new(), 0);
     while joins.is_empty() || leaves < 250 {
         let diff = sync.next().await.unwrap();
@@ -478,25 +474,25 @@ async fn presence_sync_keeps_a_copy_across_reconnects() {
     }
     assert_eq!((joins, leaves), (vec![json!("ada")], 250));
     // An id from another node restarts the stream at the first page.
-    let mut sync = world.open_after(0, path, diff.id.as_deref()).await;
+    let mut sync = cluster.open_after(0, path, diff.id.as_deref()).await;
     assert_eq!(sync.next().await.unwrap().data["first"], json!(true));
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn presence_counts_are_streamed_without_entries() {
-    let world = World::start(2).await;
-    world.all_alive().await;
+    let cluster = TestCluster::start(2).await;
+    cluster.all_alive().await;
     let track = |at: usize, topic: &str, key: &str| {
-        world.node(at).presence().track_while_held(topic, key, Metadata::default()).unwrap()
+        cluster.node(at).presence().track_while_held(topic, key, Metadata::default()).unwrap()
     };
     let (ada, bob) = (track(0, "room/1", "ada"), track(1, "room/1", "bob"));
     let _eve = track(0, "street", "eve");
     eventually("n2 sees both", async || {
-        (world.node(1).presence().count("room/1") == 2).then_some(())
+        (cluster.node(1).presence().count("room/1") == 2).then_some(())
     })
     .await;
-    let mut counts = world.open(1, "/v1/presence-counts?prefix=room%2F&every_ms=10").await;
+    let mut counts = cluster.open(1, "/v1/presence-counts?prefix=room%2F&every_ms=10").await;
     let first = counts.next().await.unwrap();
     assert_eq!(
         first.data,
@@ -510,7 +506,8 @@ async fn presence_counts_are_streamed_without_entries() {
         last = counts.next().await.unwrap();
         assert_eq!((last.name.as_str(), &last.data["first"]), ("counts", &json!(false)));
     }
-    let (status, problem) = world.ask(0, Method::GET, "/v1/presence-counts?every_ms=1", "").await;
+    let (status, problem) =
+        cluster.send(0, Method::GET, "/v1/presence-counts?every_ms=1", "").await;
     assert_eq!((status, &problem["field"]), (StatusCode::UNPROCESSABLE_ENTITY, &json!("every_ms")));
-    world.stop().await;
+    cluster.stop().await;
 }

@@ -1,23 +1,18 @@
 //! Keys, locks and elections over HTTP, on voters and on a node outside the group.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests fail like tests do")]
-
-#[allow(dead_code, reason = "shared by several test programs, each of which uses a part of it")]
-mod world;
-
+use crate::cluster::{TOKEN, TestCluster, eventually};
 use purlin::agreement::coordination::Coordination;
 use serde_json::{Value, json};
-use world::{TOKEN, World, eventually};
 
 /// The index of the fourth node, which is neither a voter nor a learner.
 const OUTSIDE: usize = 3;
 
-async fn put(world: &World, at: usize, key: &str, value: &str) -> u64 {
-    let url = format!("{}/v1/kv/{key}", world.url(at));
+async fn put(cluster: &TestCluster, at: usize, key: &str, value: &str) -> u64 {
+    let url = format!("{}/v1/kv/{key}", cluster.url(at));
     eventually("the write succeeds", async || {
-        let answer = world.http.put(&url).body(value.to_owned()).send().await.unwrap();
-        let is_done = answer.status().is_success();
-        let body: Value = answer.json().await.unwrap();
+        let reply = cluster.http.put(&url).body(value.to_owned()).send().await.unwrap();
+        let is_done = reply.status().is_success();
+        let body: Value = reply.json().await.unwrap();
         is_done.then(|| body["revision"].as_u64().unwrap())
     })
     .await
@@ -26,44 +21,45 @@ async fn put(world: &World, at: usize, key: &str, value: &str) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_confirmed_request_ends_a_group_other_than_main() {
     let dir = tempfile::tempdir().unwrap();
-    let world = World::start_agreeing(1, 1, dir.path()).await;
-    let voters = [world.node(0).id().name.clone()].into();
-    let raft = world.node(0).raft().unwrap();
+    let cluster = TestCluster::start_with_voters(1, 1, dir.path()).await;
+    let voters = [cluster.node(0).id().name.clone()].into();
+    let raft = cluster.node(0).raft().unwrap();
     raft.group::<Coordination>("tenant/7", &voters).await.unwrap();
-    put(&world, 0, "k", "v").await;
+    put(&cluster, 0, "k", "v").await;
     let end = async |group: &str, yes_lose: bool| {
         let body = json!({"group": group, "yes_lose": yes_lose}).to_string();
-        let request = world.http.post(format!("{}/v1/raft/end", world.url(0)));
+        let request = cluster.http.post(format!("{}/v1/raft/end", cluster.url(0)));
         request.bearer_auth(TOKEN).body(body).send().await.unwrap().status().as_u16()
     };
     assert_eq!(end("tenant/7", false).await, 409);
     assert_eq!(end("main", true).await, 409);
-    eventually("the group has ended", async || (end("tenant/7", true).await == 200).then_some(())).await;
+    eventually("the group has ended", async || (end("tenant/7", true).await == 200).then_some(()))
+        .await;
     assert_eq!(raft.names(), ["main"]);
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn voters_are_spread_over_zones_with_the_fewest_changes() {
     let dir = tempfile::tempdir().unwrap();
-    let world = World::start_agreeing(4, 3, dir.path()).await;
-    world.all_alive().await;
-    let groups = format!("{}/v1/raft/groups", world.url(2));
-    let main = async || world.get(&groups).await["groups"][0].clone();
+    let cluster = TestCluster::start_with_voters(4, 3, dir.path()).await;
+    cluster.all_alive().await;
+    let groups = format!("{}/v1/raft/groups", cluster.url(2));
+    let main = async || cluster.get(&groups).await["groups"][0].clone();
     let before = main().await;
     assert_eq!(before["zones"], json!({"n1": "zone-n1", "n2": "zone-n1", "n3": "zone-n3"}));
     assert_eq!(before["critical_zones"], json!(["zone-n1"]));
     // The leader chooses the members, whichever node receives the request.
-    let ask = async |body: &Value| {
-        let request = world.http.post(format!("{}/v1/raft/members", world.url(OUTSIDE)));
-        let answer = request.bearer_auth(TOKEN).body(body.to_string()).send().await.unwrap();
-        (answer.status().as_u16(), answer.json::<Value>().await.unwrap())
+    let send = async |body: &Value| {
+        let request = cluster.http.post(format!("{}/v1/raft/members", cluster.url(OUTSIDE)));
+        let reply = request.bearer_auth(TOKEN).body(body.to_string()).send().await.unwrap();
+        (reply.status().as_u16(), reply.json::<Value>().await.unwrap())
     };
     let spread = async |dry_run: bool| {
         let body = json!({"group": "main", "spread": 3, "dry_run": dry_run});
         eventually("the voters are chosen", async || {
-            let (status, answer) = ask(&body).await;
-            (status == 200).then(|| answer["members"].clone())
+            let (status, reply) = send(&body).await;
+            (status == 200).then(|| reply["members"].clone())
         })
         .await
     };
@@ -86,28 +82,28 @@ async fn voters_are_spread_over_zones_with_the_fewest_changes() {
         (422, json!({"group": "main", "spread": 3, "voters": ["n1"]})),
         (422, json!({"group": "main", "voters": ["n1"], "dry_run": true})),
     ] {
-        let answer = ask(&body).await;
-        assert_eq!(answer.0, status, "{body}: {}", answer.1);
+        let reply = send(&body).await;
+        assert_eq!(reply.0, status, "{body}: {}", reply.1);
     }
-    world.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_outside_the_group_serves_the_coordination_routes() {
     let dir = tempfile::tempdir().unwrap();
-    let world = World::start_agreeing(4, 3, dir.path()).await;
-    let mut watch = world.open(OUTSIDE, "/v1/kv-watch?prefix=a/").await;
+    let cluster = TestCluster::start_with_voters(4, 3, dir.path()).await;
+    let mut watch = cluster.open(OUTSIDE, "/v1/kv-watch?prefix=a/").await;
     let ready = watch.next().await.unwrap();
     assert_eq!(ready.name, "ready");
     let mut revisions = Vec::new();
     for n in 0..4 {
-        revisions.push(put(&world, n, &format!("a/{n}"), &n.to_string()).await);
+        revisions.push(put(&cluster, n, &format!("a/{n}"), &n.to_string()).await);
     }
-    let outside = world.url(OUTSIDE);
-    let page = world.get(&format!("{outside}/v1/kv?prefix=a/&limit=3")).await;
+    let outside = cluster.url(OUTSIDE);
+    let page = cluster.get(&format!("{outside}/v1/kv?prefix=a/&limit=3")).await;
     assert_eq!(page["entries"].as_array().unwrap().len(), 3, "{page}");
     assert_eq!(page["next"], "a/2");
-    let rest = world.get(&format!("{outside}/v1/kv?prefix=a/&after=a/2")).await;
+    let rest = cluster.get(&format!("{outside}/v1/kv?prefix=a/&after=a/2")).await;
     assert_eq!(rest["entries"][0]["value"], "3", "{rest}");
     let mut last = None;
     for revision in &revisions {
@@ -118,31 +114,31 @@ async fn a_node_outside_the_group_serves_the_coordination_routes() {
     // A client can resume the watch on any node.
     let half = revisions[1].to_string();
     for at in [0, OUTSIDE] {
-        let mut resumed = world.open_after(at, "/v1/kv-watch?prefix=a/", Some(&half)).await;
+        let mut resumed = cluster.open_after(at, "/v1/kv-watch?prefix=a/", Some(&half)).await;
         assert_eq!(resumed.next().await.unwrap().name, "ready");
         assert_eq!(resumed.next().await.unwrap().data["key"], "a/2");
         assert_eq!(resumed.next().await.unwrap().id, last);
     }
 
-    let mut leaders = world.open(OUTSIDE, "/v1/elections/office").await;
+    let mut leaders = cluster.open(OUTSIDE, "/v1/elections/office").await;
     assert_eq!(leaders.next().await.unwrap().data["token"], json!(null));
     let office = "/v1/elections/office?ttl_ms=600000&owner=ada";
-    let grant = world.post(0, office, b"http://ada").await;
+    let grant = cluster.post(0, office, b"http://ada").await;
     let change = leaders.next().await.unwrap().data;
     assert!(change["token"] == grant["token"] && change["value"] == "http://ada", "{change}");
-    let lock = world.post(OUTSIDE, "/v1/locks/door?ttl_ms=600000&owner=bob", b"").await;
+    let lock = cluster.post(OUTSIDE, "/v1/locks/door?ttl_ms=600000&owner=bob", b"").await;
     for at in [1, OUTSIDE] {
-        let url = world.url(at);
-        let elections = world.get(&format!("{url}/v1/elections")).await;
+        let url = cluster.url(at);
+        let elections = cluster.get(&format!("{url}/v1/elections")).await;
         assert_eq!(elections["elections"][0]["leader"]["owner"], "ada", "{elections}");
-        let locks = world.get(&format!("{url}/v1/locks")).await;
+        let locks = cluster.get(&format!("{url}/v1/locks")).await;
         assert_eq!(locks["locks"][0]["holders"][0]["token"], lock["token"], "{locks}");
-        let one = world.get(&format!("{url}/v1/locks/door")).await;
+        let one = cluster.get(&format!("{url}/v1/locks/door")).await;
         assert_eq!(one, locks["locks"][0]);
     }
     // Only the leader knows its followers' progress, but any node can collect it.
     eventually("all followers have caught up", async || {
-        let report = world.get(&format!("{outside}/v1/raft/groups?everywhere=true")).await;
+        let report = cluster.get(&format!("{outside}/v1/raft/groups?everywhere=true")).await;
         let nodes = report["nodes"].as_array().unwrap();
         assert_eq!(nodes.len(), 4, "{report}");
         assert_eq!(nodes[OUTSIDE]["groups"], json!([]));
@@ -152,15 +148,15 @@ async fn a_node_outside_the_group_serves_the_coordination_routes() {
         (followers.len() == 2 && followers.iter().all(|it| it["lag"] == 0)).then_some(())
     })
     .await;
-    world.stop().await;
+    cluster.stop().await;
 }
 
 /// A client based only on `/openapi.json`.
-struct Described {
+struct OpenApiClient {
     description: Value,
 }
 
-impl Described {
+impl OpenApiClient {
     /// Builds a path and query for an operation. The parameter `name` is set to the route's name,
     /// because a name can hold only one kind of value. Other parameters are `a`, unless the route
     /// accepts only specific values.
@@ -261,7 +257,7 @@ impl Described {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn responses_match_the_openapi_description() {
     let dir = tempfile::tempdir().unwrap();
-    let world = World::start_agreeing(1, 1, dir.path()).await;
+    let cluster = TestCluster::start_with_voters(1, 1, dir.path()).await;
     for (method, path, body) in [
         ("POST", "/v1/counters/counters", "{\"by\": 3}"),
         ("PUT", "/v1/sets/sets/a", ""),
@@ -279,11 +275,11 @@ async fn responses_match_the_openapi_description() {
         ("POST", "/v1/elections/elections?ttl_ms=600000", "x"),
         ("POST", "/v1/topics/a", "x"),
     ] {
-        let (status, answer) = world.ask(0, method.parse().unwrap(), path, body).await;
-        assert!(status.is_success(), "{method} {path}: {status} {answer}");
+        let (status, reply) = cluster.send(0, method.parse().unwrap(), path, body).await;
+        assert!(status.is_success(), "{method} {path}: {status} {reply}");
     }
-    let description = world.get(&format!("{}/openapi.json", world.url(0))).await;
-    let client = Described { description };
+    let description = cluster.get(&format!("{}/openapi.json", cluster.url(0))).await;
+    let client = OpenApiClient { description };
     let health = json!({"$ref": "#/components/schemas/HealthReport"});
     for forged in [json!({}), json!({"status": 7}), json!(["live"])] {
         assert!(client.fault(&health, &forged, "").is_some(), "{forged} passes for health");
@@ -291,26 +287,26 @@ async fn responses_match_the_openapi_description() {
     let (mut wrong, mut good) = (Vec::new(), 0);
     for (path, methods) in client.description["paths"].as_object().unwrap() {
         let Some(operation) = methods.get("get") else { continue };
-        let address = format!("{}{}", world.url(0), client.address(path, operation));
-        let answer = world.http.get(&address).bearer_auth(TOKEN).send().await.unwrap();
-        let status = answer.status();
-        let media = answer.headers().get("content-type").map_or("", |it| it.to_str().unwrap());
+        let address = format!("{}{}", cluster.url(0), client.address(path, operation));
+        let reply = cluster.http.get(&address).bearer_auth(TOKEN).send().await.unwrap();
+        let status = reply.status();
+        let media = reply.headers().get("content-type").map_or("", |it| it.to_str().unwrap());
         let media = media.split(';').next().unwrap().to_owned();
         // Do not read a stream's body, which never ends.
         let is_stream = media == "text/event-stream";
-        let body = if is_stream { bytes::Bytes::new() } else { answer.bytes().await.unwrap() };
+        let body = if is_stream { bytes::Bytes::new() } else { reply.bytes().await.unwrap() };
         wrong.extend(
             client
                 .check(operation, status.as_str(), &media, &body)
                 .map(|fault| format!("GET {address}: {fault}")),
         );
         good += u32::from(status.is_success());
-        let head = world.http.head(&address).bearer_auth(TOKEN).send().await.unwrap();
+        let head = cluster.http.head(&address).bearer_auth(TOKEN).send().await.unwrap();
         if head.status() != status {
             wrong.push(format!("HEAD {address}: {} where GET is {status}", head.status()));
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
     assert!(good > 45, "{good} operations succeeded");
-    world.stop().await;
+    cluster.stop().await;
 }

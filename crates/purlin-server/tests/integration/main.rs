@@ -1,0 +1,13 @@
+//! Tests the HTTP API and the console against real nodes on loopback.
+
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
+
+mod caches;
+mod cluster;
+mod console;
+mod coordination;
+mod embedding;
+mod http;
+mod names;
+mod programs;
+mod state;
