@@ -261,7 +261,7 @@ fn acknowledged_writes_survive_kills_during_a_partition() {
     match writers::check(&records, &readable) {
         Ok(verdict) => println!(
             "{} writes acknowledged, {} of unknown outcome, {} refused; all five nodes alike \
-             {after:?} after the last write: {}; lost with the disk of n5, of which nobody else knew: \
+             {after:?} after the last write: {}; lost with the disk of n5, never replicated: \
              {} writes: {}",
             verdict.acknowledged,
             verdict.unknown,

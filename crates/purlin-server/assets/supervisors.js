@@ -84,7 +84,7 @@ function drawChildren(total) {
   byId("children-empty").hidden = children.length > 0;
   if (!children.length) setText(byId("children-empty"), prefixBox.value ? "No child matches." : "No child yet.");
   reconcile(childBody, children, (child) => child.id,
-    (child) => h("tr", {}, h("td", { class: "node-cell" }, h("strong"), h("small")), h("td", {}, h("span", { class: "kind" })), h("td", {}, h("span", { class: "tag" }), h("button", { type: "button", class: "ghost", onclick: () => showRelease(child.id) }, "Release")), h("td", { "data-label": "on" }), h("td", { class: "num", "data-label": "fencing token" }), h("td", { class: "num", "data-label": "restarts" }), h("td", { "data-label": "reason" })),
+    (child) => h("tr", {}, h("td", { class: "node-cell" }, h("strong"), h("small")), h("td", {}, h("span", { class: "kind" })), h("td", {}, h("span", { class: "tag" }), h("button", { type: "button", class: "ghost", onclick: () => showRelease(child.id) }, "Release")), h("td", { "data-label": "on" }), h("td", { class: "num", "data-label": "token" }), h("td", { class: "num", "data-label": "restarts" }), h("td", { "data-label": "reason" })),
     (line, child) => {
       const [id, kind, state, node, fence, restarts, cause] = line.children;
       setText(id.children[0], child.id);

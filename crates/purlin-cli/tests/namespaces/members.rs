@@ -180,13 +180,13 @@ mod tests {
 
     #[test]
     fn a_down_missing_or_unresponsive_member_is_caught() {
-        let mut silent = sample(3, &[]);
-        silent.reported = Err("connection refused".to_owned());
+        let mut unresponsive = sample(3, &[]);
+        unresponsive.reported = Err("connection refused".to_owned());
         let history = History {
             samples: vec![
                 sample(1, &["alive", "down", "alive"]),
                 sample(2, &["alive", "alive"]),
-                silent,
+                unresponsive,
             ],
         };
         assert_eq!(

@@ -67,11 +67,11 @@ fn events_prints_membership_changes() {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    let told_so_far = std::sync::Arc::default();
-    crate::support::collect(follow.stdout.take().unwrap(), std::sync::Arc::clone(&told_so_far));
+    let printed = std::sync::Arc::default();
+    crate::support::collect(follow.stdout.take().unwrap(), std::sync::Arc::clone(&printed));
     cluster.signal(2, nix::sys::signal::Signal::SIGKILL);
     wait_until("n2 is reported down", PATIENCE, || {
-        told_so_far
+        printed
             .lock()
             .unwrap()
             .iter()
@@ -98,10 +98,10 @@ fn members_watch_prints_changes() {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    let told_so_far = std::sync::Arc::default();
-    crate::support::collect(watch.stdout.take().unwrap(), std::sync::Arc::clone(&told_so_far));
+    let printed = std::sync::Arc::default();
+    crate::support::collect(watch.stdout.take().unwrap(), std::sync::Arc::clone(&printed));
     let contains = |text: &str| {
-        told_so_far.lock().unwrap().iter().any(|line: &String| line.contains(text)).then_some(())
+        printed.lock().unwrap().iter().any(|line: &String| line.contains(text)).then_some(())
     };
     wait_until("both are shown", PATIENCE, || contains("2 alive"));
     cluster.signal(2, nix::sys::signal::Signal::SIGKILL);

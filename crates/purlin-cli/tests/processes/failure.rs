@@ -86,7 +86,7 @@ fn pausing_a_node_changes_only_its_own_membership_state() {
             events.filter_map(|event| event["kind"].as_str().map(str::to_owned)).collect()
         };
         let kinds = kinds_of("n2");
-        let at = |kind: &str| kinds.iter().position(|told| told == kind);
+        let at = |kind: &str| kinds.iter().position(|seen| seen == kind);
         assert!(at("down").is_some(), "n{node}: {out}");
         is_suspected_first |= at("suspected").is_some() && at("suspected") < at("down");
         let other = if node == 1 { "n3" } else { "n1" };

@@ -15,7 +15,7 @@ use crate::support::{Cluster, PATIENCE, collect, wait_until, wait_until_or};
 /// A background command with its captured standard output and standard error.
 struct Running {
     child: Child,
-    said: Arc<Mutex<Vec<String>>>,
+    printed: Arc<Mutex<Vec<String>>>,
     noted: Arc<Mutex<Vec<String>>>,
 }
 
@@ -23,14 +23,14 @@ impl Running {
     fn start(cluster: &Cluster, node: u16, args: &[&str]) -> Self {
         let mut command = cluster.at(node, args);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let (said, noted) = (Arc::default(), Arc::default());
-        collect(child.stdout.take().unwrap(), Arc::clone(&said));
+        let (printed, noted) = (Arc::default(), Arc::default());
+        collect(child.stdout.take().unwrap(), Arc::clone(&printed));
         collect(child.stderr.take().unwrap(), Arc::clone(&noted));
-        Self { child, said, noted }
+        Self { child, printed, noted }
     }
 
     fn wait_for_stdout(&self, text: &str) {
-        self.wait_until_in(&self.said, text);
+        self.wait_until_in(&self.printed, text);
     }
 
     fn wait_for_stderr(&self, text: &str) {
@@ -43,7 +43,7 @@ impl Running {
             &format!("the command prints {text:?}"),
             PATIENCE,
             || all(lines).contains(text).then_some(()),
-            || format!("{}\n{}", all(&self.said), all(&self.noted)),
+            || format!("{}\n{}", all(&self.printed), all(&self.noted)),
         );
     }
 

@@ -39,24 +39,24 @@ fn logs(cluster: &Cluster, node: u16, args: &[&str]) -> (Option<i32>, String, St
 /// A background `purlin logs -f` with its captured output.
 struct LogFollower {
     child: Child,
-    said: Arc<Mutex<Vec<String>>>,
+    printed: Arc<Mutex<Vec<String>>>,
 }
 
 impl LogFollower {
     fn start(cluster: &Cluster, node: u16, name: &str) -> Self {
         let mut command = cluster.at(node, &["logs", "-f", name]);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-        let said = Arc::default();
-        collect(child.stdout.take().unwrap(), Arc::clone(&said));
-        Self { child, said }
+        let printed = Arc::default();
+        collect(child.stdout.take().unwrap(), Arc::clone(&printed));
+        Self { child, printed }
     }
 
     fn wait_for_stdout(&self, text: &str) {
         wait_until_or(
             &format!("the command prints {text:?}"),
             PATIENCE,
-            || self.said.lock().unwrap().iter().any(|line| line.contains(text)).then_some(()),
-            || self.said.lock().unwrap().join("\n"),
+            || self.printed.lock().unwrap().iter().any(|line| line.contains(text)).then_some(()),
+            || self.printed.lock().unwrap().join("\n"),
         );
     }
 }
@@ -151,14 +151,14 @@ fn a_repeatedly_failing_program_is_quarantined_until_run_again() {
     let cluster = Cluster::start(1);
     let go = cluster.scene.path("go");
     let script =
-        format!("[ -e {} ] && exec sleep 1000; echo life $PURLIN_RESTARTS; exit 7", go.display());
+        format!("[ -e {} ] && exec sleep 1000; echo run $PURLIN_RESTARTS; exit 7", go.display());
     let run = ["run", "sick", "--", "sh", "-c", &script];
     let (code, _, err) = cluster.ask(1, &run);
     assert_eq!(code, Some(0), "{err}");
     let sick = wait_for_state(&cluster, 1, "sick", "quarantined");
     assert!(sick["cause"].as_str().unwrap().contains("exit status 7"), "{sick}");
     let (_, out, err) = logs(&cluster, 1, &["sick"]);
-    assert!(out.starts_with("life 0\nlife 1\n"), "{out}");
+    assert!(out.starts_with("run 0\nrun 1\n"), "{out}");
     assert!(err.contains("-- ended: exit status 7"), "{err}");
     let (_, out, _) = cluster.ask(1, &["ps"]);
     assert!(out.contains("quarantined") && out.contains("exit status 7"), "{out}");
@@ -206,7 +206,7 @@ fn a_program_that_cannot_start_is_refused_with_the_reason() {
         (&["run", "a/b", "--", "true"], 1, "name \"a/b\" is not 1 to 128"),
         (&["run", "job", "--", "/no/such/program"], 1, "cannot run /no/such/program: No such file"),
         (&["run", "job", "--cwd", "/no/such/dir", "--", "true"], 1, "cannot start in"),
-        (&["run", "job", "--user", "nobody-knows", "--", "true"], 1, "there is no user"),
+        (&["run", "job", "--user", "no-such-user", "--", "true"], 1, "there is no user"),
         (&["run", "job", "--cpus", "0.5", "--", "true"], 1, "needs a cgroup"),
         (&["run", "job", "--memory-max", "1KiB", "--", "true"], 1, "is outside 1048576"),
         (&["run", "job", "--env", "PURLIN_FENCE=9", "--", "true"], 1, "begins with PURLIN_"),
@@ -220,7 +220,7 @@ fn a_program_that_cannot_start_is_refused_with_the_reason() {
     let (code, out, err) = cluster.ask(1, &["ps", "--output", "json"]);
     assert_eq!(code, Some(0), "{err}");
     assert!(out.contains("\"programs\":[]"), "{out}");
-    for args in [&["stop", "job"][..], &["logs", "nobody"]] {
+    for args in [&["stop", "job"][..], &["logs", "missing"]] {
         let (code, _, err) = cluster.ask(1, args);
         assert_eq!(code, Some(1), "{args:?}: {err}");
     }
@@ -257,8 +257,8 @@ fn the_last_output_of_a_program_outlives_its_node() {
     assert_eq!(cluster.wait_for_end(), Some(0), "{}", cluster.logs());
     let log = fs::read_to_string(cluster.dir().join("n1/data/exec/job.log")).unwrap();
     let lines: Vec<_> = log.lines().collect();
-    let said = lines.iter().filter(|line| line.contains(" bye ")).count();
-    assert_eq!(said, 5000, "{:?}", lines.last());
+    let printed = lines.iter().filter(|line| line.contains(" bye ")).count();
+    assert_eq!(printed, 5000, "{:?}", lines.last());
     assert!(lines.last().unwrap().contains("ended: "), "{:?}", lines.last());
 }
 

@@ -120,14 +120,14 @@ fn a_flag_is_rolled_out_from_the_command_line() {
     assert_eq!((code, err.contains("needs the token")), (Some(1), true), "{err}");
     let audit = cluster.done(2, &["flag", "audit", "shop/cart", "--output", "json"]);
     let audit: Value = serde_json::from_str(&audit).unwrap();
-    let said: Vec<(&str, &str)> = audit
+    let printed: Vec<(&str, &str)> = audit
         .as_array()
         .unwrap()
         .iter()
         .map(|entry| (entry["who"].as_str().unwrap(), entry["why"].as_str().unwrap()))
         .collect();
     assert_eq!(
-        said,
+        printed,
         [
             ("ada", "fixed"),
             ("ada", "launch"),

@@ -104,9 +104,9 @@ async fn invalid_cache_requests_are_refused() {
     }
     let (status, _) = cluster.send(0, Method::PUT, "/v1/caches/c/k?kind=local", "x").await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "it is open as partitioned");
-    let (status, _) = cluster.send(0, Method::GET, "/v1/caches/nobody", "").await;
+    let (status, _) = cluster.send(0, Method::GET, "/v1/caches/missing", "").await;
     assert_eq!(status, StatusCode::NOT_FOUND);
-    let (status, _) = cluster.send(0, Method::GET, "/v1/caches/nobody/k", "").await;
+    let (status, _) = cluster.send(0, Method::GET, "/v1/caches/missing/k", "").await;
     assert_eq!(status, StatusCode::NOT_FOUND);
     let (_, all) = cluster.send(0, Method::GET, "/v1/caches", "").await;
     assert_eq!(all["caches"].as_array().unwrap().len(), 1, "a read must not open a cache: {all}");

@@ -138,10 +138,10 @@ async fn an_invalid_listing_parameter_is_named_in_the_error() {
         assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{path}: {problem}");
         assert_eq!((&problem["field"], &problem["outcome"]), (&json!(field), &json!("not_done")));
     }
-    let (status, problem) = cluster.send(0, Method::GET, "/v1/registry/nobody", "").await;
+    let (status, problem) = cluster.send(0, Method::GET, "/v1/registry/missing", "").await;
     assert_eq!((status, &problem["code"]), (StatusCode::NOT_FOUND, &json!("absent")));
-    let nobody = cluster.get(&format!("{}/v1/groups/nobody", cluster.url(0))).await;
-    assert_eq!((&nobody["count"], &nobody["members"]), (&json!(0), &json!([])));
+    let missing = cluster.get(&format!("{}/v1/groups/missing", cluster.url(0))).await;
+    assert_eq!((&missing["count"], &missing["members"]), (&json!(0), &json!([])));
     cluster.stop().await;
 }
 
@@ -350,12 +350,12 @@ async fn any_node_reports_the_children_of_a_supervisor() {
     assert!(moves["moves"].is_u64() && moves["paused"] == false, "{moves}");
     for path in ["children", "plan", "events"] {
         let (status, _) =
-            cluster.send(0, Method::GET, &format!("/v1/supervisors/nobody/{path}"), "").await;
+            cluster.send(0, Method::GET, &format!("/v1/supervisors/missing/{path}"), "").await;
         assert_eq!(status, StatusCode::NOT_FOUND, "{path}");
     }
     let all = cluster.get(&url).await;
     let mut names = all["supervisors"].as_array().unwrap().iter().map(|it| &it["name"]);
-    assert!(names.all(|name| name != "nobody"), "a read must not create a supervisor: {all}");
+    assert!(names.all(|name| name != "missing"), "a read must not create a supervisor: {all}");
     cluster.stop().await;
 }
 

@@ -519,7 +519,7 @@ async fn a_watch_delivers_changes_of_every_kind_in_order() {
     cluster.all_alive().await;
     let mut watch = cluster.open(1, "/v1/state/crdt/watch?prefix=w/").await;
     assert_eq!(watch.next().await.unwrap().name, "ready");
-    let mut told = async |kind: &str| {
+    let mut next_change = async |kind: &str| {
         let event = watch.next().await.unwrap();
         assert_eq!(
             (event.name.as_str(), &event.data["kind"]),
@@ -532,9 +532,9 @@ async fn a_watch_delivers_changes_of_every_kind_in_order() {
     cluster.send(0, Method::POST, "/v1/counters/unwatched", "{\"by\":1}").await;
     // Wait between the writes, because writes queued for the same peer are merged into one change.
     cluster.send(0, Method::POST, "/v1/counters/w/c", "{\"by\":2}").await;
-    let first = told("counter").await;
+    let first = next_change("counter").await;
     cluster.send(0, Method::POST, "/v1/counters/w/c", "{\"by\":3}").await;
-    let second = told("counter").await;
+    let second = next_change("counter").await;
     assert_eq!(
         (&first["by"], &second["by"], &second["now"]["count"]),
         (&json!(2), &json!(3), &json!(5))
@@ -546,43 +546,43 @@ async fn a_watch_delivers_changes_of_every_kind_in_order() {
 
     put(&cluster, 0, "/v1/texts/w/t", "hello world").await;
     assert_eq!(
-        told("text").await["splice"],
+        next_change("text").await["splice"],
         json!({"at": 0, "delete": 0, "insert": "hello world"})
     );
     put(&cluster, 0, "/v1/texts/w/t", "hello, world").await;
-    let change = told("text").await;
+    let change = next_change("text").await;
     assert_eq!(change["splice"], json!({"at": 5, "delete": 0, "insert": ","}));
     assert_eq!((&change["now"]["chars"], &change["name"]), (&json!(12), &json!("w/t")));
 
     put(&cluster, 1, "/v1/sets/w%2Fs/e", "").await;
-    let change = told("set").await;
+    let change = next_change("set").await;
     assert_eq!(
         (&change["name"], &change["key"], &change["now"]),
         (&json!("w/s"), &json!("e"), &json!({}))
     );
     assert_eq!((&change["cause"], &change["told_by"]), (&json!("here"), &Value::Null));
     cluster.send(1, Method::DELETE, "/v1/sets/w%2Fs/e", "").await;
-    assert_eq!(told("set").await["now"], Value::Null);
+    assert_eq!(next_change("set").await["now"], Value::Null);
 
     put(&cluster, 0, "/v1/maps/w%2Fm/a/b?type=nested_map", "1").await;
-    let change = told("nested_map").await;
+    let change = next_change("nested_map").await;
     assert_eq!(
         (&change["entries"][0]["key"], &change["entries"][0]["value"]),
         (&json!("a/b"), &json!("1"))
     );
     put(&cluster, 0, "/v1/maps/w%2Fm/a", "2").await;
-    let change = told("nested_map").await;
+    let change = next_change("nested_map").await;
     assert_eq!((&change["entries"][0]["key"], &change["removed"]), (&json!("a"), &json!(["a/b"])));
 
     put(&cluster, 0, "/v1/switches/w/s?type=disable_wins", "{\"on\":true}").await;
-    assert_eq!(told("disable_wins").await["now"], json!({"on": true}));
+    assert_eq!(next_change("disable_wins").await["now"], json!({"on": true}));
     put(&cluster, 0, "/v1/values/w/v", "x").await;
-    assert_eq!(told("multi_value").await["now"], json!({"values": ["x"]}));
+    assert_eq!(next_change("multi_value").await["now"], json!({"values": ["x"]}));
     put(&cluster, 0, "/v1/registers/w/r", "x").await;
-    let change = told("register").await;
+    let change = next_change("register").await;
     assert_eq!((&change["now"]["value"], &change["now"]["origin"]), (&json!("x"), &json!("n1")));
     cluster.send(0, Method::DELETE, "/v1/registers/w/r", "").await;
-    assert_eq!(told("register").await["now"], Value::Null);
+    assert_eq!(next_change("register").await["now"], Value::Null);
     let (status, _) = cluster.send(0, Method::GET, "/v1/state/none/watch", "").await;
     assert_eq!(status, StatusCode::NOT_FOUND);
     cluster.stop().await;
