@@ -190,67 +190,107 @@ impl Problem {
     }
 }
 
-/// The error responses of read requests, for the API description.
-pub(crate) struct ReadRefusals;
+/// Defines types that list a family of routes' error responses in the API description.
+macro_rules! error_responses {
+    ($($(#[$doc:meta])* $name:ident: $statuses:expr;)*) => {$(
+        $(#[$doc])*
+        pub(crate) struct $name;
 
-/// The error responses of writes to replicated state, for the API description.
-pub(crate) struct WriteRefusals;
-
-/// The error responses of Raft management requests, for the API description.
-pub(crate) struct GroupRefusals;
-
-impl utoipa::IntoResponses for ReadRefusals {
-    fn responses() -> BTreeMap<String, RefOr<utoipa::openapi::Response>> {
-        described(&[
-            ("401", "The token is missing or wrong"),
-            ("404", "Not found"),
-            ("409", "The name holds another kind of value"),
-            ("422", "Invalid input"),
-            ("503", "This node is temporarily unable to serve the request"),
-        ])
-    }
+        impl utoipa::IntoResponses for $name {
+            fn responses() -> BTreeMap<String, RefOr<utoipa::openapi::Response>> {
+                described(&$statuses)
+            }
+        }
+    )*};
 }
 
-impl utoipa::IntoResponses for WriteRefusals {
-    fn responses() -> BTreeMap<String, RefOr<utoipa::openapi::Response>> {
-        described(&[
-            ("401", "The token is missing or wrong"),
-            ("403", "A request without a token has a foreign Host or Origin"),
-            ("404", "Not found"),
-            ("408", "The body did not arrive"),
-            ("409", "The name holds another kind of value, or another version than expected"),
-            ("413", "The value is too large"),
-            ("422", "Invalid input"),
-            ("500", "Applied in memory, but not confirmed on disk: outcome `unknown`"),
-            ("503", "The node is draining, or its clock cannot issue a timestamp"),
-            ("507", "The key limit is reached"),
-        ])
-    }
+error_responses! {
+    /// Reads from this node.
+    ReadRefusals: [
+        ("404", "Not found"),
+        ("503", "This node is temporarily unable to serve the request"),
+    ];
+    /// Reads of a replicated value.
+    StateReadErrors: [
+        ("404", "Not found"),
+        ("409", "The name holds another kind of value"),
+    ];
+    /// Writes to replicated state.
+    WriteRefusals: [
+        ("403", "A request without a token has a foreign Host or Origin"),
+        ("404", "Not found"),
+        ("408", "The body did not arrive"),
+        ("409", "The name holds another kind of value, or the version does not match"),
+        ("413", "The body is too large"),
+        ("500", "Applied in memory, but not confirmed on disk: outcome `unknown`"),
+        ("503", "The node is draining, or its clock cannot issue a timestamp"),
+        ("507", "The key limit is reached"),
+    ];
+    /// Reads of keys, locks and elections.
+    CoordinationReadErrors: [
+        ("404", "Not found"),
+        ("503", "There is no leader or no majority, or consensus is disabled on this node"),
+    ];
+    /// Writes to keys, leases, locks and elections.
+    CoordinationWriteErrors: [
+        ("403", "A request without a token has a foreign Host or Origin"),
+        ("408", "The body did not arrive"),
+        ("409", "The version does not match, or another client is the holder"),
+        ("413", "The body is too large"),
+        ("502", "The Raft group failed to process the request"),
+        ("503", "There is no leader, majority or disk space, or consensus is disabled"),
+        ("504", "The request timed out and may have taken effect: outcome `unknown`"),
+        ("507", "A quota of the group is exceeded"),
+    ];
+    /// Changes to presences.
+    PresenceWriteErrors: [
+        ("403", "A request without a token has a foreign Host or Origin"),
+        ("408", "The body did not arrive"),
+        ("413", "The body is too large"),
+        ("503", "This node is temporarily unable to write"),
+        ("507", "The presence limit of the node or key is reached"),
+    ];
+    /// Starts and stops of programs.
+    ProgramErrors: [
+        ("404", "Program not found"),
+        ("408", "The body did not arrive"),
+        ("409", "The name is in use with other settings, or no node runs programs"),
+        ("413", "The body is too large"),
+        ("503", "No node can handle the request now"),
+        ("504", "The chosen node did not respond: outcome `unknown`"),
+        ("507", "The program limit is reached"),
+    ];
+    /// Releases and moves of children.
+    ChildErrors: [
+        ("404", "Supervisor or child not found"),
+        ("409", "The child's state does not allow the operation"),
+        ("503", "No node can start the child, or its move is unconfirmed"),
+    ];
+    /// Management of Raft groups.
+    GroupRefusals: [
+        ("403", "A request without a token has a foreign Host or Origin"),
+        ("404", "This node is not a member of the group"),
+        ("408", "The body did not arrive"),
+        ("409", "The group refuses the operation, or Raft is disabled on this node"),
+        ("413", "The body is too large"),
+        ("503", "The leader is unreachable or has no majority"),
+        ("504", "The outcome is unknown"),
+    ];
 }
 
-impl utoipa::IntoResponses for GroupRefusals {
-    fn responses() -> BTreeMap<String, RefOr<utoipa::openapi::Response>> {
-        described(&[
-            ("401", "The token is missing or wrong"),
-            ("403", "A request without a token has a foreign Host or Origin"),
-            ("404", "This node is not a member of the group"),
-            ("408", "The body did not arrive"),
-            ("409", "The group refuses the operation, or Raft is disabled on this node"),
-            ("413", "The body is too large"),
-            ("422", "Invalid input"),
-            ("503", "The leader is unreachable or has no majority"),
-            ("504", "The outcome is unknown"),
-        ])
-    }
-}
-
+/// Builds the responses for `statuses` and for the errors that every route can return.
 fn described(statuses: &[(&str, &str)]) -> BTreeMap<String, RefOr<utoipa::openapi::Response>> {
     let schema = utoipa::openapi::Ref::from_schema_name("ProblemDocument");
     let content = ContentBuilder::new().schema(Some(schema)).build();
     let response = |what: &str| {
         ResponseBuilder::new().description(what).content(PROBLEM_JSON, content.clone()).build()
     };
-    statuses.iter().map(|&(status, what)| (status.to_owned(), response(what).into())).collect()
+    let common = [("401", "The token is missing or wrong"), ("422", "Invalid input")];
+    common
+        .iter()
+        .chain(statuses)
+        .map(|&(status, what)| (status.to_owned(), response(what).into()))
+        .collect()
 }
 
 impl IntoResponse for Problem {

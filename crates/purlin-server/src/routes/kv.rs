@@ -23,7 +23,7 @@ use crate::{
     coordination::{ask_refused, entry, kv_refused, lease_ended},
     input::{Params, Path},
     json::JsonObject,
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{CoordinationReadErrors, CoordinationWriteErrors, Problem},
     resume::last_event_id,
     shapes::{
         Binary, KvChange, KvDeleted, KvPage, KvWritten, LeaseReport, ReadyReport, ReleasedReport,
@@ -72,7 +72,7 @@ fn consistency(params: &Params) -> Result<ReadConsistency, Problem> {
         ("key" = String, Path, description = "Slashes may be literal or %2F"),
         ("read" = Option<String>, Query, description = "`linearizable` (default), `lease` or `stale`"),
     ),
-    responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), ReadRefusals),
+    responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), CoordinationReadErrors),
 )]
 pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Response, Problem> {
     let params = Params::read(&uri, &["read"])?;
@@ -104,7 +104,7 @@ pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Respons
         ("lease" = Option<String>, Query, description = "Remove the key when this lease ends. Leases come from `/v1/kv-leases`, locks and elections. Excludes `ttl_ms`"),
     ),
     request_body(content = Binary, description = "At most 1 MiB", content_type = "application/octet-stream"),
-    responses((status = 200, body = KvWritten), WriteRefusals),
+    responses((status = 200, body = KvWritten), CoordinationWriteErrors),
 )]
 pub(super) async fn put(
     State(app): State<Arc<App>>,
@@ -132,7 +132,7 @@ pub(super) async fn put(
         ("key" = String, Path, description = "Slashes may be literal or %2F"),
         ("if_version" = Option<u64>, Query, description = "Only if the key currently has this version"),
     ),
-    responses((status = 200, body = KvDeleted), WriteRefusals),
+    responses((status = 200, body = KvDeleted), CoordinationWriteErrors),
 )]
 pub(super) async fn remove(
     State(app): State<Arc<App>>,
@@ -155,7 +155,7 @@ pub(super) async fn remove(
         ("limit" = Option<u32>, Query, description = "1 to 1,000 (default); a page also ends at about 1 MiB"),
         ("read" = Option<String>, Query, description = "`linearizable` (default; `lease` is the same here) or `stale`"),
     ),
-    responses((status = 200, body = KvPage), ReadRefusals),
+    responses((status = 200, body = KvPage), CoordinationReadErrors),
 )]
 pub(super) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<KvPage>, Problem> {
     let params = Params::read(&uri, &["prefix", "after", "limit", "read"])?;
@@ -181,7 +181,7 @@ pub(super) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<K
 #[utoipa::path(
     post, path = "/v1/kv-txn", tag = "kv", security((), ("token" = [])),
     request_body(content = TxnRequest, description = "At most 2 MiB"),
-    responses((status = 200, body = TxnReport), WriteRefusals),
+    responses((status = 200, body = TxnReport), CoordinationWriteErrors),
 )]
 pub(super) async fn txn(
     State(app): State<Arc<App>>,
@@ -331,7 +331,7 @@ fn operation(request: TxnOperation) -> Result<Operation, Problem> {
         ("ttl_ms" = Option<u64>, Query, description = "Lease duration in milliseconds, from 100 ms to 30 days; default 10,000"),
         ("owner" = Option<String>, Query, description = "A display name for the client, at most 256 bytes"),
     ),
-    responses((status = 200, body = LeaseReport), WriteRefusals),
+    responses((status = 200, body = LeaseReport), CoordinationWriteErrors),
 )]
 pub(super) async fn grant(
     State(app): State<Arc<App>>,
@@ -353,7 +353,7 @@ pub(super) async fn grant(
     responses(
         (status = 200, body = LeaseReport),
         (status = 410, description = "The lease has ended, and its keys were removed", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
-        WriteRefusals,
+        CoordinationWriteErrors,
     ),
 )]
 pub(super) async fn renew(
@@ -376,7 +376,7 @@ pub(super) async fn renew(
 #[utoipa::path(
     delete, path = "/v1/kv-leases/{lease}", tag = "kv", security((), ("token" = [])),
     params(("lease" = String, Path, description = "The lease")),
-    responses((status = 200, body = ReleasedReport), WriteRefusals),
+    responses((status = 200, body = ReleasedReport), CoordinationWriteErrors),
 )]
 pub(super) async fn revoke(
     State(app): State<Arc<App>>,
@@ -403,7 +403,8 @@ pub(super) async fn revoke(
     ),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = KvChange),
-        ReadRefusals,
+        (status = 410, description = "The requested revision was compacted", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
+        CoordinationReadErrors,
     ),
 )]
 pub(super) async fn watch(

@@ -21,7 +21,7 @@ use crate::{
     app::App,
     coordination::{ask_refused, lease_ended, lock_refused, read_refused},
     input::{Params, Path},
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{CoordinationReadErrors, CoordinationWriteErrors, Problem},
     shapes::{
         Binary, ClaimReport, ElectionReport, ElectionsReport, End, GrantReport, LeaderReport,
         LockReport, LocksReport, ReleasedReport,
@@ -51,7 +51,7 @@ const PAGE_MAX: usize = 1_000;
         ("wait_ms" = Option<u64>, Query, description = "How long to wait: 0 (default) to 600,000"),
         ("owner" = Option<String>, Query, description = "A display name for the client, at most 256 bytes"),
     ),
-    responses((status = 200, body = GrantReport), WriteRefusals),
+    responses((status = 200, body = GrantReport), CoordinationWriteErrors),
 )]
 pub(super) async fn acquire(
     State(app): State<Arc<App>>,
@@ -98,7 +98,7 @@ fn detach(guard: purlin::agreement::client::Guard) -> GrantReport {
     responses(
         (status = 200, body = GrantReport),
         (status = 410, description = "The lease has ended: stop the protected work", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
-        WriteRefusals,
+        CoordinationWriteErrors,
     ),
 )]
 pub(super) async fn renew(
@@ -141,7 +141,7 @@ fn lease(params: &Params) -> Result<u64, Problem> {
         ("name" = String, Path, description = "The lock"),
         ("lease" = String, Query, description = "The lease of the grant"),
     ),
-    responses((status = 200, body = ReleasedReport), WriteRefusals),
+    responses((status = 200, body = ReleasedReport), CoordinationWriteErrors),
 )]
 pub(super) async fn release(
     State(app): State<Arc<App>>,
@@ -166,7 +166,7 @@ async fn release_claim(
 #[utoipa::path(
     get, path = "/v1/locks/{name}", tag = "locks", operation_id = "locks_get", security((), ("token" = [])),
     params(("name" = String, Path, description = "The lock")),
-    responses((status = 200, body = LockReport), ReadRefusals),
+    responses((status = 200, body = LockReport), CoordinationReadErrors),
 )]
 pub(super) async fn get(
     State(app): State<Arc<App>>,
@@ -187,7 +187,7 @@ pub(super) async fn get(
         ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 1,000, default 1,000"),
     ),
-    responses((status = 200, body = LocksReport), ReadRefusals),
+    responses((status = 200, body = LocksReport), CoordinationReadErrors),
 )]
 pub(super) async fn list(
     State(app): State<Arc<App>>,
@@ -243,7 +243,7 @@ fn claim(claimant: &Claimant) -> ClaimReport {
         ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 1,000, default 1,000"),
     ),
-    responses((status = 200, body = ElectionsReport), ReadRefusals),
+    responses((status = 200, body = ElectionsReport), CoordinationReadErrors),
 )]
 pub(super) async fn elections(
     State(app): State<Arc<App>>,
@@ -279,7 +279,7 @@ pub(super) async fn elections(
         ("owner" = Option<String>, Query, description = "A display name for the candidate, at most 256 bytes"),
     ),
     request_body(content = Binary, description = "At most 4 KiB", content_type = "application/octet-stream"),
-    responses((status = 200, body = GrantReport), WriteRefusals),
+    responses((status = 200, body = GrantReport), CoordinationWriteErrors),
 )]
 pub(super) async fn campaign(
     State(app): State<Arc<App>>,
@@ -305,7 +305,7 @@ pub(super) async fn campaign(
     responses(
         (status = 200, body = GrantReport),
         (status = 410, description = "The lease has ended: stop the protected work", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
-        WriteRefusals,
+        CoordinationWriteErrors,
     ),
 )]
 pub(super) async fn renew_office(
@@ -323,7 +323,7 @@ pub(super) async fn renew_office(
         ("name" = String, Path, description = "The election"),
         ("lease" = String, Query, description = "The lease of the grant"),
     ),
-    responses((status = 200, body = ReleasedReport), WriteRefusals),
+    responses((status = 200, body = ReleasedReport), CoordinationWriteErrors),
 )]
 pub(super) async fn resign(
     State(app): State<Arc<App>>,
@@ -342,7 +342,7 @@ pub(super) async fn resign(
     params(("name" = String, Path, description = "The election")),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = LeaderReport),
-        ReadRefusals,
+        CoordinationReadErrors,
     ),
 )]
 pub(super) async fn observe(

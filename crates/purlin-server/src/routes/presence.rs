@@ -16,7 +16,7 @@ use crate::{
     app::App,
     input::{Params, decode_path},
     json::JsonObject,
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{PresenceWriteErrors, Problem, ReadRefusals},
     resume::{ResumeFrom, event_id, follow},
     shapes::{
         PresenceChange, PresenceCounts, PresenceDiff, PresenceEntry, PresencePage, PresenceReport,
@@ -133,7 +133,7 @@ pub(super) async fn get(
         ("ttl_ms" = Option<u64>, Query, description = "100 to 86,400,000, default 30,000"),
     ),
     request_body(content = Option<BTreeMap<String, String>>, description = "At most 4 KiB of names and values", content_type = "application/json"),
-    responses((status = 200, body = PresenceTracked), WriteRefusals),
+    responses((status = 200, body = PresenceTracked), PresenceWriteErrors),
 )]
 pub(super) async fn put(
     State(app): State<Arc<App>>,
@@ -162,7 +162,7 @@ pub(super) async fn put(
         ("key" = String, Path, description = "Slashes may be literal or %2F"),
         ("session" = Option<String>, Query, description = "The session given when the presence was tracked; default empty"),
     ),
-    responses((status = 200, body = RemovedReport), WriteRefusals),
+    responses((status = 200, body = RemovedReport), PresenceWriteErrors),
 )]
 pub(super) async fn remove(
     State(app): State<Arc<App>>,

@@ -23,7 +23,7 @@ use crate::{
     app::App,
     input::{Params, Path},
     json::JsonObject,
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{Problem, ProgramErrors, ReadRefusals},
     resume::last_event_id,
     shapes::{
         End, LogLineReport, LogSourceReport, ProgramReport, RanReport, RunRequest, StoppedReport,
@@ -100,7 +100,7 @@ pub(super) async fn get(
     responses(
         (status = 200, description = "An identical program already exists", body = RanReport),
         (status = 201, description = "The program is running", body = RanReport),
-        WriteRefusals,
+        ProgramErrors,
     ),
 )]
 pub(super) async fn put(
@@ -133,7 +133,7 @@ pub(super) async fn put(
 #[utoipa::path(
     delete, path = "/v1/supervised/{name}", tag = "programs", operation_id = "programs_remove", security(("token" = [])),
     params(("name" = String, Path, description = "The name")),
-    responses((status = 200, body = StoppedReport), WriteRefusals),
+    responses((status = 200, body = StoppedReport), ProgramErrors),
 )]
 pub(super) async fn remove(
     State(app): State<Arc<App>>,

@@ -21,7 +21,7 @@ use super::names::{cut, limit};
 use crate::{
     app::App,
     input::{Params, Path, decode_path},
-    problem::{Problem, ReadRefusals},
+    problem::{ChildErrors, Problem, ReadRefusals},
     resume::follow,
     shapes::{
         ChildEvent, ChildReport, ChildrenReport, MoveReport, PlanReport, RebalanceReport,
@@ -106,7 +106,7 @@ pub(super) async fn children(
         ("name" = String, Path, description = "The supervisor"),
         ("id" = String, Path, description = "The child's id, with slashes as %2F"),
     ),
-    responses((status = 200, description = "The child is starting", body = ChildReport), ReadRefusals),
+    responses((status = 200, description = "The child is starting", body = ChildReport), ChildErrors),
 )]
 pub(super) async fn release(
     SupervisorPath(supervisor): SupervisorPath,
@@ -155,7 +155,7 @@ pub(super) async fn stop(
         ("id" = String, Path, description = "The child's id, with slashes as %2F"),
         ("to" = String, Query, description = "The destination node"),
     ),
-    responses((status = 200, description = "The child has moved", body = MoveReport), ReadRefusals),
+    responses((status = 200, description = "The child has moved", body = MoveReport), ChildErrors),
 )]
 pub(super) async fn move_child(
     State(app): State<Arc<App>>,

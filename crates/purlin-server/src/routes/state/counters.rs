@@ -7,7 +7,7 @@ use purlin_replica::Kind;
 use super::{Family, Target};
 use crate::{
     json::JsonObject,
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{Problem, StateReadErrors, WriteRefusals},
     shapes::{CounterReport, CounterRequest, RemovedReport},
 };
 
@@ -27,7 +27,7 @@ impl Family for Counters {
         ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
         ("type" = Option<String>, Query, description = "`counter`, `grow_counter` or `resettable_counter`; default: the existing type, else `counter`"),
     ),
-    responses((status = 200, body = CounterReport), ReadRefusals),
+    responses((status = 200, body = CounterReport), StateReadErrors),
 )]
 pub(in crate::routes) async fn counter(target: Target<Counters>) -> Json<CounterReport> {
     report(&target)

@@ -11,7 +11,7 @@ use super::{
     target::{path_of, path_text},
 };
 use crate::{
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{Problem, StateReadErrors, WriteRefusals},
     shapes::{Binary, MapReport, RemovedReport, WrittenReport},
     state::{Page, absent, entry, pair_key, refused},
 };
@@ -56,7 +56,7 @@ impl Target<Maps> {
         ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000; a page also ends at 4 MiB"),
     ),
-    responses((status = 200, body = MapReport), ReadRefusals),
+    responses((status = 200, body = MapReport), StateReadErrors),
 )]
 pub(in crate::routes) async fn map(target: Target<Maps>) -> Result<Json<MapReport>, Problem> {
     let page = target.page()?;
@@ -97,7 +97,7 @@ pub(in crate::routes) async fn remove_map(
         ("key" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes. In a `nested_map` a slash separates keys, and %2F is a slash inside a key"),
         ("type" = Option<String>, Query, description = "`map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map`"),
     ),
-    responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), ReadRefusals),
+    responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), StateReadErrors),
 )]
 pub(in crate::routes) async fn field(target: Target<Maps>) -> Result<Response, Problem> {
     let key = target.entry()?;

@@ -11,7 +11,7 @@ use super::{
     body::{value, value_response, written_response},
 };
 use crate::{
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{Problem, StateReadErrors, WriteRefusals},
     shapes::{Binary, RemovedReport, ValuesReport, WrittenReport},
     state::absent,
 };
@@ -39,7 +39,7 @@ impl Family for Values {
         ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
         ("type" = Option<String>, Query, description = "Always `register`"),
     ),
-    responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), ReadRefusals),
+    responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), StateReadErrors),
 )]
 pub(in crate::routes) async fn register(target: Target<Registers>) -> Result<Response, Problem> {
     let cell = target.set().get(target.name.as_bytes());
@@ -93,7 +93,7 @@ pub(in crate::routes) async fn remove_register(
         ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
         ("type" = Option<String>, Query, description = "Always `multi_value`"),
     ),
-    responses((status = 200, body = ValuesReport), ReadRefusals),
+    responses((status = 200, body = ValuesReport), StateReadErrors),
 )]
 pub(in crate::routes) async fn values(
     target: Target<Values>,

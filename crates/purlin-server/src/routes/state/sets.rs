@@ -7,7 +7,7 @@ use purlin_replica::{Kind, Set};
 
 use super::{Family, Target};
 use crate::{
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{Problem, StateReadErrors, WriteRefusals},
     shapes::{ElementReport, RemovedReport, SetReport},
     state::{absent, refused, text_or_base64},
 };
@@ -45,7 +45,7 @@ impl Target<Sets> {
         ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000; a page also ends at 4 MiB"),
     ),
-    responses((status = 200, body = SetReport), ReadRefusals),
+    responses((status = 200, body = SetReport), StateReadErrors),
 )]
 pub(in crate::routes) async fn set(target: Target<Sets>) -> Result<Json<SetReport>, Problem> {
     let page = target.page()?;
@@ -86,7 +86,7 @@ pub(in crate::routes) async fn remove_set(
         ("element" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes"),
         ("type" = Option<String>, Query, description = "`set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`"),
     ),
-    responses((status = 200, body = ElementReport), ReadRefusals),
+    responses((status = 200, body = ElementReport), StateReadErrors),
 )]
 pub(in crate::routes) async fn element(
     target: Target<Sets>,

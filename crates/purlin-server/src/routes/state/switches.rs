@@ -7,7 +7,7 @@ use purlin_replica::{Kind, Wins};
 use super::{Family, Target};
 use crate::{
     json::JsonObject,
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{Problem, StateReadErrors, WriteRefusals},
     shapes::{RemovedReport, SwitchReport, SwitchRequest},
 };
 
@@ -37,7 +37,7 @@ impl Target<Switches> {
         ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
         ("type" = Option<String>, Query, description = "`enable_wins` or `disable_wins`: which of two concurrent changes wins; default: the existing type, else `enable_wins`"),
     ),
-    responses((status = 200, body = SwitchReport), ReadRefusals),
+    responses((status = 200, body = SwitchReport), StateReadErrors),
 )]
 pub(in crate::routes) async fn switch(target: Target<Switches>) -> Json<SwitchReport> {
     target.report()

@@ -12,7 +12,7 @@ use purlin_replica::{Kind, StateError, TextError, WriteError};
 use super::{Family, Target, body::value};
 use crate::{
     json::JsonObject,
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{Problem, StateReadErrors, WriteRefusals},
     shapes::{RemovedReport, SpliceRequest, TextReport},
     state::absent,
 };
@@ -46,7 +46,7 @@ impl Target<Texts> {
         ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
         ("type" = Option<String>, Query, description = "Always `text`"),
     ),
-    responses((status = 200, description = "The text", content_type = "text/plain", body = String), ReadRefusals),
+    responses((status = 200, description = "The text", content_type = "text/plain", body = String), StateReadErrors),
 )]
 pub(in crate::routes) async fn text(target: Target<Texts>) -> Result<Response, Problem> {
     let cell = target.set().get(target.name.as_bytes());
