@@ -54,7 +54,7 @@ pub(crate) fn asset(name: &str, request: &HeaderMap) -> Response {
         return Problem::new(
             StatusCode::NOT_FOUND,
             "no_such_route",
-            "Route not found",
+            "No such route",
             format!("the console has no file {name:?}"),
         )
         .into_response();

@@ -238,7 +238,7 @@ pub(super) async fn act(
         }
         _ => {
             let detail = format!("{} must end in NAME/kill or NAME/evaluate", uri.path());
-            let title = "Route not found";
+            let title = "No such route";
             Err(Problem::new(StatusCode::NOT_FOUND, "no_such_route", title, detail))
         }
     }

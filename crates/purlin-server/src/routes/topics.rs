@@ -346,12 +346,7 @@ pub(super) async fn stream(State(app): State<Arc<App>>, uri: Uri) -> Result<Resp
     let Some(raw) = raw.strip_suffix("/stream") else {
         let detail =
             "a topic has no value to read; its messages are at /v1/topics/{pattern}/stream";
-        return Err(Problem::new(
-            StatusCode::NOT_FOUND,
-            "no_such_route",
-            "Route not found",
-            detail,
-        ));
+        return Err(Problem::new(StatusCode::NOT_FOUND, "no_such_route", "No such route", detail));
     };
     let params = Params::read(&uri, &["policy", "buffer"])?;
     let text = decode_path("pattern", raw)?;

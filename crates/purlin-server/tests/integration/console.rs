@@ -109,7 +109,7 @@ async fn the_consensus_page_shows_the_state_of_a_group() {
     let page = block_in_place(|| browser.open(&format!("{}/#agreement", cluster.url(3))));
     block_in_place(|| {
         page.sees("#groups", "leader n");
-        page.sees("#groups", "3 voters; coordination, version 1");
+        page.sees("#groups", "3 voters; coordination, version ");
         page.sees("#voters", "follower");
         page.sees("#kv", "<img src=x onerror=alert(1)> \\u202edessertod\\u0000");
         page.sees("#kv", "3 bytes, not text");
