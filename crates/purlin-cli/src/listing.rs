@@ -14,7 +14,7 @@ use crate::{
 pub(crate) type Row = Vec<(Tone, String)>;
 
 /// A page of a listing, as the API gives it.
-pub(crate) trait Page: DeserializeOwned {
+pub(crate) trait Page {
     /// Returns the cursor of the next page, or `None` on the last page.
     fn next(&self) -> Option<&str>;
 
@@ -28,22 +28,33 @@ pub(crate) trait Page: DeserializeOwned {
 
 /// Prints all pages of `path` as one table with the header `head`, or as one JSON document. `path`
 /// must end in a query string.
-pub(crate) async fn list<P: Page>(
+pub(crate) async fn list<P: Page + DeserializeOwned + 'static>(
     client: &Client,
     path: &str,
     head: &[&str],
     output: &mut Output,
 ) -> Done {
+    print_pages(client, path, head, output, |json| Ok(Box::new(P::deserialize(json)?))).await
+}
+
+/// The body of [`list`], compiled once for all page types.
+async fn print_pages(
+    client: &Client,
+    path: &str,
+    head: &[&str],
+    output: &mut Output,
+    parse: fn(&Value) -> serde_json::Result<Box<dyn Page>>,
+) -> Done {
     let (mut after, mut rows) = (String::new(), Vec::new());
     let mut document = None;
     loop {
-        let answer: Value = client.get(&format!("{path}{after}")).await?;
-        let page = P::deserialize(&answer)
-            .map_err(|error| Failure::NotDone(format!("a listing cannot be read: {error}")))?;
+        let response: Value = client.get(&format!("{path}{after}")).await?;
+        let page = parse(&response)
+            .map_err(|error| Failure::NotDone(format!("invalid page in the response: {error}")))?;
         if output.is_json() {
             match &mut document {
-                None => document = Some(answer),
-                Some(document) => append(document, answer),
+                None => document = Some(response),
+                Some(document) => append(document, response),
             }
         } else {
             rows.extend(page.rows());
@@ -53,7 +64,7 @@ pub(crate) async fn list<P: Page>(
             continue;
         }
         if page.is_cut_short() {
-            output.note("there are more than these");
+            output.note("the list is truncated");
         }
         return match &mut document {
             Some(document) => {
@@ -88,7 +99,7 @@ mod tests {
     use super::append;
 
     #[test]
-    fn pages_make_one_document_with_all_rows_and_the_first_revision() {
+    fn pages_merge_into_one_document_at_the_first_revision() {
         let mut document = json!({ "entries": [1, 2], "next": "2", "revision": 7 });
         append(&mut document, json!({ "entries": [3], "next": "3", "revision": 8 }));
         append(&mut document, json!({ "entries": [], "odd": [4], "next": null, "revision": 9 }));

@@ -10,7 +10,7 @@ use purlin_server::shapes::{
 };
 use reqwest::Method;
 
-use self::lines::WholeLines;
+use self::lines::LineAssembler;
 use crate::{
     args::{LogsArgs, PsArgs, RunArgs, StopArgs},
     client::{Client, segment},
@@ -18,18 +18,19 @@ use crate::{
     listing::{Page, Row, list},
     output::{Output, Tone},
     sse::Event,
+    watching::{Ids, ResumableStream, StreamItem},
 };
 
 /// The response timeout of a stop request, in addition to the child's grace period.
 const STOPPED_WITHIN: Duration = Duration::from_secs(60);
 /// The exit code for an unknown outcome, used when the JSON report has already been printed.
-const NOT_KNOWN_TO_HAVE_ENDED: u8 = 3;
+const EXIT_UNKNOWN: u8 = 3;
 
 pub(crate) async fn run(client: &Client, args: &RunArgs, output: &mut Output) -> Done {
     let request = RunRequest {
         command: args.command.clone(),
         env: args.env.iter().cloned().collect::<BTreeMap<_, _>>(),
-        cwd: args.cwd.clone().or_else(|| here(client)),
+        cwd: args.cwd.clone().or_else(|| local_cwd(client)),
         user: args.user.clone(),
         stop_signal: Some(args.stop_signal.clone()),
         grace_ms: Some(u64::try_from(args.grace.as_millis()).unwrap_or(u64::MAX)),
@@ -51,28 +52,28 @@ pub(crate) async fn run(client: &Client, args: &RunArgs, output: &mut Output) ->
     }
     let ProgramReport { name, node, fence, state, reason, .. } = &ran.program;
     let text = match (ran.ran.as_str(), node) {
-        (_, None) if state == "over" => format!("{name} has run and is over"),
+        (_, None) if state == "over" => format!("{name} has finished"),
         // The contacted node may not know the placement yet.
-        ("already", None) => format!("{name} is there already: {state}"),
+        ("already", None) => format!("{name} already exists: {state}"),
         (_, None) => format!("{name} is being started"),
         ("already", Some(node)) => match reason {
-            Some(reason) => format!("{name} is there already: {reason}"),
-            None => format!("{name} is there already: {state} on {node}"),
+            Some(reason) => format!("{name} already exists: {reason}"),
+            None => format!("{name} already exists: {state} on {node}"),
         },
-        ("released", Some(node)) => format!("{name} is started again on {node}"),
+        ("released", Some(node)) => format!("{name} was restarted on {node}"),
         (_, Some(node)) => match fence {
-            Some(fence) => format!("{name} runs on {node}, fence {fence}"),
+            Some(fence) => format!("{name} runs on {node}, fencing token {fence}"),
             None => format!("{name} runs on {node}"),
         },
     };
     output.line(&text)?;
-    output.note(&format!("purlin logs -f {name} shows what it writes"));
+    output.note(&format!("follow its output with `purlin logs -f {name}`"));
     Ok(())
 }
 
 /// Returns the current directory if the contacted node is on this machine. On another machine the
 /// path would be meaningless.
-fn here(client: &Client) -> Option<String> {
+fn local_cwd(client: &Client) -> Option<String> {
     let url = reqwest::Url::parse(&client.endpoints().first()?.url).ok()?;
     let host = url.host_str()?.trim_matches(['[', ']']);
     let is_here = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
@@ -153,11 +154,11 @@ pub(crate) async fn stop_at(
         (true, false) => output.line(&format!("{name} has ended")),
         (false, true) => {
             output.json(&stopped)?;
-            Err(Failure::Exited(NOT_KNOWN_TO_HAVE_ENDED))
+            Err(Failure::Exited(EXIT_UNKNOWN))
         }
         (false, false) => {
-            let reason = stopped.reason.as_deref().unwrap_or("its node did not confirm its end");
-            let text = format!("{name} may still run: {reason}. It starts nowhere again");
+            let reason = stopped.reason.as_deref().unwrap_or("its node did not confirm the exit");
+            let text = format!("{name} may still be running: {reason}; it will not be restarted");
             Err(Failure::Unknown(text))
         }
     }
@@ -171,18 +172,16 @@ pub(crate) async fn logs(client: &Client, args: &LogsArgs, output: &mut Output) 
     if let Some(node) = &args.on {
         path.push_str(&format!("&node={}", segment(node)));
     }
-    let mut printer =
-        Printer { lines: WholeLines::new(output.is_terminal(), args.timestamps), last_id: None };
+    let mut printer = Printer { lines: LineAssembler::new(output.is_terminal(), args.timestamps) };
     let end = printer.print_all(client, &path, args.follow, output).await;
     // Print unfinished lines even after an error.
-    printer.write(output, WholeLines::end)?;
+    printer.write(output, LineAssembler::end)?;
     end
 }
 
 /// Prints a program's output, keeping standard output and standard error separate.
 struct Printer {
-    lines: WholeLines,
-    last_id: Option<String>,
+    lines: LineAssembler,
 }
 
 impl Printer {
@@ -194,34 +193,32 @@ impl Printer {
         follow: bool,
         output: &mut Output,
     ) -> Done {
-        let mut is_again = false;
+        let mut stream = ResumableStream::new(client, path, Ids::OfCluster);
         loop {
-            let mut stream = client.stream(path, self.last_id.as_deref(), is_again, output).await?;
-            is_again = true;
-            while let Some(events) = stream.next().await? {
-                for event in events {
-                    if let Some(end) = self.take(&event, output)? {
-                        match end.reason.as_str() {
-                            "finished" => return Ok(()),
-                            "closed" => return Err(Failure::NotDone(end.detail)),
-                            _ => output.note(&format!("{}: {}", stream.url, end.detail)),
+            match stream.next(output).await? {
+                StreamItem::Events(events) => {
+                    for event in events {
+                        if let Some(end) = self.take(&event, output)? {
+                            match end.reason.as_str() {
+                                "finished" => return Ok(()),
+                                "closed" => return Err(Failure::NotDone(end.detail)),
+                                _ => output.note(&format!("{}: {}", stream.url(), end.detail)),
+                            }
                         }
                     }
+                    self.write(output, LineAssembler::pause)?;
                 }
-                self.write(output, WholeLines::pause)?;
-                output.flush()?;
-            }
-            if !follow {
-                let text = format!("the connection to {} broke before the last line", stream.url);
-                return Err(Failure::NotDone(text));
+                StreamItem::Disconnected if !follow => {
+                    let text =
+                        format!("the connection to {} broke before the last line", stream.url());
+                    return Err(Failure::NotDone(text));
+                }
+                StreamItem::Connected | StreamItem::Restarted | StreamItem::Disconnected => {}
             }
         }
     }
 
     fn take(&mut self, event: &Event, output: &mut Output) -> Result<Option<End>, Failure> {
-        if event.id.is_some() {
-            self.last_id.clone_from(&event.id);
-        }
         let unreadable =
             |error| Failure::NotDone(format!("cannot read an event of the stream: {error}"));
         match event.kind.as_str() {
@@ -234,8 +231,8 @@ impl Printer {
                 let source: LogSourceReport =
                     serde_json::from_str(&event.data).map_err(unreadable)?;
                 // A new run starts here, so end the unfinished lines of the previous run.
-                self.write(output, WholeLines::end)?;
-                output.note(&format!("output kept by {}", source.node));
+                self.write(output, LineAssembler::end)?;
+                output.note(&format!("output from {}", source.node));
             }
             "gap" => output.note(&format!("lines may be missing here: {}", event.data)),
             "end" => return serde_json::from_str(&event.data).map(Some).map_err(unreadable),
@@ -248,7 +245,7 @@ impl Printer {
     fn write(
         &mut self,
         output: &mut Output,
-        step: impl FnOnce(&mut WholeLines, &mut Vec<lines::Write>),
+        step: impl FnOnce(&mut LineAssembler, &mut Vec<lines::Write>),
     ) -> Done {
         let mut out = Vec::new();
         step(&mut self.lines, &mut out);

@@ -20,7 +20,7 @@ use crate::{
 
 const GROUPS: [&str; 8] =
     ["GROUP", "ROLE", "TERM", "LEADER", "COMMITTED", "APPLIED", "LAG", "CHANGES"];
-const MEMBERS: [&str; 6] = ["NODE", "VOTES", "ZONE", "MATCHED", "LAG", "HEARD"];
+const MEMBERS: [&str; 6] = ["NODE", "VOTER", "ZONE", "MATCHED", "LAG", "LAST REPLY"];
 
 pub(crate) use log::log;
 
@@ -31,7 +31,7 @@ pub(crate) async fn raft(client: &Client, command: &RaftCommand, output: &mut Ou
             if output.is_json() {
                 return output.json(&report);
             }
-            off(&report)?;
+            require_enabled(&report)?;
             let rows: Vec<_> = report.groups.iter().map(group_row).collect();
             table(&GROUPS, &rows, output)
         }
@@ -53,12 +53,12 @@ pub(crate) async fn raft(client: &Client, command: &RaftCommand, output: &mut Ou
         }
         RaftCommand::Members { group, .. } => {
             let report: RaftGroupsReport = client.get("/v1/raft/groups").await?;
-            off(&report)?;
+            require_enabled(&report)?;
             match named(&report, group) {
                 Some(found) => members(found, output),
                 None => {
                     let node = &report.node;
-                    Err(Failure::NotDone(format!("{node} is a member of no group {group:?}")))
+                    Err(Failure::NotDone(format!("{node} is not a member of group {group:?}")))
                 }
             }
         }
@@ -69,7 +69,7 @@ pub(crate) async fn raft(client: &Client, command: &RaftCommand, output: &mut Ou
             if output.is_json() {
                 return output.json(&report);
             }
-            output.line(&format!("{group} goes on"))
+            output.line(&format!("{group} has resumed"))
         }
         RaftCommand::Recover { group, yes_lose } => {
             let request = RaftRecoverRequest { group: group.clone(), yes_lose: *yes_lose };
@@ -90,7 +90,7 @@ pub(crate) async fn raft(client: &Client, command: &RaftCommand, output: &mut Ou
             if output.is_json() {
                 return output.json(&report);
             }
-            output.line(&format!("{group} has ended"))
+            output.line(&format!("{group} was deleted"))
         }
         RaftCommand::Transfer { group, to } => {
             let request = RaftTransferRequest { group: group.clone(), to: to.clone() };
@@ -98,7 +98,7 @@ pub(crate) async fn raft(client: &Client, command: &RaftCommand, output: &mut Ou
             if output.is_json() {
                 return output.json(&report);
             }
-            output.line(&format!("{to} leads {group}"))
+            output.line(&format!("{to} is the leader of {group}"))
         }
     }
 }
@@ -117,16 +117,18 @@ fn recovery(report: &RaftRecoveryReport, output: &mut Output) -> Done {
     }
     match report.done {
         true => Ok(()),
-        false => Err(Failure::NotDone("nothing was changed; --yes-lose does it".to_owned())),
+        false => {
+            Err(Failure::NotDone("nothing was changed; pass --yes-lose to recover".to_owned()))
+        }
     }
 }
 
-fn off(report: &RaftGroupsReport) -> Done {
+fn require_enabled(report: &RaftGroupsReport) -> Done {
     if report.enabled {
         return Ok(());
     }
     let node = &report.node;
-    Err(Failure::NotDone(format!("{node} takes part in no groups: raft.voters names nobody")))
+    Err(Failure::NotDone(format!("Raft is disabled on {node}: set raft.voters")))
 }
 
 fn index(index: Option<u64>) -> String {
@@ -181,7 +183,7 @@ fn warn_of_zones(critical: &[String], output: &mut Output) -> Done {
     if critical.is_empty() {
         return Ok(());
     }
-    output.line(&format!("the loss of {} would cost the majority", critical.join(" or of ")))
+    output.line(&format!("the group loses its majority if {} fails", critical.join(" or ")))
 }
 
 fn members(found: &RaftGroupReport, output: &mut Output) -> Done {
@@ -191,17 +193,18 @@ fn members(found: &RaftGroupReport, output: &mut Output) -> Done {
     let row = |node: &String, votes: &str| {
         let follower = found.followers.iter().find(|it| it.node == *node);
         let is_leader = found.leader.as_ref() == Some(node);
-        let (matched, lag, heard) = match follower {
+        let (matched, lag, last_reply) = match follower {
             Some(it) => {
-                let heard = it.heard_ms.map_or_else(|| "never".to_owned(), |ms| format!("{ms} ms"));
-                (index(it.matched_index), it.lag.to_string(), heard)
+                let last_reply =
+                    it.heard_ms.map_or_else(|| "never".to_owned(), |ms| format!("{ms} ms"));
+                (index(it.matched_index), it.lag.to_string(), last_reply)
             }
-            None if is_leader => (index(found.last_index), "0".to_owned(), "leads".to_owned()),
+            None if is_leader => (index(found.last_index), "0".to_owned(), "leader".to_owned()),
             // Only the leader knows the followers' progress.
             None => ("-".to_owned(), "-".to_owned(), "-".to_owned()),
         };
         let mut row = member_row(node, votes, &found.zones);
-        row.extend([matched, lag, heard].map(|text| (Tone::Quiet, text)));
+        row.extend([matched, lag, last_reply].map(|text| (Tone::Quiet, text)));
         row
     };
     let voters = found.voters.iter().map(|node| row(node, "yes"));
@@ -226,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lag_of_a_group_is_that_of_the_member_that_lacks_most() {
+    fn the_lag_of_a_group_is_that_of_its_slowest_member() {
         let at = GROUPS.iter().position(|head| *head == "LAG").unwrap();
         let follower = |node, lag| {
             format!(r#"{{"node": "{node}", "matched_index": 1, "lag": {lag}, "heard_ms": 1}}"#)

@@ -12,7 +12,7 @@ use crate::{
 
 /// `GET /v1/node`, the part `status` prints.
 #[derive(Debug, Deserialize)]
-struct NodeFacts {
+struct NodeSummary {
     name: String,
     #[serde(default)]
     cluster: Option<String>,
@@ -57,8 +57,8 @@ pub(crate) async fn status(client: &Client, output: &mut Output) -> Done {
             alarms: &alarms,
         })?;
     } else {
-        let facts: NodeFacts = serde_json::from_value(node)
-            .map_err(|error| Failure::NotDone(format!("cannot read the node's answer: {error}")))?;
+        let facts: NodeSummary = serde_json::from_value(node)
+            .map_err(|error| Failure::NotDone(format!("invalid response: {error}")))?;
         print(&facts, &members, &alarms, output)?;
     }
     match alarms.iter().any(|alarm| alarm.severity == Severity::Error) {
@@ -85,7 +85,7 @@ pub(crate) async fn alarms(client: &Client) -> Result<Vec<AlarmReport>, Failure>
 }
 
 fn print(
-    facts: &NodeFacts,
+    facts: &NodeSummary,
     members: &Members,
     alarms: &[AlarmReport],
     output: &mut Output,
@@ -100,7 +100,7 @@ fn print(
         summary(members)
     ))?;
     output.line(&format!(
-        "asked    {} {}, incarnation {}, version {}{uptime}",
+        "node     {} {}, incarnation {}, version {}{uptime}",
         output.toned(Tone::Strong, &facts.name),
         facts.state.as_deref().unwrap_or_default(),
         facts.incarnation.map_or_else(|| "?".to_owned(), |incarnation| incarnation.to_string()),

@@ -32,13 +32,13 @@ use crate::shapes::{AlarmReport, AlarmsReport, Severity};
 const ALARMS: Method<(), Vec<u8>> = Method::new("purlin.alarms");
 
 /// The timeout for replies from other nodes.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Free space below which no new log segment fits.
 const FULL_BELOW_BYTES: u64 = 16 << 20;
 
 /// Free space below which an operator should act before the disk is full.
-const SCARCE_BELOW_BYTES: u64 = 512 << 20;
+const LOW_BELOW_BYTES: u64 = 512 << 20;
 
 /// The maximum number of programs that are checked.
 const PROGRAMS_READ_MAX: usize = 1_000;
@@ -52,28 +52,27 @@ const PROGRAMS_NAMED_MAX: usize = 5;
 const START_GRACE: Duration = Duration::from_secs(30);
 
 /// Registers the RPC handler that reports this node's local alarms to other nodes.
-pub(crate) fn answer(node: &Node) {
+pub(crate) fn register_rpc(node: &Node) {
     // The node owns the handler, so capturing the node would create a reference cycle.
-    let own = Own::of(node);
+    let own = LocalChecks::of(node);
     let served = node.rpc().serve(ALARMS, move |_, ()| {
         let alarms = serde_json::to_vec(&own.alarms()).expect("alarms are plain data");
         std::future::ready(Ok(alarms))
     });
     if let Err(error) = served {
-        tracing::debug!(%error, "alarms are answered already");
+        tracing::debug!(%error, "the alarms RPC is already registered");
     }
 }
 
 /// Collects the cluster-wide alarms and the local alarms of every member, errors first.
 pub(crate) async fn everywhere(node: &Node) -> AlarmsReport {
-    let mut alarms = of_cluster(node);
-    alarms.extend(Own::of(node).alarms());
+    let mut alarms = cluster_alarms(node);
+    alarms.extend(LocalChecks::of(node).alarms());
     let mut unanswered = Vec::new();
-    let answers = node.rpc().multi_call(&Selector::all(), ALARMS, &(), ANSWER_WITHIN).await;
-    for (id, answer) in answers {
-        match answer.ok().and_then(|bytes| serde_json::from_slice::<Vec<AlarmReport>>(&bytes).ok())
-        {
-            Some(told) => alarms.extend(told),
+    let replies = node.rpc().multi_call(&Selector::all(), ALARMS, &(), REPLY_TIMEOUT).await;
+    for (id, reply) in replies {
+        match reply.ok().and_then(|bytes| serde_json::from_slice::<Vec<AlarmReport>>(&bytes).ok()) {
+            Some(reported) => alarms.extend(reported),
             None => unanswered.push(id.name.to_string()),
         }
     }
@@ -103,7 +102,7 @@ pub(crate) fn unready(node: &Node) -> Vec<String> {
 }
 
 /// The parts of a node from which its local alarms are computed.
-struct Own {
+struct LocalChecks {
     node: NodeName,
     data_dir: PathBuf,
     transport: Transport,
@@ -111,7 +110,7 @@ struct Own {
     clock: Arc<dyn Clock>,
 }
 
-impl Own {
+impl LocalChecks {
     fn of(node: &Node) -> Self {
         Self {
             node: node.id().name.clone(),
@@ -167,7 +166,7 @@ fn space_alarm(data_dir: &Path, free: u64) -> Option<(Severity, String)> {
             ),
         ));
     }
-    (free < SCARCE_BELOW_BYTES).then(|| {
+    (free < LOW_BELOW_BYTES).then(|| {
         let text = format!(
             "the disk of {at} has {mib} MiB free: when it is full, writes on this node fail"
         );
@@ -182,7 +181,7 @@ fn disk_alarm(_: &Path) -> Option<(Severity, String)> {
 }
 
 /// Derives the cluster-wide alarms from this node's view of members, groups and programs.
-fn of_cluster(node: &Node) -> Vec<AlarmReport> {
+fn cluster_alarms(node: &Node) -> Vec<AlarmReport> {
     let groups = node.raft().map(Raft::statuses).unwrap_or_default();
     let mut alarms = without_majority(node, &groups);
     alarms.extend(failing_programs(node));
@@ -222,20 +221,20 @@ impl Voters {
     }
 
     /// Builds the alarm text for the groups in `names`, which all have these voters.
-    fn sentence(&self, names: &[&str], keeps_coordination: bool) -> String {
+    fn alarm_text(&self, names: &[&str], keeps_coordination: bool) -> String {
         let missing: Vec<&str> = self.all.difference(&self.alive).map(NodeName::as_str).collect();
         let effect = match (keeps_coordination, names) {
-            (true, [_]) => "keys, locks, elections and leases take no writes".to_owned(),
+            (true, [_]) => "keys, locks, elections and leases refuse writes".to_owned(),
             (true, _) => format!(
-                "keys, locks, elections, leases and {} more groups take no writes",
+                "keys, locks, elections, leases and {} more groups refuse writes",
                 names.len() - 1
             ),
-            (false, [name]) => format!("group {name} takes no writes"),
-            (false, _) => format!("group {} and {} more take no writes", names[0], names.len() - 1),
+            (false, [name]) => format!("group {name} refuses writes"),
+            (false, _) => format!("group {} and {} more refuse writes", names[0], names.len() - 1),
         };
         let wanted = self.quorum().saturating_sub(self.alive.len());
         format!(
-            "no majority: {} of {} voters reachable ({} not), so {effect} until {wanted} more {} back",
+            "no majority: {} of {} voters reachable (missing: {}), so {effect} until {wanted} more {} back",
             self.alive.len(),
             self.all.len(),
             missing.join(", "),
@@ -285,7 +284,7 @@ fn without_majority(node: &Node, groups: &[GroupStatus]) -> Vec<AlarmReport> {
         .iter()
         .map(|(voters, names)| {
             let coordinates = names.iter().any(|name| Some(*name) == coordination.as_deref());
-            let text = Voters::of(voters, &view).sentence(names, coordinates);
+            let text = Voters::of(voters, &view).alarm_text(names, coordinates);
             alarm("no_majority", Severity::Error, text)
         })
         .collect();
@@ -329,7 +328,7 @@ fn program_alarms<'a>(
             | ChildStatus::Blocked { .. } => Severity::Error,
             _ => Severity::Warning,
         },
-        text: format!("program {name} does not run: {status}"),
+        text: format!("program {name} is not running: {status}"),
         node: None,
     };
     let mut alarms: Vec<_> =
@@ -338,7 +337,7 @@ fn program_alarms<'a>(
     let count = alarms.len();
     alarms.truncate(PROGRAMS_NAMED_MAX + 1);
     if let Some(rest) = alarms.get_mut(PROGRAMS_NAMED_MAX) {
-        rest.text = format!("programs that do not run: {count} in all; `purlin ps` lists them");
+        rest.text = format!("{count} programs are not running; `purlin ps` lists them");
     }
     alarms
 }
@@ -367,12 +366,12 @@ mod tests {
     }
 
     #[test]
-    fn the_sentence_names_cause_effect_and_remedy() {
-        let text = voters(&["n1", "n2", "n3"], &["n1"], 0).sentence(&["main"], true);
+    fn the_no_majority_alarm_explains_the_outage() {
+        let text = voters(&["n1", "n2", "n3"], &["n1"], 0).alarm_text(&["main"], true);
         assert_eq!(
             text,
-            "no majority: 1 of 3 voters reachable (n2, n3 not), so keys, locks, elections and leases \
-             take no writes until 1 more is back"
+            "no majority: 1 of 3 voters reachable (missing: n2, n3), so keys, locks, elections and leases \
+             refuse writes until 1 more is back"
         );
     }
 
@@ -383,7 +382,7 @@ mod tests {
         let unplaceable = ChildStatus::NoNode { missing: "no node in zone-2".into() };
         let programs = std::iter::repeat_n(("job", &interrupted), 9).chain([("web", &unplaceable)]);
         let alarms = program_alarms(programs);
-        assert_eq!(alarms[0].text, "program web does not run: no node in zone-2");
+        assert_eq!(alarms[0].text, "program web is not running: no node in zone-2");
         assert_eq!(alarms.len(), PROGRAMS_NAMED_MAX + 1);
     }
 

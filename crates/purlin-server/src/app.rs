@@ -11,19 +11,20 @@ use axum::{
 use metrics_exporter_prometheus::PrometheusHandle;
 use purlin::{Node, config::Loopback};
 use purlin_core::{Advice, Clock, Outcome, SystemClock};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     access::{Access, Caller, Gate},
     config::HttpConfig,
     console::CONTENT_POLICY,
-    cost::CostMeter,
+    cost::UsageMeter,
     host::Host,
     listen::PeerAddr,
     live::Sampler,
     problem::Problem,
     shapes::ProcessCost,
+    sse::{EventStream, StreamPermit},
     telemetry::{self, MetricsError},
 };
 
@@ -35,23 +36,11 @@ pub(crate) struct App {
     pub(crate) message_bytes_max: usize,
     pub(crate) gate: Gate,
     pub(crate) sampler: Sampler,
-    pub(crate) cost: CostMeter,
+    pub(crate) cost: UsageMeter,
     pub(crate) clock: SystemClock,
     pub(crate) closing: CancellationToken,
     pub(crate) recorder: Result<&'static PrometheusHandle, MetricsError>,
     pub(crate) streams: Arc<Semaphore>,
-}
-
-/// A permit for one open event stream. Dropping it releases the permit.
-#[derive(Debug)]
-pub(crate) struct StreamPlace {
-    _permit: OwnedSemaphorePermit,
-}
-
-impl Drop for StreamPlace {
-    fn drop(&mut self) {
-        metrics::gauge!("purlin_server_streams").decrement(1.0);
-    }
 }
 
 impl App {
@@ -67,7 +56,7 @@ impl App {
         let mut own_names = config.own_names.clone();
         own_names.extend(host.http_addr());
         let gate = Gate::new(config.token.clone(), local_addr, &own_names).trusting(loopback);
-        if host.is_meant_for_other_machines() {
+        if host.has_remote_config() {
             gate.leave_loopback();
         }
         let node_limit = host.pubsub().limits().message_bytes_max;
@@ -77,10 +66,10 @@ impl App {
             gate,
             host,
             sampler: Sampler::default(),
-            cost: CostMeter::default(),
+            cost: UsageMeter::default(),
             clock: SystemClock::new(),
             closing: closing.clone(),
-            recorder: telemetry::recorder(),
+            recorder: telemetry::installed_recorder(),
             streams: Arc::new(Semaphore::new(config.streams_max)),
             config,
         }
@@ -91,18 +80,20 @@ impl App {
         self.cost.read(self.clock.now())
     }
 
-    /// Acquires a permit for an event stream, or returns 503 at the limit.
-    pub(crate) fn stream_place(&self) -> Result<StreamPlace, Problem> {
+    /// Opens an event stream, or returns 503 at the limit.
+    pub(crate) fn open_stream(&self) -> Result<EventStream, Problem> {
         match Arc::clone(&self.streams).try_acquire_owned() {
             Ok(permit) => {
-                metrics::gauge!("purlin_server_streams").increment(1.0);
-                Ok(StreamPlace { _permit: permit })
+                Ok(EventStream::new(self.closing.clone(), Some(StreamPermit::new(permit))))
             }
             Err(_full) => Err(Problem::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "too_many_streams",
-                "This node serves as many streams as it may",
-                format!("all {} event streams of this node are taken", self.config.streams_max),
+                "Too many event streams",
+                format!(
+                    "all {} event streams of this node are in use (http.streams_max)",
+                    self.config.streams_max
+                ),
             )
             .ended(Outcome::NotDone, &Advice::RetryElsewhere(None))),
         }
@@ -125,7 +116,7 @@ pub(crate) async fn guard(
     next: Next,
 ) -> Response {
     let started = guarded.app.clock.now();
-    let method = method_word(request.method());
+    let method = method_label(request.method());
     let peer = request
         .extensions()
         .get::<PeerAddr>()
@@ -145,7 +136,7 @@ pub(crate) async fn guard(
     response
 }
 
-fn method_word(method: &Method) -> &'static str {
+fn method_label(method: &Method) -> &'static str {
     match *method {
         Method::GET => "GET",
         Method::HEAD => "HEAD",

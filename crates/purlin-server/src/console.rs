@@ -20,7 +20,9 @@ struct Assets;
 
 #[derive(Template)]
 #[template(path = "console.html")]
-struct Page {
+struct Page<'a> {
+    /// The URL of the server's root, relative to the page.
+    base: &'a str,
     version: &'static str,
 }
 
@@ -31,7 +33,12 @@ pub(crate) const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; 
 
 /// Renders the console page.
 pub(crate) fn page() -> Response {
-    let text = Page { version: env!("CARGO_PKG_VERSION") }
+    page_with_base("./")
+}
+
+/// Renders the console page with `base` as the prefix of its URLs.
+pub(crate) fn page_with_base(base: &str) -> Response {
+    let text = Page { base, version: env!("CARGO_PKG_VERSION") }
         .render()
         .expect("the template writes one string into memory");
     let mut response = Response::new(Body::from(text));
@@ -47,7 +54,7 @@ pub(crate) fn asset(name: &str, request: &HeaderMap) -> Response {
         return Problem::new(
             StatusCode::NOT_FOUND,
             "no_such_route",
-            "There is nothing at this path",
+            "No such route",
             format!("the console has no file {name:?}"),
         )
         .into_response();
@@ -102,8 +109,8 @@ mod tests {
     }
 
     #[test]
-    fn every_file_the_page_and_its_modules_name_exists() {
-        let page = Page { version: "0" }.render().unwrap();
+    fn every_referenced_asset_exists() {
+        let page = Page { base: "/", version: "0" }.render().unwrap();
         let named =
             [quoted_after(&page, "href=\"/console/"), quoted_after(&page, "src=\"/console/")]
                 .concat();
@@ -118,7 +125,7 @@ mod tests {
 
     #[test]
     fn every_element_a_module_looks_up_is_on_the_page() {
-        let page = Page { version: "0" }.render().unwrap();
+        let page = Page { base: "/", version: "0" }.render().unwrap();
         for module in Assets::iter().filter(|name| name.ends_with(".js")) {
             for id in quoted_after(&text(&module), "byId(\"") {
                 assert!(page.contains(&format!("id=\"{id}\"")), "{module} looks for #{id}");
@@ -127,8 +134,8 @@ mod tests {
     }
 
     #[test]
-    fn nothing_needs_another_origin_or_what_the_content_policy_forbids() {
-        let page = Page { version: "0" }.render().unwrap();
+    fn the_console_obeys_its_content_security_policy() {
+        let page = Page { base: "/", version: "0" }.render().unwrap();
         for forbidden in
             [" style=\"", " onclick", " onload", "<style", "javascript:", "//cdn", "https://"]
         {
@@ -152,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_browser_that_has_the_file_is_told_so() {
+    fn a_cached_asset_gets_304() {
         let first = asset("console.css", &HeaderMap::new());
         assert_eq!(first.status(), StatusCode::OK);
         assert_eq!(first.headers()[header::CONTENT_TYPE], "text/css");

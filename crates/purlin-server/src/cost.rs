@@ -16,11 +16,11 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Reads resource usage. Keeps the previous reading to compute CPU utilisation.
 #[derive(Debug, Default)]
-pub(crate) struct CostMeter {
+pub(crate) struct UsageMeter {
     last: Mutex<Option<(Instant, f64, Option<f64>)>>,
 }
 
-impl CostMeter {
+impl UsageMeter {
     /// Reads the current usage. CPU utilisation is averaged over at least half a second, because
     /// ticks are too coarse for shorter intervals.
     pub(crate) fn read(&self, now: Instant) -> ProcessCost {
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_name_full_of_traps_does_not_shift_the_fields() {
+    fn parentheses_in_a_command_name_do_not_shift_the_fields() {
         let stat = "7 (a ) b (c) R 1 2 3 4 5 6 7 8 9 10 250 50 0 0 20 0 9 0 1";
         assert_eq!(cpu_seconds(stat), Some(3.0));
         assert_eq!(cpu_seconds("nonsense"), None);
@@ -88,8 +88,8 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn this_process_uses_memory_and_has_a_thread() {
-        let cost = CostMeter::default().read(Instant::default());
+    fn the_resource_usage_of_this_process_is_readable() {
+        let cost = UsageMeter::default().read(Instant::default());
         assert!(cost.rss_bytes.unwrap() > 100_000, "{cost:?}");
         assert!(open_files_max().unwrap() > 2);
         assert!(cost.threads.unwrap() >= 1 && cost.cpu_percent.is_none(), "{cost:?}");

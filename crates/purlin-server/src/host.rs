@@ -28,7 +28,7 @@ use crate::{
     links,
     origins::Origins,
     problem::Problem,
-    processes::{self, Ask, ROWS_MAX},
+    processes::{self, ProcessQuery, ROWS_MAX},
     shapes::{
         AlarmsReport, ConfigKey, ConfigReport, DrainReport, LinksReport, MemberCounts,
         MemberReport, MembersReport, NodeReport, PingReport, ProcessCost, ProcessesReport,
@@ -51,9 +51,9 @@ pub(crate) struct Host {
 impl Host {
     pub(crate) fn new(node: Node) -> Self {
         let origins = Origins::default();
-        origins.note_named(node.crdt().earlier_writers().iter().cloned());
-        origins.note_named(node.data_dir().map(|data| data.writers()).unwrap_or_default());
-        origins.note_one(node.id());
+        origins.record_tags(node.crdt().earlier_writers().iter().cloned());
+        origins.record_tags(node.data_dir().map(|data| data.writers()).unwrap_or_default());
+        origins.record_node(node.id());
         Self { node, origins }
     }
 
@@ -68,13 +68,13 @@ impl Host {
 
     /// Records every member, so that its writes can be attributed after it has left. Calls
     /// `leave_loopback` when a member has a non-loopback address. Never returns.
-    pub(crate) async fn note_members(&self, leave_loopback: impl Fn()) {
+    pub(crate) async fn track_members(&self, leave_loopback: impl Fn()) {
         let mut views = self.view_changes();
         let mut view = self.node.cluster().view();
         // This node was recorded in `new` but has not been persisted yet.
         let mut has_new = true;
         loop {
-            has_new |= self.origins.note(&view);
+            has_new |= self.origins.record_members(&view);
             if view.members.iter().any(|member| !is_loopback(member.addr().ip())) {
                 leave_loopback();
             }
@@ -91,13 +91,13 @@ impl Host {
         let writers = self.origins.all();
         let written = tokio::task::spawn_blocking(move || data.record_writers(&writers)).await;
         if let Ok(Err(error)) = written {
-            tracing::warn!(%error, "names of writers will be missing after a restart");
+            tracing::warn!(%error, "cannot persist the names of writers; they will be missing after a restart");
         }
     }
 
     /// Whether the cluster configuration contains a non-loopback address or seed.
-    pub(crate) fn is_meant_for_other_machines(&self) -> bool {
-        names_other_machines(&self.node.config().cluster)
+    pub(crate) fn has_remote_config(&self) -> bool {
+        has_remote_address(&self.node.config().cluster)
     }
 
     pub(crate) fn wall(&self) -> WallTime {
@@ -171,11 +171,11 @@ impl Host {
     }
 
     /// Registers the RPC handlers for ping, links, processes, groups and alarms.
-    pub(crate) fn answer_questions(&self) {
-        links::answer(&self.node);
-        processes::answer(&self.node);
-        agreement::answer(&self.node);
-        alarms::answer(&self.node);
+    pub(crate) fn register_rpcs(&self) {
+        links::register_rpc(&self.node);
+        processes::register_rpc(&self.node);
+        agreement::register_rpc(&self.node);
+        alarms::register_rpc(&self.node);
     }
 
     /// Collects the current alarms of the cluster.
@@ -219,7 +219,7 @@ impl Host {
 
     pub(crate) fn node_report(&self, process: ProcessCost) -> NodeReport {
         let view = self.node.cluster().view();
-        let me = self.me(&view).expect("a view holds the node whose view it is");
+        let me = self.me(&view).expect("a view contains its own node");
         NodeReport {
             name: me.id.name.to_string(),
             id: me.id.to_string(),
@@ -298,10 +298,14 @@ impl Host {
     }
 
     /// The processes of this node, and with `everywhere` those of every member.
-    pub(crate) async fn processes(&self, ask: &Ask, everywhere: bool) -> ProcessesReport {
-        let mut report = processes::here(self.node.processes(), ask).await;
+    pub(crate) async fn processes(
+        &self,
+        query: &ProcessQuery,
+        everywhere: bool,
+    ) -> ProcessesReport {
+        let mut report = processes::here(self.node.processes(), query).await;
         if everywhere {
-            report.nodes = processes::everywhere(&self.node, ask).await;
+            report.nodes = processes::everywhere(&self.node, query).await;
         }
         report
     }
@@ -344,7 +348,7 @@ impl Host {
     }
 }
 
-fn names_other_machines(cluster: &ClusterSection) -> bool {
+fn has_remote_address(cluster: &ClusterSection) -> bool {
     let addr = cluster.advertise.unwrap_or(cluster.bind);
     let is_elsewhere = |seed: &String| {
         let host = seed.rsplit_once(':').map_or(seed.as_str(), |(host, _port)| host);
@@ -361,7 +365,7 @@ fn is_loopback(ip: IpAddr) -> bool {
 /// Converts a count for a gauge or rate, where 53 bits of precision are enough.
 fn to_f64(count: u64) -> f64 {
     let (high, low) = (count >> 32, count & u64::from(u32::MAX));
-    let part = |half: u64| f64::from(u32::try_from(half).expect("half of 64 bits are 32"));
+    let part = |half: u64| f64::from(u32::try_from(half).expect("each half has 32 bits"));
     part(high) * 4_294_967_296.0 + part(low)
 }
 
@@ -448,7 +452,7 @@ fn topic_report(stats: &TopicStats) -> TopicReport {
         local_subscribers: stats.subscribers as u64,
         delivered: stats.delivered,
         lost: stats.lost,
-        summary: format!("{messages} so far, {} delivered here", stats.delivered),
+        summary: format!("{messages} in total, {} delivered on this node", stats.delivered),
     }
 }
 
@@ -457,7 +461,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_configuration_names_other_machines_by_address_or_seed() {
+    fn a_remote_address_or_seed_is_detected_in_the_configuration() {
         for (settings, expected) in [
             ("", false),
             ("seeds = [\"127.0.0.1:7401\", \"localhost:7402\", \"[::1]:7403\"]", false),
@@ -468,7 +472,7 @@ mod tests {
         ] {
             let text = format!("[node]\nname = \"n1\"\n[cluster]\n{settings}\n");
             let config = purlin::Sources::new().text(text).load().unwrap();
-            assert_eq!(names_other_machines(&config.cluster), expected, "{settings}");
+            assert_eq!(has_remote_address(&config.cluster), expected, "{settings}");
         }
     }
 }

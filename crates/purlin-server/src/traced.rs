@@ -10,12 +10,12 @@ const STATE: &str = "tracestate";
 
 /// The trace context from a request's headers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Traced {
+pub(crate) struct TraceHeaders {
     pub(crate) parent: Option<TraceContext>,
     state: Option<TraceState>,
 }
 
-impl Traced {
+impl TraceHeaders {
     /// Parses `traceparent` and `tracestate`. Ignores a malformed header, and a state without a
     /// parent.
     pub(crate) fn read(headers: &HeaderMap) -> Self {
@@ -54,32 +54,32 @@ mod tests {
 
     const EXAMPLE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
-    fn read(headers: &[(&'static str, &str)]) -> Traced {
+    fn read(headers: &[(&'static str, &str)]) -> TraceHeaders {
         let mut map = HeaderMap::new();
         for (name, value) in headers {
             map.append(*name, value.parse().unwrap());
         }
-        Traced::read(&map)
+        TraceHeaders::read(&map)
     }
 
     #[test]
-    fn a_message_carries_the_trace_and_its_state() {
+    fn a_message_carries_the_trace_context() {
         let traced = read(&[(PARENT, EXAMPLE), (STATE, "a=1"), (STATE, "b=2, c=3")]);
         let message = traced.on(Publication::new("x").key("k"));
         assert_eq!(message.headers().get(PARENT), Some(EXAMPLE));
         assert_eq!(message.headers().get(STATE), Some("a=1,b=2,c=3"));
         let full = traced.on(Publication::new("x").key(&"k".repeat(HEADERS_BYTES_MAX - 20)));
-        assert_eq!(full.headers().len(), 1, "what the publisher says goes first");
+        assert_eq!(full.headers().len(), 1, "the publisher's headers take priority");
     }
 
     #[test]
-    fn a_state_without_one_good_parent_counts_for_nothing() {
+    fn tracestate_is_ignored_without_one_valid_traceparent() {
         for headers in [
             &[(STATE, "a=1")][..],
             &[(PARENT, "00-nonsense"), (STATE, "a=1")],
             &[(PARENT, EXAMPLE), (PARENT, EXAMPLE), (STATE, "a=1")],
         ] {
-            assert_eq!(read(headers), Traced::default(), "{headers:?}");
+            assert_eq!(read(headers), TraceHeaders::default(), "{headers:?}");
         }
         assert_eq!(read(&[(PARENT, EXAMPLE), (STATE, "A=?=")]).state, None);
     }

@@ -132,15 +132,15 @@ impl Counts {
 #[derive(Debug)]
 pub(crate) struct Recorder {
     began: Instant,
-    written: Mutex<Written>,
+    written: Mutex<RecorderState>,
 }
 
 #[derive(Debug)]
-struct Written {
+struct RecorderState {
     file: BufWriter<File>,
     counts: Counts,
     last_done: Duration,
-    longest_silence: Duration,
+    longest_outage: Duration,
     /// The first write error. If set, the file is incomplete.
     failed: Option<io::Error>,
 }
@@ -148,8 +148,8 @@ struct Written {
 impl Recorder {
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
         let (file, counts) = (BufWriter::new(File::create(path)?), Counts::default());
-        let (last_done, longest_silence) = (Duration::ZERO, Duration::ZERO);
-        let written = Written { file, counts, last_done, longest_silence, failed: None };
+        let (last_done, longest_outage) = (Duration::ZERO, Duration::ZERO);
+        let written = RecorderState { file, counts, last_done, longest_outage, failed: None };
         Ok(Self { began: Instant::now(), written: Mutex::new(written) })
     }
 
@@ -163,8 +163,8 @@ impl Recorder {
         written.counts.count(record.outcome);
         if record.outcome == Outcome::Done {
             let at = Duration::from_nanos(record.end_ns);
-            let silence = at.saturating_sub(written.last_done);
-            written.longest_silence = written.longest_silence.max(silence);
+            let outage = at.saturating_sub(written.last_done);
+            written.longest_outage = written.longest_outage.max(outage);
             written.last_done = written.last_done.max(at);
         }
         let line = serde_json::to_writer(&mut written.file, record).map_err(io::Error::from);
@@ -178,8 +178,8 @@ impl Recorder {
     }
 
     /// The longest interval in which no operation had the outcome done.
-    pub(crate) fn longest_silence(&self) -> Duration {
-        self.written.lock().longest_silence
+    pub(crate) fn longest_outage(&self) -> Duration {
+        self.written.lock().longest_outage
     }
 
     /// Flushes the file, or returns the first write error.
@@ -215,7 +215,7 @@ pub(crate) fn check(path: &Path) -> Result<(Counts, Verdict), Failure> {
     for (number, line) in lines.enumerate() {
         let refused = |error: &dyn fmt::Display| {
             let (path, number) = (path.display(), number + 1);
-            Failure::NotDone(format!("{path}, line {number}, is no record of a history: {error}"))
+            Failure::NotDone(format!("{path}, line {number}: invalid history record: {error}"))
         };
         let line = text::decode(&line.map_err(unreadable)?).map_err(|error| refused(&error))?;
         if line.is_empty() {
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_what_is_checked() {
+    fn a_recorded_linearizable_history_passes() {
         let mut lost = record(Op::Write, Some("b"), 20, 30);
         lost.outcome = Outcome::Unknown;
         let all = [record(Op::Write, Some("a"), 0, 10), lost, record(Op::Read, Some("b"), 40, 50)];
@@ -311,13 +311,13 @@ mod tests {
     }
 
     #[test]
-    fn a_forged_loss_of_an_answered_write_is_violated() {
+    fn a_lost_acknowledged_write_is_a_violation() {
         let all = [record(Op::Write, Some("a"), 0, 10), record(Op::Read, None, 40, 50)];
         assert!(matches!(checked(&all).1, Verdict::Violated(why) if why.contains("\"k\"")));
     }
 
     #[test]
-    fn a_forged_second_holder_and_a_write_of_the_past_are_violated() {
+    fn broken_mutual_exclusion_is_a_violation() {
         let held = |client, token, from, until| {
             let (token, held_until_ns) = (Some(token), Some(until));
             Record { client, token, held_until_ns, ..record(Op::Lock, None, from - 1, from) }
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_history_without_records_proves_nothing() {
+    fn an_empty_history_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("history");
         for empty in ["", "\n\n", "\u{feff}"] {
@@ -349,11 +349,13 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_no_record_is_named() {
+    fn an_invalid_record_is_reported_with_its_line_number() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("history");
         std::fs::write(&path, "{\"client\": 1}\n").unwrap();
-        let Err(Failure::NotDone(text)) = check(&path) else { panic!("it was read") };
+        let Err(Failure::NotDone(text)) = check(&path) else {
+            panic!("the invalid record was accepted")
+        };
         assert!(text.contains("line 1"), "{text}");
     }
 }

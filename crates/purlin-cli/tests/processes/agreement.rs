@@ -14,7 +14,7 @@ use nix::{
 };
 
 /// Waits until a leader is elected and every node accepts writes.
-fn until_led(cluster: &Cluster) {
+fn wait_for_leader(cluster: &Cluster) {
     for node in 1..=cluster.nodes {
         wait_until("there is a leader", PATIENCE, || {
             (cluster.ask(node, &["kv", "put", "led", "yes"]).0 == Some(0)).then_some(())
@@ -35,9 +35,9 @@ fn waiting(cluster: &Cluster, name: &str) -> u64 {
 }
 
 #[test]
-fn keys_are_agreed_on_and_a_condition_that_does_not_hold_has_its_own_exit_code() {
+fn a_failed_kv_condition_exits_with_code_1() {
     let cluster = Cluster::start(3);
-    until_led(&cluster);
+    wait_for_leader(&cluster);
     assert_eq!(cluster.done(1, &["kv", "put", "a/b", "one", "--if-absent"]), "1");
     for node in 1..=3 {
         assert_eq!(cluster.done(node, &["kv", "get", "a/b"]), "one");
@@ -62,7 +62,7 @@ fn keys_are_agreed_on_and_a_condition_that_does_not_hold_has_its_own_exit_code()
     let keys: Vec<&str> = watched.lines().filter_map(|line| line.split(' ').nth(2)).collect();
     assert_eq!(keys, ["a/b", "a/b", "a/c", "a/b"]);
     cluster.done(1, &["kv", "put", "short", "v", "--ttl", "200ms"]);
-    wait_until("it ends by itself", PATIENCE, || {
+    wait_until("the key expires", PATIENCE, || {
         (cluster.ask(3, &["kv", "get", "short"]).0 == Some(1)).then_some(())
     });
     cluster.done(3, &["kv", "delete", "a/c"]);
@@ -70,9 +70,9 @@ fn keys_are_agreed_on_and_a_condition_that_does_not_hold_has_its_own_exit_code()
 }
 
 #[test]
-fn a_command_runs_under_a_lock_with_a_fence_and_its_exit_code_is_handed_on() {
+fn a_command_runs_while_its_lock_is_held() {
     let cluster = Cluster::start(3);
-    until_led(&cluster);
+    wait_for_leader(&cluster);
     let (code, out, err) = cluster
         .ask(1, &["lock", "job", "--ttl", "60s", "--", "sh", "-c", "echo $PURLIN_FENCE; exit 7"]);
     assert_eq!(code, Some(7), "{err}");
@@ -89,7 +89,9 @@ fn a_command_runs_under_a_lock_with_a_fence_and_its_exit_code_is_handed_on() {
         2,
         &["lock", "job", "--ttl", "60s", "--", "sh", "-c", "echo $PURLIN_FENCE"],
     );
-    wait_until("it waits", PATIENCE, || (waiting(&cluster, "job") == 1).then_some(()));
+    wait_until("the second command is queued", PATIENCE, || {
+        (waiting(&cluster, "job") == 1).then_some(())
+    });
     let (code, _, err) = cluster.ask(3, &["lock", "job", "--wait", "0s", "--", "true"]);
     assert!(code == Some(1) && err.contains("held"), "{err}");
     fs::write(&flag, "").unwrap();
@@ -100,7 +102,7 @@ fn a_command_runs_under_a_lock_with_a_fence_and_its_exit_code_is_handed_on() {
     assert!(second > first, "{second} after {first}");
     let (code, _, err) = cluster.ask(1, &["lock", "job", "--", "/no/such/program"]);
     assert!(code == Some(1) && err.contains("/no/such/program"), "{err}");
-    wait_until("it is free", PATIENCE, || {
+    wait_until("the lock is free", PATIENCE, || {
         let locks = get_json(cluster.http_port, "/v1/locks")?;
         locks["locks"].as_array().is_some_and(Vec::is_empty).then_some(())
     });
@@ -109,11 +111,11 @@ fn a_command_runs_under_a_lock_with_a_fence_and_its_exit_code_is_handed_on() {
 #[test]
 fn a_key_ends_with_the_lease_it_was_written_with() {
     let cluster = Cluster::start(3);
-    until_led(&cluster);
+    wait_for_leader(&cluster);
     let port = cluster.http_port;
     // Renewing and releasing a lease are idempotent, so they can be retried.
     let again = |method: &str, path: &str| {
-        wait_until("it is answered", PATIENCE, || ask_json(method, port, path))
+        wait_until("the node responds", PATIENCE, || ask_json(method, port, path))
     };
     let granted = again("POST", "/v1/kv-leases?ttl_ms=600000&owner=me");
     let lease = granted["lease"].as_str().unwrap();
@@ -130,13 +132,13 @@ fn a_key_ends_with_the_lease_it_was_written_with() {
     let script = format!("{purlin} put of-lock v --lease $PURLIN_LEASE && {purlin} get of-lock");
     let held = ["lock", "job", "--ttl", "60s", "--", "sh", "-c", &script];
     assert_eq!(cluster.done(1, &held), "1\nv");
-    wait_until("it is gone", PATIENCE, || {
+    wait_until("the key is removed", PATIENCE, || {
         (cluster.ask(3, &["kv", "get", "of-lock"]).0 == Some(1)).then_some(())
     });
 }
 
 /// Runs a command that ignores SIGTERM under a lock. Returns the holder and the command's pid.
-fn hold_stubbornly(cluster: &Cluster, name: &str, ttl: &str) -> (Child, i32) {
+fn hold_ignoring_sigterm(cluster: &Cluster, name: &str, ttl: &str) -> (Child, i32) {
     let script = "trap '' TERM; echo $$; while true; do sleep 0.05; done";
     let mut holder = begin(cluster, 1, &["lock", name, "--ttl", ttl, "--", "sh", "-c", script]);
     let mut lines = BufReader::new(holder.stdout.take().unwrap()).lines();
@@ -147,40 +149,40 @@ fn hold_stubbornly(cluster: &Cluster, name: &str, ttl: &str) -> (Child, i32) {
 #[test]
 fn a_command_is_stopped_when_its_lock_can_no_longer_be_renewed() {
     let cluster = Cluster::start(3);
-    until_led(&cluster);
-    let (mut holder, pid) = hold_stubbornly(&cluster, "job", "15s");
+    wait_for_leader(&cluster);
+    let (mut holder, pid) = hold_ignoring_sigterm(&cluster, "job", "15s");
     // Without a majority the lease cannot be renewed.
     cluster.signal(2, Signal::SIGKILL);
     cluster.signal(3, Signal::SIGKILL);
     // The command ignores SIGTERM, so it is killed.
     assert_eq!(holder.wait().unwrap().code(), Some(137));
-    wait_until("the command is gone", PATIENCE, || is_gone(pid).then_some(()));
+    wait_until("the command has exited", PATIENCE, || is_gone(pid).then_some(()));
 }
 
 #[test]
-fn a_command_does_not_outlive_its_lock_when_that_is_killed_or_stopped() {
+fn a_command_does_not_outlive_its_lock_process() {
     let cluster = Cluster::start(3);
-    until_led(&cluster);
+    wait_for_leader(&cluster);
     // If the holder is killed, the command is killed at once, long before the lease expires.
-    let (mut killed, pid) = hold_stubbornly(&cluster, "killed", "3600s");
+    let (mut killed, pid) = hold_ignoring_sigterm(&cluster, "killed", "3600s");
     killed.kill().unwrap();
     killed.wait().unwrap();
-    wait_until("the command is gone", PATIENCE, || is_gone(pid).then_some(()));
+    wait_until("the command has exited", PATIENCE, || is_gone(pid).then_some(()));
     // If the holder is stopped, renewals stop and the command is killed by the time the lease
     // expires.
-    let (mut stopped, pid) = hold_stubbornly(&cluster, "stopped", "5s");
+    let (mut stopped, pid) = hold_ignoring_sigterm(&cluster, "stopped", "5s");
     let number = Pid::from_raw(i32::try_from(stopped.id()).unwrap());
     kill(number, Signal::SIGSTOP).unwrap();
-    wait_until("the command is gone", PATIENCE, || is_gone(pid).then_some(()));
+    wait_until("the command has exited", PATIENCE, || is_gone(pid).then_some(()));
     cluster.done(2, &["lock", "stopped", "--ttl", "60s", "--", "true"]);
     stopped.kill().unwrap();
     stopped.wait().unwrap();
 }
 
 #[test]
-fn one_is_elected_everybody_sees_who_and_the_next_follows() {
+fn observers_see_each_leader_of_an_election() {
     let cluster = Cluster::start(3);
-    until_led(&cluster);
+    wait_for_leader(&cluster);
     let flag = cluster.scene.path("resign");
     let lead = format!("while [ ! -e {} ]; do sleep 0.05; done", flag.display());
     let elect = |node: u16, owner: &str, lead: &str| {
@@ -210,9 +212,9 @@ fn one_is_elected_everybody_sees_who_and_the_next_follows() {
 /// Kills two of three nodes and recovers the group on the survivor. The two must not form a
 /// majority when they restart.
 #[test]
-fn a_survivor_goes_on_alone_when_told_to_and_the_lost_majority_cannot_come_back_as_one() {
+fn a_recovered_survivor_replaces_the_lost_majority() {
     let mut cluster = Cluster::start(3);
-    until_led(&cluster);
+    wait_for_leader(&cluster);
     cluster.done(2, &["kv", "put", "kept", "yes"]);
     let recover = |cluster: &Cluster, node: u16, more: &[&str]| {
         cluster.ask(node, &[&["raft", "recover", "main"][..], more].concat())
@@ -243,7 +245,7 @@ fn a_survivor_goes_on_alone_when_told_to_and_the_lost_majority_cannot_come_back_
         cluster.start_by_hand(node);
     }
     for node in [2, 3] {
-        wait_until("it was told that it was given up", PATIENCE, || {
+        wait_until("the former member detects the recovery", PATIENCE, || {
             let report = get_json(cluster.http_port + node - 1, "/v1/raft/groups")?;
             let why = report["groups"][0]["stopped_reason"].as_str()?.to_owned();
             why.contains("purlin raft recover").then_some(())

@@ -15,7 +15,7 @@ use crate::support::{Cluster, PATIENCE, collect, wait_until, wait_until_or};
 /// A background command with its captured standard output and standard error.
 struct Running {
     child: Child,
-    said: Arc<Mutex<Vec<String>>>,
+    printed: Arc<Mutex<Vec<String>>>,
     noted: Arc<Mutex<Vec<String>>>,
 }
 
@@ -23,27 +23,27 @@ impl Running {
     fn start(cluster: &Cluster, node: u16, args: &[&str]) -> Self {
         let mut command = cluster.at(node, args);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let (said, noted) = (Arc::default(), Arc::default());
-        collect(child.stdout.take().unwrap(), Arc::clone(&said));
+        let (printed, noted) = (Arc::default(), Arc::default());
+        collect(child.stdout.take().unwrap(), Arc::clone(&printed));
         collect(child.stderr.take().unwrap(), Arc::clone(&noted));
-        Self { child, said, noted }
+        Self { child, printed, noted }
     }
 
-    fn wait_until_said(&self, text: &str) {
-        self.wait_until_in(&self.said, text);
+    fn wait_for_stdout(&self, text: &str) {
+        self.wait_until_in(&self.printed, text);
     }
 
-    fn wait_until_noted(&self, text: &str) {
+    fn wait_for_stderr(&self, text: &str) {
         self.wait_until_in(&self.noted, text);
     }
 
     fn wait_until_in(&self, lines: &Mutex<Vec<String>>, text: &str) {
         let all = |lines: &Mutex<Vec<String>>| lines.lock().unwrap().join("\n");
         wait_until_or(
-            &format!("it says {text:?}"),
+            &format!("the command prints {text:?}"),
             PATIENCE,
             || all(lines).contains(text).then_some(()),
-            || format!("{}\n{}", all(&self.said), all(&self.noted)),
+            || format!("{}\n{}", all(&self.printed), all(&self.noted)),
         );
     }
 
@@ -62,12 +62,12 @@ impl Drop for Running {
 }
 
 #[test]
-fn presences_are_seen_by_all_and_those_of_a_killed_node_go_with_the_verdict() {
+fn presences_of_a_killed_node_are_removed_when_it_is_down() {
     let cluster = Cluster::start(3);
     let watch = Running::start(&cluster, 1, &["presence", "watch", "room/7"]);
-    watch.wait_until_noted("watching presences");
+    watch.wait_for_stderr("watching presences");
     let eve = Running::start(&cluster, 2, &["presence", "track", "room/7", "eve"]);
-    watch.wait_until_said("eve");
+    watch.wait_for_stdout("eve");
     let args = ["presence", "track", "room/7", "ada", "--meta", "device=phone", "--lease", "10m"];
     let ada = Running::start(&cluster, 3, &args);
     let listed = |node: u16| {
@@ -81,17 +81,17 @@ fn presences_are_seen_by_all_and_those_of_a_killed_node_go_with_the_verdict() {
             .then_some(())
     });
     let counts = Running::start(&cluster, 1, &["presence", "counts", "--prefix", "room/"]);
-    counts.wait_until_said("room/7  n2 1, n3 1");
+    counts.wait_for_stdout("room/7  n2 1, n3 1");
     // Ctrl-C removes the presence.
     assert_eq!(eve.end(), Some(0));
-    counts.wait_until_said("room/7  n3 1");
-    watch.wait_until_said("unregistered");
+    counts.wait_for_stdout("room/7  n3 1");
+    watch.wait_for_stdout("unregistered");
     // A killed node's presence must be removed before its lease expires. The lease is longer than
     // the test timeout.
     drop(ada);
     cluster.signal(3, Signal::SIGKILL);
-    watch.wait_until_said("node_down");
-    wait_until("nobody is present for n2 either", PATIENCE, || {
+    watch.wait_for_stdout("node_down");
+    wait_until("n2 lists no presences", PATIENCE, || {
         let (code, out, err) = cluster.ask(2, &["presence", "ls", "--output", "json"]);
         assert_eq!((code, err.as_str()), (Some(0), ""));
         (out.contains("\"topics\":[]") || out.contains("\"topics\": []")).then_some(())
@@ -99,7 +99,7 @@ fn presences_are_seen_by_all_and_those_of_a_killed_node_go_with_the_verdict() {
 }
 
 #[test]
-fn names_and_groups_of_a_fresh_cluster_are_empty_and_an_absent_one_is_not_done() {
+fn a_new_cluster_has_no_names_or_groups() {
     let cluster = Cluster::start(1);
     for args in [&["registry", "ls"][..], &["registry", "ls", "--local"], &["groups", "ls"]] {
         let (code, _, err) = cluster.ask(1, args);
@@ -107,5 +107,5 @@ fn names_and_groups_of_a_fresh_cluster_are_empty_and_an_absent_one_is_not_done()
     }
     let (code, _, err) = cluster.ask(1, &["registry", "whereis", "cart/42"]);
     assert_eq!(code, Some(1));
-    assert!(err.contains("nobody has the name"), "{err}");
+    assert!(err.contains("is not registered"), "{err}");
 }

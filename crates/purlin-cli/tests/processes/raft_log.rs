@@ -9,7 +9,7 @@ use crate::support::{Cluster, Scene, told};
 
 /// Creates a log of two groups and corrupts entry 3 of group 1. Returns the log's directory and the
 /// path of its first segment.
-fn hurt_log(scene: &Scene) -> (PathBuf, PathBuf) {
+fn damaged_log(scene: &Scene) -> (PathBuf, PathBuf) {
     let dir = scene.path("log");
     let config = SharedLogConfig { segment_bytes: 64 << 10, ..SharedLogConfig::default() };
     let log = SharedLog::open(RealDisk::shared(), &dir, config).unwrap();
@@ -33,9 +33,9 @@ fn hurt_log(scene: &Scene) -> (PathBuf, PathBuf) {
 }
 
 #[test]
-fn a_damaged_log_is_described_and_repaired_only_when_the_loss_is_accepted() {
+fn a_damaged_log_is_repaired_only_when_the_loss_is_accepted() {
     let scene = Scene::new();
-    let (dir, segment) = hurt_log(&scene);
+    let (dir, segment) = damaged_log(&scene);
     let dir = dir.to_str().unwrap();
     let refused = SharedLog::open(RealDisk::shared(), dir.as_ref(), SharedLogConfig::default());
     let text = refused.unwrap_err().to_string();
@@ -63,7 +63,7 @@ fn a_damaged_log_is_described_and_repaired_only_when_the_loss_is_accepted() {
 }
 
 #[test]
-fn a_log_is_not_looked_at_while_its_node_runs() {
+fn a_log_cannot_be_verified_while_its_node_runs() {
     let cluster = Cluster::start(1);
     let dir = cluster.dir().join("n1/data/raft/log");
     std::fs::create_dir_all(&dir).unwrap();

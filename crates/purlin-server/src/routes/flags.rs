@@ -32,14 +32,14 @@ use crate::{
 const PREFIX: &str = "/v1/flags/";
 
 /// The author recorded for a change if the request names none.
-const NOBODY: &str = "anonymous";
+const DEFAULT_AUTHOR: &str = "anonymous";
 
 /// Lists flags in name order, each with its definition and last change.
 #[utoipa::path(
     get, path = "/v1/flags", tag = "flags", operation_id = "flags_list", security((), ("token" = [])),
     params(
-        ("prefix" = Option<String>, Query, description = "Only names that begin with this"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("prefix" = Option<String>, Query, description = "Only names with this prefix"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
     responses((status = 200, body = FlagsReport), ReadRefusals),
@@ -91,9 +91,9 @@ pub(super) async fn get(
     put, path = "/v1/flags/{name}", tag = "flags", operation_id = "flags_put", security((), ("token" = [])),
     params(
         ("name" = String, Path, description = "1 to 256 letters, digits, `-`, `_`, `.` and `/`"),
-        ("if_version" = Option<String>, Query, description = "Only if nobody changed it since, as far as it is known here"),
-        ("Purlin-Who" = Option<String>, Header, description = "Who changes it, unless the body says"),
-        ("Purlin-Why" = Option<String>, Header, description = "Why, unless the body says"),
+        ("if_version" = Option<String>, Query, description = "Only if the flag has this version on this node"),
+        ("Purlin-Who" = Option<String>, Header, description = "The author of the change, unless the body has `who`"),
+        ("Purlin-Why" = Option<String>, Header, description = "The reason for the change, unless the body has `why`"),
     ),
     request_body(content = FlagDefinition, content_type = "application/json"),
     responses((status = 200, body = WrittenReport), WriteRefusals),
@@ -107,7 +107,7 @@ pub(super) async fn put(
     let params = Params::read(&uri, &["if_version"])?;
     let name = rest_of(&uri, PREFIX)?;
     let reason = reason(&headers, &mut body)?;
-    let says_killed = body.has("killed");
+    let sets_killed = body.has("killed");
     let mut flag: Flag =
         body.read("a flag's definition: description, killed, otherwise, rules, who, why")?;
     let flags = app.host.flags();
@@ -115,7 +115,7 @@ pub(super) async fn put(
     if let Some(expected) = params.get("if_version") {
         check_version(expected, present.as_ref().map(|flag| flag.version))?;
     }
-    if !says_killed {
+    if !sets_killed {
         // An edit must not turn off a kill switch that its author may not have seen.
         flag.killed = present.is_some_and(|present| present.flag.killed);
     }
@@ -134,10 +134,10 @@ fn check_version(expected: &str, is: Option<HlcTimestamp>) -> Result<(), Problem
     }
     let now = is.map(|version| version.to_string());
     let detail = match &now {
-        Some(version) => format!("the flag was changed meanwhile; its version is {version}"),
-        None => "the flag was removed meanwhile".to_owned(),
+        Some(version) => format!("the flag was changed concurrently; its version is {version}"),
+        None => "the flag was removed concurrently".to_owned(),
     };
-    let title = "The value there has another version";
+    let title = "Version mismatch";
     Err(Problem::new(StatusCode::CONFLICT, "version_mismatch", title, detail)
         .ended(purlin_core::Outcome::NotDone, &Advice::Retry)
         .found_version(now))
@@ -148,8 +148,8 @@ fn check_version(expected: &str, is: Option<HlcTimestamp>) -> Result<(), Problem
     delete, path = "/v1/flags/{name}", tag = "flags", operation_id = "flags_remove", security((), ("token" = [])),
     params(
         ("name" = String, Path, description = "The flag"),
-        ("Purlin-Who" = Option<String>, Header, description = "Who removes it"),
-        ("Purlin-Why" = Option<String>, Header, description = "Why"),
+        ("Purlin-Who" = Option<String>, Header, description = "The author of the change"),
+        ("Purlin-Why" = Option<String>, Header, description = "The reason for the change"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
@@ -212,9 +212,9 @@ pub(super) fn evaluate(
         attributes: request.attributes,
     };
     let flags = app.host.flags();
-    let answer = flags.evaluate(name, &asker);
+    let evaluation = flags.evaluate(name, &asker);
     let flag = flags.get(name);
-    Ok(Json(explain(answer.on, answer.because, flag.as_deref(), &asker)))
+    Ok(Json(explain(evaluation.on, evaluation.because, flag.as_deref(), &asker)))
 }
 
 /// Dispatches a `POST` to `kill` or `evaluate` by the last segment, as flag names may contain
@@ -237,8 +237,8 @@ pub(super) async fn act(
             evaluate(&app, &name, body).map(IntoResponse::into_response)
         }
         _ => {
-            let detail = format!("{} is not a flag's name and then /kill or /evaluate", uri.path());
-            let title = "There is nothing at this path";
+            let detail = format!("{} must end in NAME/kill or NAME/evaluate", uri.path());
+            let title = "No such route";
             Err(Problem::new(StatusCode::NOT_FOUND, "no_such_route", title, detail))
         }
     }
@@ -246,21 +246,21 @@ pub(super) async fn act(
 
 /// Removes `who` and `why` from the body and returns them, falling back to the headers.
 fn reason(headers: &HeaderMap, body: &mut JsonObject) -> Result<Reason, Problem> {
-    let mut said = |field: &str, header: &str| -> Result<Option<String>, Problem> {
+    let mut given = |field: &str, header: &str| -> Result<Option<String>, Problem> {
         match body.take(field) {
             Some(Value::String(text)) => Ok(Some(text)),
             None | Some(Value::Null) => Ok(headers
                 .get(header)
                 .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())),
             Some(other) => {
-                let detail = format!("{field} of {other} is no text");
+                let detail = format!("{field} must be a string, not {other}");
                 Err(Problem::bad_input(field, &other.to_string(), "text", detail))
             }
         }
     };
-    let who = said("who", "purlin-who")?.filter(|who| !who.trim().is_empty());
-    let why = said("why", "purlin-why")?.unwrap_or_default();
-    Ok(Reason { who: who.unwrap_or_else(|| NOBODY.to_owned()), why })
+    let who = given("who", "purlin-who")?.filter(|who| !who.trim().is_empty());
+    let why = given("why", "purlin-why")?.unwrap_or_default();
+    Ok(Reason { who: who.unwrap_or_else(|| DEFAULT_AUTHOR.to_owned()), why })
 }
 
 fn flag_refused(error: &FlagsError) -> Problem {
@@ -378,11 +378,11 @@ fn explain(
     let who = asker
         .actor
         .as_deref()
-        .map_or_else(|| "nobody in particular".to_owned(), |actor| format!("{actor:?}"));
+        .map_or_else(|| "an anonymous actor".to_owned(), |actor| format!("{actor:?}"));
     let is = if on { "on" } else { "off" };
     let decided = |rollout: Rollout| match rollout {
         Rollout::BasisPoints(_) if asker.actor.is_none() => {
-            format!("{}, and without an actor there is nobody to count", share(rollout))
+            format!("{}, and a percentage needs an actor", share(rollout))
         }
         Rollout::BasisPoints(_) if on => format!("{}, and {who} is among them", share(rollout)),
         Rollout::BasisPoints(_) => format!("{}, and {who} is not among them", share(rollout)),
@@ -416,7 +416,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_described_definition_is_the_one_that_is_kept() {
+    fn the_api_form_of_a_flag_matches_its_stored_form() {
         let given = json!({
             "description": "new cart", "killed": true, "otherwise": {"basis_points": 1250},
             "rules": [{"actors": ["ada"], "groups": ["staff"], "attributes": {"country": ["de"]},
@@ -429,16 +429,16 @@ mod tests {
     }
 
     #[test]
-    fn who_and_why_stand_in_the_body_or_in_headers_and_the_body_wins() {
+    fn audit_fields_in_the_body_override_the_headers() {
         let mut headers = HeaderMap::new();
         headers.insert("purlin-who", "bob".parse().unwrap());
         headers.insert("purlin-why", "because".parse().unwrap());
         let object = |body: Value| JsonObject::parse(body.to_string().as_bytes()).unwrap().unwrap();
         let mut body = object(json!({"who": "ada", "otherwise": "on"}));
-        let said = reason(&headers, &mut body).unwrap();
-        assert_eq!((said.who.as_str(), said.why.as_str()), ("ada", "because"));
+        let given = reason(&headers, &mut body).unwrap();
+        assert_eq!((given.who.as_str(), given.why.as_str()), ("ada", "because"));
         assert!(!body.has("who") && body.has("otherwise"));
-        assert_eq!(reason(&HeaderMap::new(), &mut object(json!({}))).unwrap().who, NOBODY);
+        assert_eq!(reason(&HeaderMap::new(), &mut object(json!({}))).unwrap().who, DEFAULT_AUTHOR);
         assert!(reason(&headers, &mut object(json!({"why": 7}))).is_err());
     }
 }

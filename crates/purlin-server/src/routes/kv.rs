@@ -19,16 +19,17 @@ use purlin::agreement::{
 
 use super::state::{rest_of, value};
 use crate::{
-    app::{App, StreamPlace},
-    coordination::{ask_refused, entry, kv_refused, lease_over},
+    app::App,
+    coordination::{ask_refused, entry, kv_refused, lease_ended},
     input::{Params, Path},
     json::JsonObject,
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{CoordinationReadErrors, CoordinationWriteErrors, Problem},
+    resume::last_event_id,
     shapes::{
-        Binary, GapReport, KvChange, KvDeleted, KvPage, KvWritten, LeaseReport, ReadyReport,
-        ReleasedReport, TxnCondition, TxnOperation, TxnReport, TxnRequest, TxnResult,
+        Binary, KvChange, KvDeleted, KvPage, KvWritten, LeaseReport, ReadyReport, ReleasedReport,
+        TxnCondition, TxnOperation, TxnReport, TxnRequest, TxnResult,
     },
-    sse::{self, Frames, Next, Source},
+    sse::{Frames, Next, Source},
     state::{absent, text_or_base64},
 };
 
@@ -37,24 +38,24 @@ const PREFIX: &str = "/v1/kv/";
 const LEASE_TTL_MS: u64 = 10_000;
 
 /// The consistency level of a read.
-enum Promise {
+enum ReadConsistency {
     Linearizable,
     Lease,
     Stale,
 }
 
-fn promise(params: &Params) -> Result<Promise, Problem> {
+fn consistency(params: &Params) -> Result<ReadConsistency, Problem> {
     match params.get("read") {
-        None | Some("linearizable") => Ok(Promise::Linearizable),
-        Some("lease") => Ok(Promise::Lease),
-        Some("stale") => Ok(Promise::Stale),
+        None | Some("linearizable") => Ok(ReadConsistency::Linearizable),
+        Some("lease") => Ok(ReadConsistency::Lease),
+        Some("stale") => Ok(ReadConsistency::Stale),
         Some(other) => {
             let bound = "linearizable, lease or stale";
             Err(Problem::bad_input(
                 "read",
                 other,
                 bound,
-                format!("read of {other:?} is no promise"),
+                format!("read must be {bound}, not {other:?}"),
             ))
         }
     }
@@ -68,19 +69,19 @@ fn promise(params: &Params) -> Result<Promise, Problem> {
 #[utoipa::path(
     get, path = "/v1/kv/{key}", tag = "kv", operation_id = "kv_get", security((), ("token" = [])),
     params(
-        ("key" = String, Path, description = "Slashes as they are or as %2F"),
+        ("key" = String, Path, description = "Slashes may be literal or %2F"),
         ("read" = Option<String>, Query, description = "`linearizable` (default), `lease` or `stale`"),
     ),
-    responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), ReadRefusals),
+    responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), CoordinationReadErrors),
 )]
 pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Response, Problem> {
     let params = Params::read(&uri, &["read"])?;
     let key = rest_of(&uri, PREFIX)?;
     let kv = app.host.coordinator()?.kv();
-    let got = match promise(&params)? {
-        Promise::Linearizable => kv.get(&key).await,
-        Promise::Lease => kv.get_leased(&key).await,
-        Promise::Stale => kv.get_stale(&key),
+    let got = match consistency(&params)? {
+        ReadConsistency::Linearizable => kv.get(&key).await,
+        ReadConsistency::Lease => kv.get_leased(&key).await,
+        ReadConsistency::Stale => kv.get_stale(&key),
     };
     let Got { entry, revision } = got.map_err(|error| kv_refused(&error))?;
     let entry = entry.ok_or_else(|| absent("key", &key))?;
@@ -97,13 +98,13 @@ pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Respons
 #[utoipa::path(
     put, path = "/v1/kv/{key}", tag = "kv", operation_id = "kv_put", security((), ("token" = [])),
     params(
-        ("key" = String, Path, description = "1 to 512 bytes; slashes as they are or as %2F"),
-        ("if_version" = Option<u64>, Query, description = "Only if this is the version there; 0: only if it is absent"),
-        ("ttl_ms" = Option<u64>, Query, description = "Removed by itself after so long: 100 to 30 days of milliseconds"),
-        ("lease" = Option<String>, Query, description = "Removed when this lease ends: one of `/v1/kv-leases`, or of a lock or office. Not together with `ttl_ms`"),
+        ("key" = String, Path, description = "1 to 512 bytes; slashes may be literal or %2F"),
+        ("if_version" = Option<u64>, Query, description = "Only if the key currently has this version; 0: only if it is absent"),
+        ("ttl_ms" = Option<u64>, Query, description = "Time to live in milliseconds, from 100 ms to 30 days"),
+        ("lease" = Option<String>, Query, description = "Remove the key when this lease ends. Leases come from `/v1/kv-leases`, locks and elections. Excludes `ttl_ms`"),
     ),
     request_body(content = Binary, description = "At most 1 MiB", content_type = "application/octet-stream"),
-    responses((status = 200, body = KvWritten), WriteRefusals),
+    responses((status = 200, body = KvWritten), CoordinationWriteErrors),
 )]
 pub(super) async fn put(
     State(app): State<Arc<App>>,
@@ -128,10 +129,10 @@ pub(super) async fn put(
 #[utoipa::path(
     delete, path = "/v1/kv/{key}", tag = "kv", operation_id = "kv_remove", security((), ("token" = [])),
     params(
-        ("key" = String, Path, description = "Slashes as they are or as %2F"),
-        ("if_version" = Option<u64>, Query, description = "Only if this is the version there"),
+        ("key" = String, Path, description = "Slashes may be literal or %2F"),
+        ("if_version" = Option<u64>, Query, description = "Only if the key currently has this version"),
     ),
-    responses((status = 200, body = KvDeleted), WriteRefusals),
+    responses((status = 200, body = KvDeleted), CoordinationWriteErrors),
 )]
 pub(super) async fn remove(
     State(app): State<Arc<App>>,
@@ -149,12 +150,12 @@ pub(super) async fn remove(
 #[utoipa::path(
     get, path = "/v1/kv", tag = "kv", operation_id = "kv_list", security((), ("token" = [])),
     params(
-        ("prefix" = Option<String>, Query, description = "Only keys that begin with this"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("prefix" = Option<String>, Query, description = "Only keys with this prefix"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 1,000 (default); a page also ends at about 1 MiB"),
         ("read" = Option<String>, Query, description = "`linearizable` (default; `lease` is the same here) or `stale`"),
     ),
-    responses((status = 200, body = KvPage), ReadRefusals),
+    responses((status = 200, body = KvPage), CoordinationReadErrors),
 )]
 pub(super) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<KvPage>, Problem> {
     let params = Params::read(&uri, &["prefix", "after", "limit", "read"])?;
@@ -162,9 +163,11 @@ pub(super) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<K
     let prefix = params.get("prefix").unwrap_or_default();
     let after = params.get("after");
     let kv = app.host.coordinator()?.kv();
-    let page = match promise(&params)? {
-        Promise::Linearizable | Promise::Lease => kv.scan(prefix, after, limit).await,
-        Promise::Stale => kv.scan_stale(prefix, after, limit),
+    let page = match consistency(&params)? {
+        ReadConsistency::Linearizable | ReadConsistency::Lease => {
+            kv.scan(prefix, after, limit).await
+        }
+        ReadConsistency::Stale => kv.scan_stale(prefix, after, limit),
     };
     let page = page.map_err(|error| kv_refused(&error))?;
     let now = Some(page.now);
@@ -178,7 +181,7 @@ pub(super) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<K
 #[utoipa::path(
     post, path = "/v1/kv-txn", tag = "kv", security((), ("token" = [])),
     request_body(content = TxnRequest, description = "At most 2 MiB"),
-    responses((status = 200, body = TxnReport), WriteRefusals),
+    responses((status = 200, body = TxnReport), CoordinationWriteErrors),
 )]
 pub(super) async fn txn(
     State(app): State<Arc<App>>,
@@ -236,37 +239,45 @@ fn bytes(
             Err(error) => Err(Problem::bad_input(field, &code, "base64", error.to_string())),
         },
         (Some(_), Some(code)) => {
-            let detail = "value and value_base64 exclude each other";
+            let detail = "value and value_base64 are mutually exclusive";
             Err(Problem::bad_input(field, &code, "one of the two", detail))
         }
     }
 }
 
-fn condition(asked: TxnCondition) -> Result<Condition, Problem> {
-    let shown = serde_json::to_string(&asked).unwrap_or_default();
-    let odd = || {
+fn condition(request: TxnCondition) -> Result<Condition, Problem> {
+    let shown = serde_json::to_string(&request).unwrap_or_default();
+    let invalid = || {
         let bound = "key and one of version, modified, value, value_base64, exists; or lock or \
                      election, and token";
-        Problem::bad_input("if", &shown, bound, format!("a condition has {bound}"))
+        Problem::bad_input("if", &shown, bound, format!("a condition needs {bound}"))
     };
-    let is = match asked.is.as_deref() {
+    let is = match request.is.as_deref() {
         None | Some("=") => Relation::Equal,
         Some("!=") => Relation::NotEqual,
         Some("<") => Relation::Less,
         Some(">") => Relation::Greater,
         Some(other) => {
-            let detail = format!("is of {other:?} is no comparison");
+            let detail = format!("`is` must be =, !=, < or >, not {other:?}");
             return Err(Problem::bad_input("is", other, "=, !=, < or >", detail));
         }
     };
-    let value = bytes("value_base64", asked.value, asked.value_base64)?;
-    let resource = match (asked.lock, asked.election) {
+    let value = bytes("value_base64", request.value, request.value_base64)?;
+    let resource = match (request.lock, request.election) {
         (Some(name), None) => Some(Resource::new(Kind::Lock, &name)),
         (None, Some(name)) => Some(Resource::new(Kind::Election, &name)),
         (None, None) => None,
-        (Some(_), Some(_)) => return Err(odd()),
+        (Some(_), Some(_)) => return Err(invalid()),
     };
-    match (asked.key, asked.version, asked.modified, value, asked.exists, resource, asked.token) {
+    match (
+        request.key,
+        request.version,
+        request.modified,
+        value,
+        request.exists,
+        resource,
+        request.token,
+    ) {
         (Some(key), Some(than), None, None, None, None, None) => {
             Ok(Condition::Version { key, is, than })
         }
@@ -283,20 +294,20 @@ fn condition(asked: TxnCondition) -> Result<Condition, Problem> {
         (None, None, None, None, None, Some(resource), Some(token)) if is == Relation::Equal => {
             Ok(Condition::Held { resource, token })
         }
-        _ => Err(odd()),
+        _ => Err(invalid()),
     }
 }
 
 fn lease_number(text: &str) -> Result<u64, Problem> {
     text.parse().map_err(|_not_a_number| {
-        let detail = format!("lease of {text:?} is no lease");
-        Problem::bad_input("lease", text, "the lease of a grant", detail)
+        let detail = format!("lease must be a number, not {text:?}");
+        Problem::bad_input("lease", text, "a lease id", detail)
     })
 }
 
-fn operation(asked: TxnOperation) -> Result<Operation, Problem> {
-    let shown = serde_json::to_string(&asked).unwrap_or_default();
-    match (asked.put, asked.get, asked.delete) {
+fn operation(request: TxnOperation) -> Result<Operation, Problem> {
+    let shown = serde_json::to_string(&request).unwrap_or_default();
+    match (request.put, request.get, request.delete) {
         (Some(put), None, None) => {
             let value = bytes("value_base64", put.value, put.value_base64)?.unwrap_or_default();
             let lease = put.lease.as_deref().map(lease_number).transpose()?;
@@ -306,7 +317,7 @@ fn operation(asked: TxnOperation) -> Result<Operation, Problem> {
         (None, None, Some(key)) => Ok(Operation::Delete { key }),
         _ => {
             let bound = "exactly one of put, get and delete";
-            Err(Problem::bad_input("then", &shown, bound, format!("an operation has {bound}")))
+            Err(Problem::bad_input("then", &shown, bound, format!("an operation needs {bound}")))
         }
     }
 }
@@ -317,10 +328,10 @@ fn operation(asked: TxnOperation) -> Result<Operation, Problem> {
 #[utoipa::path(
     post, path = "/v1/kv-leases", tag = "kv", security((), ("token" = [])),
     params(
-        ("ttl_ms" = Option<u64>, Query, description = "How long it holds after each renewal: 100 to 30 days of milliseconds, default 10,000"),
-        ("owner" = Option<String>, Query, description = "What the client calls itself, for people: at most 256 bytes"),
+        ("ttl_ms" = Option<u64>, Query, description = "Lease duration in milliseconds, from 100 ms to 30 days; default 10,000"),
+        ("owner" = Option<String>, Query, description = "A display name for the client, at most 256 bytes"),
     ),
-    responses((status = 200, body = LeaseReport), WriteRefusals),
+    responses((status = 200, body = LeaseReport), CoordinationWriteErrors),
 )]
 pub(super) async fn grant(
     State(app): State<Arc<App>>,
@@ -341,8 +352,8 @@ pub(super) async fn grant(
     params(("lease" = String, Path, description = "The lease")),
     responses(
         (status = 200, body = LeaseReport),
-        (status = 410, description = "The lease is over, and the keys with it", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
-        WriteRefusals,
+        (status = 410, description = "The lease has ended, and its keys were removed", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
+        CoordinationWriteErrors,
     ),
 )]
 pub(super) async fn renew(
@@ -357,7 +368,7 @@ pub(super) async fn renew(
             let expires_in_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
             Ok(Json(LeaseReport { lease, expires_in_ms }))
         }
-        None => Err(lease_over(&format!("lease {lease} is over, or never was"))),
+        None => Err(lease_ended(&format!("lease {lease} has ended or does not exist"))),
     }
 }
 
@@ -365,7 +376,7 @@ pub(super) async fn renew(
 #[utoipa::path(
     delete, path = "/v1/kv-leases/{lease}", tag = "kv", security((), ("token" = [])),
     params(("lease" = String, Path, description = "The lease")),
-    responses((status = 200, body = ReleasedReport), WriteRefusals),
+    responses((status = 200, body = ReleasedReport), CoordinationWriteErrors),
 )]
 pub(super) async fn revoke(
     State(app): State<Arc<App>>,
@@ -386,13 +397,14 @@ pub(super) async fn revoke(
 #[utoipa::path(
     get, path = "/v1/kv-watch", tag = "kv", operation_id = "kv_watch", security((), ("token" = [])),
     params(
-        ("prefix" = Option<String>, Query, description = "Only keys that begin with this"),
-        ("from" = Option<u64>, Query, description = "Begin with what came behind this revision; default: from now on"),
+        ("prefix" = Option<String>, Query, description = "Only keys with this prefix"),
+        ("from" = Option<u64>, Query, description = "Start after this revision; default: the current revision"),
         ("Last-Event-ID" = Option<String>, Header, description = "The id of the last event seen"),
     ),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = KvChange),
-        ReadRefusals,
+        (status = 410, description = "The requested revision was compacted", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
+        CoordinationReadErrors,
     ),
 )]
 pub(super) async fn watch(
@@ -401,43 +413,26 @@ pub(super) async fn watch(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let params = Params::read(&uri, &["prefix", "from"])?;
-    let place = app.stream_place()?;
+    let mut stream = app.open_stream()?;
     let from = params.number("from", &(0..=u64::MAX))?;
-    let from = last_id(&headers)?.or(from);
+    let from = last_event_id(&headers, "a revision", |id| id.parse().ok())?.or(from);
     let prefix = params.get("prefix").unwrap_or_default().to_owned();
     let kv = app.host.coordinator()?.kv();
     let watch = kv.watch(&prefix, from).await.map_err(|error| kv_refused(&error))?;
-    let source = Watching { kv, prefix, watch, is_begun: false, _place: place };
-    Ok(sse::respond(source, app.closing.clone()))
+    let revision = watch.revision();
+    stream.frames.json("ready", Some(&revision.to_string()), &ReadyReport { revision });
+    let source = KvSource { kv, prefix, watch };
+    Ok(stream.respond(source))
 }
 
-fn last_id(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
-    let Some(id) = headers.get("last-event-id") else {
-        return Ok(None);
-    };
-    let text = id.to_str().unwrap_or("(not text)");
-    text.parse().map(Some).map_err(|_not_a_number| {
-        let detail = format!("last-event-id of {text:?} is no revision");
-        Problem::bad_input("last-event-id", text, "a revision", detail)
-    })
-}
-
-struct Watching {
+struct KvSource {
     kv: Kv,
     prefix: String,
     watch: Watch,
-    is_begun: bool,
-    _place: StreamPlace,
 }
 
-impl Source for Watching {
+impl Source for KvSource {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
-        if !self.is_begun {
-            self.is_begun = true;
-            let revision = self.watch.revision();
-            frames.json("ready", Some(&revision.to_string()), &ReadyReport { revision });
-            return Next::More;
-        }
         match self.watch.next_revision().await {
             Ok(changes) => {
                 let last = changes.len().saturating_sub(1);
@@ -450,8 +445,7 @@ impl Source for Watching {
                 Next::More
             }
             Err(KvError::Compacted(gone)) => {
-                let reason = "compacted".to_owned();
-                frames.json("gap", None, &GapReport { reason, missed: None });
+                frames.gap("compacted", None);
                 match self.kv.watch(&self.prefix, Some(gone.compacted)).await {
                     Ok(watch) => {
                         self.watch = watch;

@@ -18,15 +18,15 @@ use purlin::agreement::{
 
 use super::state::value;
 use crate::{
-    app::{App, StreamPlace},
-    coordination::{ask_refused, lease_over, lock_refused, read_refused},
+    app::App,
+    coordination::{ask_refused, lease_ended, lock_refused, read_refused},
     input::{Params, Path},
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{CoordinationReadErrors, CoordinationWriteErrors, Problem},
     shapes::{
         Binary, ClaimReport, ElectionReport, ElectionsReport, End, GrantReport, LeaderReport,
         LockReport, LocksReport, ReleasedReport,
     },
-    sse::{self, Frames, Next, Source},
+    sse::{Frames, Next, Source},
     state::{absent, text_or_base64},
 };
 
@@ -47,11 +47,11 @@ const PAGE_MAX: usize = 1_000;
     params(
         ("name" = String, Path, description = "1 to 256 bytes"),
         ("mode" = Option<String>, Query, description = "`exclusive` (default) or `shared`"),
-        ("ttl_ms" = Option<u64>, Query, description = "How long the lease holds after each renewal: 100 to 30 days of milliseconds, default 10,000"),
+        ("ttl_ms" = Option<u64>, Query, description = "Lease duration in milliseconds, from 100 ms to 30 days; default 10,000"),
         ("wait_ms" = Option<u64>, Query, description = "How long to wait: 0 (default) to 600,000"),
-        ("owner" = Option<String>, Query, description = "What the client calls itself, for people: at most 256 bytes"),
+        ("owner" = Option<String>, Query, description = "A display name for the client, at most 256 bytes"),
     ),
-    responses((status = 200, body = GrantReport), WriteRefusals),
+    responses((status = 200, body = GrantReport), CoordinationWriteErrors),
 )]
 pub(super) async fn acquire(
     State(app): State<Arc<App>>,
@@ -65,11 +65,11 @@ pub(super) async fn acquire(
         None | Some("exclusive") => locks.lock(&name, options).await,
         Some("shared") => locks.lock_shared(&name, options).await,
         Some(other) => {
-            let detail = format!("mode of {other:?} is not known");
+            let detail = format!("mode must be exclusive or shared, not {other:?}");
             return Err(Problem::bad_input("mode", other, "exclusive or shared", detail));
         }
     };
-    Ok(Json(hand_over(guard.map_err(|error| lock_refused(&error))?)))
+    Ok(Json(detach(guard.map_err(|error| lock_refused(&error))?)))
 }
 
 fn options(params: &Params, value: Bytes) -> Result<LockOptions, Problem> {
@@ -81,7 +81,7 @@ fn options(params: &Params, value: Bytes) -> Result<LockOptions, Problem> {
 }
 
 /// Stops renewing the lease without releasing it. The client renews it from now on.
-fn hand_over(guard: purlin::agreement::client::Guard) -> GrantReport {
+fn detach(guard: purlin::agreement::client::Guard) -> GrantReport {
     let expires_in_ms = u64::try_from(guard.remaining().as_millis()).unwrap_or(u64::MAX);
     let (token, lease) = (guard.token(), guard.lease().to_string());
     guard.leave();
@@ -97,8 +97,8 @@ fn hand_over(guard: purlin::agreement::client::Guard) -> GrantReport {
     ),
     responses(
         (status = 200, body = GrantReport),
-        (status = 410, description = "The lease is over: stop", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
-        WriteRefusals,
+        (status = 410, description = "The lease has ended: stop the protected work", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
+        CoordinationWriteErrors,
     ),
 )]
 pub(super) async fn renew(
@@ -123,7 +123,7 @@ async fn renew_claim(
             let expires_in_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
             Ok(Json(GrantReport { token, lease: lease.to_string(), expires_in_ms }))
         }
-        None => Err(lease_over(&format!("lease {lease} holds {:?} no more", resource.name))),
+        None => Err(lease_ended(&format!("lease {lease} no longer holds {:?}", resource.name))),
     }
 }
 
@@ -141,7 +141,7 @@ fn lease(params: &Params) -> Result<u64, Problem> {
         ("name" = String, Path, description = "The lock"),
         ("lease" = String, Query, description = "The lease of the grant"),
     ),
-    responses((status = 200, body = ReleasedReport), WriteRefusals),
+    responses((status = 200, body = ReleasedReport), CoordinationWriteErrors),
 )]
 pub(super) async fn release(
     State(app): State<Arc<App>>,
@@ -166,7 +166,7 @@ async fn release_claim(
 #[utoipa::path(
     get, path = "/v1/locks/{name}", tag = "locks", operation_id = "locks_get", security((), ("token" = [])),
     params(("name" = String, Path, description = "The lock")),
-    responses((status = 200, body = LockReport), ReadRefusals),
+    responses((status = 200, body = LockReport), CoordinationReadErrors),
 )]
 pub(super) async fn get(
     State(app): State<Arc<App>>,
@@ -184,10 +184,10 @@ pub(super) async fn get(
 #[utoipa::path(
     get, path = "/v1/locks", tag = "locks", operation_id = "locks_list", security((), ("token" = [])),
     params(
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 1,000, default 1,000"),
     ),
-    responses((status = 200, body = LocksReport), ReadRefusals),
+    responses((status = 200, body = LocksReport), CoordinationReadErrors),
 )]
 pub(super) async fn list(
     State(app): State<Arc<App>>,
@@ -240,10 +240,10 @@ fn claim(claimant: &Claimant) -> ClaimReport {
 #[utoipa::path(
     get, path = "/v1/elections", tag = "elections", security((), ("token" = [])),
     params(
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 1,000, default 1,000"),
     ),
-    responses((status = 200, body = ElectionsReport), ReadRefusals),
+    responses((status = 200, body = ElectionsReport), CoordinationReadErrors),
 )]
 pub(super) async fn elections(
     State(app): State<Arc<App>>,
@@ -274,12 +274,12 @@ pub(super) async fn elections(
     post, path = "/v1/elections/{name}", tag = "elections", security((), ("token" = [])),
     params(
         ("name" = String, Path, description = "1 to 256 bytes"),
-        ("ttl_ms" = Option<u64>, Query, description = "How long the lease holds after each renewal: 100 to 30 days of milliseconds, default 10,000"),
+        ("ttl_ms" = Option<u64>, Query, description = "Lease duration in milliseconds, from 100 ms to 30 days; default 10,000"),
         ("wait_ms" = Option<u64>, Query, description = "How long to wait: 0 (default) to 600,000"),
-        ("owner" = Option<String>, Query, description = "What the candidate calls itself: at most 256 bytes"),
+        ("owner" = Option<String>, Query, description = "A display name for the candidate, at most 256 bytes"),
     ),
     request_body(content = Binary, description = "At most 4 KiB", content_type = "application/octet-stream"),
-    responses((status = 200, body = GrantReport), WriteRefusals),
+    responses((status = 200, body = GrantReport), CoordinationWriteErrors),
 )]
 pub(super) async fn campaign(
     State(app): State<Arc<App>>,
@@ -291,21 +291,21 @@ pub(super) async fn campaign(
     let params = Params::read(&uri, &["ttl_ms", "wait_ms", "owner"])?;
     let value = value(&app, &headers, body).await?;
     let elections = app.host.coordinator()?.elections();
-    let led = elections.campaign(&name, options(&params, value)?).await;
-    Ok(Json(hand_over(led.map_err(|error| lock_refused(&error))?.into_guard())))
+    let elected = elections.campaign(&name, options(&params, value)?).await;
+    Ok(Json(detach(elected.map_err(|error| lock_refused(&error))?.into_guard())))
 }
 
 /// Renews the leader's lease.
 #[utoipa::path(
-    post, path = "/v1/elections/{name}/renew", tag = "elections", security((), ("token" = [])),
+    post, path = "/v1/elections/{name}/renew", tag = "elections", operation_id = "renew_office", security((), ("token" = [])),
     params(
         ("name" = String, Path, description = "The election"),
         ("lease" = String, Query, description = "The lease of the grant"),
     ),
     responses(
         (status = 200, body = GrantReport),
-        (status = 410, description = "The lease is over: stop", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
-        WriteRefusals,
+        (status = 410, description = "The lease has ended: stop the protected work", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
+        CoordinationWriteErrors,
     ),
 )]
 pub(super) async fn renew_office(
@@ -323,7 +323,7 @@ pub(super) async fn renew_office(
         ("name" = String, Path, description = "The election"),
         ("lease" = String, Query, description = "The lease of the grant"),
     ),
-    responses((status = 200, body = ReleasedReport), WriteRefusals),
+    responses((status = 200, body = ReleasedReport), CoordinationWriteErrors),
 )]
 pub(super) async fn resign(
     State(app): State<Arc<App>>,
@@ -342,7 +342,7 @@ pub(super) async fn resign(
     params(("name" = String, Path, description = "The election")),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = LeaderReport),
-        ReadRefusals,
+        CoordinationReadErrors,
     ),
 )]
 pub(super) async fn observe(
@@ -351,17 +351,16 @@ pub(super) async fn observe(
     uri: Uri,
 ) -> Result<Response, Problem> {
     Params::read(&uri, &[])?;
-    let place = app.stream_place()?;
+    let stream = app.open_stream()?;
     let observer = app.host.coordinator()?.elections().observe(&name);
-    Ok(sse::respond(Observing { observer, _place: place }, app.closing.clone()))
+    Ok(stream.respond(LeaderSource { observer }))
 }
 
-struct Observing {
+struct LeaderSource {
     observer: Observer,
-    _place: StreamPlace,
 }
 
-impl Source for Observing {
+impl Source for LeaderSource {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
         let next: Result<Option<Leader>, ReadError> = self.observer.next().await;
         match next {

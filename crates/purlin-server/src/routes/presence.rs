@@ -11,23 +11,19 @@ use axum::{
 use purlin::dist::{CALM_FOR, Counts, Cursor, DistError, Event, Fed, Feed, FeedOptions};
 use purlin_core::{Advice, Incarnation, Outcome};
 
-use super::{
-    events::place_of,
-    follow::follow,
-    names::{cursor, cut, limit},
-};
+use super::names::{cursor, cut, limit};
 use crate::{
-    app::{App, StreamPlace},
+    app::App,
     input::{Params, decode_path},
     json::JsonObject,
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{PresenceWriteErrors, Problem, ReadRefusals},
+    resume::{ResumeFrom, event_id, follow},
     shapes::{
         PresenceChange, PresenceCounts, PresenceDiff, PresenceEntry, PresencePage, PresenceReport,
         PresenceTopic, PresenceTracked, PresencesReport, RemovedReport,
     },
-    sse::{self, Frames, Next, Source},
+    sse::{Frames, Next, Source},
     state::absent,
-    timeline::Place,
 };
 
 const PREFIX: &str = "/v1/presence/";
@@ -39,7 +35,7 @@ const LEASE_MS_DEFAULT: u64 = 30_000;
 /// The number of presences per `page` event, small enough for proxy buffers.
 const SYNC_PAGE: usize = 200;
 /// The allowed delay for leaves caused by a drain.
-const CALM_MS: std::ops::RangeInclusive<u64> = 0..=60_000;
+const LEAVE_DELAY_MS: std::ops::RangeInclusive<u64> = 0..=60_000;
 /// The allowed range and the default of the interval between `counts` events.
 const EVERY_MS: std::ops::RangeInclusive<u64> = 10..=60_000;
 const EVERY_MS_DEFAULT: u64 = 100;
@@ -48,8 +44,8 @@ const EVERY_MS_DEFAULT: u64 = 100;
 #[utoipa::path(
     get, path = "/v1/presence", tag = "presence", security((), ("token" = [])),
     params(
-        ("prefix" = Option<String>, Query, description = "Only topics that start with this; default: all"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("prefix" = Option<String>, Query, description = "Only topics with this prefix; default: all"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
     responses((status = 200, body = PresencesReport), ReadRefusals),
@@ -76,7 +72,7 @@ pub(super) async fn topics(
     get, path = "/v1/presence/{topic}", tag = "presence", operation_id = "presence_list", security((), ("token" = [])),
     params(
         ("topic" = String, Path, description = "Slashes as %2F"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
     responses((status = 200, body = PresenceReport), ReadRefusals),
@@ -103,7 +99,7 @@ pub(super) async fn list(
     get, path = "/v1/presence/{topic}/{key}", tag = "presence", operation_id = "presence_get", security((), ("token" = [])),
     params(
         ("topic" = String, Path, description = "Slashes as %2F"),
-        ("key" = String, Path, description = "Slashes as they are or as %2F"),
+        ("key" = String, Path, description = "Slashes may be literal or %2F"),
     ),
     responses((status = 200, body = PresenceReport), ReadRefusals),
 )]
@@ -132,12 +128,12 @@ pub(super) async fn get(
     put, path = "/v1/presence/{topic}/{key}", tag = "presence", operation_id = "presence_put", security((), ("token" = [])),
     params(
         ("topic" = String, Path, description = "1 to 255 bytes; slashes as %2F"),
-        ("key" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("session" = Option<String>, Query, description = "At most 255 bytes; default: the only one"),
+        ("key" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("session" = Option<String>, Query, description = "Distinguishes presences of one key; at most 255 bytes, default empty"),
         ("ttl_ms" = Option<u64>, Query, description = "100 to 86,400,000, default 30,000"),
     ),
     request_body(content = Option<BTreeMap<String, String>>, description = "At most 4 KiB of names and values", content_type = "application/json"),
-    responses((status = 200, body = PresenceTracked), WriteRefusals),
+    responses((status = 200, body = PresenceTracked), PresenceWriteErrors),
 )]
 pub(super) async fn put(
     State(app): State<Arc<App>>,
@@ -148,7 +144,7 @@ pub(super) async fn put(
     let (topic, key) = topic_and_key(&uri)?;
     let ttl_ms = params.number("ttl_ms", &LEASE_MS)?.unwrap_or(LEASE_MS_DEFAULT);
     let metadata: BTreeMap<String, String> =
-        body.unwrap_or_default().read("a JSON object of texts")?;
+        body.unwrap_or_default().read("a JSON object of strings")?;
     let (session, lease) =
         (params.get("session").unwrap_or_default(), Duration::from_millis(ttl_ms));
     let metadata = metadata.into_iter().collect();
@@ -163,10 +159,10 @@ pub(super) async fn put(
     delete, path = "/v1/presence/{topic}/{key}", tag = "presence", operation_id = "presence_remove", security((), ("token" = [])),
     params(
         ("topic" = String, Path, description = "Slashes as %2F"),
-        ("key" = String, Path, description = "Slashes as they are or as %2F"),
-        ("session" = Option<String>, Query, description = "As it was given; default: the only one"),
+        ("key" = String, Path, description = "Slashes may be literal or %2F"),
+        ("session" = Option<String>, Query, description = "The session given when the presence was tracked; default empty"),
     ),
-    responses((status = 200, body = RemovedReport), WriteRefusals),
+    responses((status = 200, body = RemovedReport), PresenceWriteErrors),
 )]
 pub(super) async fn remove(
     State(app): State<Arc<App>>,
@@ -213,7 +209,7 @@ pub(super) async fn watch(
     get, path = "/v1/presence-sync", tag = "presence", security((), ("token" = [])),
     params(
         ("topic" = String, Query, description = "The topic"),
-        ("calm_ms" = Option<u64>, Query, description = "How long leaves of a drained node are held back: 0 to 60,000, default 5,000"),
+        ("calm_ms" = Option<u64>, Query, description = "Delay for leaves caused by a drain: 0 to 60,000, default 5,000"),
         ("Last-Event-ID" = Option<String>, Header, description = "The last id seen"),
     ),
     responses(
@@ -228,40 +224,40 @@ pub(super) async fn sync(
 ) -> Result<Response, Problem> {
     let params = Params::read(&uri, &["topic", "calm_ms"])?;
     let topic = topic_of(&params)?;
-    let calm_for = params.number("calm_ms", &CALM_MS)?.map_or(CALM_FOR, Duration::from_millis);
-    let after = after_of(&app, &headers)?;
-    let place = app.stream_place()?;
+    let calm_for =
+        params.number("calm_ms", &LEAVE_DELAY_MS)?.map_or(CALM_FOR, Duration::from_millis);
+    let after = ResumeFrom::read(&app, &headers)?.seq();
+    let stream = app.open_stream()?;
     let options = FeedOptions { page: SYNC_PAGE, calm_for };
     let feed = app.host.dist().presence().feed(topic, after, options);
-    let (me, closing) = (app.host.id().incarnation, app.closing.clone());
-    Ok(sse::respond(Syncing { feed, me, _place: place }, closing))
+    let me = app.host.id().incarnation;
+    Ok(stream.respond(SyncSource { feed, me }))
 }
 
 /// The event source for one client of `/v1/presence-sync`.
-struct Syncing {
+struct SyncSource {
     feed: Feed,
     me: Incarnation,
-    _place: StreamPlace,
 }
 
-impl Syncing {
-    fn write(&self, frames: &mut Frames, fed: &Fed) {
-        let id = self.feed.place().map(|place| format!("{}.{place}", self.me));
-        match fed {
+impl SyncSource {
+    fn write(&self, frames: &mut Frames, item: &Fed) {
+        let id = self.feed.place().map(|seq| event_id(self.me, seq));
+        match item {
             Fed::Page(page) => frames.json("page", id.as_deref(), &PresencePage::from(page)),
             Fed::Diff(diff) => frames.json("diff", id.as_deref(), &PresenceDiff::from(diff)),
         }
     }
 }
 
-impl Source for Syncing {
+impl Source for SyncSource {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
-        let fed = self.feed.next().await;
-        self.write(frames, &fed);
+        let item = self.feed.next().await;
+        self.write(frames, &item);
         while !frames.is_full()
-            && let Some(fed) = self.feed.try_next()
+            && let Some(item) = self.feed.try_next()
         {
-            self.write(frames, &fed);
+            self.write(frames, &item);
         }
         Next::More
     }
@@ -275,8 +271,8 @@ impl Source for Syncing {
 #[utoipa::path(
     get, path = "/v1/presence-counts", tag = "presence", security((), ("token" = [])),
     params(
-        ("prefix" = Option<String>, Query, description = "Only topics that start with this; default: all"),
-        ("every_ms" = Option<u64>, Query, description = "Changes are told at most this often: 10 to 60,000, default 100"),
+        ("prefix" = Option<String>, Query, description = "Only topics with this prefix; default: all"),
+        ("every_ms" = Option<u64>, Query, description = "Minimum interval between events: 10 to 60,000, default 100"),
         ("Last-Event-ID" = Option<String>, Header, description = "The last id seen"),
     ),
     responses(
@@ -292,42 +288,32 @@ pub(super) async fn counts(
     let params = Params::read(&uri, &["prefix", "every_ms"])?;
     let prefix = params.get("prefix").unwrap_or_default();
     let every_ms = params.number("every_ms", &EVERY_MS)?.unwrap_or(EVERY_MS_DEFAULT);
-    let after = after_of(&app, &headers)?;
-    let place = app.stream_place()?;
+    let after = ResumeFrom::read(&app, &headers)?.seq();
+    let stream = app.open_stream()?;
     let every = Duration::from_millis(every_ms);
     let counts = app.host.dist().presence().watch_counts(prefix, after, every);
-    let (me, closing) = (app.host.id().incarnation, app.closing.clone());
-    Ok(sse::respond(Counting { counts, me, _place: place }, closing))
+    let me = app.host.id().incarnation;
+    Ok(stream.respond(CountsSource { counts, me }))
 }
 
 /// The event source for one client of `/v1/presence-counts`.
-struct Counting {
+struct CountsSource {
     counts: Counts,
     me: Incarnation,
-    _place: StreamPlace,
 }
 
-impl Source for Counting {
+impl Source for CountsSource {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
         let counted = self.counts.next().await;
-        let id = self.counts.place().map(|place| format!("{}.{place}", self.me));
+        let id = self.counts.place().map(|seq| event_id(self.me, seq));
         frames.json("counts", id.as_deref(), &PresenceCounts::from(&counted));
         Next::More
     }
 }
 
-/// Returns the revision to resume after, or `None` for a new client or an id from another
-/// incarnation.
-fn after_of(app: &App, headers: &HeaderMap) -> Result<Option<u64>, Problem> {
-    Ok(match place_of(app, headers)? {
-        Place::After(seq) => Some(seq),
-        Place::Start | Place::OtherLife => None,
-    })
-}
-
 fn topic_of(params: &Params) -> Result<&str, Problem> {
     params.get("topic").ok_or_else(|| {
-        let detail = "query parameter \"topic\" says whose presences to watch";
+        let detail = "query parameter \"topic\" is required";
         Problem::bad_input("topic", "", "a topic", detail)
     })
 }
@@ -347,25 +333,25 @@ fn refused(error: &DistError) -> Problem {
         DistError::TooMany { .. } => Problem::new(
             StatusCode::INSUFFICIENT_STORAGE,
             "too_many_presences",
-            "This node keeps as many presences as it may",
+            "Too many presences on this node",
             error.to_string(),
         ),
         DistError::TooManyOfKey { .. } => Problem::new(
             StatusCode::INSUFFICIENT_STORAGE,
             "too_many_presences_of_key",
-            "This key has as many presences in this topic as it may",
+            "Too many presences of this key in this topic",
             error.to_string(),
         ),
         DistError::State(_) => Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "not_now",
-            "This node cannot write it now",
+            "This node is temporarily unable to write",
             error.to_string(),
         ),
         _ => Problem::new(
             StatusCode::UNPROCESSABLE_ENTITY,
             "bad_input",
-            "An input has a value this route cannot use",
+            "Invalid input",
             error.to_string(),
         ),
     };

@@ -19,13 +19,13 @@ use futures_util::{
 };
 use tower::ServiceExt as _;
 
-use super::events::LAST_EVENT_ID;
 use crate::{
     app::App,
     input::repeated,
     problem::{Problem, ReadRefusals},
+    resume::LAST_EVENT_ID,
     shapes::{End, RefusedStream},
-    sse::{self, Frames, Next, Source},
+    sse::{self, EventStream, Frames, Next, Source},
 };
 
 /// The maximum number of streams per connection.
@@ -45,7 +45,7 @@ pub(super) struct Streams(pub(super) Router);
 /// Each stream needs the access level of its own route and counts towards the stream limit.
 #[utoipa::path(
     get, path = "/v1/streams", tag = "console", security((), ("token" = [])),
-    params(("open" = Vec<String>, Query, description = "Path and query of a stream, such as `/v1/events`; behind a `#` the id of the last event seen. 1 to 16 times")),
+    params(("open" = Vec<String>, Query, description = "Path and query of a stream, such as `/v1/events`, optionally followed by `#` and the last event id. Give it 1 to 16 times")),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = String),
         ReadRefusals,
@@ -67,7 +67,8 @@ pub(super) async fn streams(
         let chunks = stream::once(open(router.clone(), inner(&request, path)?)).flatten();
         opened.push(Box::pin(chunks.map(move |chunk| (at, chunk))) as Chunks);
     }
-    Ok(sse::respond(Joined { opened }, app.closing.clone()))
+    // Only the inner streams count towards the stream limit.
+    Ok(EventStream::new(app.closing.clone(), None).respond(Multiplexer { opened }))
 }
 
 /// Builds the request for one inner stream, with the client's address and credentials.
@@ -77,7 +78,7 @@ fn inner(request: &Request, path: &str) -> Result<Request, Problem> {
         None => (path, None),
     };
     let refused = || {
-        let detail = format!("open of {path:?} is not the path of a stream with its last id");
+        let detail = format!("open must be the path of a stream, not {path:?}");
         Problem::bad_input("open", path, "PATH?QUERY#ID, such as /v1/events", detail)
     };
     let mut inner = Request::get(path).body(Body::empty()).map_err(|_not_a_path| refused())?;
@@ -116,7 +117,7 @@ async fn open(router: Router, request: Request) -> Pin<Box<dyn Stream<Item = Byt
             None
         }
         status if status.is_success() => {
-            let detail = "there is something else than a stream of events at this path";
+            let detail = "this path is not an event stream";
             Some(Problem::bad_input("open", "", "the path of a stream", detail).into_json())
         }
         _ => Some(body.to_vec()),
@@ -128,11 +129,11 @@ async fn open(router: Router, request: Request) -> Pin<Box<dyn Stream<Item = Byt
     Box::pin(stream::iter([frames.take()]))
 }
 
-struct Joined {
+struct Multiplexer {
     opened: SelectAll<Chunks>,
 }
 
-impl Source for Joined {
+impl Source for Multiplexer {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
         match self.opened.next().await {
             Some((at, chunk)) => {

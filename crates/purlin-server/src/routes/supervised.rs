@@ -20,20 +20,21 @@ use purlin_core::{Advice, Incarnation, NodeId, NodeName, Outcome};
 
 use super::names::{cut, limit};
 use crate::{
-    app::{App, StreamPlace},
+    app::App,
     input::{Params, Path},
     json::JsonObject,
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{Problem, ProgramErrors, ReadRefusals},
+    resume::last_event_id,
     shapes::{
-        End, GapReport, LogLineReport, LogSourceReport, ProgramReport, RanReport, RunRequest,
-        StoppedReport, SupervisedReport,
+        End, LogLineReport, LogSourceReport, ProgramReport, RanReport, RunRequest, StoppedReport,
+        SupervisedReport,
     },
-    sse::{self, Frames, Next, Source},
+    sse::{Frames, Next, Source},
     state::absent,
 };
 
 /// The maximum number of concurrent queries for the fencing tokens of singletons.
-const ASKED_AT_ONCE: usize = 64;
+const CONCURRENT_QUERIES_MAX: usize = 64;
 /// The maximum value of the `tail` parameter.
 const TAIL_MAX: u32 = 1_000_000;
 /// How long a log read waits for new lines on the node that stores them.
@@ -49,8 +50,8 @@ const PAGE_BYTES: u32 = 64 << 10;
 #[utoipa::path(
     get, path = "/v1/supervised", tag = "programs", operation_id = "programs_list", security((), ("token" = [])),
     params(
-        ("prefix" = Option<String>, Query, description = "Only names that start with this; default: all"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("prefix" = Option<String>, Query, description = "Only names with this prefix; default: all"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
     responses((status = 200, body = SupervisedReport), ReadRefusals),
@@ -68,14 +69,14 @@ pub(super) async fn list(
     let reports = stream::iter(found).map(async move |(program, status)| {
         ProgramReport::of(&program, &status, programs.fence(&program).await)
     });
-    let programs = reports.buffered(ASKED_AT_ONCE).collect().await;
+    let programs = reports.buffered(CONCURRENT_QUERIES_MAX).collect().await;
     Ok(Json(SupervisedReport { programs, next }))
 }
 
 /// Returns a program's placement and status.
 #[utoipa::path(
     get, path = "/v1/supervised/{name}", tag = "programs", operation_id = "programs_get", security((), ("token" = [])),
-    params(("name" = String, Path, description = "Its name")),
+    params(("name" = String, Path, description = "The name")),
     responses((status = 200, body = ProgramReport), ReadRefusals),
 )]
 pub(super) async fn get(
@@ -97,9 +98,9 @@ pub(super) async fn get(
     params(("name" = String, Path, description = "1 to 128 of a-z, A-Z, 0-9, '.', '_' and '-', the first a letter or digit")),
     request_body(content = RunRequest, content_type = "application/json"),
     responses(
-        (status = 200, description = "It was there already, exactly so", body = RanReport),
-        (status = 201, description = "It runs", body = RanReport),
-        WriteRefusals,
+        (status = 200, description = "An identical program already exists", body = RanReport),
+        (status = 201, description = "The program is running", body = RanReport),
+        ProgramErrors,
     ),
 )]
 pub(super) async fn put(
@@ -113,7 +114,7 @@ pub(super) async fn put(
     let request: RunRequest = body.read("{\"command\": [PROGRAM, ARGUMENT, ...]} and settings")?;
     let programs = app.host.programs();
     let wish = request.wish();
-    check_wish(&wish)?;
+    check_constraints(&wish)?;
     let spec = request.spec().map_err(|error| out_of_bounds(&error))?;
     let ran = programs.run(&name, spec, wish).await.map_err(|error| not_run(&name, &error))?;
     let (status, ran) = match ran {
@@ -123,7 +124,7 @@ pub(super) async fn put(
     };
     // A program that runs once may already have exited and been removed.
     let program = report(programs, &name).await;
-    let program = program.unwrap_or_else(|_over| ProgramReport::over(&name));
+    let program = program.unwrap_or_else(|_finished| ProgramReport::over(&name));
     Ok((status, Json(RanReport { ran: ran.to_owned(), program })))
 }
 
@@ -131,8 +132,8 @@ pub(super) async fn put(
 /// and waits for it to exit. Its output remains readable.
 #[utoipa::path(
     delete, path = "/v1/supervised/{name}", tag = "programs", operation_id = "programs_remove", security(("token" = [])),
-    params(("name" = String, Path, description = "Its name")),
-    responses((status = 200, body = StoppedReport), WriteRefusals),
+    params(("name" = String, Path, description = "The name")),
+    responses((status = 200, body = StoppedReport), ProgramErrors),
 )]
 pub(super) async fn remove(
     State(app): State<Arc<App>>,
@@ -158,10 +159,10 @@ pub(super) async fn remove(
 #[utoipa::path(
     get, path = "/v1/supervised/{name}/logs", tag = "programs", security(("token" = [])),
     params(
-        ("name" = String, Path, description = "Its name"),
-        ("follow" = Option<bool>, Query, description = "`false`: end after the last line there is; default true"),
-        ("tail" = Option<u32>, Query, description = "Begin with so many of the last lines, 0 to 1,000,000; default: all that is kept in memory"),
-        ("node" = Option<String>, Query, description = "What this node has of it, instead of the latest"),
+        ("name" = String, Path, description = "The name"),
+        ("follow" = Option<bool>, Query, description = "`false`: end after the last existing line; default true"),
+        ("tail" = Option<u32>, Query, description = "Start with this many of the last lines, 0 to 1,000,000; default: all lines in memory"),
+        ("node" = Option<String>, Query, description = "Read the output stored on this node; default: the node with the latest output"),
         ("Last-Event-ID" = Option<String>, Header, description = "The id of the last line seen"),
     ),
     responses(
@@ -180,14 +181,9 @@ pub(super) async fn logs(
     check(&name)?;
     let follow = params.flag("follow")?.unwrap_or(true);
     let tail = params.number("tail", &(0..=TAIL_MAX))?.unwrap_or(TAIL_MAX);
-    let resumed = headers
-        .get("last-event-id")
-        .map(|id| id.to_str().unwrap_or("(not text)"))
-        .filter(|id| !id.is_empty())
-        .map(|id| LineId::parse(id).ok_or_else(|| bad_id(id)))
-        .transpose()?;
+    let resumed = last_event_id(&headers, "NODE@INCARNATION.SEQ", LineId::parse)?;
     let fixed = params.get("node").map(node_name).transpose()?;
-    let place = app.stream_place()?;
+    let mut stream = app.open_stream()?;
     let programs = app.host.programs().clone();
     let node = match &fixed {
         Some(node) => node.clone(),
@@ -206,20 +202,21 @@ pub(super) async fn logs(
         is_fixed: fixed.is_some(),
         from,
         follow,
-        life: resumed.map(|id| NodeId { name: id.node, incarnation: id.incarnation }),
-        is_lost: false,
-        first: None,
-        _place: place,
+        last_source: resumed.map(|id| NodeId { name: id.node, incarnation: id.incarnation }),
+        is_unreachable: false,
     };
-    let is_complete = source.life.is_some() && !follow;
+    let is_complete = source.last_source.is_some() && !follow;
     // Read once before streaming, so that a missing log produces an error response.
     let first = source.read(0).await.map_err(|error| no_log(&source.name, &error))?;
-    if is_complete && first.page.lines.is_empty() && source.life.as_ref() == Some(&first.node) {
+    if is_complete
+        && first.page.lines.is_empty()
+        && source.last_source.as_ref() == Some(&first.node)
+    {
         // A browser's `EventSource` reconnects until it gets 204.
         return Ok(StatusCode::NO_CONTENT.into_response());
     }
-    source.first = Some(first);
-    Ok(sse::respond(source, app.closing.clone()))
+    source.write_lines(first, &mut stream.frames);
+    Ok(stream.respond(source))
 }
 
 /// The id of a line: `NODE@INCARNATION.SEQ`.
@@ -257,11 +254,9 @@ struct LogSource {
     from: ReadFrom,
     follow: bool,
     /// The incarnation whose lines were sent last.
-    life: Option<NodeId>,
+    last_source: Option<NodeId>,
     /// Whether the last read failed.
-    is_lost: bool,
-    first: Option<purlin::dist::exec::LogRead>,
-    _place: StreamPlace,
+    is_unreachable: bool,
 }
 
 impl LogSource {
@@ -272,17 +267,16 @@ impl LogSource {
     }
 
     /// Writes the lines of one read to `frames`. Returns whether there were any.
-    fn tell(&mut self, read: purlin::dist::exec::LogRead, frames: &mut Frames) -> bool {
-        self.is_lost = false;
-        if self.life.as_ref() != Some(&read.node) {
+    fn write_lines(&mut self, read: purlin::dist::exec::LogRead, frames: &mut Frames) -> bool {
+        self.is_unreachable = false;
+        if self.last_source.as_ref() != Some(&read.node) {
             let (node, incarnation) = (read.node.name.to_string(), read.node.incarnation.0);
             frames.json("source", None, &LogSourceReport { node, incarnation });
         }
         if read.is_other_life {
-            frames.json("gap", None, &GapReport { reason: "restarted".to_owned(), missed: None });
+            frames.gap("restarted", None);
         } else if read.page.missed > 0 && matches!(self.from, ReadFrom::After { .. }) {
-            let missed = Some(read.page.missed);
-            frames.json("gap", None, &GapReport { reason: "forgotten".to_owned(), missed });
+            frames.gap("forgotten", Some(read.page.missed));
         }
         let any = !read.page.lines.is_empty();
         for line in read.page.lines {
@@ -291,7 +285,7 @@ impl LogSource {
             frames.json("line", Some(&id), &line);
         }
         self.from = ReadFrom::After { life: read.node.incarnation.0, seq: read.page.next };
-        self.life = Some(read.node);
+        self.last_source = Some(read.node);
         any
     }
 
@@ -303,11 +297,11 @@ impl LogSource {
         let child = self.programs.which(&self.name)?.child;
         // Switch only once the program runs there. Until then there is nothing to read.
         let node = child.pid()?.node;
-        (self.life.as_ref() != Some(&node)).then_some(node)
+        (self.last_source.as_ref() != Some(&node)).then_some(node)
     }
 
     /// Whether the output is complete: the program was removed or interrupted, and has exited.
-    async fn is_over(&self) -> bool {
+    async fn has_ended(&self) -> bool {
         // If this call fails, the node cannot serve log reads either, or runs an earlier release.
         matches!(self.programs.status(&self.name), None | Some(ChildStatus::Interrupted { .. }))
             && !self.programs.runs_at(&self.node, &self.name).await.unwrap_or(false)
@@ -316,15 +310,11 @@ impl LogSource {
 
 impl Source for LogSource {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
-        if let Some(first) = self.first.take() {
-            self.tell(first, frames);
-            return Next::More;
-        }
         loop {
             // Check before reading, so that lines written just before an exit or move are not
             // missed.
-            let (moved, is_over) = (self.moved_to(), self.is_over().await);
-            let wait_ms = if !self.follow || moved.is_some() || is_over {
+            let (moved, has_ended) = (self.moved_to(), self.has_ended().await);
+            let wait_ms = if !self.follow || moved.is_some() || has_ended {
                 0
             } else if self.programs.which(&self.name).is_none() {
                 // The program is stopping. Wait briefly, so that the stream ends soon after it
@@ -335,26 +325,25 @@ impl Source for LogSource {
             };
             match self.read(wait_ms).await {
                 Ok(read) => {
-                    if self.tell(read, frames) || !frames.is_empty() {
+                    if self.write_lines(read, frames) || !frames.is_empty() {
                         return Next::More;
                     }
                     if !self.follow {
                         return Next::Ended(End::finished());
                     }
-                    if is_over {
+                    if has_ended {
                         let detail = "the program has ended";
                         return Next::Ended(End::new("finished", detail));
                     }
                 }
                 Err(error) => {
-                    if !self.follow || is_over {
+                    if !self.follow || has_ended {
                         return Next::Ended(End::new("closed", error.to_string()));
                     }
                     if moved.is_none() {
-                        if !self.is_lost {
-                            self.is_lost = true;
-                            let reason = "unreachable".to_owned();
-                            frames.json("gap", None, &GapReport { reason, missed: None });
+                        if !self.is_unreachable {
+                            self.is_unreachable = true;
+                            frames.gap("unreachable", None);
                             return Next::More;
                         }
                         tokio::time::sleep(RETRY).await;
@@ -375,7 +364,7 @@ async fn report(programs: &Programs, name: &str) -> Result<ProgramReport, Proble
 }
 
 /// Refuses placement constraints that no node could satisfy, whatever its metadata.
-fn check_wish(wish: &Wish) -> Result<(), Problem> {
+fn check_constraints(wish: &Wish) -> Result<(), Problem> {
     let one = [
         ("zone", &wish.zone),
         ("region", &wish.region),
@@ -385,9 +374,9 @@ fn check_wish(wish: &Wish) -> Result<(), Problem> {
     let one = one.into_iter().filter_map(|(field, text)| Some((field, text.as_ref()?)));
     let roles = wish.roles.iter().map(|role| ("roles", role));
     let labels = wish.labels.keys().map(|name| ("labels", name));
-    let refused = |field, text| Err(Problem::bad_input(field, "", "what the message says", text));
+    let refused = |field, text| Err(Problem::bad_input(field, "", "see `detail`", text));
     if let Some((field, _)) = one.chain(roles).chain(labels).find(|(_, text)| text.is_empty()) {
-        let text = format!("{field} of 0 bytes is outside 1 to {WISH_TEXT_BYTES_MAX}");
+        let text = format!("{field} must have 1 to {WISH_TEXT_BYTES_MAX} bytes, not 0");
         return refused(field, text);
     }
     wish.check().or_else(|error| refused("wish", error.to_string()))
@@ -403,19 +392,14 @@ fn node_name(text: &str) -> Result<NodeName, Problem> {
     })
 }
 
-fn bad_id(id: &str) -> Problem {
-    let detail = format!("last-event-id of {id:?} is no id this stream gives");
-    Problem::bad_input("last-event-id", id, "NODE@INCARNATION.SEQ as in a line's id", detail)
-}
-
 fn out_of_bounds(error: &SpecError) -> Problem {
     let text = error.to_string();
-    Problem::bad_input(error.field(), "", "what the message says", text)
+    Problem::bad_input(error.field(), "", "see `detail`", text)
 }
 
 fn no_program(name: &str) -> Problem {
-    let detail = format!("nobody runs a program {name:?}");
-    Problem::new(StatusCode::NOT_FOUND, "absent", "There is no program of that name", detail).about(
+    let detail = format!("program {name:?} not found");
+    Problem::new(StatusCode::NOT_FOUND, "absent", "Program not found", detail).about(
         "name",
         name,
         "a program of GET /v1/supervised",
@@ -436,7 +420,7 @@ fn no_log(name: &str, error: &LogError) -> Problem {
 }
 
 fn unwritable(detail: &str) -> Problem {
-    let title = "This node cannot write it now";
+    let title = "This node is temporarily unable to write";
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not_now", title, detail)
         .ended(Outcome::NotDone, &Advice::Retry)
 }
@@ -451,24 +435,29 @@ fn not_run(name: &str, error: &RunError) -> Problem {
             new(StatusCode::CONFLICT, "exec_disabled", title)
         }
         RunError::Start(StartChildError::Exists { .. }) => {
-            let detail =
-                format!("{name} is something else already: stop it first, or choose another name");
-            let title = "There is another program of that name";
+            let detail = format!(
+                "{name} already exists with other settings: stop it first, or rename this one"
+            );
+            let title = "The program name is in use";
             Problem::new(StatusCode::CONFLICT, "exists", title, detail)
         }
         RunError::Start(StartChildError::Kind(_)) => {
             new(StatusCode::UNPROCESSABLE_ENTITY, "cannot_start", "The program did not start")
         }
         RunError::Start(StartChildError::TooMany { .. }) => {
-            let title = "There are as many programs as there may be";
+            let title = "Too many programs";
             new(StatusCode::INSUFFICIENT_STORAGE, "too_many", title)
         }
         RunError::Start(StartChildError::Unknown { .. }) => new(
             StatusCode::GATEWAY_TIMEOUT,
             "no_answer",
-            "The node that was to start it did not answer",
+            "The node chosen to start the program did not respond",
         ),
-        _ => new(StatusCode::SERVICE_UNAVAILABLE, "not_now", "No node can start it now"),
+        _ => new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "not_now",
+            "No node is available to start the child",
+        ),
     };
     problem.ended(error.outcome(), &error.advice())
 }
@@ -478,7 +467,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_id_of_a_line_names_the_node_and_its_life() {
+    fn a_line_id_round_trips_through_its_text() {
         let node = NodeId { name: NodeName::parse("n2").unwrap(), incarnation: Incarnation(7) };
         let id = LineId::parse(&LineId::text(&node, 12)).unwrap();
         assert_eq!((id.node, id.incarnation, id.seq), (node.name, node.incarnation, 12));

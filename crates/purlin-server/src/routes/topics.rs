@@ -20,13 +20,13 @@ use purlin_pubsub::{
 use serde::Serialize;
 
 use crate::{
-    app::{App, StreamPlace},
+    app::App,
     input::{Params, cut_off, decode_path, media_type, refuse_encoded, whole_body},
-    lines::Lines,
+    lines::LineSplitter,
     problem::{Problem, ProblemDocument},
     shapes::{Binary, End, LagReport, PublishReport, StreamReport, TopicsReport},
-    sse::{self, Frames, Next, Source},
-    traced::Traced,
+    sse::{Frames, Next, Source},
+    traced::TraceHeaders,
 };
 
 /// Media types whose bodies are split into one message per line.
@@ -81,7 +81,7 @@ pub(super) async fn list(
 #[utoipa::path(
     post, path = "/v1/topics/{topic}", tag = "topics", security((), ("token" = [])),
     params(
-        ("topic" = String, Path, description = "Slashes as they are or as %2F"),
+        ("topic" = String, Path, description = "Slashes may be literal or %2F"),
         ("split" = Option<String>, Query, description = "`lines`: one message per line"),
         ("key" = Option<String>, Query, description = "For subscribers that conflate: only the newest message of a key is kept"),
     ),
@@ -89,12 +89,12 @@ pub(super) async fn list(
     responses(
         (status = 200, body = PublishReport),
         (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "A foreign page or name", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 408, description = "The body broke off; `published` lines of it went out", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "A request without a token has a foreign Host or Origin", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 408, description = "The body is incomplete; `published` counts the lines already published", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 413, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 415, description = "An encoded body", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 415, description = "The content encoding is not supported", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "No room; `published` lines went out", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "Subscribers are full; `published` counts the lines already published", body = ProblemDocument, content_type = "application/problem+json"),
     ),
 )]
 pub(super) async fn publish(
@@ -118,35 +118,35 @@ pub(super) async fn publish(
                 "split",
                 other,
                 "lines",
-                format!("split of {other:?} is not known"),
+                format!("split must be lines, not {other:?}"),
             ));
         }
     };
-    let stamp = Stamp {
+    let stamp = MessageMetadata {
         content_type: payload_type(&headers, media.as_deref(), is_split),
         key: params.get("key"),
-        traced: Traced::read(&headers),
+        traced: TraceHeaders::read(&headers),
     };
     if is_split {
         return publish_lines(&app, &topic, &stamp, body).await.map(Json);
     }
     let payload =
         whole_body("the message", body, app.message_bytes_max, app.config.body_within).await?;
-    let mut tally = Tally::default();
-    tally.publish(&topic, stamp.on(payload), MESSAGE_WITHIN).await?;
-    Ok(Json(tally.report(&topic)))
+    let mut counts = PublishCounts::default();
+    counts.publish(&topic, stamp.on(payload), MESSAGE_WITHIN).await?;
+    Ok(Json(counts.report(&topic)))
 }
 
 const PREFIX: &str = "/v1/topics/";
 
 /// The metadata attached to every message of one request.
-struct Stamp<'a> {
+struct MessageMetadata<'a> {
     content_type: Option<&'a str>,
     key: Option<&'a str>,
-    traced: Traced,
+    traced: TraceHeaders,
 }
 
-impl Stamp<'_> {
+impl MessageMetadata<'_> {
     fn on(&self, payload: Bytes) -> Publication {
         let publication = Publication::new(payload);
         let publication = match self.content_type {
@@ -183,40 +183,40 @@ fn payload_type<'a>(
 async fn publish_lines(
     app: &Arc<App>,
     topic: &TopicHandle,
-    stamp: &Stamp<'_>,
+    stamp: &MessageMetadata<'_>,
     body: Body,
 ) -> Result<PublishReport, Problem> {
-    let mut tally = Tally::default();
-    let mut cutter = Lines::new(app.message_bytes_max);
+    let mut counts = PublishCounts::default();
+    let mut splitter = LineSplitter::new(app.message_bytes_max);
     let mut lines = Vec::new();
     let mut chunks = body.into_data_stream();
     loop {
         let chunk = tokio::select! {
             // Check shutdown first, so that a client that never pauses cannot delay it.
             biased;
-            () = app.closing.cancelled() => return Err(stopping(tally.published)),
+            () = app.closing.cancelled() => return Err(stopping(counts.published)),
             chunk = chunks.next() => chunk,
         };
-        let cut = match chunk {
-            Some(Ok(chunk)) => cutter.feed(chunk, &mut lines),
+        let split = match chunk {
+            Some(Ok(chunk)) => splitter.feed(chunk, &mut lines),
             Some(Err(_broken)) => {
-                return Err(cut_off("the connection broke inside the lines".to_owned())
-                    .after_publishing(tally.published));
+                return Err(cut_off("the connection broke before the end of the body".to_owned())
+                    .after_publishing(counts.published));
             }
             None => break,
         };
         for line in lines.drain(..) {
-            tally.publish(topic, stamp.on(line), LINE_WITHIN).await?;
+            counts.publish(topic, stamp.on(line), LINE_WITHIN).await?;
         }
-        cut.map_err(|_too_long| {
-            let line = format!("line {}", tally.published + 1);
-            Problem::too_large(&line, app.message_bytes_max).after_publishing(tally.published)
+        split.map_err(|_too_long| {
+            let line = format!("line {}", counts.published + 1);
+            Problem::too_large(&line, app.message_bytes_max).after_publishing(counts.published)
         })?;
     }
-    if let Some(last) = cutter.last() {
-        tally.publish(topic, stamp.on(last), LINE_WITHIN).await?;
+    if let Some(last) = splitter.last() {
+        counts.publish(topic, stamp.on(last), LINE_WITHIN).await?;
     }
-    Ok(tally.report(topic))
+    Ok(counts.report(topic))
 }
 
 fn stopping(published: u64) -> Problem {
@@ -228,7 +228,7 @@ fn stopping(published: u64) -> Problem {
 
 /// Counts what one request has published.
 #[derive(Debug, Default)]
-struct Tally {
+struct PublishCounts {
     published: u64,
     bytes: u64,
     local_subscribers: u64,
@@ -236,7 +236,7 @@ struct Tally {
     undelivered: u64,
 }
 
-impl Tally {
+impl PublishCounts {
     /// Publishes one message, waiting for push-back up to `within`.
     async fn publish(
         &mut self,
@@ -264,10 +264,10 @@ impl Tally {
 
     fn report(self, topic: &TopicHandle) -> PublishReport {
         let plural = |count: u64| if count == 1 { "" } else { "s" };
-        let places = match (self.local_subscribers, self.remote_nodes) {
-            (0, 0) => "nobody listens".to_owned(),
+        let recipients = match (self.local_subscribers, self.remote_nodes) {
+            (0, 0) => "no subscribers".to_owned(),
             (local, 0) => format!("{local} subscriber{} here", plural(local)),
-            (0, remote) => format!("{remote} other node{} listen", plural(remote)),
+            (0, remote) => format!("subscribers on {remote} other node{}", plural(remote)),
             (local, remote) => {
                 format!(
                     "{local} subscriber{} here, {remote} other node{}",
@@ -284,7 +284,7 @@ impl Tally {
             remote_nodes: self.remote_nodes,
             undelivered: self.undelivered,
             summary: format!(
-                "published {} message{}; {places}",
+                "published {} message{}; {recipients}",
                 self.published,
                 plural(self.published)
             ),
@@ -298,7 +298,7 @@ fn refused(error: &PublishError) -> Problem {
         PublishError::Full { .. } => Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "subscribers_full",
-            "Some subscribers had no room for too long",
+            "Subscriber queues stayed full until the timeout",
             error.to_string(),
         ),
         PublishError::ShutDown | PublishError::NotAPeer(_) => Problem::new(
@@ -311,7 +311,7 @@ fn refused(error: &PublishError) -> Problem {
             Problem::new(
                 StatusCode::UNPROCESSABLE_ENTITY,
                 "bad_input",
-                "An input has a value this route cannot use",
+                "Invalid input",
                 error.to_string(),
             )
         }
@@ -329,9 +329,9 @@ fn refused(error: &PublishError) -> Problem {
 #[utoipa::path(
     get, path = "/v1/topics/{pattern}/stream", tag = "topics", security((), ("token" = [])),
     params(
-        ("pattern" = String, Path, description = "Slashes as they are or as %2F"),
+        ("pattern" = String, Path, description = "Slashes may be literal or %2F"),
         ("policy" = Option<String>, Query, description = "`push-back` (default), `drop-oldest`, `conflate` or `disconnect`"),
-        ("buffer" = Option<u32>, Query, description = "Messages that may wait: 1 to 65536, default 1024"),
+        ("buffer" = Option<u32>, Query, description = "Buffer size in messages: 1 to 65536, default 1024"),
     ),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = crate::shapes::MessageReport),
@@ -346,12 +346,7 @@ pub(super) async fn stream(State(app): State<Arc<App>>, uri: Uri) -> Result<Resp
     let Some(raw) = raw.strip_suffix("/stream") else {
         let detail =
             "a topic has no value to read; its messages are at /v1/topics/{pattern}/stream";
-        return Err(Problem::new(
-            StatusCode::NOT_FOUND,
-            "no_such_route",
-            "There is nothing at this path",
-            detail,
-        ));
+        return Err(Problem::new(StatusCode::NOT_FOUND, "no_such_route", "No such route", detail));
     };
     let params = Params::read(&uri, &["policy", "buffer"])?;
     let text = decode_path("pattern", raw)?;
@@ -359,7 +354,7 @@ pub(super) async fn stream(State(app): State<Arc<App>>, uri: Uri) -> Result<Resp
     let policy = params.get("policy").unwrap_or("push-back");
     let overflow = overflow(policy)?;
     let buffer = params.number("buffer", &(1..=BUFFER_MAX))?.unwrap_or(BUFFER_DEFAULT);
-    let place = app.stream_place()?;
+    let mut stream = app.open_stream()?;
     let options = SubscribeOptions::new(overflow)
         .messages_max(usize::try_from(buffer).expect("a buffer is at most 65536"))
         .bytes_max(BUFFER_BYTES_MAX)
@@ -368,7 +363,7 @@ pub(super) async fn stream(State(app): State<Arc<App>>, uri: Uri) -> Result<Resp
         Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "not_subscribed",
-            "This node takes no more subscriptions",
+            "This node refused the subscription",
             error.to_string(),
         )
         .ended(error.outcome(), &error.advice())
@@ -376,8 +371,9 @@ pub(super) async fn stream(State(app): State<Arc<App>>, uri: Uri) -> Result<Resp
     // A client that has the response head expects to receive later messages from any node.
     let everywhere = subscription.propagated(PROPAGATE_WITHIN).await;
     let ready = StreamReport { pattern: text, policy: policy.to_owned(), buffer, everywhere };
-    let source = TopicSource { subscription, ready: Some(ready), _place: place };
-    Ok(sse::respond(source, app.closing.clone()))
+    stream.frames.json("ready", None, &ready);
+    let source = TopicSource { subscription };
+    Ok(stream.respond(source))
 }
 
 fn overflow(policy: &str) -> Result<Overflow, Problem> {
@@ -392,7 +388,7 @@ fn overflow(policy: &str) -> Result<Overflow, Problem> {
                 "policy",
                 other,
                 bound,
-                format!("policy of {other:?} is not one of {bound}"),
+                format!("policy must be {bound}, not {other:?}"),
             ))
         }
     }
@@ -400,24 +396,20 @@ fn overflow(policy: &str) -> Result<Overflow, Problem> {
 
 fn bad_topic(field: &str, text: &str, error: &TopicError) -> Problem {
     let bound = match field {
-        "topic" => "1 to 255 bytes, levels divided by /, no wildcards, no white space",
-        _ => "1 to 255 bytes, levels divided by /, * for one level, ** at the end, no white space",
+        "topic" => "1 to 255 bytes, levels separated by /, no wildcards, no white space",
+        _ => {
+            "1 to 255 bytes, levels separated by /, * for one level, ** at the end, no white space"
+        }
     };
     Problem::bad_input(field, text, bound, error.to_string())
 }
 
 struct TopicSource {
     subscription: Subscription,
-    ready: Option<StreamReport>,
-    _place: StreamPlace,
 }
 
 impl Source for TopicSource {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
-        if let Some(ready) = self.ready.take() {
-            frames.json("ready", None, &ready);
-            return Next::More;
-        }
         let Some(first) = self.subscription.recv().await else {
             return Next::Ended(end_of(self.subscription.closed()));
         };
@@ -479,7 +471,7 @@ mod tests {
     use crate::shapes::MessageReport;
 
     #[test]
-    fn what_is_written_is_what_the_shape_promises() {
+    fn the_borrowed_message_serializes_like_its_schema() {
         for (payload, payload_base64) in [(Some("a\nb"), None), (None, Some("/w==".to_owned()))] {
             let line = MessageLine {
                 topic: "a/b",

@@ -7,7 +7,7 @@ use purlin_replica::Kind;
 use super::{Family, Target};
 use crate::{
     json::JsonObject,
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{Problem, StateReadErrors, WriteRefusals},
     shapes::{CounterReport, CounterRequest, RemovedReport},
 };
 
@@ -24,19 +24,19 @@ impl Family for Counters {
 #[utoipa::path(
     get, path = "/v1/counters/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`counter` (a new one), `grow_counter` or `resettable_counter`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "`counter`, `grow_counter` or `resettable_counter`; default: the existing type, else `counter`"),
     ),
-    responses((status = 200, body = CounterReport), ReadRefusals),
+    responses((status = 200, body = CounterReport), StateReadErrors),
 )]
-pub(in crate::routes) async fn counter(of: Target<Counters>) -> Json<CounterReport> {
-    report(&of)
+pub(in crate::routes) async fn counter(target: Target<Counters>) -> Json<CounterReport> {
+    report(&target)
 }
 
-fn report(of: &Target<Counters>) -> Json<CounterReport> {
-    let cell = of.set().get(of.name.as_bytes()).unwrap_or_default();
-    let value = count(&cell, of.kind);
-    Json(CounterReport { name: of.name.clone(), kind: of.word(), value })
+fn report(target: &Target<Counters>) -> Json<CounterReport> {
+    let cell = target.set().get(target.name.as_bytes()).unwrap_or_default();
+    let value = count(&cell, target.kind);
+    Json(CounterReport { name: target.name.clone(), kind: target.word(), value })
 }
 
 /// Returns the cell's value as a counter of `kind`.
@@ -55,59 +55,59 @@ pub(in crate::routes) fn count(cell: &purlin_replica::Cell, kind: Kind) -> i128 
 #[utoipa::path(
     post, path = "/v1/counters/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`counter` (a new one), `grow_counter` or `resettable_counter`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "`counter`, `grow_counter` or `resettable_counter`; default: the existing type, else `counter`"),
     ),
     request_body(content = CounterRequest, content_type = "application/json"),
     responses((status = 200, body = CounterReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn add(
-    of: Target<Counters>,
+    target: Target<Counters>,
     body: JsonObject,
 ) -> Result<Json<CounterReport>, Problem> {
     let bound = "{\"by\": a number of 64 bits} or {\"reset\": true}";
-    let (set, name) = (of.set(), of.name.clone());
-    match (body.read(bound)?, of.kind) {
+    let (set, name) = (target.set(), target.name.clone());
+    match (body.read(bound)?, target.kind) {
         (CounterRequest { by: None, reset: true }, Kind::ResettableCounter) => {
-            of.written(set.reset(name).map(drop), &Advice::Retry).await?;
+            target.written(set.reset(name).map(drop), &Advice::Retry).await?;
         }
         (CounterRequest { by: None, reset: true }, kind) => {
-            let detail = format!("a {kind} cannot be reset; ask for type=resettable_counter");
+            let detail = format!("a {kind} cannot be reset; use type=resettable_counter");
             return Err(Problem::bad_input("reset", "true", "a resettable_counter", detail));
         }
         (CounterRequest { by: Some(by), reset: false }, kind) => {
             let done = match (kind, u64::try_from(by)) {
                 (Kind::GrowCounter, Ok(by)) => set.grow(name, by).map(drop),
                 (Kind::GrowCounter, Err(_)) => {
-                    let detail = format!("by of {by}: a grow_counter only grows");
+                    let detail = format!("by must not be negative for a grow_counter: {by}");
                     return Err(Problem::bad_input("by", &by.to_string(), "0 or more", detail));
                 }
                 (Kind::ResettableCounter, _) => set.add_resettable(name, by).map(drop),
                 _ => set.add(name, by).map(drop),
             };
-            of.written(done, &Advice::GiveUp).await?;
+            target.written(done, &Advice::GiveUp).await?;
         }
         (CounterRequest { by, reset }, _) => {
-            let said = if reset { "both `by` and `reset`" } else { "neither `by` nor `reset`" };
+            let given = if reset { "both `by` and `reset`" } else { "neither `by` nor `reset`" };
             let value = format!("by {by:?}, reset {reset}");
-            let detail = format!("the body has {said}; a change of a counter is one of them");
+            let detail = format!("the body has {given}; give exactly one");
             return Err(Problem::bad_input("body", &value, bound, detail));
         }
     }
-    Ok(report(&of))
+    Ok(report(&target))
 }
 
 /// Removes a counter. Increments that this node has not yet received survive.
 #[utoipa::path(
     delete, path = "/v1/counters/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`counter` (a new one), `grow_counter` or `resettable_counter`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "`counter`, `grow_counter` or `resettable_counter`; default: the existing type, else `counter`"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn remove_counter(
-    of: Target<Counters>,
+    target: Target<Counters>,
 ) -> Result<Json<RemovedReport>, Problem> {
-    of.remove().await
+    target.remove().await
 }

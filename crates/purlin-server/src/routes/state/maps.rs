@@ -11,7 +11,7 @@ use super::{
     target::{path_of, path_text},
 };
 use crate::{
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{Problem, StateReadErrors, WriteRefusals},
     shapes::{Binary, MapReport, RemovedReport, WrittenReport},
     state::{Page, absent, entry, pair_key, refused},
 };
@@ -51,63 +51,63 @@ impl Target<Maps> {
 #[utoipa::path(
     get, path = "/v1/maps/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("type" = Option<String>, Query, description = "`map` (a new one; of any size) or `nested_map` (maps in maps, 1 MiB together); default: the one it has"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("type" = Option<String>, Query, description = "`map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map`"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000; a page also ends at 4 MiB"),
     ),
-    responses((status = 200, body = MapReport), ReadRefusals),
+    responses((status = 200, body = MapReport), StateReadErrors),
 )]
-pub(in crate::routes) async fn map(of: Target<Maps>) -> Result<Json<MapReport>, Problem> {
-    let page = of.page()?;
-    let mut found = if of.is_nested() {
-        of.leaves(&page)?
+pub(in crate::routes) async fn map(target: Target<Maps>) -> Result<Json<MapReport>, Problem> {
+    let page = target.page()?;
+    let mut found = if target.is_nested() {
+        target.leaves(&page)?
     } else {
-        of.map()?.entries(page.after.as_deref(), page.limit + 1)
+        target.map()?.entries(page.after.as_deref(), page.limit + 1)
     };
     let next = page.cut(&mut found, pair_key, |(key, written)| key.len() + written.value.len());
-    let (origins, now) = (of.app.host.origins(), of.app.host.wall());
+    let (origins, now) = (target.app.host.origins(), target.app.host.wall());
     let entries = found.iter().map(|(key, it)| entry(key, it, origins, now)).collect();
-    Ok(Json(MapReport { kind: of.word(), name: of.name, entries, next }))
+    Ok(Json(MapReport { kind: target.word(), name: target.name, entries, next }))
 }
 
 /// Removes all entries of a map. Writes that this node has not yet received survive.
 #[utoipa::path(
     delete, path = "/v1/maps/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("type" = Option<String>, Query, description = "`map` (a new one; of any size) or `nested_map` (maps in maps, 1 MiB together); default: the one it has"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("type" = Option<String>, Query, description = "`map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map`"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn remove_map(
-    of: Target<Maps>,
+    target: Target<Maps>,
 ) -> Result<Json<RemovedReport>, Problem> {
-    if of.is_nested() {
-        return of.remove().await;
+    if target.is_nested() {
+        return target.remove().await;
     }
-    of.removed(of.map()?.clear().map(|count| count > 0)).await
+    target.removed(target.map()?.clear().map(|count| count > 0)).await
 }
 
 /// Returns the raw value of a map key, with the headers `Purlin-Version` and `Purlin-Origin`.
 #[utoipa::path(
     get, path = "/v1/maps/{name}/{key}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("key" = String, Path, description = "Slashes as they are or as %2F; with the name at most 1,022 bytes. In a `nested_map` the path: slashes divide its keys, and stand in them as %2F"),
-        ("type" = Option<String>, Query, description = "`map` (a new one; of any size) or `nested_map` (maps in maps, 1 MiB together); default: the one it has"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("key" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes. In a `nested_map` a slash separates keys, and %2F is a slash inside a key"),
+        ("type" = Option<String>, Query, description = "`map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map`"),
     ),
-    responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), ReadRefusals),
+    responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), StateReadErrors),
 )]
-pub(in crate::routes) async fn field(of: Target<Maps>) -> Result<Response, Problem> {
-    let key = of.entry()?;
-    let written = if of.is_nested() {
-        let cell = of.set().get(of.name.as_bytes()).unwrap_or_default();
-        cell.leaf(&of.path()?).cloned()
+pub(in crate::routes) async fn field(target: Target<Maps>) -> Result<Response, Problem> {
+    let key = target.entry()?;
+    let written = if target.is_nested() {
+        let cell = target.set().get(target.name.as_bytes()).unwrap_or_default();
+        cell.leaf(&target.path()?).cloned()
     } else {
-        of.map()?.get(&key)
+        target.map()?.get(&key)
     };
-    Ok(value_response(&of.app, &written.ok_or_else(|| absent("key", &key))?))
+    Ok(value_response(&target.app, &written.ok_or_else(|| absent("key", &key))?))
 }
 
 /// Stores the body as the value of a map key. A write wins over a concurrent removal. Of two
@@ -116,25 +116,25 @@ pub(in crate::routes) async fn field(of: Target<Maps>) -> Result<Response, Probl
 #[utoipa::path(
     put, path = "/v1/maps/{name}/{key}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("key" = String, Path, description = "Slashes as they are or as %2F; with the name at most 1,022 bytes. In a `nested_map` the path: slashes divide its keys, and stand in them as %2F"),
-        ("type" = Option<String>, Query, description = "`map` (a new one; of any size) or `nested_map` (maps in maps, 1 MiB together); default: the one it has"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("key" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes. In a `nested_map` a slash separates keys, and %2F is a slash inside a key"),
+        ("type" = Option<String>, Query, description = "`map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map`"),
     ),
     request_body(content = Binary, description = "At most 1 MiB", content_type = "application/octet-stream"),
     responses((status = 200, body = WrittenReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn put_field(
-    of: Target<Maps>,
+    target: Target<Maps>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let value = value(&of.app, &headers, body).await?;
-    let done = if of.is_nested() {
-        of.set().put_at(of.name.clone(), of.path()?, value)
+    let value = value(&target.app, &headers, body).await?;
+    let done = if target.is_nested() {
+        target.set().put_at(target.name.clone(), target.path()?, value)
     } else {
-        of.map()?.put(of.entry()?, value)
+        target.map()?.put(target.entry()?, value)
     };
-    Ok(written_response(of.written(done, &Advice::Retry).await?))
+    Ok(written_response(target.written(done, &Advice::Retry).await?))
 }
 
 /// Removes a map key, or a value or whole submap of a `nested_map`. Writes that this node has not
@@ -142,19 +142,19 @@ pub(in crate::routes) async fn put_field(
 #[utoipa::path(
     delete, path = "/v1/maps/{name}/{key}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("key" = String, Path, description = "Slashes as they are or as %2F; with the name at most 1,022 bytes. In a `nested_map` the path: slashes divide its keys, and stand in them as %2F"),
-        ("type" = Option<String>, Query, description = "`map` (a new one; of any size) or `nested_map` (maps in maps, 1 MiB together); default: the one it has"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("key" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes. In a `nested_map` a slash separates keys, and %2F is a slash inside a key"),
+        ("type" = Option<String>, Query, description = "`map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map`"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn remove_field(
-    of: Target<Maps>,
+    target: Target<Maps>,
 ) -> Result<Json<RemovedReport>, Problem> {
-    let done = if of.is_nested() {
-        of.set().remove_at(of.name.clone(), of.path()?)
+    let done = if target.is_nested() {
+        target.set().remove_at(target.name.clone(), target.path()?)
     } else {
-        of.map()?.remove(of.entry()?)
+        target.map()?.remove(target.entry()?)
     };
-    of.removed(done).await
+    target.removed(done).await
 }

@@ -11,7 +11,7 @@ use super::{
     body::{value, value_response, written_response},
 };
 use crate::{
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{Problem, StateReadErrors, WriteRefusals},
     shapes::{Binary, RemovedReport, ValuesReport, WrittenReport},
     state::absent,
 };
@@ -36,15 +36,17 @@ impl Family for Values {
 #[utoipa::path(
     get, path = "/v1/registers/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`register`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "Always `register`"),
     ),
-    responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), ReadRefusals),
+    responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), StateReadErrors),
 )]
-pub(in crate::routes) async fn register(of: Target<Registers>) -> Result<Response, Problem> {
-    let cell = of.set().get(of.name.as_bytes());
+pub(in crate::routes) async fn register(target: Target<Registers>) -> Result<Response, Problem> {
+    let cell = target.set().get(target.name.as_bytes());
     let written = cell.as_ref().and_then(|cell| cell.register());
-    written.map(|it| value_response(&of.app, it)).ok_or_else(|| absent("register", &of.name))
+    written
+        .map(|it| value_response(&target.app, it))
+        .ok_or_else(|| absent("register", &target.name))
 }
 
 /// Stores the body as a register's value. Of two concurrent writes, the later hybrid timestamp
@@ -52,35 +54,35 @@ pub(in crate::routes) async fn register(of: Target<Registers>) -> Result<Respons
 #[utoipa::path(
     put, path = "/v1/registers/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`register`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "Always `register`"),
     ),
     request_body(content = Binary, description = "At most 1 MiB", content_type = "application/octet-stream"),
     responses((status = 200, body = WrittenReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn put_register(
-    of: Target<Registers>,
+    target: Target<Registers>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let value = value(&of.app, &headers, body).await?;
-    let done = of.set().put(of.name.clone(), value, None);
-    Ok(written_response(of.written(done, &Advice::Retry).await?))
+    let value = value(&target.app, &headers, body).await?;
+    let done = target.set().put(target.name.clone(), value, None);
+    Ok(written_response(target.written(done, &Advice::Retry).await?))
 }
 
 /// Removes a register's value. Writes that this node has not yet received survive.
 #[utoipa::path(
     delete, path = "/v1/registers/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`register`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "Always `register`"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn remove_register(
-    of: Target<Registers>,
+    target: Target<Registers>,
 ) -> Result<Json<RemovedReport>, Problem> {
-    of.remove().await
+    target.remove().await
 }
 
 /// Returns all values of a multi-value register, or 404 if it has none. There are several after
@@ -88,17 +90,20 @@ pub(in crate::routes) async fn remove_register(
 #[utoipa::path(
     get, path = "/v1/values/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`multi_value`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "Always `multi_value`"),
     ),
-    responses((status = 200, body = ValuesReport), ReadRefusals),
+    responses((status = 200, body = ValuesReport), StateReadErrors),
 )]
-pub(in crate::routes) async fn values(of: Target<Values>) -> Result<Json<ValuesReport>, Problem> {
-    let cell = of.set().get(of.name.as_bytes()).ok_or_else(|| absent("name", &of.name))?;
+pub(in crate::routes) async fn values(
+    target: Target<Values>,
+) -> Result<Json<ValuesReport>, Problem> {
+    let cell =
+        target.set().get(target.name.as_bytes()).ok_or_else(|| absent("name", &target.name))?;
     let is_text = |value: &&Bytes| std::str::from_utf8(value).is_ok();
     let (text, other): (Vec<&Bytes>, Vec<&Bytes>) = cell.values().partition(is_text);
     Ok(Json(ValuesReport {
-        name: of.name,
+        name: target.name,
         values: text.iter().map(|it| String::from_utf8_lossy(it).into_owned()).collect(),
         values_base64: other.iter().map(|it| STANDARD.encode(it)).collect(),
     }))
@@ -109,19 +114,19 @@ pub(in crate::routes) async fn values(of: Target<Values>) -> Result<Json<ValuesR
 #[utoipa::path(
     put, path = "/v1/values/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`multi_value`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "Always `multi_value`"),
     ),
     request_body(content = Binary, description = "At most 1 MiB", content_type = "application/octet-stream"),
     responses((status = 200, body = WrittenReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn put_value(
-    of: Target<Values>,
+    target: Target<Values>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<WrittenReport>, Problem> {
-    let value = value(&of.app, &headers, body).await?;
-    of.written(of.set().set_value(of.name.clone(), value), &Advice::Retry).await?;
+    let value = value(&target.app, &headers, body).await?;
+    target.written(target.set().set_value(target.name.clone(), value), &Advice::Retry).await?;
     Ok(Json(WrittenReport { version: None }))
 }
 
@@ -129,13 +134,13 @@ pub(in crate::routes) async fn put_value(
 #[utoipa::path(
     delete, path = "/v1/values/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`multi_value`; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "Always `multi_value`"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn remove_values(
-    of: Target<Values>,
+    target: Target<Values>,
 ) -> Result<Json<RemovedReport>, Problem> {
-    of.remove().await
+    target.remove().await
 }

@@ -7,7 +7,7 @@ use purlin_replica::{Kind, Set};
 
 use super::{Family, Target};
 use crate::{
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{Problem, StateReadErrors, WriteRefusals},
     shapes::{ElementReport, RemovedReport, SetReport},
     state::{absent, refused, text_or_base64},
 };
@@ -40,22 +40,22 @@ impl Target<Sets> {
 #[utoipa::path(
     get, path = "/v1/sets/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("type" = Option<String>, Query, description = "`set` (a new one; an add wins), `grow_set` or `remove_wins_set`; default: the one it has"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("type" = Option<String>, Query, description = "`set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`"),
+        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000; a page also ends at 4 MiB"),
     ),
-    responses((status = 200, body = SetReport), ReadRefusals),
+    responses((status = 200, body = SetReport), StateReadErrors),
 )]
-pub(in crate::routes) async fn set(of: Target<Sets>) -> Result<Json<SetReport>, Problem> {
-    let page = of.page()?;
-    let mut found = of.elements()?.elements(page.after.as_deref(), page.limit + 1);
+pub(in crate::routes) async fn set(target: Target<Sets>) -> Result<Json<SetReport>, Problem> {
+    let page = target.page()?;
+    let mut found = target.elements()?.elements(page.after.as_deref(), page.limit + 1);
     let next = page.cut(&mut found, |element| element, Bytes::len);
     let (text, other) =
         found.into_iter().map(|element| text_or_base64(&element)).unzip::<_, _, Vec<_>, Vec<_>>();
     Ok(Json(SetReport {
-        kind: of.word(),
-        name: of.name,
+        kind: target.word(),
+        name: target.name,
         elements: text.into_iter().flatten().collect(),
         elements_base64: other.into_iter().flatten().collect(),
         next,
@@ -67,31 +67,33 @@ pub(in crate::routes) async fn set(of: Target<Sets>) -> Result<Json<SetReport>, 
 #[utoipa::path(
     delete, path = "/v1/sets/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("type" = Option<String>, Query, description = "`set` (a new one; an add wins), `grow_set` or `remove_wins_set`; default: the one it has"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("type" = Option<String>, Query, description = "`set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn remove_set(
-    of: Target<Sets>,
+    target: Target<Sets>,
 ) -> Result<Json<RemovedReport>, Problem> {
-    of.removed(of.elements()?.clear().map(|count| count > 0)).await
+    target.removed(target.elements()?.clear().map(|count| count > 0)).await
 }
 
 /// Checks whether a set contains an element. Responds with 404 if it does not.
 #[utoipa::path(
     get, path = "/v1/sets/{name}/{element}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("element" = String, Path, description = "Slashes as they are or as %2F; with the name at most 1,022 bytes"),
-        ("type" = Option<String>, Query, description = "`set` (a new one; an add wins), `grow_set` or `remove_wins_set`; default: the one it has"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("element" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes"),
+        ("type" = Option<String>, Query, description = "`set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`"),
     ),
-    responses((status = 200, body = ElementReport), ReadRefusals),
+    responses((status = 200, body = ElementReport), StateReadErrors),
 )]
-pub(in crate::routes) async fn element(of: Target<Sets>) -> Result<Json<ElementReport>, Problem> {
-    let element = of.entry()?;
-    if of.elements()?.contains(&element) {
-        Ok(of.report(element))
+pub(in crate::routes) async fn element(
+    target: Target<Sets>,
+) -> Result<Json<ElementReport>, Problem> {
+    let element = target.entry()?;
+    if target.elements()?.contains(&element) {
+        Ok(target.report(element))
     } else {
         Err(absent("element", &element))
     }
@@ -102,16 +104,18 @@ pub(in crate::routes) async fn element(of: Target<Sets>) -> Result<Json<ElementR
 #[utoipa::path(
     put, path = "/v1/sets/{name}/{element}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("element" = String, Path, description = "Slashes as they are or as %2F; with the name at most 1,022 bytes"),
-        ("type" = Option<String>, Query, description = "`set` (a new one; an add wins), `grow_set` or `remove_wins_set`; default: the one it has"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("element" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes"),
+        ("type" = Option<String>, Query, description = "`set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`"),
     ),
     responses((status = 200, body = ElementReport), WriteRefusals),
 )]
-pub(in crate::routes) async fn insert(of: Target<Sets>) -> Result<Json<ElementReport>, Problem> {
-    let element = of.entry()?;
-    of.written(of.elements()?.insert(&element), &Advice::Retry).await?;
-    Ok(of.report(element))
+pub(in crate::routes) async fn insert(
+    target: Target<Sets>,
+) -> Result<Json<ElementReport>, Problem> {
+    let element = target.entry()?;
+    target.written(target.elements()?.insert(&element), &Advice::Retry).await?;
+    Ok(target.report(element))
 }
 
 /// Removes an element from a set. Adds that this node has not yet received survive, except in a
@@ -119,14 +123,14 @@ pub(in crate::routes) async fn insert(of: Target<Sets>) -> Result<Json<ElementRe
 #[utoipa::path(
     delete, path = "/v1/sets/{name}/{element}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "One segment; slashes in it as %2F"),
-        ("element" = String, Path, description = "Slashes as they are or as %2F; with the name at most 1,022 bytes"),
-        ("type" = Option<String>, Query, description = "`set` (a new one; an add wins), `grow_set` or `remove_wins_set`; default: the one it has"),
+        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
+        ("element" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes"),
+        ("type" = Option<String>, Query, description = "`set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn remove_element(
-    of: Target<Sets>,
+    target: Target<Sets>,
 ) -> Result<Json<RemovedReport>, Problem> {
-    of.removed(of.elements()?.remove(of.entry()?)).await
+    target.removed(target.elements()?.remove(target.entry()?)).await
 }

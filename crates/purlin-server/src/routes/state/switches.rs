@@ -7,7 +7,7 @@ use purlin_replica::{Kind, Wins};
 use super::{Family, Target};
 use crate::{
     json::JsonObject,
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{Problem, StateReadErrors, WriteRefusals},
     shapes::{RemovedReport, SwitchReport, SwitchRequest},
 };
 
@@ -34,32 +34,34 @@ impl Target<Switches> {
 #[utoipa::path(
     get, path = "/v1/switches/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`enable_wins` (a new one) or `disable_wins`: what holds when both happen on two sides of a cut; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "`enable_wins` or `disable_wins`: which of two concurrent changes wins; default: the existing type, else `enable_wins`"),
     ),
-    responses((status = 200, body = SwitchReport), ReadRefusals),
+    responses((status = 200, body = SwitchReport), StateReadErrors),
 )]
-pub(in crate::routes) async fn switch(of: Target<Switches>) -> Json<SwitchReport> {
-    of.report()
+pub(in crate::routes) async fn switch(target: Target<Switches>) -> Json<SwitchReport> {
+    target.report()
 }
 
 /// Turns a switch on or off.
 #[utoipa::path(
     put, path = "/v1/switches/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`enable_wins` (a new one) or `disable_wins`: what holds when both happen on two sides of a cut; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "`enable_wins` or `disable_wins`: which of two concurrent changes wins; default: the existing type, else `enable_wins`"),
     ),
     request_body(content = SwitchRequest, content_type = "application/json"),
     responses((status = 200, body = SwitchReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn put_switch(
-    of: Target<Switches>,
+    target: Target<Switches>,
     body: JsonObject,
 ) -> Result<Json<SwitchReport>, Problem> {
     let SwitchRequest { on } = body.read("{\"on\": true or false}")?;
-    of.written(of.set().switch(of.name.clone(), of.wins(), on), &Advice::Retry).await?;
-    Ok(of.report())
+    target
+        .written(target.set().switch(target.name.clone(), target.wins(), on), &Advice::Retry)
+        .await?;
+    Ok(target.report())
 }
 
 /// Removes a switch, which then reads as off and has no kind. Changes that this node has not yet
@@ -67,13 +69,13 @@ pub(in crate::routes) async fn put_switch(
 #[utoipa::path(
     delete, path = "/v1/switches/{name}", tag = "state", security((), ("token" = [])),
     params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes as they are or as %2F"),
-        ("type" = Option<String>, Query, description = "`enable_wins` (a new one) or `disable_wins`: what holds when both happen on two sides of a cut; default: the one it has"),
+        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
+        ("type" = Option<String>, Query, description = "`enable_wins` or `disable_wins`: which of two concurrent changes wins; default: the existing type, else `enable_wins`"),
     ),
     responses((status = 200, body = RemovedReport), WriteRefusals),
 )]
 pub(in crate::routes) async fn remove_switch(
-    of: Target<Switches>,
+    target: Target<Switches>,
 ) -> Result<Json<RemovedReport>, Problem> {
-    of.remove().await
+    target.remove().await
 }

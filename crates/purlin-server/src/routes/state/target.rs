@@ -59,25 +59,30 @@ impl<F: Family> FromRequestParts<Arc<App>> for Target<F> {
         let known: &[&str] = if lists { &["type", "after", "limit"] } else { &["type"] };
         let params = Params::read(&parts.uri, known)?;
         let name = decode_path("name", name)?;
-        let kind = kind::<F>(app.host.crdt(), &name, params.get("type"))?;
+        let kind = kind(F::KINDS, app.host.crdt(), &name, params.get("type"))?;
         Ok(Self { app: Arc::clone(app), name, kind, entry, params, family: PhantomData })
     }
 }
 
-fn kind<F: Family>(set: &ReplicaSet, name: &str, asked: Option<&str>) -> Result<Kind, Problem> {
-    let asked = asked.map(|word| {
-        let kind = word.parse::<Kind>().ok().filter(|kind| F::KINDS.contains(kind));
+fn kind(
+    kinds: &[Kind],
+    set: &ReplicaSet,
+    name: &str,
+    requested: Option<&str>,
+) -> Result<Kind, Problem> {
+    let requested = requested.map(|word| {
+        let kind = word.parse::<Kind>().ok().filter(|kind| kinds.contains(kind));
         kind.ok_or_else(|| {
-            let words: Vec<&str> = F::KINDS.iter().map(|kind| kind.word()).collect();
+            let words: Vec<&str> = kinds.iter().map(|kind| kind.word()).collect();
             let bound = words.join(", ");
-            let detail = format!("there is no type {word:?} here; this route knows {bound}");
+            let detail = format!("type must be one of {bound}, not {word:?}");
             Problem::bad_input("type", word, &bound, detail)
         })
     });
     let held = set.kinds_of(name.as_bytes());
-    let kind = match asked.transpose()? {
-        Some(asked) => asked,
-        None => held.into_iter().find(|kind| F::KINDS.contains(kind)).unwrap_or(F::KINDS[0]),
+    let kind = match requested.transpose()? {
+        Some(requested) => requested,
+        None => held.into_iter().find(|kind| kinds.contains(kind)).unwrap_or(kinds[0]),
     };
     set.expect_kind(name.as_bytes(), kind).map_err(|error| refused(&error))?;
     Ok(kind)
