@@ -67,7 +67,7 @@ fn at_128(_: &Harness, quick: bool) -> Result<Readings, Failure> {
         world.loss = 0.25;
         world.clear_records();
         world.run_for(LOSSY);
-        readings[2].push(world.verdicts().len() as f64);
+        readings[2].push(world.down_events().len() as f64);
         readings[3].push(detection_time(&mut world).as_secs_f64());
     }
     Ok(readings)
@@ -79,7 +79,7 @@ fn detection_time(world: &mut World) -> Duration {
     let observers: Vec<usize> = world.up().into_iter().filter(|node| *node != VICTIM).collect();
     world.crash(VICTIM);
     world.until("all others see it down", secs(60), |world| {
-        world.all_believe(&observers, VICTIM, State::Down)
+        world.all_see(&observers, VICTIM, State::Down)
     })
 }
 

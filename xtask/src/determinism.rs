@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The highest layer that runs in a simulated node.
-const TOP: u64 = 7;
+const TOP: u64 = 9;
 
 /// The non-deterministic calls, each with the files that may contain it.
 const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
@@ -28,7 +28,7 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
             "purlin/src/dev.rs",
             "purlin/src/environment.rs",
             // The guard is a separate OS process, which simulated nodes never start.
-            "purlin-dist/src/exec/guard.rs",
+            "purlin-programs/src/guard.rs",
             // A configuration is checked before there is a node.
             "purlin/src/config/check.rs",
             // For programs that keep a lease without a node.
@@ -39,9 +39,9 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
     ("Rng::from_os", &["purlin/src/environment.rs"]),
     ("SysRng", &["purlin-core/src/rng.rs"]),
     ("SystemRandom", &["purlin-net/src/datagram.rs"]),
-    ("thread::spawn", &["purlin-dist/src/exec/guard.rs"]),
-    ("thread::sleep", &["purlin-dist/src/exec/os.rs"]),
-    ("thread::Builder", &["purlin-store/src/log.rs", "purlin-store/src/shared/upkeep.rs"]),
+    ("thread::spawn", &["purlin-programs/src/guard.rs"]),
+    ("thread::sleep", &["purlin-programs/src/os.rs"]),
+    ("thread::Builder", &["purlin-store/src/log.rs", "purlin-store/src/shared/maintenance.rs"]),
     // For blocking disk I/O. Simulated disks do not block.
     (
         "spawn_blocking",
@@ -58,7 +58,7 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
     ("UdpSocket::bind", &["purlin-net/src/network.rs"]),
     ("lookup_host", &["purlin-cluster/src/discovery/static_seeds.rs"]),
     // `exec/files.rs` stores program output. Simulated nodes run no programs.
-    ("tokio::fs", &["purlin-cluster/src/discovery/seed_file.rs", "purlin-dist/src/exec/files.rs"]),
+    ("tokio::fs", &["purlin-cluster/src/discovery/seed_file.rs", "purlin-programs/src/files.rs"]),
     (
         "std::fs::",
         &[

@@ -2,8 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
-#[path = "../../purlin-dist/tests/reached/mod.rs"]
-mod reached;
+#[path = "../../purlin-names/tests/flaky_leases/mod.rs"]
+mod flaky_leases;
 
 use std::{
     fs::Permissions,
@@ -30,7 +30,7 @@ use purlin::{
     dist::lease::{self, Fencing, Leases, SoleLeases},
     process::{ExitReason, ProcessRef, Processes, SpawnError, SpawnOptions},
 };
-use reached::Reached;
+use flaky_leases::FlakyLeases;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -352,7 +352,7 @@ async fn a_singleton_is_killed_when_its_node_stalls() {
 #[tokio::test]
 async fn a_singleton_ends_with_its_lease_before_another_node_starts_it_with_a_greater_token() {
     let leases = Arc::new(SoleLeases::new(Arc::new(SystemClock::new())));
-    let reached = Reached::new(&leases);
+    let reached = FlakyLeases::new(&leases);
     let [one, other] = [Fixture::leased("n1", reached.clone()), Fixture::leased("n2", leases)];
     // A program that handles SIGTERM gets a moment to exit cleanly.
     let script = "trap 'echo bye; exit 0' TERM; echo fence $PURLIN_FENCE; \
@@ -366,14 +366,14 @@ async fn a_singleton_ends_with_its_lease_before_another_node_starts_it_with_a_gr
     // The second copy waits for the lease and cannot get it while the first runs.
     let second = tokio::spawn(async move { other.try_start(spec).await.unwrap() });
     assert!(!is_gone(status.pid) && !second.is_finished());
-    reached.cut(true);
+    reached.set_unreachable(true);
     let second = tokio::time::timeout(TIMEOUT, second).await.unwrap().unwrap();
     assert!(is_gone(status.pid), "two run at once");
     second.wait_for_line("fence 2").await;
     first.end().await;
     assert_eq!(first.printed(LogStream::Out).await, ["fence 1", "bye"]);
     let notes = first.printed(LogStream::Note).await;
-    assert!(notes.iter().any(|note| note.starts_with("it must end: ")), "{notes:?}");
+    assert!(notes.iter().any(|note| note.starts_with("stopping: ")), "{notes:?}");
 }
 
 #[tokio::test]

@@ -448,14 +448,14 @@ mod tests {
             with(|args| args.role = Some("db".into())).contains("no member has the role \"db\"")
         );
         assert!(
-            with(|args| args.policy = vec!["majority".into()]).contains("is none of none, keep")
+            with(|args| args.policy = vec!["majority".into()]).contains("must be none, keep")
         );
         assert!(
             with(|args| {
                 args.policy = vec!["static-quorum=2".into()];
                 args.voters = Some("n1..n5".into());
             })
-            .contains("a quorum of 2 does not suit 5 voters")
+            .contains("invalid quorum of 2 for 5 voters")
         );
     }
 
@@ -468,7 +468,7 @@ mod tests {
         let sides = simulate(&config, &cluster.facts, &cut(&args, &cluster).unwrap());
         assert_eq!(
             cell(&sides[0]),
-            "n1 stops: does not reach n2, which others do; n2 stops: does not reach n1, which others do; \
+            "n1 stops: cannot reach n2, which other nodes reach; n2 stops: cannot reach n1, which other nodes reach; \
              n3,n4 stop: n1 is the oldest"
         );
         assert_eq!(outcome(&sides).1, "all stop");

@@ -126,7 +126,7 @@ fn a_key_ends_with_the_lease_it_was_written_with() {
     again("DELETE", &format!("/v1/kv-leases/{lease}"));
     assert_eq!(cluster.ask(1, &["kv", "get", "with-lease"]).0, Some(1));
     let (code, _, err) = cluster.ask(2, &["kv", "put", "with-lease", "v", "--lease", lease]);
-    assert!(code == Some(1) && err.contains("is over, or never was"), "{err}");
+    assert!(code == Some(1) && err.contains("has ended or never existed"), "{err}");
     // A key can also use a lock's lease, and is deleted when the lock is released.
     let purlin = format!("{} --node {} kv", binary(), cluster.url(2));
     let script = format!("{purlin} put of-lock v --lease $PURLIN_LEASE && {purlin} get of-lock");
@@ -206,7 +206,7 @@ fn observers_see_each_leader_of_an_election() {
     let pid = i32::try_from(second.id()).unwrap();
     kill(Pid::from_raw(pid), Signal::SIGTERM).unwrap();
     assert_eq!(second.wait().unwrap().code(), Some(143));
-    seen(1, "nobody leads");
+    seen(1, "no leader");
 }
 
 /// Kills two of three nodes and recovers the group on the survivor. The two must not form a
@@ -232,7 +232,7 @@ fn a_recovered_survivor_replaces_the_lost_majority() {
         err.contains("--yes-lose").then_some(out)
     });
     assert!(
-        dry.contains("n1 is the only member then") && dry.contains("only n2, n3 could tell"),
+        dry.contains("n1 becomes the only member") && dry.contains("only n2, n3 may have them"),
         "{dry}"
     );
     assert_ne!(cluster.ask(1, &["kv", "put", "after", "no"]).0, Some(0));

@@ -1,0 +1,56 @@
+//! A stand-in for `base2histogram` that records nothing.
+//!
+//! openraft creates histograms even without its feature `runtime-stats`, when they cannot be read.
+//! The first real histogram builds lookup tables for all 16 bucket widths, which take 26 MB. Remove
+//! this patch once `LogScale::get` builds only the requested table.
+
+use std::{fmt, marker::PhantomData};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Histogram<T = ()>(PhantomData<T>);
+
+impl<T> Histogram<T> {
+    pub fn new() -> Self {
+        Self(PhantomData)
+    }
+
+    pub fn record(&mut self, _value: u64) {}
+
+    pub fn record_n(&mut self, _value: u64, _count: u64) {}
+
+    pub fn percentile_stats(&self) -> PercentileStats {
+        PercentileStats::default()
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct PercentileStats {
+    pub samples: u64,
+    pub p0_1: u64,
+    pub p1: u64,
+    pub p5: u64,
+    pub p10: u64,
+    pub p50: u64,
+    pub p90: u64,
+    pub p99: u64,
+    pub p99_9: u64,
+}
+
+impl fmt::Display for PercentileStats {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("not recorded")
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct AsciiChart;
+
+impl AsciiChart {
+    pub fn new() -> Self {
+        Self
+    }
+
+    pub fn add(self, _name: &str, _histogram: Histogram) -> Self {
+        self
+    }
+}
