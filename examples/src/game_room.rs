@@ -18,7 +18,7 @@ use std::{
 };
 
 use purlin::{
-    dist::supervisor::{Birth, ChildOptions, Kind, KindError, Supervisor},
+    supervisor::{Birth, ChildOptions, Kind, KindError, Supervisor},
     prelude::*,
 };
 

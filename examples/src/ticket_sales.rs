@@ -7,7 +7,7 @@ use std::{error::Error, time::Duration};
 
 use purlin::{
     prelude::*,
-    services::{KvError, LockOptions},
+    services::{kv::KvError, lock::LockOptions},
 };
 
 const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
