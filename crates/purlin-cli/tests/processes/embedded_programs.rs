@@ -1,10 +1,5 @@
 //! Tests of OS programs that run as Purlin processes, with the real binary as their guard.
 
-#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
-
-#[path = "../../purlin-names/tests/flaky_leases/mod.rs"]
-mod flaky_leases;
-
 use std::{
     fs::Permissions,
     future::Future,
@@ -30,7 +25,7 @@ use purlin::{
     dist::lease::{self, Fencing, Leases, SoleLeases},
     process::{ExitReason, ProcessRef, Processes, SpawnError, SpawnOptions},
 };
-use flaky_leases::FlakyLeases;
+use purlin_testkit::FlakyLeases;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -1,4 +1,4 @@
-//! Checks the commands in README.md and the tour against the binary's help.
+//! Checks the commands in README.md, the tour and the operations pages against the binary's help.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -6,33 +6,38 @@ use std::process::Command;
 
 /// Every `purlin …` in a code block uses only commands and flags listed in the help.
 #[test]
-fn every_command_in_the_readme_is_one_the_binary_knows() {
+fn every_documented_command_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let read = |page| std::fs::read_to_string(root.join(page)).unwrap();
-    let text = ["README.md", "docs/tour.md"].map(read).concat();
+    let text: String = [".", "docs", "docs/operations", "docs/operations/alarms"]
+        .iter()
+        .flat_map(|folder| std::fs::read_dir(root.join(folder)).unwrap())
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
+        .map(|path| std::fs::read_to_string(path).unwrap())
+        .collect();
     let commands = commands(&text);
     assert!(!commands.is_empty(), "README.md shows no command");
     let wrong: Vec<String> =
-        commands.iter().flat_map(|command| complaints(command, help)).collect();
+        commands.iter().flat_map(|command| problems(command, help)).collect();
     assert_eq!(wrong, Vec::<String>::new());
 }
 
 #[test]
-fn a_forged_command_and_a_forged_flag_are_caught() {
+fn unknown_commands_or_flags_are_reported() {
     let help = |path: &[&str]| match path {
         [] => "Commands:\n  up    start\n  cert  keys\n\nOptions:\n  -h, --help\n".to_owned(),
         ["cert"] => "Commands:\n  issue  one\n\nOptions:\n  -h, --help\n".to_owned(),
         _ => "Options:\n      --nodes <N>\n".to_owned(),
     };
-    assert_eq!(complaints("up --nodes 3", help), Vec::<String>::new());
-    assert_eq!(complaints("cert issue n1", help), Vec::<String>::new());
-    assert_eq!(complaints("upp", help).len(), 1);
-    assert_eq!(complaints("cert isue n1", help).len(), 1);
-    assert_eq!(complaints("up --node 3", help).len(), 1);
+    assert_eq!(problems("up --nodes 3", help), Vec::<String>::new());
+    assert_eq!(problems("cert issue n1", help), Vec::<String>::new());
+    assert_eq!(problems("upp", help).len(), 1);
+    assert_eq!(problems("cert isue n1", help).len(), 1);
+    assert_eq!(problems("up --node 3", help).len(), 1);
 }
 
 #[test]
-fn commands_are_found_behind_prompts_pipes_and_cargo() {
+fn commands_are_found_anywhere_in_a_shell_line() {
     let text = "`purlin no` \n```sh\n$ cat f | purlin pub feed -   # all of it\n\
                 cargo run --release -- up\nnot a command\n```\n";
     assert_eq!(commands(text), ["pub feed -", "up"]);
@@ -64,7 +69,7 @@ fn commands(text: &str) -> Vec<String> {
 }
 
 /// Returns a message for each subcommand or flag of `command` that the help does not list.
-fn complaints(command: &str, help: impl Fn(&[&str]) -> String) -> Vec<String> {
+fn problems(command: &str, help: impl Fn(&[&str]) -> String) -> Vec<String> {
     let words: Vec<&str> = command.split_whitespace().collect();
     let mut path: Vec<&str> = Vec::new();
     for word in &words {
@@ -88,7 +93,7 @@ fn complaints(command: &str, help: impl Fn(&[&str]) -> String) -> Vec<String> {
 }
 
 /// The words below `Commands:` in a help text.
-fn subcommands(help: &str) -> BTreeSet<String> {
+pub(crate) fn subcommands(help: &str) -> BTreeSet<String> {
     help.lines()
         .skip_while(|line| !line.starts_with("Commands:"))
         .skip(1)
@@ -107,10 +112,12 @@ fn flags(help: &str) -> BTreeSet<String> {
         .collect()
 }
 
-fn help(path: &[&str]) -> String {
+pub(crate) fn help(path: &[&str]) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_purlin"))
         .args(path)
         .arg("--help")
+// Help shows the values of variables, and wraps at `COLUMNS`.
+.env_clear()
         .output()
         .expect("the purlin binary");
     assert!(output.status.success(), "purlin {path:?} --help failed");
