@@ -109,7 +109,7 @@ const INTERRUPTED_WITHIN: Duration = ms(300);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HostChange {
     /// No host crashed, lost its disk or restarted.
-    Unchanged,
+    Nobody,
     /// This host crashed. It keeps its disk.
     Died(String),
     /// This host is down and has lost its disk.
@@ -213,7 +213,7 @@ impl Chaos {
         }
         if self.rng.chance(0.1) || self.faults.is_empty() {
             world.heal();
-            return Ok(HostChange::Unchanged);
+            return Ok(HostChange::Nobody);
         }
         let fault = self.faults[self.rng.below(self.faults.len())];
         if fault == Fault::Interruption {
@@ -228,11 +228,11 @@ impl Chaos {
         let name = self.any_host();
         let steps: Vec<Step> = world.disk(&name).steps().into_keys().collect();
         if !world.is_running(&name) || steps.is_empty() {
-            return Ok(HostChange::Unchanged);
+            return Ok(HostChange::Nobody);
         }
         let step = steps[self.rng.below(steps.len())];
         if !world.interrupt(&name, step, INTERRUPTED_WITHIN)? {
-            return Ok(HostChange::Unchanged);
+            return Ok(HostChange::Nobody);
         }
         self.happened.insert(Fault::Interruption);
         world.tally(Fault::Interruption.as_str(), 1);
@@ -332,7 +332,7 @@ impl Chaos {
             }
             Fault::FlushFailure => drop(world.fail_flushes(&a, 1)),
         }
-        HostChange::Unchanged
+        HostChange::Nobody
     }
 
     /// Powers off the host `name` and erases its disk. For scenarios that choose the host

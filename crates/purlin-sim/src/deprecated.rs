@@ -16,13 +16,6 @@ pub type Play = RunOptions;
 pub type Played = RunReport;
 
 #[doc(hidden)]
-impl HostChange {
-    #[deprecated(note = "renamed to `Unchanged`")]
-    #[expect(non_upper_case_globals, reason = "stands in for a variant")]
-    pub const Nobody: Self = Self::Unchanged;
-}
-
-#[doc(hidden)]
 impl Chaos {
     #[deprecated(note = "renamed to `inject`")]
     pub fn strike(&mut self, world: &mut World) -> Result<HostChange, Failure> {

@@ -494,7 +494,7 @@ impl Model {
     /// Updates the history after a crash, a disk loss or a restart.
     fn record_host_change(&mut self, world: &World, change: &HostChange) {
         match change {
-            HostChange::Unchanged => return,
+            HostChange::Nobody => return,
             HostChange::Restarted(host) => {
                 *self.incarnations.get_mut(host).expect("every host has an incarnation number") +=
                     1;
