@@ -439,7 +439,8 @@ async fn the_minority_side_stops_its_children_until_the_heal() {
     let cluster = Cluster::of(3).await;
     let split = SplitConfig {
         voters: cluster.nodes.values().map(|node| node.id().name.clone()).collect(),
-        stable_after: Duration::from_millis(300),
+        // Must exceed the time to detect the whole partition, also on a busy machine.
+        stable_after: Duration::from_secs(4),
         takeover_after: Duration::from_millis(300),
         ..SplitConfig::new(Policy::KeepMajority)
     };
