@@ -3,7 +3,7 @@
 //! Each host's tokio runtime has a paused clock, which jumps to the next timer when no task can
 //! run. While a host runs, its time comes from that clock. Otherwise its time is the moment at
 //! which it last ran. Runtimes have different time origins, so a host must never read another
-//! host's runtime clock. [`HostTime`] checks which host is running.
+//! host's runtime clock. `HostTime` checks which host is running.
 //!
 //! Virtual time advances in whole milliseconds, the resolution of tokio's timers.
 
