@@ -87,7 +87,7 @@ pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Cli, cla
     if cli.global.cluster.is_some()
         || matches!(cli.command, Command::Context(ContextCommand::Add { .. }))
     {
-        // The variables may describe another cluster than the one that the command names.
+        // The variables may describe a cluster other than the named one.
         let is_from_env = |id| matches.value_source(id) == Some(ValueSource::EnvVariable);
         cli.global.node.take_if(|_| is_from_env("node"));
         cli.global.token_file.take_if(|_| is_from_env("token_file"));
@@ -202,7 +202,7 @@ Waits until the node has left. Needs the token.")]
     Backup(BackupArgs),
     /// Load a backup into a running cluster
     Restore(RestoreArgs),
-    /// Name clusters and select the one that commands use
+    /// Name clusters and select the default for commands
     #[command(subcommand)]
     Context(ContextCommand),
     /// Print cluster events

@@ -127,7 +127,9 @@ fn configuration(grant: &JoinGrant, args: &JoinArgs) -> Result<String, Failure> 
     }
     let seeds: Vec<_> = grant.seeds.iter().take(SEEDS_MAX).map(ToString::to_string).collect();
     settings.insert("cluster.seeds".to_owned(), toml::Value::from(seeds).to_string());
-    let mut sources = Sources::new().text(render(&settings));
+    // Paths in `--set` must become absolute, because the file is in another directory.
+    let working_dir = std::env::current_dir().map_err(Failure::not_done)?;
+    let mut sources = Sources::new().base(working_dir).text(render(&settings));
     for (key, value) in &args.set {
         sources = sources.set(key, value, "--set");
     }

@@ -172,7 +172,7 @@ fn print(members: &Members, output: &mut Output) -> Done {
             };
             vec![
                 (Tone::Strong, member.name.clone()),
-                (Tone::of_state(member.standing()), member.display_state().to_owned()),
+                (Tone::of_state(member.standing()), member.standing().to_owned()),
                 (Tone::Quiet, member.incarnation.to_string()),
                 (Tone::Quiet, member.cluster_addr.clone().unwrap_or_else(dash)),
                 (Tone::Quiet, member.http_addr.clone().unwrap_or_else(dash)),

@@ -90,7 +90,8 @@ impl Contexts {
 
     /// Returns the context named by `flag`, `PURLIN_CLUSTER` or `context use`, else the oldest `up`.
     pub(crate) fn selected(&self, flag: Option<&str>) -> Result<Option<&Context>, Failure> {
-        match flag.or(Self::name_in_environment().as_deref()).or(self.selected.as_deref()) {
+        let variable = Self::name_in_environment();
+        match flag.or(variable.as_deref()).or(self.selected.as_deref()) {
             Some(name) => self.get(name).map(Some),
             None => Ok(self.running.first()),
         }

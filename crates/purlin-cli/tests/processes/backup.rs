@@ -4,9 +4,12 @@ use std::fs;
 
 use crate::support::{Cluster, Scene};
 
-/// Never regenerate this file: it stands for the backups that users keep.
-const FORMAT_1: &[u8] = include_bytes!("../stored/backup-format-1.purlin");
 const RESTORE: &str = "restore file --passphrase-file passphrase";
+
+/// Reads the stored backup. Never regenerate it: it stands for the backups that users keep.
+fn format_1() -> Vec<u8> {
+    fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/backup-format-1.purlin")).unwrap()
+}
 
 fn write_files(scene: &Scene, backup: &[u8], passphrase: &str) {
     fs::write(scene.path("file"), backup).unwrap();
@@ -17,16 +20,16 @@ fn write_files(scene: &Scene, backup: &[u8], passphrase: &str) {
 fn a_backup_of_format_1_is_restored() {
     let cluster = Cluster::start(1);
     let user = &cluster.scene;
-    write_files(user, FORMAT_1, "fixture\n");
+    write_files(user, &format_1(), "fixture\n");
     user.wait_for_output("kv ls", "");
     assert_eq!(user.json(RESTORE)["expired"], 1);
     for (read, expected) in [
         ("kv get config/limit", "100"),
         ("counter get visits", "41"),
         ("set ls tags", "red"),
-        ("set ls banned --type remove_wins_set", "mallory"),
+        ("set ls banned", "mallory"),
         ("map get cart apples", "three"),
-        ("map get shop eu/vat --type nested_map", "19"),
+        ("map get shop eu/vat", "19"),
         ("register get motd", "hello"),
         ("switch get alarm", "on"),
         ("text get notes", "milk"),
@@ -41,9 +44,10 @@ fn a_backup_of_format_1_is_restored() {
 fn an_unusable_file_changes_nothing() {
     let cluster = Cluster::start(1);
     let user = &cluster.scene;
+    let whole = format_1();
     for (backup, passphrase, error) in [
-        (FORMAT_1, "other", "passphrase is wrong"),
-        (&FORMAT_1[..FORMAT_1.len() - 1], "fixture", "damaged or truncated"),
+        (&whole[..], "other", "passphrase is wrong"),
+        (&whole[..whole.len() - 1], "fixture", "damaged or truncated"),
         (b"", "fixture", "not a Purlin backup"),
     ] {
         write_files(user, backup, passphrase);
@@ -57,7 +61,7 @@ fn an_unusable_file_changes_nothing() {
 fn a_conflicting_program_makes_the_restore_incomplete() {
     let cluster = Cluster::start(1);
     let user = &cluster.scene;
-    write_files(user, FORMAT_1, "fixture");
+    write_files(user, &format_1(), "fixture");
     user.wait_for_output("kv ls", "");
     user.expect_exit(0, "run web -- sleep 999");
     assert!(user.expect_exit(3, &format!("{RESTORE} --overwrite")).contains("program web"));
