@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use purlin::Node;
-use purlin::dist::supervisor::{
+use purlin::supervisor::{
     Birth, ChildOptions, Kind, KindError, Supervisor,
     placement::{Candidate, Placed, Placer, Strategy, Wish},
 };

@@ -8,7 +8,7 @@
 use std::time::{Duration, Instant};
 
 use purlin::Node;
-use purlin::dist::Tracked;
+use purlin::names::Tracked;
 use purlin::process::Metadata;
 use tokio::runtime::Runtime;
 

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
 use minicbor::bytes::ByteVec;
-use purlin::agreement::client::LockOptions;
-use purlin::agreement::snapshot::{Cut, SnapshotReader, SnapshotWriter};
-use purlin::agreement::{Effects, Group, Machine, Meta, Role as RaftRole};
+use purlin::consensus::snapshot::{Cut, SnapshotReader, SnapshotWriter};
+use purlin::consensus::{Effects, Group, Machine, Meta, Role as RaftRole};
+use purlin::coordination::client::LockOptions;
 use purlin::core::NodeName;
 use purlin::net::{Direction, FaultRule};
 use purlin::{DevAuthority, Node};

@@ -9,7 +9,7 @@ use std::hint::black_box;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use purlin::Node;
-use purlin::dist::Watch;
+use purlin::names::Watch;
 use purlin_process::{AnyProcess, Metadata, SpawnOptions};
 use tokio::runtime::Runtime;
 

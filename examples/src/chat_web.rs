@@ -22,7 +22,7 @@ use axum::{
 };
 use futures_util::{Stream, stream};
 use purlin::{
-    dist::{Diff, Entry, Fed, Feed, FeedOptions, Tracked},
+    names::{Diff, Entry, Fed, Feed, FeedOptions, Tracked},
     prelude::*,
     process::Metadata,
     pubsub::{Delivery, Subscription},

@@ -18,8 +18,8 @@ use std::{
 };
 
 use purlin::{
-    supervisor::{Birth, ChildOptions, Kind, KindError, Supervisor},
     prelude::*,
+    supervisor::{Birth, ChildOptions, Kind, KindError, Supervisor},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -24,8 +24,8 @@ use std::{
 };
 
 use purlin::{
-    dist::supervisor::{Birth, Kind, KindError, SupervisorConfig},
     prelude::*,
+    supervisor::{Birth, Kind, KindError, SupervisorConfig},
 };
 use tokio::time::{Instant, interval};
 

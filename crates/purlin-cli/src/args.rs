@@ -1,7 +1,7 @@
 //! The command-line arguments and their help texts, with examples.
 
-mod agreement;
 mod chaos;
+mod coordination;
 mod names;
 mod operations;
 mod programs;
@@ -18,8 +18,8 @@ use clap::{
     parser::ValueSource,
 };
 
-pub(crate) use self::agreement::{ElectArgs, HoldingArgs, KvCommand, LockArgs};
 pub(crate) use self::chaos::ChaosArgs;
+pub(crate) use self::coordination::{ElectArgs, HoldingArgs, KvCommand, LockArgs};
 pub(crate) use self::names::{GroupsCommand, PresenceCommand, RegistryCommand};
 pub(crate) use self::operations::{BackupArgs, ContextCommand, ForgetArgs, JoinArgs, RestoreArgs};
 pub(crate) use self::programs::{LogsArgs, PsArgs, RunArgs, StopArgs};

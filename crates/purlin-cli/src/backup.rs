@@ -17,7 +17,7 @@ use serde_json::json;
 use crate::{
     args::{BackupArgs, Global, RestoreArgs},
     client::Client,
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     files::{self, Secret},
     members::Members,
     output::{Output, human_bytes},
@@ -28,7 +28,11 @@ const BATCH_WITHIN: Duration = Duration::from_secs(300);
 /// The number of failed records that are listed with their reason.
 const FAILURES_SHOWN: usize = 100;
 
-pub(crate) async fn backup(client: &Client, args: &BackupArgs, output: &mut Output) -> Done {
+pub(crate) async fn backup(
+    client: &Client,
+    args: &BackupArgs,
+    output: &mut Output,
+) -> CommandResult {
     let path = args.file.display().to_string();
     let unwritable = |error| Failure::NotDone(format!("cannot write {path}: {error}"));
     let passphrase = read_passphrase(args.passphrase_file.as_deref())?;
@@ -50,7 +54,11 @@ pub(crate) async fn backup(client: &Client, args: &BackupArgs, output: &mut Outp
     print_summary(&format!("wrote {path} ({}, {encryption})", human_bytes(bytes)), &summary, output)
 }
 
-pub(crate) async fn restore(global: &Global, args: &RestoreArgs, output: &mut Output) -> Done {
+pub(crate) async fn restore(
+    global: &Global,
+    args: &RestoreArgs,
+    output: &mut Output,
+) -> CommandResult {
     let path = args.file.display().to_string();
     let mut backup = read_backup(args)?;
     if args.check {
@@ -161,7 +169,7 @@ fn progress_bar(template: &'static str, output: &Output) -> ProgressBar {
     bar
 }
 
-fn print_summary(headline: &str, summary: &BackupSummary, output: &mut Output) -> Done {
+fn print_summary(headline: &str, summary: &BackupSummary, output: &mut Output) -> CommandResult {
     let BackupSummary { cluster, node, revision, counts, .. } = summary;
     let taken = date(WallTime::from_millis(summary.taken_at_ms));
     output.line(&format!("{headline}: {counts}"))?;

@@ -10,12 +10,16 @@ use reqwest::Method;
 use crate::{
     args::CacheCommand,
     client::{Client, segment},
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     output::{Output, Tone, human_bytes, table},
     replicated::{read, value_of},
 };
 
-pub(crate) async fn cache(client: &Client, command: &CacheCommand, output: &mut Output) -> Done {
+pub(crate) async fn cache(
+    client: &Client,
+    command: &CacheCommand,
+    output: &mut Output,
+) -> CommandResult {
     let whole = |cache: &str| format!("/v1/caches/{}", segment(cache));
     let one = |cache: &str, key: &str| format!("{}/{}", whole(cache), segment(key));
     match command {
@@ -80,7 +84,7 @@ async fn change(
     key: &str,
     query: [Option<String>; 2],
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     let query: Vec<String> = query.into_iter().flatten().collect();
     let response: CacheAnswer =
         client.send(Method::POST, &format!("{path}?{}", query.join("&")), Vec::new()).await?;
@@ -101,7 +105,7 @@ async fn change(
     }
 }
 
-fn stats(report: CachesReport, output: &mut Output) -> Done {
+fn stats(report: CachesReport, output: &mut Output) -> CommandResult {
     if output.is_json() {
         return output.json_entry(&report);
     }

@@ -5,7 +5,7 @@ use purlin_server::shapes::{CatalogueReport, NamedStateReport, StateChange, Stat
 use crate::{
     args::StateCommand,
     client::{Client, segment},
-    exit::Done,
+    exit::CommandResult,
     listing::{Page, Row, list},
     output::{Output, Tone, human_bytes, human_micros, table},
     watching,
@@ -15,7 +15,7 @@ pub(crate) async fn catalogue(
     client: &Client,
     command: &StateCommand,
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     match command {
         StateCommand::Ls { prefix, set } => {
             let path = format!("/v1/state/{set}/keys?prefix={}", segment(prefix));
@@ -65,13 +65,13 @@ fn change_line(change: &StateChange, output: &Output) -> String {
     }
     let sender = change.told_by.as_ref().map(|node| format!(", from {node}"));
     let (tone, describe_change) = match &change.now {
-        None if change.cause == "expired" => (Tone::Doubtful, "expired".to_owned()),
+        None if change.cause == "expired" => (Tone::Warning, "expired".to_owned()),
         None => (Tone::Bad, "deleted".to_owned()),
         Some(_) => (Tone::Good, describe_change(change)),
     };
     let kind =
-        output.toned(Tone::Quiet, &format!("({}{})", change.kind, sender.unwrap_or_default()));
-    format!("{name} {} {kind}", output.toned(tone, &describe_change))
+        output.styled(Tone::Quiet, &format!("({}{})", change.kind, sender.unwrap_or_default()));
+    format!("{name} {} {kind}", output.styled(tone, &describe_change))
 }
 
 /// Describes a change in a few words.
@@ -101,7 +101,7 @@ fn describe_change(change: &StateChange) -> String {
     }
 }
 
-async fn lag(client: &Client, output: &mut Output) -> Done {
+async fn lag(client: &Client, output: &mut Output) -> CommandResult {
     let report: StateReport = client.get("/v1/state").await?;
     if output.is_json() {
         return output.json(&report);
@@ -112,7 +112,7 @@ async fn lag(client: &Client, output: &mut Output) -> Done {
                 Some(ms) => format!("{} ago", human_micros(ms.saturating_mul(1_000))),
                 None => "never".to_owned(),
             };
-            let tone = if peer.unconfirmed_writes == 0 { Tone::Good } else { Tone::Doubtful };
+            let tone = if peer.unconfirmed_writes == 0 { Tone::Good } else { Tone::Warning };
             vec![
                 (Tone::Strong, set.name.clone()),
                 (Tone::Quiet, set.keys.to_string()),

@@ -17,12 +17,12 @@ use serde::Serialize;
 
 use crate::{
     args::CertCommand,
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     files,
     output::{Output, Tone},
 };
 
-pub(crate) fn run(command: &CertCommand, output: &mut Output) -> Done {
+pub(crate) fn run(command: &CertCommand, output: &mut Output) -> CommandResult {
     match command {
         CertCommand::NewCa { cluster, out } => {
             let cluster =
@@ -62,7 +62,7 @@ pub(crate) fn run(command: &CertCommand, output: &mut Output) -> Done {
     }
 }
 
-fn print_written(paths: &[&Path], output: &mut Output) -> Done {
+fn print_written(paths: &[&Path], output: &mut Output) -> CommandResult {
     if output.is_json() {
         return output.json(&serde_json::json!({ "wrote": paths }));
     }
@@ -76,7 +76,7 @@ fn now() -> WallTime {
     SystemClock::new().wall()
 }
 
-fn new_ca(cluster: &ClusterName, dir: &Path) -> Done {
+fn new_ca(cluster: &ClusterName, dir: &Path) -> CommandResult {
     files::private_dir(dir)
         .map_err(|error| Failure::NotDone(format!("cannot create {}: {error}", dir.display())))?;
     Authority::generate(cluster, now())
@@ -109,7 +109,7 @@ fn valid_for(authority: &Authority, days: Option<u32>) -> Result<Duration, Failu
     }
 }
 
-fn renew(ca: &Path, name: &str, file: &Path, days: Option<u32>) -> Done {
+fn renew(ca: &Path, name: &str, file: &Path, days: Option<u32>) -> CommandResult {
     let authority = authority(ca)?;
     let old = files::read_text(file).map_err(|why| {
         Failure::NotDone(format!("{why}; `purlin cert issue` makes a first certificate"))
@@ -132,7 +132,7 @@ fn renew(ca: &Path, name: &str, file: &Path, days: Option<u32>) -> Done {
         .map_err(|error| Failure::NotDone(format!("cannot write {}: {error}", file.display())))
 }
 
-fn issue(ca: &Path, name: &NodeName, dir: &Path, days: Option<u32>) -> Done {
+fn issue(ca: &Path, name: &NodeName, dir: &Path, days: Option<u32>) -> CommandResult {
     let authority = authority(ca)?;
     let valid_for = valid_for(&authority, days)?;
     files::private_dir(dir)
@@ -151,7 +151,7 @@ struct CertificateReport {
     is_valid: bool,
 }
 
-fn show(file: &Path, output: &mut Output) -> Done {
+fn show(file: &Path, output: &mut Output) -> CommandResult {
     let text = files::read_text(file).map_err(Failure::NotDone)?;
     let summary = CertificateSummary::of_pem(&text)
         .map_err(|why| Failure::NotDone(format!("{}: {why}", file.display())))?;
@@ -168,11 +168,11 @@ fn show(file: &Path, output: &mut Output) -> Done {
         return output.json(&report);
     }
     let verdict = if report.is_valid {
-        output.toned(Tone::Good, "valid")
+        output.styled(Tone::Good, "valid")
     } else {
-        output.toned(Tone::Bad, "not valid now")
+        output.styled(Tone::Bad, "not valid now")
     };
-    output.line(&format!("subject  {}", output.toned(Tone::Strong, &report.subject)))?;
+    output.line(&format!("subject  {}", output.styled(Tone::Strong, &report.subject)))?;
     output.line(&format!("issuer   {}", report.issuer))?;
     output.line(&format!(
         "names    {}",

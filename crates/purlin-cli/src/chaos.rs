@@ -43,7 +43,7 @@ use self::{
 };
 use crate::{
     args::ChaosArgs,
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     files,
     output::{Output, Tone},
     signals::Signals,
@@ -80,7 +80,7 @@ struct Report {
     folder: Option<PathBuf>,
 }
 
-pub(crate) async fn chaos(args: &ChaosArgs, output: &mut Output) -> Done {
+pub(crate) async fn chaos(args: &ChaosArgs, output: &mut Output) -> CommandResult {
     if let Some(path) = &args.check {
         return check(path, output);
     }
@@ -110,7 +110,7 @@ pub(crate) async fn chaos(args: &ChaosArgs, output: &mut Output) -> Done {
 }
 
 /// Checks an existing history file.
-fn check(path: &Path, output: &mut Output) -> Done {
+fn check(path: &Path, output: &mut Output) -> CommandResult {
     let (counts, verdict) = history::check(path)?;
     let (word, why) = words(verdict);
     if output.is_json() {
@@ -129,13 +129,13 @@ fn words(verdict: Verdict) -> (&'static str, Option<String>) {
 }
 
 /// Prints the final line if the verdict is `holds`. Otherwise returns the matching failure.
-fn ended(word: &str, why: Option<String>, output: &mut Output, what: &str) -> Done {
+fn ended(word: &str, why: Option<String>, output: &mut Output, what: &str) -> CommandResult {
     match (word, why) {
         ("undecided", Some(why)) => Err(Failure::Unknown(why)),
         (_, Some(why)) => Err(Failure::NotDone(why)),
         (_, None) if output.is_json() => Ok(()),
         (_, None) => {
-            let holds = output.toned(Tone::Good, "holds");
+            let holds = output.styled(Tone::Good, "holds");
             output.line(&format!("{holds}: {what} are linearizable; no lock had two holders"))
         }
     }
@@ -310,7 +310,7 @@ impl Nemesis<'_> {
     }
 
     /// Waits until the first client operation is done. Faults before that would test nothing.
-    async fn until_served(&mut self) -> Done {
+    async fn until_served(&mut self) -> CommandResult {
         let until = Instant::now() + SERVES_WITHIN;
         while self.recorder.counts().done == 0 {
             if let Some(ended) = self.cluster.ended().into_iter().next() {
@@ -325,20 +325,20 @@ impl Nemesis<'_> {
         Ok(())
     }
 
-    fn print_fault(&self, what: &str, lasts: Duration, output: &mut Output) -> Done {
+    fn print_fault(&self, what: &str, lasts: Duration, output: &mut Output) -> CommandResult {
         if output.is_json() {
             return Ok(());
         }
         let (at, lasts) = (self.recorder.now().as_secs_f64(), lasts.as_secs_f64());
         let Counts { done, not_done, unknown } = self.recorder.counts();
         let counts = output
-            .toned(Tone::Quiet, &format!("{done} done, {not_done} not done, {unknown} unknown"));
+            .styled(Tone::Quiet, &format!("{done} done, {not_done} not done, {unknown} unknown"));
         output.line(&format!("{at:7.1} s  {what} for {lasts:.1} s  {counts}"))?;
         output.flush()
     }
 }
 
-fn print_report(report: &Report, args: &ChaosArgs, output: &mut Output) -> Done {
+fn print_report(report: &Report, args: &ChaosArgs, output: &mut Output) -> CommandResult {
     let why = report.why.clone();
     if output.is_json() {
         output.json(report)?;

@@ -107,7 +107,7 @@ impl Client {
     }
 
     /// Whether the node was named explicitly instead of chosen by default.
-    pub(crate) fn is_chosen(&self) -> bool {
+    pub(crate) fn is_explicit(&self) -> bool {
         self.chosen
     }
 

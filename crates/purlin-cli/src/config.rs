@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::{
     args::{ConfigArgs, ConfigCommand, LogArgs},
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     logging, node,
     output::{Output, Tone},
 };
@@ -54,7 +54,7 @@ pub(crate) fn sources(args: &ConfigArgs, log: Option<&LogArgs>) -> Sources {
 ///
 /// `config check` and `node` both pass this to [`Sources::check`], so they reject the same
 /// configurations.
-pub(crate) fn demands(config: &Config) -> Vec<Problem> {
+pub(crate) fn extra_checks(config: &Config) -> Vec<Problem> {
     let token = node::token(config).err().map(|why| config.problem("http.token_file", why));
     let filter = logging::filter(&config.log).err().map(|why| config.problem("log.level", why));
     token.into_iter().chain(filter).collect()
@@ -66,10 +66,10 @@ fn file(args: &ConfigArgs) -> Option<PathBuf> {
     })
 }
 
-pub(crate) fn run(command: &ConfigCommand, output: &mut Output) -> Done {
+pub(crate) fn run(command: &ConfigCommand, output: &mut Output) -> CommandResult {
     match command {
         ConfigCommand::Check(args) => {
-            let config = match sources(args, None).check(demands) {
+            let config = match sources(args, None).check(extra_checks) {
                 Ok(config) => config,
                 Err(error) => {
                     if output.is_json() {
@@ -96,7 +96,7 @@ fn problems(error: &ConfigError) -> Vec<Value> {
     error.problems().iter().map(problem).collect()
 }
 
-fn show(config: &Config, output: &mut Output) -> Done {
+fn show(config: &Config, output: &mut Output) -> CommandResult {
     if output.is_json() {
         let keys: Map<_, _> = config
             .shown()
@@ -115,7 +115,7 @@ fn show(config: &Config, output: &mut Output) -> Done {
                 output.line("")?;
             }
             section = shown.key.section;
-            let head = output.toned(Tone::Strong, &format!("[{section}]"));
+            let head = output.styled(Tone::Strong, &format!("[{section}]"));
             output.line(&head)?;
         }
         let setting = match &shown.value {
@@ -123,7 +123,7 @@ fn show(config: &Config, output: &mut Output) -> Done {
             // Print an unset key as a comment, so that the output is a valid configuration file.
             None => format!("# {} =", shown.key.name),
         };
-        let remark = output.toned(Tone::Quiet, &format!("# {}: {}", shown.origin, shown.key.doc));
+        let remark = output.styled(Tone::Quiet, &format!("# {}: {}", shown.origin, shown.key.doc));
         output.line(&format!("{setting:<40} {remark}"))?;
     }
     Ok(())
@@ -228,7 +228,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("token"), "short\n").unwrap();
         let text = "[node]\nname = \"n1\"\n[http]\ntoken_file = \"token\"\n[log]\nlevel = \"a[{b=c}]=x=info\"\n";
-        let found = Sources::new().base(dir.path()).text(text).check(demands).unwrap_err();
+        let found = Sources::new().base(dir.path()).text(text).check(extra_checks).unwrap_err();
         let keys: Vec<_> = found.problems().iter().map(|problem| problem.key.as_str()).collect();
         for key in ["http.token_file", "log.level", "tls.ca", "gossip.key_file"] {
             assert!(keys.contains(&key), "{key} is not in {found}");

@@ -7,12 +7,12 @@ use serde_json::json;
 use crate::{
     args::{ContextCommand, Global},
     client::{parse_url, read_token},
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     output::{Output, Tone, table},
     state::{Context, Contexts},
 };
 
-pub(crate) fn run(global: &Global, command: &ContextCommand, output: &mut Output) -> Done {
+pub(crate) fn run(global: &Global, command: &ContextCommand, output: &mut Output) -> CommandResult {
     let message = match command {
         ContextCommand::List => return list(global, output),
         ContextCommand::Add { name, urls } => {
@@ -34,7 +34,7 @@ pub(crate) fn run(global: &Global, command: &ContextCommand, output: &mut Output
     if output.is_json() { list(global, output) } else { output.line(&message) }
 }
 
-fn add(name: &str, urls: &[String], token_file: Option<&Path>) -> Done {
+fn add(name: &str, urls: &[String], token_file: Option<&Path>) -> CommandResult {
     let urls = urls.iter().map(|url| parse_url(url)).collect::<Result<_, _>>()?;
     token_file.map(read_token).transpose()?;
     let token_file = token_file.map(std::path::absolute).transpose().map_err(Failure::not_done)?;
@@ -42,7 +42,7 @@ fn add(name: &str, urls: &[String], token_file: Option<&Path>) -> Done {
     Contexts::update(|contexts| contexts.add(context))
 }
 
-fn list(global: &Global, output: &mut Output) -> Done {
+fn list(global: &Global, output: &mut Output) -> CommandResult {
     let contexts = Contexts::load()?;
     let selected = contexts.selected(global.cluster.as_deref()).unwrap_or_else(|failure| {
         output.note(failure.text().unwrap_or_default());

@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use crate::{
     args::DrainArgs,
     client::Client,
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     forget::{self, VotersByGroup},
     members::{Member, Members},
     output::Output,
@@ -36,7 +36,7 @@ struct DrainResult<'a> {
     voters: Option<VotersByGroup>,
 }
 
-pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output) -> Done {
+pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output) -> CommandResult {
     let name = target_name(client, args).await?;
     let members = Members::of(client).await?;
     let target = members.find(&name).ok_or_else(|| members.no_such_member(&name))?;
@@ -74,7 +74,7 @@ pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
 async fn target_name(client: &Client, args: &DrainArgs) -> Result<String, Failure> {
     match &args.member {
         Some(name) => Ok(name.clone()),
-        None if client.is_chosen() => {
+        None if client.is_explicit() => {
             let node: serde_json::Value = client.get("/v1/node").await?;
             let name = node["name"].as_str().map(str::to_owned);
             name.ok_or_else(|| Failure::not_done("the response contains no node name"))

@@ -5,7 +5,7 @@ use purlin_server::shapes::{EntryReport, EphemeralChange, EphemeralReport};
 use crate::{
     args::EphemeralCommand,
     client::{Client, segment},
-    exit::Done,
+    exit::CommandResult,
     listing::{Page, Row, list},
     output::{Output, Tone, human_micros},
     replicated::{delete, key_text, read, value_text, write},
@@ -16,7 +16,7 @@ pub(crate) async fn ephemeral(
     client: &Client,
     command: &EphemeralCommand,
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     let path = |key: &str| format!("/v1/ephemeral/{}", segment(key));
     match command {
         EphemeralCommand::Get { key } => read(client, &path(key), key, output).await,
@@ -70,7 +70,12 @@ impl Page for EphemeralReport {
     }
 }
 
-async fn watch(client: &Client, prefix: &str, count: Option<u64>, output: &mut Output) -> Done {
+async fn watch(
+    client: &Client,
+    prefix: &str,
+    count: Option<u64>,
+    output: &mut Output,
+) -> CommandResult {
     let path = format!("/v1/ephemeral-watch?prefix={}", segment(prefix));
     let what = format!("{prefix:?}");
     watching::watch(client, &path, &what, count, output, |change: &EphemeralChange, output| {
@@ -78,12 +83,12 @@ async fn watch(client: &Client, prefix: &str, count: Option<u64>, output: &mut O
         let key = change.key.clone().unwrap_or_else(coded);
         match &change.now {
             Some(entry) => {
-                format!("{} {key} = {}", output.toned(Tone::Good, "set"), value_text(entry))
+                format!("{} {key} = {}", output.styled(Tone::Good, "set"), value_text(entry))
             }
             None if change.cause == "expired" => {
-                format!("{} {key}", output.toned(Tone::Doubtful, "expired"))
+                format!("{} {key}", output.styled(Tone::Warning, "expired"))
             }
-            None => format!("{} {key}", output.toned(Tone::Bad, "deleted")),
+            None => format!("{} {key}", output.styled(Tone::Bad, "deleted")),
         }
     })
     .await

@@ -5,15 +5,19 @@ use serde::Deserialize;
 use crate::{
     args::EventsArgs,
     client::Client,
-    exit::Done,
+    exit::CommandResult,
     output::{Output, Tone, time_of_day},
     sse::Event,
-    watching::{Ids, ResumableStream, StreamItem},
+    watching::{ResumableStream, ResumeScope, StreamItem},
 };
 
-pub(crate) async fn events(client: &Client, args: &EventsArgs, output: &mut Output) -> Done {
+pub(crate) async fn events(
+    client: &Client,
+    args: &EventsArgs,
+    output: &mut Output,
+) -> CommandResult {
     let path = if args.follow { "/v1/events" } else { "/v1/events?follow=false" };
-    let mut stream = ResumableStream::new(client, path, Ids::OfNode);
+    let mut stream = ResumableStream::new(client, path, ResumeScope::SameNode);
     loop {
         match stream.next(output).await? {
             StreamItem::Events(events) => {
@@ -39,7 +43,7 @@ struct EventFields {
     tone: Option<String>,
 }
 
-fn print(event: &Event, output: &mut Output) -> Done {
+fn print(event: &Event, output: &mut Output) -> CommandResult {
     match event.kind.as_str() {
         "end" | "ready" => return Ok(()),
         "gap" => {
@@ -58,7 +62,7 @@ fn print(event: &Event, output: &mut Output) -> Done {
         Some(state) => Tone::of_state(state),
     };
     let time = fields.at_ms.map_or_else(|| "        ".to_owned(), time_of_day);
-    let kind = output.toned_cell(tone, kind, 16);
+    let kind = output.styled_cell(tone, kind, 16);
     let rest = match (fields.text, fields.detail, fields.node) {
         (Some(text), Some(detail), _) => format!("{text}: {detail}"),
         (Some(text), None, _) => text,

@@ -27,7 +27,7 @@ pub(crate) enum Failure {
     OutputClosed,
 }
 
-pub(crate) type Done = Result<(), Failure>;
+pub(crate) type CommandResult = Result<(), Failure>;
 
 impl Failure {
     pub(crate) fn not_done(text: impl fmt::Display) -> Self {

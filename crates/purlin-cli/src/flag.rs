@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::{
     args::{FlagCommand, Signature},
     client::{Client, segment},
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     listing::{Page, Row, list},
     output::{Output, Tone, date_time, table},
     replicated::{delete, object_of},
@@ -22,7 +22,11 @@ fn path(name: &str) -> String {
     format!("/v1/flags/{}", segment(name))
 }
 
-pub(crate) async fn flag(client: &Client, command: &FlagCommand, output: &mut Output) -> Done {
+pub(crate) async fn flag(
+    client: &Client,
+    command: &FlagCommand,
+    output: &mut Output,
+) -> CommandResult {
     match command {
         FlagCommand::Ls { prefix } => {
             let path = format!("/v1/flags?limit=10000&prefix={}", segment(prefix));
@@ -105,7 +109,7 @@ fn row(flag: &FlagReport) -> Row {
     let tone = match flag.otherwise {
         _ if flag.killed => Tone::Bad,
         RolloutDefinition::On => Tone::Good,
-        RolloutDefinition::BasisPoints(_) => Tone::Doubtful,
+        RolloutDefinition::BasisPoints(_) => Tone::Warning,
         RolloutDefinition::Off => Tone::Quiet,
     };
     let (who, why) = match &flag.last_change {
@@ -126,7 +130,7 @@ async fn set(
     given: &str,
     signature: &Signature,
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     let mut fields = object_of("the definition", Some(given))?;
     fields.insert("who".to_owned(), json!(signature.who));
     fields.insert("why".to_owned(), json!(signature.why));
@@ -141,7 +145,7 @@ async fn otherwise(
     rollout: RolloutDefinition,
     signature: &Signature,
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     let present = find(client, name).await?;
     let condition = present.as_ref().map(|flag| format!("?if_version={}", segment(&flag.version)));
     let (description, rules) =
@@ -153,7 +157,7 @@ async fn otherwise(
     put(client, &format!("{}{}", path(name), condition.unwrap_or_default()), &body, output).await
 }
 
-async fn put(client: &Client, path: &str, body: &Value, output: &mut Output) -> Done {
+async fn put(client: &Client, path: &str, body: &Value, output: &mut Output) -> CommandResult {
     let done: WrittenReport = client.send(Method::PUT, path, body.to_string()).await?;
     match &done.version {
         _ if output.is_json() => output.json(&done),
@@ -168,20 +172,25 @@ async fn kill(
     killed: bool,
     signature: &Signature,
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     let Signature { who, why } = signature;
     let body = json!({ "killed": killed, "who": who, "why": why }).to_string();
     let report: FlagReport = client.post(&format!("{}/kill", path(name)), body).await?;
     if output.is_json() { output.json(&report) } else { output.line(&report.summary) }
 }
 
-async fn eval(client: &Client, name: &str, asker: &AskerRequest, output: &mut Output) -> Done {
+async fn eval(
+    client: &Client,
+    name: &str,
+    asker: &AskerRequest,
+    output: &mut Output,
+) -> CommandResult {
     let body = json!(asker).to_string();
     let report: EvaluationReport = client.post(&format!("{}/evaluate", path(name)), body).await?;
     if output.is_json() { output.json(&report) } else { output.line(&report.explanation) }
 }
 
-async fn audit(client: &Client, name: &str, output: &mut Output) -> Done {
+async fn audit(client: &Client, name: &str, output: &mut Output) -> CommandResult {
     let report = get(client, name).await?;
     let Some(changes) = report.audit else {
         // A missing history differs from an empty one: the node hides it from clients without the

@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::{
     args::ForgetArgs,
     client::{Client, segment},
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     members::Members,
     output::Output,
 };
@@ -23,7 +23,11 @@ const RETIRE_WITHIN: Duration = Duration::from_secs(600);
 /// The new voters of each changed group.
 pub(crate) type VotersByGroup = BTreeMap<String, Vec<String>>;
 
-pub(crate) async fn forget(client: &Client, args: &ForgetArgs, output: &mut Output) -> Done {
+pub(crate) async fn forget(
+    client: &Client,
+    args: &ForgetArgs,
+    output: &mut Output,
+) -> CommandResult {
     let (name, client) = (&args.member, &client.pinned().await?);
     let members = Members::of(client).await?;
     let member = members.find(name);
@@ -105,7 +109,7 @@ pub(crate) fn incomplete(name: &str, failure: &Failure) -> Failure {
     ))
 }
 
-fn print_voters(groups: &VotersByGroup, output: &mut Output) -> Done {
+fn print_voters(groups: &VotersByGroup, output: &mut Output) -> CommandResult {
     for (group, voters) in groups {
         if !output.is_json() {
             output.line(&format!("voters of group {group}: {}", voters.join(", ")))?;

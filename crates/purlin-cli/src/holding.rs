@@ -34,11 +34,11 @@ pub(crate) use self::sentinel::run_if_sentinel;
 use crate::{
     args::{ElectArgs, HoldingArgs, LockArgs},
     client::{Client, segment},
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     kv,
     output::{Output, Tone},
     signals::Signals,
-    watching::{self, Ids},
+    watching::{self, ResumeScope},
 };
 
 /// The longest time one request waits in the queue. The next request joins the back of the queue.
@@ -50,7 +50,7 @@ const RETRY_EVERY: Duration = Duration::from_millis(250);
 /// The timeout for releasing a lease.
 const RELEASE_WITHIN: Duration = Duration::from_secs(5);
 
-pub(crate) async fn lock(client: &Client, args: &LockArgs, output: &mut Output) -> Done {
+pub(crate) async fn lock(client: &Client, args: &LockArgs, output: &mut Output) -> CommandResult {
     let path = format!("/v1/locks/{}", segment(&args.name));
     let mode = if args.shared { "&mode=shared" } else { "" };
     let description = format!("lock {:?}", args.name);
@@ -58,13 +58,21 @@ pub(crate) async fn lock(client: &Client, args: &LockArgs, output: &mut Output) 
     request.run(&args.holding, &args.command, output).await
 }
 
-pub(crate) async fn elect(client: &Client, args: &ElectArgs, output: &mut Output) -> Done {
+pub(crate) async fn elect(client: &Client, args: &ElectArgs, output: &mut Output) -> CommandResult {
     let path = format!("/v1/elections/{}", segment(&args.name));
     let description = format!("election {:?}", args.name);
     if args.command.is_empty() {
         let line = |leader: &LeaderReport, output: &Output| leader_line(leader, output);
-        return watching::follow(client, &path, &description, Ids::None, args.count, output, line)
-            .await;
+        return watching::follow(
+            client,
+            &path,
+            &description,
+            ResumeScope::None,
+            args.count,
+            output,
+            line,
+        )
+        .await;
     }
     let value = args.value.as_bytes();
     let request = LeaseRequest { client, path, extra_query: "", description, value };
@@ -73,14 +81,14 @@ pub(crate) async fn elect(client: &Client, args: &ElectArgs, output: &mut Output
 
 fn leader_line(leader: &LeaderReport, output: &Output) -> String {
     let Some(token) = leader.token else {
-        return output.toned(Tone::Doubtful, "no leader");
+        return output.styled(Tone::Warning, "no leader");
     };
     let owner = leader.owner.as_deref().unwrap_or_default();
     let published = match (&leader.value, &leader.value_base64) {
         (Some(value), _) if value.is_empty() => String::new(),
         (value, base64) => format!(", value {}", kv::text(value.as_deref(), base64.as_deref())),
     };
-    format!("{} leads with token {token}{published}", output.toned(Tone::Good, owner))
+    format!("{} leads with token {token}{published}", output.styled(Tone::Good, owner))
 }
 
 /// The lock or election to acquire, and the API path for it.
@@ -108,7 +116,12 @@ impl Lease {
 }
 
 impl LeaseRequest<'_> {
-    async fn run(&self, holding: &HoldingArgs, command: &[String], output: &mut Output) -> Done {
+    async fn run(
+        &self,
+        holding: &HoldingArgs,
+        command: &[String],
+        output: &mut Output,
+    ) -> CommandResult {
         // Install the signal handlers first: the command must not outlive this process.
         let mut signals = Signals::new()?;
         let acquired = async { self.acquire(holding, output).await };
@@ -195,7 +208,7 @@ impl LeaseRequest<'_> {
 
     /// Renews the lease through the first node that succeeds. Renewal is safe to repeat, so a slow
     /// request stays open while the next node is tried.
-    async fn renew_once(&self, lease: &str, ttl: Duration) -> Done {
+    async fn renew_once(&self, lease: &str, ttl: Duration) -> CommandResult {
         let path = &format!("{}/renew?lease={}", self.path, segment(lease));
         let mut last = Failure::Unreachable("no node is known".to_owned());
         let (mut untried, mut pending) = (self.client.endpoints().iter(), FuturesUnordered::new());
@@ -217,7 +230,11 @@ impl LeaseRequest<'_> {
     }
 
     /// Renews the lease until it is lost. Sends the result of each renewal to `results`.
-    async fn keep(&self, lease: &Lease, results: mpsc::UnboundedSender<Done>) -> LossReason {
+    async fn keep(
+        &self,
+        lease: &Lease,
+        results: mpsc::UnboundedSender<CommandResult>,
+    ) -> LossReason {
         let report = &|result| drop(results.send(result));
         let renew = |_timeout| async move {
             match self.renew_once(&lease.lease, lease.ttl).await {

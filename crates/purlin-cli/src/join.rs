@@ -17,7 +17,7 @@ use serde_json::json;
 use crate::{
     args::{ConfigArgs, Global, JoinArgs, NodeArgs},
     client::{Client, Endpoint},
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     files::{self, Access, Secret},
     output::Output,
 };
@@ -169,7 +169,7 @@ fn free_address(member: SocketAddr, taken: &[SocketAddr]) -> Option<SocketAddr> 
         .find(|address| TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok())
 }
 
-fn write_directory(dir: &Path, grant: &JoinGrant, token: &Secret, config: &str) -> Done {
+fn write_directory(dir: &Path, grant: &JoinGrant, token: &Secret, config: &str) -> CommandResult {
     let token = format!("{}\n", token.reveal().trim());
     let contents =
         [&grant.ca_pem, &grant.certificate_pem, &grant.key_pem, &grant.gossip_keys, &token];

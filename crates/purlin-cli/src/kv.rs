@@ -10,17 +10,17 @@ use reqwest::Method;
 use crate::{
     args::KvCommand,
     client::{Client, segment},
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     listing::{Page, Row, list},
     output::{Output, Tone, human_micros},
     replicated::{object_of, read, value_of},
-    watching::{self, Ids},
+    watching::{self, ResumeScope},
 };
 
 /// The maximum number of characters of a value shown in a table.
 const SHOWN_CHARS: usize = 60;
 
-pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output) -> Done {
+pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output) -> CommandResult {
     let path = |key: &str| format!("/v1/kv/{}", segment(key));
     match command {
         KvCommand::Get { key, read: consistency } => {
@@ -80,14 +80,20 @@ pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output
     }
 }
 
-fn print_written(written: &KvWritten, output: &mut Output) -> Done {
+fn print_written(written: &KvWritten, output: &mut Output) -> CommandResult {
     if output.is_json() {
         return output.json(written);
     }
     output.line(&written.version.to_string())
 }
 
-async fn cas(client: &Client, key: &str, expected: &str, value: &str, output: &mut Output) -> Done {
+async fn cas(
+    client: &Client,
+    key: &str,
+    expected: &str,
+    value: &str,
+    output: &mut Output,
+) -> CommandResult {
     let put = TxnPut { key: key.to_owned(), value: Some(value.to_owned()), ..TxnPut::default() };
     let request = TxnRequest {
         conditions: vec![TxnCondition {
@@ -123,7 +129,7 @@ fn refused_by_nodes(failure: Failure) -> Failure {
     }
 }
 
-fn print_txn(report: &TxnReport, output: &mut Output) -> Done {
+fn print_txn(report: &TxnReport, output: &mut Output) -> CommandResult {
     for result in &report.results {
         let line = match (&result.entry, result.version, result.removed) {
             (Some(entry), ..) => {
@@ -188,7 +194,7 @@ async fn watch(
     from: Option<u64>,
     count: Option<u64>,
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     let from = from.map(|from| format!("&from={from}")).unwrap_or_default();
     let path = format!("/v1/kv-watch?prefix={}{from}", segment(prefix));
     let what = format!("{prefix:?}");
@@ -197,11 +203,11 @@ async fn watch(
         match version {
             Some(version) => {
                 let value = text(value.as_deref(), value_base64.as_deref());
-                let set = output.toned(Tone::Good, "set");
+                let set = output.styled(Tone::Good, "set");
                 format!("{revision} {set} {key} = {value} (version {version})")
             }
-            None => format!("{revision} {} {key}", output.toned(Tone::Bad, "deleted")),
+            None => format!("{revision} {} {key}", output.styled(Tone::Bad, "deleted")),
         }
     };
-    watching::follow(client, &path, &what, Ids::OfCluster, count, output, line).await
+    watching::follow(client, &path, &what, ResumeScope::AnyNode, count, output, line).await
 }

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::{
     client::{Client, segment},
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     fields::unify,
     output::{Output, Tone, table},
 };
@@ -33,7 +33,7 @@ pub(crate) async fn list<P: Page + DeserializeOwned + 'static>(
     path: &str,
     head: &[&str],
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     print_pages(client, path, head, output, |json| Ok(Box::new(P::deserialize(json)?))).await
 }
 
@@ -44,7 +44,7 @@ async fn print_pages(
     head: &[&str],
     output: &mut Output,
     parse: fn(&Value) -> serde_json::Result<Box<dyn Page>>,
-) -> Done {
+) -> CommandResult {
     let (mut after, mut rows) = (String::new(), Vec::new());
     let mut document = None;
     loop {

@@ -49,13 +49,13 @@ use futures_util::future::LocalBoxFuture;
 use self::{
     args::{Cli, Command, OutputForm, RaftCommand},
     client::Client,
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     output::Output,
 };
 
 fn main() -> ExitCode {
     // Check this first: a node re-executes this binary as the guard of each program that it runs.
-    if let Some(code) = purlin::dist::exec::guarded() {
+    if let Some(code) = purlin::programs::guarded() {
         return code;
     }
     // `lock` and `elect` likewise re-execute this binary as the sentinel of their command.
@@ -94,7 +94,7 @@ fn report_usage(error: &clap::Error) -> ExitCode {
     if is_error { ExitCode::from(2) } else { ExitCode::SUCCESS }
 }
 
-fn run(cli: &Cli, output: &mut Output) -> Done {
+fn run(cli: &Cli, output: &mut Output) -> CommandResult {
     match &cli.command {
         Command::Node(args) => node::run(args, output),
         Command::Join(args) => {

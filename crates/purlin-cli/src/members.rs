@@ -7,7 +7,7 @@ use serde::Deserialize;
 use crate::{
     args::MembersArgs,
     client::Client,
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     output::{Output, Tone, human_micros, table},
 };
 
@@ -81,7 +81,7 @@ impl Member {
     }
 
     /// Returns the state to display. An alive member that is draining is shown as `draining`.
-    pub(crate) fn standing(&self) -> &str {
+    pub(crate) fn display_state(&self) -> &str {
         if self.draining && self.state == "alive" { "draining" } else { &self.state }
     }
 }
@@ -91,7 +91,11 @@ async fn fetch_json(client: &Client) -> Result<serde_json::Value, Failure> {
     client.get("/v1/members").await
 }
 
-pub(crate) async fn members(client: &Client, args: &MembersArgs, output: &mut Output) -> Done {
+pub(crate) async fn members(
+    client: &Client,
+    args: &MembersArgs,
+    output: &mut Output,
+) -> CommandResult {
     if args.watch {
         return watch(client, output).await;
     }
@@ -103,7 +107,7 @@ pub(crate) async fn members(client: &Client, args: &MembersArgs, output: &mut Ou
     print(&members, output)
 }
 
-async fn watch(client: &Client, output: &mut Output) -> Done {
+async fn watch(client: &Client, output: &mut Output) -> CommandResult {
     let mut shown = None;
     let mut misses = 0;
     loop {
@@ -152,14 +156,14 @@ fn change_key(members: &Members) -> Vec<(String, u64, String, Vec<String>)> {
             (
                 member.name.clone(),
                 member.incarnation,
-                member.standing().to_owned(),
+                member.display_state().to_owned(),
                 member.suspected_by.clone(),
             )
         })
         .collect()
 }
 
-fn print(members: &Members, output: &mut Output) -> Done {
+fn print(members: &Members, output: &mut Output) -> CommandResult {
     let dash = || "-".to_owned();
     let rows: Vec<_> = members
         .members
@@ -172,13 +176,13 @@ fn print(members: &Members, output: &mut Output) -> Done {
             };
             vec![
                 (Tone::Strong, member.name.clone()),
-                (Tone::of_state(member.standing()), member.standing().to_owned()),
+                (Tone::of_state(member.display_state()), member.display_state().to_owned()),
                 (Tone::Quiet, member.incarnation.to_string()),
                 (Tone::Quiet, member.cluster_addr.clone().unwrap_or_else(dash)),
                 (Tone::Quiet, member.http_addr.clone().unwrap_or_else(dash)),
                 (Tone::Quiet, member.zone.clone().unwrap_or_else(dash)),
                 (Tone::Quiet, member.rtt_us.map_or_else(dash, human_micros)),
-                (Tone::Doubtful, suspected_by),
+                (Tone::Warning, suspected_by),
             ]
         })
         .collect();

@@ -9,7 +9,7 @@ use purlin_server::shapes::{
 use crate::{
     args::{GroupsCommand, RegistryCommand},
     client::{Client, segment},
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     listing::{Page, Row, list},
     output::{Output, Tone},
     watching::watch,
@@ -21,7 +21,7 @@ pub(crate) async fn registry(
     client: &Client,
     command: &RegistryCommand,
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     match command {
         RegistryCommand::Ls { prefix, local: true, .. } => {
             let path = format!("/v1/registry?local=true&prefix={}", segment(prefix));
@@ -43,7 +43,7 @@ pub(crate) async fn registry(
             if output.is_json() {
                 return output.json(&found);
             }
-            let kind = output.toned(Tone::Quiet, &found.kind);
+            let kind = output.styled(Tone::Quiet, &found.kind);
             output.line(&format!("{}  {kind}{}", found.pid, format_metadata(&found.metadata)))
         }
         RegistryCommand::Watch { prefix, scope, count } => {
@@ -76,7 +76,11 @@ impl Page for RegistryReport {
     }
 }
 
-pub(crate) async fn groups(client: &Client, command: &GroupsCommand, output: &mut Output) -> Done {
+pub(crate) async fn groups(
+    client: &Client,
+    command: &GroupsCommand,
+    output: &mut Output,
+) -> CommandResult {
     match command {
         GroupsCommand::Ls { group: Some(group), scope, .. } => {
             let (group, scope) = (segment(group), segment(&scope.scope));
@@ -141,10 +145,10 @@ pub(crate) fn format_metadata(metadata: &BTreeMap<String, String>) -> String {
 fn change_line(change: &NameChange, output: &Output) -> String {
     let tone = match (&change.before, &change.now) {
         (Some(_), None) => Tone::Bad,
-        (Some(_), Some(_)) => Tone::Doubtful,
+        (Some(_), Some(_)) => Tone::Warning,
         (None, _) => Tone::Good,
     };
-    let why = output.toned_cell(tone, &change.why, 14);
+    let why = output.styled_cell(tone, &change.why, 14);
     let pid = |side: &Option<RegistryEntry>| side.as_ref().map(|entry| entry.pid.clone());
     let who = match (pid(&change.before), pid(&change.now)) {
         (Some(before), Some(now)) if before != now => format!("{before} -> {now}"),

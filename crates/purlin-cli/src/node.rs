@@ -14,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::{
     args::NodeArgs,
     config,
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     files, logging,
     output::Output,
 };
@@ -23,9 +23,9 @@ use crate::{
 /// sign that all ports and the data directory are free.
 static HTTP_PORT: OnceLock<OwnedFd> = OnceLock::new();
 
-pub(crate) fn run(args: &NodeArgs, output: &mut Output) -> Done {
+pub(crate) fn run(args: &NodeArgs, output: &mut Output) -> CommandResult {
     let config = config::sources(&args.config, Some(&args.log))
-        .check(config::demands)
+        .check(config::extra_checks)
         .map_err(Failure::not_done)?;
     let _traces = logging::start(&config.log)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -46,7 +46,7 @@ pub(crate) fn run(args: &NodeArgs, output: &mut Output) -> Done {
     done
 }
 
-async fn serve(config: &Config, args: &NodeArgs) -> Done {
+async fn serve(config: &Config, args: &NodeArgs) -> CommandResult {
     // Handle SIGHUP now, so that a reload request does not terminate a node that is still starting.
     let _starting = signal(SignalKind::hangup())
         .map_err(|error| Failure::NotDone(format!("cannot listen for signals: {error}")))?;

@@ -11,7 +11,7 @@ use time::UtcDateTime;
 
 use crate::{
     args::OutputForm,
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     terminal,
 };
 
@@ -62,7 +62,7 @@ impl Write for Sink {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tone {
     Good,
-    Doubtful,
+    Warning,
     Bad,
     Quiet,
     Strong,
@@ -72,7 +72,7 @@ impl Tone {
     fn code(self) -> &'static str {
         match self {
             Self::Good => "32",
-            Self::Doubtful => "33",
+            Self::Warning => "33",
             Self::Bad => "31",
             Self::Quiet => "2",
             Self::Strong => "1",
@@ -82,7 +82,7 @@ impl Tone {
     pub(crate) fn of_state(state: &str) -> Self {
         match state {
             "alive" => Self::Good,
-            "suspect" | "draining" => Self::Doubtful,
+            "suspect" | "draining" => Self::Warning,
             "down" => Self::Bad,
             _ => Self::Quiet,
         }
@@ -119,36 +119,36 @@ impl Output {
     }
 
     /// Sanitizes `text` for use within a line if standard output is a terminal.
-    pub(crate) fn piece<'a>(&self, text: &'a str) -> std::borrow::Cow<'a, str> {
+    pub(crate) fn sanitize<'a>(&self, text: &'a str) -> std::borrow::Cow<'a, str> {
         if self.to_terminal { terminal::clean(text) } else { text.into() }
     }
 
     /// Returns `text` styled with `tone` if standard output is a terminal with colour enabled.
-    pub(crate) fn toned(&self, tone: Tone, text: &str) -> String {
-        let text = self.piece(text);
+    pub(crate) fn styled(&self, tone: Tone, text: &str) -> String {
+        let text = self.sanitize(text);
         if self.colour { format!("\x1b[{}m{text}\x1b[0m", tone.code()) } else { text.into_owned() }
     }
 
-    /// As [`Output::toned`], padded to `width` columns by its visible length.
-    pub(crate) fn toned_cell(&self, tone: Tone, text: &str, width: usize) -> String {
-        let padding = " ".repeat(width.saturating_sub(terminal::width(&self.piece(text))));
-        format!("{}{padding}", self.toned(tone, text))
+    /// As [`Output::styled`], padded to `width` columns by its visible length.
+    pub(crate) fn styled_cell(&self, tone: Tone, text: &str, width: usize) -> String {
+        let padding = " ".repeat(width.saturating_sub(terminal::width(&self.sanitize(text))));
+        format!("{}{padding}", self.styled(tone, text))
     }
 
-    pub(crate) fn line(&mut self, text: &str) -> Done {
+    pub(crate) fn line(&mut self, text: &str) -> CommandResult {
         self.text(text)?;
         self.out.write_all(b"\n")?;
         Ok(())
     }
 
-    fn text(&mut self, text: &str) -> Done {
+    fn text(&mut self, text: &str) -> CommandResult {
         let text = if self.to_terminal { terminal::clean_line(text) } else { text.into() };
         self.out.write_all(text.as_bytes())?;
         Ok(())
     }
 
     /// Writes a supervised program's output to the same stream that the program used.
-    pub(crate) fn program(&mut self, is_error: bool, bytes: &[u8]) -> Done {
+    pub(crate) fn program(&mut self, is_error: bool, bytes: &[u8]) -> CommandResult {
         if !is_error {
             return self.stored(bytes);
         }
@@ -165,7 +165,7 @@ impl Output {
     }
 
     /// Writes bytes unchanged, or as sanitized text on a terminal.
-    fn stored(&mut self, bytes: &[u8]) -> Done {
+    fn stored(&mut self, bytes: &[u8]) -> CommandResult {
         if self.to_terminal {
             return self.text(&String::from_utf8_lossy(bytes));
         }
@@ -174,7 +174,7 @@ impl Output {
     }
 
     /// Writes a stored value. Adds a missing final newline only on a terminal.
-    pub(crate) fn value(&mut self, bytes: &[u8]) -> Done {
+    pub(crate) fn value(&mut self, bytes: &[u8]) -> CommandResult {
         self.stored(bytes)?;
         if self.to_terminal && !bytes.ends_with(b"\n") {
             self.out.write_all(b"\n")?;
@@ -182,26 +182,26 @@ impl Output {
         Ok(())
     }
 
-    pub(crate) fn bytes_line(&mut self, bytes: &[u8]) -> Done {
+    pub(crate) fn bytes_line(&mut self, bytes: &[u8]) -> CommandResult {
         self.stored(bytes)?;
         self.out.write_all(b"\n")?;
         Ok(())
     }
 
     /// Writes one JSON document on one line.
-    pub(crate) fn json(&mut self, value: &impl Serialize) -> Done {
+    pub(crate) fn json(&mut self, value: &impl Serialize) -> CommandResult {
         self.json_text(&serde_json::to_string(value).map_err(io::Error::from)?)
     }
 
     /// Like [`Output::json`], but adds the field aliases that all commands use for entries.
-    pub(crate) fn json_entry(&mut self, value: &impl Serialize) -> Done {
+    pub(crate) fn json_entry(&mut self, value: &impl Serialize) -> CommandResult {
         let mut value = serde_json::to_value(value).map_err(io::Error::from)?;
         crate::fields::unify(&mut value);
         self.json(&value)
     }
 
     /// Writes an already serialized JSON document on one line.
-    pub(crate) fn json_text(&mut self, text: &str) -> Done {
+    pub(crate) fn json_text(&mut self, text: &str) -> CommandResult {
         let text = if self.to_terminal { terminal::clean_json(text) } else { text.into() };
         self.out.write_all(text.as_bytes())?;
         self.out.write_all(b"\n")?;
@@ -209,20 +209,20 @@ impl Output {
     }
 
     /// Writes a JSON document received from a node, adding the field aliases that all commands use.
-    pub(crate) fn json_of_node(&mut self, text: &str) -> Done {
+    pub(crate) fn json_of_node(&mut self, text: &str) -> CommandResult {
         let mut value: serde_json::Value = serde_json::from_str(text)
             .map_err(|error| Failure::NotDone(format!("the node sent invalid JSON: {error}")))?;
         crate::fields::unify(&mut value);
         self.json(&value)
     }
 
-    pub(crate) fn flush(&mut self) -> Done {
+    pub(crate) fn flush(&mut self) -> CommandResult {
         self.out.flush()?;
         Ok(())
     }
 
     /// Clears the screen if standard output is a terminal.
-    pub(crate) fn clear_screen(&mut self) -> Done {
+    pub(crate) fn clear_screen(&mut self) -> CommandResult {
         if self.to_terminal {
             self.out.write_all(b"\x1b[H\x1b[2J")?;
         }
@@ -272,20 +272,24 @@ impl Output {
 }
 
 /// Prints `rows` in aligned columns under `head`. The last column is not padded.
-pub(crate) fn table(head: &[&str], rows: &[Vec<(Tone, String)>], output: &mut Output) -> Done {
+pub(crate) fn table(
+    head: &[&str],
+    rows: &[Vec<(Tone, String)>],
+    output: &mut Output,
+) -> CommandResult {
     let widths: Vec<usize> = head
         .iter()
         .enumerate()
         .map(|(column, title)| {
             let cells = rows.iter().filter_map(|row| row.get(column));
-            let widths = cells.map(|(_, text)| terminal::width(&output.piece(text)));
+            let widths = cells.map(|(_, text)| terminal::width(&output.sanitize(text)));
             widths.chain([terminal::width(title)]).max().unwrap_or(0)
         })
         .collect();
     let last = head.len().saturating_sub(1);
     let mut line = String::new();
     for (column, title) in head.iter().enumerate() {
-        line.push_str(&output.toned_cell(
+        line.push_str(&output.styled_cell(
             Tone::Quiet,
             title,
             if column == last { 0 } else { widths[column] + 2 },
@@ -295,7 +299,7 @@ pub(crate) fn table(head: &[&str], rows: &[Vec<(Tone, String)>], output: &mut Ou
     for row in rows {
         line.clear();
         for (column, (tone, text)) in row.iter().enumerate() {
-            line.push_str(&output.toned_cell(
+            line.push_str(&output.styled_cell(
                 *tone,
                 text,
                 if column == last { 0 } else { widths[column] + 2 },
@@ -398,8 +402,8 @@ mod tests {
         output.program(false, HOSTILE.as_bytes()).unwrap();
         output.program(true, HOSTILE.as_bytes()).unwrap();
         output.json(&HOSTILE).unwrap();
-        let toned = output.toned(Tone::Good, HOSTILE);
-        output.line(&toned).unwrap();
+        let styled = output.styled(Tone::Good, HOSTILE);
+        output.line(&styled).unwrap();
         let row = vec![(Tone::Good, HOSTILE.to_owned()), (Tone::Quiet, HOSTILE.to_owned())];
         table(&["KEY", "VALUE"], &[row], output).unwrap();
         output.note(HOSTILE);

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     args::PingArgs,
     client::{Client, segment},
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     output::{Output, human_micros},
 };
 
@@ -18,7 +18,7 @@ struct Pong {
     rtt_us: u64,
 }
 
-pub(crate) async fn ping(client: &Client, args: &PingArgs, output: &mut Output) -> Done {
+pub(crate) async fn ping(client: &Client, args: &PingArgs, output: &mut Output) -> CommandResult {
     let mut worst = Ok(());
     for round in 0..args.count {
         if round > 0 {

@@ -10,7 +10,7 @@ use reqwest::Method;
 use crate::{
     args::PresenceCommand,
     client::{Client, segment},
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     listing::{Page, Row, list},
     names::format_metadata,
     output::{Output, Tone},
@@ -22,7 +22,7 @@ pub(crate) async fn presence(
     client: &Client,
     command: &PresenceCommand,
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     match command {
         PresenceCommand::Ls { topic: None, prefix } => {
             let path = format!("/v1/presence?limit=10000&prefix={}", segment(prefix));
@@ -96,7 +96,7 @@ async fn track(
     meta: Vec<u8>,
     lease: std::time::Duration,
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     // Install the handlers before printing anything: a reader of the output may send a signal at
     // once. A signal during a renewal is handled after that renewal.
     let mut stop = Signals::new()?;
@@ -142,10 +142,10 @@ async fn track(
 fn change_line(change: &PresenceChange, output: &Output) -> String {
     let (tone, what, entry) = match (&change.before, &change.now) {
         (None, now) => (Tone::Good, "join", now),
-        (Some(_), Some(_)) => (Tone::Doubtful, "update", &change.now),
+        (Some(_), Some(_)) => (Tone::Warning, "update", &change.now),
         (before, None) => (Tone::Bad, "leave", before),
     };
-    let what = output.toned_cell(tone, what, 6);
+    let what = output.styled_cell(tone, what, 6);
     let entry = entry.as_ref();
     let node = entry.map(|entry| entry.node.clone()).unwrap_or_default();
     let metadata = entry.map(|entry| format_metadata(&entry.metadata)).unwrap_or_default();
@@ -164,7 +164,7 @@ fn counts_line(counts: &PresenceCounts, output: &Output) -> String {
     let line = |topic: &purlin_server::shapes::PresenceCount| {
         let nodes = topic.nodes.iter().map(|(node, count)| format!("{node} {count}"));
         let nodes = nodes.collect::<Vec<_>>().join(", ");
-        let count = output.toned_cell(Tone::Strong, &topic.count.to_string(), 7);
+        let count = output.styled_cell(Tone::Strong, &topic.count.to_string(), 7);
         format!("{count}  {}  {nodes}", topic.topic).trim_end().to_owned()
     };
     match counts.topics.is_empty() {

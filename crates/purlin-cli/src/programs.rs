@@ -14,11 +14,11 @@ use self::lines::LineAssembler;
 use crate::{
     args::{LogsArgs, PsArgs, RunArgs, StopArgs},
     client::{Client, segment},
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     listing::{Page, Row, list},
     output::{Output, Tone},
     sse::Event,
-    watching::{Ids, ResumableStream, StreamItem},
+    watching::{ResumableStream, ResumeScope, StreamItem},
 };
 
 /// The response timeout of a stop request, in addition to the child's grace period.
@@ -26,7 +26,7 @@ const STOPPED_WITHIN: Duration = Duration::from_secs(60);
 /// The exit code for an unknown outcome, used when the JSON report has already been printed.
 const EXIT_UNKNOWN: u8 = 3;
 
-pub(crate) async fn run(client: &Client, args: &RunArgs, output: &mut Output) -> Done {
+pub(crate) async fn run(client: &Client, args: &RunArgs, output: &mut Output) -> CommandResult {
     let request = RunRequest {
         command: args.command.clone(),
         env: args.env.iter().cloned().collect::<BTreeMap<_, _>>(),
@@ -81,7 +81,7 @@ fn local_cwd(client: &Client) -> Option<String> {
     dir.into_os_string().into_string().ok()
 }
 
-pub(crate) async fn ps(client: &Client, args: &PsArgs, output: &mut Output) -> Done {
+pub(crate) async fn ps(client: &Client, args: &PsArgs, output: &mut Output) -> CommandResult {
     let path = format!("/v1/supervised?limit=10000&prefix={}", segment(&args.prefix));
     let head = ["NAME", "STATE", "NODE", "FENCE", "RESTARTS", "COMMAND"];
     list::<SupervisedReport>(client, &path, &head, output).await
@@ -123,11 +123,11 @@ pub(crate) fn tone_of(state: &str) -> Tone {
         "running" => Tone::Good,
         "asleep" => Tone::Quiet,
         "quarantined" | "interrupted" | "no_node" | "blocked" => Tone::Bad,
-        _ => Tone::Doubtful,
+        _ => Tone::Warning,
     }
 }
 
-pub(crate) async fn stop(client: &Client, args: &StopArgs, output: &mut Output) -> Done {
+pub(crate) async fn stop(client: &Client, args: &StopArgs, output: &mut Output) -> CommandResult {
     let grace = grace_of(client, &args.name).await;
     stop_at(client, &path(&args.name), &args.name, grace, output).await
 }
@@ -145,7 +145,7 @@ pub(crate) async fn stop_at(
     name: &str,
     grace: Duration,
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     let within = STOPPED_WITHIN + grace;
     let stopped: StoppedReport =
         client.send_within(Method::DELETE, path, Vec::new(), within).await?;
@@ -164,7 +164,7 @@ pub(crate) async fn stop_at(
     }
 }
 
-pub(crate) async fn logs(client: &Client, args: &LogsArgs, output: &mut Output) -> Done {
+pub(crate) async fn logs(client: &Client, args: &LogsArgs, output: &mut Output) -> CommandResult {
     let mut path = format!("{}/logs?follow={}", path(&args.name), args.follow);
     if let Some(tail) = args.tail {
         path.push_str(&format!("&tail={tail}"));
@@ -192,8 +192,8 @@ impl Printer {
         path: &str,
         follow: bool,
         output: &mut Output,
-    ) -> Done {
-        let mut stream = ResumableStream::new(client, path, Ids::OfCluster);
+    ) -> CommandResult {
+        let mut stream = ResumableStream::new(client, path, ResumeScope::AnyNode);
         loop {
             match stream.next(output).await? {
                 StreamItem::Events(events) => {
@@ -246,7 +246,7 @@ impl Printer {
         &mut self,
         output: &mut Output,
         step: impl FnOnce(&mut LineAssembler, &mut Vec<lines::Write>),
-    ) -> Done {
+    ) -> CommandResult {
         let mut out = Vec::new();
         step(&mut self.lines, &mut out);
         out.iter().try_for_each(|(is_error, text)| output.program(*is_error, text.as_bytes()))

@@ -15,7 +15,7 @@ use tokio::{io::AsyncReadExt as _, sync::mpsc};
 use crate::{
     args::PubArgs,
     client::{Client, segment},
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     output::{Output, human_bytes},
 };
 
@@ -45,7 +45,7 @@ struct Report<'a> {
     took_ms: u128,
 }
 
-pub(crate) async fn publish(client: &Client, args: &PubArgs, output: &mut Output) -> Done {
+pub(crate) async fn publish(client: &Client, args: &PubArgs, output: &mut Output) -> CommandResult {
     let path = format!("/v1/topics/{}", segment(&args.topic));
     match args.text.as_deref() {
         Some(text) if text != "-" => {
@@ -57,7 +57,12 @@ pub(crate) async fn publish(client: &Client, args: &PubArgs, output: &mut Output
     }
 }
 
-async fn publish_lines(client: &Client, path: &str, args: &PubArgs, output: &mut Output) -> Done {
+async fn publish_lines(
+    client: &Client,
+    path: &str,
+    args: &PubArgs,
+    output: &mut Output,
+) -> CommandResult {
     let started = Instant::now();
     let mut chunks = read_ahead();
     let mut lines = Lines::new(BATCH_BYTES);
@@ -171,7 +176,7 @@ fn report(
     bytes: u64,
     took: Duration,
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     let Published { published, undelivered } = *total;
     if output.is_json() {
         return output.json(&Report {

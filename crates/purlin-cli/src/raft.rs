@@ -13,7 +13,7 @@ use purlin_server::shapes::{
 use crate::{
     args::RaftCommand,
     client::Client,
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     listing::Row,
     output::{Output, Tone, table},
 };
@@ -24,7 +24,11 @@ const MEMBERS: [&str; 6] = ["NODE", "VOTER", "ZONE", "MATCHED", "LAG", "LAST REP
 
 pub(crate) use log::log;
 
-pub(crate) async fn raft(client: &Client, command: &RaftCommand, output: &mut Output) -> Done {
+pub(crate) async fn raft(
+    client: &Client,
+    command: &RaftCommand,
+    output: &mut Output,
+) -> CommandResult {
     match command {
         RaftCommand::Groups => {
             let report: RaftGroupsReport = client.get("/v1/raft/groups").await?;
@@ -107,7 +111,7 @@ fn body<T: serde::Serialize>(request: &T) -> Vec<u8> {
     serde_json::to_vec(request).expect("a request is plain data")
 }
 
-fn recovery(report: &RaftRecoveryReport, output: &mut Output) -> Done {
+fn recovery(report: &RaftRecoveryReport, output: &mut Output) -> CommandResult {
     if output.is_json() {
         output.json(report)?;
     } else {
@@ -123,7 +127,7 @@ fn recovery(report: &RaftRecoveryReport, output: &mut Output) -> Done {
     }
 }
 
-fn require_enabled(report: &RaftGroupsReport) -> Done {
+fn require_enabled(report: &RaftGroupsReport) -> CommandResult {
     if report.enabled {
         return Ok(());
     }
@@ -138,7 +142,7 @@ fn index(index: Option<u64>) -> String {
 fn group_row(group: &RaftGroupReport) -> Row {
     let tone = match group.role.as_str() {
         "leader_without_quorum" | "stopped" => Tone::Bad,
-        "candidate" => Tone::Doubtful,
+        "candidate" => Tone::Warning,
         _ => Tone::Quiet,
     };
     vec![
@@ -159,7 +163,7 @@ fn named<'a>(report: &'a RaftGroupsReport, group: &str) -> Option<&'a RaftGroupR
 }
 
 /// Prints the members after a membership change, or the planned members of a dry run.
-fn changed(members: &RaftMembersReport, output: &mut Output) -> Done {
+fn changed(members: &RaftMembersReport, output: &mut Output) -> CommandResult {
     let row = |node: &String, votes| member_row(node, votes, &members.zones);
     let voters = members.voters.iter().map(|node| row(node, "yes"));
     let learners = members.learners.iter().map(|node| row(node, "no"));
@@ -179,14 +183,14 @@ fn member_row(node: &String, votes: &str, zones: &BTreeMap<String, String>) -> R
     ]
 }
 
-fn warn_of_zones(critical: &[String], output: &mut Output) -> Done {
+fn warn_of_zones(critical: &[String], output: &mut Output) -> CommandResult {
     if critical.is_empty() {
         return Ok(());
     }
     output.line(&format!("the group loses its majority if {} fails", critical.join(" or ")))
 }
 
-fn members(found: &RaftGroupReport, output: &mut Output) -> Done {
+fn members(found: &RaftGroupReport, output: &mut Output) -> CommandResult {
     if output.is_json() {
         return output.json(found);
     }

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::{
     args::{CounterCommand, MapCommand, RegisterCommand, SetCommand, SwitchCommand, TextCommand},
     client::{Client, segment},
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     listing::{Page, Row, list},
     output::{Output, Tone},
 };
@@ -27,7 +27,7 @@ pub(crate) async fn counter(
     client: &Client,
     command: &CounterCommand,
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     let path = |name: &str| format!("/v1/counters/{}", segment(name));
     let report: CounterReport = match command {
         CounterCommand::Get { name } => client.get(&path(name)).await?,
@@ -56,7 +56,11 @@ fn of_type(path: String, kind: Option<&str>) -> String {
     }
 }
 
-pub(crate) async fn set(client: &Client, command: &SetCommand, output: &mut Output) -> Done {
+pub(crate) async fn set(
+    client: &Client,
+    command: &SetCommand,
+    output: &mut Output,
+) -> CommandResult {
     let whole = |name: &str| format!("/v1/sets/{}", segment(name));
     let one = |name: &str, element: &str| format!("{}/{}", whole(name), segment(element));
     match command {
@@ -91,7 +95,7 @@ pub(crate) async fn set(client: &Client, command: &SetCommand, output: &mut Outp
     }
 }
 
-async fn list_set(client: &Client, path: &str, output: &mut Output) -> Done {
+async fn list_set(client: &Client, path: &str, output: &mut Output) -> CommandResult {
     if output.is_json() {
         return list::<SetReport>(client, &format!("{path}?limit=10000"), &["ELEMENT"], output)
             .await;
@@ -100,7 +104,7 @@ async fn list_set(client: &Client, path: &str, output: &mut Output) -> Done {
     loop {
         let page: SetReport = client.get(&format!("{path}?limit=10000{after}")).await?;
         for element in &page.elements {
-            output.line(&output.piece(element))?;
+            output.line(&output.sanitize(element))?;
         }
         for element in &page.elements_base64 {
             output.note(&format!("not text, base64: {element}"));
@@ -110,7 +114,11 @@ async fn list_set(client: &Client, path: &str, output: &mut Output) -> Done {
     }
 }
 
-pub(crate) async fn map(client: &Client, command: &MapCommand, output: &mut Output) -> Done {
+pub(crate) async fn map(
+    client: &Client,
+    command: &MapCommand,
+    output: &mut Output,
+) -> CommandResult {
     let whole = |name: &str| format!("/v1/maps/{}", segment(name));
     let one = |name: &str, key: &str| format!("{}/{}", whole(name), key_path(key));
     match command {
@@ -201,7 +209,7 @@ pub(crate) async fn register(
     client: &Client,
     command: &RegisterCommand,
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     let path = |name: &str, multi: bool| {
         format!("/v1/{}/{}", if multi { "values" } else { "registers" }, segment(name))
     };
@@ -231,7 +239,11 @@ pub(crate) async fn register(
     }
 }
 
-pub(crate) async fn switch(client: &Client, command: &SwitchCommand, output: &mut Output) -> Done {
+pub(crate) async fn switch(
+    client: &Client,
+    command: &SwitchCommand,
+    output: &mut Output,
+) -> CommandResult {
     let path = |name: &str| format!("/v1/switches/{}", segment(name));
     let (name, kind, on) = match command {
         SwitchCommand::Get { name } => {
@@ -251,7 +263,11 @@ pub(crate) async fn switch(client: &Client, command: &SwitchCommand, output: &mu
     if output.is_json() { output.json_entry(&report) } else { Ok(()) }
 }
 
-pub(crate) async fn text(client: &Client, command: &TextCommand, output: &mut Output) -> Done {
+pub(crate) async fn text(
+    client: &Client,
+    command: &TextCommand,
+    output: &mut Output,
+) -> CommandResult {
     let path = |name: &str| format!("/v1/texts/{}", segment(name));
     let report: TextReport = match command {
         TextCommand::Get { name } => return read(client, &path(name), name, output).await,
@@ -276,7 +292,12 @@ pub(crate) async fn text(client: &Client, command: &TextCommand, output: &mut Ou
 }
 
 /// Prints the value at `path` as it is.
-pub(crate) async fn read(client: &Client, path: &str, key: &str, output: &mut Output) -> Done {
+pub(crate) async fn read(
+    client: &Client,
+    path: &str,
+    key: &str,
+    output: &mut Output,
+) -> CommandResult {
     let Some(value) = client.find(path).await? else {
         let text = format!("{key:?} not found");
         return Err(Failure::Refused { code: "absent".to_owned(), text });
@@ -298,7 +319,7 @@ pub(crate) async fn write(
     path: &str,
     value: Option<&str>,
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     let done: WrittenReport = client.send(Method::PUT, path, value_of(value)?).await?;
     match &done.version {
         _ if output.is_json() => output.json(&done),
@@ -361,7 +382,7 @@ fn read_input(input: impl std::io::Read, bytes_max: usize) -> Result<Vec<u8>, Fa
 }
 
 /// Rejects a size above `bytes_max`, a limit that every node enforces.
-fn check_size(what: &str, bytes: usize, bytes_max: usize) -> Done {
+fn check_size(what: &str, bytes: usize, bytes_max: usize) -> CommandResult {
     if bytes <= bytes_max {
         return Ok(());
     }
@@ -370,7 +391,12 @@ fn check_size(what: &str, bytes: usize, bytes_max: usize) -> Done {
 }
 
 /// Deletes the value at `path`. If it is absent, prints a note and succeeds.
-pub(crate) async fn delete(client: &Client, path: &str, body: String, output: &mut Output) -> Done {
+pub(crate) async fn delete(
+    client: &Client,
+    path: &str,
+    body: String,
+    output: &mut Output,
+) -> CommandResult {
     let done: RemovedReport = client.send(Method::DELETE, path, body).await?;
     if output.is_json() {
         return output.json(&done);

@@ -14,7 +14,7 @@ use purlin::core::ClusterName;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     files,
 };
 
@@ -68,7 +68,7 @@ impl Contexts {
     }
 
     /// Applies `change` under the lock, and saves the result if it succeeds.
-    pub(crate) fn update(change: impl FnOnce(&mut Self) -> Done) -> Done {
+    pub(crate) fn update(change: impl FnOnce(&mut Self) -> CommandResult) -> CommandResult {
         let path =
             path().ok_or_else(|| Failure::not_done("contexts need HOME or XDG_STATE_HOME"))?;
         let path = path.with_file_name(CONTEXTS_FILE);
@@ -97,19 +97,19 @@ impl Contexts {
         }
     }
 
-    pub(crate) fn select(&mut self, name: Option<&str>) -> Done {
+    pub(crate) fn select(&mut self, name: Option<&str>) -> CommandResult {
         name.map(|name| self.get(name)).transpose()?;
         self.selected = name.map(str::to_owned);
         Ok(())
     }
 
-    pub(crate) fn add(&mut self, context: Context) -> Done {
+    pub(crate) fn add(&mut self, context: Context) -> CommandResult {
         self.check_new_name(&context.name)?;
         self.saved.push(context);
         Ok(())
     }
 
-    pub(crate) fn remove(&mut self, name: &str) -> Done {
+    pub(crate) fn remove(&mut self, name: &str) -> CommandResult {
         if let Some(LocalCluster { pid, .. }) = self.get(name)?.local {
             return Err(Failure::NotDone(format!(
                 "context {name} belongs to a running `purlin up` (pid {pid}): stop that instead"
@@ -121,7 +121,7 @@ impl Contexts {
     }
 
     /// Checks that `name` is valid and unused.
-    pub(crate) fn check_new_name(&self, name: &str) -> Done {
+    pub(crate) fn check_new_name(&self, name: &str) -> CommandResult {
         ClusterName::parse(name).map_err(|error| Failure::Usage(error.to_string()))?;
         match self.get(name) {
             Ok(_) => Err(Failure::NotDone(format!("context {name} exists: choose another name"))),

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     client::Client,
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     members::{Members, summary},
     output::{Output, Tone, human_micros},
 };
@@ -41,7 +41,7 @@ struct Status<'a> {
 ///
 /// # Errors
 /// Exit code 1 when an alarm is an error: something is refused or does not run.
-pub(crate) async fn status(client: &Client, output: &mut Output) -> Done {
+pub(crate) async fn status(client: &Client, output: &mut Output) -> CommandResult {
     let node: serde_json::Value = client.get("/v1/node").await?;
     let members = Members::of(client).await?;
     let alarms = alarms(client).await?;
@@ -89,27 +89,28 @@ fn print(
     members: &Members,
     alarms: &[AlarmReport],
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     let uptime = facts
         .uptime_ms
         .map(|ms| format!(", up {}", human_micros(ms.saturating_mul(1000))))
         .unwrap_or_default();
     output.line(&format!(
         "cluster  {}: {}",
-        output.toned(Tone::Strong, facts.cluster.as_deref().unwrap_or("?")),
+        output.styled(Tone::Strong, facts.cluster.as_deref().unwrap_or("?")),
         summary(members)
     ))?;
     output.line(&format!(
         "node     {} {}, incarnation {}, version {}{uptime}",
-        output.toned(Tone::Strong, &facts.name),
+        output.styled(Tone::Strong, &facts.name),
         facts.state.as_deref().unwrap_or_default(),
         facts.incarnation.map_or_else(|| "?".to_owned(), |incarnation| incarnation.to_string()),
         facts.version.as_deref().unwrap_or("?"),
     ))?;
     for member in
-        members.members.iter().filter(|member| !matches!(member.standing(), "alive" | "left"))
+        members.members.iter().filter(|member| !matches!(member.display_state(), "alive" | "left"))
     {
-        let standing = output.toned(Tone::of_state(member.standing()), member.standing());
+        let standing =
+            output.styled(Tone::of_state(member.display_state()), member.display_state());
         let by = if member.suspected_by.is_empty() {
             String::new()
         } else {
@@ -120,10 +121,10 @@ fn print(
     for alarm in alarms {
         let (word, tone) = match alarm.severity {
             Severity::Error => ("error", Tone::of_state("down")),
-            Severity::Warning => ("warning", Tone::Doubtful),
+            Severity::Warning => ("warning", Tone::Warning),
         };
         let node = alarm.node.as_ref().map(|node| format!("{node}: ")).unwrap_or_default();
-        output.line(&format!("{} {node}{}", output.toned_cell(tone, word, 8), alarm.text))?;
+        output.line(&format!("{} {node}{}", output.styled_cell(tone, word, 8), alarm.text))?;
     }
     Ok(())
 }

@@ -9,18 +9,22 @@ use serde::Deserialize;
 use crate::{
     args::SubArgs,
     client::{Client, segment},
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     output::Output,
     sse::Event,
-    watching::{Ids, ResumableStream, StreamItem},
+    watching::{ResumableStream, ResumeScope, StreamItem},
 };
 
-pub(crate) async fn subscribe(client: &Client, args: &SubArgs, output: &mut Output) -> Done {
+pub(crate) async fn subscribe(
+    client: &Client,
+    args: &SubArgs,
+    output: &mut Output,
+) -> CommandResult {
     if args.json {
         output.want_json();
     }
     let (pattern, path) = (&args.pattern, format!("/v1/topics/{}/stream", segment(&args.pattern)));
-    let mut stream = ResumableStream::new(client, &path, Ids::OfNode);
+    let mut stream = ResumableStream::new(client, &path, ResumeScope::SameNode);
     let mut left = args.count;
     while left != Some(0) {
         let item = stream.next(output).await?;
@@ -64,7 +68,7 @@ fn print_event(event: &Event, output: &mut Output) -> Result<bool, Failure> {
     Ok(false)
 }
 
-fn print_message(data: &str, output: &mut Output) -> Done {
+fn print_message(data: &str, output: &mut Output) -> CommandResult {
     if output.is_json() {
         return output.json_text(data);
     }

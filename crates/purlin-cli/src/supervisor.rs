@@ -12,7 +12,7 @@ use purlin_server::shapes::{
 use crate::{
     args::{Global, SupervisorCommand},
     client::{Client, segment},
-    exit::Done,
+    exit::CommandResult,
     listing::{Page, Row, list},
     output::{Output, Tone, table},
     programs,
@@ -26,7 +26,7 @@ pub(crate) async fn supervisor(
     global: &Global,
     command: &SupervisorCommand,
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     let client = || Client::new(global);
     match command {
         SupervisorCommand::SimulateSplit(args) => {
@@ -69,7 +69,7 @@ pub(crate) async fn supervisor(
     }
 }
 
-async fn all(client: &Client, output: &mut Output) -> Done {
+async fn all(client: &Client, output: &mut Output) -> CommandResult {
     let report: SupervisorsReport = client.get("/v1/supervisors").await?;
     if output.is_json() {
         return output.json_entry(&report);
@@ -80,12 +80,12 @@ async fn all(client: &Client, output: &mut Output) -> Done {
 
 fn row(it: &SupervisorReport) -> Row {
     let moves = match (it.paused, it.pending_moves) {
-        (true, pending) => (Tone::Doubtful, format!("{pending}, paused")),
+        (true, pending) => (Tone::Warning, format!("{pending}, paused")),
         (false, pending) => (Tone::Quiet, pending.to_string()),
     };
     let tone = match it.gate.as_str() {
         "open" => Tone::Good,
-        "waiting" => Tone::Doubtful,
+        "waiting" => Tone::Warning,
         _ => Tone::Bad,
     };
     let reason = it.gate_reason.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
@@ -150,18 +150,18 @@ impl Page for PlanReport {
     }
 }
 
-async fn set(client: &Client, name: &str, verb: &str, output: &mut Output) -> Done {
+async fn set(client: &Client, name: &str, verb: &str, output: &mut Output) -> CommandResult {
     let path = format!("/v1/supervisors/{}/{verb}", segment(name));
     let report: SupervisorReport = client.post(&path, Vec::new()).await?;
     if output.is_json() {
         return output.json(&report);
     }
     let action = if report.paused { "paused rebalancing" } else { "resumed rebalancing" };
-    let name = output.toned(Tone::Strong, &report.name);
+    let name = output.styled(Tone::Strong, &report.name);
     output.line(&format!("{name} {action} on all nodes"))
 }
 
-async fn rebalance(client: &Client, name: &str, output: &mut Output) -> Done {
+async fn rebalance(client: &Client, name: &str, output: &mut Output) -> CommandResult {
     let path = format!("/v1/supervisors/{}/rebalance", segment(name));
     let report: RebalanceReport = client.post(&path, Vec::new()).await?;
     if output.is_json() {
@@ -181,7 +181,7 @@ fn path(name: &str, child: &str) -> String {
     format!("/v1/supervisors/{}/children/{}", segment(name), segment(child))
 }
 
-async fn release(client: &Client, path: &str, output: &mut Output) -> Done {
+async fn release(client: &Client, path: &str, output: &mut Output) -> CommandResult {
     let child: ChildReport = client.post(&format!("{path}/release"), Vec::new()).await?;
     if output.is_json() {
         return output.json(&child);
@@ -190,7 +190,7 @@ async fn release(client: &Client, path: &str, output: &mut Output) -> Done {
     output.line(&format!("{} was restarted{node}", child.id))
 }
 
-async fn move_child(client: &Client, path: &str, output: &mut Output) -> Done {
+async fn move_child(client: &Client, path: &str, output: &mut Output) -> CommandResult {
     let moved: MoveReport = client.post(path, Vec::new()).await?;
     if output.is_json() {
         return output.json(&moved);
@@ -210,7 +210,7 @@ fn event_line(event: &ChildEvent, output: &Output) -> String {
         "slept" | "removed" | "replaced" => Tone::Quiet,
         _ => Tone::Bad,
     };
-    let what = output.toned_cell(tone, &event.what, 15);
+    let what = output.styled_cell(tone, &event.what, 15);
     let node = event.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
     let cause = event.cause.as_ref().map(|cause| format!("  {cause}")).unwrap_or_default();
     format!("{what}  {}{node}, fencing token {}{cause}", event.id, event.fence)

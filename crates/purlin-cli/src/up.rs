@@ -24,7 +24,7 @@ use self::{
 use crate::{
     args::UpArgs,
     client::{Client, Endpoint},
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     files::Secret,
     members::Members,
     output::Output,
@@ -45,7 +45,7 @@ const FAILS_WITHIN: Duration = Duration::from_secs(5);
 /// With `--restart`: a node is no longer restarted after this many consecutive failures.
 const FAILURES_MAX: u32 = 5;
 
-pub(crate) async fn up(args: &UpArgs, context: Option<&str>, output: &mut Output) -> Done {
+pub(crate) async fn up(args: &UpArgs, context: Option<&str>, output: &mut Output) -> CommandResult {
     let started = Instant::now();
     let dir = match &args.data {
         Some(dir) => dir.clone(),
@@ -139,7 +139,7 @@ struct ManagedNode {
 }
 
 impl RunningCluster {
-    fn start(&mut self, files: NodeFiles) -> Done {
+    fn start(&mut self, files: NodeFiles) -> CommandResult {
         let process = NodeProcess::spawn(&files, self.exit_sender.clone())?;
         self.nodes.push(ManagedNode {
             files,
@@ -163,7 +163,11 @@ impl RunningCluster {
     }
 
     /// Waits until every node sees every other alive.
-    async fn until_ready(&mut self, layout: &Layout, exits: &mut mpsc::Receiver<NodeExit>) -> Done {
+    async fn until_ready(
+        &mut self,
+        layout: &Layout,
+        exits: &mut mpsc::Receiver<NodeExit>,
+    ) -> CommandResult {
         let deadline = Instant::now() + READY_WITHIN;
         let mut waiting: Vec<&NodeFiles> = layout.nodes.iter().collect();
         while let Some(files) = waiting.last() {
@@ -204,7 +208,7 @@ impl RunningCluster {
         exits: &mut mpsc::Receiver<NodeExit>,
         signals: &mut Signals,
         output: &mut Output,
-    ) -> Done {
+    ) -> CommandResult {
         let mut poll = tokio::time::interval(RESTART_POLL_INTERVAL);
         loop {
             tokio::select! {
@@ -226,7 +230,12 @@ impl RunningCluster {
         self.nodes.iter().any(|node| node.process.is_none() && node.files.is_running())
     }
 
-    async fn handle_exit(&mut self, exit: &NodeExit, restart: bool, output: &mut Output) -> Done {
+    async fn handle_exit(
+        &mut self,
+        exit: &NodeExit,
+        restart: bool,
+        output: &mut Output,
+    ) -> CommandResult {
         let node = self.node(&exit.name);
         node.process = None;
         let command = format!("purlin node --data {}", node.files.dir.display());
@@ -258,7 +267,7 @@ impl RunningCluster {
         Ok(())
     }
 
-    async fn report_restarted(&mut self, client: &Client, output: &mut Output) -> Done {
+    async fn report_restarted(&mut self, client: &Client, output: &mut Output) -> CommandResult {
         let Ok(members) = Members::of(client).await else { return Ok(()) };
         for node in self.nodes.iter_mut().filter(|node| node.missing) {
             let Some(member) =
@@ -285,7 +294,7 @@ impl RunningCluster {
         exits: &mut mpsc::Receiver<NodeExit>,
         signals: &mut Signals,
         output: &mut Output,
-    ) -> Done {
+    ) -> CommandResult {
         for node in &mut self.nodes {
             if node.process.is_none() && node.files.is_running() {
                 output.note(&format!("{} was started by hand and keeps running", node.files.name));

@@ -4,10 +4,10 @@ mod reconnect;
 
 use serde::de::DeserializeOwned;
 
-pub(crate) use self::reconnect::{Ids, ResumableStream, StreamItem};
+pub(crate) use self::reconnect::{ResumableStream, ResumeScope, StreamItem};
 use crate::{
     client::Client,
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     output::Output,
     sse::Event,
 };
@@ -20,8 +20,8 @@ pub(crate) async fn watch<T: DeserializeOwned>(
     count: Option<u64>,
     output: &mut Output,
     line: impl Fn(&T, &Output) -> String,
-) -> Done {
-    follow(client, path, what, Ids::OfNode, count, output, line).await
+) -> CommandResult {
+    follow(client, path, what, ResumeScope::SameNode, count, output, line).await
 }
 
 /// Prints up to `count` changes from `path`, formatted by `line` or as JSON. After a broken
@@ -30,11 +30,11 @@ pub(crate) async fn follow<T: DeserializeOwned>(
     client: &Client,
     path: &str,
     what: &str,
-    ids: Ids,
+    ids: ResumeScope,
     count: Option<u64>,
     output: &mut Output,
     line: impl Fn(&T, &Output) -> String,
-) -> Done {
+) -> CommandResult {
     let format = |data: &str, output: &Output| Ok(line(&serde_json::from_str(data)?, output));
     print_changes(ResumableStream::new(client, path, ids), what, count, output, &format).await
 }
@@ -48,7 +48,7 @@ async fn print_changes(
     mut left: Option<u64>,
     output: &mut Output,
     format: FormatChange<'_>,
-) -> Done {
+) -> CommandResult {
     while left != Some(0) {
         match stream.next(output).await? {
             StreamItem::Connected => output.note(&format!("watching {what} on {}", stream.url())),

@@ -97,20 +97,20 @@ fn assert_program_moves_to_majority(cluster: &Cluster) {
     const TIMEOUT: Duration = Duration::from_secs(60);
     let script = "echo pid $$; sleep 1000";
     let run = ["run", "--singleton", "nightly", "--", "sh", "-c", script];
-    wait_for("the program runs", TIMEOUT, cluster, || cluster.ask(1, &run));
+    wait_for("the program runs", TIMEOUT, cluster, || cluster.run_on(1, &run));
     // Returns the number of the host that runs the program, and the program's fencing token.
     let place = |host: usize| {
-        let json = cluster.ask(host, &["--output", "json", "ps", "nightly"])?;
+        let json = cluster.run_on(host, &["--output", "json", "ps", "nightly"])?;
         let page: serde_json::Value = serde_json::from_str(&json).ok()?;
         let it = page["programs"].get(0).filter(|it| it["state"] == "running")?;
         let on = it["node"].as_str()?.trim_start_matches('n').parse::<usize>().ok()?;
         Some((on, it["fence"].as_u64()?))
     };
     let pid = |host: usize| {
-        let reported = cluster.ask(host, &["logs", "nightly", "--tail", "1000"])?;
+        let reported = cluster.run_on(host, &["logs", "nightly", "--tail", "1000"])?;
         reported.lines().rev().find_map(|line| line.strip_prefix("pid ")?.parse::<i32>().ok())
     };
-    let is_gone = |pid: i32| !std::path::Path::new(&format!("/proc/{pid}")).exists();
+    let has_exited = |pid: i32| !std::path::Path::new(&format!("/proc/{pid}")).exists();
     let (small, fence) = wait_for("all nodes have its placement", TIMEOUT, cluster, || {
         place(1).filter(|at| [2, 3].iter().all(|host| place(*host) == Some(*at)))
     });
@@ -118,13 +118,13 @@ fn assert_program_moves_to_majority(cluster: &Cluster) {
     let large: Vec<usize> = (1..=3).filter(|host| *host != small).collect();
     cluster.network.cut(&[small], &large);
     wait_for("the minority side stops the program", TIMEOUT, cluster, || {
-        is_gone(first).then_some(())
+        has_exited(first).then_some(())
     });
     let (on, later) = wait_for("the majority side runs the program", TIMEOUT, cluster, || {
         place(large[0]).filter(|(on, later)| *on != small && *later > fence)
     });
     let second = wait_for("its pid is known", TIMEOUT, cluster, || pid(on));
-    assert!(!is_gone(second), "the minority side has stopped its copy");
+    assert!(!has_exited(second), "the minority side has stopped its copy");
     let dropped = cluster.network.heal();
     assert!(dropped > 0, "the partition dropped no packets");
     cluster.wait_until_all_alive(TIMEOUT);
@@ -133,13 +133,14 @@ fn assert_program_moves_to_majority(cluster: &Cluster) {
     wait_for("all nodes agree on the one running copy", TIMEOUT, cluster, || {
         let at = place(1).filter(|(_, now)| *now >= later)?;
         let all_know = [2, 3].iter().all(|host| place(*host) == Some(at));
-        let all = (1..=3)
-            .filter_map(|host| cluster.ask(1, &["logs", "nightly", "--on", &members::name(host)]));
+        let all = (1..=3).filter_map(|host| {
+            cluster.run_on(1, &["logs", "nightly", "--on", &members::name(host)])
+        });
         let pids: Vec<i32> = all
             .flat_map(|reported| reported.lines().map(str::to_owned).collect::<Vec<_>>())
             .filter_map(|line| line.strip_prefix("pid ")?.parse().ok())
             .collect();
-        let running = pids.iter().filter(|pid| !is_gone(**pid)).count();
+        let running = pids.iter().filter(|pid| !has_exited(**pid)).count();
         (all_know && running == 1).then_some(())
     });
 }

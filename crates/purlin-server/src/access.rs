@@ -287,7 +287,8 @@ impl Gate {
 pub(crate) fn refused(status: StatusCode, code: &str, detail: &str) -> Problem {
     metrics::counter!("purlin_server_requests_refused_total", "code" => code.to_owned())
         .increment(1);
-    Problem::new(status, code, "Access denied", detail).ended(Outcome::NotDone, &Advice::GiveUp)
+    Problem::new(status, code, "Access denied", detail)
+        .with_outcome(Outcome::NotDone, &Advice::GiveUp)
 }
 
 fn foreign(field: &str, value: &str, bound: &str) -> Problem {
@@ -298,7 +299,7 @@ fn foreign(field: &str, value: &str, bound: &str) -> Problem {
             "without a token, {field} must be {bound}: the request may come from another website"
         ),
     )
-    .about(field, value, bound)
+    .with_field(field, value, bound)
 }
 
 fn bearer(headers: &HeaderMap) -> Option<&[u8]> {

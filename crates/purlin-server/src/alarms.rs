@@ -13,11 +13,9 @@ use std::{
 
 use purlin::{
     Node,
-    agreement::{GroupStatus, Raft, Role},
-    dist::{
-        exec::PROGRAMS,
-        supervisor::{ChildStatus, Listed},
-    },
+    consensus::{GroupStatus, Raft, Role},
+    programs::PROGRAMS,
+    supervisor::{ChildStatus, Listed},
 };
 use purlin_cluster::{
     swim::State,
@@ -81,7 +79,7 @@ pub(crate) async fn everywhere(node: &Node) -> AlarmsReport {
 }
 
 /// Returns the reasons why this node is not ready for new work, one sentence each.
-pub(crate) fn unready(node: &Node) -> Vec<String> {
+pub(crate) fn unready_reasons(node: &Node) -> Vec<String> {
     let groups = node.raft().map(Raft::statuses).unwrap_or_default();
     let has_started =
         node.uptime() > START_GRACE || groups.iter().any(|group| group.leader_changes > 0);

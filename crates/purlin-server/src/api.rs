@@ -179,7 +179,7 @@ async fn maintain_metrics(app: &App) {
         match app.recorder {
             Ok(recorder) => recorder.run_upkeep(),
             // Scrapes of another recorder do not pass through this crate.
-            Err(_) => app.host.measure(&app.process_cost()),
+            Err(_) => app.host.measure(&app.resource_usage()),
         }
     }
 }

@@ -18,20 +18,20 @@ use crate::{
     access::{Access, Caller, Gate},
     config::HttpConfig,
     console::CONTENT_POLICY,
-    cost::UsageMeter,
-    host::Host,
+    host::NodeAdapter,
     listen::PeerAddr,
     live::Sampler,
     problem::Problem,
     shapes::ProcessCost,
     sse::{EventStream, StreamPermit},
     telemetry::{self, MetricsError},
+    usage::UsageMeter,
 };
 
 /// The state passed to every handler.
 #[derive(Debug)]
 pub(crate) struct App {
-    pub(crate) host: Host,
+    pub(crate) host: NodeAdapter,
     pub(crate) config: HttpConfig,
     pub(crate) message_bytes_max: usize,
     pub(crate) gate: Gate,
@@ -52,7 +52,7 @@ impl App {
         loopback: Loopback,
         closing: &CancellationToken,
     ) -> Self {
-        let host = Host::new(node);
+        let host = NodeAdapter::new(node);
         let mut own_names = config.own_names.clone();
         own_names.extend(host.http_addr());
         let gate = Gate::new(config.token.clone(), local_addr, &own_names).trusting(loopback);
@@ -76,7 +76,7 @@ impl App {
     }
 
     /// Reads the current resource usage of this process.
-    pub(crate) fn process_cost(&self) -> ProcessCost {
+    pub(crate) fn resource_usage(&self) -> ProcessCost {
         self.cost.read(self.clock.now())
     }
 
@@ -95,14 +95,14 @@ impl App {
                     self.config.streams_max
                 ),
             )
-            .ended(Outcome::NotDone, &Advice::RetryElsewhere(None))),
+            .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None))),
         }
     }
 }
 
 /// The per-route state of the guard middleware.
 #[derive(Debug, Clone)]
-pub(crate) struct Guarded {
+pub(crate) struct GuardState {
     pub(crate) app: Arc<App>,
     pub(crate) template: &'static str,
     pub(crate) access: Access,
@@ -111,7 +111,7 @@ pub(crate) struct Guarded {
 /// Checks access, runs the handler and records metrics. The labels are route templates, so their
 /// cardinality does not grow with the topics or nodes that clients request.
 pub(crate) async fn guard(
-    State(guarded): State<Guarded>,
+    State(guarded): State<GuardState>,
     request: Request,
     next: Next,
 ) -> Response {

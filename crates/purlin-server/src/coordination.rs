@@ -1,11 +1,12 @@
 //! Converts errors of keys, locks and elections to problem documents, and entries to JSON.
 
 use axum::http::StatusCode;
-use purlin::agreement::{
-    CommandError, LogTime, ReadError,
-    client::{AskError, KvError, LockError},
-    coordination::{Entry, limits},
-    machine::Refused,
+use purlin::{
+    consensus::{CommandError, LogTime, ReadError, machine::Refused},
+    coordination::{
+        client::{AskError, KvError, LockError},
+        machine::{Entry, limits},
+    },
 };
 use purlin_core::Advice;
 
@@ -37,10 +38,10 @@ pub(crate) fn not_enabled() -> Problem {
         "Consensus is not enabled on this node",
         detail,
     )
-    .ended(purlin_core::Outcome::NotDone, &Advice::RetryElsewhere(None))
+    .with_outcome(purlin_core::Outcome::NotDone, &Advice::RetryElsewhere(None))
 }
 
-pub(crate) fn kv_refused(error: &KvError) -> Problem {
+pub(crate) fn kv_problem(error: &KvError) -> Problem {
     match error {
         KvError::Conflict { version, .. } => version_mismatch(*version, error.to_string()),
         KvError::Compacted(_) => Problem::new(
@@ -49,7 +50,7 @@ pub(crate) fn kv_refused(error: &KvError) -> Problem {
             "The requested revision was compacted",
             error.to_string(),
         ),
-        KvError::Ask(error) => ask_refused(error),
+        KvError::Ask(error) => request_problem(error),
         _ => unavailable("refused", error.to_string()),
     }
 }
@@ -58,19 +59,19 @@ pub(crate) fn kv_refused(error: &KvError) -> Problem {
 pub(crate) fn version_mismatch(version: u64, detail: String) -> Problem {
     let title = "Version mismatch";
     Problem::new(StatusCode::CONFLICT, "version_mismatch", title, detail)
-        .found_version((version > 0).then(|| version.to_string()))
+        .with_version((version > 0).then(|| version.to_string()))
 }
 
-pub(crate) fn lock_refused(error: &LockError) -> Problem {
+pub(crate) fn lock_problem(error: &LockError) -> Problem {
     let held = |title| Problem::new(StatusCode::CONFLICT, "held", title, error.to_string());
     match error {
         LockError::Taken { .. } => held("Held by another client"),
         LockError::TimedOut { .. } => held("Timed out in the queue"),
         LockError::Lost(_) => lease_ended("the lease ended while the request was queued"),
-        LockError::Ask(error) => return ask_refused(error),
+        LockError::Ask(error) => return request_problem(error),
         _ => return unavailable("refused", error.to_string()),
     }
-    .ended(error.outcome(), &error.advice())
+    .with_outcome(error.outcome(), &error.advice())
 }
 
 /// 410: the lease has ended or never existed.
@@ -78,21 +79,21 @@ pub(crate) fn lease_ended(detail: &str) -> Problem {
     Problem::new(StatusCode::GONE, "lease_over", "The lease has ended or does not exist", detail)
 }
 
-pub(crate) fn ask_refused(error: &AskError) -> Problem {
+pub(crate) fn request_problem(error: &AskError) -> Problem {
     let problem = match error {
-        AskError::Command(error) => command_refused(error),
-        AskError::Read(error) => read_refused(error),
+        AskError::Command(error) => command_problem(error),
+        AskError::Read(error) => read_problem(error),
         _ => unavailable("refused", error.to_string()),
     };
-    problem.ended(error.outcome(), &error.advice())
+    problem.with_outcome(error.outcome(), &error.advice())
 }
 
-fn command_refused(error: &CommandError) -> Problem {
+fn command_problem(error: &CommandError) -> Problem {
     let text = error.to_string();
     match error {
         CommandError::NoLeader { .. } => unavailable("no_leader", text),
         CommandError::NoQuorum { .. } => unavailable("no_quorum", text),
-        CommandError::Refused(refused) => machine_refused(refused),
+        CommandError::Refused(refused) => machine_problem(refused),
         CommandError::Full { .. } => unavailable("full", text),
         CommandError::NoSpace { .. } => unavailable("no_space", text),
         CommandError::SessionsFull(_) => unavailable("sessions_full", text),
@@ -115,7 +116,7 @@ fn command_refused(error: &CommandError) -> Problem {
     }
 }
 
-pub(crate) fn read_refused(error: &ReadError) -> Problem {
+pub(crate) fn read_problem(error: &ReadError) -> Problem {
     let code = match error {
         ReadError::NoLeader { .. } => "no_leader",
         ReadError::NoQuorum { .. } => "no_quorum",
@@ -123,7 +124,7 @@ pub(crate) fn read_refused(error: &ReadError) -> Problem {
         ReadError::Left { .. } => "left",
         _ => "not_readable",
     };
-    unavailable(code, error.to_string()).ended(error.outcome(), &error.advice())
+    unavailable(code, error.to_string()).with_outcome(error.outcome(), &error.advice())
 }
 
 fn unavailable(code: &str, detail: String) -> Problem {
@@ -131,7 +132,7 @@ fn unavailable(code: &str, detail: String) -> Problem {
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, code, title, detail)
 }
 
-fn machine_refused(refused: &Refused) -> Problem {
+fn machine_problem(refused: &Refused) -> Problem {
     let text = refused.to_string();
     match refused {
         Refused::AboveLimit { field, .. } if field == "bytes of the value" => {
@@ -143,7 +144,7 @@ fn machine_refused(refused: &Refused) -> Problem {
         Refused::Malformed { field, value, why } => Problem::bad_input(field, value, why, text),
         Refused::OverQuota { field, value, limit } => {
             Problem::new(StatusCode::INSUFFICIENT_STORAGE, "over_quota", "Quota exceeded", text)
-                .about(field, &value.to_string(), &limit.to_string())
+                .with_field(field, &value.to_string(), &limit.to_string())
         }
     }
 }

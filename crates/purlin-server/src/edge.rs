@@ -30,7 +30,7 @@ use purlin_process::with_trace;
 use tokio_util::sync::CancellationToken;
 use tower::Service as _;
 
-use crate::{app::harden_headers, problem::Problem, traced::TraceHeaders};
+use crate::{app::harden_headers, problem::Problem, trace_headers::TraceHeaders};
 
 /// How long the rest of a body is read after an early response.
 const DISCARD_BODY_FOR: Duration = Duration::from_secs(10);
@@ -72,7 +72,7 @@ fn panicked(path: &str) -> Response {
         "Internal error",
         format!("the handler of {path} panicked; the node's log has the message"),
     )
-    .ended(Outcome::Unknown, &Advice::GiveUp)
+    .with_outcome(Outcome::Unknown, &Advice::GiveUp)
     .into_response();
     harden_headers(response.headers_mut());
     response
@@ -177,7 +177,7 @@ pub(crate) fn refuse_over_limit(
     let title = "Too many connections";
     let mut response =
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", title, detail)
-            .ended(Outcome::NotDone, &Advice::RetryElsewhere(None))
+            .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None))
             .into_response();
     harden_headers(response.headers_mut());
     response

@@ -4,13 +4,12 @@ use std::{net::IpAddr, time::Duration};
 
 use purlin::{
     Node,
-    agreement::{
-        client::Coordinator,
-        placement::{self, Members},
-    },
     cache::Caches,
     config::{ClusterSection, Shown},
-    dist::{Dist, supervisor::Supervisors},
+    consensus::placement::{self, Members},
+    coordination::client::Coordinator,
+    names::Dist,
+    supervisor::Supervisors,
 };
 use purlin_cluster::{
     drain::Phase as DrainPhase,
@@ -23,12 +22,13 @@ use purlin_pubsub::{PubSub, TopicStats};
 use purlin_replica::{Flags, ReplicaSet};
 
 use crate::{
-    agreement, alarms,
+    alarms,
     coordination::not_enabled,
     links,
-    origins::Origins,
+    origins::WriterNames,
     problem::Problem,
     processes::{self, ProcessQuery, ROWS_MAX},
+    raft_status,
     shapes::{
         AlarmsReport, ConfigKey, ConfigReport, DrainReport, LinksReport, MemberCounts,
         MemberReport, MembersReport, NodeReport, PingReport, ProcessCost, ProcessesReport,
@@ -43,14 +43,14 @@ const TOPICS_MAX: usize = 256;
 
 /// The node that this server exposes.
 #[derive(Debug)]
-pub(crate) struct Host {
+pub(crate) struct NodeAdapter {
     node: Node,
-    origins: Origins,
+    origins: WriterNames,
 }
 
-impl Host {
+impl NodeAdapter {
     pub(crate) fn new(node: Node) -> Self {
-        let origins = Origins::default();
+        let origins = WriterNames::default();
         origins.record_tags(node.crdt().earlier_writers().iter().cloned());
         origins.record_tags(node.data_dir().map(|data| data.writers()).unwrap_or_default());
         origins.record_node(node.id());
@@ -58,7 +58,7 @@ impl Host {
     }
 
     /// The map from the node tags in stored writes to node names.
-    pub(crate) fn origins(&self) -> &Origins {
+    pub(crate) fn origins(&self) -> &WriterNames {
         &self.origins
     }
 
@@ -174,7 +174,7 @@ impl Host {
     pub(crate) fn register_rpcs(&self) {
         links::register_rpc(&self.node);
         processes::register_rpc(&self.node);
-        agreement::register_rpc(&self.node);
+        raft_status::register_rpc(&self.node);
         alarms::register_rpc(&self.node);
     }
 
@@ -184,8 +184,8 @@ impl Host {
     }
 
     /// Returns the reasons why this node is not ready for new work, one sentence each.
-    pub(crate) fn unready(&self) -> Vec<String> {
-        alarms::unready(&self.node)
+    pub(crate) fn unready_reasons(&self) -> Vec<String> {
+        alarms::unready_reasons(&self.node)
     }
 
     pub(crate) async fn links_report(&self) -> LinksReport {
@@ -257,24 +257,24 @@ impl Host {
         self.node.dist()
     }
 
-    pub(crate) fn programs(&self) -> &purlin::dist::exec::Programs {
+    pub(crate) fn programs(&self) -> &purlin::programs::Programs {
         self.node.programs()
     }
 
-    pub(crate) fn raft(&self) -> Option<&purlin::agreement::Raft> {
+    pub(crate) fn raft(&self) -> Option<&purlin::consensus::Raft> {
         self.node.raft()
     }
 
     /// Reports this node's Raft groups and, with `everywhere`, those of every member.
     pub(crate) async fn raft_groups(&self, everywhere: bool) -> RaftGroupsReport {
-        let mut report = agreement::here(&self.node);
+        let mut report = raft_status::here(&self.node);
         if everywhere {
-            report.nodes = agreement::everywhere(&self.node).await;
+            report.nodes = raft_status::everywhere(&self.node).await;
         }
         report
     }
 
-    /// Like [`Host::raft_groups`], and adds the new members of `group` (proposed ones unless
+    /// Like [`NodeAdapter::raft_groups`], and adds the new members of `group` (proposed ones unless
     /// `done`).
     pub(crate) async fn raft_members(
         &self,

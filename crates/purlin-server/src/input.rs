@@ -169,11 +169,11 @@ pub(crate) fn unsupported(field: &str, value: &str, bound: &str) -> Problem {
         "Unsupported media type or encoding",
         format!("{field} {value:?} is not supported; send {bound}"),
     )
-    .about(field, value, bound)
+    .with_field(field, value, bound)
 }
 
 /// Reads a whole body of at most `bytes_max` bytes, with the timeout `within`.
-pub(crate) async fn whole_body(
+pub(crate) async fn read_body(
     what: &str,
     body: Body,
     bytes_max: usize,
@@ -188,15 +188,19 @@ pub(crate) async fn whole_body(
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
             Err(Problem::too_large(what, bytes_max))
         }
-        Ok(Err(_broken)) => Err(cut_off(format!("the connection broke while {what} was read"))),
-        Err(_late) => Err(cut_off(format!("{what} did not arrive within {} s", within.as_secs()))),
+        Ok(Err(_broken)) => {
+            Err(incomplete_body(format!("the connection broke while {what} was read")))
+        }
+        Err(_late) => {
+            Err(incomplete_body(format!("{what} did not arrive within {} s", within.as_secs())))
+        }
     }
 }
 
 /// 408: the body was not received completely.
-pub(crate) fn cut_off(detail: String) -> Problem {
+pub(crate) fn incomplete_body(detail: String) -> Problem {
     Problem::new(StatusCode::REQUEST_TIMEOUT, "body_cut_off", "Incomplete request body", detail)
-        .ended(Outcome::NotDone, &Advice::Retry)
+        .with_outcome(Outcome::NotDone, &Advice::Retry)
 }
 
 #[cfg(test)]
@@ -232,9 +236,9 @@ mod tests {
     #[tokio::test]
     async fn a_body_above_its_limit_gets_413() {
         let within = Duration::from_millis(20);
-        let problem = whole_body("the message", Body::from("12345"), 4, within).await.unwrap_err();
+        let problem = read_body("the message", Body::from("12345"), 4, within).await.unwrap_err();
         assert_eq!(problem.document().status, 413);
-        assert_eq!(whole_body("the message", Body::from("1234"), 4, within).await.unwrap(), "1234");
+        assert_eq!(read_body("the message", Body::from("1234"), 4, within).await.unwrap(), "1234");
     }
 
     #[tokio::test(start_paused = true)]
@@ -243,7 +247,7 @@ mod tests {
         let endless =
             Body::from_stream(futures_util::stream::pending::<Result<Bytes, std::io::Error>>());
         assert_eq!(
-            whole_body("the message", endless, 4, within).await.unwrap_err().document().status,
+            read_body("the message", endless, 4, within).await.unwrap_err().document().status,
             408
         );
     }

@@ -22,7 +22,7 @@ use serde_json::{Map, Value};
 
 use crate::{
     app::App,
-    input::{media_type, refuse_encoded, unsupported, whole_body},
+    input::{media_type, read_body, refuse_encoded, unsupported},
     problem::Problem,
 };
 
@@ -64,7 +64,7 @@ impl OptionalFromRequest<Arc<App>> for JsonObject {
 async fn receive(request: Request, app: &App) -> Result<Option<JsonObject>, Problem> {
     check_media(request.headers())?;
     let (body, within) = (request.into_body(), app.config.body_within);
-    JsonObject::parse(&whole_body("the request", body, BODY_BYTES_MAX, within).await?)
+    JsonObject::parse(&read_body("the request", body, BODY_BYTES_MAX, within).await?)
 }
 
 /// Checks the content type. Forms and plain text are accepted because curl and `fetch` send these

@@ -16,7 +16,6 @@
 //!   permanent tasks only wait for connections and events, and do periodic metrics upkeep.
 
 mod access;
-mod agreement;
 mod alarms;
 mod api;
 mod app;
@@ -24,7 +23,6 @@ pub mod backup;
 mod config;
 mod console;
 mod coordination;
-mod cost;
 mod edge;
 mod host;
 mod input;
@@ -37,7 +35,8 @@ mod live;
 mod origins;
 mod problem;
 mod processes;
-mod refusals;
+mod protocol_errors;
+mod raft_status;
 mod removal;
 mod resume;
 mod routes;
@@ -47,7 +46,8 @@ mod sse;
 mod state;
 mod telemetry;
 mod timeline;
-mod traced;
+mod trace_headers;
+mod usage;
 
 pub use access::{TOKEN_CHARS_MAX, TOKEN_CHARS_MIN, Token, TokenError};
 pub use api::{Api, ApiBuilder, openapi_json};

@@ -152,7 +152,7 @@ pub(crate) async fn ping(node: &Node, name: &NodeName) -> Result<PingReport, Pro
                 // A ping changes nothing, so the outcome is "not done" even if it arrived.
                 let advice = error.advice();
                 return Err(unreachable(status, format!("{name}: {error}"))
-                    .ended(Outcome::NotDone, &advice));
+                    .with_outcome(Outcome::NotDone, &advice));
             }
         }
     }
@@ -173,7 +173,7 @@ fn no_such_member(node: &Node, name: &NodeName) -> Problem {
         node.cluster().view().members.iter().map(|member| member.id.name.to_string()).collect();
     let known = known.join(", ");
     let detail = format!("unknown member {name}; the members are {known}");
-    Problem::new(StatusCode::NOT_FOUND, "no_such_member", "Member not found", detail).about(
+    Problem::new(StatusCode::NOT_FOUND, "no_such_member", "Member not found", detail).with_field(
         "node",
         name.as_str(),
         &known,

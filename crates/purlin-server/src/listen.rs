@@ -22,7 +22,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     edge,
-    refusals::{ConnectionPhase, ErrorRewriter, TrackedBody},
+    protocol_errors::{ConnectionPhase, ErrorRewriter, TrackedBody},
 };
 
 /// The client's address, stored in every request's extensions.

@@ -73,7 +73,7 @@ async fn sample(app: Arc<App>) {
         }
         let (links, alarms) = tokio::join!(app.host.links_report(), app.host.alarms_report());
         let sample = Sample {
-            node: app.host.node_report(app.process_cost()),
+            node: app.host.node_report(app.resource_usage()),
             alarms,
             links,
             topics: app.host.topics_report(),

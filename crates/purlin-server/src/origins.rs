@@ -13,11 +13,11 @@ const INCARNATIONS_MAX: usize = 65_536;
 
 /// The incarnations that this node has seen, including those from before its own restarts.
 #[derive(Debug, Default)]
-pub(crate) struct Origins {
+pub(crate) struct WriterNames {
     names: RwLock<HashMap<NodeTag, NodeName>>,
 }
 
-impl Origins {
+impl WriterNames {
     /// Records the members of `view`, so that their writes can be attributed after they have left.
     /// Returns whether any is new.
     pub(crate) fn record_members(&self, view: &View) -> bool {
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn only_a_recorded_incarnation_is_shown_by_name() {
-        let origins = Origins::default();
+        let origins = WriterNames::default();
         let known: NodeId = "n1@7".parse().unwrap();
         origins.record_node(&known);
         assert_eq!(origins.name(NodeTag::of(&known)), "n1");
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn recorded_writers_keep_their_names_after_a_restart() {
-        let (before, after) = (Origins::default(), Origins::default());
+        let (before, after) = (WriterNames::default(), WriterNames::default());
         let known: NodeId = "n1@7".parse().unwrap();
         before.record_node(&known);
         assert!(after.record_tags(before.all()));

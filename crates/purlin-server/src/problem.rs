@@ -121,7 +121,7 @@ impl Problem {
         detail: impl Into<String>,
     ) -> Self {
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, "bad_input", "Invalid input", detail)
-            .about(field, value, bound)
+            .with_field(field, value, bound)
     }
 
     /// 413: a body or message exceeds its limit. No part of it was used.
@@ -138,7 +138,7 @@ impl Problem {
     }
 
     /// Sets the outcome and the retry advice.
-    pub(crate) fn ended(mut self, outcome: Outcome, advice: &Advice) -> Self {
+    pub(crate) fn with_outcome(mut self, outcome: Outcome, advice: &Advice) -> Self {
         outcome.as_str().clone_into(&mut self.document.outcome);
         advice.as_str().clone_into(&mut self.document.advice);
         self.document.advice_node = match advice {
@@ -152,7 +152,7 @@ impl Problem {
     }
 
     /// Sets the invalid field, its value and the violated bound.
-    pub(crate) fn about(mut self, field: &str, value: &str, bound: &str) -> Self {
+    pub(crate) fn with_field(mut self, field: &str, value: &str, bound: &str) -> Self {
         self.document.field = Some(field.to_owned());
         self.document.value = Some(value.chars().take(VALUE_CHARS_MAX).collect());
         self.document.bound = Some(bound.to_owned());
@@ -160,19 +160,19 @@ impl Problem {
     }
 
     /// Sets the number of messages that were published before the error.
-    pub(crate) fn after_publishing(mut self, published: u64) -> Self {
+    pub(crate) fn with_published(mut self, published: u64) -> Self {
         self.document.published = Some(published);
         self
     }
 
     /// Sets the current version of the value.
-    pub(crate) fn found_version(mut self, version: Option<String>) -> Self {
+    pub(crate) fn with_version(mut self, version: Option<String>) -> Self {
         self.document.version = version;
         self
     }
 
     /// Sets the stored kind and the requested kind.
-    pub(crate) fn between_kinds(mut self, held: &str, asked: &str) -> Self {
+    pub(crate) fn with_kinds(mut self, held: &str, asked: &str) -> Self {
         self.document.kind_held = Some(held.to_owned());
         self.document.kind_asked = Some(asked.to_owned());
         self
@@ -206,7 +206,7 @@ macro_rules! error_responses {
 
 error_responses! {
     /// Reads from this node.
-    ReadRefusals: [
+    ReadErrors: [
         ("404", "Not found"),
         ("503", "This node is temporarily unable to serve the request"),
     ];
@@ -216,7 +216,7 @@ error_responses! {
         ("409", "The name holds another kind of value"),
     ];
     /// Writes to replicated state.
-    WriteRefusals: [
+    WriteErrors: [
         ("403", "A request without a token has a foreign Host or Origin"),
         ("404", "Not found"),
         ("408", "The body did not arrive"),
@@ -267,7 +267,7 @@ error_responses! {
         ("503", "No node can start the child, or its move is unconfirmed"),
     ];
     /// Management of Raft groups.
-    GroupRefusals: [
+    GroupErrors: [
         ("403", "A request without a token has a foreign Host or Origin"),
         ("404", "This node is not a member of the group"),
         ("408", "The body did not arrive"),

@@ -5,13 +5,13 @@ use std::{
     time::Duration,
 };
 
-use purlin::agreement::{ManageError, Raft, placement};
+use purlin::consensus::{ManageError, Raft, placement};
 use purlin_cluster::{View, swim::State};
 use purlin_core::{NodeName, Outcome};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    host::Host,
+    host::NodeAdapter,
     shapes::{RaftGroupReport, RetireReport},
 };
 
@@ -22,7 +22,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const CHANGE_WITHIN: Duration = Duration::from_secs(60);
 
 /// Returns the most recent status of every group that has the member `name`.
-pub(crate) async fn groups_of(host: &Host, name: &NodeName) -> Vec<RaftGroupReport> {
+pub(crate) async fn groups_of(host: &NodeAdapter, name: &NodeName) -> Vec<RaftGroupReport> {
     let nodes = host.raft_groups(true).await.nodes;
     let mut reports: Vec<_> = nodes.into_iter().flat_map(|node| node.groups).collect();
     reports.sort_by_key(|report| (report.role == "leader", report.term, report.last_index));
@@ -36,7 +36,7 @@ pub(crate) async fn groups_of(host: &Host, name: &NodeName) -> Vec<RaftGroupRepo
 /// Removes `name` from every group that this node uses. An error comes with the outcome of the
 /// whole removal, which is unknown if any group may have changed.
 pub(crate) async fn retire(
-    host: &Host,
+    host: &NodeAdapter,
     name: &NodeName,
 ) -> Result<RetireReport, (ManageError, Outcome)> {
     let (mut report, mut outcome) = (RetireReport::default(), Outcome::NotDone);
@@ -88,7 +88,7 @@ pub(crate) fn successors_may_have_majority(founders: &BTreeSet<NodeName>, view: 
 }
 
 /// Waits briefly until no member is suspect, so that a slow node is not passed over as a successor.
-async fn wait_for_suspects(host: &Host) {
+async fn wait_for_suspects(host: &NodeAdapter) {
     let (cluster, deadline) = (host.node().cluster(), Instant::now() + RETRY_FOR);
     let has_suspects = || cluster.view().members.iter().any(|it| it.state == State::Suspect);
     while has_suspects() && Instant::now() < deadline {
@@ -98,7 +98,7 @@ async fn wait_for_suspects(host: &Host) {
 
 /// Removes `name` from one group and returns the new voters.
 async fn remove_from_group(
-    host: &Host,
+    host: &NodeAdapter,
     raft: &Raft,
     group: &RaftGroupReport,
     name: &NodeName,

@@ -10,9 +10,12 @@ use axum::{
     http::{HeaderMap, HeaderName},
     response::Response,
 };
-use purlin::dist::{self, supervisor::events as children};
+use purlin::{
+    names::{self},
+    supervisor::events as children,
+};
 use purlin_cluster::view;
-use purlin_core::{Incarnation, story::Missed};
+use purlin_core::{Incarnation, event_log::Missed};
 
 use crate::{
     app::App,

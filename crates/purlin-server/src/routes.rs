@@ -12,6 +12,7 @@ mod flags;
 mod inspect;
 mod kv;
 mod locks;
+mod methods;
 mod names;
 mod nodes;
 mod operate;
@@ -33,18 +34,18 @@ use axum::{
     http::{Method, StatusCode, Uri},
     middleware,
     response::{IntoResponse as _, Response},
-    routing::{MethodRouter, delete, get, post, put},
 };
 use utoipa::OpenApi;
 
 use self::{
+    methods::{Methods, delete, get, post, put},
     state::{counters, maps, registers, sets, switches, texts},
     streams::Streams,
 };
 
 use crate::{
     access::Access,
-    app::{App, Guarded, guard, harden},
+    app::{App, GuardState, guard, harden},
     join::issuer::Issuer,
     problem::Problem,
     shapes,
@@ -58,14 +59,10 @@ struct Route {
     /// slashes.
     path: &'static str,
     access: Access,
-    handler: fn() -> MethodRouter<Arc<App>>,
+    handler: fn() -> Methods,
 }
 
-const fn route(
-    template: &'static str,
-    access: Access,
-    handler: fn() -> MethodRouter<Arc<App>>,
-) -> Route {
+const fn route(template: &'static str, access: Access, handler: fn() -> Methods) -> Route {
     Route { template, path: template, access, handler }
 }
 
@@ -74,7 +71,7 @@ const fn wildcard_route(
     template: &'static str,
     path: &'static str,
     access: Access,
-    handler: fn() -> MethodRouter<Arc<App>>,
+    handler: fn() -> Methods,
 ) -> Route {
     Route { template, path, access, handler }
 }
@@ -91,7 +88,7 @@ const TABLE: &[Route] = &[
     route("/v1/ping/{node}", Access::Read, || get(cluster::ping)),
     route("/v1/drain", Access::Admin, || post(cluster::drain)),
     // The handler authenticates the body, so that the token does not cross the network.
-    route("/v1/join", Access::Open, || post(nodes::join).route_layer(Extension(Issuer::default()))),
+    route("/v1/join", Access::Open, || post(nodes::join).with_extension(Issuer::default())),
     route("/v1/members/{node}/retire", Access::Admin, || post(nodes::retire)),
     route("/v1/members/{node}/forget", Access::Admin, || post(nodes::forget)),
     route("/v1/backup", Access::Admin, || get(backup::backup)),
@@ -194,7 +191,7 @@ const TABLE: &[Route] = &[
     route("/v1/elections", Access::Read, || get(locks::elections)),
     route("/v1/elections/{name}", Access::Read, || get(locks::observe)),
     route("/v1/elections/{name}", Access::Write, || post(locks::campaign).delete(locks::resign)),
-    route("/v1/elections/{name}/renew", Access::Write, || post(locks::renew_office)),
+    route("/v1/elections/{name}/renew", Access::Write, || post(locks::renew_leadership)),
     route("/v1/caches", Access::Read, || get(caches::list)),
     route("/v1/caches/{cache}", Access::Read, || get(caches::stats)),
     route("/v1/caches/{cache}", Access::Write, || delete(caches::clear)),
@@ -286,12 +283,13 @@ fn assemble(
 ) -> Router {
     let mut router = Router::new();
     for row in rows {
-        let guarded = Guarded { app: Arc::clone(app), template: row.template, access: row.access };
+        let guarded =
+            GuardState { app: Arc::clone(app), template: row.template, access: row.access };
         let handler = match streams {
             Some(streams) if row.path == STREAMS => {
-                (row.handler)().layer(Extension(streams.clone()))
+                (row.handler)().into_router().layer(Extension(streams.clone()))
             }
-            _ => (row.handler)(),
+            _ => (row.handler)().into_router(),
         };
         let handler = handler.route_layer(middleware::from_fn_with_state(guarded, guard));
         router = router.route(row.path, handler);
@@ -306,14 +304,14 @@ fn assemble(
 async fn no_such_route(uri: Uri) -> Response {
     let detail = format!("no route matches {}; /openapi.json lists them all", uri.path());
     Problem::new(StatusCode::NOT_FOUND, "no_such_route", "No such route", detail)
-        .about("path", uri.path(), "a path of /openapi.json")
+        .with_field("path", uri.path(), "a path of /openapi.json")
         .into_response()
 }
 
 async fn method_not_allowed(method: Method, uri: Uri) -> Response {
     let detail = format!("{} does not support {method}; see the Allow header", uri.path());
     Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", "Method not allowed", detail)
-        .about("method", method.as_str(), "the methods of the allow header")
+        .with_field("method", method.as_str(), "the methods of the allow header")
         .into_response()
 }
 
@@ -350,7 +348,7 @@ async fn method_not_allowed(method: Method, uri: Uri) -> Response {
         kv::list, kv::get, kv::put, kv::remove, kv::txn, kv::watch,
         kv::grant, kv::renew, kv::revoke,
         locks::list, locks::get, locks::acquire, locks::release, locks::renew,
-        locks::elections, locks::observe, locks::campaign, locks::resign, locks::renew_office,
+        locks::elections, locks::observe, locks::campaign, locks::resign, locks::renew_leadership,
         caches::list, caches::stats, caches::clear,
         caches::get, caches::put, caches::change, caches::remove,
         names::registry, names::scopes, names::name, names::watch_registry,

@@ -9,8 +9,8 @@ use tokio_util::task::TaskTracker;
 use crate::{
     api::{Api, ApiBuilder},
     config::HttpConfig,
-    cost::open_files_max,
     listen::{self, ListenerLimits, Shutdown},
+    usage::open_files_max,
 };
 
 /// Why HTTP cannot be served. Nothing was started.

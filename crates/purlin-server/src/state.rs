@@ -12,7 +12,7 @@ use purlin_store::log::AppendError;
 
 use crate::{
     input::Params,
-    origins::Origins,
+    origins::WriterNames,
     problem::Problem,
     shapes::{
         EntryReport, NamedStateReport, ReplicaContext, ReplicaCounters, ReplicaPeerReport,
@@ -104,7 +104,7 @@ fn cursor_bytes(text: &str) -> Result<Vec<u8>, Problem> {
 pub(crate) fn entry(
     key: &[u8],
     written: &Written,
-    origins: &Origins,
+    origins: &WriterNames,
     now: WallTime,
 ) -> EntryReport {
     let (key, key_base64) = text_or_base64(key);
@@ -126,7 +126,7 @@ pub(crate) fn expires_in_ms(written: &Written, now: WallTime) -> Option<u64> {
 }
 
 /// Converts a catalogue row to its JSON form.
-pub(crate) fn named(row: &NamedState, origins: &Origins) -> NamedStateReport {
+pub(crate) fn named(row: &NamedState, origins: &WriterNames) -> NamedStateReport {
     let (name, name_base64) = text_or_base64(&row.name);
     NamedStateReport {
         name,
@@ -217,13 +217,13 @@ pub(crate) fn refused(error: &StateError) -> Problem {
         StateError::Write(WriteError::WrongKind { key, is, asked }) => {
             let name = String::from_utf8_lossy(key.key()).into_owned();
             conflict("wrong_kind", "The name holds another kind of value")
-                .about("name", &name, &format!("a {asked}; it holds a {is}"))
-                .between_kinds(is.word(), asked.word())
+                .with_field("name", &name, &format!("a {asked}; it holds a {is}"))
+                .with_kinds(is.word(), asked.word())
         }
         StateError::Write(WriteError::OnlyGrows { key, kind }) => {
             let name = String::from_utf8_lossy(key.key()).into_owned();
             let title = "A grow-only value does not allow removals";
-            conflict("only_grows", title).about("name", &name, &format!("a {kind} only grows"))
+            conflict("only_grows", title).with_field("name", &name, &format!("a {kind} only grows"))
         }
         StateError::Write(WriteError::Text(TextError::OutOfRange { at, chars })) => {
             bad("at", &at.to_string(), &format!("0 to {chars}, the end of the text"))
@@ -252,11 +252,11 @@ pub(crate) fn refused(error: &StateError) -> Problem {
                 "Counter overflow",
                 error.to_string(),
             )
-            .about("by", &by.to_string(), bound)
+            .with_field("by", &by.to_string(), bound)
         }
         StateError::Write(WriteError::Overwritten { is, .. }) => {
             conflict("version_mismatch", "Version mismatch")
-                .found_version(is.map(|version| version.to_string()))
+                .with_version(is.map(|version| version.to_string()))
         }
         StateError::Write(WriteError::OutsideInterest { key, keeps }) => Problem::new(
             StatusCode::MISDIRECTED_REQUEST,
@@ -264,14 +264,14 @@ pub(crate) fn refused(error: &StateError) -> Problem {
             "This node does not replicate the key",
             error.to_string(),
         )
-        .about("name", &String::from_utf8_lossy(key.key()), &keeps.to_string()),
+        .with_field("name", &String::from_utf8_lossy(key.key()), &keeps.to_string()),
         StateError::Full { max, .. } => Problem::new(
             StatusCode::INSUFFICIENT_STORAGE,
             "state_full",
             "The key limit is reached",
             error.to_string(),
         )
-        .about("keys", &error.to_string(), &format!("{max} keys")),
+        .with_field("keys", &error.to_string(), &format!("{max} keys")),
         StateError::Leaving => Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "draining",
@@ -285,7 +285,7 @@ pub(crate) fn refused(error: &StateError) -> Problem {
             error.to_string(),
         ),
     };
-    problem.ended(error.outcome(), &error.advice())
+    problem.with_outcome(error.outcome(), &error.advice())
 }
 
 /// 404: no value exists under `name`.
@@ -296,7 +296,7 @@ pub(crate) fn absent(field: &str, name: &str) -> Problem {
         "Not found",
         format!("{field} {name:?} not found on this node"),
     )
-    .about(field, name, "an existing name")
+    .with_field(field, name, "an existing name")
 }
 
 /// Waits until earlier writes are on disk, if the set is durable.
@@ -316,7 +316,7 @@ fn not_persisted(error: &AppendError, again: &Advice) -> Problem {
             "the write is applied in memory and being replicated, but the disk failed: {error}"
         ),
     )
-    .ended(Outcome::Unknown, again)
+    .with_outcome(Outcome::Unknown, again)
 }
 
 /// The key of an entry, for cutting pages.

@@ -10,11 +10,11 @@ use serde_json::json;
 
 use crate::{
     args::RaftLogCommand,
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     output::{Output, Tone, human_bytes, table},
 };
 
-pub(crate) fn log(command: &RaftLogCommand, output: &mut Output) -> Done {
+pub(crate) fn log(command: &RaftLogCommand, output: &mut Output) -> CommandResult {
     match command {
         RaftLogCommand::Verify { dir } => verify_log(dir, output),
         RaftLogCommand::Repair { dir, yes_lose } => repair_log(dir, *yes_lose, output),
@@ -39,7 +39,7 @@ fn locked(dir: &Path) -> Result<Option<Box<dyn DiskLock>>, Failure> {
     }
 }
 
-fn verify_log(dir: &Path, output: &mut Output) -> Done {
+fn verify_log(dir: &Path, output: &mut Output) -> CommandResult {
     let _lock = locked(dir)?;
     let found = verify(&RealDisk, dir).map_err(refused)?;
     show(&found, output)?;
@@ -53,7 +53,7 @@ fn verify_log(dir: &Path, output: &mut Output) -> Done {
     )))
 }
 
-fn repair_log(dir: &Path, yes_lose: bool, output: &mut Output) -> Done {
+fn repair_log(dir: &Path, yes_lose: bool, output: &mut Output) -> CommandResult {
     let _lock = locked(dir)?;
     let found = verify(&RealDisk, dir).map_err(refused)?;
     show(&found, output)?;
@@ -84,7 +84,7 @@ fn refused(error: VerifyError) -> Failure {
     }
 }
 
-fn show(found: &Verified, output: &mut Output) -> Done {
+fn show(found: &Verified, output: &mut Output) -> CommandResult {
     if output.is_json() {
         return output.json(&report(found));
     }
@@ -103,7 +103,7 @@ fn show(found: &Verified, output: &mut Output) -> Done {
     for damage in &found.damage {
         output.line(&format!(
             "{}: {}",
-            output.toned(Tone::Bad, "damaged"),
+            output.styled(Tone::Bad, "damaged"),
             describe_damage(damage)
         ))?;
     }
@@ -115,7 +115,7 @@ fn show(found: &Verified, output: &mut Output) -> Done {
                 0 => (Tone::Quiet, "-".to_owned()),
                 _ => (Tone::Bad, format!("{}..{}", group.lost.start, group.lost.end)),
             };
-            let doubt = if group.in_doubt { (Tone::Doubtful, "yes") } else { (Tone::Quiet, "no") };
+            let doubt = if group.in_doubt { (Tone::Warning, "yes") } else { (Tone::Quiet, "no") };
             vec![
                 (Tone::Strong, group.id.to_string()),
                 (Tone::Quiet, group.bounds.start.to_string()),

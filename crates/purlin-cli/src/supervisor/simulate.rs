@@ -7,16 +7,14 @@ use std::{
 
 use purlin::{
     core::NodeName,
-    dist::supervisor::split::{
-        Cut, Fact, Opinion, Policy, Side, SplitConfig, VOTERS_MAX, simulate,
-    },
+    supervisor::split::{Cut, Fact, Opinion, Policy, Side, SplitConfig, VOTERS_MAX, simulate},
 };
 use serde::Serialize;
 
 use crate::{
     args::{Global, SimulateSplitArgs},
     client::Client,
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     members::Members,
     output::{Output, Tone, table},
 };
@@ -59,7 +57,7 @@ pub(super) async fn simulate_split(
     global: &Global,
     args: &SimulateSplitArgs,
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     let cluster = match &args.members {
         Some(members) => hypothetical(&list("--members", members)?)?,
         None => live(&Client::new(global)?).await?,
@@ -265,7 +263,7 @@ fn range(flag: &str, part: &str, first: &str, last: &str) -> Result<Vec<NodeName
     (from..=to).map(|n| name(flag, &format!("{stem}{n}"))).collect()
 }
 
-fn json(cluster: &Cluster, outcomes: &[(Policy, Vec<Side>)], output: &mut Output) -> Done {
+fn json(cluster: &Cluster, outcomes: &[(Policy, Vec<Side>)], output: &mut Output) -> CommandResult {
     let mut members: Vec<_> = cluster.facts.iter().collect();
     members.sort_by_key(|(name, fact)| (fact.since, *name));
     let node = |(name, opinion): (&NodeName, &Opinion)| NodeReport {
@@ -288,7 +286,7 @@ fn json(cluster: &Cluster, outcomes: &[(Policy, Vec<Side>)], output: &mut Output
     })
 }
 
-fn text(outcomes: &[(Policy, Vec<Side>)], output: &mut Output) -> Done {
+fn text(outcomes: &[(Policy, Vec<Side>)], output: &mut Output) -> CommandResult {
     let Some((_, sides)) = outcomes.first() else { return Ok(()) };
     let heads: Vec<_> =
         sides.iter().map(|side| format!("ON {}", brief(side.nodes.keys()))).collect();
@@ -311,7 +309,7 @@ fn text(outcomes: &[(Policy, Vec<Side>)], output: &mut Output) -> Done {
 
 fn outcome(sides: &[Side]) -> (Tone, String) {
     match sides.iter().filter(|side| side.keeps()).count() {
-        0 => (Tone::Doubtful, "all stop".to_owned()),
+        0 => (Tone::Warning, "all stop".to_owned()),
         1 => (Tone::Good, "one side runs".to_owned()),
         more => (Tone::Bad, format!("SPLIT BRAIN: {more} RUN")),
     }
@@ -447,9 +445,7 @@ mod tests {
         assert!(
             with(|args| args.role = Some("db".into())).contains("no member has the role \"db\"")
         );
-        assert!(
-            with(|args| args.policy = vec!["majority".into()]).contains("must be none, keep")
-        );
+        assert!(with(|args| args.policy = vec!["majority".into()]).contains("must be none, keep"));
         assert!(
             with(|args| {
                 args.policy = vec!["static-quorum=2".into()];

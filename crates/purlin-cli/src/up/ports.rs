@@ -8,7 +8,7 @@ use std::{
 use super::NodePlan;
 use crate::{
     args::UpArgs,
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     state,
 };
 
@@ -40,7 +40,7 @@ pub(super) fn plan(args: &UpArgs) -> Result<Vec<NodePlan>, Failure> {
 
 /// Binds every port before any node starts, so that the error for a port in use can name the flag
 /// that changes it.
-pub(super) fn probe(plan: &[NodePlan]) -> Done {
+pub(super) fn probe(plan: &[NodePlan]) -> CommandResult {
     for (index, node) in plan.iter().enumerate() {
         let here = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let tcp = |port| TcpListener::bind(here(port)).map(drop);

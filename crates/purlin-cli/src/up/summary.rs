@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::layout::Layout;
 use crate::{
-    exit::Done,
+    exit::CommandResult,
     output::{Output, Tone, human_micros, table},
     state::Contexts,
 };
@@ -36,7 +36,7 @@ pub(super) fn print(
     pids: &[u32],
     took: Duration,
     output: &mut Output,
-) -> Done {
+) -> CommandResult {
     let nodes: Vec<_> = layout
         .nodes
         .iter()
@@ -69,7 +69,7 @@ pub(super) fn print(
     let took = human_micros(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
     output.line(&format!(
         "{}, one cluster, up in {took}; files in {}",
-        output.toned(Tone::Strong, &count),
+        output.styled(Tone::Strong, &count),
         layout.dir.display()
     ))?;
     output.line("")?;
@@ -89,7 +89,7 @@ pub(super) fn print(
     print_hints(&nodes, context, output)
 }
 
-fn print_hints(nodes: &[NodeSummary<'_>], context: &str, output: &mut Output) -> Done {
+fn print_hints(nodes: &[NodeSummary<'_>], context: &str, output: &mut Output) -> CommandResult {
     let contexts = Contexts::load().unwrap_or_default();
     let is_selected =
         contexts.selected(None).is_ok_and(|it| it.is_none_or(|it| it.name == context));
@@ -133,8 +133,8 @@ fn print_hints(nodes: &[NodeSummary<'_>], context: &str, output: &mut Output) ->
     }
     let width = hints.iter().map(|(command, _)| command.len()).max().unwrap_or(0).min(44);
     for (command, why) in hints {
-        let command = output.toned_cell(Tone::Strong, &command, width);
-        output.line(&format!("  {command}  {}", output.toned(Tone::Quiet, &why)))?;
+        let command = output.styled_cell(Tone::Strong, &command, width);
+        output.line(&format!("  {command}  {}", output.styled(Tone::Quiet, &why)))?;
     }
     output.line("")?;
     output.line("Ctrl-C drains all nodes; a second one stops them at once.")

@@ -9,11 +9,11 @@ use crate::{
 
 /// Where a stream can be resumed from its event ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ids {
+pub(crate) enum ResumeScope {
     /// Ids, if the stream has any, are valid only on the node that issued them.
-    OfNode,
+    SameNode,
     /// Ids are valid on every node, so resuming on another node misses no change.
-    OfCluster,
+    AnyNode,
     /// Ids are not used: each connection starts with the current state.
     None,
 }
@@ -35,14 +35,14 @@ pub(crate) enum StreamItem {
 pub(crate) struct ResumableStream<'a> {
     client: &'a Client,
     path: &'a str,
-    ids: Ids,
+    ids: ResumeScope,
     connection: Option<Stream>,
     url: Option<String>,
     last_id: Option<String>,
 }
 
 impl<'a> ResumableStream<'a> {
-    pub(crate) fn new(client: &'a Client, path: &'a str, ids: Ids) -> Self {
+    pub(crate) fn new(client: &'a Client, path: &'a str, ids: ResumeScope) -> Self {
         Self { client, path, ids, connection: None, url: None, last_id: None }
     }
 
@@ -66,7 +66,7 @@ impl<'a> ResumableStream<'a> {
             self.connection = None;
             return Ok(StreamItem::Disconnected);
         };
-        if self.ids != Ids::None
+        if self.ids != ResumeScope::None
             && let Some(id) = events.iter().rev().find_map(|event| event.id.clone())
         {
             self.last_id = Some(id);
@@ -78,7 +78,7 @@ impl<'a> ResumableStream<'a> {
     async fn connect(&mut self, output: &mut Output) -> Result<Option<StreamItem>, Failure> {
         let (last_id, is_reconnect) = (self.last_id.as_deref(), self.url.is_some());
         let connection = self.client.stream(self.path, last_id, is_reconnect, output).await?;
-        if self.ids == Ids::OfNode && self.url() != connection.url {
+        if self.ids == ResumeScope::SameNode && self.url() != connection.url {
             self.last_id = None;
         }
         self.url = Some(connection.url.clone());
@@ -86,7 +86,8 @@ impl<'a> ResumableStream<'a> {
         if !is_reconnect {
             return Ok(Some(StreamItem::Connected));
         }
-        Ok((self.last_id.is_none() && self.ids != Ids::None).then_some(StreamItem::Restarted))
+        Ok((self.last_id.is_none() && self.ids != ResumeScope::None)
+            .then_some(StreamItem::Restarted))
     }
 }
 
@@ -122,7 +123,7 @@ mod tests {
     }
 
     /// Returns the first item after the first connection has ended.
-    async fn after_reconnect(nodes: Vec<Endpoint>, ids: Ids) -> String {
+    async fn after_reconnect(nodes: Vec<Endpoint>, ids: ResumeScope) -> String {
         let client = Client::of(nodes).unwrap();
         let (mut output, _) = memory::output(OutputForm::Text, false);
         let mut stream = ResumableStream::new(&client, "/v1/events", ids);
@@ -135,19 +136,19 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_local_stream_resumes_only_on_the_same_node() {
-        assert_eq!(after_reconnect(vec![node(2).await], Ids::OfNode).await, "after 7");
+        assert_eq!(after_reconnect(vec![node(2).await], ResumeScope::SameNode).await, "after 7");
         let nodes = vec![node(1).await, node(1).await];
-        assert_eq!(after_reconnect(nodes, Ids::OfNode).await, "Restarted");
+        assert_eq!(after_reconnect(nodes, ResumeScope::SameNode).await, "Restarted");
     }
 
     #[tokio::test]
     async fn a_cluster_wide_stream_resumes_on_another_node() {
         let nodes = vec![node(1).await, node(1).await];
-        assert_eq!(after_reconnect(nodes, Ids::OfCluster).await, "after 7");
+        assert_eq!(after_reconnect(nodes, ResumeScope::AnyNode).await, "after 7");
     }
 
     #[tokio::test]
     async fn a_stream_of_current_state_reconnects_without_an_id() {
-        assert_eq!(after_reconnect(vec![node(2).await], Ids::None).await, "after none");
+        assert_eq!(after_reconnect(vec![node(2).await], ResumeScope::None).await, "after none");
     }
 }

@@ -125,7 +125,7 @@ impl Cluster {
 
     /// Runs `purlin` with `arguments` against the node on `host`. Returns standard output on
     /// success.
-    pub(crate) fn ask(&self, host: usize, arguments: &[&str]) -> Option<String> {
+    pub(crate) fn run_on(&self, host: usize, arguments: &[&str]) -> Option<String> {
         let output = self
             .network
             .command(host, binary())

@@ -149,7 +149,7 @@ impl Client {
             }
             Act::Count => ("POST", counter(writer), r#"{"by": 1}"#.to_owned()),
         };
-        match self.ask(method, &path, &body) {
+        match self.request(method, &path, &body) {
             Ok((200, _)) => Outcome::Done,
             Ok((_, body)) => match serde_json::from_slice::<Value>(&body) {
                 Ok(problem) if problem["outcome"] == "not_done" => Outcome::NotDone,
@@ -160,7 +160,7 @@ impl Client {
     }
 
     /// Sends one request. If connecting fails, the outcome is not done.
-    fn ask(&mut self, method: &str, path: &str, body: &str) -> Result<(u16, Vec<u8>), Outcome> {
+    fn request(&mut self, method: &str, path: &str, body: &str) -> Result<(u16, Vec<u8>), Outcome> {
         if self.connection.is_none() {
             let stream = TcpStream::connect_timeout(&self.api, TIMEOUT)
                 .map_err(|_refused| Outcome::NotDone)?;
@@ -207,7 +207,7 @@ impl Client {
     }
 
     fn get(&mut self, path: &str) -> Option<Value> {
-        match self.ask("GET", path, "") {
+        match self.request("GET", path, "") {
             Ok((200, body)) => serde_json::from_slice(&body).ok(),
             _ => None,
         }

@@ -7,7 +7,9 @@ use std::{
     process::{Child, Stdio},
 };
 
-use crate::support::{Cluster, PATIENCE, ask_json, binary, get_json, is_gone, told, wait_until};
+use crate::support::{
+    Cluster, TIMEOUT, binary, code_and_output, get_json, has_exited, request_json, wait_until,
+};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -16,8 +18,8 @@ use nix::{
 /// Waits until a leader is elected and every node accepts writes.
 fn wait_for_leader(cluster: &Cluster) {
     for node in 1..=cluster.nodes {
-        wait_until("there is a leader", PATIENCE, || {
-            (cluster.ask(node, &["kv", "put", "led", "yes"]).0 == Some(0)).then_some(())
+        wait_until("there is a leader", TIMEOUT, || {
+            (cluster.run_on(node, &["kv", "put", "led", "yes"]).0 == Some(0)).then_some(())
         });
     }
 }
@@ -38,48 +40,50 @@ fn waiting(cluster: &Cluster, name: &str) -> u64 {
 fn a_failed_kv_condition_exits_with_code_1() {
     let cluster = Cluster::start(3);
     wait_for_leader(&cluster);
-    assert_eq!(cluster.done(1, &["kv", "put", "a/b", "one", "--if-absent"]), "1");
+    assert_eq!(cluster.run_ok(1, &["kv", "put", "a/b", "one", "--if-absent"]), "1");
     for node in 1..=3 {
-        assert_eq!(cluster.done(node, &["kv", "get", "a/b"]), "one");
+        assert_eq!(cluster.run_ok(node, &["kv", "get", "a/b"]), "one");
     }
-    let (code, _, err) = cluster.ask(2, &["kv", "put", "a/b", "two", "--if-absent"]);
+    let (code, _, err) = cluster.run_on(2, &["kv", "put", "a/b", "two", "--if-absent"]);
     assert!(code == Some(1) && err.contains("version_mismatch"), "{err}");
-    assert_eq!(cluster.done(2, &["kv", "cas", "a/b", "one", "two"]), "2");
-    let (code, _, err) = cluster.ask(3, &["kv", "cas", "a/b", "one", "three"]);
+    assert_eq!(cluster.run_ok(2, &["kv", "cas", "a/b", "one", "two"]), "2");
+    let (code, _, err) = cluster.run_on(3, &["kv", "cas", "a/b", "one", "three"]);
     assert!(code == Some(1) && err.contains("\"two\""), "{err}");
     let txn = r#"{"if": [{"key": "a/b", "version": 2}],
                   "then": [{"put": {"key": "a/c", "value": "x"}}, {"delete": "a/b"}],
                   "else": [{"get": "a/b"}]}"#;
-    let lines = cluster.done(3, &["kv", "txn", txn]);
+    let lines = cluster.run_ok(3, &["kv", "txn", txn]);
     assert_eq!(lines, "written, version 1\nremoved");
-    let (code, out, _) = cluster.ask(1, &["kv", "txn", txn]);
+    let (code, out, _) = cluster.run_on(1, &["kv", "txn", txn]);
     assert_eq!((code, out.as_str()), (Some(1), "absent\n"));
-    let (code, _, err) = cluster.ask(1, &["kv", "txn", r#"{"then": [{"put": {}}]}"#]);
+    let (code, _, err) = cluster.run_on(1, &["kv", "txn", r#"{"then": [{"put": {}}]}"#]);
     assert!(code == Some(1) && err.contains("bad_input"), "{err}");
-    assert!(cluster.done(2, &["kv", "ls", "a/"]).contains("a/c"));
+    assert!(cluster.run_ok(2, &["kv", "ls", "a/"]).contains("a/c"));
     // Any node can replay all changes from revision 0.
-    let watched = cluster.done(2, &["kv", "watch", "a/", "--from", "0", "--count", "4"]);
+    let watched = cluster.run_ok(2, &["kv", "watch", "a/", "--from", "0", "--count", "4"]);
     let keys: Vec<&str> = watched.lines().filter_map(|line| line.split(' ').nth(2)).collect();
     assert_eq!(keys, ["a/b", "a/b", "a/c", "a/b"]);
-    cluster.done(1, &["kv", "put", "short", "v", "--ttl", "200ms"]);
-    wait_until("the key expires", PATIENCE, || {
-        (cluster.ask(3, &["kv", "get", "short"]).0 == Some(1)).then_some(())
+    cluster.run_ok(1, &["kv", "put", "short", "v", "--ttl", "200ms"]);
+    wait_until("the key expires", TIMEOUT, || {
+        (cluster.run_on(3, &["kv", "get", "short"]).0 == Some(1)).then_some(())
     });
-    cluster.done(3, &["kv", "delete", "a/c"]);
-    assert_eq!(cluster.ask(1, &["kv", "get", "a/c"]).0, Some(1));
+    cluster.run_ok(3, &["kv", "delete", "a/c"]);
+    assert_eq!(cluster.run_on(1, &["kv", "get", "a/c"]).0, Some(1));
 }
 
 #[test]
 fn a_command_runs_while_its_lock_is_held() {
     let cluster = Cluster::start(3);
     wait_for_leader(&cluster);
-    let (code, out, err) = cluster
-        .ask(1, &["lock", "job", "--ttl", "60s", "--", "sh", "-c", "echo $PURLIN_FENCE; exit 7"]);
+    let (code, out, err) = cluster.run_on(
+        1,
+        &["lock", "job", "--ttl", "60s", "--", "sh", "-c", "echo $PURLIN_FENCE; exit 7"],
+    );
     assert_eq!(code, Some(7), "{err}");
     let first: u64 = out.trim().parse().unwrap();
     // The first client holds the lock until the flag file exists. The second waits, and the third
     // fails without waiting.
-    let flag = cluster.scene.path("go-on");
+    let flag = cluster.sandbox.path("go-on");
     let wait = format!("echo has it; while [ ! -e {} ]; do sleep 0.05; done", flag.display());
     let mut holder = begin(&cluster, 1, &["lock", "job", "--ttl", "60s", "--", "sh", "-c", &wait]);
     let mut lines = BufReader::new(holder.stdout.take().unwrap()).lines();
@@ -89,20 +93,20 @@ fn a_command_runs_while_its_lock_is_held() {
         2,
         &["lock", "job", "--ttl", "60s", "--", "sh", "-c", "echo $PURLIN_FENCE"],
     );
-    wait_until("the second command is queued", PATIENCE, || {
+    wait_until("the second command is queued", TIMEOUT, || {
         (waiting(&cluster, "job") == 1).then_some(())
     });
-    let (code, _, err) = cluster.ask(3, &["lock", "job", "--wait", "0s", "--", "true"]);
+    let (code, _, err) = cluster.run_on(3, &["lock", "job", "--wait", "0s", "--", "true"]);
     assert!(code == Some(1) && err.contains("held"), "{err}");
     fs::write(&flag, "").unwrap();
     assert!(holder.wait().unwrap().success());
-    let (code, out, err) = told(&next.wait_with_output().unwrap());
+    let (code, out, err) = code_and_output(&next.wait_with_output().unwrap());
     assert_eq!(code, Some(0), "{err}");
     let second: u64 = out.trim().parse().unwrap();
     assert!(second > first, "{second} after {first}");
-    let (code, _, err) = cluster.ask(1, &["lock", "job", "--", "/no/such/program"]);
+    let (code, _, err) = cluster.run_on(1, &["lock", "job", "--", "/no/such/program"]);
     assert!(code == Some(1) && err.contains("/no/such/program"), "{err}");
-    wait_until("the lock is free", PATIENCE, || {
+    wait_until("the lock is free", TIMEOUT, || {
         let locks = get_json(cluster.http_port, "/v1/locks")?;
         locks["locks"].as_array().is_some_and(Vec::is_empty).then_some(())
     });
@@ -115,25 +119,25 @@ fn a_key_ends_with_the_lease_it_was_written_with() {
     let port = cluster.http_port;
     // Renewing and releasing a lease are idempotent, so they can be retried.
     let again = |method: &str, path: &str| {
-        wait_until("the node responds", PATIENCE, || ask_json(method, port, path))
+        wait_until("the node responds", TIMEOUT, || request_json(method, port, path))
     };
     let granted = again("POST", "/v1/kv-leases?ttl_ms=600000&owner=me");
     let lease = granted["lease"].as_str().unwrap();
-    cluster.done(2, &["kv", "put", "with-lease", "v", "--lease", lease]);
+    cluster.run_ok(2, &["kv", "put", "with-lease", "v", "--lease", lease]);
     let renewed = again("POST", &format!("/v1/kv-leases/{lease}/renew"));
     assert_eq!(renewed["lease"], granted["lease"]);
-    assert_eq!(cluster.done(3, &["kv", "get", "with-lease"]), "v");
+    assert_eq!(cluster.run_ok(3, &["kv", "get", "with-lease"]), "v");
     again("DELETE", &format!("/v1/kv-leases/{lease}"));
-    assert_eq!(cluster.ask(1, &["kv", "get", "with-lease"]).0, Some(1));
-    let (code, _, err) = cluster.ask(2, &["kv", "put", "with-lease", "v", "--lease", lease]);
+    assert_eq!(cluster.run_on(1, &["kv", "get", "with-lease"]).0, Some(1));
+    let (code, _, err) = cluster.run_on(2, &["kv", "put", "with-lease", "v", "--lease", lease]);
     assert!(code == Some(1) && err.contains("has ended or never existed"), "{err}");
     // A key can also use a lock's lease, and is deleted when the lock is released.
     let purlin = format!("{} --node {} kv", binary(), cluster.url(2));
     let script = format!("{purlin} put of-lock v --lease $PURLIN_LEASE && {purlin} get of-lock");
     let held = ["lock", "job", "--ttl", "60s", "--", "sh", "-c", &script];
-    assert_eq!(cluster.done(1, &held), "1\nv");
-    wait_until("the key is removed", PATIENCE, || {
-        (cluster.ask(3, &["kv", "get", "of-lock"]).0 == Some(1)).then_some(())
+    assert_eq!(cluster.run_ok(1, &held), "1\nv");
+    wait_until("the key is removed", TIMEOUT, || {
+        (cluster.run_on(3, &["kv", "get", "of-lock"]).0 == Some(1)).then_some(())
     });
 }
 
@@ -156,7 +160,7 @@ fn a_command_is_stopped_when_its_lock_can_no_longer_be_renewed() {
     cluster.signal(3, Signal::SIGKILL);
     // The command ignores SIGTERM, so it is killed.
     assert_eq!(holder.wait().unwrap().code(), Some(137));
-    wait_until("the command has exited", PATIENCE, || is_gone(pid).then_some(()));
+    wait_until("the command has exited", TIMEOUT, || has_exited(pid).then_some(()));
 }
 
 #[test]
@@ -167,14 +171,14 @@ fn a_command_does_not_outlive_its_lock_process() {
     let (mut killed, pid) = hold_ignoring_sigterm(&cluster, "killed", "3600s");
     killed.kill().unwrap();
     killed.wait().unwrap();
-    wait_until("the command has exited", PATIENCE, || is_gone(pid).then_some(()));
+    wait_until("the command has exited", TIMEOUT, || has_exited(pid).then_some(()));
     // If the holder is stopped, renewals stop and the command is killed by the time the lease
     // expires.
     let (mut stopped, pid) = hold_ignoring_sigterm(&cluster, "stopped", "5s");
     let number = Pid::from_raw(i32::try_from(stopped.id()).unwrap());
     kill(number, Signal::SIGSTOP).unwrap();
-    wait_until("the command has exited", PATIENCE, || is_gone(pid).then_some(()));
-    cluster.done(2, &["lock", "stopped", "--ttl", "60s", "--", "true"]);
+    wait_until("the command has exited", TIMEOUT, || has_exited(pid).then_some(()));
+    cluster.run_ok(2, &["lock", "stopped", "--ttl", "60s", "--", "true"]);
     stopped.kill().unwrap();
     stopped.wait().unwrap();
 }
@@ -183,7 +187,7 @@ fn a_command_does_not_outlive_its_lock_process() {
 fn observers_see_each_leader_of_an_election() {
     let cluster = Cluster::start(3);
     wait_for_leader(&cluster);
-    let flag = cluster.scene.path("resign");
+    let flag = cluster.sandbox.path("resign");
     let lead = format!("while [ ! -e {} ]; do sleep 0.05; done", flag.display());
     let elect = |node: u16, owner: &str, lead: &str| {
         let holding = ["--owner", owner, "--value", "at home", "--ttl", "60s"];
@@ -192,8 +196,8 @@ fn observers_see_each_leader_of_an_election() {
     };
     let mut first = elect(1, "ada", &lead);
     let seen = |node: u16, what: &str| {
-        wait_until(what, PATIENCE, || {
-            let leader = cluster.ask(node, &["elect", "chief", "--count", "1"]).1;
+        wait_until(what, TIMEOUT, || {
+            let leader = cluster.run_on(node, &["elect", "chief", "--count", "1"]).1;
             leader.contains(what).then_some(leader)
         })
     };
@@ -215,18 +219,18 @@ fn observers_see_each_leader_of_an_election() {
 fn a_recovered_survivor_replaces_the_lost_majority() {
     let mut cluster = Cluster::start(3);
     wait_for_leader(&cluster);
-    cluster.done(2, &["kv", "put", "kept", "yes"]);
+    cluster.run_ok(2, &["kv", "put", "kept", "yes"]);
     let recover = |cluster: &Cluster, node: u16, more: &[&str]| {
-        cluster.ask(node, &[&["raft", "recover", "main"][..], more].concat())
+        cluster.run_on(node, &[&["raft", "recover", "main"][..], more].concat())
     };
     let (code, _, err) = recover(&cluster, 1, &["--yes-lose"]);
     assert!(code == Some(1) && err.contains("nothing is lost"), "{err}");
     // Ensure that n1 has the write: entries stored only on the other nodes would be lost.
-    assert_eq!(cluster.done(1, &["kv", "get", "kept"]), "yes");
+    assert_eq!(cluster.run_ok(1, &["kv", "get", "kept"]), "yes");
     for node in [2, 3] {
         cluster.signal(node, Signal::SIGKILL);
     }
-    let dry = wait_until("the majority is seen to be lost", PATIENCE, || {
+    let dry = wait_until("the majority is seen to be lost", TIMEOUT, || {
         let (code, out, err) = recover(&cluster, 1, &[]);
         assert_eq!(code, Some(1), "{out}");
         err.contains("--yes-lose").then_some(out)
@@ -235,17 +239,17 @@ fn a_recovered_survivor_replaces_the_lost_majority() {
         dry.contains("n1 becomes the only member") && dry.contains("only n2, n3 may have them"),
         "{dry}"
     );
-    assert_ne!(cluster.ask(1, &["kv", "put", "after", "no"]).0, Some(0));
+    assert_ne!(cluster.run_on(1, &["kv", "put", "after", "no"]).0, Some(0));
     let (code, out, err) = recover(&cluster, 1, &["--yes-lose"]);
     assert_eq!(code, Some(0), "{out}{err}");
-    assert_eq!(cluster.done(1, &["kv", "get", "kept"]), "yes");
-    cluster.done(1, &["kv", "put", "after", "yes"]);
+    assert_eq!(cluster.run_ok(1, &["kv", "get", "kept"]), "yes");
+    cluster.run_ok(1, &["kv", "put", "after", "yes"]);
     // Both nodes restart with their data. They would be a majority of the old membership.
     for node in [2, 3] {
-        cluster.start_by_hand(node);
+        cluster.start_node(node);
     }
     for node in [2, 3] {
-        wait_until("the former member detects the recovery", PATIENCE, || {
+        wait_until("the former member detects the recovery", TIMEOUT, || {
             let report = get_json(cluster.http_port + node - 1, "/v1/raft/groups")?;
             let why = report["groups"][0]["stopped_reason"].as_str()?.to_owned();
             why.contains("purlin raft recover").then_some(())
@@ -253,11 +257,11 @@ fn a_recovered_survivor_replaces_the_lost_majority() {
         let (code, out, err) = recover(&cluster, node, &["--yes-lose"]);
         assert!(code == Some(0) && out.contains("recovered elsewhere"), "{out}{err}");
     }
-    wait_until("they are members again", PATIENCE, || {
+    wait_until("they are members again", TIMEOUT, || {
         let members = ["raft", "members", "main", "--voters", "n1,n2,n3"];
-        (cluster.ask(1, &members).0 == Some(0)).then_some(())
+        (cluster.run_on(1, &members).0 == Some(0)).then_some(())
     });
     for node in [2, 3] {
-        assert_eq!(cluster.done(node, &["kv", "get", "after"]), "yes");
+        assert_eq!(cluster.run_ok(node, &["kv", "get", "after"]), "yes");
     }
 }

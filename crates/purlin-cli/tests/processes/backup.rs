@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::support::{Cluster, Scene};
+use crate::support::{Cluster, Sandbox};
 
 const RESTORE: &str = "restore file --passphrase-file passphrase";
 
@@ -11,15 +11,15 @@ fn format_1() -> Vec<u8> {
     fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/backup-format-1.purlin")).unwrap()
 }
 
-fn write_files(scene: &Scene, backup: &[u8], passphrase: &str) {
-    fs::write(scene.path("file"), backup).unwrap();
-    fs::write(scene.path("passphrase"), passphrase).unwrap();
+fn write_files(sandbox: &Sandbox, backup: &[u8], passphrase: &str) {
+    fs::write(sandbox.path("file"), backup).unwrap();
+    fs::write(sandbox.path("passphrase"), passphrase).unwrap();
 }
 
 #[test]
 fn a_backup_of_format_1_is_restored() {
     let cluster = Cluster::start(1);
-    let user = &cluster.scene;
+    let user = &cluster.sandbox;
     write_files(user, &format_1(), "fixture\n");
     user.wait_for_output("kv ls", "");
     assert_eq!(user.json(RESTORE)["expired"], 1);
@@ -43,7 +43,7 @@ fn a_backup_of_format_1_is_restored() {
 #[test]
 fn an_unusable_file_changes_nothing() {
     let cluster = Cluster::start(1);
-    let user = &cluster.scene;
+    let user = &cluster.sandbox;
     let whole = format_1();
     for (backup, passphrase, error) in [
         (&whole[..], "other", "passphrase is wrong"),
@@ -60,7 +60,7 @@ fn an_unusable_file_changes_nothing() {
 #[test]
 fn a_conflicting_program_makes_the_restore_incomplete() {
     let cluster = Cluster::start(1);
-    let user = &cluster.scene;
+    let user = &cluster.sandbox;
     write_files(user, &format_1(), "fixture");
     user.wait_for_output("kv ls", "");
     user.expect_exit(0, "run web -- sleep 999");

@@ -2,27 +2,30 @@
 
 use std::fs;
 
-use crate::support::{Cluster, Scene, told};
+use crate::support::{Cluster, Sandbox, code_and_output};
 
 /// Starts two clusters of one user. The register `name` identifies each.
 fn two_clusters() -> (Cluster, Cluster) {
     let first = Cluster::start(1);
-    let second = Cluster::start_with(first.scene.of_same_user(), 1, &[]);
-    first.done(1, &["register", "put", "name", "first"]);
-    second.done(1, &["register", "put", "name", "second"]);
+    let second = Cluster::start_with(first.sandbox.of_same_user(), 1, &[]);
+    first.run_ok(1, &["register", "put", "name", "first"]);
+    second.run_ok(1, &["register", "put", "name", "second"]);
     (first, second)
 }
 
 #[test]
 fn a_second_up_gets_commands_only_when_it_is_selected() {
     let (first, second) = two_clusters();
-    let user = &first.scene;
-    second.wait_until_said("purlin --cluster up-2 members");
+    let user = &first.sandbox;
+    second.wait_for_stdout("purlin --cluster up-2 members");
     assert_eq!(user.expect_exit(0, "register get name"), "first");
     assert_eq!(user.expect_exit(0, "register get name --node n1"), "first");
     assert_eq!(user.expect_exit(0, "register get name --cluster up-2"), "second");
     let mut named = user.purlin(&["--cluster", "up-2", "register", "get", "name"]);
-    assert_eq!(told(&named.env("PURLIN_NODE", first.url(1)).output().unwrap()).1.trim(), "second");
+    assert_eq!(
+        code_and_output(&named.env("PURLIN_NODE", first.url(1)).output().unwrap()).1.trim(),
+        "second"
+    );
     user.expect_exit(0, "context use up-2");
     assert_eq!(user.expect_exit(0, "register get name"), "second");
 }
@@ -30,16 +33,16 @@ fn a_second_up_gets_commands_only_when_it_is_selected() {
 #[test]
 fn commands_do_not_fall_back_when_the_selected_cluster_stops() {
     let (first, second) = two_clusters();
-    first.scene.expect_exit(0, "context use up-2");
+    first.sandbox.expect_exit(0, "context use up-2");
     drop(second);
-    assert!(first.scene.expect_exit(2, "register get name").contains("is not running"));
-    first.scene.expect_exit(0, "context use --none");
-    assert_eq!(first.scene.expect_exit(0, "register get name"), "first");
+    assert!(first.sandbox.expect_exit(2, "register get name").contains("is not running"));
+    first.sandbox.expect_exit(0, "context use --none");
+    assert_eq!(first.sandbox.expect_exit(0, "register get name"), "first");
 }
 
 #[test]
 fn a_saved_context_gives_admin_access_until_it_is_removed() {
-    let (cluster, user) = (Cluster::start(1), Scene::new());
+    let (cluster, user) = (Cluster::start(1), Sandbox::new());
     fs::copy(cluster.dir().join("admin.token"), user.path("token")).unwrap();
     let add = format!("context add prod {} --token-file token", cluster.url(1));
     user.expect_exit(0, &add);
@@ -54,7 +57,7 @@ fn a_saved_context_gives_admin_access_until_it_is_removed() {
 
 #[test]
 fn the_selected_context_does_not_name_a_new_authority() {
-    let user = Scene::new();
+    let user = Sandbox::new();
     user.purlin(&["cert", "new-ca"]).env("PURLIN_CLUSTER", "prod").output().unwrap();
     assert!(!user.expect_exit(0, "cert show ca/ca.pem").contains("prod"));
     user.expect_exit(0, "cert new-ca --cluster shop --out other");

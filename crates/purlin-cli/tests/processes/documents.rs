@@ -17,8 +17,7 @@ fn every_documented_command_exists() {
         .collect();
     let commands = commands(&text);
     assert!(!commands.is_empty(), "README.md shows no command");
-    let wrong: Vec<String> =
-        commands.iter().flat_map(|command| problems(command, help)).collect();
+    let wrong: Vec<String> = commands.iter().flat_map(|command| problems(command, help)).collect();
     assert_eq!(wrong, Vec::<String>::new());
 }
 
@@ -116,8 +115,8 @@ pub(crate) fn help(path: &[&str]) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_purlin"))
         .args(path)
         .arg("--help")
-// Help shows the values of variables, and wraps at `COLUMNS`.
-.env_clear()
+        // Help shows the values of variables, and wraps at `COLUMNS`.
+        .env_clear()
         .output()
         .expect("the purlin binary");
     assert!(output.status.success(), "purlin {path:?} --help failed");

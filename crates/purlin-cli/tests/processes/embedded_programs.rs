@@ -18,12 +18,12 @@ use nix::{
 };
 use purlin::{
     core::{Incarnation, NodeId, SystemClock},
-    dist::exec::{
+    names::lease::{self, Fencing, Leases, SoleLeases},
+    process::{ExitReason, ProcessRef, Processes, SpawnError, SpawnOptions},
+    programs::{
         Exec, ExecArgs, ExecHost, ExecSpec, GuardCommand, LogLimits, LogStream, Logs,
         ProgramStatus, StopSignal, Turns,
     },
-    dist::lease::{self, Fencing, Leases, SoleLeases},
-    process::{ExitReason, ProcessRef, Processes, SpawnError, SpawnOptions},
 };
 use purlin_testkit::FlakyLeases;
 
@@ -116,7 +116,7 @@ impl Program {
     }
 
     async fn status(&self) -> ProgramStatus {
-        purlin::dist::exec::ExecHandle::from(self.process.clone()).status().await.unwrap()
+        purlin::programs::ExecHandle::from(self.process.clone()).status().await.unwrap()
     }
 
     async fn end(&self) -> ExitReason {
@@ -141,7 +141,7 @@ async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut look: impl FnMu
     tokio::time::timeout(TIMEOUT, looking).await.unwrap_or_else(|_| panic!("not in time: {what}"))
 }
 
-fn is_gone(pid: i32) -> bool {
+fn has_exited(pid: i32) -> bool {
     // Count zombies as exited, because the init process may not reap orphans.
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let is_dead = stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with(['Z', 'X']));
@@ -156,7 +156,7 @@ fn guard_of(pid: i32) -> Pid {
 }
 
 async fn wait_until_gone(pid: i32) {
-    until(&format!("{pid} has exited"), || async { is_gone(pid).then_some(()) }).await;
+    until(&format!("{pid} has exited"), || async { has_exited(pid).then_some(()) }).await;
 }
 
 #[tokio::test]
@@ -207,7 +207,7 @@ async fn the_exit_status_of_a_program_becomes_the_exit_reason() {
         std::fs::write(go, "").unwrap();
         let reason = tokio::time::timeout(TIMEOUT, end).await.unwrap().unwrap();
         assert_eq!(reason, expected, "{script}");
-        assert!(is_gone(status.pid));
+        assert!(has_exited(status.pid));
     }
 }
 
@@ -259,12 +259,12 @@ async fn a_program_that_ignores_its_signal_is_killed_with_its_descendants() {
     for word in ["same", "other", "grand"] {
         pids.push(program.wait_for_pid(word).await);
     }
-    assert!(pids.iter().all(|pid| !is_gone(*pid)));
+    assert!(pids.iter().all(|pid| !has_exited(*pid)));
     program.process.stop(ExitReason::Shutdown);
     program.end().await;
     // Do not wait: all descendants must have exited by the time the process ends.
     for pid in pids {
-        assert!(is_gone(pid), "{pid}");
+        assert!(has_exited(pid), "{pid}");
     }
 }
 
@@ -334,12 +334,12 @@ async fn a_singleton_is_killed_when_its_node_stalls() {
     let pid = program.status().await.pid;
     for _ in 0..600 {
         // The guard kills and reaps the program without help from the blocked runtime.
-        if is_gone(pid) {
+        if has_exited(pid) {
             break;
         }
         std::thread::sleep(Duration::from_millis(100));
     }
-    assert!(is_gone(pid));
+    assert!(has_exited(pid));
     program.end().await;
     assert_eq!(program.last_note().await, "ended: killed by SIGKILL");
 }
@@ -360,10 +360,10 @@ async fn a_singleton_ends_with_its_lease_before_another_node_starts_it_with_a_gr
     assert_eq!(status.fence, 1);
     // The second copy waits for the lease and cannot get it while the first runs.
     let second = tokio::spawn(async move { other.try_start(spec).await.unwrap() });
-    assert!(!is_gone(status.pid) && !second.is_finished());
+    assert!(!has_exited(status.pid) && !second.is_finished());
     reached.set_unreachable(true);
     let second = tokio::time::timeout(TIMEOUT, second).await.unwrap().unwrap();
-    assert!(is_gone(status.pid), "two run at once");
+    assert!(has_exited(status.pid), "two run at once");
     second.wait_for_line("fence 2").await;
     first.end().await;
     assert_eq!(first.printed(LogStream::Out).await, ["fence 1", "bye"]);

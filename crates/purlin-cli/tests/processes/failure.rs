@@ -5,7 +5,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::support::{Cluster, Member, PATIENCE, Scene, told, wait_until, wait_until_or};
+use crate::support::{
+    Cluster, Member, Sandbox, TIMEOUT, code_and_output, wait_until, wait_until_or,
+};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -15,15 +17,15 @@ fn a_killed_node_rejoins_with_a_new_incarnation() {
     let before = cluster.latest(1, "n2").unwrap().incarnation;
     cluster.signal(2, Signal::SIGKILL);
     for node in [1, 3] {
-        let seen = cluster.wait_for_state(node, "n2", "down", PATIENCE);
+        let seen = cluster.wait_for_state(node, "n2", "down", TIMEOUT);
         assert_eq!(seen.incarnation, before);
     }
 
-    cluster.start_by_hand(2);
+    cluster.start_node(2);
     let [one, other] = [1, 3].map(|node| {
         wait_until_or(
             "the new incarnation is alive",
-            PATIENCE,
+            TIMEOUT,
             || {
                 cluster
                     .latest(node, "n2")
@@ -56,7 +58,7 @@ fn pausing_a_node_changes_only_its_own_membership_state() {
     let before = cluster.latest(1, "n2").unwrap();
     cluster.signal(2, Signal::SIGSTOP);
     for node in [1, 3] {
-        cluster.wait_for_state(node, "n2", "down", PATIENCE);
+        cluster.wait_for_state(node, "n2", "down", TIMEOUT);
     }
     // Wait long enough for every back-off to grow and for a running node to be falsely declared
     // down.
@@ -66,7 +68,7 @@ fn pausing_a_node_changes_only_its_own_membership_state() {
         std::thread::sleep(Duration::from_millis(50));
     }
     cluster.signal(2, Signal::SIGCONT);
-    wait_until("n2 is alive for n1 and n3, and they for n2", PATIENCE, || {
+    wait_until("n2 is alive for n1 and n3, and they for n2", TIMEOUT, || {
         assert_others_stay_up(&cluster);
         let ok = |node: u16, name: &str| {
             cluster.latest(node, name).is_some_and(|member| member.state == "alive")
@@ -78,7 +80,7 @@ fn pausing_a_node_changes_only_its_own_membership_state() {
     // verdict, but the node that declared it must have suspected n2 first.
     let mut is_suspected_first = false;
     for node in [1, 3] {
-        let (code, out, err) = cluster.ask(node, &["events", "--output", "json"]);
+        let (code, out, err) = cluster.run_on(node, &["events", "--output", "json"]);
         assert_eq!(code, Some(0), "{err}");
         let kinds_of = |name: &str| -> Vec<String> {
             let events = out.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
@@ -108,12 +110,12 @@ fn assert_others_stay_up(cluster: &Cluster) {
 
 #[test]
 fn a_failed_chaos_run_keeps_the_files_of_its_nodes() {
-    let scene = Scene::new();
-    let history = scene.path("none/history.jsonl");
+    let sandbox = Sandbox::new();
+    let history = sandbox.path("none/history.jsonl");
     let args =
         ["chaos", "--nodes", "2", "--faults", "kill", "--history", history.to_str().unwrap()];
-    let output = scene.purlin(&args).env("TMPDIR", scene.path("")).output().unwrap();
-    let (code, _, err) = told(&output);
+    let output = sandbox.purlin(&args).env("TMPDIR", sandbox.path("")).output().unwrap();
+    let (code, _, err) = code_and_output(&output);
     assert_eq!(code, Some(1), "{err}");
     let folder = err.lines().find_map(|line| line.strip_prefix("the nodes' files are in "));
     let log = Path::new(folder.unwrap_or_else(|| panic!("no folder: {err}"))).join("n1/log");

@@ -9,13 +9,13 @@ use std::{
 
 use crate::{
     node::prepare_node,
-    support::{Background, Scene, bind_options},
+    support::{Background, Sandbox, bind_options},
 };
 
 const TOKEN: &str = "test-token-0123456789-abcdef";
 
 /// Starts n1 with one extra `setting`. Returns its process and URL.
-fn start_member(user: &Scene, setting: &str) -> (Background, String) {
+fn start_member(user: &Sandbox, setting: &str) -> (Background, String) {
     let url = format!("http://127.0.0.1:{}", prepare_node(user, "").0);
     fs::write(user.path("token"), TOKEN).unwrap();
     let node = user.spawn(&format!("node --data n1 --set http.token_file=token --set {setting}"));
@@ -25,7 +25,7 @@ fn start_member(user: &Scene, setting: &str) -> (Background, String) {
 
 #[test]
 fn a_repeated_join_starts_the_node_that_the_first_prepared() {
-    let user = Scene::new();
+    let user = Sandbox::new();
     let (_member, url) = start_member(&user, "tls.ca_dir=ca");
     let join = format!("join {url} --token {TOKEN} --data new {}", bind_options().0);
     assert_eq!(user.json(&format!("{join} --set node.zone=west --no-start"))["node"], "n2");
@@ -35,7 +35,7 @@ fn a_repeated_join_starts_the_node_that_the_first_prepared() {
 
 #[test]
 fn a_refused_join_writes_nothing() {
-    let user = Scene::new();
+    let user = Sandbox::new();
     let (_member, url) = start_member(&user, "tls.ca_dir=ca");
     let key = fs::read(user.path("n1/node.key")).unwrap();
     for (options, error) in [
@@ -53,14 +53,14 @@ fn a_refused_join_writes_nothing() {
 
 #[test]
 fn a_member_without_the_ca_key_names_the_missing_setting() {
-    let user = Scene::new();
+    let user = Sandbox::new();
     let (_member, url) = start_member(&user, "node.zone=east");
     assert!(user.expect_exit(1, &format!("join {url} --token {TOKEN}")).contains("tls.ca_dir"));
 }
 
 #[test]
 fn the_token_is_not_sent() {
-    let (user, mock) = (Scene::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (user, mock) = (Sandbox::new(), TcpListener::bind("127.0.0.1:0").unwrap());
     fs::write(user.path("token"), TOKEN).unwrap();
     let line = format!("join {} --token-file token", mock.local_addr().unwrap());
     let received = thread::spawn(move || {

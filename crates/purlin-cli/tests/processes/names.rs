@@ -10,7 +10,7 @@ use nix::{
     unistd::Pid,
 };
 
-use crate::support::{Cluster, PATIENCE, collect, wait_until, wait_until_or};
+use crate::support::{Cluster, TIMEOUT, collect, wait_until, wait_until_or};
 
 /// A background command with its captured standard output and standard error.
 struct Running {
@@ -41,7 +41,7 @@ impl Running {
         let all = |lines: &Mutex<Vec<String>>| lines.lock().unwrap().join("\n");
         wait_until_or(
             &format!("the command prints {text:?}"),
-            PATIENCE,
+            TIMEOUT,
             || all(lines).contains(text).then_some(()),
             || format!("{}\n{}", all(&self.printed), all(&self.noted)),
         );
@@ -71,11 +71,11 @@ fn presences_of_a_killed_node_are_removed_when_it_is_down() {
     let args = ["presence", "track", "room/7", "ada", "--meta", "device=phone", "--lease", "10m"];
     let ada = Running::start(&cluster, 3, &args);
     let listed = |node: u16| {
-        let (code, out, err) = cluster.ask(node, &["presence", "ls", "room/7"]);
+        let (code, out, err) = cluster.run_on(node, &["presence", "ls", "room/7"]);
         assert_eq!(code, Some(0), "{err}");
         out
     };
-    wait_until("all list both", PATIENCE, || {
+    wait_until("all list both", TIMEOUT, || {
         (1..=3)
             .all(|node| listed(node).contains("eve") && listed(node).contains("device=phone"))
             .then_some(())
@@ -91,8 +91,8 @@ fn presences_of_a_killed_node_are_removed_when_it_is_down() {
     drop(ada);
     cluster.signal(3, Signal::SIGKILL);
     watch.wait_for_stdout("node_down");
-    wait_until("n2 lists no presences", PATIENCE, || {
-        let (code, out, err) = cluster.ask(2, &["presence", "ls", "--output", "json"]);
+    wait_until("n2 lists no presences", TIMEOUT, || {
+        let (code, out, err) = cluster.run_on(2, &["presence", "ls", "--output", "json"]);
         assert_eq!((code, err.as_str()), (Some(0), ""));
         (out.contains("\"topics\":[]") || out.contains("\"topics\": []")).then_some(())
     });
@@ -102,10 +102,10 @@ fn presences_of_a_killed_node_are_removed_when_it_is_down() {
 fn a_new_cluster_has_no_names_or_groups() {
     let cluster = Cluster::start(1);
     for args in [&["registry", "ls"][..], &["registry", "ls", "--local"], &["groups", "ls"]] {
-        let (code, _, err) = cluster.ask(1, args);
+        let (code, _, err) = cluster.run_on(1, args);
         assert_eq!(code, Some(0), "{args:?}: {err}");
     }
-    let (code, _, err) = cluster.ask(1, &["registry", "whereis", "cart/42"]);
+    let (code, _, err) = cluster.run_on(1, &["registry", "whereis", "cart/42"]);
     assert_eq!(code, Some(1));
     assert!(err.contains("is not registered"), "{err}");
 }

@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use crate::support::{Cluster, PATIENCE, Scene, ask_json, bind_options};
+use crate::support::{Cluster, Sandbox, TIMEOUT, bind_options, request_json};
 
 /// Commands that write data, each with a command that reads it and part of the expected output.
 const DATA: [(&str, &str, &str); 7] = [
@@ -20,22 +20,22 @@ const DATA: [(&str, &str, &str); 7] = [
 
 #[test]
 fn data_survives_replacing_voters_then_the_whole_cluster() {
-    let old = Cluster::start_with(Scene::new(), 3, &["--cluster", "old"]);
-    let user = &old.scene;
+    let old = Cluster::start_with(Sandbox::new(), 3, &["--cluster", "old"]);
+    let user = &old.sandbox;
     user.wait_for_output("kv put ready yes", "");
     user.expect_exit(0, "run once --restart never --zone zone-1 -- sleep 1000");
     for (write, read, expected) in DATA {
         user.expect_exit(0, write);
         (1..=3).for_each(|n| user.wait_for_output(&format!("--node n{n} {read}"), expected));
     }
-    let lease = ask_json("POST", old.http_port, "/v1/kv-leases?ttl_ms=3600000").unwrap();
+    let lease = request_json("POST", old.http_port, "/v1/kv-leases?ttl_ms=3600000").unwrap();
     user.expect_exit(0, &format!("kv put leased x --lease {}", lease["lease"].as_str().unwrap()));
 
     let joined = ["n4", "n5"].map(|name| {
         let (options, url) = bind_options();
         let node = user.spawn(&format!("join {} {options}", old.url(1)));
         user.wait_for_output(&format!("--node {url} kv get ready"), "yes");
-        old.wait_for_state(1, name, "alive", PATIENCE);
+        old.wait_for_state(1, name, "alive", TIMEOUT);
         (node, url)
     });
     // n4 is not a voter, so the command must find a node that stores the keys.
@@ -56,7 +56,7 @@ fn data_survives_replacing_voters_then_the_whole_cluster() {
     user.expect_exit(0, "--cluster new restore file");
     assert!(user.expect_exit(1, "--cluster new restore file").contains("not_empty"));
     user.expect_exit(0, "--cluster new restore file --overwrite");
-    assert_eq!(new.done(1, &["counter", "get", "visits"]), "41");
+    assert_eq!(new.run_ok(1, &["counter", "get", "visits"]), "41");
     for (_, read, expected) in DATA {
         user.wait_for_output(&format!("--cluster new --node n2 {read}"), expected);
     }
@@ -69,11 +69,11 @@ fn data_survives_replacing_voters_then_the_whole_cluster() {
 
 /// Forgets n3 after a crash, then removes n2 while it is the leader.
 fn replace_two_voters(cluster: &Cluster) {
-    let user = &cluster.scene;
+    let user = &cluster.sandbox;
     assert!(user.expect_exit(1, "forget n1").contains("not down"));
     assert!(user.expect_exit(1, "forget n9").contains("no member is called n9"));
     cluster.signal(3, Signal::SIGKILL);
-    cluster.wait_for_state(1, "n3", "down", PATIENCE);
+    cluster.wait_for_state(1, "n3", "down", TIMEOUT);
     user.wait_for_output("members", "4 alive");
     assert_eq!(user.json("forget n3")["voters"]["main"], json!(["n1", "n2", "n4"]));
     user.wait_for_output("raft transfer main n2", "");
@@ -84,5 +84,5 @@ fn replace_two_voters(cluster: &Cluster) {
 }
 
 fn fencing_token(cluster: &Cluster) -> u64 {
-    cluster.done(1, &["lock", "job", "--", "printenv", "PURLIN_FENCE"]).parse().unwrap()
+    cluster.run_ok(1, &["lock", "job", "--", "printenv", "PURLIN_FENCE"]).parse().unwrap()
 }

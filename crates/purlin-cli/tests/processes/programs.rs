@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::support::{
-    Cluster, PATIENCE, collect, get_json, is_gone, told, wait_until, wait_until_or,
+    Cluster, TIMEOUT, code_and_output, collect, get_json, has_exited, wait_until, wait_until_or,
 };
 
 /// Fetches the report of the program `name` from `node`.
@@ -21,7 +21,7 @@ fn program(cluster: &Cluster, node: u16, name: &str) -> Option<Value> {
 fn wait_for_state(cluster: &Cluster, node: u16, name: &str, state: &str) -> Value {
     wait_until_or(
         &format!("n{node} knows {name} {state}"),
-        PATIENCE,
+        TIMEOUT,
         || program(cluster, node, name).filter(|it| it["state"] == state),
         || format!("{:?}\n{}", program(cluster, node, name), cluster.logs()),
     )
@@ -33,7 +33,7 @@ fn number(node: &Value) -> u16 {
 
 /// Runs `purlin logs` against `node`.
 fn logs(cluster: &Cluster, node: u16, args: &[&str]) -> (Option<i32>, String, String) {
-    cluster.ask(node, &[&["logs"], args].concat())
+    cluster.run_on(node, &[&["logs"], args].concat())
 }
 
 /// A background `purlin logs -f` with its captured output.
@@ -54,7 +54,7 @@ impl LogFollower {
     fn wait_for_stdout(&self, text: &str) {
         wait_until_or(
             &format!("the command prints {text:?}"),
-            PATIENCE,
+            TIMEOUT,
             || self.printed.lock().unwrap().iter().any(|line| line.contains(text)).then_some(()),
             || self.printed.lock().unwrap().join("\n"),
         );
@@ -74,25 +74,25 @@ fn a_program_fails_over_when_its_node_is_killed() {
     let script = "echo here $PURLIN_NODE_NAME fence $PURLIN_FENCE again $PURLIN_RESTARTS; \
                   setsid sleep 1000 & echo pids $$ $!; wait";
     let run = ["run", "--singleton", "nightly", "--", "sh", "-c", script];
-    let (code, out, err) = cluster.ask(1, &run);
+    let (code, out, err) = cluster.run_on(1, &run);
     assert_eq!(code, Some(0), "{err}");
     assert!(out.starts_with("nightly runs on n"), "{out}");
     let first = wait_for_state(&cluster, 1, "nightly", "running");
     let (dead, fence) = (number(&first["node"]), first["fence"].as_u64().unwrap());
     let here = format!("here n{dead} fence {fence} again 0");
     let (reader, other) = if dead == 1 { (2, 3) } else { (1, 5 - dead) };
-    let pids: Vec<i32> = wait_until("the program has printed its pids", PATIENCE, || {
+    let pids: Vec<i32> = wait_until("the program has printed its pids", TIMEOUT, || {
         let (_, out, _) = logs(&cluster, reader, &["nightly"]);
         let pids = out.lines().find_map(|line| line.strip_prefix("pids "))?;
         assert!(out.contains(&here), "{out}");
         Some(pids.split(' ').map(|pid| pid.parse().unwrap()).collect())
     });
-    assert!(pids.len() == 2 && pids.iter().all(|pid| !is_gone(*pid)));
+    assert!(pids.len() == 2 && pids.iter().all(|pid| !has_exited(*pid)));
     // Running the same program again succeeds. A different program with the same name is refused.
-    let (code, out, err) = cluster.ask(reader, &run);
+    let (code, out, err) = cluster.run_on(reader, &run);
     assert_eq!(code, Some(0), "{err}");
     assert!(out.contains("already exists"), "{out}");
-    let (code, _, err) = cluster.ask(1, &["run", "nightly", "--", "true"]);
+    let (code, _, err) = cluster.run_on(1, &["run", "nightly", "--", "true"]);
     assert_eq!(code, Some(1), "{err}");
     assert!(err.contains("already exists with other settings"), "{err}");
 
@@ -100,9 +100,9 @@ fn a_program_fails_over_when_its_node_is_killed() {
     following.wait_for_stdout(&here);
     cluster.signal(dead, Signal::SIGKILL);
     for pid in pids {
-        wait_until(&format!("{pid} has exited"), PATIENCE, || is_gone(pid).then_some(()));
+        wait_until(&format!("{pid} has exited"), TIMEOUT, || has_exited(pid).then_some(()));
     }
-    let second = wait_until("it runs elsewhere", PATIENCE, || {
+    let second = wait_until("it runs elsewhere", TIMEOUT, || {
         program(&cluster, reader, "nightly")
             .filter(|it| it["state"] == "running" && it["node"] != first["node"])
     });
@@ -112,33 +112,33 @@ fn a_program_fails_over_when_its_node_is_killed() {
     following.wait_for_stdout(&here_now);
     // Both surviving nodes return the output, whichever of them runs the program.
     for node in [reader, other] {
-        wait_until("its output is read", PATIENCE, || {
+        wait_until("its output is read", TIMEOUT, || {
             logs(&cluster, node, &["nightly"]).1.contains(&here_now).then_some(())
         });
     }
     // The output stored on the killed node is readable after that node restarts.
-    cluster.start_by_hand(dead);
+    cluster.start_node(dead);
     wait_until_or(
         "the old output is read",
-        PATIENCE,
+        TIMEOUT,
         || {
             let (_, out, _) = logs(&cluster, reader, &["nightly", "--on", &format!("n{dead}")]);
             out.contains(&here).then_some(())
         },
         || cluster.logs(),
     );
-    let (code, out, err) = cluster.ask(other, &["stop", "nightly"]);
+    let (code, out, err) = cluster.run_on(other, &["stop", "nightly"]);
     assert_eq!((code, out.trim()), (Some(0), "nightly has ended"), "{err}");
     let mut following = following;
     assert!(following.child.wait().unwrap().success());
-    wait_until("no node lists the program", PATIENCE, || {
+    wait_until("no node lists the program", TIMEOUT, || {
         let gone = |node| {
-            let (code, out, _) = cluster.ask(node, &["ps"]);
+            let (code, out, _) = cluster.run_on(node, &["ps"]);
             code == Some(0) && !out.contains("nightly")
         };
         (gone(reader) && gone(other)).then_some(())
     });
-    let (code, _, err) = cluster.ask(reader, &["stop", "nightly"]);
+    let (code, _, err) = cluster.run_on(reader, &["stop", "nightly"]);
     assert_eq!(code, Some(1), "{err}");
     // The output remains readable after the program is stopped.
     let (code, out, err) = logs(&cluster, reader, &["nightly"]);
@@ -149,21 +149,21 @@ fn a_program_fails_over_when_its_node_is_killed() {
 #[test]
 fn a_repeatedly_failing_program_is_quarantined_until_run_again() {
     let cluster = Cluster::start(1);
-    let go = cluster.scene.path("go");
+    let go = cluster.sandbox.path("go");
     let script =
         format!("[ -e {} ] && exec sleep 1000; echo run $PURLIN_RESTARTS; exit 7", go.display());
     let run = ["run", "sick", "--", "sh", "-c", &script];
-    let (code, _, err) = cluster.ask(1, &run);
+    let (code, _, err) = cluster.run_on(1, &run);
     assert_eq!(code, Some(0), "{err}");
     let sick = wait_for_state(&cluster, 1, "sick", "quarantined");
     assert!(sick["cause"].as_str().unwrap().contains("exit status 7"), "{sick}");
     let (_, out, err) = logs(&cluster, 1, &["sick"]);
     assert!(out.starts_with("run 0\nrun 1\n"), "{out}");
     assert!(err.contains("-- ended: exit status 7"), "{err}");
-    let (_, out, _) = cluster.ask(1, &["ps"]);
+    let (_, out, _) = cluster.run_on(1, &["ps"]);
     assert!(out.contains("quarantined") && out.contains("exit status 7"), "{out}");
     fs::write(go, "").unwrap();
-    let (code, out, err) = cluster.ask(1, &run);
+    let (code, out, err) = cluster.run_on(1, &run);
     assert_eq!(code, Some(0), "{err}");
     assert!(out.contains("was restarted"), "{out}");
     wait_for_state(&cluster, 1, "sick", "running");
@@ -175,26 +175,26 @@ fn operators_control_the_placement_of_programs() {
     for node in 1..=3 {
         let (name, zone) = (format!("at-{node}"), format!("zone-{node}"));
         // Retry: n1 can place a program on a node only after learning that the node runs programs.
-        let out = wait_until("the program runs", PATIENCE, || {
+        let out = wait_until("the program runs", TIMEOUT, || {
             let run = ["run", &name, "--zone", &zone, "--", "sleep", "1000"];
-            let (code, out, _) = cluster.ask(1, &run);
+            let (code, out, _) = cluster.run_on(1, &run);
             (code == Some(0)).then_some(out)
         });
         assert!(out.contains(&format!("on n{node}")), "{out}");
     }
-    let (code, _, err) = cluster.ask(1, &["run", "x", "--label", "disk=ssd", "--", "true"]);
+    let (code, _, err) = cluster.run_on(1, &["run", "x", "--label", "disk=ssd", "--", "true"]);
     assert!(code == Some(1) && err.contains("disk=ssd"), "{err}");
-    let (code, out, err) = cluster.ask(2, &["supervisor", "move", "exec", "at-1", "n3"]);
+    let (code, out, err) = cluster.run_on(2, &["supervisor", "move", "exec", "at-1", "n3"]);
     assert_eq!((code, out.trim()), (Some(0), "at-1 moved from n1 to n3"), "{err}");
-    let (code, _, err) = cluster.ask(2, &["supervisor", "release", "exec", "at-2"]);
+    let (code, _, err) = cluster.run_on(2, &["supervisor", "release", "exec", "at-2"]);
     assert!(code == Some(1) && err.contains("not quarantined or interrupted"), "{err}");
-    let (code, out, err) = cluster.ask(2, &["supervisor", "stop", "exec", "at-2"]);
+    let (code, out, err) = cluster.run_on(2, &["supervisor", "stop", "exec", "at-2"]);
     assert_eq!((code, out.trim()), (Some(0), "at-2 has ended"), "{err}");
     let run = ["run", "sick", "--", "sh", "-c", "exit 7"];
-    let (code, _, err) = cluster.ask(1, &run);
+    let (code, _, err) = cluster.run_on(1, &run);
     assert_eq!(code, Some(0), "{err}");
     wait_for_state(&cluster, 2, "sick", "quarantined");
-    let (code, out, err) = cluster.ask(2, &["supervisor", "release", "exec", "sick"]);
+    let (code, out, err) = cluster.run_on(2, &["supervisor", "release", "exec", "sick"]);
     assert!(code == Some(0) && out.starts_with("sick was restarted on n"), "{out}{err}");
 }
 
@@ -213,31 +213,31 @@ fn a_program_that_cannot_start_is_refused_with_the_reason() {
         (&["run", "job", "--stop-signal", "STOP", "--", "true"], 1, "is not TERM, INT"),
     ];
     for (args, expected, text) in cases {
-        let (code, out, err) = cluster.ask(1, args);
+        let (code, out, err) = cluster.run_on(1, args);
         assert_eq!(code, Some(expected), "{args:?}: {out}{err}");
         assert!(err.contains(text), "{args:?}: {err:?} does not contain {text:?}");
     }
-    let (code, out, err) = cluster.ask(1, &["ps", "--output", "json"]);
+    let (code, out, err) = cluster.run_on(1, &["ps", "--output", "json"]);
     assert_eq!(code, Some(0), "{err}");
     assert!(out.contains("\"programs\":[]"), "{out}");
     for args in [&["stop", "job"][..], &["logs", "missing"]] {
-        let (code, _, err) = cluster.ask(1, args);
+        let (code, _, err) = cluster.run_on(1, args);
         assert_eq!(code, Some(1), "{args:?}: {err}");
     }
     // A run-once program is removed when it exits, but its output remains.
     let once = ["run", "once", "--restart", "never", "--", "sh", "-c", "pwd; echo $PURLIN_NODE"];
-    let (code, _, err) = cluster.ask(1, &once);
+    let (code, _, err) = cluster.run_on(1, &once);
     assert_eq!(code, Some(0), "{err}");
     // The program starts in the working directory of `purlin run`.
-    let here = cluster.scene.dir.path().canonicalize().unwrap();
+    let here = cluster.sandbox.dir.path().canonicalize().unwrap();
     let expected = format!("{}\n{}\n", here.display(), cluster.url(1));
     wait_until_or(
         "it has run, here",
-        PATIENCE,
+        TIMEOUT,
         || (logs(&cluster, 1, &["once"]).1 == expected).then_some(()),
         || format!("{:?}", logs(&cluster, 1, &["once"])),
     );
-    wait_until("the program is removed", PATIENCE, || {
+    wait_until("the program is removed", TIMEOUT, || {
         program(&cluster, 1, "once").is_none().then_some(())
     });
 }
@@ -248,9 +248,9 @@ fn the_last_output_of_a_program_outlives_its_node() {
     let mut cluster = Cluster::start(1);
     let script =
         "trap 'seq -f \"bye %.0f\" 5000; exit 0' TERM; echo ready; while :; do sleep 1; done";
-    let (code, _, err) = cluster.ask(1, &["run", "job", "--", "sh", "-c", script]);
+    let (code, _, err) = cluster.run_on(1, &["run", "job", "--", "sh", "-c", script]);
     assert_eq!(code, Some(0), "{err}");
-    wait_until("the signal handler is installed", PATIENCE, || {
+    wait_until("the signal handler is installed", TIMEOUT, || {
         logs(&cluster, 1, &["job"]).1.contains("ready").then_some(())
     });
     cluster.signal_up(Signal::SIGTERM);
@@ -266,12 +266,12 @@ fn the_last_output_of_a_program_outlives_its_node() {
 #[test]
 fn programs_need_the_token() {
     let cluster = Cluster::start(1);
-    let token = cluster.scene.path("no-token");
+    let token = cluster.sandbox.path("no-token");
     fs::write(&token, "wrong\n").unwrap();
     for args in [&["run", "job", "--", "true"][..], &["stop", "job"], &["logs", "job"]] {
         let mut command =
             cluster.at(1, &[&["--token-file", token.to_str().unwrap()], args].concat());
-        let (code, _, err) = told(&command.output().unwrap());
+        let (code, _, err) = code_and_output(&command.output().unwrap());
         assert_eq!(code, Some(1), "{args:?}: {err}");
         assert!(err.contains("token"), "{args:?}: {err}");
     }
@@ -281,7 +281,9 @@ fn programs_need_the_token() {
 /// script has printed `ready`.
 fn run_job(cluster: &Cluster, zone: &str, options: &[&str], script: &str) -> LogFollower {
     let run = [&["run", "job", "--zone", zone], options, &["--", "sh", "-c", script]].concat();
-    wait_until("the program runs", PATIENCE, || (cluster.ask(1, &run).0 == Some(0)).then_some(()));
+    wait_until("the program runs", TIMEOUT, || {
+        (cluster.run_on(1, &run).0 == Some(0)).then_some(())
+    });
     let following = LogFollower::start(cluster, 1, "job");
     following.wait_for_stdout("ready");
     following
@@ -289,7 +291,7 @@ fn run_job(cluster: &Cluster, zone: &str, options: &[&str], script: &str) -> Log
 
 /// Starts `job` on n2 and abandons a `stop` of it. Returns a file that it creates as it exits.
 fn stopping_job(cluster: &Cluster) -> std::path::PathBuf {
-    let exited = cluster.scene.path("exited");
+    let exited = cluster.sandbox.path("exited");
     let script = format!(
         "trap 'echo stopping; sleep 3; touch {}; exit' TERM; echo ready; sleep 1000 & wait",
         exited.display()
@@ -306,7 +308,7 @@ fn stopping_job(cluster: &Cluster) -> std::path::PathBuf {
 fn a_repeated_stop_waits_for_the_program_to_exit() {
     let cluster = Cluster::start(2);
     let exited = stopping_job(&cluster);
-    let answer = cluster.ask(1, &["stop", "job"]);
+    let answer = cluster.run_on(1, &["stop", "job"]);
     assert!(exited.exists(), "{answer:?}");
 }
 
@@ -314,7 +316,7 @@ fn a_repeated_stop_waits_for_the_program_to_exit() {
 fn run_starts_no_copy_beside_a_program_that_is_stopping() {
     let cluster = Cluster::start(2);
     let exited = stopping_job(&cluster);
-    cluster.done(1, &["run", "job", "--zone", "zone-1", "--", "sleep", "1000"]);
+    cluster.run_ok(1, &["run", "job", "--zone", "zone-1", "--", "sleep", "1000"]);
     assert!(exited.exists());
 }
 
@@ -324,7 +326,7 @@ fn the_outcome_of_a_stop_is_unknown_while_the_programs_node_is_paused() {
     let _following = run_job(&cluster, "zone-2", &[], "echo ready; sleep 1000");
     cluster.signal(2, Signal::SIGSTOP);
     wait_for_state(&cluster, 1, "job", "no_node");
-    let answer = cluster.ask(1, &["stop", "job"]);
+    let answer = cluster.run_on(1, &["stop", "job"]);
     cluster.signal(2, Signal::SIGCONT);
     assert_eq!(answer.0, Some(3), "{answer:?}");
 }
@@ -334,7 +336,7 @@ fn a_follower_gets_the_last_lines_of_a_program_that_a_drain_cannot_move() {
     let cluster = Cluster::start(3);
     let script = "trap 'sleep 3; echo last; exit' TERM; echo ready; sleep 1000 & wait";
     let following = run_job(&cluster, "zone-2", &[], script);
-    cluster.done(1, &["drain", "n2"]);
+    cluster.run_ok(1, &["drain", "n2"]);
     following.wait_for_stdout("last");
 }
 
@@ -343,7 +345,7 @@ fn operators_learn_that_a_drain_interrupted_a_program() {
     let cluster = Cluster::start(3);
     let once = ["--restart", "never"];
     let mut following = run_job(&cluster, "zone-2", &once, "echo ready; sleep 1000");
-    let (_, _, err) = cluster.ask(1, &["drain", "n2", "--deadline", "3s"]);
+    let (_, _, err) = cluster.run_on(1, &["drain", "n2", "--deadline", "3s"]);
     assert!(err.contains("program job is not running"), "{err}");
-    wait_until("`logs -f` ends", PATIENCE, || following.child.try_wait().unwrap());
+    wait_until("`logs -f` ends", TIMEOUT, || following.child.try_wait().unwrap());
 }

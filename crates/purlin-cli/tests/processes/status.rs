@@ -4,19 +4,19 @@ use std::io::{Read as _, Write as _};
 
 use nix::sys::signal::Signal;
 
-use crate::support::{Cluster, PATIENCE, get_json, wait_until_or};
+use crate::support::{Cluster, TIMEOUT, get_json, wait_until_or};
 
 /// Waits until `status` at node 1 ends with `code` and prints `text`.
 fn wait_for_status(cluster: &Cluster, code: i32, text: &str) {
-    let ask = || cluster.ask(1, &["status"]);
+    let run_on = || cluster.run_on(1, &["status"]);
     wait_until_or(
         &format!("status ends with {code} and prints {text:?}"),
-        PATIENCE,
+        TIMEOUT,
         || {
-            let (ended, out, _) = ask();
+            let (ended, out, _) = run_on();
             (ended == Some(code) && out.contains(text)).then_some(())
         },
-        || format!("{:?}\n{}", ask(), cluster.logs()),
+        || format!("{:?}\n{}", run_on(), cluster.logs()),
     );
 }
 
@@ -46,10 +46,10 @@ fn a_lost_majority_is_reported_as_an_error() {
 fn a_program_that_fails_is_named_with_its_reason() {
     let cluster = Cluster::start(1);
     let token = cluster.dir().join("admin.token");
-    cluster.done(1, &["run", "broken", "--token-file", token.to_str().unwrap(), "--", "false"]);
+    cluster.run_ok(1, &["run", "broken", "--token-file", token.to_str().unwrap(), "--", "false"]);
     wait_until_or(
         "an alarm names the program",
-        PATIENCE,
+        TIMEOUT,
         || {
             let report = get_json(cluster.http_port, "/v1/alarms")?;
             let alarms = report["alarms"].as_array()?.clone();
@@ -75,7 +75,7 @@ fn a_certificate_that_expires_soon_is_a_warning_of_status() {
     let pem = std::fs::read_to_string(path("n1/node.pem")).unwrap();
     std::fs::write(path("n1/node.pem"), format!("\u{feff}{pem}")).unwrap();
     let renew = ["cert", "renew", "n1", "--days", "5", "--ca", &path("ca"), "--out", &path("n1")];
-    let renewed = cluster.scene.run(&renew);
+    let renewed = cluster.sandbox.run(&renew);
     assert!(renewed.status.success(), "{renewed:?}");
     wait_for_status(&cluster, 0, "certificate");
 }

@@ -7,7 +7,7 @@ use std::{cell::RefCell, fs, path::Path, process::Command, time::Duration};
 
 use serde_json::Value;
 
-use crate::support::{Cluster, Scene, wait_until_or};
+use crate::support::{Cluster, Sandbox, wait_until_or};
 
 /// A command and what it printed when the data was recorded.
 struct Read {
@@ -59,8 +59,8 @@ fn is_as_recorded(read: &Read, code: Option<i32>, out: &str) -> bool {
 
 fn all_is_read_back(format: &str) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored").join(format);
-    let scene = Scene::new();
-    let dir = scene.path("up");
+    let sandbox = Sandbox::new();
+    let dir = sandbox.path("up");
     fs::create_dir(&dir).unwrap();
     let unpacked = Command::new("tar")
         .args(["--strip-components=1", "-xzf"])
@@ -72,11 +72,11 @@ fn all_is_read_back(format: &str) {
     // Renew the node certificates, which expire after a year. The authority lasts ten years.
     let at = |name: &str| dir.join(name).to_str().unwrap().to_owned();
     for node in ["n1", "n2", "n3"] {
-        let renewed = scene.run(&["cert", "renew", node, "--ca", &at("ca"), "--out", &at(node)]);
+        let renewed = sandbox.run(&["cert", "renew", node, "--ca", &at("ca"), "--out", &at(node)]);
         assert!(renewed.status.success(), "{renewed:?}");
     }
 
-    let cluster = Cluster::start_with(scene, 3, &[]);
+    let cluster = Cluster::start_with(sandbox, 3, &[]);
     for read in recorded(&folder.join("reads.txt")) {
         let mut args: Vec<&str> = read.command.split(' ').collect();
         let token = cluster.dir().join("admin.token");
@@ -87,7 +87,7 @@ fn all_is_read_back(format: &str) {
             &format!("`purlin {}` prints {:?}", read.command, read.printed),
             Duration::from_secs(60),
             || {
-                let (code, out, err) = cluster.ask(1, &args);
+                let (code, out, err) = cluster.run_on(1, &args);
                 let right = is_as_recorded(&read, code, &out);
                 *last.borrow_mut() = Some((code, out, err));
                 right.then_some(())

@@ -21,7 +21,7 @@ use serde_json::Value;
 
 /// The timeout for waits. It allows for a machine that is busy compiling, so only a failing test
 /// reaches it.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The response timeout. Only a paused node reaches it.
 const RESPONSE_WITHIN: Duration = Duration::from_secs(20);
@@ -39,12 +39,12 @@ pub(crate) struct Member {
 }
 
 /// One test's temporary directory, for node data and per-user state.
-pub(crate) struct Scene {
+pub(crate) struct Sandbox {
     pub(crate) dir: tempfile::TempDir,
     state_home: PathBuf,
 }
 
-impl Scene {
+impl Sandbox {
     pub(crate) fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         Self { state_home: dir.path().join("state"), dir }
@@ -84,7 +84,7 @@ impl Scene {
     /// 0, and standard error otherwise.
     #[track_caller]
     pub(crate) fn expect_exit(&self, expected: i32, line: &str) -> String {
-        let (code, out, err) = told(&self.run(&line.split(' ').collect::<Vec<_>>()));
+        let (code, out, err) = code_and_output(&self.run(&line.split(' ').collect::<Vec<_>>()));
         assert_eq!(code, Some(expected), "{line}: {out}{err}");
         if expected == 0 { out } else { err }.trim_end().to_owned()
     }
@@ -97,10 +97,10 @@ impl Scene {
 
     /// Repeats the space-separated `line` until it succeeds with `expected` in its output.
     pub(crate) fn wait_for_output(&self, line: &str, expected: &str) {
-        let run = || told(&self.run(&line.split(' ').collect::<Vec<_>>()));
+        let run = || code_and_output(&self.run(&line.split(' ').collect::<Vec<_>>()));
         let poll = || matches!(run(), (Some(0), out, _) if out.contains(expected)).then_some(());
         let description = format!("`{line}` prints {expected:?}");
-        wait_until_or(&description, PATIENCE, poll, || format!("{:?}", run()));
+        wait_until_or(&description, TIMEOUT, poll, || format!("{:?}", run()));
     }
 
     /// Starts the space-separated `line` in the background.
@@ -128,7 +128,7 @@ pub(crate) fn bind_options() -> (String, String) {
 }
 
 /// The exit code, standard output and standard error of `output`, as text.
-pub(crate) fn told(output: &Output) -> (Option<i32>, String, String) {
+pub(crate) fn code_and_output(output: &Output) -> (Option<i32>, String, String) {
     (
         output.status.code(),
         String::from_utf8_lossy(&output.stdout).into_owned(),
@@ -138,34 +138,34 @@ pub(crate) fn told(output: &Output) -> (Option<i32>, String, String) {
 
 /// A running `purlin up`. Dropping it kills all its nodes.
 pub(crate) struct Cluster {
-    pub(crate) scene: Scene,
+    pub(crate) sandbox: Sandbox,
     pub(crate) http_port: u16,
     pub(crate) cluster_port: u16,
     pub(crate) nodes: u16,
     up: Child,
-    said: Arc<Mutex<Vec<String>>>,
+    printed: Arc<Mutex<Vec<String>>>,
     manual_nodes: Vec<Child>,
 }
 
 impl Cluster {
     pub(crate) fn start(nodes: u16) -> Self {
-        Self::start_with(Scene::new(), nodes, &[])
+        Self::start_with(Sandbox::new(), nodes, &[])
     }
 
     /// Starts `up` in `scene` and waits until it reports that the cluster is ready.
-    pub(crate) fn start_with(scene: Scene, nodes: u16, more: &[&str]) -> Self {
+    pub(crate) fn start_with(sandbox: Sandbox, nodes: u16, more: &[&str]) -> Self {
         for _ in 0..20 {
             let (http_port, cluster_port) = free_ports(nodes);
             let mut cluster =
-                Self::launch(scene.path("up"), &scene, nodes, http_port, cluster_port, more);
+                Self::launch(sandbox.path("up"), &sandbox, nodes, http_port, cluster_port, more);
             if cluster.wait_until_ready() {
                 return Self {
-                    scene,
+                    sandbox,
                     http_port,
                     cluster_port,
                     nodes,
                     up: cluster.up,
-                    said: cluster.said,
+                    printed: cluster.printed,
                     manual_nodes: Vec::new(),
                 };
             }
@@ -175,13 +175,13 @@ impl Cluster {
 
     fn launch(
         dir: PathBuf,
-        scene: &Scene,
+        sandbox: &Sandbox,
         nodes: u16,
         http_port: u16,
         cluster_port: u16,
         more: &[&str],
     ) -> StartingCluster {
-        let mut up = scene
+        let mut up = sandbox
             .purlin(&["up", "--nodes", &nodes.to_string(), "--data", dir.to_str().unwrap()])
             .args([
                 "--http-port",
@@ -194,29 +194,29 @@ impl Cluster {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        let said = Arc::new(Mutex::new(Vec::new()));
+        let printed = Arc::new(Mutex::new(Vec::new()));
         let readers = vec![
-            collect(up.stdout.take().unwrap(), Arc::clone(&said)),
-            collect(up.stderr.take().unwrap(), Arc::clone(&said)),
+            collect(up.stdout.take().unwrap(), Arc::clone(&printed)),
+            collect(up.stderr.take().unwrap(), Arc::clone(&printed)),
         ];
-        StartingCluster { up, said, readers, dir }
+        StartingCluster { up, printed, readers, dir }
     }
 
     pub(crate) fn dir(&self) -> PathBuf {
-        self.scene.path("up")
+        self.sandbox.path("up")
     }
 
     pub(crate) fn url(&self, node: u16) -> String {
         format!("http://127.0.0.1:{}", self.http_port + node - 1)
     }
 
-    pub(crate) fn said(&self) -> String {
-        self.said.lock().unwrap().join("\n")
+    pub(crate) fn printed(&self) -> String {
+        self.printed.lock().unwrap().join("\n")
     }
 
-    pub(crate) fn wait_until_said(&self, text: &str) {
-        wait_until(&format!("up prints {text:?}"), PATIENCE, || {
-            self.said().contains(text).then_some(())
+    pub(crate) fn wait_for_stdout(&self, text: &str) {
+        wait_until(&format!("up prints {text:?}"), TIMEOUT, || {
+            self.printed().contains(text).then_some(())
         });
     }
 
@@ -235,22 +235,22 @@ impl Cluster {
 
     /// Waits for `up` to exit and returns its exit code.
     pub(crate) fn wait_for_end(&mut self) -> Option<i32> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(status) = self.up.try_wait().unwrap() {
                 return status.code();
             }
-            assert!(Instant::now() < deadline, "up did not end; its output:\n{}", self.said());
+            assert!(Instant::now() < deadline, "up did not end; its output:\n{}", self.printed());
             thread::sleep(Duration::from_millis(20));
         }
     }
 
     /// Starts a node of this cluster by hand, the way `up` advises.
-    pub(crate) fn start_by_hand(&mut self, node: u16) {
+    pub(crate) fn start_node(&mut self, node: u16) {
         let dir = self.dir().join(format!("n{node}"));
         let log = fs::OpenOptions::new().append(true).create(true).open(dir.join("log")).unwrap();
         let child = self
-            .scene
+            .sandbox
             .purlin(&["node", "--data", dir.to_str().unwrap()])
             .stdout(Stdio::null())
             .stderr(log)
@@ -298,23 +298,23 @@ impl Cluster {
 
     /// The end of every node's log, for the failure message.
     pub(crate) fn logs(&self) -> String {
-        format!("output of up:\n{}\n{}", self.said(), node_logs(&self.dir()))
+        format!("output of up:\n{}\n{}", self.printed(), node_logs(&self.dir()))
     }
 
     /// Builds a command that contacts `node`. `--node` comes first, so arguments after `--` stay
     /// last.
     pub(crate) fn at(&self, node: u16, args: &[&str]) -> Command {
-        self.scene.purlin(&[&["--node", &self.url(node)], args].concat())
+        self.sandbox.purlin(&[&["--node", &self.url(node)], args].concat())
     }
 
     /// Runs the binary against `node`. Returns the exit code, standard output and standard error.
-    pub(crate) fn ask(&self, node: u16, args: &[&str]) -> (Option<i32>, String, String) {
-        told(&self.at(node, args).output().unwrap())
+    pub(crate) fn run_on(&self, node: u16, args: &[&str]) -> (Option<i32>, String, String) {
+        code_and_output(&self.at(node, args).output().unwrap())
     }
 
     /// Runs the binary against `node`, asserts success and returns standard output.
-    pub(crate) fn done(&self, node: u16, args: &[&str]) -> String {
-        let (code, out, err) = self.ask(node, args);
+    pub(crate) fn run_ok(&self, node: u16, args: &[&str]) -> String {
+        let (code, out, err) = self.run_on(node, args);
         assert_eq!(code, Some(0), "{args:?}: {err}");
         out.trim_end().to_owned()
     }
@@ -334,7 +334,7 @@ fn node_logs(dir: &Path) -> String {
 
 struct StartingCluster {
     up: Child,
-    said: Arc<Mutex<Vec<String>>>,
+    printed: Arc<Mutex<Vec<String>>>,
     readers: Vec<JoinHandle<()>>,
     dir: PathBuf,
 }
@@ -342,22 +342,22 @@ struct StartingCluster {
 impl StartingCluster {
     /// Waits until the cluster is ready. Returns `false` if another process took one of its ports.
     fn wait_until_ready(&mut self) -> bool {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            let said = self.said.lock().unwrap().join("\n");
-            if said.contains("Ctrl-C drains") || said.starts_with("{") {
+            let printed = self.printed.lock().unwrap().join("\n");
+            if printed.contains("Ctrl-C drains") || printed.starts_with("{") {
                 return true;
             }
             if let Some(status) = self.up.try_wait().unwrap() {
                 // Wait until the readers have collected the remaining output.
                 self.readers.drain(..).for_each(|reader| reader.join().unwrap());
-                let said = self.said.lock().unwrap().join("\n");
-                if said.contains("is taken") || said.contains("is in use") {
+                let printed = self.printed.lock().unwrap().join("\n");
+                if printed.contains("is taken") || printed.contains("is in use") {
                     return false;
                 }
-                panic!("up ended ({status}) with output:\n{said}\n{}", node_logs(&self.dir));
+                panic!("up ended ({status}) with output:\n{printed}\n{}", node_logs(&self.dir));
             }
-            assert!(Instant::now() < deadline, "up is not ready; its output:\n{said}");
+            assert!(Instant::now() < deadline, "up is not ready; its output:\n{printed}");
             thread::sleep(Duration::from_millis(20));
         }
     }
@@ -418,12 +418,12 @@ pub(crate) fn wait_until_or<T>(
 
 /// Fetches the JSON at `path` from the node on `port`. Returns `None` on any failure.
 pub(crate) fn get_json(port: u16, path: &str) -> Option<Value> {
-    ask_json("GET", port, path)
+    request_json("GET", port, path)
 }
 
 /// Sends a same-origin request without a body, as the node's console would. Returns the JSON
 /// response, or `None` on any failure.
-pub(crate) fn ask_json(method: &str, port: u16, path: &str) -> Option<Value> {
+pub(crate) fn request_json(method: &str, port: u16, path: &str) -> Option<Value> {
     let mut stream =
         TcpStream::connect_timeout(&([127, 0, 0, 1], port).into(), RESPONSE_WITHIN).ok()?;
     stream.set_read_timeout(Some(RESPONSE_WITHIN)).unwrap();
@@ -468,7 +468,7 @@ pub(crate) fn free_ports(nodes: u16) -> (u16, u16) {
 }
 
 /// Whether the process has exited. Zombies count, because the init process may not reap orphans.
-pub(crate) fn is_gone(pid: i32) -> bool {
+pub(crate) fn has_exited(pid: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with(['Z', 'X']))
 }

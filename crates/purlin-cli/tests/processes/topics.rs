@@ -9,7 +9,7 @@ use std::{
     thread,
 };
 
-use crate::support::{Cluster, PATIENCE, big_file, told, wait_until, wait_until_or};
+use crate::support::{Cluster, TIMEOUT, big_file, code_and_output, wait_until, wait_until_or};
 use nix::sys::signal::{Signal, kill};
 
 /// A `purlin sub` that writes to a file. It is subscribed when `start` returns.
@@ -27,7 +27,7 @@ impl Listener {
         let mut listener = Self { child, notes };
         wait_until_or(
             "sub has subscribed",
-            PATIENCE,
+            TIMEOUT,
             || listener.notes().contains("subscribed to").then_some(()),
             || "no output".to_owned(),
         );
@@ -47,7 +47,7 @@ impl Listener {
         let notes = Arc::clone(&self.notes);
         wait_until_or(
             "sub ends",
-            PATIENCE,
+            TIMEOUT,
             || self.child.try_wait().unwrap(),
             || {
                 let notes = notes.lock().unwrap().join("\n");
@@ -84,15 +84,15 @@ fn assert_same(file: &Path, arrived: &Path, cluster: &Cluster, notes: &str) {
 #[test]
 fn a_file_of_100_000_lines_arrives_unchanged() {
     let cluster = Cluster::start(3);
-    let file = big_file(cluster.scene.dir.path(), LINES);
-    let arrived = cluster.scene.path("arrived.txt");
+    let file = big_file(cluster.sandbox.dir.path(), LINES);
+    let arrived = cluster.sandbox.path("arrived.txt");
     let mut listener = Listener::start(
         &mut cluster.at(3, &["sub", "feed", "--count", &LINES.to_string()]),
         &arrived,
     );
     let publish =
         cluster.at(1, &["pub", "feed", "-"]).stdin(File::open(&file).unwrap()).output().unwrap();
-    let (code, out, err) = told(&publish);
+    let (code, out, err) = code_and_output(&publish);
     assert_eq!(code, Some(0), "{err}");
     assert!(out.contains(&format!("published {LINES} messages to feed")), "{out}");
     assert_eq!(listener.wait_for_end(&cluster), Some(0), "{}", listener.notes());
@@ -102,15 +102,15 @@ fn a_file_of_100_000_lines_arrives_unchanged() {
 #[test]
 fn killing_a_third_node_does_not_affect_delivery() {
     let cluster = Cluster::start(3);
-    let file = big_file(cluster.scene.dir.path(), LINES);
-    let arrived = cluster.scene.path("arrived.txt");
+    let file = big_file(cluster.sandbox.dir.path(), LINES);
+    let arrived = cluster.sandbox.path("arrived.txt");
     let mut listener = Listener::start(
         &mut cluster.at(3, &["sub", "feed", "--count", &LINES.to_string()]),
         &arrived,
     );
     // Subscribe on n2 as well, so that killing n2 interrupts a delivery in progress.
     let _victim =
-        Listener::start(&mut cluster.at(2, &["sub", "feed"]), &cluster.scene.path("victim.txt"));
+        Listener::start(&mut cluster.at(2, &["sub", "feed"]), &cluster.sandbox.path("victim.txt"));
 
     let mut publish = cluster
         .at(1, &["pub", "feed", "-"])
@@ -129,7 +129,7 @@ fn killing_a_third_node_does_not_affect_delivery() {
         input.write_all(&text[half..]).unwrap();
     });
     feeder.join().unwrap();
-    let (code, out, err) = told(&publish.wait_with_output().unwrap());
+    let (code, out, err) = code_and_output(&publish.wait_with_output().unwrap());
     assert_eq!(code, Some(0), "{err}{}", cluster.logs());
     assert!(out.contains(&format!("published {LINES} messages")), "{out}");
     assert_eq!(listener.wait_for_end(&cluster), Some(0), "{}", listener.notes());
@@ -139,14 +139,14 @@ fn killing_a_third_node_does_not_affect_delivery() {
 #[test]
 fn bytes_that_are_not_text_arrive_as_they_are() {
     let cluster = Cluster::start(2);
-    let file = cluster.scene.path("bytes");
+    let file = cluster.sandbox.path("bytes");
     fs::write(&file, b"plain\n\xff\xfe\x00\x01\n\ncarriage\r\nlast").unwrap();
-    let arrived = cluster.scene.path("arrived");
+    let arrived = cluster.sandbox.path("arrived");
     let mut listener =
         Listener::start(&mut cluster.at(2, &["sub", "a/*", "--count", "5"]), &arrived);
     let publish =
         cluster.at(1, &["pub", "a/b"]).stdin(File::open(&file).unwrap()).output().unwrap();
-    assert_eq!(told(&publish).0, Some(0));
+    assert_eq!(code_and_output(&publish).0, Some(0));
     assert_eq!(listener.wait_for_end(&cluster), Some(0), "{}", listener.notes());
     assert_eq!(fs::read(&arrived).unwrap(), b"plain\n\xff\xfe\x00\x01\n\ncarriage\r\nlast\n");
 }
@@ -154,7 +154,7 @@ fn bytes_that_are_not_text_arrive_as_they_are() {
 #[test]
 fn a_slow_line_is_not_kept_waiting_for_the_next() {
     let cluster = Cluster::start(2);
-    let arrived = cluster.scene.path("arrived");
+    let arrived = cluster.sandbox.path("arrived");
     let _listener = Listener::start(&mut cluster.at(2, &["sub", "feed/**"]), &arrived);
     let mut publish = cluster
         .at(1, &["pub", "feed/x"])
@@ -165,7 +165,7 @@ fn a_slow_line_is_not_kept_waiting_for_the_next() {
     let mut input = publish.stdin.take().unwrap();
     for round in 1..=3 {
         writeln!(input, "line {round}").unwrap();
-        wait_until("the line arrives while the input stays open", PATIENCE, || {
+        wait_until("the line arrives while the input stays open", TIMEOUT, || {
             fs::read_to_string(&arrived).unwrap().contains(&format!("line {round}\n")).then_some(())
         });
     }
@@ -176,13 +176,13 @@ fn a_slow_line_is_not_kept_waiting_for_the_next() {
 #[test]
 fn a_text_argument_is_published_as_one_message() {
     let cluster = Cluster::start(2);
-    let arrived = cluster.scene.path("arrived");
+    let arrived = cluster.sandbox.path("arrived");
     let mut listener = Listener::start(
         &mut cluster.at(2, &["sub", "logs/**", "--count", "1", "--json"]),
         &arrived,
     );
     let (code, out, err) =
-        cluster.ask(1, &["pub", "logs/app/error", "it broke", "--output", "json"]);
+        cluster.run_on(1, &["pub", "logs/app/error", "it broke", "--output", "json"]);
     assert_eq!(code, Some(0), "{err}");
     assert_eq!(serde_json::from_str::<serde_json::Value>(&out).unwrap()["published"], 1);
     assert_eq!(listener.wait_for_end(&cluster), Some(0));
@@ -204,11 +204,11 @@ fn sub_exits_quietly_when_its_output_is_closed() {
         .unwrap();
     let notes = Arc::new(Mutex::new(Vec::new()));
     crate::support::collect(listener.stderr.take().unwrap(), Arc::clone(&notes));
-    wait_until("sub has subscribed", PATIENCE, || {
+    wait_until("sub has subscribed", TIMEOUT, || {
         notes.lock().unwrap().iter().any(|note| note.contains("subscribed")).then_some(())
     });
     drop(listener.stdout.take());
-    let end = wait_until("sub ends", PATIENCE, || {
+    let end = wait_until("sub ends", TIMEOUT, || {
         cluster.at(1, &["pub", "feed", "x"]).output().unwrap();
         listener.try_wait().unwrap()
     });
@@ -219,16 +219,16 @@ fn sub_exits_quietly_when_its_output_is_closed() {
 #[test]
 fn sub_warns_of_missing_messages_after_a_reconnect() {
     let mut cluster = Cluster::start(2);
-    let arrived = cluster.scene.path("arrived");
+    let arrived = cluster.sandbox.path("arrived");
     let listener = Listener::start(&mut cluster.at(2, &["sub", "feed"]), &arrived);
     cluster.signal(2, Signal::SIGKILL);
-    wait_until("sub notes the loss", PATIENCE, || listener.notes().contains("ended").then_some(()));
-    cluster.wait_for_state(1, "n2", "down", PATIENCE);
-    cluster.start_by_hand(2);
-    wait_until("sub is back", PATIENCE, || {
+    wait_until("sub notes the loss", TIMEOUT, || listener.notes().contains("ended").then_some(()));
+    cluster.wait_for_state(1, "n2", "down", TIMEOUT);
+    cluster.start_node(2);
+    wait_until("sub is back", TIMEOUT, || {
         listener.notes().contains("may be missing").then_some(())
     });
-    wait_until("messages flow again", PATIENCE, || {
+    wait_until("messages flow again", TIMEOUT, || {
         cluster.at(1, &["pub", "feed", "again"]).output().unwrap();
         fs::read_to_string(&arrived).unwrap().contains("again\n").then_some(())
     });

@@ -2,16 +2,16 @@
 
 use std::{fs, net::TcpListener};
 
-use crate::support::{Cluster, PATIENCE, Scene, is_gone, told, wait_until};
+use crate::support::{Cluster, Sandbox, TIMEOUT, code_and_output, has_exited, wait_until};
 use nix::sys::signal::Signal;
 
 #[test]
 fn up_reports_a_ready_cluster_of_three_nodes() {
     let cluster = Cluster::start(3);
-    let said = cluster.said();
+    let printed = cluster.printed();
     for node in 1..=3 {
-        assert!(said.contains(&format!("{}/#token=", cluster.url(node))), "{said}");
-        assert!(said.contains(&cluster.pid(node).to_string()), "{said}");
+        assert!(printed.contains(&format!("{}/#token=", cluster.url(node))), "{printed}");
+        assert!(printed.contains(&cluster.pid(node).to_string()), "{printed}");
         let alive = cluster
             .members(node)
             .unwrap()
@@ -28,7 +28,7 @@ fn up_reports_a_ready_cluster_of_three_nodes() {
         "kill -9",
         "purlin node --data",
     ] {
-        assert!(said.contains(hint), "{hint} is not in:\n{said}");
+        assert!(printed.contains(hint), "{hint} is not in:\n{printed}");
     }
     let dir = cluster.dir();
     for file in
@@ -41,16 +41,17 @@ fn up_reports_a_ready_cluster_of_three_nodes() {
 #[test]
 fn other_commands_find_the_cluster_without_options() {
     let cluster = Cluster::start(2);
-    let (code, out, err) = told(&cluster.scene.run(&["status"]));
+    let (code, out, err) = code_and_output(&cluster.sandbox.run(&["status"]));
     assert_eq!((code, err.as_str()), (Some(0), ""));
     assert!(out.contains("2 alive"), "{out}");
-    let (code, out, _) = told(&cluster.scene.run(&["members", "--output", "json", "--node", "n2"]));
+    let (code, out, _) =
+        code_and_output(&cluster.sandbox.run(&["members", "--output", "json", "--node", "n2"]));
     assert_eq!(code, Some(0));
     let members: serde_json::Value = serde_json::from_str(&out).unwrap();
     assert_eq!(members["members"].as_array().unwrap().len(), 2);
     // Commands still work when one of the known nodes is down.
     cluster.signal(1, Signal::SIGKILL);
-    let (code, out, err) = told(&cluster.scene.run(&["members"]));
+    let (code, out, err) = code_and_output(&cluster.sandbox.run(&["members"]));
     assert_eq!(code, Some(0), "{out}{err}");
     assert!(out.contains("n2"), "{out}");
 }
@@ -59,7 +60,7 @@ fn other_commands_find_the_cluster_without_options() {
 fn a_second_up_on_the_same_ports_names_the_option_to_change() {
     let cluster = Cluster::start(2);
     let (http, peers) = (cluster.http_port.to_string(), cluster.cluster_port.to_string());
-    let (code, _, err) = told(&cluster.scene.run(&[
+    let (code, _, err) = code_and_output(&cluster.sandbox.run(&[
         "up",
         "--nodes",
         "2",
@@ -74,15 +75,15 @@ fn a_second_up_on_the_same_ports_names_the_option_to_change() {
     assert!(err.contains(&format!("TCP port {http}, wanted for n1, is taken")), "{err}");
     assert!(err.contains("choose another with --http-port"), "{err}");
     assert!(err.contains(&cluster.dir().display().to_string()), "{err}");
-    assert!(!cluster.scene.path("elsewhere").exists(), "nothing was created");
+    assert!(!cluster.sandbox.path("elsewhere").exists(), "nothing was created");
 }
 
 #[test]
 fn a_port_of_a_later_node_is_named_with_that_node() {
-    let scene = Scene::new();
+    let sandbox = Sandbox::new();
     let (http, peers) = crate::support::free_ports(3);
     let _holder = TcpListener::bind(("127.0.0.1", peers + 1)).unwrap();
-    let (code, _, err) = told(&scene.run(&[
+    let (code, _, err) = code_and_output(&sandbox.run(&[
         "up",
         "--data",
         "up",
@@ -101,7 +102,7 @@ fn a_directory_can_be_resumed_only_after_its_up_has_stopped() {
     let mut cluster = Cluster::start(2);
     let (http, peers) = crate::support::free_ports(2);
     let dir = cluster.dir();
-    let (code, _, err) = told(&cluster.scene.run(&[
+    let (code, _, err) = code_and_output(&cluster.sandbox.run(&[
         "up",
         "--nodes",
         "2",
@@ -118,10 +119,10 @@ fn a_directory_can_be_resumed_only_after_its_up_has_stopped() {
     let before = cluster.latest(1, "n1").unwrap().incarnation;
     let token = fs::read_to_string(dir.join("admin.token")).unwrap();
     cluster.signal_up(Signal::SIGTERM);
-    assert_eq!(cluster.wait_for_end(), Some(0), "{}", cluster.said());
-    let scene = std::mem::replace(&mut cluster.scene, Scene::new());
+    assert_eq!(cluster.wait_for_end(), Some(0), "{}", cluster.printed());
+    let sandbox = std::mem::replace(&mut cluster.sandbox, Sandbox::new());
     drop(cluster);
-    let again = Cluster::start_with(scene, 2, &[]);
+    let again = Cluster::start_with(sandbox, 2, &[]);
     assert!(again.latest(2, "n1").unwrap().incarnation > before);
     assert_eq!(fs::read_to_string(dir.join("admin.token")).unwrap(), token);
 }
@@ -131,8 +132,8 @@ fn ctrl_c_drains_all_nodes() {
     let mut cluster = Cluster::start(3);
     cluster.signal_up(Signal::SIGINT);
     assert_eq!(cluster.wait_for_end(), Some(0), "{}", cluster.logs());
-    cluster.wait_until_said("all nodes have left");
-    assert!(!cluster.said().contains("without draining"), "{}", cluster.said());
+    cluster.wait_for_stdout("all nodes have left");
+    assert!(!cluster.printed().contains("without draining"), "{}", cluster.printed());
     for node in 1..=3 {
         assert!(
             !cluster.dir().join(format!("n{node}/pid")).exists(),
@@ -140,7 +141,7 @@ fn ctrl_c_drains_all_nodes() {
         );
         assert!(crate::support::get_json(cluster.http_port + node - 1, "/v1/members").is_none());
     }
-    let announced = fs::read_to_string(cluster.scene.path("state/purlin/clusters.json")).unwrap();
+    let announced = fs::read_to_string(cluster.sandbox.path("state/purlin/clusters.json")).unwrap();
     assert!(!announced.contains(cluster.dir().to_str().unwrap()), "{announced}");
 }
 
@@ -151,13 +152,13 @@ fn a_second_ctrl_c_stops_at_once() {
     let stopped = cluster.pid(2);
     cluster.signal(2, Signal::SIGSTOP);
     cluster.signal_up(Signal::SIGINT);
-    cluster.wait_until_said("draining");
+    cluster.wait_for_stdout("draining");
     // A signal right after the first would count as the same request.
     std::thread::sleep(std::time::Duration::from_millis(400));
     cluster.signal_up(Signal::SIGINT);
-    assert_eq!(cluster.wait_for_end(), Some(1), "{}", cluster.said());
-    cluster.wait_until_said("stopped at once");
-    wait_until("the stopped node has exited", PATIENCE, || is_gone(stopped).then_some(()));
+    assert_eq!(cluster.wait_for_end(), Some(1), "{}", cluster.printed());
+    cluster.wait_for_stdout("stopped at once");
+    wait_until("the stopped node has exited", TIMEOUT, || has_exited(stopped).then_some(()));
 }
 
 #[test]
@@ -167,7 +168,7 @@ fn nodes_do_not_outlive_an_up_that_was_killed() {
     cluster.signal_up(Signal::SIGKILL);
     cluster.wait_for_end();
     for pid in pids {
-        wait_until("its nodes drain and end", PATIENCE, || is_gone(pid).then_some(()));
+        wait_until("its nodes drain and end", TIMEOUT, || has_exited(pid).then_some(()));
     }
 }
 
@@ -175,23 +176,23 @@ fn nodes_do_not_outlive_an_up_that_was_killed() {
 fn a_killed_node_restarts_with_the_printed_command() {
     let mut cluster = Cluster::start(2);
     cluster.signal(2, Signal::SIGKILL);
-    cluster.wait_until_said("n2 died (pid ");
+    cluster.wait_for_stdout("n2 died (pid ");
     let command =
         format!("bring it back with: purlin node --data {}", cluster.dir().join("n2").display());
-    assert!(cluster.said().contains(&command), "{}", cluster.said());
-    cluster.start_by_hand(2);
-    cluster.wait_until_said("n2 is back");
+    assert!(cluster.printed().contains(&command), "{}", cluster.printed());
+    cluster.start_node(2);
+    cluster.wait_for_stdout("n2 is back");
     cluster.signal_up(Signal::SIGTERM);
-    cluster.wait_until_said("n2 was started by hand and keeps running");
+    cluster.wait_for_stdout("n2 was started by hand and keeps running");
 }
 
 #[test]
 fn the_restart_option_restarts_a_killed_node() {
-    let cluster = Cluster::start_with(Scene::new(), 2, &["--restart"]);
+    let cluster = Cluster::start_with(Sandbox::new(), 2, &["--restart"]);
     let before = cluster.latest(1, "n2").unwrap();
     cluster.signal(2, Signal::SIGKILL);
-    cluster.wait_until_said("restarting it");
-    wait_until("n2 is alive with a new incarnation", PATIENCE, || {
+    cluster.wait_for_stdout("restarting it");
+    wait_until("n2 is alive with a new incarnation", TIMEOUT, || {
         cluster
             .latest(1, "n2")
             .filter(|now| now.state == "alive" && now.incarnation > before.incarnation)
@@ -200,10 +201,10 @@ fn the_restart_option_restarts_a_killed_node() {
 
 #[test]
 fn an_unusable_directory_is_reported_in_one_sentence() {
-    let scene = Scene::new();
-    fs::write(scene.path("file"), "").unwrap();
+    let sandbox = Sandbox::new();
+    fs::write(sandbox.path("file"), "").unwrap();
     let (http, peers) = crate::support::free_ports(3);
-    let (code, _, err) = told(&scene.run(&[
+    let (code, _, err) = code_and_output(&sandbox.run(&[
         "up",
         "--data",
         "file/dir",

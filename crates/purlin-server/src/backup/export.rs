@@ -5,16 +5,14 @@ use std::{collections::BTreeSet, time::Duration};
 use axum::http::StatusCode;
 use purlin::{
     Node,
-    agreement::{
-        ReadError,
-        coordination::{Coordination, limits},
-    },
-    dist::exec::{ExecRestart, programs::StoredSpec},
+    consensus::ReadError,
+    coordination::machine::{Coordination, limits},
+    programs::{ExecRestart, programs::StoredSpec},
 };
 use purlin_core::{Advice, Outcome};
 
 use super::format::{self, BackupSummary, Record};
-use crate::{coordination::read_refused, host::Host, problem::Problem};
+use crate::{coordination::read_problem, host::NodeAdapter, problem::Problem};
 
 /// The timeout of a linearizable read. It covers an election.
 const READ_WITHIN: Duration = Duration::from_secs(10);
@@ -32,7 +30,7 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     /// Copies the keys at one revision, then the CRDTs, flags and programs of this node.
-    pub(crate) async fn take(host: &Host) -> Result<Self, Problem> {
+    pub(crate) async fn take(host: &NodeAdapter) -> Result<Self, Problem> {
         let node = host.node().clone();
         let reports = host.raft_groups(true).await.nodes.into_iter();
         let mut groups: BTreeSet<_> = reports.flat_map(|it| it.groups).map(|it| it.name).collect();
@@ -127,7 +125,7 @@ pub(super) async fn read_machine<T>(
         Err(ReadError::NotMember { .. }) => {
             Err(partial_node(node, "is not a member of the group main"))
         }
-        Err(error) => Err(read_refused(&error)),
+        Err(error) => Err(read_problem(&error)),
     }
 }
 
@@ -135,5 +133,5 @@ fn partial_node(node: &Node, reason: &str) -> Problem {
     let detail = format!("{} {reason}: use a node that stores all data", node.id().name);
     let title = "This node stores only part of the cluster's data";
     Problem::new(StatusCode::CONFLICT, "partial_node", title, detail)
-        .ended(Outcome::NotDone, &Advice::RetryElsewhere(None))
+        .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None))
 }

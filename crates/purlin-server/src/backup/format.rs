@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt};
 
 use bytes::{Buf as _, Bytes};
-use purlin::dist::{exec::programs::StoredSpec, supervisor::placement::Wish};
+use purlin::{programs::programs::StoredSpec, supervisor::placement::Wish};
 use purlin_replica::ExportedEntry;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -230,7 +230,7 @@ fn undecodable(error: impl fmt::Display) -> FormatError {
 
 #[cfg(test)]
 mod tests {
-    use purlin::dist::exec::ExecSpec;
+    use purlin::programs::ExecSpec;
 
     use super::*;
 

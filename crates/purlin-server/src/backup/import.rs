@@ -5,11 +5,11 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use purlin::{
-    agreement::{
+    coordination::{
         client::Coordinator,
-        coordination::{Operation, Txn, limits},
+        machine::{Operation, Txn, limits},
     },
-    dist::exec::programs::StoredSpec,
+    programs::programs::StoredSpec,
 };
 use purlin_core::Advice;
 use purlin_replica::{ExportedEntry, ReplicaSet};
@@ -20,8 +20,8 @@ use super::{
     format::{BATCH_BYTES, BackupCounts, BackupSummary, Record, RestoreReport, RestoreRequest},
 };
 use crate::{
-    coordination::{ask_refused, kv_refused},
-    host::Host,
+    coordination::{kv_problem, request_problem},
+    host::NodeAdapter,
     problem::Problem,
     state,
 };
@@ -39,7 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SEQUENCES_IN_FLIGHT: usize = 32;
 
 /// Checks that the cluster can take the backup, then raises its revision and fencing tokens.
-pub(crate) async fn begin(host: &Host, request: &RestoreRequest) -> Result<(), Problem> {
+pub(crate) async fn begin(host: &NodeAdapter, request: &RestoreRequest) -> Result<(), Problem> {
     let refuse = |code, detail: String| {
         Err(Problem::new(StatusCode::CONFLICT, code, "The cluster cannot take the backup", detail))
     };
@@ -73,12 +73,12 @@ async fn advance(
     // The clock orders the tokens of clusters that are restored from the same backup in turn.
     let token = (summary.fencing_token + COUNTER_GAP).max(now_ms.saturating_mul(1_000));
     let advanced = coordinator.advance(token, summary.revision + COUNTER_GAP).await;
-    advanced.map_err(|error| ask_refused(&error))
+    advanced.map_err(|error| request_problem(&error))
 }
 
 /// Writes `records` durably. After an error, some of them may have been written.
 pub(crate) async fn write(
-    host: &Host,
+    host: &NodeAdapter,
     records: Vec<Record>,
     sequence_gap: u64,
 ) -> Result<RestoreReport, Problem> {
@@ -116,12 +116,12 @@ pub(crate) async fn write(
     Ok(report)
 }
 
-fn coordinator(host: &Host) -> Result<Coordinator, Problem> {
+fn coordinator(host: &NodeAdapter) -> Result<Coordinator, Problem> {
     Ok(host.coordinator()?.within(COMMAND_WITHIN))
 }
 
 /// Runs `puts`, each given with the size of its value, in as few transactions as the limits allow.
-async fn put_keys(host: &Host, puts: Vec<(usize, Operation)>) -> Result<(), Problem> {
+async fn put_keys(host: &NodeAdapter, puts: Vec<(usize, Operation)>) -> Result<(), Problem> {
     let mut puts = puts.into_iter();
     while puts.len() > 0 {
         let (mut txn, mut txn_bytes) = (Txn::default(), 0);
@@ -132,19 +132,19 @@ async fn put_keys(host: &Host, puts: Vec<(usize, Operation)>) -> Result<(), Prob
             txn_bytes += bytes;
             txn.then.push(put);
         }
-        coordinator(host)?.kv().txn(txn).await.map_err(|error| kv_refused(&error))?;
+        coordinator(host)?.kv().txn(txn).await.map_err(|error| kv_problem(&error))?;
     }
     Ok(())
 }
 
 /// Takes numbers from the sequence `name` until it has reached `target`.
-async fn raise_sequence(host: &Host, name: String, target: u64) -> Result<(), Problem> {
+async fn raise_sequence(host: &NodeAdapter, name: String, target: u64) -> Result<(), Problem> {
     let sequence = coordinator(host)?.sequence(&name);
     let last = read_machine(host.node(), |machine| machine.last_of(&name)).await?;
     let mut last = last.flatten().unwrap_or(0);
     while last < target {
         let taken = sequence.take((target - last).min(limits::NUMBERS_MAX)).await;
-        last = *taken.map_err(|error| ask_refused(&error))?.end();
+        last = *taken.map_err(|error| request_problem(&error))?.end();
     }
     Ok(())
 }

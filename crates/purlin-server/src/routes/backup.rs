@@ -17,7 +17,7 @@ use crate::{
     backup::{
         BATCH_BYTES_MAX, RestoreReport, RestoreRequest, decode_records, export::Snapshot, import,
     },
-    input::{Params, refuse_encoded, whole_body},
+    input::{Params, read_body, refuse_encoded},
     json::JsonObject,
     problem::{Problem, ProblemDocument},
     shapes::Binary,
@@ -94,12 +94,12 @@ pub(super) async fn restore_records(
 ) -> Result<Json<RestoreReport>, Problem> {
     let gap = Params::read(&uri, &["sequence_gap"])?.number("sequence_gap", &(0..=u32::MAX))?;
     refuse_encoded(&headers)?;
-    let batch = whole_body("the batch", body, BATCH_BYTES_MAX, app.config.body_within).await?;
+    let batch = read_body("the batch", body, BATCH_BYTES_MAX, app.config.body_within).await?;
     let invalid = |detail| Problem::bad_input("body", "", "frames of a backup", detail);
     let records = decode_records(batch).map_err(|error| invalid(error.to_string()))?;
     if records.is_empty() {
         return Err(invalid("the body is empty".to_owned()));
     }
     let written = import::write(&app.host, records, gap.unwrap_or(0).into()).await;
-    written.map(Json).map_err(|problem| problem.ended(Outcome::Unknown, &Advice::Retry))
+    written.map(Json).map_err(|problem| problem.with_outcome(Outcome::Unknown, &Advice::Retry))
 }

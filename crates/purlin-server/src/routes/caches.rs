@@ -17,7 +17,7 @@ use purlin_core::Outcome;
 
 use crate::{
     app::App,
-    input::{Params, decode_path, refuse_encoded, whole_body},
+    input::{Params, decode_path, read_body, refuse_encoded},
     problem::{Problem, ProblemDocument},
     shapes::{Binary, CacheAnswer, CacheReport, CacheWritten, CachesReport, NodeCachesReport},
 };
@@ -159,7 +159,7 @@ pub(super) async fn put(
     let cache = open(&app, &name, kind)?;
     refuse_encoded(&headers)?;
     let within = app.config.body_within;
-    let value = whole_body("the value", body, VALUE_BYTES_LIMIT, within).await?;
+    let value = read_body("the value", body, VALUE_BYTES_LIMIT, within).await?;
     let written = if if_absent {
         cache.put_new(&key, value, ttl).await
     } else if if_present {
@@ -341,7 +341,7 @@ fn kind(text: &str) -> Result<Kind, Problem> {
 fn absent(field: &str, name: &str) -> Problem {
     let detail = format!("{field} {name:?} not found");
     let title = "Not found";
-    Problem::new(StatusCode::NOT_FOUND, "absent", title, detail).about(
+    Problem::new(StatusCode::NOT_FOUND, "absent", title, detail).with_field(
         field,
         name,
         "an existing name",
@@ -385,5 +385,5 @@ fn refused(error: &CacheError) -> Problem {
             error.to_string(),
         ),
     };
-    problem.ended(error.outcome(), &error.advice())
+    problem.with_outcome(error.outcome(), &error.advice())
 }

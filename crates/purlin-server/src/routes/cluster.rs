@@ -31,7 +31,7 @@ const DRAIN_MS_MAX: u64 = 3_600_000;
     ),
 )]
 pub(super) async fn node(State(app): State<Arc<App>>) -> Json<NodeReport> {
-    Json(app.host.node_report(app.process_cost()))
+    Json(app.host.node_report(app.resource_usage()))
 }
 
 /// Lists the members in this node's view, with state, round-trip time and suspecting members.

@@ -12,11 +12,11 @@ use axum::{
 use purlin_core::HlcTimestamp;
 use purlin_replica::{Change, Kind};
 
-use super::state::{rest_of, value, value_response, written_response};
+use super::state::{path_suffix, value, value_response, written_response};
 use crate::{
     app::App,
     input::Params,
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{Problem, ReadErrors, WriteErrors},
     shapes::{Binary, EphemeralChange, EphemeralReport, RemovedReport},
     state::{Page, absent, entry, pair_key, refused, text_or_base64},
 };
@@ -31,11 +31,11 @@ const TTL_MS_MAX: u64 = 366 * 24 * 3_600_000;
 #[utoipa::path(
     get, path = "/v1/ephemeral/{key}", tag = "ephemeral", operation_id = "ephemeral_get", security((), ("token" = [])),
     params(("key" = String, Path, description = "Slashes may be literal or %2F")),
-    responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), ReadRefusals),
+    responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), ReadErrors),
 )]
 pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Response, Problem> {
     Params::read(&uri, &[])?;
-    let key = rest_of(&uri, PREFIX)?;
+    let key = path_suffix(&uri, PREFIX)?;
     let cell = app.host.ephemeral().get(key.as_bytes());
     let written = cell.as_ref().and_then(|cell| cell.register());
     written.map(|written| value_response(&app, written)).ok_or_else(|| absent("key", &key))
@@ -52,7 +52,7 @@ pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Respons
         ("if_absent" = Option<bool>, Query, description = "`true`: only if there is no value"),
     ),
     request_body(content = Binary, description = "At most 1 MiB", content_type = "application/octet-stream"),
-    responses((status = 200, body = crate::shapes::WrittenReport), WriteRefusals),
+    responses((status = 200, body = crate::shapes::WrittenReport), WriteErrors),
 )]
 pub(super) async fn put(
     State(app): State<Arc<App>>,
@@ -61,7 +61,7 @@ pub(super) async fn put(
     body: Body,
 ) -> Result<Response, Problem> {
     let params = Params::read(&uri, &["ttl_ms", "if_version", "if_absent"])?;
-    let key = rest_of(&uri, PREFIX)?;
+    let key = path_suffix(&uri, PREFIX)?;
     let ttl = params.number("ttl_ms", &(1..=TTL_MS_MAX))?.map(Duration::from_millis);
     let expected = version(&params)?;
     let if_absent = params.flag("if_absent")?.unwrap_or(false);
@@ -95,14 +95,14 @@ fn version(params: &Params) -> Result<Option<HlcTimestamp>, Problem> {
         ("key" = String, Path, description = "The key"),
         ("if_version" = Option<String>, Query, description = "Only if the key currently has this version"),
     ),
-    responses((status = 200, body = RemovedReport), WriteRefusals),
+    responses((status = 200, body = RemovedReport), WriteErrors),
 )]
 pub(super) async fn remove(
     State(app): State<Arc<App>>,
     uri: Uri,
 ) -> Result<Json<RemovedReport>, Problem> {
     let params = Params::read(&uri, &["if_version"])?;
-    let key = rest_of(&uri, PREFIX)?;
+    let key = path_suffix(&uri, PREFIX)?;
     let set = app.host.ephemeral();
     let done = match version(&params)? {
         Some(expected) => set.remove_if(key, expected),
@@ -119,7 +119,7 @@ pub(super) async fn remove(
         ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000; a page also ends at 4 MiB"),
     ),
-    responses((status = 200, body = EphemeralReport), ReadRefusals),
+    responses((status = 200, body = EphemeralReport), ReadErrors),
 )]
 pub(super) async fn list(
     State(app): State<Arc<App>>,
@@ -149,7 +149,7 @@ pub(super) async fn list(
     params(("prefix" = Option<String>, Query, description = "Only keys with this prefix")),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = EphemeralChange),
-        ReadRefusals,
+        ReadErrors,
     ),
 )]
 pub(super) async fn watch(State(app): State<Arc<App>>, uri: Uri) -> Result<Response, Problem> {

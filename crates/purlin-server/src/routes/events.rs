@@ -82,7 +82,7 @@ pub(super) async fn live(
     Params::read(&uri, &[])?;
     let mut stream = app.open_stream()?;
     let from = ResumeFrom::read(&app, &headers)?;
-    stream.frames.json("node", None, &app.host.node_report(app.process_cost()));
+    stream.frames.json("node", None, &app.host.node_report(app.resource_usage()));
     let events = Resumable::membership(&app, from, encode_for_console, &mut stream.frames);
     Ok(stream.respond(LiveSource::new(&app, events)))
 }

@@ -16,12 +16,12 @@ use purlin_replica::{
 };
 use serde_json::Value;
 
-use super::state::{rest_of, written_response};
+use super::state::{path_suffix, written_response};
 use crate::{
     app::App,
     input::{Params, decode_path},
     json::JsonObject,
-    problem::{Problem, ReadRefusals, WriteRefusals},
+    problem::{Problem, ReadErrors, WriteErrors},
     shapes::{
         AskerRequest, AuditReport, EvaluationReport, FlagDefinition, FlagReport, FlagsReport,
         KillRequest, RemovedReport, RolloutDefinition, RuleDefinition, WrittenReport,
@@ -42,7 +42,7 @@ const DEFAULT_AUTHOR: &str = "anonymous";
         ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
-    responses((status = 200, body = FlagsReport), ReadRefusals),
+    responses((status = 200, body = FlagsReport), ReadErrors),
 )]
 pub(super) async fn list(
     State(app): State<Arc<App>>,
@@ -65,7 +65,7 @@ pub(super) async fn list(
 #[utoipa::path(
     get, path = "/v1/flags/{name}", tag = "flags", operation_id = "flags_get", security((), ("token" = [])),
     params(("name" = String, Path, description = "Letters, digits, `-`, `_`, `.` and `/`")),
-    responses((status = 200, body = FlagReport), ReadRefusals),
+    responses((status = 200, body = FlagReport), ReadErrors),
 )]
 pub(super) async fn get(
     State(app): State<Arc<App>>,
@@ -73,7 +73,7 @@ pub(super) async fn get(
     headers: HeaderMap,
 ) -> Result<Json<FlagReport>, Problem> {
     Params::read(&uri, &[])?;
-    let name = rest_of(&uri, PREFIX)?;
+    let name = path_suffix(&uri, PREFIX)?;
     let flags = app.host.flags();
     let flag = flags.get(&name).ok_or_else(|| absent("flag", &name))?;
     let audit: Vec<AuditReport> = flags.audit(&name).iter().map(audit_report).collect();
@@ -96,7 +96,7 @@ pub(super) async fn get(
         ("Purlin-Why" = Option<String>, Header, description = "The reason for the change, unless the body has `why`"),
     ),
     request_body(content = FlagDefinition, content_type = "application/json"),
-    responses((status = 200, body = WrittenReport), WriteRefusals),
+    responses((status = 200, body = WrittenReport), WriteErrors),
 )]
 pub(super) async fn put(
     State(app): State<Arc<App>>,
@@ -105,7 +105,7 @@ pub(super) async fn put(
     mut body: JsonObject,
 ) -> Result<Response, Problem> {
     let params = Params::read(&uri, &["if_version"])?;
-    let name = rest_of(&uri, PREFIX)?;
+    let name = path_suffix(&uri, PREFIX)?;
     let reason = reason(&headers, &mut body)?;
     let sets_killed = body.has("killed");
     let mut flag: Flag =
@@ -119,7 +119,7 @@ pub(super) async fn put(
         // An edit must not turn off a kill switch that its author may not have seen.
         flag.killed = present.is_some_and(|present| present.flag.killed);
     }
-    let version = flags.define(&name, flag, &reason).map_err(|error| flag_refused(&error))?;
+    let version = flags.define(&name, flag, &reason).map_err(|error| flag_problem(&error))?;
     persisted(flags.set(), &Advice::Retry).await?;
     Ok(written_response(version))
 }
@@ -139,8 +139,8 @@ fn check_version(expected: &str, is: Option<HlcTimestamp>) -> Result<(), Problem
     };
     let title = "Version mismatch";
     Err(Problem::new(StatusCode::CONFLICT, "version_mismatch", title, detail)
-        .ended(purlin_core::Outcome::NotDone, &Advice::Retry)
-        .found_version(now))
+        .with_outcome(purlin_core::Outcome::NotDone, &Advice::Retry)
+        .with_version(now))
 }
 
 /// Removes a flag, which then evaluates to off. Its audit trail is kept.
@@ -151,7 +151,7 @@ fn check_version(expected: &str, is: Option<HlcTimestamp>) -> Result<(), Problem
         ("Purlin-Who" = Option<String>, Header, description = "The author of the change"),
         ("Purlin-Why" = Option<String>, Header, description = "The reason for the change"),
     ),
-    responses((status = 200, body = RemovedReport), WriteRefusals),
+    responses((status = 200, body = RemovedReport), WriteErrors),
 )]
 pub(super) async fn remove(
     State(app): State<Arc<App>>,
@@ -160,12 +160,12 @@ pub(super) async fn remove(
     body: Option<JsonObject>,
 ) -> Result<Json<RemovedReport>, Problem> {
     Params::read(&uri, &[])?;
-    let name = rest_of(&uri, PREFIX)?;
+    let name = path_suffix(&uri, PREFIX)?;
     let reason = reason(&headers, &mut body.unwrap_or_default())?;
     let flags = app.host.flags();
     // Audit trails are stored in the same set. Validate the name so that they cannot be removed.
-    Flag::default().check(&name).map_err(|error| flag_refused(&error.into()))?;
-    let removed = flags.remove(&name, &reason).map_err(|error| flag_refused(&error))?;
+    Flag::default().check(&name).map_err(|error| flag_problem(&error.into()))?;
+    let removed = flags.remove(&name, &reason).map_err(|error| flag_problem(&error))?;
     persisted(flags.set(), &Advice::Retry).await?;
     Ok(Json(RemovedReport { removed }))
 }
@@ -175,7 +175,7 @@ pub(super) async fn remove(
     post, path = "/v1/flags/{name}/kill", tag = "flags", security((), ("token" = [])),
     params(("name" = String, Path, description = "The flag")),
     request_body(content = KillRequest, content_type = "application/json"),
-    responses((status = 200, body = FlagReport), WriteRefusals),
+    responses((status = 200, body = FlagReport), WriteErrors),
 )]
 pub(super) async fn kill(
     app: &App,
@@ -186,7 +186,7 @@ pub(super) async fn kill(
     let reason = reason(headers, &mut body)?;
     let request: KillRequest = body.read("{\"killed\": true or false, \"who\", \"why\"}")?;
     let flags = app.host.flags();
-    flags.kill(name, request.killed, &reason).map_err(|error| flag_refused(&error))?;
+    flags.kill(name, request.killed, &reason).map_err(|error| flag_problem(&error))?;
     persisted(flags.set(), &Advice::Retry).await?;
     let flag = flags.get(name).ok_or_else(|| absent("flag", name))?;
     Ok(Json(flag_report(&flag, flags.audit(name).first().map(audit_report))))
@@ -198,7 +198,7 @@ pub(super) async fn kill(
     post, path = "/v1/flags/{name}/evaluate", tag = "flags", security((), ("token" = [])),
     params(("name" = String, Path, description = "The flag")),
     request_body(content = AskerRequest, content_type = "application/json"),
-    responses((status = 200, body = EvaluationReport), ReadRefusals),
+    responses((status = 200, body = EvaluationReport), ReadErrors),
 )]
 pub(super) fn evaluate(
     app: &App,
@@ -263,7 +263,7 @@ fn reason(headers: &HeaderMap, body: &mut JsonObject) -> Result<Reason, Problem>
     Ok(Reason { who: who.unwrap_or_else(|| DEFAULT_AUTHOR.to_owned()), why })
 }
 
-fn flag_refused(error: &FlagsError) -> Problem {
+fn flag_problem(error: &FlagsError) -> Problem {
     match error {
         FlagsError::State(error) => refused(error),
         FlagsError::Unknown(name) => absent("flag", name),

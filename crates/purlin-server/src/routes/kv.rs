@@ -11,16 +11,18 @@ use axum::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use purlin::agreement::{
-    LogTime,
-    client::{Got, Kv, KvError, Watch},
-    coordination::{Change, Condition, Kind, Operation, Outcome, Relation, Resource, Txn, limits},
+use purlin::{
+    consensus::LogTime,
+    coordination::{
+        client::{Got, Kv, KvError, Watch},
+        machine::{Change, Condition, Kind, Operation, Outcome, Relation, Resource, Txn, limits},
+    },
 };
 
-use super::state::{rest_of, value};
+use super::state::{path_suffix, value};
 use crate::{
     app::App,
-    coordination::{ask_refused, entry, kv_refused, lease_ended},
+    coordination::{entry, kv_problem, lease_ended, request_problem},
     input::{Params, Path},
     json::JsonObject,
     problem::{CoordinationReadErrors, CoordinationWriteErrors, Problem},
@@ -76,14 +78,14 @@ fn consistency(params: &Params) -> Result<ReadConsistency, Problem> {
 )]
 pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Response, Problem> {
     let params = Params::read(&uri, &["read"])?;
-    let key = rest_of(&uri, PREFIX)?;
+    let key = path_suffix(&uri, PREFIX)?;
     let kv = app.host.coordinator()?.kv();
     let got = match consistency(&params)? {
         ReadConsistency::Linearizable => kv.get(&key).await,
         ReadConsistency::Lease => kv.get_leased(&key).await,
         ReadConsistency::Stale => kv.get_stale(&key),
     };
-    let Got { entry, revision } = got.map_err(|error| kv_refused(&error))?;
+    let Got { entry, revision } = got.map_err(|error| kv_problem(&error))?;
     let entry = entry.ok_or_else(|| absent("key", &key))?;
     let mut response = Response::new(Body::from(entry.value));
     let headers = response.headers_mut();
@@ -113,7 +115,7 @@ pub(super) async fn put(
     body: Body,
 ) -> Result<Json<KvWritten>, Problem> {
     let params = Params::read(&uri, &["if_version", "ttl_ms", "lease"])?;
-    let key = rest_of(&uri, PREFIX)?;
+    let key = path_suffix(&uri, PREFIX)?;
     let if_version = params.number("if_version", &(0..=u64::MAX))?;
     let (least, most) = limits::TTL_MS;
     let ttl = params.number("ttl_ms", &(least..=most))?.map(Duration::from_millis);
@@ -121,7 +123,7 @@ pub(super) async fn put(
     let value = value(&app, &headers, body).await?;
     let kv = app.host.coordinator()?.kv();
     let written = kv.put_with(&key, value, if_version, ttl, lease).await;
-    let written = written.map_err(|error| kv_refused(&error))?;
+    let written = written.map_err(|error| kv_problem(&error))?;
     Ok(Json(KvWritten { version: written.version, revision: written.revision }))
 }
 
@@ -139,10 +141,10 @@ pub(super) async fn remove(
     uri: Uri,
 ) -> Result<Json<KvDeleted>, Problem> {
     let params = Params::read(&uri, &["if_version"])?;
-    let key = rest_of(&uri, PREFIX)?;
+    let key = path_suffix(&uri, PREFIX)?;
     let if_version = params.number("if_version", &(0..=u64::MAX))?;
     let kv = app.host.coordinator()?.kv();
-    let done = kv.delete(&key, if_version).await.map_err(|error| kv_refused(&error))?;
+    let done = kv.delete(&key, if_version).await.map_err(|error| kv_problem(&error))?;
     Ok(Json(KvDeleted { removed: done.0, revision: done.1 }))
 }
 
@@ -169,7 +171,7 @@ pub(super) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<K
         }
         ReadConsistency::Stale => kv.scan_stale(prefix, after, limit),
     };
-    let page = page.map_err(|error| kv_refused(&error))?;
+    let page = page.map_err(|error| kv_problem(&error))?;
     let now = Some(page.now);
     let last = page.entries.last().map(|(key, _)| key.clone());
     let entries = page.entries.iter().map(|(key, it)| entry(key, it, now)).collect();
@@ -199,7 +201,7 @@ pub(super) async fn txn(
     // Outcomes carry no keys. They are matched by position to the operations of the branch that
     // ran.
     let (then, otherwise) = (keys_of(&txn.then), keys_of(&txn.otherwise));
-    let done = coordinator.kv().txn(txn).await.map_err(|error| kv_refused(&error))?;
+    let done = coordinator.kv().txn(txn).await.map_err(|error| kv_problem(&error))?;
     let (succeeded, outcomes, revision) = done;
     let keys = if succeeded { then } else { otherwise };
     let now = coordinator.time();
@@ -342,7 +344,7 @@ pub(super) async fn grant(
     let ttl_ms = params.number("ttl_ms", &(least..=most))?.unwrap_or(LEASE_TTL_MS);
     let owner = params.get("owner").unwrap_or_default();
     let granted = app.host.coordinator()?.grant_lease(Duration::from_millis(ttl_ms), owner).await;
-    let lease = granted.map_err(|error| ask_refused(&error))?;
+    let lease = granted.map_err(|error| request_problem(&error))?;
     Ok(Json(LeaseReport { lease: lease.to_string(), expires_in_ms: ttl_ms }))
 }
 
@@ -363,7 +365,7 @@ pub(super) async fn renew(
 ) -> Result<Json<LeaseReport>, Problem> {
     Params::read(&uri, &[])?;
     let renewed = app.host.coordinator()?.renew_lease(lease_number(&lease)?).await;
-    match renewed.map_err(|error| ask_refused(&error))? {
+    match renewed.map_err(|error| request_problem(&error))? {
         Some(ttl) => {
             let expires_in_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
             Ok(Json(LeaseReport { lease, expires_in_ms }))
@@ -385,7 +387,7 @@ pub(super) async fn revoke(
 ) -> Result<Json<ReleasedReport>, Problem> {
     Params::read(&uri, &[])?;
     let revoked = app.host.coordinator()?.revoke_lease(lease_number(&lease)?).await;
-    Ok(Json(ReleasedReport { released: revoked.map_err(|error| ask_refused(&error))? }))
+    Ok(Json(ReleasedReport { released: revoked.map_err(|error| request_problem(&error))? }))
 }
 
 /// Streams every change to the keys that start with a prefix, in order.
@@ -418,7 +420,7 @@ pub(super) async fn watch(
     let from = last_event_id(&headers, "a revision", |id| id.parse().ok())?.or(from);
     let prefix = params.get("prefix").unwrap_or_default().to_owned();
     let kv = app.host.coordinator()?.kv();
-    let watch = kv.watch(&prefix, from).await.map_err(|error| kv_refused(&error))?;
+    let watch = kv.watch(&prefix, from).await.map_err(|error| kv_problem(&error))?;
     let revision = watch.revision();
     stream.frames.json("ready", Some(&revision.to_string()), &ReadyReport { revision });
     let source = KvSource { kv, prefix, watch };

@@ -10,16 +10,18 @@ use axum::{
     response::Response,
 };
 use bytes::Bytes;
-use purlin::agreement::{
-    ReadError,
-    client::{Leader, LockOptions, Observer},
-    coordination::{Claimant, Claimants, Kind, Mode, Resource, limits},
+use purlin::{
+    consensus::ReadError,
+    coordination::{
+        client::{Leader, LockOptions, Observer},
+        machine::{Claimant, Claimants, Kind, Mode, Resource, limits},
+    },
 };
 
 use super::state::value;
 use crate::{
     app::App,
-    coordination::{ask_refused, lease_ended, lock_refused, read_refused},
+    coordination::{lease_ended, lock_problem, read_problem, request_problem},
     input::{Params, Path},
     problem::{CoordinationReadErrors, CoordinationWriteErrors, Problem},
     shapes::{
@@ -69,7 +71,7 @@ pub(super) async fn acquire(
             return Err(Problem::bad_input("mode", other, "exclusive or shared", detail));
         }
     };
-    Ok(Json(detach(guard.map_err(|error| lock_refused(&error))?)))
+    Ok(Json(detach(guard.map_err(|error| lock_problem(&error))?)))
 }
 
 fn options(params: &Params, value: Bytes) -> Result<LockOptions, Problem> {
@@ -81,7 +83,7 @@ fn options(params: &Params, value: Bytes) -> Result<LockOptions, Problem> {
 }
 
 /// Stops renewing the lease without releasing it. The client renews it from now on.
-fn detach(guard: purlin::agreement::client::Guard) -> GrantReport {
+fn detach(guard: purlin::coordination::client::Guard) -> GrantReport {
     let expires_in_ms = u64::try_from(guard.remaining().as_millis()).unwrap_or(u64::MAX);
     let (token, lease) = (guard.token(), guard.lease().to_string());
     guard.leave();
@@ -118,7 +120,7 @@ async fn renew_claim(
     let lease = lease(&params)?;
     let coordinator = app.host.coordinator()?;
     let renewed = coordinator.renew_claim(&resource, lease).await;
-    match renewed.map_err(|error| ask_refused(&error))? {
+    match renewed.map_err(|error| request_problem(&error))? {
         Some((token, ttl)) => {
             let expires_in_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
             Ok(Json(GrantReport { token, lease: lease.to_string(), expires_in_ms }))
@@ -159,7 +161,7 @@ async fn release_claim(
     let params = Params::read(uri, &["lease"])?;
     let lease = lease(&params)?;
     let released = app.host.coordinator()?.release_claim(&resource, lease).await;
-    Ok(Json(ReleasedReport { released: released.map_err(|error| ask_refused(&error))? }))
+    Ok(Json(ReleasedReport { released: released.map_err(|error| request_problem(&error))? }))
 }
 
 /// Returns the holders and waiters of a lock.
@@ -176,7 +178,7 @@ pub(super) async fn get(
     Params::read(&uri, &[])?;
     let resource = Resource::new(Kind::Lock, &name);
     let found = app.host.coordinator()?.claimants(&resource).await;
-    let found = found.map_err(|error| read_refused(&error))?;
+    let found = found.map_err(|error| read_problem(&error))?;
     found.as_ref().map(report).map(Json).ok_or_else(|| absent("lock", &name))
 }
 
@@ -206,7 +208,7 @@ async fn all_claimants(
     let params = Params::read(uri, &["after", "limit"])?;
     let limit = params.number("limit", &(1..=PAGE_MAX))?.unwrap_or(PAGE_MAX);
     let page = app.host.coordinator()?.all_claimants(kind, params.get("after"), limit).await;
-    let (all, has_more) = page.map_err(|error| read_refused(&error))?;
+    let (all, has_more) = page.map_err(|error| read_problem(&error))?;
     let next = all.last().filter(|_| has_more).map(|last| last.name.clone());
     Ok((all, next))
 }
@@ -292,7 +294,7 @@ pub(super) async fn campaign(
     let value = value(&app, &headers, body).await?;
     let elections = app.host.coordinator()?.elections();
     let elected = elections.campaign(&name, options(&params, value)?).await;
-    Ok(Json(detach(elected.map_err(|error| lock_refused(&error))?.into_guard())))
+    Ok(Json(detach(elected.map_err(|error| lock_problem(&error))?.into_guard())))
 }
 
 /// Renews the leader's lease.
@@ -308,7 +310,7 @@ pub(super) async fn campaign(
         CoordinationWriteErrors,
     ),
 )]
-pub(super) async fn renew_office(
+pub(super) async fn renew_leadership(
     State(app): State<Arc<App>>,
     Path(name): Path<String>,
     uri: Uri,

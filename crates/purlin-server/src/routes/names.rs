@@ -8,13 +8,13 @@ use axum::{
     http::{HeaderMap, Uri},
     response::Response,
 };
-use purlin::dist::{Cursor, DistError, Event, Groups, Registry};
+use purlin::names::{Cursor, DistError, Event, Groups, Registry};
 
-use super::state::rest_of;
+use super::state::path_suffix;
 use crate::{
     app::App,
     input::Params,
-    problem::{Problem, ReadRefusals},
+    problem::{Problem, ReadErrors},
     resume::follow,
     shapes::{
         GroupMember, GroupMembersReport, GroupReport, GroupsReport, NameChange, RegistryEntry,
@@ -48,7 +48,7 @@ const GROUPS: &str = "/v1/groups/";
         ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
-    responses((status = 200, body = RegistryReport), ReadRefusals),
+    responses((status = 200, body = RegistryReport), ReadErrors),
 )]
 pub(super) async fn registry(
     State(app): State<Arc<App>>,
@@ -97,7 +97,7 @@ pub(super) async fn registry(
         ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
-    responses((status = 200, body = ScopesReport), ReadRefusals),
+    responses((status = 200, body = ScopesReport), ReadErrors),
 )]
 pub(super) async fn scopes(
     State(app): State<Arc<App>>,
@@ -120,7 +120,7 @@ pub(super) async fn scopes(
     ),
     responses(
         (status = 200, body = RegistryEntry),
-        ReadRefusals,
+        ReadErrors,
         (status = 404, description = "The name is not registered", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
     ),
 )]
@@ -129,7 +129,7 @@ pub(super) async fn name(
     uri: Uri,
 ) -> Result<Json<RegistryEntry>, Problem> {
     let params = Params::read(&uri, &["scope"])?;
-    let name = rest_of(&uri, REGISTRY)?;
+    let name = path_suffix(&uri, REGISTRY)?;
     let found = names_of(&app, &params)?.lookup(&name);
     found.map(|entry| Json(RegistryEntry::from(&*entry))).ok_or_else(|| absent("name", &name))
 }
@@ -150,7 +150,7 @@ pub(super) async fn name(
     ),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = NameChange),
-        ReadRefusals,
+        ReadErrors,
     ),
 )]
 pub(super) async fn watch_registry(
@@ -176,7 +176,7 @@ pub(super) async fn watch_registry(
         ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
-    responses((status = 200, body = GroupsReport), ReadRefusals),
+    responses((status = 200, body = GroupsReport), ReadErrors),
 )]
 pub(super) async fn groups(
     State(app): State<Arc<App>>,
@@ -205,14 +205,14 @@ pub(super) async fn groups(
         ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
-    responses((status = 200, body = GroupMembersReport), ReadRefusals),
+    responses((status = 200, body = GroupMembersReport), ReadErrors),
 )]
 pub(super) async fn members(
     State(app): State<Arc<App>>,
     uri: Uri,
 ) -> Result<Json<GroupMembersReport>, Problem> {
     let params = Params::read(&uri, &["scope", "after", "limit"])?;
-    let name = rest_of(&uri, GROUPS)?;
+    let name = path_suffix(&uri, GROUPS)?;
     let groups = groups_of(&app, &params)?;
     let limit = limit(&params)?;
     let after = cursor(params.get("after"))?;
@@ -233,7 +233,7 @@ pub(super) async fn members(
     ),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = NameChange),
-        ReadRefusals,
+        ReadErrors,
     ),
 )]
 pub(super) async fn watch_groups(
@@ -265,7 +265,7 @@ fn groups_of(app: &App, params: &Params) -> Result<Groups, Problem> {
 fn refused(scope: &str, error: &DistError) -> Problem {
     let bound = "1 to 255 bytes without a zero byte, within the limit on scopes";
     Problem::bad_input("scope", scope, bound, error.to_string())
-        .ended(error.outcome(), &error.advice())
+        .with_outcome(error.outcome(), &error.advice())
 }
 
 pub(super) fn limit(params: &Params) -> Result<usize, Problem> {

@@ -19,7 +19,7 @@ use crate::{
         issuer::{Issuer, cannot_issue},
     },
     json::JsonObject,
-    problem::{GroupRefusals, Problem, ProblemDocument, TOKEN_WRONG},
+    problem::{GroupErrors, Problem, ProblemDocument, TOKEN_WRONG},
     removal,
     shapes::{ForgottenReport, RetireReport},
 };
@@ -67,7 +67,7 @@ pub(super) async fn join(
 #[utoipa::path(
     post, path = "/v1/members/{node}/retire", tag = "cluster", security(("token" = [])),
     params(("node" = String, Path, description = "A member's name")),
-    responses((status = 200, body = RetireReport), GroupRefusals),
+    responses((status = 200, body = RetireReport), GroupErrors),
 )]
 pub(super) async fn retire(
     State(app): State<Arc<App>>,
@@ -78,7 +78,7 @@ pub(super) async fn retire(
     let retired = removal::retire(&app.host, &node_name("node", &node)?).await;
     retired.map(Json).map_err(|(error, outcome)| {
         let advice = error.advice();
-        manage_problem(error).ended(outcome, &advice)
+        manage_problem(error).with_outcome(outcome, &advice)
     })
 }
 

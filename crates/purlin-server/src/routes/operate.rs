@@ -37,7 +37,7 @@ pub(super) async fn live() -> Json<HealthReport> {
 )]
 pub(super) async fn ready(State(app): State<Arc<App>>) -> Result<Json<HealthReport>, Problem> {
     let state = if app.closing.is_cancelled() { "stopping" } else { app.host.state() };
-    let reasons = app.host.unready();
+    let reasons = app.host.unready_reasons();
     if state == "running" && reasons.is_empty() {
         return Ok(Json(HealthReport { status: "ready".to_owned() }));
     }
@@ -51,7 +51,7 @@ pub(super) async fn ready(State(app): State<Arc<App>>) -> Result<Json<HealthRepo
             _ => format!("the node is {state}"),
         },
     )
-    .ended(Outcome::NotDone, &Advice::RetryElsewhere(None)))
+    .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None)))
 }
 
 /// Returns all metrics of the process in the Prometheus text format.
@@ -72,7 +72,7 @@ pub(super) async fn metrics(State(app): State<Arc<App>>) -> Result<Response, Pro
             error.to_string(),
         )
     })?;
-    app.host.measure(&app.process_cost());
+    app.host.measure(&app.resource_usage());
     let mut response = recorder.render().into_response();
     let media = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     response.headers_mut().insert(header::CONTENT_TYPE, media);

@@ -8,7 +8,7 @@ use axum::{
     http::{HeaderMap, StatusCode, Uri},
     response::Response,
 };
-use purlin::dist::{CALM_FOR, Counts, Cursor, DistError, Event, Fed, Feed, FeedOptions};
+use purlin::names::{CALM_FOR, Counts, Cursor, DistError, Event, Fed, Feed, FeedOptions};
 use purlin_core::{Advice, Incarnation, Outcome};
 
 use super::names::{cursor, cut, limit};
@@ -16,7 +16,7 @@ use crate::{
     app::App,
     input::{Params, decode_path},
     json::JsonObject,
-    problem::{PresenceWriteErrors, Problem, ReadRefusals},
+    problem::{PresenceWriteErrors, Problem, ReadErrors},
     resume::{ResumeFrom, event_id, follow},
     shapes::{
         PresenceChange, PresenceCounts, PresenceDiff, PresenceEntry, PresencePage, PresenceReport,
@@ -48,7 +48,7 @@ const EVERY_MS_DEFAULT: u64 = 100;
         ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
-    responses((status = 200, body = PresencesReport), ReadRefusals),
+    responses((status = 200, body = PresencesReport), ReadErrors),
 )]
 pub(super) async fn topics(
     State(app): State<Arc<App>>,
@@ -75,7 +75,7 @@ pub(super) async fn topics(
         ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
-    responses((status = 200, body = PresenceReport), ReadRefusals),
+    responses((status = 200, body = PresenceReport), ReadErrors),
 )]
 pub(super) async fn list(
     State(app): State<Arc<App>>,
@@ -101,7 +101,7 @@ pub(super) async fn list(
         ("topic" = String, Path, description = "Slashes as %2F"),
         ("key" = String, Path, description = "Slashes may be literal or %2F"),
     ),
-    responses((status = 200, body = PresenceReport), ReadRefusals),
+    responses((status = 200, body = PresenceReport), ReadErrors),
 )]
 pub(super) async fn get(
     State(app): State<Arc<App>>,
@@ -184,7 +184,7 @@ pub(super) async fn remove(
     ),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = PresenceChange),
-        ReadRefusals,
+        ReadErrors,
     ),
 )]
 pub(super) async fn watch(
@@ -214,7 +214,7 @@ pub(super) async fn watch(
     ),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = PresencePage),
-        ReadRefusals,
+        ReadErrors,
     ),
 )]
 pub(super) async fn sync(
@@ -277,7 +277,7 @@ impl Source for SyncSource {
     ),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = PresenceCounts),
-        ReadRefusals,
+        ReadErrors,
     ),
 )]
 pub(super) async fn counts(
@@ -359,5 +359,5 @@ fn refused(error: &DistError) -> Problem {
         DistError::TooMany { .. } => Advice::RetryElsewhere(None),
         error => error.advice(),
     };
-    problem.ended(Outcome::NotDone, &advice)
+    problem.with_outcome(Outcome::NotDone, &advice)
 }

@@ -7,7 +7,7 @@ use axum::{
     extract::{FromRequest, Request, State},
     http::{StatusCode, Uri},
 };
-use purlin::agreement::{ManageError, Raft, placement::Members};
+use purlin::consensus::{ManageError, Raft, placement::Members};
 use purlin_core::{Advice, NodeName, Outcome};
 use serde::de::DeserializeOwned;
 
@@ -15,7 +15,7 @@ use crate::{
     app::App,
     input::Params,
     json::JsonObject,
-    problem::{GroupRefusals, Problem, ReadRefusals},
+    problem::{GroupErrors, Problem, ReadErrors},
     shapes::{
         RaftEndRequest, RaftGroupsReport, RaftLeaveRequest, RaftMembersRequest, RaftRecoverRequest,
         RaftRecoveryReport, RaftResumeRequest, RaftTransferRequest,
@@ -32,7 +32,7 @@ const MEMBERS_WITHIN: Duration = Duration::from_secs(60);
 #[utoipa::path(
     get, path = "/v1/raft/groups", tag = "raft", operation_id = "raft_groups", security((), ("token" = [])),
     params(("everywhere" = Option<bool>, Query, description = "`true`: include the groups of every member that responds within 2 s")),
-    responses((status = 200, body = RaftGroupsReport), ReadRefusals),
+    responses((status = 200, body = RaftGroupsReport), ReadErrors),
 )]
 pub(super) async fn groups(
     State(app): State<Arc<App>>,
@@ -49,7 +49,7 @@ pub(super) async fn groups(
     request_body = RaftTransferRequest,
     responses(
         (status = 200, description = "The target is the leader", body = RaftGroupsReport),
-        GroupRefusals,
+        GroupErrors,
     ),
 )]
 pub(super) async fn transfer(
@@ -69,7 +69,7 @@ pub(super) async fn transfer(
     request_body = RaftMembersRequest,
     responses(
         (status = 200, description = "The new members, or the proposed members of a dry run", body = RaftGroupsReport),
-        GroupRefusals,
+        GroupErrors,
     ),
 )]
 pub(super) async fn members(
@@ -112,7 +112,7 @@ pub(super) async fn members(
     request_body = RaftResumeRequest,
     responses(
         (status = 200, description = "The state machine has resumed", body = RaftGroupsReport),
-        GroupRefusals,
+        GroupErrors,
     ),
 )]
 pub(super) async fn resume(
@@ -130,7 +130,7 @@ pub(super) async fn resume(
     request_body = RaftRecoverRequest,
     responses(
         (status = 200, description = "What the recovery keeps and discards", body = RaftRecoveryReport),
-        GroupRefusals,
+        GroupErrors,
     ),
 )]
 pub(super) async fn recover(
@@ -147,7 +147,7 @@ pub(super) async fn recover(
     request_body = RaftLeaveRequest,
     responses(
         (status = 200, description = "This node has left the group", body = RaftGroupsReport),
-        GroupRefusals,
+        GroupErrors,
     ),
 )]
 pub(super) async fn leave(
@@ -165,7 +165,7 @@ pub(super) async fn leave(
     request_body = RaftEndRequest,
     responses(
         (status = 200, description = "The group was deleted", body = RaftGroupsReport),
-        GroupRefusals,
+        GroupErrors,
     ),
 )]
 pub(super) async fn end(
@@ -199,7 +199,7 @@ impl<T: DeserializeOwned> FromRequest<Arc<App>> for ManageRequest<T> {
             let title = "Raft is disabled on this node";
             let detail = "this node runs without Raft: raft.voters is empty";
             Problem::new(StatusCode::CONFLICT, "raft_off", title, detail)
-                .ended(Outcome::NotDone, &Advice::RetryElsewhere(None))
+                .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None))
         })?;
         Ok(Self { app: Arc::clone(app), raft: raft.clone(), request })
     }
@@ -229,5 +229,6 @@ pub(super) fn manage_problem(error: ManageError) -> Problem {
         }
         _ => (StatusCode::GATEWAY_TIMEOUT, "unknown", "The outcome is unknown"),
     };
-    Problem::new(status, code, title, error.to_string()).ended(error.outcome(), &error.advice())
+    Problem::new(status, code, title, error.to_string())
+        .with_outcome(error.outcome(), &error.advice())
 }

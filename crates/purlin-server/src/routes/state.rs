@@ -24,14 +24,14 @@ use purlin_replica::{
 };
 
 pub(super) use self::{
-    body::{rest_of, value, value_response, written_response},
+    body::{path_suffix, value, value_response, written_response},
     target::{Family, Target},
 };
 use super::watch::{cause, watch as stream};
 use crate::{
     app::App,
     input::Params,
-    problem::{Problem, ReadRefusals},
+    problem::{Problem, ReadErrors},
     shapes::{CatalogueReport, SpliceReport, StateChange, StateReport, ValueReport},
     state::{Page, entry, named, text_or_base64},
 };
@@ -43,7 +43,7 @@ const CATALOGUE_MAX: u32 = 500;
 /// counters.
 #[utoipa::path(
     get, path = "/v1/state", tag = "state", security((), ("token" = [])),
-    responses((status = 200, body = StateReport), ReadRefusals),
+    responses((status = 200, body = StateReport), ReadErrors),
 )]
 pub(super) async fn status(
     State(app): State<Arc<App>>,
@@ -63,7 +63,7 @@ pub(super) async fn status(
         ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 500, default 500"),
     ),
-    responses((status = 200, body = CatalogueReport), ReadRefusals),
+    responses((status = 200, body = CatalogueReport), ReadErrors),
 )]
 pub(super) async fn catalogue(
     State(app): State<Arc<App>>,
@@ -88,7 +88,7 @@ fn set_of<'a>(app: &'a App, uri: &'a Uri, end: &str) -> Result<(&'a str, &'a Rep
         other => {
             let detail = format!("set must be crdt or ephemeral, not {other:?}");
             let title = "Not found";
-            Err(Problem::new(StatusCode::NOT_FOUND, "absent", title, detail).about(
+            Err(Problem::new(StatusCode::NOT_FOUND, "absent", title, detail).with_field(
                 "set",
                 other,
                 "crdt or ephemeral",
@@ -110,7 +110,7 @@ fn set_of<'a>(app: &'a App, uri: &'a Uri, end: &str) -> Result<(&'a str, &'a Rep
     ),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = StateChange),
-        ReadRefusals,
+        ReadErrors,
     ),
 )]
 pub(super) async fn watch(State(app): State<Arc<App>>, uri: Uri) -> Result<Response, Problem> {

@@ -22,7 +22,7 @@ use tower::ServiceExt as _;
 use crate::{
     app::App,
     input::repeated,
-    problem::{Problem, ReadRefusals},
+    problem::{Problem, ReadErrors},
     resume::LAST_EVENT_ID,
     shapes::{End, RefusedStream},
     sse::{self, EventStream, Frames, Next, Source},
@@ -48,7 +48,7 @@ pub(super) struct Streams(pub(super) Router);
     params(("open" = Vec<String>, Query, description = "Path and query of a stream, such as `/v1/events`, optionally followed by `#` and the last event id. Give it 1 to 16 times")),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = String),
-        ReadRefusals,
+        ReadErrors,
     ),
 )]
 pub(super) async fn streams(

@@ -9,8 +9,8 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use futures_util::{StreamExt as _, stream};
-use purlin::dist::{
-    exec::{LogError, Programs, Ran, ReadFrom, ReadLog, RunError, SpecError, check_name},
+use purlin::{
+    programs::{LogError, Programs, Ran, ReadFrom, ReadLog, RunError, SpecError, check_name},
     supervisor::{
         ChildStatus, StartChildError, SupervisorError,
         placement::{WISH_TEXT_BYTES_MAX, Wish},
@@ -23,7 +23,7 @@ use crate::{
     app::App,
     input::{Params, Path},
     json::JsonObject,
-    problem::{Problem, ProgramErrors, ReadRefusals},
+    problem::{Problem, ProgramErrors, ReadErrors},
     resume::last_event_id,
     shapes::{
         End, LogLineReport, LogSourceReport, ProgramReport, RanReport, RunRequest, StoppedReport,
@@ -54,7 +54,7 @@ const PAGE_BYTES: u32 = 64 << 10;
         ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
-    responses((status = 200, body = SupervisedReport), ReadRefusals),
+    responses((status = 200, body = SupervisedReport), ReadErrors),
 )]
 pub(super) async fn list(
     State(app): State<Arc<App>>,
@@ -77,7 +77,7 @@ pub(super) async fn list(
 #[utoipa::path(
     get, path = "/v1/supervised/{name}", tag = "programs", operation_id = "programs_get", security((), ("token" = [])),
     params(("name" = String, Path, description = "The name")),
-    responses((status = 200, body = ProgramReport), ReadRefusals),
+    responses((status = 200, body = ProgramReport), ReadErrors),
 )]
 pub(super) async fn get(
     State(app): State<Arc<App>>,
@@ -168,7 +168,7 @@ pub(super) async fn remove(
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = LogLineReport),
         (status = 204, description = "With `follow=false`: no line follows `Last-Event-ID`"),
-        ReadRefusals,
+        ReadErrors,
     ),
 )]
 pub(super) async fn logs(
@@ -260,14 +260,14 @@ struct LogSource {
 }
 
 impl LogSource {
-    async fn read(&self, wait_ms: u32) -> Result<purlin::dist::exec::LogRead, LogError> {
+    async fn read(&self, wait_ms: u32) -> Result<purlin::programs::LogRead, LogError> {
         let (name, from) = (self.name.clone(), self.from);
         let request = ReadLog { name, from, bytes_max: PAGE_BYTES, wait_ms };
         self.programs.read_log(&self.node, &request).await
     }
 
     /// Writes the lines of one read to `frames`. Returns whether there were any.
-    fn write_lines(&mut self, read: purlin::dist::exec::LogRead, frames: &mut Frames) -> bool {
+    fn write_lines(&mut self, read: purlin::programs::LogRead, frames: &mut Frames) -> bool {
         self.is_unreachable = false;
         if self.last_source.as_ref() != Some(&read.node) {
             let (node, incarnation) = (read.node.name.to_string(), read.node.incarnation.0);
@@ -399,7 +399,7 @@ fn out_of_bounds(error: &SpecError) -> Problem {
 
 fn no_program(name: &str) -> Problem {
     let detail = format!("program {name:?} not found");
-    Problem::new(StatusCode::NOT_FOUND, "absent", "Program not found", detail).about(
+    Problem::new(StatusCode::NOT_FOUND, "absent", "Program not found", detail).with_field(
         "name",
         name,
         "a program of GET /v1/supervised",
@@ -415,14 +415,14 @@ fn no_log(name: &str, error: &LogError) -> Problem {
             "The node that has the output did not answer",
             error.to_string(),
         )
-        .ended(Outcome::NotDone, &Advice::Retry),
+        .with_outcome(Outcome::NotDone, &Advice::Retry),
     }
 }
 
 fn unwritable(detail: &str) -> Problem {
     let title = "This node is temporarily unable to write";
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not_now", title, detail)
-        .ended(Outcome::NotDone, &Advice::Retry)
+        .with_outcome(Outcome::NotDone, &Advice::Retry)
 }
 
 fn not_run(name: &str, error: &RunError) -> Problem {
@@ -459,7 +459,7 @@ fn not_run(name: &str, error: &RunError) -> Problem {
             "No node is available to start the child",
         ),
     };
-    problem.ended(error.outcome(), &error.advice())
+    problem.with_outcome(error.outcome(), &error.advice())
 }
 
 #[cfg(test)]

@@ -9,11 +9,9 @@ use axum::{
     response::Response,
 };
 use purlin::{
-    dist::{
-        exec::PROGRAMS,
-        supervisor::{Cause, ChildInfo, Supervisor, SupervisorError, core::Gate},
-    },
     process::Restart,
+    programs::PROGRAMS,
+    supervisor::{Cause, ChildInfo, Supervisor, SupervisorError, core::Gate},
 };
 use purlin_core::{Advice, Outcome};
 
@@ -21,7 +19,7 @@ use super::names::{cut, limit};
 use crate::{
     app::App,
     input::{Params, Path, decode_path},
-    problem::{ChildErrors, Problem, ReadRefusals},
+    problem::{ChildErrors, Problem, ReadErrors},
     resume::follow,
     shapes::{
         ChildEvent, ChildReport, ChildrenReport, MoveReport, PlanReport, RebalanceReport,
@@ -39,7 +37,7 @@ const RECENT_MAX: u64 = 10_000;
 /// Lists the cluster's supervisors, in this node's view.
 #[utoipa::path(
     get, path = "/v1/supervisors", tag = "supervisors", operation_id = "supervisors_list", security((), ("token" = [])),
-    responses((status = 200, body = SupervisorsReport), ReadRefusals),
+    responses((status = 200, body = SupervisorsReport), ReadErrors),
 )]
 pub(super) async fn list(
     State(app): State<Arc<App>>,
@@ -82,7 +80,7 @@ fn report(supervisor: &Supervisor) -> SupervisorReport {
         ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
         ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
     ),
-    responses((status = 200, body = ChildrenReport), ReadRefusals),
+    responses((status = 200, body = ChildrenReport), ReadErrors),
 )]
 pub(super) async fn children(
     State(app): State<Arc<App>>,
@@ -126,7 +124,7 @@ pub(super) async fn release(
         ("name" = String, Path, description = "The supervisor"),
         ("id" = String, Path, description = "The child's id, with slashes as %2F"),
     ),
-    responses((status = 200, body = StoppedReport), ReadRefusals),
+    responses((status = 200, body = StoppedReport), ReadErrors),
 )]
 pub(super) async fn stop(
     State(app): State<Arc<App>>,
@@ -179,14 +177,14 @@ pub(super) async fn move_child(
             format!("cannot move program {id:?}: `restart` is `never`, and a move restarts it");
         let title = "The program runs once";
         return Err(Problem::new(StatusCode::CONFLICT, "runs_once", title, detail)
-            .ended(Outcome::NotDone, &Advice::GiveUp));
+            .with_outcome(Outcome::NotDone, &Advice::GiveUp));
     }
     let Some(from) = child.node().filter(|_| child.pid().is_some()) else {
         let detail =
             format!("child {id:?} is {}: only a running child can be moved", child.state());
         let title = "The child is not running";
         return Err(Problem::new(StatusCode::CONFLICT, "not_running", title, detail)
-            .ended(Outcome::NotDone, &Advice::Retry));
+            .with_outcome(Outcome::NotDone, &Advice::Retry));
     };
     let has_arrived = from == to
         || supervisor.move_child(&id, to).await.map_err(|error| refused(&name, &error))?;
@@ -195,7 +193,7 @@ pub(super) async fn move_child(
         let title = "The outcome of the move is unknown";
         // The source node may have replied too late and may still be moving the child.
         return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not_moved", title, detail)
-            .ended(Outcome::Unknown, &Advice::Retry));
+            .with_outcome(Outcome::Unknown, &Advice::Retry));
     }
     let (from, to) = (from.name.to_string(), to.name.to_string());
     Ok(Json(MoveReport { id, from, to, why: Cause::Asked.to_string() }))
@@ -209,7 +207,7 @@ pub(super) async fn move_child(
         ("name" = String, Path, description = "The supervisor"),
         ("limit" = Option<u32>, Query, description = "1 to 100,000 moves, default 1,000"),
     ),
-    responses((status = 200, body = PlanReport), ReadRefusals),
+    responses((status = 200, body = PlanReport), ReadErrors),
 )]
 pub(super) async fn plan(
     State(app): State<Arc<App>>,
@@ -229,7 +227,7 @@ pub(super) async fn plan(
     params(("name" = String, Path, description = "The supervisor")),
     responses(
         (status = 202, description = "Rebalancing has started", body = RebalanceReport),
-        ReadRefusals,
+        ReadErrors,
     ),
 )]
 pub(super) async fn rebalance(
@@ -243,7 +241,7 @@ pub(super) async fn rebalance(
 #[utoipa::path(
     post, path = "/v1/supervisors/{name}/pause", tag = "supervisors", security(("token" = [])),
     params(("name" = String, Path, description = "The supervisor")),
-    responses((status = 200, body = SupervisorReport), ReadRefusals),
+    responses((status = 200, body = SupervisorReport), ReadErrors),
 )]
 pub(super) async fn pause(
     SupervisorPath(supervisor): SupervisorPath,
@@ -256,7 +254,7 @@ pub(super) async fn pause(
 #[utoipa::path(
     post, path = "/v1/supervisors/{name}/resume", tag = "supervisors", operation_id = "supervisors_resume", security(("token" = [])),
     params(("name" = String, Path, description = "The supervisor")),
-    responses((status = 200, body = SupervisorReport), ReadRefusals),
+    responses((status = 200, body = SupervisorReport), ReadErrors),
 )]
 pub(super) async fn resume(
     SupervisorPath(supervisor): SupervisorPath,
@@ -279,7 +277,7 @@ pub(super) async fn resume(
     ),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = ChildEvent),
-        ReadRefusals,
+        ReadErrors,
     ),
 )]
 pub(super) async fn events(
@@ -331,7 +329,7 @@ fn not_released(id: &str, state: &str, error: &SupervisorError) -> Problem {
         _ if matches!(state, "quarantined" | "interrupted") => {
             let title = "No node is available to start the child";
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not_now", title, error.to_string())
-                .ended(Outcome::NotDone, &Advice::Retry)
+                .with_outcome(Outcome::NotDone, &Advice::Retry)
         }
         _ => {
             let detail = format!("child {id:?} is {state}, not quarantined or interrupted");
@@ -344,5 +342,5 @@ fn not_released(id: &str, state: &str, error: &SupervisorError) -> Problem {
 fn refused(name: &str, error: &SupervisorError) -> Problem {
     let bound = "a supervisor that this node can write to";
     Problem::bad_input("supervisor", name, bound, error.to_string())
-        .ended(Outcome::NotDone, &Advice::GiveUp)
+        .with_outcome(Outcome::NotDone, &Advice::GiveUp)
 }

@@ -175,7 +175,7 @@ async fn a_restored_sequence_skips_its_gap_only_once() {
     use crate::backup::{Backup, decode_records, export::Snapshot, import};
     let (source, target) = (TestApi::start().await, TestApi::start().await);
     let sequence = |api: &TestApi| api.node.coordinator().unwrap().sequence("orders");
-    let host = |api: &TestApi| crate::host::Host::new(api.node.clone());
+    let host = |api: &TestApi| crate::host::NodeAdapter::new(api.node.clone());
     sequence(&source).take(7).await.unwrap();
     let chunks = Snapshot::take(&host(&source)).await.unwrap().into_chunks();
     let backup = Backup::parse(chunks.flatten().collect()).unwrap();

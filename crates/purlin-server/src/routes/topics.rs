@@ -21,12 +21,12 @@ use serde::Serialize;
 
 use crate::{
     app::App,
-    input::{Params, cut_off, decode_path, media_type, refuse_encoded, whole_body},
+    input::{Params, decode_path, incomplete_body, media_type, read_body, refuse_encoded},
     lines::LineSplitter,
     problem::{Problem, ProblemDocument},
     shapes::{Binary, End, LagReport, PublishReport, StreamReport, TopicsReport},
     sse::{Frames, Next, Source},
-    traced::TraceHeaders,
+    trace_headers::TraceHeaders,
 };
 
 /// Media types whose bodies are split into one message per line.
@@ -125,13 +125,13 @@ pub(super) async fn publish(
     let stamp = MessageMetadata {
         content_type: payload_type(&headers, media.as_deref(), is_split),
         key: params.get("key"),
-        traced: TraceHeaders::read(&headers),
+        trace_headers: TraceHeaders::read(&headers),
     };
     if is_split {
         return publish_lines(&app, &topic, &stamp, body).await.map(Json);
     }
     let payload =
-        whole_body("the message", body, app.message_bytes_max, app.config.body_within).await?;
+        read_body("the message", body, app.message_bytes_max, app.config.body_within).await?;
     let mut counts = PublishCounts::default();
     counts.publish(&topic, stamp.on(payload), MESSAGE_WITHIN).await?;
     Ok(Json(counts.report(&topic)))
@@ -143,7 +143,7 @@ const PREFIX: &str = "/v1/topics/";
 struct MessageMetadata<'a> {
     content_type: Option<&'a str>,
     key: Option<&'a str>,
-    traced: TraceHeaders,
+    trace_headers: TraceHeaders,
 }
 
 impl MessageMetadata<'_> {
@@ -157,7 +157,7 @@ impl MessageMetadata<'_> {
             Some(key) => publication.key(key),
             None => publication,
         };
-        self.traced.on(publication)
+        self.trace_headers.on(publication)
     }
 }
 
@@ -200,8 +200,10 @@ async fn publish_lines(
         let split = match chunk {
             Some(Ok(chunk)) => splitter.feed(chunk, &mut lines),
             Some(Err(_broken)) => {
-                return Err(cut_off("the connection broke before the end of the body".to_owned())
-                    .after_publishing(counts.published));
+                return Err(incomplete_body(
+                    "the connection broke before the end of the body".to_owned(),
+                )
+                .with_published(counts.published));
             }
             None => break,
         };
@@ -210,7 +212,7 @@ async fn publish_lines(
         }
         split.map_err(|_too_long| {
             let line = format!("line {}", counts.published + 1);
-            Problem::too_large(&line, app.message_bytes_max).after_publishing(counts.published)
+            Problem::too_large(&line, app.message_bytes_max).with_published(counts.published)
         })?;
     }
     if let Some(last) = splitter.last() {
@@ -222,8 +224,8 @@ async fn publish_lines(
 fn stopping(published: u64) -> Problem {
     let detail = format!("the node is stopping; {published} lines were published");
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "stopping", "This node is stopping", detail)
-        .ended(Outcome::NotDone, &Advice::RetryElsewhere(None))
-        .after_publishing(published)
+        .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None))
+        .with_published(published)
 }
 
 /// Counts what one request has published.
@@ -249,7 +251,7 @@ impl PublishCounts {
             Ok(sent) => self.count(bytes, &sent),
             // Subscribers that stayed full until the timeout miss this message, as the error
             // reports.
-            Err(error) => return Err(refused(&error).after_publishing(self.published)),
+            Err(error) => return Err(refused(&error).with_published(self.published)),
         }
         Ok(())
     }
@@ -316,7 +318,7 @@ fn refused(error: &PublishError) -> Problem {
             )
         }
     };
-    problem.ended(error.outcome(), &error.advice())
+    problem.with_outcome(error.outcome(), &error.advice())
 }
 
 /// Subscribes to a topic or pattern. `*` matches one level, and a final `**` any number of levels.
@@ -366,7 +368,7 @@ pub(super) async fn stream(State(app): State<Arc<App>>, uri: Uri) -> Result<Resp
             "This node refused the subscription",
             error.to_string(),
         )
-        .ended(error.outcome(), &error.advice())
+        .with_outcome(error.outcome(), &error.advice())
     })?;
     // A client that has the response head expects to receive later messages from any node.
     let everywhere = subscription.propagated(PROPAGATE_WITHIN).await;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use purlin::dist::{Change, Counted, Diff, Entry, Event, Field, Page, Update, Why};
+use purlin::names::{Change, Counted, Diff, Entry, Event, Field, Page, Update, Why};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -55,7 +55,7 @@ impl From<&Entry> for RegistryEntry {
     fn from(entry: &Entry) -> Self {
         Self {
             name: entry.key.to_string(),
-            unique: entry.space == purlin::dist::Space::Unique,
+            unique: entry.space == purlin::names::Space::Unique,
             pid: pid_of(entry),
             node: entry.at.owner.name.to_string(),
             kind: entry.kind.to_string(),

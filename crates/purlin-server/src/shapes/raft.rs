@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use purlin::agreement::{
+use purlin::consensus::{
     GroupStatus, Recovery,
     placement::{Members, critical_zones},
 };
@@ -168,7 +168,7 @@ pub struct RaftFollowerReport {
 
 impl From<&GroupStatus> for RaftGroupReport {
     fn from(status: &GroupStatus) -> Self {
-        let follower = |it: &purlin::agreement::group::FollowerStatus| RaftFollowerReport {
+        let follower = |it: &purlin::consensus::group::FollowerStatus| RaftFollowerReport {
             node: it.node.to_string(),
             matched_index: it.matched,
             lag: it.lag,

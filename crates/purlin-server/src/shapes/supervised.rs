@@ -5,8 +5,8 @@ use std::{
     time::Duration,
 };
 
-use purlin::dist::{
-    exec::{ExecRestart, ExecSpec, Line, Program, SpecError, StopSignal},
+use purlin::{
+    programs::{ExecRestart, ExecSpec, Line, Program, SpecError, StopSignal},
     supervisor::{ChildInfo, ChildStatus, Stopped, placement::Wish},
 };
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! JSON bodies for distributed supervisors and their children.
 
-use purlin::dist::supervisor::{ChildInfo, ChildStatus, events::Happened, placement::Move};
+use purlin::supervisor::{ChildInfo, ChildStatus, events::Happened, placement::Move};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

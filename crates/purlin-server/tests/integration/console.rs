@@ -12,10 +12,12 @@ use crate::cluster::{
     eventually,
 };
 use purlin::{
-    agreement::{Role, client::LockOptions},
-    dist::{Tracked, supervisor::ChildOptions},
+    consensus::Role,
+    coordination::client::LockOptions,
+    names::Tracked,
     net::{Direction, FaultRule},
     process::{Intensity, Metadata, SpawnOptions},
+    supervisor::ChildOptions,
 };
 use purlin_browser::{Browser, Page};
 use tokio::task::block_in_place;

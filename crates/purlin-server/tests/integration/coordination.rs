@@ -1,7 +1,7 @@
 //! Keys, locks and elections over HTTP, on voters and on a node outside the group.
 
 use crate::cluster::{TOKEN, TestCluster, eventually};
-use purlin::agreement::coordination::Coordination;
+use purlin::coordination::machine::Coordination;
 use serde_json::{Value, json};
 
 /// The index of the fourth node, which is neither a voter nor a learner.

@@ -8,8 +8,8 @@ use crate::cluster::{
     eventually,
 };
 use purlin::{
-    dist::supervisor::ChildOptions,
     process::{ExitReason, Intensity, Metadata, ProcessRef, SpawnOptions},
+    supervisor::ChildOptions,
 };
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};

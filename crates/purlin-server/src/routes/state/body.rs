@@ -12,13 +12,13 @@ use purlin_replica::{VALUE_BYTES_MAX, Written};
 
 use crate::{
     app::App,
-    input::{decode_path, refuse_encoded, whole_body},
+    input::{decode_path, read_body, refuse_encoded},
     problem::Problem,
     shapes::WrittenReport,
 };
 
 /// Decodes the part of the path after `prefix`, including slashes.
-pub(in crate::routes) fn rest_of(uri: &Uri, prefix: &str) -> Result<String, Problem> {
+pub(in crate::routes) fn path_suffix(uri: &Uri, prefix: &str) -> Result<String, Problem> {
     let raw = uri.path().strip_prefix(prefix).expect("the router matched the prefix");
     decode_path("name", raw)
 }
@@ -30,7 +30,7 @@ pub(in crate::routes) async fn value(
     body: Body,
 ) -> Result<Bytes, Problem> {
     refuse_encoded(headers)?;
-    whole_body("the value", body, VALUE_BYTES_MAX, app.config.body_within).await
+    read_body("the value", body, VALUE_BYTES_MAX, app.config.body_within).await
 }
 
 /// Builds a response with the raw value, and its version, writer and expiry in headers.

@@ -7,7 +7,7 @@ use purlin_replica::Kind;
 use super::{Family, Target};
 use crate::{
     json::JsonObject,
-    problem::{Problem, StateReadErrors, WriteRefusals},
+    problem::{Problem, StateReadErrors, WriteErrors},
     shapes::{CounterReport, CounterRequest, RemovedReport},
 };
 
@@ -59,7 +59,7 @@ pub(in crate::routes) fn count(cell: &purlin_replica::Cell, kind: Kind) -> i128 
         ("type" = Option<String>, Query, description = "`counter`, `grow_counter` or `resettable_counter`; default: the existing type, else `counter`"),
     ),
     request_body(content = CounterRequest, content_type = "application/json"),
-    responses((status = 200, body = CounterReport), WriteRefusals),
+    responses((status = 200, body = CounterReport), WriteErrors),
 )]
 pub(in crate::routes) async fn add(
     target: Target<Counters>,
@@ -104,7 +104,7 @@ pub(in crate::routes) async fn add(
         ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
         ("type" = Option<String>, Query, description = "`counter`, `grow_counter` or `resettable_counter`; default: the existing type, else `counter`"),
     ),
-    responses((status = 200, body = RemovedReport), WriteRefusals),
+    responses((status = 200, body = RemovedReport), WriteErrors),
 )]
 pub(in crate::routes) async fn remove_counter(
     target: Target<Counters>,

@@ -11,7 +11,7 @@ use super::{
     target::{path_of, path_text},
 };
 use crate::{
-    problem::{Problem, StateReadErrors, WriteRefusals},
+    problem::{Problem, StateReadErrors, WriteErrors},
     shapes::{Binary, MapReport, RemovedReport, WrittenReport},
     state::{Page, absent, entry, pair_key, refused},
 };
@@ -78,7 +78,7 @@ pub(in crate::routes) async fn map(target: Target<Maps>) -> Result<Json<MapRepor
         ("name" = String, Path, description = "One path segment; write slashes as %2F"),
         ("type" = Option<String>, Query, description = "`map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map`"),
     ),
-    responses((status = 200, body = RemovedReport), WriteRefusals),
+    responses((status = 200, body = RemovedReport), WriteErrors),
 )]
 pub(in crate::routes) async fn remove_map(
     target: Target<Maps>,
@@ -121,7 +121,7 @@ pub(in crate::routes) async fn field(target: Target<Maps>) -> Result<Response, P
         ("type" = Option<String>, Query, description = "`map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map`"),
     ),
     request_body(content = Binary, description = "At most 1 MiB", content_type = "application/octet-stream"),
-    responses((status = 200, body = WrittenReport), WriteRefusals),
+    responses((status = 200, body = WrittenReport), WriteErrors),
 )]
 pub(in crate::routes) async fn put_field(
     target: Target<Maps>,
@@ -146,7 +146,7 @@ pub(in crate::routes) async fn put_field(
         ("key" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes. In a `nested_map` a slash separates keys, and %2F is a slash inside a key"),
         ("type" = Option<String>, Query, description = "`map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map`"),
     ),
-    responses((status = 200, body = RemovedReport), WriteRefusals),
+    responses((status = 200, body = RemovedReport), WriteErrors),
 )]
 pub(in crate::routes) async fn remove_field(
     target: Target<Maps>,

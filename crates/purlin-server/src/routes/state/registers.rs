@@ -11,7 +11,7 @@ use super::{
     body::{value, value_response, written_response},
 };
 use crate::{
-    problem::{Problem, StateReadErrors, WriteRefusals},
+    problem::{Problem, StateReadErrors, WriteErrors},
     shapes::{Binary, RemovedReport, ValuesReport, WrittenReport},
     state::absent,
 };
@@ -58,7 +58,7 @@ pub(in crate::routes) async fn register(target: Target<Registers>) -> Result<Res
         ("type" = Option<String>, Query, description = "Always `register`"),
     ),
     request_body(content = Binary, description = "At most 1 MiB", content_type = "application/octet-stream"),
-    responses((status = 200, body = WrittenReport), WriteRefusals),
+    responses((status = 200, body = WrittenReport), WriteErrors),
 )]
 pub(in crate::routes) async fn put_register(
     target: Target<Registers>,
@@ -77,7 +77,7 @@ pub(in crate::routes) async fn put_register(
         ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
         ("type" = Option<String>, Query, description = "Always `register`"),
     ),
-    responses((status = 200, body = RemovedReport), WriteRefusals),
+    responses((status = 200, body = RemovedReport), WriteErrors),
 )]
 pub(in crate::routes) async fn remove_register(
     target: Target<Registers>,
@@ -118,7 +118,7 @@ pub(in crate::routes) async fn values(
         ("type" = Option<String>, Query, description = "Always `multi_value`"),
     ),
     request_body(content = Binary, description = "At most 1 MiB", content_type = "application/octet-stream"),
-    responses((status = 200, body = WrittenReport), WriteRefusals),
+    responses((status = 200, body = WrittenReport), WriteErrors),
 )]
 pub(in crate::routes) async fn put_value(
     target: Target<Values>,
@@ -137,7 +137,7 @@ pub(in crate::routes) async fn put_value(
         ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
         ("type" = Option<String>, Query, description = "Always `multi_value`"),
     ),
-    responses((status = 200, body = RemovedReport), WriteRefusals),
+    responses((status = 200, body = RemovedReport), WriteErrors),
 )]
 pub(in crate::routes) async fn remove_values(
     target: Target<Values>,

@@ -7,7 +7,7 @@ use purlin_replica::{Kind, Set};
 
 use super::{Family, Target};
 use crate::{
-    problem::{Problem, StateReadErrors, WriteRefusals},
+    problem::{Problem, StateReadErrors, WriteErrors},
     shapes::{ElementReport, RemovedReport, SetReport},
     state::{absent, refused, text_or_base64},
 };
@@ -70,7 +70,7 @@ pub(in crate::routes) async fn set(target: Target<Sets>) -> Result<Json<SetRepor
         ("name" = String, Path, description = "One path segment; write slashes as %2F"),
         ("type" = Option<String>, Query, description = "`set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`"),
     ),
-    responses((status = 200, body = RemovedReport), WriteRefusals),
+    responses((status = 200, body = RemovedReport), WriteErrors),
 )]
 pub(in crate::routes) async fn remove_set(
     target: Target<Sets>,
@@ -108,7 +108,7 @@ pub(in crate::routes) async fn element(
         ("element" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes"),
         ("type" = Option<String>, Query, description = "`set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`"),
     ),
-    responses((status = 200, body = ElementReport), WriteRefusals),
+    responses((status = 200, body = ElementReport), WriteErrors),
 )]
 pub(in crate::routes) async fn insert(
     target: Target<Sets>,
@@ -127,7 +127,7 @@ pub(in crate::routes) async fn insert(
         ("element" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes"),
         ("type" = Option<String>, Query, description = "`set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`"),
     ),
-    responses((status = 200, body = RemovedReport), WriteRefusals),
+    responses((status = 200, body = RemovedReport), WriteErrors),
 )]
 pub(in crate::routes) async fn remove_element(
     target: Target<Sets>,

@@ -7,7 +7,7 @@ use purlin_replica::{Kind, Wins};
 use super::{Family, Target};
 use crate::{
     json::JsonObject,
-    problem::{Problem, StateReadErrors, WriteRefusals},
+    problem::{Problem, StateReadErrors, WriteErrors},
     shapes::{RemovedReport, SwitchReport, SwitchRequest},
 };
 
@@ -51,7 +51,7 @@ pub(in crate::routes) async fn switch(target: Target<Switches>) -> Json<SwitchRe
         ("type" = Option<String>, Query, description = "`enable_wins` or `disable_wins`: which of two concurrent changes wins; default: the existing type, else `enable_wins`"),
     ),
     request_body(content = SwitchRequest, content_type = "application/json"),
-    responses((status = 200, body = SwitchReport), WriteRefusals),
+    responses((status = 200, body = SwitchReport), WriteErrors),
 )]
 pub(in crate::routes) async fn put_switch(
     target: Target<Switches>,
@@ -72,7 +72,7 @@ pub(in crate::routes) async fn put_switch(
         ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
         ("type" = Option<String>, Query, description = "`enable_wins` or `disable_wins`: which of two concurrent changes wins; default: the existing type, else `enable_wins`"),
     ),
-    responses((status = 200, body = RemovedReport), WriteRefusals),
+    responses((status = 200, body = RemovedReport), WriteErrors),
 )]
 pub(in crate::routes) async fn remove_switch(
     target: Target<Switches>,

@@ -12,7 +12,7 @@ use purlin_replica::{Kind, StateError, TextError, WriteError};
 use super::{Family, Target, body::value};
 use crate::{
     json::JsonObject,
-    problem::{Problem, StateReadErrors, WriteRefusals},
+    problem::{Problem, StateReadErrors, WriteErrors},
     shapes::{RemovedReport, SpliceRequest, TextReport},
     state::absent,
 };
@@ -67,7 +67,7 @@ pub(in crate::routes) async fn text(target: Target<Texts>) -> Result<Response, P
         ("type" = Option<String>, Query, description = "Always `text`"),
     ),
     request_body(content = String, content_type = "text/plain"),
-    responses((status = 200, body = TextReport), WriteRefusals),
+    responses((status = 200, body = TextReport), WriteErrors),
 )]
 pub(in crate::routes) async fn put_text(
     target: Target<Texts>,
@@ -92,7 +92,7 @@ pub(in crate::routes) async fn put_text(
         ("type" = Option<String>, Query, description = "Always `text`"),
     ),
     request_body(content = SpliceRequest, content_type = "application/json"),
-    responses((status = 200, body = TextReport), WriteRefusals),
+    responses((status = 200, body = TextReport), WriteErrors),
 )]
 pub(in crate::routes) async fn splice(
     target: Target<Texts>,
@@ -123,7 +123,7 @@ pub(in crate::routes) async fn splice(
         ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
         ("type" = Option<String>, Query, description = "Always `text`"),
     ),
-    responses((status = 200, body = RemovedReport), WriteRefusals),
+    responses((status = 200, body = RemovedReport), WriteErrors),
 )]
 pub(in crate::routes) async fn remove_text(
     target: Target<Texts>,

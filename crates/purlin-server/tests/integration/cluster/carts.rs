@@ -1,6 +1,6 @@
 //! Carts, as processes and as children of a supervisor.
 
-use purlin::dist::supervisor::{Birth, Kind, KindError};
+use purlin::supervisor::{Birth, Kind, KindError};
 
 pub(crate) struct Cart;
 

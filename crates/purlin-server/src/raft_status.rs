@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use purlin::{Node, agreement::Raft};
+use purlin::{Node, consensus::Raft};
 use purlin_cluster::view::Selector;
 use purlin_net::rpc::Method;
 

@@ -64,11 +64,11 @@ mod tests {
 
     #[test]
     fn a_message_carries_the_trace_context() {
-        let traced = read(&[(PARENT, EXAMPLE), (STATE, "a=1"), (STATE, "b=2, c=3")]);
-        let message = traced.on(Publication::new("x").key("k"));
+        let trace_headers = read(&[(PARENT, EXAMPLE), (STATE, "a=1"), (STATE, "b=2, c=3")]);
+        let message = trace_headers.on(Publication::new("x").key("k"));
         assert_eq!(message.headers().get(PARENT), Some(EXAMPLE));
         assert_eq!(message.headers().get(STATE), Some("a=1,b=2,c=3"));
-        let full = traced.on(Publication::new("x").key(&"k".repeat(HEADERS_BYTES_MAX - 20)));
+        let full = trace_headers.on(Publication::new("x").key(&"k".repeat(HEADERS_BYTES_MAX - 20)));
         assert_eq!(full.headers().len(), 1, "the publisher's headers take priority");
     }
 

@@ -17,8 +17,8 @@ Examples:
         /// The key
         key: String,
         /// Consistency level of the read
-        #[arg(long, value_enum, default_value_t = ReadPromise::Linearizable)]
-        read: ReadPromise,
+        #[arg(long, value_enum, default_value_t = ReadConsistency::Linearizable)]
+        read: ReadConsistency,
     },
     /// Write a value; prints its version
     #[command(after_help = "\
@@ -125,7 +125,7 @@ If the node becomes unreachable, the watch resumes on another node from its last
 
 /// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum ReadPromise {
+pub(crate) enum ReadConsistency {
     /// Sees every write acknowledged before the read began
     Linearizable,
     /// Linearizable if clocks run at nearly the same rate; cheaper on the leader
@@ -134,7 +134,7 @@ pub(crate) enum ReadPromise {
     Stale,
 }
 
-impl ReadPromise {
+impl ReadConsistency {
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Linearizable => "linearizable",
