@@ -7,10 +7,12 @@
 //! - [`transport`]: only the network layer
 //! - [`TestMember`]: membership, calls and processes, for testing one service on top of them
 //! - `TestCluster`, with the feature `node`: complete nodes
+//! - [`FlakyLeases`]: a lease service that a test can make unreachable
 //! - [`in_own_process`]: for tests that change or inspect process-wide state
 
 #[cfg(feature = "node")]
 mod cluster;
+mod leases;
 mod member;
 mod network;
 mod subprocess;
@@ -18,6 +20,7 @@ mod wait;
 
 #[cfg(feature = "node")]
 pub use cluster::{ClusterBuilder, TestCluster, node_builder};
+pub use leases::FlakyLeases;
 pub use member::TestMember;
 pub use network::{partition, transport, transport_config};
 pub use subprocess::in_own_process;

@@ -1,6 +1,4 @@
 //! Tests of the public API of `purlin-cache`.
 #![expect(clippy::unwrap_used, reason = "a broken fixture should fail the test")]
 
-#[path = "../../../purlin-net/tests/loopback/mod.rs"]
-mod loopback;
 mod nodes;

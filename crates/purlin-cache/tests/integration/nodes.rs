@@ -15,16 +15,12 @@ use futures_util::{StreamExt as _, future::join_all};
 use purlin_cache::{
     Cache, CacheConfig, CacheError, CacheEvent, Caches, LoadError, RawCache, cache::Ttl,
 };
-use purlin_cluster::{
-    Cluster, ClusterConfig, MembersRpc, Meta, Phase, State,
-    discovery::{Schedule, StaticSeeds},
-};
-use purlin_core::{Clock, Hlc, Incarnation, NodeId, NodeName, Outcome, Rng, SystemClock};
-use purlin_net::{FaultRule, Transport, rpc::Rpc};
+use purlin_cluster::{Cluster, Phase, State};
+use purlin_core::{Hlc, Incarnation, NodeId, NodeName, Outcome, Rng, SystemClock};
+use purlin_net::{FaultRule, Transport};
 use purlin_replica::{ReplicaConfig, ReplicaSet, replica};
+use purlin_testkit::{TIMEOUT, TestMember, until};
 use tokio::{sync::Notify, time::Instant};
-
-use crate::loopback::{self, PATIENCE, until};
 
 struct Node {
     transport: Transport,
@@ -34,23 +30,11 @@ struct Node {
 
 impl Node {
     async fn start(text: &str, incarnation: u64, seeds: &[SocketAddr]) -> Self {
-        let config = loopback::config(text, incarnation);
-        let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-        let transport = Transport::bind(config, Arc::clone(&clock), Rng::from_os()).await.unwrap();
-        let rpc = Rpc::new(&transport);
-        let meta = Meta::new(transport.advertise());
-        let seeds = seeds.iter().map(ToString::to_string);
-        let seeds =
-            StaticSeeds::parse(seeds, Schedule::default(), Arc::clone(&clock), Rng::from_os());
-        let seeds = Box::new(seeds.unwrap());
-        let cluster =
-            Cluster::start(ClusterConfig::new(meta), transport.clone(), seeds, Rng::from_os())
-                .unwrap();
-        let hlc = Arc::new(Hlc::new(transport.node()));
+        let TestMember { transport, cluster, rpc, hlc, clock, .. } =
+            TestMember::start(text, incarnation, seeds).await;
         let config = ReplicaConfig::new(replica::CACHES, "caches");
         let state =
             ReplicaSet::start(config, &transport, Arc::clone(&hlc), Rng::from_os()).unwrap();
-        let rpc = MembersRpc::new(cluster.clone(), transport.clone(), rpc);
         let caches =
             Caches::start(cluster.clone(), rpc, state, hlc, clock, Rng::from_os()).unwrap();
         Self { transport, cluster, caches }
@@ -83,7 +67,7 @@ async fn cluster_of(count: usize) -> Vec<Node> {
 
 async fn until_connected(nodes: &[Node]) {
     for node in nodes {
-        node.cluster.wait_for_members(nodes.len(), PATIENCE).await.unwrap();
+        node.cluster.wait_for_members(nodes.len(), TIMEOUT).await.unwrap();
         let left = || node.cluster.view().alive().count();
         until("only the expected members are alive", || left() == nodes.len()).await;
         until("the caches use all members", || node.caches.hosts().len() == nodes.len()).await;
@@ -91,10 +75,9 @@ async fn until_connected(nodes: &[Node]) {
     // Connect one node at a time, because if both ends dial at once, one connection is dropped.
     for node in nodes {
         let connect = async {
-            while node.caches.stats_everywhere(PATIENCE).await.iter().any(|(_, end)| end.is_err()) {
-            }
+            while node.caches.stats_everywhere(TIMEOUT).await.iter().any(|(_, end)| end.is_err()) {}
         };
-        tokio::time::timeout(PATIENCE, connect).await.expect("all members respond");
+        tokio::time::timeout(TIMEOUT, connect).await.expect("all members respond");
     }
 }
 
@@ -104,7 +87,7 @@ fn key(n: usize) -> String {
 
 /// A partitioned configuration with a timeout long enough for a busy machine.
 fn with_long_timeout() -> CacheConfig {
-    CacheConfig { within: PATIENCE, ..CacheConfig::partitioned() }
+    CacheConfig { within: TIMEOUT, ..CacheConfig::partitioned() }
 }
 
 fn copies(n: usize) -> NonZeroUsize {
@@ -118,7 +101,7 @@ async fn read_until(cache: &RawCache, key: &str, is_found: bool, what: &str) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, read).await.is_ok(), "never: {what}");
+    assert!(tokio::time::timeout(TIMEOUT, read).await.is_ok(), "never: {what}");
 }
 
 async fn missing(cache: &RawCache, keys: usize) -> Vec<usize> {
@@ -153,7 +136,7 @@ async fn a_rolling_restart_by_drain_loses_no_entry_even_without_replicas() {
     for round in 0..3 {
         let drained = nodes.remove(0);
         let name = drained.name();
-        let progress = drained.cluster.drain(PATIENCE).await;
+        let progress = drained.cluster.drain(TIMEOUT).await;
         assert_eq!(progress.phase, Phase::Left);
         assert!(progress.problems.is_empty(), "{progress:?}");
         drained.cluster.stop().await;
@@ -266,7 +249,7 @@ async fn a_near_copy_is_never_stale_for_longer_than_its_lease() {
     let nodes = cluster_of(3).await;
     let config = CacheConfig {
         lease: LEASE,
-        within: PATIENCE / 6,
+        within: TIMEOUT / 6,
         ..CacheConfig::partitioned().replicas(copies(1))
     };
     let config = config.near_bytes_max(4 << 20);
@@ -291,7 +274,7 @@ async fn a_near_copy_is_never_stale_for_longer_than_its_lease() {
             assert!(reader.get(&key).await.unwrap().is_some());
         }
     };
-    tokio::time::timeout(PATIENCE, copied).await.expect("a second read is served here");
+    tokio::time::timeout(TIMEOUT, copied).await.expect("a second read is served here");
 
     writer.put(&key, "2", Ttl::Usual).await.unwrap();
     // Measure staleness at the start of the read, not at its end.
@@ -339,7 +322,7 @@ async fn a_near_copy_is_never_stale_for_longer_than_its_lease() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, healed).await.expect("the heal brings the later value");
+    tokio::time::timeout(TIMEOUT, healed).await.expect("the heal brings the later value");
     caches[2].clear().await.unwrap();
     read_until(reader, &key, false, "a clear removes near copies").await;
 }
@@ -376,7 +359,7 @@ async fn every_cache_kind_works_without_a_cluster() {
         assert_eq!(cache.get("n").await.unwrap(), None, "{name}");
         assert_eq!(cache.stats().hit_rate(), Some(1.0 / 4.0), "{name}: {:?}", cache.stats());
     }
-    let everywhere = caches.stats_everywhere(PATIENCE).await;
+    let everywhere = caches.stats_everywhere(TIMEOUT).await;
     assert_eq!((everywhere.len(), &everywhere[0].0), (1, &me));
     assert_eq!(everywhere[0].1.as_ref().unwrap().len(), 5);
 }
@@ -434,7 +417,7 @@ async fn a_near_cache_is_never_stale_for_longer_than_its_lease() {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, fresh).await.expect("a value younger than the lease is served");
+    tokio::time::timeout(TIMEOUT, fresh).await.expect("a value younger than the lease is served");
 
     for node in &nodes {
         node.transport.faults().clear();
@@ -456,7 +439,7 @@ async fn a_near_cache_is_invalidated_only_if_a_writer_stops_without_a_drain() {
     tokio::time::sleep(LEASE).await;
     read_until(&reader, "a", true, "all writers have responded").await;
     let drained = nodes.pop().unwrap();
-    let progress = drained.cluster.drain(PATIENCE).await;
+    let progress = drained.cluster.drain(TIMEOUT).await;
     assert!(progress.problems.is_empty(), "{progress:?}");
     let refused = writer.put("b", "2", Ttl::Usual).await.unwrap_err();
     assert_eq!(refused.outcome(), Outcome::NotDone, "{refused}");
@@ -602,7 +585,7 @@ async fn a_stale_value_is_served_during_its_reload() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, renewed).await.expect("the reloaded value is served");
+    tokio::time::timeout(TIMEOUT, renewed).await.expect("the reloaded value is served");
     assert!(cache.stats().stale_hits >= 1);
     assert_eq!(cache.get_or_load("none", load(None)).await.unwrap(), None);
     let again = || async { Err("unexpected second load".to_owned()) };
@@ -658,6 +641,6 @@ async fn an_event_stream_ends_when_the_caches_are_dropped() {
     let events = node.open(&CacheConfig::local()).event_stream();
     node.open(&CacheConfig::local()).get("k").await.unwrap();
     node.kill().await;
-    let events = tokio::time::timeout(PATIENCE, events.collect::<Vec<_>>()).await.unwrap();
+    let events = tokio::time::timeout(TIMEOUT, events.collect::<Vec<_>>()).await.unwrap();
     assert_eq!(events, [Ok(CacheEvent::Miss("k".into()))]);
 }

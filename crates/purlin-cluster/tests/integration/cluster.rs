@@ -22,8 +22,7 @@ use purlin_net::{
     FaultRule, Transport,
     rpc::{CallError, Method, Rpc},
 };
-
-use crate::loopback::{self, PATIENCE, until as eventually};
+use purlin_testkit::{TIMEOUT, transport_config, until as eventually};
 
 struct Node {
     transport: Transport,
@@ -35,7 +34,7 @@ fn name(text: &str) -> NodeName {
 }
 
 async fn start_at(text: &str, incarnation: u64, bind: SocketAddr, seeds: &[SocketAddr]) -> Node {
-    let mut config = loopback::config(text, incarnation);
+    let mut config = transport_config(text, incarnation);
     config.bind = bind;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let transport = Transport::bind(config, Arc::clone(&clock), Rng::from_os()).await.unwrap();
@@ -62,7 +61,7 @@ async fn cluster_of(count: usize) -> Vec<Node> {
         nodes.push(start(&format!("n{n}"), &[seed]).await);
     }
     for node in &nodes {
-        node.cluster.wait_for_members(count, PATIENCE).await.unwrap();
+        node.cluster.wait_for_members(count, TIMEOUT).await.unwrap();
     }
     nodes
 }
@@ -70,7 +69,7 @@ async fn cluster_of(count: usize) -> Vec<Node> {
 /// Waits until `holds` is true for the view of `node`.
 async fn until(node: &Node, what: &str, mut holds: impl FnMut(&View) -> bool) {
     let mut watch = node.cluster.watch();
-    let waited = tokio::time::timeout(PATIENCE, async {
+    let waited = tokio::time::timeout(TIMEOUT, async {
         let mut view = watch.view();
         while !holds(&view) {
             view = watch.changed().await;
@@ -140,7 +139,7 @@ async fn a_failed_wait_for_members_reports_the_seed_errors() {
             }
         }
     };
-    let text = tokio::time::timeout(PATIENCE, failed).await.unwrap();
+    let text = tokio::time::timeout(TIMEOUT, failed).await.unwrap();
     assert!(text.starts_with("3 members required within 50ms, 1 alive: n1"), "{text}");
     assert!(text.contains(&format!("cannot contact {seed}: connection refused")), "{text}");
 }
@@ -241,7 +240,7 @@ async fn the_older_of_two_nodes_with_one_name_is_superseded() {
     let nodes = cluster_of(2).await;
     let seed = nodes[0].transport.local_addr();
     let twin = start_at("n2", 7, "127.0.0.1:0".parse().unwrap(), &[seed]).await;
-    tokio::time::timeout(PATIENCE, nodes[1].cluster.superseded()).await.unwrap();
+    tokio::time::timeout(TIMEOUT, nodes[1].cluster.superseded()).await.unwrap();
     until(&nodes[0], "the twin alive", |view| {
         view.get(&name("n2")).unwrap().id == *twin.cluster.node()
     })
@@ -306,10 +305,10 @@ async fn a_drain_runs_every_phase_before_leaving() {
     n3.cluster.add_intake(Arc::clone(&intake) as Arc<dyn Intake>);
 
     let draining = n3.cluster.clone();
-    let drain = tokio::spawn(async move { draining.drain(PATIENCE).await });
+    let drain = tokio::spawn(async move { draining.drain(TIMEOUT).await });
     let mut progress = n3.cluster.drain_progress();
     let finishing = progress.wait_for(|p| p.phase == Phase::Finishing && p.in_flight == 2);
-    tokio::time::timeout(PATIENCE, finishing).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, finishing).await.unwrap().unwrap();
     assert!(intake.closed.load(Ordering::SeqCst) && n3.cluster.is_draining());
     for node in &nodes[..2] {
         // All members acknowledged the drain announcement before the later phases began.
@@ -321,13 +320,13 @@ async fn a_drain_runs_every_phase_before_leaving() {
     assert_eq!(transfer.ran_as.load(Ordering::SeqCst), 2);
 
     intake.unanswered.store(0, Ordering::SeqCst);
-    let report = tokio::time::timeout(PATIENCE, drain).await.unwrap().unwrap();
+    let report = tokio::time::timeout(TIMEOUT, drain).await.unwrap().unwrap();
     assert_eq!(report.phase, Phase::Left);
     assert_eq!(report.problems, ["handoff: one leadership stayed"]);
     for node in &nodes[..2] {
         until(node, "n3 left", |view| state(view, "n3") == Some(State::Left)).await;
     }
-    assert_eq!(n3.cluster.drain(PATIENCE).await.phase, Phase::Left, "idempotent");
+    assert_eq!(n3.cluster.drain(TIMEOUT).await.phase, Phase::Left, "idempotent");
 }
 
 const ECHO: Method<u64, u64> = Method::new("test.echo");
@@ -356,21 +355,21 @@ fn serve_recording(node: &Node, accepted: Arc<Mutex<BTreeSet<u64>>>) -> MembersR
 async fn members_can_be_called_by_name_or_selector() {
     let nodes = cluster_of(3).await;
     let rpcs: Vec<_> = nodes.iter().map(serve_echo).collect();
-    assert_eq!(rpcs[0].call(&name("n2"), ECHO, &7, PATIENCE).await, Ok(7));
-    let all = rpcs[0].multi_call(&Selector::all(), ECHO, &8, PATIENCE).await;
+    assert_eq!(rpcs[0].call(&name("n2"), ECHO, &7, TIMEOUT).await, Ok(7));
+    let all = rpcs[0].multi_call(&Selector::all(), ECHO, &8, TIMEOUT).await;
     let names: Vec<_> = all.iter().map(|(node, end)| (node.name.as_str(), end.clone())).collect();
     assert_eq!(names, [("n2", Ok(8)), ("n3", Ok(8))]);
     let some = Selector::all().role("role-of-n3");
-    assert_eq!(rpcs[0].multi_call(&some, ECHO, &9, PATIENCE).await.len(), 1);
+    assert_eq!(rpcs[0].multi_call(&some, ECHO, &9, TIMEOUT).await.len(), 1);
 
-    let error = rpcs[0].call(&name("n9"), ECHO, &7, PATIENCE).await.unwrap_err();
+    let error = rpcs[0].call(&name("n9"), ECHO, &7, TIMEOUT).await.unwrap_err();
     assert_eq!(
         (error.to_string().as_str(), error.outcome()),
         ("no member is named n9", Outcome::NotDone)
     );
     nodes[2].cluster.leave().await.unwrap();
     until(&nodes[0], "n3 left", |view| state(view, "n3") == Some(State::Left)).await;
-    let error = rpcs[0].call(&name("n3"), ECHO, &7, PATIENCE).await.unwrap_err();
+    let error = rpcs[0].call(&name("n3"), ECHO, &7, TIMEOUT).await.unwrap_err();
     assert_eq!(error.to_string(), "member n3@1 is left");
 }
 
@@ -394,14 +393,14 @@ async fn a_drain_leaves_no_call_with_an_unknown_outcome() {
         sent += 1;
         let (caller, number) = (caller.clone(), sent);
         calls.spawn(async move {
-            let end = caller.call(&name("n3"), ECHO, &number, PATIENCE).await;
+            let end = caller.call(&name("n3"), ECHO, &number, TIMEOUT).await;
             (number, end)
         });
         if sent == 300 {
             eventually("some are accepted", || accepted.lock().len() > 100).await;
             before = accepted.lock().clone();
             let draining = draining.clone();
-            drain = Some(tokio::spawn(async move { draining.drain(PATIENCE).await }));
+            drain = Some(tokio::spawn(async move { draining.drain(TIMEOUT).await }));
         }
         if drain.as_ref().is_some_and(tokio::task::JoinHandle::is_finished) && sent > 1_000 {
             break;
@@ -451,7 +450,7 @@ async fn events_can_be_resumed_by_number() {
             }
         }
     };
-    let left = tokio::time::timeout(PATIENCE, left).await.unwrap();
+    let left = tokio::time::timeout(TIMEOUT, left).await.unwrap();
     assert!(left.seq > first.seq && left.epoch > first.epoch);
 }
 
@@ -462,9 +461,9 @@ async fn membership_streams_end_when_the_node_stops() {
     let (views, events) = (cluster.watch(), cluster.events_after(0));
     cluster.update_meta(|meta| meta.zone = None).await.unwrap();
     cluster.stop().await;
-    let views: Vec<_> = tokio::time::timeout(PATIENCE, views.collect()).await.unwrap();
+    let views: Vec<_> = tokio::time::timeout(TIMEOUT, views.collect()).await.unwrap();
     assert_eq!(views, [cluster.view()]);
-    assert!(tokio::time::timeout(PATIENCE, events.count()).await.unwrap() > 0);
+    assert!(tokio::time::timeout(TIMEOUT, events.count()).await.unwrap() > 0);
 }
 
 /// Starts three nodes and isolates `n3` until the other two have marked it down.
@@ -483,7 +482,7 @@ async fn with_n3_down() -> Vec<Node> {
 async fn a_forgotten_member_is_absent_from_every_view_until_it_reconnects() {
     let nodes = with_n3_down().await;
     let rpcs: Vec<_> = nodes.iter().map(serve_echo).collect();
-    let report = rpcs[0].forget(&name("n3"), PATIENCE).await.unwrap();
+    let report = rpcs[0].forget(&name("n3"), TIMEOUT).await.unwrap();
     assert_eq!((report.confirmed, report.unconfirmed), (vec![name("n1"), name("n2")], vec![]));
     for node in &nodes[..2] {
         assert_eq!(node.cluster.member(&name("n3")), None);
@@ -498,7 +497,7 @@ async fn a_forgotten_member_is_absent_from_every_view_until_it_reconnects() {
 async fn forgetting_reports_members_of_a_release_without_the_method() {
     let nodes = with_n3_down().await;
     let _old_release = Rpc::new(&nodes[1].transport);
-    let report = serve_echo(&nodes[0]).forget(&name("n3"), PATIENCE).await.unwrap();
+    let report = serve_echo(&nodes[0]).forget(&name("n3"), TIMEOUT).await.unwrap();
     assert_eq!(report.unconfirmed, [(name("n2"), "its release cannot forget members".to_owned())]);
 }
 
@@ -507,8 +506,8 @@ async fn only_a_down_member_can_be_forgotten() {
     let nodes = cluster_of(2).await;
     let rpc = serve_echo(&nodes[0]);
     for alive in ["n1", "n2"] {
-        let refused = rpc.forget(&name(alive), PATIENCE).await;
+        let refused = rpc.forget(&name(alive), TIMEOUT).await;
         assert!(matches!(refused, Err(ForgetError::NotDown { .. })), "{refused:?}");
     }
-    assert_eq!(rpc.forget(&name("n9"), PATIENCE).await, Err(ForgetError::NoMember(name("n9"))));
+    assert_eq!(rpc.forget(&name("n9"), TIMEOUT).await, Err(ForgetError::NoMember(name("n9"))));
 }

@@ -2,8 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a broken fixture is a failed test")]
 
-#[path = "../../../purlin-net/tests/loopback/mod.rs"]
-mod loopback;
 // The membership benchmarks include this file too.
 #[path = "../world/mod.rs"]
 mod world;

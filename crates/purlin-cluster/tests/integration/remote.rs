@@ -3,7 +3,7 @@
 use std::{future::Future, sync::Arc, time::Duration};
 
 use purlin_cluster::{Remote, RemoteLimits, WhereisError};
-use purlin_core::{Advice, NodeName, Outcome, Rng, SystemClock, TraceContext};
+use purlin_core::{Advice, NodeName, Outcome, TraceContext};
 use purlin_net::{
     CallOptions, ChannelId, FaultRule, Method, PartitionKey, Peer, Rejection, Rpc, ServiceId,
     Transport, Urgency,
@@ -12,13 +12,11 @@ use purlin_process::{
     Address, CallError, CastError, Context, ExitReason, Handle, Info, MailboxLimits, Message,
     Monitored, Overload, Pid, ProcessId, Processes, RemoteRef, Server, SpawnOptions, server,
 };
+use purlin_testkit::{TIMEOUT, until};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use crate::{
-    loopback::{self, PATIENCE, until},
-    span_log,
-};
+use crate::span_log;
 
 /// One node: its transport, its processes, and the `Remote` that connects them.
 struct Node {
@@ -32,9 +30,8 @@ fn name(text: &str) -> NodeName {
 }
 
 async fn node(text: &str, incarnation: u64, limits: RemoteLimits) -> Node {
-    let (config, clock) = (loopback::config(text, incarnation), Arc::new(SystemClock::new()));
-    let transport = Transport::bind(config, clock.clone(), Rng::from_os()).await.unwrap();
-    let processes = Processes::new(transport.node().clone(), clock);
+    let transport = purlin_testkit::transport(text, incarnation).await;
+    let processes = Processes::new(transport.node().clone(), Arc::clone(transport.clock()));
     let remote = Remote::with_limits(&transport, &processes, limits);
     Node { transport, processes, remote }
 }
@@ -67,7 +64,7 @@ async fn pair_with(limits: RemoteLimits) -> (Node, Node) {
 }
 
 async fn with_timeout<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, what).await.expect("the future completes in time")
+    tokio::time::timeout(TIMEOUT, what).await.expect("the future completes in time")
 }
 
 // --- the server of these tests
@@ -142,7 +139,7 @@ async fn ledger(on: &Node, name: &str) -> (LedgerHandle, Arc<tokio::sync::Notify
 
 async fn find(from: &Node, on: &Node, name: &str) -> LedgerHandle {
     let found =
-        with_timeout(from.remote.whereis::<Ledger>(on.name(), name, PATIENCE)).await.unwrap();
+        with_timeout(from.remote.whereis::<Ledger>(on.name(), name, TIMEOUT)).await.unwrap();
     found.expect("the name is registered").into()
 }
 
@@ -180,12 +177,12 @@ async fn a_lookup_returns_only_a_process_of_the_requested_kind() {
     }
     let (one, two) = pair().await;
     let (_ledger, _) = ledger(&two, "ledger").await;
-    let missing = one.remote.whereis::<Ledger>(two.name(), "missing", PATIENCE).await;
+    let missing = one.remote.whereis::<Ledger>(two.name(), "missing", TIMEOUT).await;
     assert!(matches!(missing, Ok(None)), "{missing:?}");
-    let wrong = one.remote.whereis::<Other>(two.name(), "ledger", PATIENCE).await.unwrap_err();
+    let wrong = one.remote.whereis::<Other>(two.name(), "ledger", TIMEOUT).await.unwrap_err();
     let WhereisError::AnotherKind { found, wanted, .. } = &wrong else { panic!("{wrong}") };
     assert_eq!((found.as_str(), *wanted), ("Ledger", "Other"));
-    let nowhere = one.remote.whereis::<Ledger>(&name("n9"), "ledger", PATIENCE).await.unwrap_err();
+    let nowhere = one.remote.whereis::<Ledger>(&name("n9"), "ledger", TIMEOUT).await.unwrap_err();
     assert_eq!(nowhere, WhereisError::NoNode(name("n9")));
     OtherHandle::spawn(&one.processes).await.unwrap().hello().await.unwrap();
 }
@@ -199,7 +196,7 @@ async fn remote_messages_of_one_sender_arrive_in_order() {
     for n in 0..CASTS {
         remote.note(n).await.unwrap();
     }
-    let (count, in_order) = remote.within(PATIENCE).in_order().await.unwrap();
+    let (count, in_order) = remote.within(TIMEOUT).in_order().await.unwrap();
     assert_eq!((count as u64, in_order), (CASTS, true), "the call arrives after all casts");
     assert_eq!(two.processes.inbound_counts().overloaded, 0);
 }
@@ -208,7 +205,7 @@ async fn remote_messages_of_one_sender_arrive_in_order() {
 async fn many_callers_each_get_their_own_answer() {
     let (one, two) = pair().await;
     let (_local, _) = ledger(&two, "ledger").await;
-    let remote = find(&one, &two, "ledger").await.within(PATIENCE);
+    let remote = find(&one, &two, "ledger").await.within(TIMEOUT);
     let callers: Vec<_> = (1..=64_u64)
         .map(|n| {
             let remote = remote.clone();
@@ -329,7 +326,7 @@ async fn a_process_that_was_not_started_for_remote_use_is_not_reachable() {
     let (one, two) = pair().await;
     let hidden =
         two.processes.spawn::<Ledger>(Arc::default(), SpawnOptions::named("hidden")).await.unwrap();
-    let found = one.remote.whereis::<Ledger>(two.name(), "hidden", PATIENCE).await;
+    let found = one.remote.whereis::<Ledger>(two.name(), "hidden", TIMEOUT).await;
     assert!(matches!(found, Ok(None)), "{found:?}");
     let guessed: LedgerHandle = one.remote.address(hidden.pid()).into();
     let error = with_timeout(guessed.add(1)).await.unwrap_err();
@@ -470,7 +467,7 @@ async fn a_full_window_blocks_only_its_own_target() {
     for n in sent + 1..5_000 {
         with_timeout(to_slow.note(n)).await.unwrap();
     }
-    assert_eq!(with_timeout(to_slow.within(PATIENCE).in_order()).await.unwrap(), (5_000, true));
+    assert_eq!(with_timeout(to_slow.within(TIMEOUT).in_order()).await.unwrap(), (5_000, true));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -654,12 +651,11 @@ async fn the_address_of_an_exited_local_process_reports_no_process() {
 #[tokio::test]
 async fn a_call_to_a_node_without_remote_processes_is_not_done() {
     let one = node("n1", 1, RemoteLimits::default()).await;
-    let clock = Arc::new(SystemClock::new());
-    let bare = Transport::bind(loopback::config("n2", 1), clock, Rng::from_os()).await.unwrap();
+    let bare = purlin_testkit::transport("n2", 1).await;
     one.transport.add_peer(bare.node().clone(), bare.local_addr()).unwrap();
     let pid = Pid { node: bare.node().clone(), process: ProcessId(1) };
     let handle: LedgerHandle = one.remote.address(&pid).into();
-    assert_eq!(handle.within(PATIENCE).add(1).await, Err(CallError::Unreachable(pid.node)));
+    assert_eq!(handle.within(TIMEOUT).add(1).await, Err(CallError::Unreachable(pid.node)));
 }
 
 #[tokio::test]
@@ -667,7 +663,7 @@ async fn a_process_call_has_a_span_on_each_node() {
     let trace = span_log::start_trace(1);
     let (one, two) = pair().await;
     let (_local, _) = ledger(&two, "ledger").await;
-    let remote = find(&one, &two, "ledger").await.within(PATIENCE);
+    let remote = find(&one, &two, "ledger").await.within(TIMEOUT);
     purlin_process::with_trace(trace, remote.add(1)).await.unwrap();
     let [caller, callee] = span_log::closed(trace).await;
     assert!(caller.starts_with("call otel.kind=client peer=n2@1"), "{caller}");
@@ -685,7 +681,7 @@ async fn a_method_call_has_a_span_on_each_node() {
         Err(Rejection::new(tracing::Span::current().metadata().unwrap().name()))
     };
     Rpc::new(&two.transport).serve(REFUSE, handler).unwrap();
-    let options = CallOptions { trace: Some(trace), ..PATIENCE.into() };
+    let options = CallOptions { trace: Some(trace), ..TIMEOUT.into() };
     let peer = one.transport.peer(two.transport.node()).unwrap();
     let error = Rpc::new(&one.transport).call(&peer, REFUSE, &(), options).await.unwrap_err();
     assert_eq!(error.to_string(), "rejected: handle_call", "the handler runs in its span");

@@ -4,14 +4,13 @@ use std::{fmt, sync::Once};
 
 use parking_lot::Mutex;
 use purlin_core::TraceContext;
+use purlin_testkit::until;
 use tracing::{
     Level,
     field::{Field, Visit},
     span::{Attributes, Id, Record},
 };
 use tracing_subscriber::{Layer, Registry, filter::Targets, layer::Context, prelude::*};
-
-use crate::loopback::until;
 
 static CLOSED: Mutex<Vec<String>> = Mutex::new(Vec::new());
 

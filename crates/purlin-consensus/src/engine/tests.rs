@@ -8,16 +8,13 @@ use openraft::{
     raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest},
     storage::RaftStateMachine as _,
 };
-use purlin_cluster::{
-    Cluster, ClusterConfig, Meta,
-    discovery::{Schedule, StaticSeeds},
-};
-use purlin_core::{Rng, SystemClock};
-use purlin_net::{Transport, rpc::Rpc};
+use purlin_cluster::Cluster;
+use purlin_net::Transport;
 use purlin_store::{
     Disk as _, FaultyDisk,
     shared::{GroupId, SharedLog, SharedLogConfig},
 };
+use purlin_testkit::{TIMEOUT, TestMember, until};
 
 use super::{
     codec::log_id,
@@ -27,10 +24,6 @@ use super::{
     *,
 };
 use crate::hosted::{Hosted, tests::Ledger};
-
-#[path = "../../../purlin-net/tests/loopback/mod.rs"]
-mod loopback;
-use loopback::{PATIENCE, until};
 
 const GROUP: u64 = 7;
 const LEADER: u64 = 1;
@@ -86,18 +79,8 @@ fn append(
 impl Member {
     /// Starts a member without a leader. Its election timeout outlasts the test.
     async fn start() -> Self {
-        let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-        let config = loopback::config("b", 1);
-        let transport = Transport::bind(config, Arc::clone(&clock), Rng::from_os()).await;
-        let transport = transport.expect("a free port");
-        let rpc = Rpc::new(&transport);
-        let none = std::iter::empty::<String>();
-        let schedule = Schedule::default();
-        let seeds = StaticSeeds::parse(none, schedule, Arc::clone(&clock), Rng::from_os());
-        let seeds = Box::new(seeds.expect("an empty seed list is valid"));
-        let meta = ClusterConfig::new(Meta::new(transport.advertise()));
-        let cluster = Cluster::start(meta, transport.clone(), seeds, Rng::from_os());
-        let cluster = cluster.expect("a single-node cluster starts");
+        let TestMember { transport, cluster, rpc, clock, .. } =
+            TestMember::start("b", 1, &[]).await;
         let disk = FaultyDisk::new(1);
         let mounted = disk.mount();
         mounted.create_dir(Path::new("/snapshots")).expect("the disk has free space");
@@ -105,19 +88,19 @@ impl Member {
             SharedLog::open(Arc::clone(&mounted), Path::new("/log"), SharedLogConfig::default());
         let config = EngineConfig {
             heartbeat: Duration::from_secs(10),
-            election_min: PATIENCE,
-            election_max: PATIENCE * 2,
+            election_min: TIMEOUT,
+            election_max: TIMEOUT * 2,
             snapshot_every: 1_000_000,
             snapshot_every_bytes: 1 << 30,
             keep_behind: 10,
             proposed_bytes_max: 1 << 20,
             snapshot_bytes_max: 1 << 20,
         };
-        let watch = Arc::new(Mutex::new(LeaderLiveness::new(PATIENCE)));
+        let watch = Arc::new(Mutex::new(LeaderLiveness::new(TIMEOUT)));
         let dependencies = EngineDependencies {
             group: GROUP,
             me: name("b"),
-            rpc: MembersRpc::new(cluster.clone(), transport.clone(), rpc),
+            rpc,
             clock,
             log: log.expect("an empty log").group(GroupId(GROUP)),
             snapshots: Snapshots::new(mounted, Path::new("/snapshots"), GROUP),
@@ -140,7 +123,7 @@ impl Member {
     }
 
     async fn succeeds(&self, request: AppendEntriesRequest<Types>) {
-        let answer = tokio::time::timeout(PATIENCE, self.engine.append(request)).await;
+        let answer = tokio::time::timeout(TIMEOUT, self.engine.append(request)).await;
         let answer = answer.expect("the member replies").expect("the engine is running");
         assert!(matches!(answer, AppendEntriesResponse::Success), "{answer:?}");
     }
@@ -154,7 +137,7 @@ impl Member {
     }
 
     async fn stop(&self) {
-        tokio::time::timeout(PATIENCE, self.engine.stop()).await.expect("the engine stops");
+        tokio::time::timeout(TIMEOUT, self.engine.stop()).await.expect("the engine stops");
         self.cluster.stop().await;
         self.transport.close();
     }
@@ -227,7 +210,7 @@ async fn snapshots_are_installed_one_at_a_time() {
     let installed = member.engine.install_snapshot(vote(1, LEADER), second).await;
     assert!(matches!(installed, InstallResult::Installed(Ok(_))));
     member.succeeds(append(Some(55), entries(56, 56), Some(56))).await;
-    tokio::time::timeout(PATIENCE, member.engine.applied().reached(56))
+    tokio::time::timeout(TIMEOUT, member.engine.applied().reached(56))
         .await
         .expect("the next entry is applied");
     member.stop().await;
@@ -243,7 +226,7 @@ async fn a_member_with_a_hung_machine_still_votes() {
         member.succeeds(append(Some(index - 1), entries(index, index), commit)).await;
     }
     assert!(member.engine.applied().backlog() <= appends::BACKLOG_MAX);
-    let voted = tokio::time::timeout(PATIENCE, member.votes(2, last)).await;
+    let voted = tokio::time::timeout(TIMEOUT, member.votes(2, last)).await;
     assert!(voted.expect("the member replies"));
     member.stop().await;
     drop(hangs);
@@ -285,7 +268,7 @@ async fn members_change_only_when_an_entry_of_the_leaders_own_term_is_applied() 
     assert!(tokio::time::timeout(Duration::from_millis(300), readmitted).await.is_err());
     assert_eq!(engine.logs(), [MEMBER], "nothing was written");
     drop(hangs);
-    let settled = tokio::time::timeout(PATIENCE, engine.own_term_applied()).await;
+    let settled = tokio::time::timeout(TIMEOUT, engine.own_term_applied()).await;
     let term = settled.expect("an entry of the term is applied").expect("the member is the leader");
     // A change requested for another term does nothing.
     let add = |term| engine.add(term, 3, &c, false);
@@ -301,9 +284,7 @@ async fn a_quiet_follower_votes_only_for_its_current_leader() {
     let member = Member::following(1).await;
     member.succeeds(append(Some(1), Vec::new(), Some(1))).await;
     let (engine, leader) = (&member.engine, name("a"));
-    tokio::time::timeout(PATIENCE, engine.applied().reached(1))
-        .await
-        .expect("the entry is applied");
+    tokio::time::timeout(TIMEOUT, engine.applied().reached(1)).await.expect("the entry is applied");
     member.watch.lock().begin(Instant::now(), &leader, 7);
     let offer = crate::quiet::Offer { group: GROUP, term: 1, last: 1 };
     until("the member accepts the offer", || engine.accept_offer(&leader, &offer)).await;

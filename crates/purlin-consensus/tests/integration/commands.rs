@@ -16,7 +16,7 @@ async fn a_command_from_any_node_is_seen_by_every_later_read_on_every_member() {
         }
     }
     assert!(matches!(
-        world.groups[3].linearizable(PATIENCE, sum_of).await,
+        world.groups[3].linearizable(TIMEOUT, sum_of).await,
         Err(ReadError::NotMember { .. })
     ));
     // The leader holds a lease and knows its members, and the followers redirect readers. Under
@@ -35,7 +35,7 @@ async fn a_command_from_any_node_is_seen_by_every_later_read_on_every_member() {
     .await;
     let follower = (world.leader().await + 1) % 3;
     assert_eq!(world.status(follower).machine, "till");
-    let bounded = world.groups[follower].bounded(PATIENCE, PATIENCE, sum_of).await.unwrap();
+    let bounded = world.groups[follower].bounded(TIMEOUT, TIMEOUT, sum_of).await.unwrap();
     assert_eq!(*bounded, sum);
 }
 
@@ -112,7 +112,7 @@ async fn a_command_is_applied_once_across_leader_changes() {
                     let by = 1 + client * adds + n;
                     let at = usize::try_from(by).unwrap() % 3;
                     let add = Add { to: "sum".into(), by };
-                    match groups[at].command(&add, PATIENCE).await {
+                    match groups[at].command(&add, TIMEOUT).await {
                         Ok(_) => {}
                         Err(error) => panic!("{error}"),
                     }
@@ -132,7 +132,7 @@ async fn a_command_is_applied_once_across_leader_changes() {
         client.await.unwrap();
     }
     let mut seen = world.groups[0]
-        .linearizable(PATIENCE, |adder| adder.seen.clone())
+        .linearizable(TIMEOUT, |adder| adder.seen.clone())
         .await
         .unwrap()
         .into_inner();
@@ -146,7 +146,7 @@ async fn low_priority_commands_succeed_from_any_node() {
     let add = Add { to: "sum".into(), by: 1 };
     for n in 0..3 {
         let (low, _) =
-            tokio::join!(world.groups[n].command_low(&add, PATIENCE), world.add((n + 1) % 3, 1));
+            tokio::join!(world.groups[n].command_low(&add, TIMEOUT), world.add((n + 1) % 3, 1));
         low.unwrap();
     }
     assert_eq!(world.sum(0).await, 6);
@@ -162,7 +162,7 @@ async fn abandoned_low_priority_commands_do_not_delay_later_ones() {
         let group = here.clone();
         tokio::spawn(async move {
             let slow = Add { to: "slow".into(), by: 1 };
-            while group.command(&slow, PATIENCE).await.is_ok() {}
+            while group.command(&slow, TIMEOUT).await.is_ok() {}
         })
     });
     let writers: Vec<_> = writers.collect();
@@ -195,8 +195,8 @@ async fn a_leader_with_a_hung_machine_transfers_leadership() {
     // A read of the hung machine does not block a thread, and times out.
     let hangs = world.groups[leader].clone();
     let within = Duration::from_millis(20);
-    let read = tokio::spawn(async move { hangs.bounded(PATIENCE, within, sum_of).await });
-    let read = tokio::time::timeout(PATIENCE, read).await.expect("the read times out").unwrap();
+    let read = tokio::spawn(async move { hangs.bounded(TIMEOUT, within, sum_of).await });
+    let read = tokio::time::timeout(TIMEOUT, read).await.expect("the read times out").unwrap();
     assert!(matches!(read, Err(ReadError::Behind { .. })), "{read:?}");
     let health_problems = || world.nodes[leader].raft.health_problems();
     until("the status reports the problem", || {
@@ -223,7 +223,7 @@ async fn no_member_is_ahead_of_its_leader() {
             let group = world.groups[others[n % 2]].clone();
             tokio::spawn(async move {
                 let add = Add { to: "sum".into(), by: 1 };
-                while group.command(&add, PATIENCE).await.is_ok() {}
+                while group.command(&add, TIMEOUT).await.is_ok() {}
             })
         })
         .collect();
@@ -246,10 +246,10 @@ async fn a_group_can_be_resumed_after_a_command_panics() {
     let world = TestCluster::of(3, 3).await;
     let sum = world.add(0, 1).await;
     let poison = Add { to: "poison".into(), by: 1 };
-    let refused = world.groups[0].command(&poison, PATIENCE).await.unwrap_err();
+    let refused = world.groups[0].command(&poison, TIMEOUT).await.unwrap_err();
     assert!(matches!(refused, CommandError::Poisoned { .. }), "{refused}");
     let add = Add { to: "sum".into(), by: 1 };
-    let halted = world.groups[1].command(&add, PATIENCE).await.unwrap_err();
+    let halted = world.groups[1].command(&add, TIMEOUT).await.unwrap_err();
     assert!(matches!(halted, CommandError::Halted { .. }), "{halted}");
     for error in [refused, halted] {
         assert!(error.to_string().contains("`purlin raft resume GROUP`"), "{error}");
@@ -258,7 +258,7 @@ async fn a_group_can_be_resumed_after_a_command_panics() {
     for n in 0..3 {
         assert_eq!(world.sum(n).await, sum);
     }
-    world.nodes[2].raft.resume("main", PATIENCE).await.unwrap();
+    world.nodes[2].raft.resume("main", TIMEOUT).await.unwrap();
     assert_eq!(world.add(1, 1).await, sum + 1);
 }
 
@@ -273,7 +273,7 @@ async fn leadership_moves_to_the_most_preferred_zone() {
     let world = TestCluster::with(3, 3, config).await;
     let raft = &world.nodes[0].raft;
     let first = &world.nodes[0].name;
-    until_done("n1 leads", || raft.transfer("main", first, PATIENCE)).await;
+    until_done("n1 leads", || raft.transfer("main", first, TIMEOUT)).await;
     until("n3 leads", || world.status(2).role == Role::Leader).await;
     assert_eq!(world.add(0, 1).await, 1);
 }
@@ -285,7 +285,7 @@ async fn a_node_that_has_stopped_leaves_nothing_in_memory() {
     let node = Node::on(disk, "n1", 1, &[], RaftConfig::new("/raft".into())).await;
     let group = node.adder(&names(["n1"])).await;
     let add = Add { to: "a".into(), by: 1 };
-    group.command(&add, PATIENCE).await.unwrap();
+    group.command(&add, TIMEOUT).await.unwrap();
     drop(group);
     node.kill().await;
     until("everything is dropped", || held.strong_count() == 0).await;
@@ -299,7 +299,7 @@ async fn an_abandoned_read_keeps_no_stopped_group_in_memory() {
     let name = world.nodes[leader].name.clone();
     let machine = world.groups[leader].stale(|adder| Arc::downgrade(&adder.alive)).unwrap();
     // Drop the read while it waits for the other member's confirmation.
-    let read = || world.groups[leader].linearizable(PATIENCE, sum_of).now_or_never();
+    let read = || world.groups[leader].linearizable(TIMEOUT, sum_of).now_or_never();
     until("a read has to wait", || read().is_none()).await;
     world.kill(&name).await;
     until("the machine is dropped", || machine.strong_count() == 0).await;

@@ -21,7 +21,7 @@ async fn a_new_member_catches_up_after_the_leader_took_a_snapshot() {
     // A fourth member replaces the killed one.
     let seed = world.nodes[0].transport.local_addr();
     world.nodes.push(Node::with("n4", 1, &[seed], config).await);
-    world.nodes[2].cluster.wait_for_members(3, PATIENCE).await.unwrap();
+    world.nodes[2].cluster.wait_for_members(3, TIMEOUT).await.unwrap();
     let four = name("n4");
     let mut voters = world.voters.clone();
     voters.remove(&gone_name);
@@ -36,8 +36,8 @@ async fn a_new_member_catches_up_after_the_leader_took_a_snapshot() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, changed).await.expect("the members are changed");
-    assert_eq!(joins.linearizable(PATIENCE, sum_of).await.unwrap().into_inner(), sum);
+    tokio::time::timeout(TIMEOUT, changed).await.expect("the members are changed");
+    assert_eq!(joins.linearizable(TIMEOUT, sum_of).await.unwrap().into_inner(), sum);
     until("the status lists the new voters", || world.status(leader).voters == voters).await;
     // Leadership can be transferred to the new member.
     let moved = async {
@@ -46,7 +46,7 @@ async fn a_new_member_catches_up_after_the_leader_took_a_snapshot() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, moved).await.expect("the new member is the leader");
+    tokio::time::timeout(TIMEOUT, moved).await.expect("the new member is the leader");
     assert_eq!(world.add(0, 1).await, sum + 1);
     drop(dir);
 }
@@ -93,27 +93,27 @@ async fn a_leader_refuses_commands_only_while_its_disk_is_full() {
     let node = Node::on(disk.mount(), "n1", 1, &[], config).await;
     let own = node.raft.group::<Adder>("own", &names(["n1"])).await.unwrap();
     let add = Add { to: "sum".into(), by: 1 };
-    own.command(&add, PATIENCE).await.unwrap();
+    own.command(&add, TIMEOUT).await.unwrap();
     let mut done = 1;
     disk.limit(disk.bytes());
     let refused = loop {
-        match own.command(&add, PATIENCE).await {
+        match own.command(&add, TIMEOUT).await {
             Ok(_) => done += 1,
             Err(error) => break error,
         }
     };
     assert!(matches!(refused, CommandError::NoSpace { .. }), "{refused}");
     assert_eq!(refused.outcome(), Outcome::NotDone);
-    assert_eq!(own.linearizable(PATIENCE, sum_of).await.unwrap().into_inner(), done);
+    assert_eq!(own.linearizable(TIMEOUT, sum_of).await.unwrap().into_inner(), done);
     disk.limit(u64::MAX);
-    let again = tokio::time::timeout(PATIENCE, async {
-        while let Err(error) = own.command(&add, PATIENCE).await {
+    let again = tokio::time::timeout(TIMEOUT, async {
+        while let Err(error) = own.command(&add, TIMEOUT).await {
             assert!(matches!(error, CommandError::NoSpace { .. }), "{error}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     });
     again.await.unwrap();
-    assert_eq!(own.linearizable(PATIENCE, sum_of).await.unwrap().into_inner(), done + 1);
+    assert_eq!(own.linearizable(TIMEOUT, sum_of).await.unwrap().into_inner(), done + 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -128,7 +128,7 @@ async fn a_leader_with_a_full_disk_transfers_to_a_voter_with_free_space() {
             assert_eq!(world.add(full, 1).await, sum, "no command fails");
         }
     };
-    tokio::time::timeout(PATIENCE, transferred).await.expect("another member is the leader");
+    tokio::time::timeout(TIMEOUT, transferred).await.expect("another member is the leader");
     assert_eq!(world.add((full + 1) % 3, 1).await, sum + 1);
 }
 
@@ -143,7 +143,7 @@ async fn a_voter_with_a_stale_copy_of_its_disk_rejoins_as_a_new_member() {
     copy_dir(&dir, &copy);
     world.restart(&name).await;
     let add = Add { to: "sum".into(), by: 10 };
-    let done = world.groups[2].command(&add, PATIENCE).await.unwrap();
+    let done = world.groups[2].command(&add, TIMEOUT).await.unwrap();
     until("the other members have its watermark", || {
         (0..2).all(|n| world.status(n).witnessed[&name] >= done.index)
     })
@@ -210,12 +210,12 @@ async fn a_follower_resumes_appending_when_disk_space_is_freed() {
     // Write until the space reserved on the follower's disk is used up.
     while world.status(full).role != Role::Stopped {
         let add = Add { to: "x".repeat(10_000), by: 1 };
-        world.groups[leader].command(&add, PATIENCE).await.unwrap();
+        world.groups[leader].command(&add, TIMEOUT).await.unwrap();
         sum = world.add(leader, 1).await;
     }
     assert!(world.status(full).stopped.is_some());
     // A read that waits while the group is reopened uses the new engine.
-    let waits = world.groups[full].bounded(Duration::ZERO, PATIENCE, sum_of);
+    let waits = world.groups[full].bounded(Duration::ZERO, TIMEOUT, sum_of);
     let (read, ()) = tokio::join!(waits, async { disks[full].limit(u64::MAX) });
     assert_eq!(read.unwrap().into_inner(), sum);
     until("the follower is running again", || world.status(full).role == Role::Follower).await;
@@ -230,7 +230,7 @@ async fn a_member_installs_a_refused_snapshot_when_disk_space_is_freed() {
     let others = [leader, (leader + 2) % 3];
     world.nodes[full].partition_from(&others.map(|n| &world.nodes[n]));
     let large = Add { to: "x".repeat(100_000), by: 1 };
-    world.groups[leader].command(&large, PATIENCE).await.unwrap();
+    world.groups[leader].command(&large, TIMEOUT).await.unwrap();
     let mut sum = 0;
     for _ in 0..300 {
         sum = world.add(leader, 1).await;
@@ -278,7 +278,7 @@ async fn the_byte_limit_compacts_a_log_of_few_large_commands() {
     let world = TestCluster::with(3, 3, config).await;
     let large = Add { to: "x".repeat(16 << 10), by: 1 };
     let grows = async || {
-        world.groups[0].command(&large, PATIENCE).await.unwrap();
+        world.groups[0].command(&large, TIMEOUT).await.unwrap();
         let is_short = |n| world.status(n).purged.is_some();
         if (0..3).all(is_short) { Ok(()) } else { Err(()) }
     };

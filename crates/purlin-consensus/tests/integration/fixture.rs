@@ -16,23 +16,18 @@ use std::{
 use bytes::Bytes;
 
 use minicbor::{Decode, Encode};
-use purlin_cluster::{
-    Cluster, ClusterConfig, MembersRpc, Meta as MemberMeta, Remote,
-    discovery::{Schedule, StaticSeeds},
-};
+use purlin_cluster::Cluster;
 use purlin_consensus::{
     Dependencies, Effects, Group, GroupStatus, Machine, Meta, Raft, RaftConfig, Role, Timing,
     machine::{Destination, EffectKey},
     node::MessageSink,
     snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
 };
-use purlin_core::{Clock, NodeName, Rng, SystemClock};
-use purlin_net::{FaultRule, Transport, rpc::Rpc};
-use purlin_process::Processes;
+use purlin_core::{NodeName, Rng};
+use purlin_net::Transport;
 use purlin_store::{Disk, FaultyDisk, RealDisk};
+use purlin_testkit::{TIMEOUT, TestMember, until, until_async};
 use tempfile::TempDir;
-
-use crate::loopback::{self, PATIENCE, until};
 
 /// The instance ID of the [`Adder`] that hangs.
 pub(crate) static HANGS: AtomicU64 = AtomicU64::new(0);
@@ -160,30 +155,17 @@ impl Node {
         seeds: &[SocketAddr],
         config: RaftConfig,
     ) -> Self {
-        let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-        let on_loopback = loopback::config(text, incarnation);
-        let transport =
-            Transport::bind(on_loopback, Arc::clone(&clock), Rng::from_os()).await.unwrap();
-        let rpc = Rpc::new(&transport);
-        let mut meta = MemberMeta::new(transport.advertise());
+        let transport = purlin_testkit::transport(text, incarnation).await;
         // Each node has its own zone.
-        meta.zone = Some(text.to_owned());
-        let seeds = seeds.iter().map(ToString::to_string);
-        let seeds =
-            StaticSeeds::parse(seeds, Schedule::default(), Arc::clone(&clock), Rng::from_os());
-        let seeds = Box::new(seeds.unwrap());
-        let cluster =
-            Cluster::start(ClusterConfig::new(meta), transport.clone(), seeds, Rng::from_os())
-                .unwrap();
-        let rpc = MembersRpc::new(cluster.clone(), transport.clone(), rpc);
-        let processes = Processes::new(transport.node().clone(), Arc::clone(&clock));
+        let TestMember { transport, cluster, rpc, remote, clock, .. } =
+            TestMember::on(transport, seeds, |meta| meta.zone = Some(text.to_owned()));
         let dependencies = Dependencies {
             cluster: cluster.clone(),
             rpc,
             clock,
             disk,
             courier: Arc::new(NullSink),
-            remote: Remote::start(&transport, &processes),
+            remote,
             rng: Rng::from_os(),
         };
         let dir = config.dir.clone();
@@ -205,8 +187,7 @@ impl Node {
 
     pub(crate) fn partition_from(&self, others: &[&Self]) {
         for other in others {
-            self.transport.faults().add(FaultRule::cut(other.name.clone())).unwrap();
-            other.transport.faults().add(FaultRule::cut(self.name.clone())).unwrap();
+            purlin_testkit::partition(&self.transport, &other.transport);
         }
     }
 }
@@ -274,7 +255,7 @@ impl TestCluster {
 
     pub(crate) async fn from_nodes(nodes: Vec<Node>, voters: usize, dir: TempDir) -> Self {
         for node in &nodes {
-            node.cluster.wait_for_members(nodes.len(), PATIENCE).await.unwrap();
+            node.cluster.wait_for_members(nodes.len(), TIMEOUT).await.unwrap();
         }
         let voters: BTreeSet<_> = nodes[..voters].iter().map(|node| node.name.clone()).collect();
         let mut groups = Vec::new();
@@ -326,7 +307,7 @@ impl TestCluster {
     ) {
         let raft = &self.nodes[n].raft;
         // A retry completes a partial change.
-        let set = || raft.set_members("main", voters, learners, PATIENCE);
+        let set = || raft.set_members("main", voters, learners, TIMEOUT);
         until_done("the members are set", set).await;
     }
 
@@ -339,11 +320,11 @@ impl TestCluster {
 
     pub(crate) async fn add(&self, n: usize, by: u64) -> u64 {
         let add = Add { to: "sum".into(), by };
-        self.groups[n].command(&add, PATIENCE).await.unwrap().reply
+        self.groups[n].command(&add, TIMEOUT).await.unwrap().reply
     }
 
     pub(crate) async fn sum(&self, n: usize) -> u64 {
-        let read = self.groups[n].linearizable(PATIENCE, sum_of).await;
+        let read = self.groups[n].linearizable(TIMEOUT, sum_of).await;
         read.unwrap().into_inner()
     }
 }
@@ -359,12 +340,7 @@ pub(crate) fn votes(status: &GroupStatus) -> bool {
 
 /// Retries `act` until it succeeds, because the leader may change at any time.
 pub(crate) async fn until_done<E>(what: &str, act: impl AsyncFn() -> Result<(), E>) {
-    let done = async {
-        while act().await.is_err() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    assert!(tokio::time::timeout(PATIENCE, done).await.is_ok(), "timed out waiting until {what}");
+    until_async(what, async || act().await.is_ok()).await;
 }
 
 /// Timing with which groups go quiet quickly, and a loaded system causes no false timeouts.

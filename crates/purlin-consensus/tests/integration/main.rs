@@ -4,8 +4,6 @@
 mod commands;
 mod disks;
 mod fixture;
-#[path = "../../../purlin-net/tests/loopback/mod.rs"]
-mod loopback;
 mod members;
 mod quiet;
 mod upgrade;
@@ -20,7 +18,6 @@ use std::{
 
 use fixture::*;
 use futures_util::{FutureExt as _, future::join_all};
-use loopback::{PATIENCE, until};
 use minicbor::{Decode, Encode};
 use purlin_consensus::{
     CommandError, Effects, Machine, Meta, RaftConfig, ReadError, Role,
@@ -30,3 +27,4 @@ use purlin_consensus::{
 use purlin_core::{NodeName, Outcome};
 use purlin_net::{Direction, FaultRule};
 use purlin_store::FaultyDisk;
+use purlin_testkit::{TIMEOUT, until};

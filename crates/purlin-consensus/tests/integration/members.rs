@@ -16,11 +16,11 @@ async fn a_group_starts_only_when_all_its_founders_have_opened_it() {
         nodes.push(Node::start(next, 1, &[seed], &dir.path().join(next)).await);
         nodes.last().unwrap().adder(&voters).await;
     }
-    assert_eq!(adder.command(&add, PATIENCE).await.unwrap().reply, 1);
+    assert_eq!(adder.command(&add, TIMEOUT).await.unwrap().reply, 1);
     // A single-voter group starts without other nodes.
     let own = nodes[0].raft.group::<Adder>("own", &names(["n1"])).await.unwrap();
-    assert_eq!(own.command(&add, PATIENCE).await.unwrap().reply, 1);
-    assert_eq!(own.linearizable(PATIENCE, sum_of).await.unwrap().into_inner(), 1);
+    assert_eq!(own.command(&add, TIMEOUT).await.unwrap().reply, 1);
+    assert_eq!(own.linearizable(TIMEOUT, sum_of).await.unwrap().into_inner(), 1);
     assert_eq!(own.leased(sum_of).unwrap().into_inner(), 1);
 }
 
@@ -36,8 +36,7 @@ async fn a_removed_node_can_still_manage_the_group() {
     // The removed node receives no heartbeats, so it must discover each new leader.
     for successor in &voters {
         let raft = &world.nodes[removed].raft;
-        until_done("leadership is transferred", || raft.transfer("main", successor, PATIENCE))
-            .await;
+        until_done("leadership is transferred", || raft.transfer("main", successor, TIMEOUT)).await;
         sum += 1;
         assert_eq!(world.add(removed, 1).await, sum);
     }
@@ -110,7 +109,7 @@ async fn an_interrupted_membership_change_has_an_unknown_outcome() {
     let voters = BTreeSet::from([name.clone(), others[0].name.clone()]);
     world.nodes[leader].partition_from(&others);
     let no_learners = BTreeSet::new();
-    let change = raft.set_members("main", &voters, &no_learners, PATIENCE);
+    let change = raft.set_members("main", &voters, &no_learners, TIMEOUT);
     let stop = async {
         until("the membership is joint", || world.status(leader).is_joint).await;
         raft.stop().await;
@@ -154,12 +153,12 @@ async fn a_member_that_leaves_becomes_a_client() {
     let gone = world.leader().await;
     let sum = world.add(gone, 1).await;
     let raft = &world.nodes[gone].raft;
-    until_done("the member has left", || async { raft.leave("main", PATIENCE).await }).await;
+    until_done("the member has left", || async { raft.leave("main", TIMEOUT).await }).await;
     assert!(raft.statuses().is_empty() && !world.groups[gone].is_member());
     assert_eq!(world.add(gone, 1).await, sum + 1);
     let last = &world.nodes[1 - gone];
     assert_eq!(world.status(1 - gone).voters, [last.name.clone()].into());
-    let refused = last.raft.leave("main", PATIENCE).await.unwrap_err();
+    let refused = last.raft.leave("main", TIMEOUT).await.unwrap_err();
     assert!(refused.to_string().contains("end it instead"), "{refused}");
     // The node rejoins as a new member.
     world.set_members(1 - gone, &world.voters, &BTreeSet::new()).await;
@@ -179,17 +178,17 @@ async fn a_member_that_leaves_with_a_full_disk_does_not_rejoin_when_space_is_fre
     let large = Add { to: "x".repeat(10_000), by: 1 };
     for groups in [&world.groups, &others] {
         while groups[full].status().unwrap().role != Role::Stopped {
-            groups[leader].command(&large, PATIENCE).await.unwrap();
+            groups[leader].command(&large, TIMEOUT).await.unwrap();
         }
     }
     let raft = &world.nodes[full].raft;
-    if let Err(kept) = raft.leave("main", PATIENCE).await {
+    if let Err(kept) = raft.leave("main", TIMEOUT).await {
         assert_eq!(kept.outcome(), Outcome::Unknown, "{kept}");
     }
     disks[full].limit(u64::MAX);
-    until_done("the member has left", || raft.leave("main", PATIENCE)).await;
+    until_done("the member has left", || raft.leave("main", TIMEOUT)).await;
     // The other group, which the full disk also stopped, is running again.
-    others[full].linearizable(PATIENCE, sum_of).await.unwrap();
+    others[full].linearizable(TIMEOUT, sum_of).await.unwrap();
     let runs: Vec<_> = raft.statuses().into_iter().map(|status| status.name).collect();
     assert_eq!(runs, ["other"]);
 }
@@ -198,10 +197,10 @@ async fn a_member_that_leaves_with_a_full_disk_does_not_rejoin_when_space_is_fre
 async fn a_client_is_notified_that_its_group_has_ended() {
     let world = TestCluster::of(2, 1).await;
     assert_eq!(world.add(1, 1).await, 1);
-    until_done("the group has ended", || world.nodes[0].raft.end("main", PATIENCE)).await;
+    until_done("the group has ended", || world.nodes[0].raft.end("main", TIMEOUT)).await;
     until("the client has dropped its handle", || world.nodes[1].raft.names().is_empty()).await;
     let add = Add { to: "sum".into(), by: 1 };
-    let refused = world.groups[1].command(&add, PATIENCE).await.unwrap_err();
+    let refused = world.groups[1].command(&add, TIMEOUT).await.unwrap_err();
     assert!(matches!(refused, CommandError::Stopped { .. }), "{refused}");
 }
 
@@ -215,12 +214,12 @@ async fn a_client_ignores_the_tombstone_of_an_earlier_group_with_the_same_name()
         node.raft.group::<Adder>("again", &voters).await.unwrap()
     };
     let add = Add { to: "sum".into(), by: 1 };
-    again(with_tombstone, with_tombstone).await.command(&add, PATIENCE).await.unwrap();
-    until_done("the group has ended", || with_tombstone.raft.end("again", PATIENCE)).await;
+    again(with_tombstone, with_tombstone).await.command(&add, TIMEOUT).await.unwrap();
+    until_done("the group has ended", || with_tombstone.raft.end("again", TIMEOUT)).await;
     new.partition_from(&[with_tombstone]);
-    again(new, new).await.command(&add, PATIENCE).await.unwrap();
+    again(new, new).await.command(&add, TIMEOUT).await.unwrap();
     let group = again(client, new).await;
-    assert_eq!(group.command(&add, PATIENCE).await.unwrap().reply, 2);
+    assert_eq!(group.command(&add, TIMEOUT).await.unwrap().reply, 2);
     // Without its leader, the client contacts all other nodes.
     new.partition_from(&[client]);
     let refused = group.command(&add, Duration::from_secs(3)).await.unwrap_err();
@@ -237,16 +236,16 @@ async fn an_ended_group_is_deleted_even_on_members_that_were_down() {
         tenants.push(tenant(node).await.unwrap());
     }
     let add = Add { to: "sum".into(), by: 1 };
-    tenants[2].command(&add, PATIENCE).await.unwrap();
+    tenants[2].command(&add, TIMEOUT).await.unwrap();
     world.nodes[2].raft.snapshot("tenant").await.unwrap();
     until("a snapshot is taken", || tenants[2].status().unwrap().snapshot.is_some()).await;
     let away = name("n3");
     world.kill(&away).await;
-    let end = || world.nodes[0].raft.end("tenant", PATIENCE);
+    let end = || world.nodes[0].raft.end("tenant", TIMEOUT);
     until_done("the end is committed", end).await;
     let has_log = |n: usize| world.nodes[n].raft.names().contains(&"tenant".to_owned());
     until("both members have deleted the group", || !has_log(0) && !has_log(1)).await;
-    let refused = tenants[1].command(&add, PATIENCE).await.unwrap_err();
+    let refused = tenants[1].command(&add, TIMEOUT).await.unwrap_err();
     assert!(matches!(refused, CommandError::Stopped { .. }), "{refused}");
     // n3 returns with its log, and n1 restarts with its tombstone.
     for returns in [away, name("n1")] {
@@ -273,16 +272,16 @@ async fn a_node_that_has_left_the_cluster_refuses_requests() {
     world.nodes[0].cluster.leave().await.unwrap();
     let (left, add) = (&world.groups[0], Add { to: "sum".into(), by: 1 });
     let refused = async {
-        let command = left.command(&add, PATIENCE).await.unwrap_err();
+        let command = left.command(&add, TIMEOUT).await.unwrap_err();
         assert!(matches!(command, CommandError::Left { .. }), "{command}");
         assert_eq!(command.outcome(), Outcome::NotDone);
-        let read = left.linearizable(PATIENCE, sum_of).await.unwrap_err();
+        let read = left.linearizable(TIMEOUT, sum_of).await.unwrap_err();
         assert!(matches!(read, ReadError::Left { .. }), "{read}");
         // Waiting for an entry also fails, because the node will never receive it.
         let waits = left.applied(u64::MAX).await.unwrap_err();
         assert!(matches!(waits, ReadError::Left { .. }), "{waits}");
     };
-    tokio::time::timeout(PATIENCE / 2, refused)
+    tokio::time::timeout(TIMEOUT / 2, refused)
         .await
         .expect("the requests fail before their timeout");
     assert_eq!(world.add(1, 1).await, sum + 1);

@@ -115,7 +115,7 @@ async fn a_machine_changes_its_version_on_all_members_at_once_when_the_last_is_u
         nodes.push(Node::start(text, 1, &[seed], &dir.path().join(text)).await);
     }
     for node in &nodes {
-        node.cluster.wait_for_members(4, PATIENCE).await.unwrap();
+        node.cluster.wait_for_members(4, TIMEOUT).await.unwrap();
     }
     for node in &nodes[..3] {
         node.raft.group::<Old>("main", &voters).await.unwrap();
@@ -128,7 +128,7 @@ async fn a_machine_changes_its_version_on_all_members_at_once_when_the_last_is_u
         let (old, added, is_done) = (old.clone(), Arc::clone(&added), Arc::clone(&is_done));
         async move {
             while !is_done.load(Ordering::SeqCst) {
-                let last = old.command(&OldCommand::Add(1), PATIENCE).await.unwrap().reply;
+                let last = old.command(&OldCommand::Add(1), TIMEOUT).await.unwrap().reply;
                 assert_eq!(last, added.fetch_add(1, Ordering::SeqCst) + 1);
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
@@ -150,11 +150,11 @@ async fn a_machine_changes_its_version_on_all_members_at_once_when_the_last_is_u
         let members: Vec<&Node> = nodes.iter().collect();
         equal_states(&members).await;
         if upgraded < 3 {
-            let refused = new.command(&NewCommand::Double, PATIENCE).await.unwrap_err();
+            let refused = new.command(&NewCommand::Double, TIMEOUT).await.unwrap_err();
             let is_too_new = matches!(refused, CommandError::TooNew { since: 2, version: 1 });
             assert!(is_too_new, "with {upgraded} of 3 upgraded: {refused}");
             assert_eq!(new.status().unwrap().version, 1);
-            let adds = new.linearizable(PATIENCE, |ledger| ledger.0.adds).await.unwrap();
+            let adds = new.linearizable(TIMEOUT, |ledger| ledger.0.adds).await.unwrap();
             assert_eq!(adds.into_inner(), None);
         } else {
             until("the new version is in force", || new.status().unwrap().version == 2).await;
@@ -162,17 +162,14 @@ async fn a_machine_changes_its_version_on_all_members_at_once_when_the_last_is_u
             is_done.store(true, Ordering::SeqCst);
             adding.await.unwrap();
             let sum = added.load(Ordering::SeqCst);
-            let doubled = new.command(&NewCommand::Double, PATIENCE).await.unwrap().reply;
+            let doubled = new.command(&NewCommand::Double, TIMEOUT).await.unwrap().reply;
             assert_eq!(doubled, 2 * sum);
-            let kept = new.linearizable(PATIENCE, |ledger| ledger.0).await.unwrap().into_inner();
+            let kept = new.linearizable(TIMEOUT, |ledger| ledger.0).await.unwrap().into_inner();
             let adds = kept.adds.unwrap();
             assert!(0 < adds && adds < sum, "{adds} of {sum} were added in the new version");
             equal_states(&members).await;
             // A client on the old release can still use the old commands.
-            assert_eq!(
-                old.command(&OldCommand::Add(1), PATIENCE).await.unwrap().reply,
-                doubled + 1
-            );
+            assert_eq!(old.command(&OldCommand::Add(1), TIMEOUT).await.unwrap().reply, doubled + 1);
             return;
         }
     }

@@ -5,16 +5,14 @@
 #[expect(dead_code, reason = "the consensus tests use the rest")]
 #[path = "../../../purlin-consensus/tests/integration/fixture.rs"]
 mod fixture;
-#[path = "../../../purlin-net/tests/loopback/mod.rs"]
-mod loopback;
 
 use std::collections::BTreeSet;
 
 use fixture::{TestCluster, names, until_done};
 use futures_util::{FutureExt as _, StreamExt};
-use loopback::{PATIENCE, until};
 use purlin_coordination::{Coordination, Coordinator, client::LockOptions};
 use purlin_services::{Holding as _, KvStore, LockService};
+use purlin_testkit::{TIMEOUT, until};
 
 /// Starts a sole voter and a node outside its group.
 async fn member_and_client() -> (TestCluster, [Coordinator; 2]) {
@@ -22,7 +20,7 @@ async fn member_and_client() -> (TestCluster, [Coordinator; 2]) {
     let mut nodes = Vec::new();
     for node in &world.nodes {
         let group = node.raft.group::<Coordination>("keys", &world.voters).await.unwrap();
-        nodes.push(Coordinator::new(group).within(PATIENCE));
+        nodes.push(Coordinator::new(group).within(TIMEOUT));
     }
     (world, nodes.try_into().unwrap())
 }
@@ -34,7 +32,7 @@ async fn a_node_removed_while_it_waits_for_a_lock_still_gets_it() {
     let mut nodes = Vec::new();
     for node in &world.nodes {
         let group = node.raft.group::<Coordination>("locks", &world.voters).await.unwrap();
-        nodes.push(Coordinator::new(group).within(PATIENCE));
+        nodes.push(Coordinator::new(group).within(TIMEOUT));
     }
     let held = nodes[0].locks().lock("l", LockOptions::default()).await.unwrap();
     let removed = nodes.pop().unwrap();
@@ -48,11 +46,11 @@ async fn a_node_removed_while_it_waits_for_a_lock_still_gets_it() {
     };
     until_done("the claim is queued", queue).await;
     let (voters, no_learners) = (names(["n1", "n2", "n3"]), BTreeSet::new());
-    let set = || world.nodes[0].raft.set_members("locks", &voters, &no_learners, PATIENCE);
+    let set = || world.nodes[0].raft.set_members("locks", &voters, &no_learners, TIMEOUT);
     until_done("the node is removed", set).await;
     nodes[0].kv().put("k", "v").await.unwrap();
-    held.release(PATIENCE).await;
-    let got = tokio::time::timeout(PATIENCE, waits).await.expect("the lock is free");
+    held.release(TIMEOUT).await;
+    let got = tokio::time::timeout(TIMEOUT, waits).await.expect("the lock is free");
     assert!(got.unwrap().unwrap().is_held());
     assert!(removed.kv().get("k").await.unwrap().entry.is_some());
     assert!(!removed.group().is_member());
@@ -64,18 +62,14 @@ async fn a_client_waits_at_a_barrier_until_all_parties_arrive() {
     let mut nodes = Vec::new();
     for node in &world.nodes {
         let group = node.raft.group::<Coordination>("barriers", &world.voters).await.unwrap();
-        nodes.push(Coordinator::new(group).within(PATIENCE));
+        nodes.push(Coordinator::new(group).within(TIMEOUT));
     }
     let outside = nodes[1].barrier("b", 2);
-    let waits = tokio::spawn(async move { outside.wait(PATIENCE * 10, "outside").await });
+    let waits = tokio::spawn(async move { outside.wait(TIMEOUT * 10, "outside").await });
     let arrived = |machine: &Coordination| (0..9).any(|round| machine.round("b", round).is_some());
     until("one party has arrived", || nodes[0].group().stale(arrived).unwrap().into_inner()).await;
-    nodes[0].barrier("b", 2).wait(PATIENCE * 10, "inside").await.unwrap();
-    tokio::time::timeout(PATIENCE, waits)
-        .await
-        .expect("all parties have arrived")
-        .unwrap()
-        .unwrap();
+    nodes[0].barrier("b", 2).wait(TIMEOUT * 10, "inside").await.unwrap();
+    tokio::time::timeout(TIMEOUT, waits).await.expect("all parties have arrived").unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -88,7 +82,7 @@ async fn a_watch_stream_ends_when_its_node_stops() {
         assert_eq!(watch.revision(), written.revision - 1);
         assert_eq!(StreamExt::next(&mut watch).await.unwrap().unwrap().revision, written.revision);
         node.raft.stop().await;
-        let rest = tokio::time::timeout(PATIENCE, watch.collect::<Vec<_>>()).await.unwrap();
+        let rest = tokio::time::timeout(TIMEOUT, watch.collect::<Vec<_>>()).await.unwrap();
         assert!(matches!(rest[..], [Err(_)]), "{rest:?}");
     }
 }
@@ -99,7 +93,7 @@ async fn an_election_stream_ends_when_its_node_stops() {
     let mut observer = member.elections().observe("e");
     assert_eq!(StreamExt::next(&mut observer).await, Some(Ok(None)));
     world.nodes[0].raft.stop().await;
-    let rest = tokio::time::timeout(PATIENCE, observer.collect::<Vec<_>>()).await.unwrap();
+    let rest = tokio::time::timeout(TIMEOUT, observer.collect::<Vec<_>>()).await.unwrap();
     assert!(matches!(rest[..], [Err(_)]), "{rest:?}");
 }
 

@@ -2,20 +2,16 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use purlin_cluster::{
-    Cluster, ClusterConfig, MembersRpc, Meta, Remote,
-    discovery::{Schedule, StaticSeeds},
-};
-use purlin_core::{Clock, Hlc, NodeId, Rng, SystemClock};
+use purlin_cluster::Cluster;
+use purlin_core::{NodeId, Rng};
 use purlin_names::{Dependencies, Dist, DistConfig, Entry, Watch};
-use purlin_net::{Transport, rpc::Rpc};
+use purlin_net::Transport;
 use purlin_process::{
     Context, Envelope, ExitReason, Handle, Inbound, Message, MessageKind, Metadata, ProcessRef,
     Processes, RemoteServer, Server, SpawnOptions, Undelivered,
 };
 use purlin_replica::ReplicaSet;
-
-use crate::loopback::{self, PATIENCE, until};
+use purlin_testkit::{TIMEOUT, TestMember, until};
 
 /// A test server that holds an item count.
 pub(crate) struct Cart(u64);
@@ -98,24 +94,10 @@ impl Node {
         seeds: &[SocketAddr],
         config: DistConfig,
     ) -> Self {
-        let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-        let on_loopback = loopback::config(text, incarnation);
-        let transport =
-            Transport::bind(on_loopback, Arc::clone(&clock), Rng::from_os()).await.unwrap();
-        let processes = Processes::new(transport.node().clone(), Arc::clone(&clock));
-        let rpc = Rpc::new(&transport);
-        let remote = Remote::start(&transport, &processes);
-        let meta = Meta::new(transport.advertise());
-        let seeds = seeds.iter().map(ToString::to_string);
-        let seeds = StaticSeeds::parse(seeds, Schedule::default(), clock, Rng::from_os());
-        let seeds = Box::new(seeds.unwrap());
-        let cluster =
-            Cluster::start(ClusterConfig::new(meta), transport.clone(), seeds, Rng::from_os())
-                .unwrap();
-        let hlc = Arc::new(Hlc::new(transport.node()));
+        let TestMember { transport, cluster, rpc, processes, remote, hlc, .. } =
+            TestMember::start(text, incarnation, seeds).await;
         let rows =
             ReplicaSet::start(DistConfig::replica(), &transport, hlc, Rng::from_os()).unwrap();
-        let rpc = MembersRpc::new(cluster.clone(), transport.clone(), rpc);
         let (members, local) = (cluster.clone(), processes.clone());
         let dependencies = Dependencies { cluster: members, rpc, remote, processes: local, rows };
         let dist = Dist::start(config, dependencies, Rng::from_os()).unwrap();
@@ -153,7 +135,7 @@ pub(crate) async fn cluster_of(count: usize) -> Vec<Node> {
 
 pub(crate) async fn all_see(nodes: &[Node]) {
     for node in nodes {
-        node.cluster.wait_for_members(nodes.len(), PATIENCE).await.unwrap();
+        node.cluster.wait_for_members(nodes.len(), TIMEOUT).await.unwrap();
         let left = || node.cluster.view().alive().count();
         until("only these nodes are alive", || left() == nodes.len()).await;
     }
@@ -161,7 +143,7 @@ pub(crate) async fn all_see(nodes: &[Node]) {
 
 /// Returns the next event as a short string.
 pub(crate) async fn next(watch: &mut Watch) -> String {
-    let event = tokio::time::timeout(PATIENCE, watch.next()).await.expect("an event").unwrap();
+    let event = tokio::time::timeout(TIMEOUT, watch.next()).await.expect("an event").unwrap();
     let side = |it: &Option<Arc<Entry>>| {
         it.as_ref().map_or_else(|| "-".into(), |it| it.at.owner.name.to_string())
     };

@@ -5,11 +5,9 @@ use std::collections::BTreeSet;
 use purlin_core::NodeId;
 use purlin_names::SyncTo;
 use purlin_process::{Metadata, SpawnOptions};
+use purlin_testkit::{TIMEOUT, until};
 
-use crate::{
-    fixture::{Add, Cart, Sleeper, cluster_of, none},
-    loopback::{PATIENCE, until},
-};
+use crate::fixture::{Add, Cart, Sleeper, cluster_of, none};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_reaches_its_members_on_every_node() {
@@ -30,7 +28,7 @@ async fn a_group_reaches_its_members_on_every_node() {
     let weightless = Metadata::from_iter([("weight", "0")]);
     nodes[1].dist.groups().join("carts", &sleeper, weightless).unwrap();
     for node in &nodes {
-        node.dist.registry().sync_to(SyncTo::All, PATIENCE).await.unwrap();
+        node.dist.registry().sync_to(SyncTo::All, TIMEOUT).await.unwrap();
     }
     for node in &nodes {
         assert_eq!(node.dist.groups().count("carts"), 4);
@@ -49,7 +47,7 @@ async fn a_group_reaches_its_members_on_every_node() {
     assert_eq!(groups.pick_by("carts", |_| 0), None);
     let published = groups.publish::<Cart, Add>("carts", &Add(90));
     assert_eq!((published.sent, published.skipped, &*published.refused), (3, 1, &[][..]));
-    let replies = groups.multi_call::<Cart, Add>("carts", &Add(1), PATIENCE).await;
+    let replies = groups.multi_call::<Cart, Add>("carts", &Add(1), TIMEOUT).await;
     let replies: Vec<u64> = replies.into_iter().map(|(_, reply)| reply.unwrap()).collect();
     assert_eq!(replies, [101; 3]);
     // Watchers see each leave with its reason.

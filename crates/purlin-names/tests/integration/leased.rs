@@ -15,12 +15,9 @@ use purlin_names::{
     leased::TOKEN,
 };
 use purlin_process::{AnyProcess, Context, ExitReason, Info, Metadata, Server, SpawnOptions};
+use purlin_testkit::{FlakyLeases, TIMEOUT, until};
 
-use crate::{
-    fixture::{cluster_of, none},
-    flaky_leases::FlakyLeases,
-    loopback::{PATIENCE, until},
-};
+use crate::fixture::{cluster_of, none};
 
 /// A clock that advances only when the test sets it.
 #[derive(Debug, Default)]
@@ -63,7 +60,7 @@ async fn register(
     on_conflict: OnConflict,
 ) -> LeasedName {
     let options = RegisterOptions { on_conflict, ..RegisterOptions::default() };
-    let registered = tokio::time::timeout(PATIENCE, async {
+    let registered = tokio::time::timeout(TIMEOUT, async {
         loop {
             match names.register(key, process, options.clone()).await {
                 Ok(leased) => return leased,
@@ -88,7 +85,7 @@ async fn taken_by(names: &LeasedNames, key: &str, process: &AnyProcess) -> NodeI
 async fn a_leased_name_has_one_holder_at_a_time() {
     let nodes = cluster_of(2).await;
     let leases: Arc<dyn Leases> = Arc::new(InMemoryLeases::new(Arc::new(SystemClock::new())));
-    let fencing = Fencing { leases, ttl: PATIENCE };
+    let fencing = Fencing { leases, ttl: TIMEOUT };
     let names = |n: usize| nodes[n].dist.registry().linearizable(fencing.clone()).unwrap();
     let names = [names(0), names(1)];
     let [a, b] = [nodes[0].cart(1).await, nodes[0].cart(2).await];
@@ -146,7 +143,7 @@ async fn a_holder_that_cannot_renew_is_stopped_before_the_name_is_reassigned() {
     let flaky_leases = FlakyLeases::new(&leases);
     let short = Fencing { leases: Arc::clone(&flaky_leases) as _, ttl };
     let names = nodes[0].dist.registry().linearizable(short).unwrap();
-    let others = Fencing { leases, ttl: PATIENCE };
+    let others = Fencing { leases, ttl: TIMEOUT };
     let others = nodes[1].dist.registry().linearizable(others).unwrap();
     let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
     let owner = || nodes[0].processes.spawn::<Owner>(sender.clone(), SpawnOptions::default());
@@ -157,9 +154,9 @@ async fn a_holder_that_cannot_renew_is_stopped_before_the_name_is_reassigned() {
     let ledger = register(&names, "ledger", &stopped, OnConflict::Stop).await;
     let till = register(&names, "till", &survivor, OnConflict::Tell).await;
     flaky_leases.set_unreachable(true);
-    let lost = tokio::time::timeout(PATIENCE, receiver.recv()).await.unwrap().unwrap();
+    let lost = tokio::time::timeout(TIMEOUT, receiver.recv()).await.unwrap().unwrap();
     assert_eq!((&*lost.key, lost.token), ("till", till.token));
-    tokio::time::timeout(PATIENCE, stopped.exited()).await.unwrap();
+    tokio::time::timeout(TIMEOUT, stopped.exited()).await.unwrap();
     assert!(survivor.is_alive());
     assert_eq!((names.lookup("ledger"), names.lookup("till")), (None, None));
     // This node may still hold the lease, so no local process may reuse it with the same token.

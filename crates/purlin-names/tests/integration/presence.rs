@@ -14,11 +14,9 @@ use purlin_names::{
     CountBatch, DistConfig, DistError, Entry, Feed, FeedItem, FeedOptions, FetchConfig, RowKey,
 };
 use purlin_process::Metadata;
+use purlin_testkit::{TIMEOUT, until};
 
-use crate::{
-    fixture::{Node, cluster_of, next, none},
-    loopback::{PATIENCE, until},
-};
+use crate::fixture::{Node, cluster_of, next, none};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_stays_present_until_its_last_presence_ends() {
@@ -31,7 +29,7 @@ async fn a_key_stays_present_until_its_last_presence_ends() {
     // Renew immediately with a longer lease, so that the presence outlives the first lease.
     let short = Duration::from_millis(500);
     presence.lease("room", "bob", "tab", device("web"), short).unwrap();
-    presence.lease("room", "bob", "tab", device("web"), 10 * PATIENCE).unwrap();
+    presence.lease("room", "bob", "tab", device("web"), 10 * TIMEOUT).unwrap();
     assert_eq!(presence.get("room", "bob").len(), 1, "a writer reads what it wrote");
     until("all three are seen", || presence.count("room") == 3).await;
     assert_eq!(presence.get("room", "ada").len(), 2);
@@ -84,10 +82,10 @@ async fn a_client_that_reconnects_after_a_drain_causes_no_leave() {
         }
     });
     // The other node is drained; ada connects here at once, bob does not.
-    nodes[1].cluster.drain(PATIENCE).await;
+    nodes[1].cluster.drain(TIMEOUT).await;
     until("the drained node's presences are removed", || presence.count("room") == 0).await;
     let back = presence.track_while_held("room", "ada", none()).unwrap();
-    let mut next = async || tokio::time::timeout(PATIENCE, receiver.recv()).await.unwrap().unwrap();
+    let mut next = async || tokio::time::timeout(TIMEOUT, receiver.recv()).await.unwrap().unwrap();
     assert_eq!(next().await, "+ ~ada -");
     assert_eq!(next().await, "+ ~ -bob");
     let eve = presence.track_while_held("room", "eve", none()).unwrap();
@@ -144,7 +142,7 @@ impl TopicCopy {
     }
 
     async fn until(&mut self, feed: &mut Feed, holds: impl Fn(&Self) -> bool) {
-        let waited = tokio::time::timeout(PATIENCE, async {
+        let waited = tokio::time::timeout(TIMEOUT, async {
             while !holds(self) {
                 self.take(feed.next().await);
             }
@@ -159,7 +157,7 @@ async fn a_feed_keeps_a_copy_current_across_resumptions() {
         Node::with("n1", 1, &[], DistConfig { events_max: 64, ..DistConfig::default() }).await,
         Node::start("n2", 1, &[]).await,
     ];
-    nodes[1].cluster.wait_for_members(1, PATIENCE).await.unwrap();
+    nodes[1].cluster.wait_for_members(1, TIMEOUT).await.unwrap();
     let presence = nodes[0].dist.presence().clone();
     let track = |n: usize| presence.track_while_held("room", &format!("{n:03}"), none()).unwrap();
     let mut there: BTreeMap<usize, _> = (0..50).map(|n| (n * 2, track(n * 2))).collect();
@@ -229,7 +227,7 @@ async fn a_count_feed_reports_counts_per_node() {
     others.truncate(1);
     let mut last = Vec::new();
     while last != ["room/1 2 n1:1 n2:1"] {
-        last = describe(tokio::time::timeout(PATIENCE, counts.next()).await.expect("a count"));
+        last = describe(tokio::time::timeout(TIMEOUT, counts.next()).await.expect("a count"));
     }
     let cursor = counts.cursor();
     drop(counts);

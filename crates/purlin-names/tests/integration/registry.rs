@@ -15,11 +15,9 @@ use purlin_names::{
 };
 use purlin_net::FaultRule;
 use purlin_process::{Address, ExitReason, Metadata, ProcessRef, Processes, SpawnOptions};
+use purlin_testkit::{TIMEOUT, until};
 
-use crate::{
-    fixture::{Add, Cart, Node, Sleeper, all_see, cluster_of, next, none},
-    loopback::{PATIENCE, until},
-};
+use crate::fixture::{Add, Cart, Node, Sleeper, all_see, cluster_of, next, none};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_registered_name_resolves_to_its_process_on_every_node() {
@@ -85,7 +83,7 @@ async fn the_names_of_an_incarnation_are_removed_with_it() {
     nodes.pop().unwrap().kill().await;
     assert_eq!(next(&mut watch).await, "of:4 n4>- node_down");
     let third = nodes.pop().unwrap();
-    third.cluster.drain(PATIENCE).await;
+    third.cluster.drain(TIMEOUT).await;
     assert_eq!(next(&mut watch).await, "of:3 n3>- node_drained");
     third.kill().await;
     // A new incarnation of n4 causes the old incarnation's rows to be removed.
@@ -225,7 +223,7 @@ async fn sync_to_reports_the_nodes_that_confirmed() {
     for n in 0..500 {
         registry.register(&format!("k:{n}"), &cart, none()).unwrap();
     }
-    let confirmed = registry.sync_to(SyncTo::All, PATIENCE).await.unwrap();
+    let confirmed = registry.sync_to(SyncTo::All, TIMEOUT).await.unwrap();
     assert_eq!(confirmed.len(), 2);
     for node in &nodes[1..] {
         assert_eq!(
@@ -240,7 +238,7 @@ async fn sync_to_reports_the_nodes_that_confirmed() {
     nodes[0].transport.faults().add(FaultRule::cut(third)).unwrap();
     nodes[2].transport.faults().add(FaultRule::cut(first)).unwrap();
     registry.register("late", &cart, none()).unwrap();
-    let one = registry.sync_to(SyncTo::Nodes(1), PATIENCE).await.unwrap();
+    let one = registry.sync_to(SyncTo::Nodes(1), TIMEOUT).await.unwrap();
     assert_eq!(one, [nodes[1].id().clone()]);
     // The call always times out. Repeat it if the machine was too slow even for n2 to confirm.
     let partly_confirmed = async {
@@ -253,7 +251,7 @@ async fn sync_to_reports_the_nodes_that_confirmed() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    let error = tokio::time::timeout(PATIENCE, partly_confirmed).await.unwrap();
+    let error = tokio::time::timeout(TIMEOUT, partly_confirmed).await.unwrap();
     assert_eq!((&*error.confirmed, error.wanted), (&[nodes[1].id().clone()][..], 2));
     assert_eq!((error.outcome(), error.advice()), (Outcome::Unknown, Advice::Retry));
 }

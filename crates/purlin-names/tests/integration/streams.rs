@@ -4,16 +4,14 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _};
 use purlin_names::{FeedItem, FeedOptions};
+use purlin_testkit::TIMEOUT;
 
-use crate::{
-    fixture::{Node, none},
-    loopback::PATIENCE,
-};
+use crate::fixture::{Node, none};
 
 /// Shuts the node's processes down, then reads `stream` to its end.
 async fn collect_after_shutdown<S: Stream>(node: &Node, stream: S) -> Vec<S::Item> {
-    node.processes.shutdown(PATIENCE).await;
-    tokio::time::timeout(PATIENCE, stream.collect()).await.expect("the stream ends")
+    node.processes.shutdown(TIMEOUT).await;
+    tokio::time::timeout(TIMEOUT, stream.collect()).await.expect("the stream ends")
 }
 
 #[tokio::test]

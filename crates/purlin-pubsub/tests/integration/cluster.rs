@@ -1,17 +1,14 @@
 //! Pubsub over real transports: mutual TLS on loopback, several nodes in one process.
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
-#[path = "../../../purlin-net/tests/loopback/mod.rs"]
-mod loopback;
-
 use std::{sync::Arc, time::Duration};
 
-use loopback::{PATIENCE, until};
 use purlin_core::{NodeId, Rng, SystemClock};
 use purlin_net::{ChannelId, Transport};
 use purlin_pubsub::{
     Closed, Limits, Overflow, PubSub, Publication, SubscribeOptions, Subscription,
 };
+use purlin_testkit::{TIMEOUT, transport_config, until};
 
 struct Node {
     transport: Transport,
@@ -20,7 +17,7 @@ struct Node {
 
 impl Node {
     async fn start(name: &str, incarnation: u64, credit_bytes: u32) -> Self {
-        let mut config = loopback::config(name, incarnation);
+        let mut config = transport_config(name, incarnation);
         config.channels[usize::from(ChannelId::STREAM.0)].credit_bytes = credit_bytes;
         let transport =
             Transport::bind(config, Arc::new(SystemClock::new()), Rng::from_os()).await.unwrap();
@@ -71,7 +68,7 @@ async fn cluster_with<const N: usize>(credit_bytes: u32) -> [Node; N] {
 
 async fn subscribe(node: &Node, pattern: &str, options: SubscribeOptions) -> Subscription {
     let subscription = node.pubsub.subscribe_with(pattern, options).unwrap();
-    assert!(subscription.propagated(PATIENCE).await, "all peers acknowledge the subscription");
+    assert!(subscription.propagated(TIMEOUT).await, "all peers acknowledge the subscription");
     subscription
 }
 
@@ -81,7 +78,7 @@ fn push_back() -> SubscribeOptions {
 
 async fn next(subscription: &mut Subscription) -> String {
     let delivery =
-        tokio::time::timeout(PATIENCE, subscription.recv()).await.expect("a message in time");
+        tokio::time::timeout(TIMEOUT, subscription.recv()).await.expect("a message in time");
     String::from_utf8(delivery.expect("the subscription is open").payload().to_vec()).unwrap()
 }
 
@@ -89,8 +86,7 @@ async fn next(subscription: &mut Subscription) -> String {
 async fn expect_numbers(subscription: &mut Subscription, count: usize) {
     let (mut batch, mut expected) = (Vec::new(), 0);
     while expected < count {
-        let received =
-            tokio::time::timeout(PATIENCE, subscription.recv_many(&mut batch, 256)).await;
+        let received = tokio::time::timeout(TIMEOUT, subscription.recv_many(&mut batch, 256)).await;
         assert_ne!(
             received.unwrap_or_else(|_| panic!("stuck at {expected}")),
             0,
@@ -129,7 +125,7 @@ async fn a_hundred_thousand_messages_arrive_in_sequence_on_two_nodes() {
     let publisher = n1.pubsub.topic("feed").unwrap();
     let publishing = tokio::spawn(async move {
         for number in 0..100_000 {
-            publisher.publish_within(number.to_string(), PATIENCE).await.unwrap();
+            publisher.publish_within(number.to_string(), TIMEOUT).await.unwrap();
         }
     });
     tokio::join!(expect_numbers(&mut on_n2, 100_000), expect_numbers(&mut on_n3, 100_000));
@@ -146,7 +142,7 @@ async fn a_slow_push_back_subscriber_loses_no_remote_messages() {
         let filler = "x".repeat(1_000);
         for number in 0..2_000 {
             let message = Publication::new(number.to_string()).header("filler", &filler);
-            publisher.publish_within("feed", message, PATIENCE).await.unwrap();
+            publisher.publish_within("feed", message, TIMEOUT).await.unwrap();
         }
     });
     let mut most_waiting = 0;
@@ -173,7 +169,7 @@ async fn a_subscriber_that_never_reads_does_not_slow_other_subscribers() {
     let publisher = n1.pubsub.clone();
     let publishing = tokio::spawn(async move {
         for number in 0..20_000 {
-            publisher.publish_within("feed", number.to_string(), PATIENCE).await.unwrap();
+            publisher.publish_within("feed", number.to_string(), TIMEOUT).await.unwrap();
         }
     });
     expect_numbers(&mut busy, 20_000).await;
@@ -198,7 +194,7 @@ async fn ending_a_stalled_subscriber_unblocks_the_others() {
     let publishing = tokio::spawn(async move {
         for number in 0..5_000 {
             let message = Publication::new(number.to_string()).header("filler", &"x".repeat(100));
-            publisher.publish_within("feed", message, PATIENCE).await.unwrap();
+            publisher.publish_within("feed", message, TIMEOUT).await.unwrap();
         }
     });
     expect_numbers(&mut busy, 5_000).await;
@@ -272,7 +268,7 @@ async fn a_message_at_the_size_limit_reaches_another_node() {
     let [n1, n2] = cluster().await;
     let mut feed = subscribe(&n2, "feed", push_back()).await;
     n1.pubsub.publish("feed", vec![7; 1 << 20]).unwrap();
-    let delivery = tokio::time::timeout(PATIENCE, feed.recv()).await.unwrap().unwrap();
+    let delivery = tokio::time::timeout(TIMEOUT, feed.recv()).await.unwrap().unwrap();
     assert_eq!(delivery.payload().len(), 1 << 20);
 }
 
@@ -301,7 +297,7 @@ async fn dropping_a_node_disconnects_it_from_its_peers() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, settled).await.is_ok()
+        tokio::time::timeout(TIMEOUT, settled).await.is_ok()
     };
     assert!(connected(true).await);
     drop(a);

@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use purlin_replica::{ExportedEntry, Kind, Wins};
+use purlin_testkit::until;
 
-use crate::{
-    loopback::until,
-    nodes::{connect_all, node},
-};
+use crate::nodes::{connect_all, node};
 
 #[tokio::test]
 async fn an_import_reproduces_every_kind_on_all_nodes() {

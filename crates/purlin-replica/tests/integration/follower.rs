@@ -13,8 +13,9 @@ use purlin_replica::{
     ReplicaSet,
     follower::{ChangedKey, Follower, FollowerHandle, FollowerTask, Origins},
 };
+use purlin_testkit::until;
 
-use crate::{loopback::until, nodes::node};
+use crate::nodes::node;
 
 /// A follower that copies the set's keys.
 struct Mirror {

@@ -5,7 +5,5 @@ mod export;
 mod follower;
 mod journal;
 mod kinds;
-#[path = "../../../purlin-net/tests/loopback/mod.rs"]
-mod loopback;
 mod nodes;
 mod simulation;

@@ -12,8 +12,7 @@ use purlin_replica::{
     flags::Reason,
     replica::StartError,
 };
-
-use crate::loopback::{self, until};
+use purlin_testkit::until;
 
 pub(crate) struct Node {
     pub(crate) transport: Transport,
@@ -33,8 +32,7 @@ async fn try_node_in(
     incarnation: u64,
     dir: Option<&std::path::Path>,
 ) -> Result<Node, StartError> {
-    let (config, clock) = (loopback::config(name, incarnation), Arc::new(SystemClock::new()));
-    let transport = Transport::bind(config, clock, Rng::from_os()).await.unwrap();
+    let transport = purlin_testkit::transport(name, incarnation).await;
     let hlc = Arc::new(Hlc::new(transport.node()));
     let mut config = ReplicaConfig::new(ServiceId(30), "state");
     config.dir = dir.map(std::path::Path::to_owned);

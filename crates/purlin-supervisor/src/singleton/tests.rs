@@ -2,14 +2,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::Mutex;
 use purlin_core::{Instant, WallTime};
-use purlin_services::lease::{self, InMemoryLeases, Leases as _};
+use purlin_services::lease::{InMemoryLeases, Leases as _};
+use purlin_testkit::FlakyLeases;
 use tokio::sync::Notify;
 
 use super::*;
-
-#[path = "../../../purlin-names/tests/flaky_leases/mod.rs"]
-mod flaky_leases;
-use flaky_leases::FlakyLeases;
 
 /// The paused clock of the test's runtime, and for how many seconds the machine was suspended.
 #[derive(Debug)]

@@ -1,5 +1,4 @@
-//! A lease service that tests can make unreachable for one node. The including module must have
-//! `lease` and `NodeId` in scope.
+//! A lease service that tests can make unreachable for one node.
 
 use std::{
     sync::{
@@ -9,25 +8,25 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    NodeId,
-    lease::{InMemoryLeases, Lease, LeaseError, LeaseFuture, Leases},
-};
+use purlin_core::NodeId;
+use purlin_services::lease::{InMemoryLeases, Lease, LeaseError, LeaseFuture, Leases};
 
 /// One node's connection to a shared lease service.
 #[derive(Debug)]
-pub(crate) struct FlakyLeases {
+pub struct FlakyLeases {
     leases: Arc<InMemoryLeases>,
     is_unreachable: AtomicBool,
 }
 
 impl FlakyLeases {
-    pub(crate) fn new(leases: &Arc<InMemoryLeases>) -> Arc<Self> {
+    /// Returns a connection to `leases` that starts out reachable.
+    #[must_use]
+    pub fn new(leases: &Arc<InMemoryLeases>) -> Arc<Self> {
         Arc::new(Self { leases: Arc::clone(leases), is_unreachable: AtomicBool::new(false) })
     }
 
     /// Sets whether requests fail as unreachable, without taking effect.
-    pub(crate) fn set_unreachable(&self, is_unreachable: bool) {
+    pub fn set_unreachable(&self, is_unreachable: bool) {
         self.is_unreachable.store(is_unreachable, Ordering::SeqCst);
     }
 
