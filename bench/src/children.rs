@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use purlin::Node;
 use purlin::supervisor::{
-    Birth, ChildOptions, Kind, KindError, Supervisor,
-    placement::{Candidate, Placed, Placer, Strategy, Wish},
+    StartContext, ChildOptions, Kind, KindError, Supervisor,
+    placement::{Candidate, PlacedChild, Placer, Strategy, Constraints},
 };
 use purlin_core::{Incarnation, NodeId, NodeName};
 use tokio::runtime::Runtime;
@@ -83,7 +83,7 @@ impl Kind for Adders {
     type Args = ();
     type State = ();
 
-    fn args(&self, (): (), _: Birth<()>) -> Result<(), KindError> {
+    fn args(&self, (): (), _: StartContext<()>) -> Result<(), KindError> {
         Ok(())
     }
 }
@@ -304,7 +304,7 @@ fn join(_: &Harness, quick: bool) -> Result<Readings, Failure> {
         .collect::<Result<Vec<_>, Failure>>()?;
     let candidates =
         |nodes: &[NodeId]| nodes.iter().cloned().map(Candidate::new).collect::<Vec<_>>();
-    let (mut placer, wish) = (Placer::new(Strategy::default()), Wish::default());
+    let (mut placer, wish) = (Placer::new(Strategy::default()), Constraints::default());
     placer.set_candidates(candidates(&nodes[..4])).map_err(Failure::role("naming nodes"))?;
     let mut placed: BTreeMap<String, NodeId> = BTreeMap::new();
     for n in 0..many {
@@ -315,7 +315,7 @@ fn join(_: &Harness, quick: bool) -> Result<Readings, Failure> {
     }
     placer.set_candidates(candidates(&nodes)).map_err(Failure::role("naming nodes"))?;
     let started = Instant::now();
-    let children = placed.iter().map(|(id, node)| Placed { id, wish: &wish, node, stays: false });
+    let children = placed.iter().map(|(id, node)| PlacedChild { id, wish: &wish, node, stays: false });
     let moves = placer.moves(children, SLACK_PERCENT, usize::MAX);
     let took = started.elapsed().as_secs_f64() * 1e3;
     if let Some(other) = moves.iter().find(|one| one.to != nodes[4]) {

@@ -8,7 +8,7 @@
 use std::time::{Duration, Instant};
 
 use purlin::Node;
-use purlin::names::Tracked;
+use purlin::names::PresenceGuard;
 use purlin::process::Metadata;
 use tokio::runtime::Runtime;
 
@@ -177,7 +177,7 @@ fn node(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let connected = || node.dist().rows().status().lag.len() >= seeds.len();
     until(&runtime, "all replicas are connected", connected)?;
     worker.ready(&node.cluster_addr().to_string());
-    let mut held: Vec<Tracked> = Vec::new();
+    let mut held: Vec<PresenceGuard> = Vec::new();
     while let Some(line) = worker.next_line() {
         let (what, number) = line.split_once(' ').unwrap_or((&line, "0"));
         let number: usize = number.parse().map_err(Failure::role("reading a number"))?;
@@ -214,7 +214,7 @@ fn node(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-fn track(node: &Node, name: &str, n: usize) -> Result<Tracked, Failure> {
+fn track(node: &Node, name: &str, n: usize) -> Result<PresenceGuard, Failure> {
     let metadata = Metadata::from_iter([("device", "phone"), ("status", "online")]);
     let tracked = node.presence().track_while_held(TOPIC, &format!("{name}:user:{n:06}"), metadata);
     tracked.map_err(Failure::role("tracking"))

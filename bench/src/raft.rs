@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
 use minicbor::bytes::ByteVec;
-use purlin::consensus::snapshot::{Cut, SnapshotReader, SnapshotWriter};
+use purlin::consensus::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter};
 use purlin::consensus::{Effects, Group, Machine, Meta, Role as RaftRole};
 use purlin::coordination::client::LockOptions;
 use purlin::core::NodeName;
@@ -235,7 +235,7 @@ impl Machine for Ledger {
         into.many(self.values.iter().cloned())
     }
 
-    fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, Cut> {
+    fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, SnapshotError> {
         let mut ledger = Self { written: from.record()?, values: Vec::new() };
         from.many(|value| ledger.values.push(value))?;
         Ok(ledger)
@@ -543,7 +543,7 @@ impl Member {
             }
             "deaf" => {
                 for other in names(&VOTERS)? {
-                    let rule = FaultRule::one_way_cut(other, Direction::Incoming);
+                    let rule = FaultRule::one_way_partition(other, Direction::Incoming);
                     let added = self.node.transport().faults().add(rule);
                     added.ok_or_else(|| Failure::Role("too many faults".to_owned()))?;
                 }

@@ -17,7 +17,7 @@ use purlin_replica::slot::Slot;
 use purlin_replica::store::{Store, Update};
 use purlin_replica::sync::{Input, Output, Sync, SyncConfig};
 use purlin_replica::wire::Message;
-use purlin_replica::{Interest, Written};
+use purlin_replica::{Interest, StampedValue};
 use tokio::runtime::Runtime;
 
 use crate::case::{Case, LimitRow, Measurement, Readings};
@@ -270,7 +270,7 @@ fn put_nested(
     let keys = 1_000 * scale;
     let mut put = |n: usize| {
         let at = clock.now(WallTime::from_millis(1)).map_err(Failure::role("stamping"))?;
-        let written = Written { at, expires: None, value: VALUE.to_vec().into() };
+        let written = StampedValue { at, expires: None, value: VALUE.to_vec().into() };
         let path = vec![Bytes::from_static(b"a"), key(n * 7_919 % 1_000_003)];
         store.put_at(slot.clone(), path, written).map_err(Failure::role("putting"))
     };
@@ -332,7 +332,7 @@ impl Pair {
     fn put(&mut self, n: usize) -> Result<(), Failure> {
         let slot = Slot::new(key(n)).map_err(Failure::role("making a key"))?;
         let at = self.clock.now(WallTime::from_millis(1)).map_err(Failure::role("stamping"))?;
-        let written = Written { at, expires: None, value: VALUE.to_vec().into() };
+        let written = StampedValue { at, expires: None, value: VALUE.to_vec().into() };
         let change = |store: &mut Store| store.put(slot.clone(), written).map(Some);
         let done = self.cores[0].write(purlin_core::Instant::ZERO, &slot, change, &mut Vec::new());
         done.map(drop).map_err(Failure::role("putting"))

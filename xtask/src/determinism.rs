@@ -32,7 +32,7 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
             // A configuration is checked before there is a node.
             "purlin/src/config/check.rs",
             // For programs that keep a lease without a node.
-            "purlin-raft/src/client/keeper.rs",
+            "purlin-services/src/keeper/background.rs",
             "purlin-etcd/src/claims.rs",
         ],
     ),
@@ -47,7 +47,7 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
         "spawn_blocking",
         &[
             "purlin/src/data_dir.rs",
-            "purlin-raft/src/engine/snapshots.rs",
+            "purlin-consensus/src/engine/snapshots.rs",
             // Certificates in files, which simulated nodes do not have.
             "purlin-net/src/credentials.rs",
         ],

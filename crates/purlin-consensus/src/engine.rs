@@ -234,7 +234,7 @@ struct Inner {
     abstain_until: Option<Instant>,
     proposed: PendingProposals,
     /// Whether the log's disk has free space.
-    disk_space: purlin_store::shared::Room,
+    disk_space: purlin_store::shared::LogHealth,
     /// Notified when a command is refused because the disk is full.
     refused_for_disk_full: Notify,
     appends: Appends,
@@ -270,7 +270,7 @@ impl Engine {
         let id = identity::id_of(&log, id).await?;
         let was_discarded = identity::is_discarded(&log);
         let bounds = Arc::new(VoteAndLogBounds::default());
-        let disk_space = log.room();
+        let disk_space = log.health();
         let recovery_state = RecoveryState::of(&log)?;
         let (shared, is_excluded) = (log.clone(), recovery_state.is_excluded);
         let recovery_state = Arc::new(Mutex::new(recovery_state));
@@ -420,7 +420,7 @@ impl Engine {
 
     /// Whether the local disk has space for more entries.
     pub(crate) fn has_disk_space(&self) -> bool {
-        self.0.disk_space.is_there()
+        self.0.disk_space.has_space()
     }
 
     /// Waits until a command is refused here because the disk is full.

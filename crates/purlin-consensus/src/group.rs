@@ -30,7 +30,7 @@ use parking_lot::{Mutex, RwLock};
 use purlin_cluster::{MembersRpc, Selector};
 use purlin_core::{Clock, NodeName, Outcome, watch};
 use purlin_ring::Bucket;
-use purlin_store::shared::Room;
+use purlin_store::shared::LogHealth;
 use tokio::{sync::Notify, time::Instant};
 use tracing::{Instrument as _, Span, field::Empty};
 
@@ -124,7 +124,7 @@ pub(crate) struct GroupState {
     pub(crate) voters: BTreeSet<NodeName>,
     pub(crate) rpc: MembersRpc,
     /// Whether this node's disk has free space.
-    pub(crate) disk_space: Room,
+    pub(crate) disk_space: LogHealth,
     /// The engine, if this node is a member. It is replaced when the group is reopened.
     engine: RwLock<Option<Engine>>,
     /// Whether this node knows that the group has permanently ended.
@@ -155,7 +155,7 @@ impl GroupState {
         me: NodeName,
         voters: BTreeSet<NodeName>,
         rpc: MembersRpc,
-        disk_space: Room,
+        disk_space: LogHealth,
         engine: Option<Engine>,
     ) -> Self {
         Self {

@@ -334,7 +334,7 @@ impl Raft {
             true => Some(self.open(name, id, kind, &log).await?),
             false => None,
         };
-        let (me, rpc, disk_space) = (self.0.me.clone(), self.0.rpc.clone(), log.room());
+        let (me, rpc, disk_space) = (self.0.me.clone(), self.0.rpc.clone(), log.health());
         let founders = (!joins && is_voter).then(|| voters.clone());
         let group_state = GroupState::new(
             name.to_owned(),
@@ -459,7 +459,7 @@ impl Raft {
     pub fn health_problems(&self) -> Vec<String> {
         let mut health_problems: Vec<_> =
             self.statuses().iter().filter_map(GroupStatus::health_problem).collect();
-        let has_failed = self.0.log.lock().as_ref().is_some_and(|log| log.room().has_failed());
+        let has_failed = self.0.log.lock().as_ref().is_some_and(|log| log.health().has_failed());
         if health_problems.is_empty() && has_failed {
             health_problems.push(
                 "a flush failed: all groups are stopped on this node until it is restarted".into(),

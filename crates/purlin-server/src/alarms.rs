@@ -15,7 +15,7 @@ use purlin::{
     Node,
     consensus::{GroupStatus, Raft, Role},
     programs::PROGRAMS,
-    supervisor::{ChildStatus, Listed},
+    supervisor::{ChildStatus, ListedChild},
 };
 use purlin_cluster::{
     swim::State,
@@ -83,7 +83,7 @@ pub(crate) fn unready_reasons(node: &Node) -> Vec<String> {
     let groups = node.raft().map(Raft::statuses).unwrap_or_default();
     let has_started =
         node.uptime() > START_GRACE || groups.iter().any(|group| group.leader_changes > 0);
-    let mut reasons = node.raft().map(Raft::ailments).unwrap_or_default();
+    let mut reasons = node.raft().map(Raft::health_problems).unwrap_or_default();
     if has_started {
         reasons.extend(
             without_majority(node, &groups)
@@ -137,7 +137,7 @@ impl LocalChecks {
                 if validity.certificate <= now { Severity::Error } else { Severity::Warning };
             alarms.push(alarm("certificate", severity, text));
         }
-        for text in self.raft.iter().flat_map(Raft::ailments) {
+        for text in self.raft.iter().flat_map(Raft::health_problems) {
             alarms.push(alarm("group", Severity::Error, text));
         }
         alarms
@@ -311,7 +311,7 @@ fn does_not_run(status: &ChildStatus) -> bool {
 fn failing_programs(node: &Node) -> Vec<AlarmReport> {
     let Ok(programs) = node.supervisor(PROGRAMS) else { return Vec::new() };
     let listed = programs.list("", None, PROGRAMS_READ_MAX);
-    program_alarms(listed.iter().map(|Listed { child, status, .. }| (&*child.id, status)))
+    program_alarms(listed.iter().map(|ListedChild { child, status, .. }| (&*child.id, status)))
 }
 
 /// Names the most severe of the `programs` that do not run, and counts the rest.

@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use purlin::{
     consensus::{CommandError, LogTime, ReadError, machine::Refused},
     coordination::{
-        client::{AskError, KvError, LockError},
+        client::{RequestError, KvError, LockError},
         machine::{Entry, limits},
     },
 };
@@ -79,10 +79,10 @@ pub(crate) fn lease_ended(detail: &str) -> Problem {
     Problem::new(StatusCode::GONE, "lease_over", "The lease has ended or does not exist", detail)
 }
 
-pub(crate) fn request_problem(error: &AskError) -> Problem {
+pub(crate) fn request_problem(error: &RequestError) -> Problem {
     let problem = match error {
-        AskError::Command(error) => command_problem(error),
-        AskError::Read(error) => read_problem(error),
+        RequestError::Command(error) => command_problem(error),
+        RequestError::Read(error) => read_problem(error),
         _ => unavailable("refused", error.to_string()),
     };
     problem.with_outcome(error.outcome(), &error.advice())

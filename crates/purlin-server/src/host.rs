@@ -5,7 +5,7 @@ use std::{net::IpAddr, time::Duration};
 use purlin::{
     Node,
     cache::Caches,
-    config::{ClusterSection, Shown},
+    config::{ClusterSection, EffectiveSetting},
     consensus::placement::{self, Members},
     coordination::client::Coordinator,
     names::Dist,
@@ -197,12 +197,12 @@ impl NodeAdapter {
     }
 
     pub(crate) fn config(&self) -> ConfigReport {
-        let key = |shown: Shown| ConfigKey {
+        let key = |shown: EffectiveSetting| ConfigKey {
             key: shown.key.path(),
             value: shown.value,
             origin: shown.origin.to_string(),
         };
-        ConfigReport { keys: self.node.config().shown().into_iter().map(key).collect() }
+        ConfigReport { keys: self.node.config().effective_settings().into_iter().map(key).collect() }
     }
 
     fn me<'a>(&self, view: &'a View) -> Option<&'a Member> {

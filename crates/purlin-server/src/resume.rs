@@ -108,8 +108,8 @@ macro_rules! event_reader {
 }
 
 event_reader!(view::Events, view::ClusterEvent, seq);
-event_reader!(dist::Watch, dist::Event, revision);
-event_reader!(children::Events, children::Happened, revision);
+event_reader!(names::Watch, dist::Event, revision);
+event_reader!(children::Events, children::RecordedEvent, revision);
 
 /// Appends an event with the given id to the stream.
 pub(crate) type Encode<E> = fn(&mut Frames, &str, &E);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use purlin_core::{Advice, Outcome, WallTime};
 use purlin_replica::{
     Interest, KEY_BYTES_MAX, NamedState, PATH_KEYS_MAX, ReplicaSet, StateError, TEXT_BYTES_MAX,
-    TextError, VALUE_BYTES_MAX, WriteError, Written, replica::SetStatus, wire::Versions,
+    TextError, VALUE_BYTES_MAX, WriteError, StampedValue, replica::SetStatus, wire::Versions,
 };
 use purlin_store::log::AppendError;
 
@@ -103,7 +103,7 @@ fn cursor_bytes(text: &str) -> Result<Vec<u8>, Problem> {
 /// Converts an entry to its JSON form. `key` is the client's key, without any storage prefix.
 pub(crate) fn entry(
     key: &[u8],
-    written: &Written,
+    written: &StampedValue,
     origins: &WriterNames,
     now: WallTime,
 ) -> EntryReport {
@@ -121,7 +121,7 @@ pub(crate) fn entry(
 }
 
 /// Returns a value's remaining time to live at `now`, if it expires.
-pub(crate) fn expires_in_ms(written: &Written, now: WallTime) -> Option<u64> {
+pub(crate) fn expires_in_ms(written: &StampedValue, now: WallTime) -> Option<u64> {
     written.expires.map(|at| at.as_millis().saturating_sub(now.as_millis()))
 }
 
@@ -218,7 +218,7 @@ pub(crate) fn refused(error: &StateError) -> Problem {
             let name = String::from_utf8_lossy(key.key()).into_owned();
             conflict("wrong_kind", "The name holds another kind of value")
                 .with_field("name", &name, &format!("a {asked}; it holds a {is}"))
-                .with_kinds(is.word(), asked.word())
+                .with_kinds(is.as_str(), asked.as_str())
         }
         StateError::Write(WriteError::OnlyGrows { key, kind }) => {
             let name = String::from_utf8_lossy(key.key()).into_owned();

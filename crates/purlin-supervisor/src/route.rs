@@ -22,7 +22,7 @@ use std::{
 use parking_lot::Mutex;
 use purlin_core::{Instant, TraceContext};
 use purlin_process::{
-    Answer, CallError, Callee, CastError, DownSink, Encode, EncodeError, ExitReason, Inbound,
+    Response, CallError, Callee, CastError, DownSink, Encode, EncodeError, ExitReason, Inbound,
     MessageKind, MonitorId, Monitored, Outbound, Pid, RemoteTarget, ReplyRoute, ReplySlot, ReplyTo,
     Swept, Target, Unwatch,
 };
@@ -434,18 +434,18 @@ impl ReplySlot for Hop {
 }
 
 impl ReplyRoute for RoutedCall {
-    fn answer(&self, _request: u64, result: Answer<'_>) {
+    fn answer(&self, _request: u64, result: Response<'_>) {
         let Some(route) = self.route.upgrade() else { return };
         let Some(call) = route.calls.lock().pending.get(&self.number).cloned() else { return };
         match result {
-            Answer::Reply(value) => {
+            Response::Reply(value) => {
                 let mut bytes = Vec::new();
                 match value.encode(&mut bytes) {
                     Ok(()) => call.handle_reply(Ok(&bytes)),
                     Err(error) => call.handle_reply(Err(CallError::ReplyUndecodable(error.0))),
                 }
             }
-            Answer::Failed(error) => call.handle_reply(Err(error.clone())),
+            Response::Failed(error) => call.handle_reply(Err(error.clone())),
         }
     }
 }

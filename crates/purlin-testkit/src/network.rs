@@ -43,7 +43,7 @@ pub async fn transport(name: &str, incarnation: u64) -> Transport {
 /// Blocks all traffic between two transports until their faults are cleared.
 pub fn partition(one: &Transport, other: &Transport) {
     for (from, to) in [(one, other), (other, one)] {
-        let rule = FaultRule::cut(to.node().name.clone());
+        let rule = FaultRule::partition(to.node().name.clone());
         from.faults().add(rule).expect("the fault table is not full");
     }
 }

@@ -298,7 +298,7 @@ async fn a_near_copy_is_never_stale_for_longer_than_its_lease() {
 
     // Partition the reader from the key's owner.
     for (one, other) in [(&nodes[0], &nodes[2]), (&nodes[2], &nodes[0])] {
-        one.transport.faults().add(FaultRule::cut(other.name())).unwrap();
+        one.transport.faults().add(FaultRule::partition(other.name())).unwrap();
     }
     writer.put(&key, "5", Ttl::Usual).await.unwrap();
     let written = Instant::now();
@@ -392,7 +392,7 @@ async fn a_near_cache_is_never_stale_for_longer_than_its_lease() {
     tokio::time::sleep(LEASE).await;
     read_until(&reader, "price", true, "the entry is trusted while all writers respond").await;
     for (one, other) in [(&nodes[0], &nodes[1]), (&nodes[1], &nodes[0])] {
-        one.transport.faults().add(FaultRule::cut(other.name())).unwrap();
+        one.transport.faults().add(FaultRule::partition(other.name())).unwrap();
     }
     writer.put("price", "4", Ttl::Usual).await.unwrap();
     let written = Instant::now();

@@ -19,7 +19,7 @@ use purlin_net::{
     },
 };
 use purlin_process::{
-    Answer, AnyProcess, CallError, ConsumeRoute, Consumed, Inbound, MessageKind, Pid, ProcessId,
+    Response, AnyProcess, CallError, ConsumeRoute, Consumed, Inbound, MessageKind, Pid, ProcessId,
     ReplyRoute, ReplySlot, ReplyTo, Target,
 };
 use tokio::sync::oneshot;
@@ -85,7 +85,7 @@ impl ConsumeRoute for WindowReturn {
 }
 
 impl ReplyRoute for Route {
-    fn answer(&self, request: u64, answer: Answer<'_>) {
+    fn answer(&self, request: u64, answer: Response<'_>) {
         self.send_answer(request, answer);
         let _span = self.spans.get().and_then(|spans| spans.lock().remove(&request));
         // Decrement after queuing the reply: at zero, a drain next checks for unwritten replies.
@@ -94,13 +94,13 @@ impl ReplyRoute for Route {
 }
 
 impl Route {
-    fn send_answer(&self, request: u64, answer: Answer<'_>) {
+    fn send_answer(&self, request: u64, answer: Response<'_>) {
         let sent = match answer {
-            Answer::Reply(value) => self.path.send(SERVICE, Urgency::Now, |payload| {
+            Response::Reply(value) => self.path.send(SERVICE, Urgency::Now, |payload| {
                 Message::Reply { request, body: &[] }.write(|part| payload.put(part));
                 payload.append(|buffer| value.encode(buffer));
             }),
-            Answer::Failed(error) => self.fail(request, &Failure::of(error)),
+            Response::Failed(error) => self.fail(request, &Failure::of(error)),
         };
         let Err(error) = sent else { return };
         if let Some(remote) = self.remote.upgrade() {

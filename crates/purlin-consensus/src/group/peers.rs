@@ -157,7 +157,7 @@ impl GroupState {
     /// Whether the node `name` confirms in time that it uses the group and has free disk space.
     pub(crate) async fn has_disk_space(&self, name: &NodeName, within: Duration) -> bool {
         if *name == self.me {
-            return self.disk_space.is_there();
+            return self.disk_space.has_space();
         }
         let reply = self.call(DISK_SPACE, name, Instant::now() + within, &[]).await;
         reply.is_ok_and(|reply| postcard::from_bytes(&reply).unwrap_or(false))
@@ -167,7 +167,7 @@ impl GroupState {
     pub(crate) async fn eligible_nodes(&self, among: &Selector) -> Vec<Bucket<NodeName>> {
         let view = self.rpc.cluster().view();
         let fits =
-            |member: &&Member| member.is_reachable() && !member.meta.draining && among.fits(member);
+            |member: &&Member| member.is_reachable() && !member.meta.draining && among.matches(member);
         let nodes = view.members.iter().filter(fits);
         let probes = nodes.map(async |member| {
             let (node, zone) = (member.name().clone(), member.meta.zone.clone());

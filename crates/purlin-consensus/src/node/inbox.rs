@@ -74,7 +74,7 @@ impl RawHandler for Inbox {
         if let (RequestKind::DiskSpace, Some(group_state)) = (self.kind, &group_state) {
             if let Some(responder) = request.responder.take() {
                 // Sending fails only if the caller is no longer waiting.
-                drop(responder.reply(|into| into.encode(&group_state.disk_space.is_there())));
+                drop(responder.reply(|into| into.encode(&group_state.disk_space.has_space())));
             }
             return;
         }

@@ -46,7 +46,7 @@ async fn reopen_when_possible(owner: Weak<Inner>, group: u64) {
         tokio::time::sleep(pause).await;
         // Stop if the node or its groups have shut down.
         let Some(raft) = owner.upgrade().map(Raft) else { return };
-        let Some(disk_space) = raft.0.log.lock().as_ref().map(SharedLog::room) else {
+        let Some(disk_space) = raft.0.log.lock().as_ref().map(SharedLog::health) else {
             return;
         };
         if disk_space.has_failed() {
@@ -56,7 +56,7 @@ async fn reopen_when_possible(owner: Weak<Inner>, group: u64) {
             );
             return;
         }
-        if !disk_space.is_there() {
+        if !disk_space.has_space() {
             continue;
         }
         match raft.reopen(group, ReopenMode::Ended).await {

@@ -84,7 +84,7 @@ async fn a_learner_goes_quiet_again_after_a_partition_heals() {
     world.all_quiet().await;
     let isolated = &world.nodes[2].transport;
     for other in &world.nodes[..2] {
-        let rule = FaultRule::one_way_cut(other.name.clone(), Direction::Incoming);
+        let rule = FaultRule::one_way_partition(other.name.clone(), Direction::Incoming);
         isolated.faults().add(rule).unwrap();
     }
     until("the member has woken", || !world.status(2).is_quiet).await;
@@ -100,7 +100,7 @@ async fn a_follower_that_receives_nothing_does_not_depose_a_quiet_leader() {
     world.all_quiet().await;
     let (term, isolated) = (world.status(leader).term, (leader + 1) % 3);
     for other in &world.nodes {
-        let rule = FaultRule::one_way_cut(other.name.clone(), Direction::Incoming);
+        let rule = FaultRule::one_way_partition(other.name.clone(), Direction::Incoming);
         world.nodes[isolated].transport.faults().add(rule).unwrap();
     }
     until("the member has woken", || !world.status(isolated).is_quiet).await;

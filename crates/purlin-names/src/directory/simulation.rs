@@ -13,7 +13,7 @@ use bytes::Bytes;
 use purlin_core::{Hlc, Incarnation, Rng, WallTime};
 use purlin_process::{Metadata, ProcessId};
 use purlin_replica::{
-    Cell, Written,
+    Cell, StampedValue,
     slot::Slot,
     sync::{self, Sync, SyncConfig},
     wire::Message,
@@ -232,7 +232,7 @@ impl World {
         let stamp = self.nodes[n].hlc.now(wall).unwrap();
         let kept = u64::try_from(REASON_KEPT_FOR.as_millis()).unwrap();
         let expires = ends.then(|| WallTime::from_millis(wall.as_millis() + kept));
-        let written = Written { at: stamp, expires, value: value.into() };
+        let written = StampedValue { at: stamp, expires, value: value.into() };
         let slot = Slot::new(at.to_bytes()).unwrap();
         let mut out = Vec::new();
         let sync = &mut self.nodes[n].sync;

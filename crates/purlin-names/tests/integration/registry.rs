@@ -103,8 +103,8 @@ async fn the_names_of_an_incarnation_are_removed_with_it() {
 async fn isolate_first(nodes: &[Node]) {
     let (first, others) = nodes.split_first().unwrap();
     for other in others {
-        first.transport.faults().add(FaultRule::cut(other.id().name.clone())).unwrap();
-        other.transport.faults().add(FaultRule::cut(first.id().name.clone())).unwrap();
+        first.transport.faults().add(FaultRule::partition(other.id().name.clone())).unwrap();
+        other.transport.faults().add(FaultRule::partition(first.id().name.clone())).unwrap();
     }
     until("both sides detect the partition", || {
         first.cluster.view().alive().count() == 1
@@ -235,8 +235,8 @@ async fn sync_to_reports_the_nodes_that_confirmed() {
     }
     // Create a partition that the membership has not detected yet.
     let (third, first) = (nodes[2].id().name.clone(), nodes[0].id().name.clone());
-    nodes[0].transport.faults().add(FaultRule::cut(third)).unwrap();
-    nodes[2].transport.faults().add(FaultRule::cut(first)).unwrap();
+    nodes[0].transport.faults().add(FaultRule::partition(third)).unwrap();
+    nodes[2].transport.faults().add(FaultRule::partition(first)).unwrap();
     registry.register("late", &cart, none()).unwrap();
     let one = registry.sync_to(SyncTo::Nodes(1), TIMEOUT).await.unwrap();
     assert_eq!(one, [nodes[1].id().clone()]);

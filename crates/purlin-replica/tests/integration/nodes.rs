@@ -87,7 +87,7 @@ async fn writes_on_both_sides_of_a_partition_survive_the_heal() {
     let mut changes = b.set.watch();
     for (one, other) in [(&a, &b), (&b, &a)] {
         let name = other.transport.node().name.clone();
-        one.transport.faults().add(FaultRule::cut(name)).unwrap();
+        one.transport.faults().add(FaultRule::partition(name)).unwrap();
     }
     for n in 0..500 {
         a.set.put(format!("a:{n}"), "x", None).unwrap();

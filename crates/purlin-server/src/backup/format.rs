@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt};
 
 use bytes::{Buf as _, Bytes};
-use purlin::{programs::programs::StoredSpec, supervisor::placement::Wish};
+use purlin::{programs::programs::StoredSpec, supervisor::placement::Constraints};
 use purlin_replica::ExportedEntry;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -113,7 +113,7 @@ pub(crate) enum Record {
     Sequence { name: String, last: u64 },
     Crdt(ExportedEntry),
     Flag(ExportedEntry),
-    Program { name: String, spec: Box<StoredSpec>, constraints: Box<Wish> },
+    Program { name: String, spec: Box<StoredSpec>, constraints: Box<Constraints> },
 }
 
 /// Why bytes are not a complete backup.

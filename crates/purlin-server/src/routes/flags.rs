@@ -11,7 +11,7 @@ use axum::{
 };
 use purlin_core::{Advice, HlcTimestamp};
 use purlin_replica::{
-    flag::{Asker, Because, Flag, FlagError, Rollout},
+    flag::{EvaluationContext, EvaluationReason, Flag, FlagError, Rollout},
     flags::{AuditEntry, FlagChange, FlagsError, NamedFlag, Reason},
 };
 use serde_json::Value;
@@ -206,7 +206,7 @@ pub(super) fn evaluate(
     body: JsonObject,
 ) -> Result<Json<EvaluationReport>, Problem> {
     let request: AskerRequest = body.read("{\"actor\", \"groups\", \"attributes\"}")?;
-    let asker = Asker {
+    let asker = EvaluationContext {
         actor: request.actor,
         groups: request.groups.into_iter().collect(),
         attributes: request.attributes,
@@ -371,9 +371,9 @@ fn share(rollout: Rollout) -> String {
 
 fn explain(
     on: bool,
-    because: Because,
+    because: EvaluationReason,
     flag: Option<&NamedFlag>,
-    asker: &Asker,
+    asker: &EvaluationContext,
 ) -> EvaluationReport {
     let who = asker
         .actor
@@ -389,14 +389,14 @@ fn explain(
         Rollout::Off | Rollout::On => share(rollout),
     };
     let (because, rule, reason) = match because {
-        Because::Unknown => ("unknown", None, "there is no flag of that name".to_owned()),
-        Because::Killed => ("killed", None, "the kill switch is on".to_owned()),
-        Because::Rule(at) => {
+        EvaluationReason::Unknown => ("unknown", None, "there is no flag of that name".to_owned()),
+        EvaluationReason::Killed => ("killed", None, "the kill switch is on".to_owned()),
+        EvaluationReason::Rule(at) => {
             let then = flag.and_then(|flag| flag.flag.rules.get(at)).map(|rule| decided(rule.then));
             let then = then.unwrap_or_default();
             ("rule", Some(at as u64), format!("rule {} matches: {then}", at + 1))
         }
-        Because::Otherwise => {
+        EvaluationReason::Otherwise => {
             let then = flag.map(|flag| decided(flag.flag.otherwise)).unwrap_or_default();
             ("otherwise", None, format!("no rule matches: {then}"))
         }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use purlin::{
     consensus::LogTime,
     coordination::{
-        client::{Got, Kv, KvError, Watch},
+        client::{GetResult, Kv, KvError, Watch},
         machine::{Change, Condition, Kind, Operation, Outcome, Relation, Resource, Txn, limits},
     },
 };
@@ -85,7 +85,7 @@ pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Respons
         ReadConsistency::Lease => kv.get_leased(&key).await,
         ReadConsistency::Stale => kv.get_stale(&key),
     };
-    let Got { entry, revision } = got.map_err(|error| kv_problem(&error))?;
+    let GetResult { entry, revision } = got.map_err(|error| kv_problem(&error))?;
     let entry = entry.ok_or_else(|| absent("key", &key))?;
     let mut response = Response::new(Body::from(entry.value));
     let headers = response.headers_mut();

@@ -8,7 +8,7 @@ use axum::{
     http::{HeaderMap, StatusCode, Uri},
     response::Response,
 };
-use purlin::names::{CALM_FOR, Counts, Cursor, DistError, Event, Fed, Feed, FeedOptions};
+use purlin::names::{DRAIN_LEAVE_DELAY, CountFeed, Cursor, DistError, Event, FeedItem, Feed, FeedOptions};
 use purlin_core::{Advice, Incarnation, Outcome};
 
 use super::names::{cursor, cut, limit};
@@ -225,7 +225,7 @@ pub(super) async fn sync(
     let params = Params::read(&uri, &["topic", "calm_ms"])?;
     let topic = topic_of(&params)?;
     let calm_for =
-        params.number("calm_ms", &LEAVE_DELAY_MS)?.map_or(CALM_FOR, Duration::from_millis);
+        params.number("calm_ms", &LEAVE_DELAY_MS)?.map_or(DRAIN_LEAVE_DELAY, Duration::from_millis);
     let after = ResumeFrom::read(&app, &headers)?.seq();
     let stream = app.open_stream()?;
     let options = FeedOptions { page: SYNC_PAGE, calm_for };
@@ -241,11 +241,11 @@ struct SyncSource {
 }
 
 impl SyncSource {
-    fn write(&self, frames: &mut Frames, item: &Fed) {
-        let id = self.feed.place().map(|seq| event_id(self.me, seq));
+    fn write(&self, frames: &mut Frames, item: &FeedItem) {
+        let id = self.feed.cursor().map(|seq| event_id(self.me, seq));
         match item {
-            Fed::Page(page) => frames.json("page", id.as_deref(), &PresencePage::from(page)),
-            Fed::Diff(diff) => frames.json("diff", id.as_deref(), &PresenceDiff::from(diff)),
+            FeedItem::Page(page) => frames.json("page", id.as_deref(), &PresencePage::from(page)),
+            FeedItem::Diff(diff) => frames.json("diff", id.as_deref(), &PresenceDiff::from(diff)),
         }
     }
 }
@@ -298,14 +298,14 @@ pub(super) async fn counts(
 
 /// The event source for one client of `/v1/presence-counts`.
 struct CountsSource {
-    counts: Counts,
+    counts: CountFeed,
     me: Incarnation,
 }
 
 impl Source for CountsSource {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
         let counted = self.counts.next().await;
-        let id = self.counts.place().map(|seq| event_id(self.me, seq));
+        let id = self.counts.cursor().map(|seq| event_id(self.me, seq));
         frames.json("counts", id.as_deref(), &PresenceCounts::from(&counted));
         Next::More
     }

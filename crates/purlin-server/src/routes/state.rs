@@ -20,7 +20,7 @@ use axum::{
 };
 use purlin_replica::{
     Cell, Change, Kind, ReplicaSet, Splice, Wins,
-    collection::{entry_of, is_in},
+    collection::{entry_of, is_present},
 };
 
 pub(super) use self::{
@@ -140,7 +140,7 @@ fn change_report(app: &App, change: &Change) -> StateChange {
         name_base64,
         key,
         key_base64,
-        kind: kind.word().to_owned(),
+        kind: kind.as_str().to_owned(),
         now: value_report(app, kind, key_is_given, now),
         by: None,
         splice: None,
@@ -212,7 +212,7 @@ fn listed(bytes: &bytes::Bytes) -> String {
 /// or set entry, and `None` means that the entry is absent.
 fn value_report(app: &App, kind: Kind, is_entry: bool, cell: &Cell) -> Option<ValueReport> {
     let nothing = ValueReport::default();
-    let held = if is_entry { is_in(cell) } else { cell.kinds().any(|held| held == kind) };
+    let held = if is_entry { is_present(cell) } else { cell.kinds().any(|held| held == kind) };
     if !held {
         return None;
     }

@@ -10,10 +10,10 @@ use axum::{
 };
 use futures_util::{StreamExt as _, stream};
 use purlin::{
-    programs::{LogError, Programs, Ran, ReadFrom, ReadLog, RunError, SpecError, check_name},
+    programs::{LogError, Programs, RunOutcome, ReadFrom, ReadLog, RunError, SpecError, check_name},
     supervisor::{
         ChildStatus, StartChildError, SupervisorError,
-        placement::{WISH_TEXT_BYTES_MAX, Wish},
+        placement::{CONSTRAINT_BYTES_MAX, Constraints},
     },
 };
 use purlin_core::{Advice, Incarnation, NodeId, NodeName, Outcome};
@@ -118,9 +118,9 @@ pub(super) async fn put(
     let spec = request.spec().map_err(|error| out_of_bounds(&error))?;
     let ran = programs.run(&name, spec, wish).await.map_err(|error| not_run(&name, &error))?;
     let (status, ran) = match ran {
-        Ran::Started => (StatusCode::CREATED, "started"),
-        Ran::Released => (StatusCode::CREATED, "released"),
-        Ran::Already => (StatusCode::OK, "already"),
+        RunOutcome::Started => (StatusCode::CREATED, "started"),
+        RunOutcome::Released => (StatusCode::CREATED, "released"),
+        RunOutcome::Already => (StatusCode::OK, "already"),
     };
     // A program that runs once may already have exited and been removed.
     let program = report(programs, &name).await;
@@ -187,7 +187,7 @@ pub(super) async fn logs(
     let programs = app.host.programs().clone();
     let node = match &fixed {
         Some(node) => node.clone(),
-        None => programs.has_log(&name).await.map_err(|error| no_log(&name, &error))?,
+        None => programs.find_log(&name).await.map_err(|error| no_log(&name, &error))?,
     };
     let from = match &resumed {
         Some(id) if id.node == node => ReadFrom::After { life: id.incarnation.0, seq: id.seq },
@@ -364,7 +364,7 @@ async fn report(programs: &Programs, name: &str) -> Result<ProgramReport, Proble
 }
 
 /// Refuses placement constraints that no node could satisfy, whatever its metadata.
-fn check_constraints(wish: &Wish) -> Result<(), Problem> {
+fn check_constraints(wish: &Constraints) -> Result<(), Problem> {
     let one = [
         ("zone", &wish.zone),
         ("region", &wish.region),
@@ -376,7 +376,7 @@ fn check_constraints(wish: &Wish) -> Result<(), Problem> {
     let labels = wish.labels.keys().map(|name| ("labels", name));
     let refused = |field, text| Err(Problem::bad_input(field, "", "see `detail`", text));
     if let Some((field, _)) = one.chain(roles).chain(labels).find(|(_, text)| text.is_empty()) {
-        let text = format!("{field} must have 1 to {WISH_TEXT_BYTES_MAX} bytes, not 0");
+        let text = format!("{field} must have 1 to {CONSTRAINT_BYTES_MAX} bytes, not 0");
         return refused(field, text);
     }
     wish.check().or_else(|error| refused("wish", error.to_string()))

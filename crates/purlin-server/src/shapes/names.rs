@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use purlin::names::{Change, Counted, Diff, Entry, Event, Field, Page, Update, Why};
+use purlin::names::{Change, CountBatch, Diff, Entry, Event, Field, Page, Update, ChangeReason};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -164,7 +164,7 @@ impl From<&Event> for NameChange {
             name: event.change.entry().key.to_string(),
             why: why.as_str().to_owned(),
             error: match why {
-                Why::Crashed(text) => Some(text.to_string()),
+                ChangeReason::Crashed(text) => Some(text.to_string()),
                 _ => None,
             },
             before: side(before),
@@ -354,7 +354,7 @@ pub struct PresenceLeave {
 
 impl From<&Diff> for PresenceDiff {
     fn from(diff: &Diff) -> Self {
-        let leave = |(entry, why): &(Arc<Entry>, Why)| PresenceLeave {
+        let leave = |(entry, why): &(Arc<Entry>, ChangeReason)| PresenceLeave {
             id: id_of(entry),
             key: entry.key.to_string(),
             node: entry.at.owner.name.to_string(),
@@ -395,8 +395,8 @@ pub struct PresenceCount {
     pub nodes: BTreeMap<String, u64>,
 }
 
-impl From<&Counted> for PresenceCounts {
-    fn from(counted: &Counted) -> Self {
+impl From<&CountBatch> for PresenceCounts {
+    fn from(counted: &CountBatch) -> Self {
         let topics = counted.topics.iter().map(|it| {
             let mut nodes = BTreeMap::new();
             for (node, count) in &it.nodes {

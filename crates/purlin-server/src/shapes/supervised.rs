@@ -7,7 +7,7 @@ use std::{
 
 use purlin::{
     programs::{ExecRestart, ExecSpec, Line, Program, SpecError, StopSignal},
-    supervisor::{ChildInfo, ChildStatus, Stopped, placement::Wish},
+    supervisor::{ChildInfo, ChildStatus, StopOutcome, placement::Constraints},
 };
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -76,8 +76,8 @@ pub struct RunRequest {
 impl RunRequest {
     /// Returns the program's placement constraints.
     #[must_use]
-    pub fn wish(&self) -> Wish {
-        Wish {
+    pub fn wish(&self) -> Constraints {
+        Constraints {
             zone: self.zone.clone(),
             region: self.region.clone(),
             roles: self.roles.clone(),
@@ -218,7 +218,7 @@ impl ProgramReport {
     /// Builds the report for `program`. `fence` is its `PURLIN_FENCE` value, if known.
     pub(crate) fn of(program: &Program, status: &ChildStatus, fence: Option<u64>) -> Self {
         let (child, spec) = (&program.child, program.spec.as_ref());
-        let Wish { zone, region, roles, labels, with, apart } = child.options.wish.clone();
+        let Constraints { zone, region, roles, labels, with, apart } = child.options.wish.clone();
         let command =
             |spec: &ExecSpec| std::iter::once(&spec.command).chain(&spec.args).cloned().collect();
         Self {
@@ -312,8 +312,8 @@ pub struct LogSourceReport {
 
 impl StoppedReport {
     /// Builds the report for a stop. `child` is the child's record from before the stop.
-    pub(crate) fn of(child: Option<&ChildInfo>, stopped: Stopped) -> Self {
-        let reason = (stopped != Stopped::Ended).then(|| {
+    pub(crate) fn of(child: Option<&ChildInfo>, stopped: StopOutcome) -> Self {
+        let reason = (stopped != StopOutcome::Ended).then(|| {
             match child.and_then(ChildInfo::node) {
                 Some(node) => format!(
                     "{} did not confirm the exit; the child stops within its grace period, or when that node is reachable again",
@@ -322,7 +322,7 @@ impl StoppedReport {
                 None => "a node that may be running the child did not respond".to_owned(),
             }
         });
-        Self { ended: stopped == Stopped::Ended, reason }
+        Self { ended: stopped == StopOutcome::Ended, reason }
     }
 }
 
@@ -350,10 +350,10 @@ mod tests {
 
     #[test]
     fn a_run_request_carries_all_placement_constraints() {
-        assert_eq!(parse(r#"{"command": ["a"]}"#).wish(), Wish::default());
+        assert_eq!(parse(r#"{"command": ["a"]}"#).wish(), Constraints::default());
         let all = r#"{"command": ["a"], "zone": "z", "region": "r", "roles": ["gpu"],
             "labels": {"disk": "ssd"}, "with": "db", "apart": "web"}"#;
-        let wish = Wish {
+        let wish = Constraints {
             zone: Some("z".to_owned()),
             region: Some("r".to_owned()),
             roles: ["gpu".to_owned()].into(),

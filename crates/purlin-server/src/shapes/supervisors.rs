@@ -1,6 +1,6 @@
 //! JSON bodies for distributed supervisors and their children.
 
-use purlin::supervisor::{ChildInfo, ChildStatus, events::Happened, placement::Move};
+use purlin::supervisor::{ChildInfo, ChildStatus, events::RecordedEvent, placement::Move};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -170,8 +170,8 @@ pub struct ChildEvent {
     pub cause: Option<String>,
 }
 
-impl From<&Happened> for ChildEvent {
-    fn from(happened: &Happened) -> Self {
+impl From<&RecordedEvent> for ChildEvent {
+    fn from(happened: &RecordedEvent) -> Self {
         let event = &happened.event;
         Self {
             revision: happened.revision,

@@ -30,7 +30,7 @@ use purlin::{
     },
     process::{ExitReason, Metadata, SpawnOptions},
 };
-use purlin_check::ownership::{self, Held};
+use purlin_check::ownership::{self, OwnershipPeriod};
 use purlin_core::Rng;
 
 use self::holder::{
@@ -359,11 +359,11 @@ impl Model {
     }
 
     /// Returns the ownership periods after `since`, as seen by each owner's node.
-    fn periods(&self, since: Duration) -> Vec<Held<String, RowKey>> {
+    fn periods(&self, since: Duration) -> Vec<OwnershipPeriod<String, RowKey>> {
         let registrations = self.registrations.lock();
         let lasted = registrations.iter().filter(|it| it.until.is_none_or(|until| until > since));
         let lasted = lasted.filter(|it| it.until.is_some() || it.is_held());
-        let held = lasted.map(|it| Held {
+        let held = lasted.map(|it| OwnershipPeriod {
             resource: it.key.clone(),
             owner: it.at.clone(),
             from: it.from.max(since),

@@ -33,7 +33,7 @@ use purlin_core::Rng;
 
 use self::{
     clients::{Client, GroupSpec, MAIN, Request},
-    history::{Ended, How, SharedObservations},
+    history::{Completion, How, SharedObservations},
 };
 use super::{
     Scenario,
@@ -193,7 +193,7 @@ impl RaftRun<'_> {
     }
 
     fn request(&mut self, host: &str, key: &'static str, request: Request) -> usize {
-        let number = self.observations.lock().ask(key.to_owned(), request.act(), self.world.now());
+        let number = self.observations.lock().invoke(key.to_owned(), request.act(), self.world.now());
         let client = |node| self.client(node);
         let Some(client) = self.world.at(host, |node| client(node.clone())) else { return number };
         self.world.spawn(host, async move |_| client.request(number, key, request).await);
@@ -517,7 +517,7 @@ impl RaftRun<'_> {
     fn is_done(&self, number: usize) -> Option<bool> {
         let observations = self.observations.lock();
         let ended = observations.asked[number].ended.as_ref();
-        ended.map(|Ended { how, .. }| matches!(how, How::Done(..)))
+        ended.map(|Completion { how, .. }| matches!(how, How::Done(..)))
     }
 
     /// Changes the members once more, then waits until all members have equal states.
@@ -633,7 +633,7 @@ impl RaftRun<'_> {
         let number = |count: usize| u64::try_from(count).expect("the count fits");
         let observations = Arc::clone(&self.observations);
         let observations = observations.lock();
-        let (done, not_done, unknown) = observations.ends();
+        let (done, not_done, unknown) = observations.outcome_counts();
         self.world
             .tally("leaderships", number(terms.len()))
             .tally("snapshots at the end", installed)

@@ -25,7 +25,7 @@ use purlin::{
         flags::{FlagsError, Reason},
     },
 };
-use purlin_check::updates::{self, Concurrent, Did, Op};
+use purlin_check::updates::{self, Concurrent, Update, Op};
 use purlin_core::Rng;
 
 use super::{
@@ -162,7 +162,7 @@ type Key = (DataType, String);
 
 /// One operation in the history.
 struct HistoryEntry {
-    update: Did<Key>,
+    update: Update<Key>,
     host: String,
     /// The host incarnation that performed the operation.
     incarnation: u32,
@@ -462,7 +462,7 @@ impl Model {
         };
         // Types that expose only one of several concurrent writes record no overwritten writes.
         let seen = if key.0.concurrent() == Concurrent::OneWins { BTreeSet::new() } else { seen };
-        let update = Did { key: key.clone(), wrote: !removes, seen, may_be_missing: false };
+        let update = Update { key: key.clone(), wrote: !removes, seen, may_be_missing: false };
         let incarnation = self.incarnations[&host];
         self.history.push(HistoryEntry { update, host: host.clone(), incarnation, increment, at });
         if key.0 != DataType::Ephemeral && self.rng.chance(0.5) {
@@ -534,7 +534,7 @@ impl Model {
             if is_there && !entry.update.seen.is_empty() {
                 let seen = std::mem::take(&mut entry.update.seen);
                 let update =
-                    Did { wrote: false, seen, may_be_missing: true, ..entry.update.clone() };
+                    Update { wrote: false, seen, may_be_missing: true, ..entry.update.clone() };
                 let (host, incarnation) = (entry.host.clone(), entry.incarnation);
                 self.history.push(HistoryEntry {
                     update,
@@ -574,12 +574,12 @@ impl Model {
                 read.insert(key, ops);
             }
             // This pass checks one conflict policy, so allow all other writes to be missing.
-            let ours = |update: Did<Key>| {
+            let ours = |update: Update<Key>| {
                 let other =
                     update.key.0.concurrent() != wanted || !update.key.0.identifies_writes();
-                Did { may_be_missing: update.may_be_missing || other, ..update }
+                Update { may_be_missing: update.may_be_missing || other, ..update }
             };
-            let all_updates: Vec<Did<Key>> = all_updates.into_iter().map(ours).collect();
+            let all_updates: Vec<Update<Key>> = all_updates.into_iter().map(ours).collect();
             updates::check(&all_updates, &read, wanted).map_err(|violation| violation.to_string())
         };
         of(Concurrent::Kept)?;
@@ -600,7 +600,7 @@ impl Model {
         }
         for ((data_type, counter), (least, most)) in bounds {
             let shows = |cell: Cell| match data_type {
-                DataType::Growing => i128::try_from(cell.grown()).unwrap_or(i128::MAX),
+                DataType::Growing => i128::try_from(cell.grow_count()).unwrap_or(i128::MAX),
                 _ => cell.count(),
             };
             let count = world.at(name, |node| node.crdt().get(counter.as_bytes()).map_or(0, shows));

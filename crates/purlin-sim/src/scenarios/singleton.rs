@@ -24,7 +24,7 @@ use purlin::{
 };
 use purlin_check::{
     fencing,
-    ownership::{self, Held},
+    ownership::{self, OwnershipPeriod},
 };
 use purlin_core::Rng;
 
@@ -174,9 +174,9 @@ impl Model {
     fn check(&self) -> Result<(), String> {
         let instances = self.instances.lock();
         let fenced: Vec<&Instance> = instances.iter().filter(|turn| turn.name == FENCED).collect();
-        let held: Vec<Held<&str, (&NodeId, u64)>> = fenced
+        let held: Vec<OwnershipPeriod<&str, (&NodeId, u64)>> = fenced
             .iter()
-            .map(|turn| Held {
+            .map(|turn| OwnershipPeriod {
                 resource: FENCED,
                 owner: (&turn.on, turn.token),
                 from: turn.first,

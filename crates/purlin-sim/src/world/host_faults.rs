@@ -65,7 +65,7 @@ impl World {
     pub fn interrupt(&mut self, name: &str, step: Step, within: Duration) -> Result<bool, Failure> {
         let loses_power = self.rng.chance(0.5);
         let style = if loses_power { CrashStyle::Torn } else { CrashStyle::Killed };
-        self.host(name).disk.interrupt_behind(Some((step, style)));
+        self.host(name).disk.crash_after(Some((step, style)));
         let end = self.now + within;
         while self.now < end {
             self.step()?;
@@ -81,7 +81,7 @@ impl World {
             self.note(format!("{name} crashed after a step of a background job: {step:?}"));
             return Ok(true);
         }
-        self.host(name).disk.interrupt_behind(None);
+        self.host(name).disk.crash_after(None);
         Ok(false)
     }
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use purlin_core::{Hlc, Incarnation, Rng, WallTime};
 use purlin_process::{Backoff, ExitReason, Intensity};
 use purlin_replica::{
-    Cell, Written,
+    Cell, StampedValue,
     slot::Slot,
     sync::{self, Sync, SyncConfig},
     wire::Message,
@@ -390,7 +390,7 @@ impl World {
     fn put(&mut self, n: usize, key: &RecordKey, value: Bytes) -> HlcTimestamp {
         let (now, wall) = (self.now, self.wall(n));
         let stamp = self.nodes[n].hlc.now(wall).unwrap();
-        let written = Written { at: stamp, expires: None, value };
+        let written = StampedValue { at: stamp, expires: None, value };
         let slot = Slot::new(key.to_bytes()).unwrap();
         let mut out = Vec::new();
         let sync = &mut self.nodes[n].sync;

@@ -64,7 +64,7 @@ impl Shell {
                 (split_state.lease, split_state.lease_until) = (LeaseStatus::Unknown, None);
             }
             let connectivity =
-                Connectivity::of(&view, service.cluster.heard_at(), split_state.lease.clone());
+                Connectivity::of(&view, service.cluster.last_received_at(), split_state.lease.clone());
             let Some(split) = &mut split_state.split else {
                 drop(split_state);
                 self.step(service, |core, now, out| core.gate_changed(now, Gate::Open, out));

@@ -6,7 +6,7 @@ mod voters;
 
 use std::{sync::Arc, time::Duration};
 
-use purlin_consensus::{Ground, Group, Raft, RaftConfig};
+use purlin_consensus::{Dependencies, Group, Raft, RaftConfig};
 use purlin_coordination::{
     client::{Coordinator, Elections, Kv, Locks},
     machine::Coordination,
@@ -144,7 +144,7 @@ pub(super) async fn start(node: &Node) -> Result<(), StartError> {
         );
     }
     let data = node.data_dir().ok_or(StartError::RaftWithoutDisk)?;
-    let dependencies = Ground {
+    let dependencies = Dependencies {
         cluster: node.cluster().clone(),
         rpc: rpc.clone(),
         clock: Arc::clone(node.clock()),

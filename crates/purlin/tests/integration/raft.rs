@@ -6,8 +6,8 @@ use purlin::{
     Node, StartError,
     consensus::{
         Effects, Group, Machine, Meta, Role,
-        machine::{Destination, Ended, Process},
-        snapshot::{Cut, SnapshotReader, SnapshotWriter},
+        machine::{Destination, ProcessExit, Process},
+        snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
     },
     net::FaultRule,
     process::{Pid, SpawnOptions},
@@ -41,7 +41,7 @@ impl Machine for Counter {
         into.record(&self.0)
     }
 
-    fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, Cut> {
+    fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, SnapshotError> {
         Ok(Self(from.record()?))
     }
 }
@@ -119,7 +119,7 @@ impl Machine for Notifier {
         done.expect("the effect limit is not reached");
     }
 
-    fn process_ended(&mut self, _: &Meta, process: &Process, how: &Ended, _: &mut Effects) {
+    fn process_ended(&mut self, _: &Meta, process: &Process, how: &ProcessExit, _: &mut Effects) {
         self.0.push(format!("{} {how:?}", process.pid().node.name));
     }
 
@@ -127,7 +127,7 @@ impl Machine for Notifier {
         into.record(&self.0)
     }
 
-    fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, Cut> {
+    fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, SnapshotError> {
         Ok(Self(from.record()?))
     }
 }
@@ -156,7 +156,7 @@ async fn a_machine_message_for_a_partitioned_node_arrives_after_the_heal() {
     until("the machine has received the exit", || !received().is_empty()).await;
     assert!(received().starts_with("n2 "), "{}", received());
 
-    let cut = FaultRule::cut(other.id().name.clone());
+    let cut = FaultRule::partition(other.id().name.clone());
     let cut = voter.transport().faults().add(cut).expect("the fault table is not full");
     let seen = || voter.cluster().member(&other.id().name);
     until("n2 is unreachable", || seen().is_some_and(|it| !it.is_reachable())).await;

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use purlin_check::{
     fencing,
-    linearizability::{self, Act, Operation as RecordedOperation},
+    linearizability::{self, Action, Operation as RecordedOperation},
 };
 use purlin_core::Rng;
 
@@ -95,10 +95,10 @@ impl World {
         let (txn, act) = match self.below(4) {
             0 => {
                 let txn = Txn { then: vec![get], ..Txn::default() };
-                (txn, Act::Read(None))
+                (txn, Action::Read(None))
             }
-            1 => (single_operation(put(value)), Act::Write(Some(value))),
-            2 => (single_operation(Operation::Delete { key: key.to_owned() }), Act::Write(None)),
+            1 => (single_operation(put(value)), Action::Write(Some(value))),
+            2 => (single_operation(Operation::Delete { key: key.to_owned() }), Action::Write(None)),
             _ => {
                 let expected = 1 + self.below(3);
                 let condition = Condition::Value {
@@ -109,7 +109,7 @@ impl World {
                 let new = Some(value);
                 let txn =
                     Txn { conditions: vec![condition], then: vec![put(value)], otherwise: vec![] };
-                (txn, Act::CompareAndSet { expected: Some(expected), new, done: false })
+                (txn, Action::CompareAndSet { expected: Some(expected), new, done: false })
             }
         };
         let slot = self.clients[client].session.take().filter(|_| self.dedupe);
@@ -132,13 +132,13 @@ impl World {
         let seen = &mut self.history[operation];
         seen.returned = Some(Duration::from_millis(self.now));
         match &mut seen.act {
-            Act::Read(value) => {
+            Action::Read(value) => {
                 let [Outcome::Got(entry)] = outcomes.as_slice() else { panic!() };
                 let text = |entry: &Entry| String::from_utf8(entry.value.to_vec()).unwrap();
                 *value = entry.as_ref().map(|entry| text(entry).parse().unwrap());
             }
-            Act::CompareAndSet { done, .. } => *done = succeeded,
-            Act::Write(_) => {}
+            Action::CompareAndSet { done, .. } => *done = succeeded,
+            Action::Write(_) => {}
         }
         self.finish(client);
     }

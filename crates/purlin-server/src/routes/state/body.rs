@@ -8,7 +8,7 @@ use axum::{
 };
 use bytes::Bytes;
 use purlin_core::HlcTimestamp;
-use purlin_replica::{VALUE_BYTES_MAX, Written};
+use purlin_replica::{VALUE_BYTES_MAX, StampedValue};
 
 use crate::{
     app::App,
@@ -34,7 +34,7 @@ pub(in crate::routes) async fn value(
 }
 
 /// Builds a response with the raw value, and its version, writer and expiry in headers.
-pub(in crate::routes) fn value_response(app: &App, written: &Written) -> Response {
+pub(in crate::routes) fn value_response(app: &App, written: &StampedValue) -> Response {
     let mut response = Response::new(Body::from(written.value.clone()));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));

@@ -42,7 +42,7 @@ fn report(target: &Target<Counters>) -> Json<CounterReport> {
 /// Returns the cell's value as a counter of `kind`.
 pub(in crate::routes) fn count(cell: &purlin_replica::Cell, kind: Kind) -> i128 {
     match kind {
-        Kind::GrowCounter => i128::try_from(cell.grown()).unwrap_or(i128::MAX),
+        Kind::GrowCounter => i128::try_from(cell.grow_count()).unwrap_or(i128::MAX),
         Kind::ResettableCounter => cell.since_reset(),
         _ => cell.count(),
     }

@@ -3,7 +3,7 @@
 use axum::{Json, body::Body, http::HeaderMap, response::Response};
 use bytes::Bytes;
 use purlin_core::Advice;
-use purlin_replica::{Kind, Map, Written};
+use purlin_replica::{Kind, Map, StampedValue};
 
 use super::{
     Family, Target,
@@ -35,7 +35,7 @@ impl Target<Maps> {
     }
 
     /// Returns the values of a nested map after the page's cursor, each with its path as text.
-    fn leaves(&self, page: &Page) -> Result<Vec<(Bytes, Written)>, Problem> {
+    fn leaves(&self, page: &Page) -> Result<Vec<(Bytes, StampedValue)>, Problem> {
         let after = match &page.after {
             Some(after) => path_of(&String::from_utf8_lossy(after))?,
             None => Vec::new(),

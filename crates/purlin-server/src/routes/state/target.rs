@@ -73,7 +73,7 @@ fn kind(
     let requested = requested.map(|word| {
         let kind = word.parse::<Kind>().ok().filter(|kind| kinds.contains(kind));
         kind.ok_or_else(|| {
-            let words: Vec<&str> = kinds.iter().map(|kind| kind.word()).collect();
+            let words: Vec<&str> = kinds.iter().map(|kind| kind.as_str()).collect();
             let bound = words.join(", ");
             let detail = format!("type must be one of {bound}, not {word:?}");
             Problem::bad_input("type", word, &bound, detail)
@@ -105,7 +105,7 @@ impl<F: Family> Target<F> {
     }
 
     pub(super) fn word(&self) -> String {
-        self.kind.word().to_owned()
+        self.kind.as_str().to_owned()
     }
 
     /// Decodes the map key or set element, including slashes.

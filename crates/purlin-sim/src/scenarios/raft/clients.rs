@@ -11,9 +11,9 @@ use purlin::{
     },
     core::NodeName,
 };
-use purlin_check::linearizability::Act;
+use purlin_check::linearizability::Action;
 
-use super::history::{Accepted, Grant, How, SharedObservations, Taken, Value};
+use super::history::{Accepted, Grant, How, SharedObservations, SequenceDraw, Value};
 use crate::{ms, secs};
 
 /// How long a call waits for an answer.
@@ -72,14 +72,14 @@ pub(super) enum Request {
 }
 
 impl Request {
-    pub(super) fn act(&self) -> Act<Value> {
+    pub(super) fn act(&self) -> Action<Value> {
         match *self {
-            Self::Put(value) | Self::PutPair(value) => Act::Write(Some(value)),
-            Self::Delete => Act::Write(None),
+            Self::Put(value) | Self::PutPair(value) => Action::Write(Some(value)),
+            Self::Delete => Action::Write(None),
             Self::Cas(expected, new) => {
-                Act::CompareAndSet { expected, new: Some(new), done: false }
+                Action::CompareAndSet { expected, new: Some(new), done: false }
             }
-            Self::Get | Self::Leased | Self::GetPair => Act::Read(None),
+            Self::Get | Self::Leased | Self::GetPair => Action::Read(None),
         }
     }
 }
@@ -128,7 +128,7 @@ impl Client {
                 Err(error) => not_done(&error),
             },
             Request::Cas(None, new) => {
-                let is = |done| Act::CompareAndSet { expected: None, new: Some(new), done };
+                let is = |done| Action::CompareAndSet { expected: None, new: Some(new), done };
                 match kv.put_if(key, bytes(new), 0).await {
                     Ok(written) => How::Done(is(true), Some(written.revision)),
                     Err(KvError::Conflict { revision, .. }) => How::Done(is(false), Some(revision)),
@@ -143,7 +143,7 @@ impl Client {
                 match kv.txn(txn).await {
                     Ok((done, _, revision)) => {
                         let (expected, new) = (Some(old), Some(new));
-                        How::Done(Act::CompareAndSet { expected, new, done }, Some(revision))
+                        How::Done(Action::CompareAndSet { expected, new, done }, Some(revision))
                     }
                     Err(error) => not_done(&error),
                 }
@@ -151,7 +151,7 @@ impl Client {
             Request::Get => match kv.get(key).await {
                 Ok(got) => {
                     let seen = got.entry.map(|entry| value(&entry.value));
-                    How::Done(Act::Read(seen), Some(got.revision))
+                    How::Done(Action::Read(seen), Some(got.revision))
                 }
                 Err(error) => not_done(&error),
             },
@@ -160,8 +160,8 @@ impl Client {
                     let seen = machine.get(key).map(|entry| value(&entry.value));
                     (seen, machine.revision())
                 });
-                match read.map(purlin::consensus::group::Seen::into_inner) {
-                    Ok((seen, revision)) => How::Done(Act::Read(seen), Some(revision)),
+                match read.map(purlin::consensus::group::ReadResult::into_inner) {
+                    Ok((seen, revision)) => How::Done(Action::Read(seen), Some(revision)),
                     Err(_) => How::NotDone,
                 }
             }
@@ -176,7 +176,7 @@ impl Client {
                 let then = halves(key).into_iter().map(|key| Operation::Get { key }).collect();
                 match kv.txn(Txn { then, ..Txn::default() }).await {
                     Ok((_, outcomes, revision)) => {
-                        How::Done(Act::Read(self.pair(&outcomes)), Some(revision))
+                        How::Done(Action::Read(self.pair(&outcomes)), Some(revision))
                     }
                     Err(error) => not_done(&error),
                 }
@@ -207,7 +207,7 @@ impl Client {
         // If the reply is lost, any allocated number is lost too.
         let Ok(number) = coordinator.sequence("numbers").next().await else { return };
         let heard = self.now();
-        self.observations.lock().taken.push(Taken { number, asked, heard });
+        self.observations.lock().taken.push(SequenceDraw { number, asked, heard });
     }
 
     /// Acquires a lock, writes under it until `work` has elapsed or the lock is lost, and releases

@@ -7,13 +7,13 @@ use std::{
 
 use parking_lot::Mutex;
 use purlin_check::coordination::{self, History};
-pub(super) use purlin_check::coordination::{Accepted, Ended, Grant, Taken};
+pub(super) use purlin_check::coordination::{Accepted, Completion, Grant, SequenceDraw};
 
 /// A written value. Each write uses a unique value.
 pub(super) type Value = u32;
 
 /// The outcome of an operation.
-pub(super) type How = coordination::How<Value>;
+pub(super) type How = coordination::OperationOutcome<Value>;
 
 /// The client history, plus observations specific to this simulation.
 #[derive(Debug, Default)]

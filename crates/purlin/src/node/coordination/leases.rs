@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use purlin_cluster::Cluster;
 use purlin_coordination::{
     client::Coordinator,
-    machine::{By, Claimant, Command, Kind, Mode, Reply, Resource},
+    machine::{ClaimLease, Claimant, Command, Kind, Mode, Reply, Resource},
 };
 use purlin_core::{NodeId, NodeName};
 use purlin_services::lease::{Lease, LeaseError, LeaseFuture, Leases};
@@ -66,7 +66,7 @@ impl GroupLeases {
     }
 
     async fn ask(&self, command: &Command) -> Result<Reply, LeaseError> {
-        self.coordinator.ask(command).await.map_err(|error| self.unreachable(&error))
+        self.coordinator.execute(command).await.map_err(|error| self.unreachable(&error))
     }
 
     /// Returns the group's number for `lease`. Queries the group if the number is not cached, as
@@ -91,7 +91,7 @@ impl GroupLeases {
         let command = Command::Claim {
             resource: lock(name),
             mode: Mode::Exclusive,
-            by: By::New { ttl_ms: millis(ttl), owner, again: true },
+            by: ClaimLease::New { ttl_ms: millis(ttl), owner, again: true },
             wait: false,
             value: bytes::Bytes::new(),
         };
