@@ -7,7 +7,7 @@
 //! process:  ready [ANYTHING]        once, when it can work (an address, for the next process)
 //! harness:  round N                 to each receiver, then to the driver
 //! process:  armed                   a receiver, when it will count from zero
-//! process:  done COUNT              when its part of the N operations is over, with what it saw
+//! process:  done COUNT              when its part of the N operations is done, with its count
 //! process:  failed SENTENCE         instead of any of these
 //! ```
 //!

@@ -228,7 +228,7 @@ impl RegistryNode {
                 let registry = self.node.registry();
                 *watch = Some(registry.watch(STAMPED, registry.revision()));
             }
-            "hear" => {
+            "collect" => {
                 let watch = watch.as_mut();
                 let watch =
                     watch.ok_or_else(|| Failure::Role("no watch was started".to_owned()))?;
@@ -325,7 +325,7 @@ fn read(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
     request_all(&mut all, "rest")?;
     request_all(&mut all[1..], "watch")?;
     for watcher in &mut all[1..] {
-        watcher.ask(&format!("hear {samples}"))?;
+        watcher.ask(&format!("collect {samples}"))?;
     }
     all[0].request(&format!("tell {samples}"))?;
     let mut visible = Vec::new();

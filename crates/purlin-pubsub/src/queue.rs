@@ -20,7 +20,7 @@ pub enum Overflow {
     /// Drops the oldest queued message. Use it for feeds where freshness matters more than
     /// completeness.
     DropOldest,
-    /// A message replaces the queued one that has the same [`crate::message::KEY`] header, or the
+    /// A message replaces the queued message with the same [`crate::message::KEY`] header, or the
     /// same topic if it has no key. It keeps that message's position, so a busy key cannot starve
     /// the others. A full queue drops its oldest message. Use it for states, prices or positions.
     ConflateByKey,

@@ -108,7 +108,7 @@ macro_rules! event_reader {
 }
 
 event_reader!(view::Events, view::ClusterEvent, seq);
-event_reader!(names::Watch, dist::Event, revision);
+event_reader!(names::Watch, names::Event, revision);
 event_reader!(children::Events, children::RecordedEvent, revision);
 
 /// Appends an event with the given id to the stream.

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use purlin_check::updates::{self, Concurrent, Update};
+use purlin_check::updates::{self, Concurrent};
 use purlin_core::{Hlc, Incarnation, Instant, NodeId, NodeName, Rng, WallTime};
 use purlin_replica::{
     Interest,
@@ -70,7 +70,7 @@ struct World {
     loss: f64,
     config: SyncConfig,
     /// Every operation, with the writes that it observed and the node that performed it.
-    history: Vec<(Update<String>, NodeId)>,
+    history: Vec<(updates::Update<String>, NodeId)>,
     lost_incarnations: BTreeSet<NodeId>,
     next_key: u32,
     edges: BTreeSet<(usize, usize)>,
@@ -290,7 +290,7 @@ impl World {
         }
         let seen = readable(&self.nodes[n].sync, &slot);
         let op = self.history.len() as u64;
-        let did = Update { key: key.to_owned(), wrote, seen, may_be_missing: false };
+        let did = updates::Update { key: key.to_owned(), wrote, seen, may_be_missing: false };
         self.history.push((did, self.nodes[n].id.clone()));
         let mut out = Vec::new();
         let change = |store: &mut Store| {
@@ -552,11 +552,11 @@ impl World {
 
     /// Checks the final state against the operation history.
     fn check_updates(&self, seed: u64) {
-        let did: Vec<Update<String>> = self
+        let did: Vec<updates::Update<String>> = self
             .history
             .iter()
             // A node that lost its state may not have replicated its operations.
-            .map(|(did, by)| Update {
+            .map(|(did, by)| updates::Update {
                 may_be_missing: self.lost_incarnations.contains(by),
                 ..did.clone()
             })

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use purlin_cluster::{MemberCallError, MembersRpc};
 use purlin_consensus::{
     machine::{Destination, EffectKey},
-    node::Courier,
+    node::MessageSink,
 };
 use purlin_core::{Advice, NodeName};
 use purlin_net::rpc::{CallError, CallOptions, Method, Rejection, ServeError};
@@ -150,7 +150,7 @@ impl TopicDelivery {
     }
 }
 
-impl Courier for TopicDelivery {
+impl MessageSink for TopicDelivery {
     fn carry(
         &self,
         group: &str,
