@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use purlin::Node;
 use purlin::supervisor::{
-    StartContext, ChildOptions, Kind, KindError, Supervisor,
-    placement::{Candidate, PlacedChild, Placer, Strategy, Constraints},
+    ChildOptions, Kind, KindError, StartContext, Supervisor,
+    placement::{Candidate, Constraints, PlacedChild, Placer, Strategy},
 };
 use purlin_core::{Incarnation, NodeId, NodeName};
 use tokio::runtime::Runtime;
@@ -315,7 +315,8 @@ fn join(_: &Harness, quick: bool) -> Result<Readings, Failure> {
     }
     placer.set_candidates(candidates(&nodes)).map_err(Failure::role("naming nodes"))?;
     let started = Instant::now();
-    let children = placed.iter().map(|(id, node)| PlacedChild { id, wish: &wish, node, stays: false });
+    let children =
+        placed.iter().map(|(id, node)| PlacedChild { id, wish: &wish, node, stays: false });
     let moves = placer.moves(children, SLACK_PERCENT, usize::MAX);
     let took = started.elapsed().as_secs_f64() * 1e3;
     if let Some(other) = moves.iter().find(|one| one.to != nodes[4]) {

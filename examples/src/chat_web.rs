@@ -22,7 +22,7 @@ use axum::{
 };
 use futures_util::{Stream, stream};
 use purlin::{
-    names::{Diff, Entry, Fed, Feed, FeedOptions, Tracked},
+    names::{Diff, Entry, Feed, FeedItem, FeedOptions, PresenceGuard},
     prelude::*,
     process::Metadata,
     pubsub::{Delivery, Subscription},
@@ -111,7 +111,7 @@ fn refuse(why: String) -> Response {
 /// The server-side state of an open page.
 struct Session {
     /// Dropped with the event stream, which ends the user's presence.
-    _present: Tracked,
+    _present: PresenceGuard,
     room: Subscription,
     people: Feed,
     ready: VecDeque<Event>,
@@ -146,13 +146,13 @@ impl Session {
 }
 
 /// Converts a presence listing or diff to a server-sent event.
-fn presence_event(update: &Fed) -> Event {
+fn presence_event(update: &FeedItem) -> Event {
     let (name, data) = match update {
-        Fed::Page(page) => {
+        FeedItem::Page(page) => {
             let people: Vec<Value> = page.entries.iter().map(person).collect();
             ("people", json!({"first": page.first, "people": people}))
         }
-        Fed::Diff(Diff { joins, updates, leaves, .. }) => {
+        FeedItem::Diff(Diff { joins, updates, leaves, .. }) => {
             let moved = updates.iter().map(|it| json!([presence_id(&it.before), person(&it.now)]));
             let left = leaves.iter().map(
                 |(entry, why)| json!({"id": presence_id(entry), "who": entry.key, "why": why.as_str()}),

@@ -13,7 +13,7 @@ use std::{
 use purlin::{
     prelude::*,
     replica::{
-        flag::{Asker, Flag, Rollout, Rule},
+        flag::{EvaluationContext, Flag, Rollout, Rule},
         flags::Reason,
     },
 };
@@ -62,15 +62,15 @@ fn reason(who: &str, why: &str) -> Reason {
     Reason { who: who.to_owned(), why: why.to_owned() }
 }
 
-fn user(number: u32) -> Asker {
-    Asker { actor: Some(format!("user-{number}")), ..Asker::default() }
+fn user(number: u32) -> EvaluationContext {
+    EvaluationContext { actor: Some(format!("user-{number}")), ..EvaluationContext::default() }
 }
 
-fn member(group: &str) -> Asker {
-    Asker { groups: BTreeSet::from([group.to_owned()]), ..Asker::default() }
+fn member(group: &str) -> EvaluationContext {
+    EvaluationContext { groups: BTreeSet::from([group.to_owned()]), ..EvaluationContext::default() }
 }
 
-fn is_on(node: &Node, subject: &Asker) -> bool {
+fn is_on(node: &Node, subject: &EvaluationContext) -> bool {
     node.flags().evaluate(CART, subject).on
 }
 

@@ -19,7 +19,7 @@ use std::{
 
 use purlin::{
     prelude::*,
-    supervisor::{Birth, ChildOptions, Kind, KindError, Supervisor},
+    supervisor::{ChildOptions, Kind, KindError, StartContext, Supervisor},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -68,7 +68,11 @@ impl Kind for Rooms {
     type Args = String;
     type State = Scores;
 
-    fn args(&self, name: String, birth: Birth<Scores>) -> Result<(String, Scores), KindError> {
+    fn args(
+        &self,
+        name: String,
+        birth: StartContext<Scores>,
+    ) -> Result<(String, Scores), KindError> {
         Ok((name, birth.state.unwrap_or_default()))
     }
 

@@ -30,7 +30,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     // The phone goes offline: block traffic between the two nodes in both directions.
     for (one, other) in [(&kitchen, &phone), (&phone, &kitchen)] {
-        let cut = FaultRule::cut(other.id().name.clone());
+        let cut = FaultRule::partition(other.id().name.clone());
         one.transport().faults().add(cut).ok_or("too many fault rules")?;
     }
     kitchen_cart.put("eggs", "6")?;
@@ -57,7 +57,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 fn contents(cart: &purlin::replica::Map) -> String {
-    let line = |(item, written): &(_, purlin::replica::Written)| {
+    let line = |(item, written): &(_, purlin::replica::StampedValue)| {
         format!("{} {}", text(item), text(&written.value))
     };
     cart.entries(None, 100).iter().map(line).collect::<Vec<_>>().join(", ")

@@ -25,7 +25,7 @@ use std::{
 
 use purlin::{
     prelude::*,
-    supervisor::{Birth, Kind, KindError, SupervisorConfig},
+    supervisor::{Kind, KindError, StartContext, SupervisorConfig},
 };
 use tokio::time::{Instant, interval};
 
@@ -65,7 +65,7 @@ impl Kind for Meters {
     type Args = ();
     type State = u64;
 
-    fn args(&self, (): (), birth: Birth<u64>) -> Result<u64, KindError> {
+    fn args(&self, (): (), birth: StartContext<u64>) -> Result<u64, KindError> {
         Ok(birth.state.unwrap_or(0))
     }
 

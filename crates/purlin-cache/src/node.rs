@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use purlin_cluster::{Cluster, MembersRpc, View, DownReason};
+use purlin_cluster::{Cluster, DownReason, MembersRpc, View};
 use purlin_core::{Clock, Hlc, HlcTimestamp, Instant, NodeId, Rng};
 use purlin_net::{CallOptions, rpc::Rejection};
 use purlin_replica::ReplicaSet;
@@ -104,7 +104,8 @@ impl Node {
         let writers = view.members.iter().filter(|m| {
             m.id != *self.me()
                 && (m.is_reachable()
-                    || (m.state == purlin_cluster::State::Down && m.why == Some(DownReason::Silent)))
+                    || (m.state == purlin_cluster::State::Down
+                        && m.why == Some(DownReason::Silent)))
         });
         self.invalidator.members(writers.map(|m| m.id.clone()), self.now());
         self.view_epoch.store(seen, Ordering::Release);

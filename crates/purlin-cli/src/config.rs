@@ -99,7 +99,7 @@ fn problems(error: &ConfigError) -> Vec<Value> {
 fn show(config: &Config, output: &mut Output) -> CommandResult {
     if output.is_json() {
         let keys: Map<_, _> = config
-            .shown()
+            .effective_settings()
             .into_iter()
             .map(|shown| {
                 let entry = json!({ "value": shown.value, "origin": shown.origin.to_string(), "env": shown.key.env(), "doc": shown.key.doc });
@@ -109,7 +109,7 @@ fn show(config: &Config, output: &mut Output) -> CommandResult {
         return output.json(&keys);
     }
     let mut section = "";
-    for shown in config.shown() {
+    for shown in config.effective_settings() {
         if shown.key.section != section {
             if !section.is_empty() {
                 output.line("")?;

@@ -134,8 +134,10 @@ fn configuration(grant: &JoinGrant, args: &JoinArgs) -> Result<String, Failure> 
         sources = sources.set(key, value, "--set");
     }
     let config = sources.load().map_err(Failure::not_done)?;
-    let overrides =
-        config.shown().into_iter().filter(|it| it.origin == Origin::Flag("--set".into()));
+    let overrides = config
+        .effective_settings()
+        .into_iter()
+        .filter(|it| it.origin == Origin::Flag("--set".into()));
     settings.extend(overrides.filter_map(|it| Some((it.key.path(), it.value?))));
     Ok(render(&settings))
 }

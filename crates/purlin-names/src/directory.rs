@@ -57,7 +57,9 @@ impl From<&Member> for MemberStatus {
     fn from(member: &Member) -> Self {
         match member.state {
             State::Alive | State::Suspect => Self::Present,
-            State::Down if member.why == Some(purlin_cluster::DownReason::Superseded) => Self::Superseded,
+            State::Down if member.why == Some(purlin_cluster::DownReason::Superseded) => {
+                Self::Superseded
+            }
             State::Down => Self::Down,
             State::Left => Self::Left { drained: member.meta.draining },
         }

@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use purlin::{
     consensus::{CommandError, LogTime, ReadError, machine::Refused},
     coordination::{
-        client::{RequestError, KvError, LockError},
+        client::{KvError, LockError, RequestError},
         machine::{Entry, limits},
     },
 };

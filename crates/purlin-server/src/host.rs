@@ -202,7 +202,9 @@ impl NodeAdapter {
             value: shown.value,
             origin: shown.origin.to_string(),
         };
-        ConfigReport { keys: self.node.config().effective_settings().into_iter().map(key).collect() }
+        ConfigReport {
+            keys: self.node.config().effective_settings().into_iter().map(key).collect(),
+        }
     }
 
     fn me<'a>(&self, view: &'a View) -> Option<&'a Member> {

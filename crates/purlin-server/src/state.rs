@@ -5,8 +5,8 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use purlin_core::{Advice, Outcome, WallTime};
 use purlin_replica::{
-    Interest, KEY_BYTES_MAX, NamedState, PATH_KEYS_MAX, ReplicaSet, StateError, TEXT_BYTES_MAX,
-    TextError, VALUE_BYTES_MAX, WriteError, StampedValue, replica::SetStatus, wire::Versions,
+    Interest, KEY_BYTES_MAX, NamedState, PATH_KEYS_MAX, ReplicaSet, StampedValue, StateError,
+    TEXT_BYTES_MAX, TextError, VALUE_BYTES_MAX, WriteError, replica::SetStatus, wire::Versions,
 };
 use purlin_store::log::AppendError;
 

@@ -22,8 +22,8 @@ use std::{
 use parking_lot::Mutex;
 use purlin_core::{Instant, TraceContext};
 use purlin_process::{
-    Response, CallError, Callee, CastError, DownSink, Encode, EncodeError, ExitReason, Inbound,
-    MessageKind, MonitorId, Monitored, Outbound, Pid, RemoteTarget, ReplyRoute, ReplySlot, ReplyTo,
+    CallError, Callee, CastError, DownSink, Encode, EncodeError, ExitReason, Inbound, MessageKind,
+    MonitorId, Monitored, Outbound, Pid, RemoteTarget, ReplyRoute, ReplySlot, ReplyTo, Response,
     Swept, Target, Unwatch,
 };
 use tokio::{sync::OwnedSemaphorePermit, task::AbortHandle};

@@ -51,7 +51,7 @@ fn send_until_received(page: &Page, line: &str, other: &Page) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !other.shows("#log", line) {
         assert!(Instant::now() < deadline, "{line:?} was never received:\n{}", other.text());
-        page.types("#line", line);
+        page.type_text("#line", line);
         page.enter();
         page.until("the input is cleared", "document.querySelector('#line').value === ''");
         for _ in 0..20 {
@@ -66,10 +66,10 @@ fn picture(page: &Page, name: &str) {
     for (width, height, dark, how) in
         [(1_000, 640, false, "light"), (1_000, 640, true, "dark"), (400, 720, false, "narrow")]
     {
-        page.show(width, height, dark);
+        page.set_viewport(width, height, dark);
         assert!(page.fits(), "the chat overflows at {width} px");
         if let Some(folder) = std::env::var_os("PURLIN_PICTURES") {
-            page.picture(&PathBuf::from(folder).join(format!("{name}-{how}.png")));
+            page.screenshot(&PathBuf::from(folder).join(format!("{name}-{how}.png")));
         }
     }
 }
@@ -85,36 +85,36 @@ fn browsers_on_two_nodes_share_a_chat_room() {
     let n1 = Chat::start(keys.path(), "n1", &[]);
     let n2 = Chat::start(keys.path(), "n2", &[&n1.address]);
     let ann = first.open(&format!("{}/?who=ann", n1.url));
-    ann.sees("#status", "connected to n1");
-    ann.sees("#people", "ann");
+    ann.wait_for_text("#status", "connected to n1");
+    ann.wait_for_text("#people", "ann");
     // Bob enters his name in the form.
     let bob = second.open(&n2.url);
-    bob.types("#who", "bob");
+    bob.type_text("#who", "bob");
     bob.enter();
     for page in [&ann, &bob] {
-        page.sees("#people", "bobon n2");
-        page.sees("#people", "annon n1");
+        page.wait_for_text("#people", "bobon n2");
+        page.wait_for_text("#people", "annon n1");
     }
-    ann.sees("#log", "bob joined");
+    ann.wait_for_text("#log", "bob joined");
     send_until_received(&bob, "hello ann <b>of n1</b>", &ann);
     send_until_received(&ann, "hello bob", &bob);
     picture(&ann, "chat");
     // Bob opens a second page, then closes both. Only closing the last page is announced.
     let again = second.open(&format!("{}/?who=bob", n2.url));
-    again.sees("#people", "bob");
-    again.go("about:blank");
+    again.wait_for_text("#people", "bob");
+    again.navigate("about:blank");
     send_until_received(&bob, "still here", &ann);
-    ann.sees_no("#log", "bob left");
-    bob.go("about:blank");
-    ann.sees("#log", "bob leftclosed the page");
-    ann.sees_no("#people", "bob");
+    ann.wait_for_no_text("#log", "bob left");
+    bob.navigate("about:blank");
+    ann.wait_for_text("#log", "bob leftclosed the page");
+    ann.wait_for_no_text("#people", "bob");
     // Bob returns, and his node is killed.
-    bob.go(&format!("{}/?who=bob", n2.url));
-    ann.sees("#people", "bob");
+    bob.navigate(&format!("{}/?who=bob", n2.url));
+    ann.wait_for_text("#people", "bob");
     drop(n2);
-    ann.sees("#log", "bob leftthe node is down");
-    ann.sees_no("#people", "bob");
-    bob.sees("#status", "the node is unreachable");
+    ann.wait_for_text("#log", "bob leftthe node is down");
+    ann.wait_for_no_text("#people", "bob");
+    bob.wait_for_text("#status", "the node is unreachable");
     send_until_received(&ann, "only me", &ann);
-    assert_eq!(ann.complaints(), Vec::<String>::new());
+    assert_eq!(ann.errors(), Vec::<String>::new());
 }

@@ -12,8 +12,8 @@ use std::{
 use parking_lot::Mutex;
 use purlin::core::text;
 use purlin_check::{
-    coordination::{Accepted, Grant, History, How},
-    linearizability::Act,
+    coordination::{Accepted, Grant, History, OperationOutcome},
+    linearizability::Action,
 };
 use serde::{Deserialize, Serialize};
 
@@ -244,10 +244,10 @@ fn note(record: Record, history: &mut History<String, String>) {
     let (start, end) = (Duration::from_nanos(record.start_ns), Duration::from_nanos(record.end_ns));
     let succeeded = succeeded.unwrap_or_default();
     let act = match record.op {
-        Op::Read => Act::Read(value),
-        Op::Write => Act::Write(value),
-        Op::Delete => Act::Write(None),
-        Op::Cas => Act::CompareAndSet { expected, new: value, done: succeeded },
+        Op::Read => Action::Read(value),
+        Op::Write => Action::Write(value),
+        Op::Delete => Action::Write(None),
+        Op::Cas => Action::CompareAndSet { expected, new: value, done: succeeded },
         Op::Lock => {
             if let (Some(token), Some(until)) = (token, record.held_until_ns) {
                 let host = format!("client {}", record.client);
@@ -272,11 +272,11 @@ fn note(record: Record, history: &mut History<String, String>) {
             return;
         }
     };
-    let number = history.ask(key, act.clone(), start);
+    let number = history.invoke(key, act.clone(), start);
     let how = match record.outcome {
-        Outcome::Done => How::Done(act, revision),
-        Outcome::NotDone => How::NotDone,
-        Outcome::Unknown => How::Unknown,
+        Outcome::Done => OperationOutcome::Done(act, revision),
+        Outcome::NotDone => OperationOutcome::NotDone,
+        Outcome::Unknown => OperationOutcome::Unknown,
     };
     history.end(number, end, how);
 }

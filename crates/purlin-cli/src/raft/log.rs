@@ -43,7 +43,7 @@ fn verify_log(dir: &Path, output: &mut Output) -> CommandResult {
     let _lock = locked(dir)?;
     let found = verify(&RealDisk, dir).map_err(refused)?;
     show(&found, output)?;
-    if found.is_whole() {
+    if found.is_intact() {
         return Ok(());
     }
     Err(Failure::NotDone(format!(
@@ -57,7 +57,7 @@ fn repair_log(dir: &Path, yes_lose: bool, output: &mut Output) -> CommandResult 
     let _lock = locked(dir)?;
     let found = verify(&RealDisk, dir).map_err(refused)?;
     show(&found, output)?;
-    if found.is_whole() {
+    if found.is_intact() {
         output.note("nothing to repair");
         return Ok(());
     }
@@ -171,7 +171,7 @@ fn report(found: &Verified) -> serde_json::Value {
         })
     });
     json!({
-        "whole": found.is_whole(),
+        "whole": found.is_intact(),
         "segments": found.segments,
         "bytes": found.bytes,
         "records": found.records,

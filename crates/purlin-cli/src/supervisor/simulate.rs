@@ -7,7 +7,10 @@ use std::{
 
 use purlin::{
     core::NodeName,
-    supervisor::split::{Cut, Fact, Opinion, Policy, Side, SplitConfig, VOTERS_MAX, simulate},
+    supervisor::split::{
+        Decision, FailureScenario, MemberAttributes, Policy, Side, SplitConfig, VOTERS_MAX,
+        simulate,
+    },
 };
 use serde::Serialize;
 
@@ -21,7 +24,7 @@ use crate::{
 
 /// The members of the cluster to partition, and those that are already down.
 struct Cluster {
-    facts: BTreeMap<NodeName, Fact>,
+    facts: BTreeMap<NodeName, MemberAttributes>,
     down: BTreeSet<NodeName>,
 }
 
@@ -80,8 +83,10 @@ async fn live(client: &Client) -> Result<Cluster, Failure> {
     let (mut facts, mut down) = (BTreeMap::new(), BTreeSet::new());
     for member in members.members.iter().filter(|member| member.state != "left") {
         let name = NodeName::parse(&member.name).map_err(Failure::not_done)?;
-        let fact =
-            Fact { since: member.incarnation, roles: member.roles.iter().cloned().collect() };
+        let fact = MemberAttributes {
+            since: member.incarnation,
+            roles: member.roles.iter().cloned().collect(),
+        };
         if member.state == "down" {
             down.insert(name.clone());
         }
@@ -94,7 +99,7 @@ async fn live(client: &Client) -> Result<Cluster, Failure> {
 fn hypothetical(names: &[NodeName]) -> Result<Cluster, Failure> {
     let facts: BTreeMap<_, _> = (0..)
         .zip(names)
-        .map(|(since, name)| (name.clone(), Fact { since, roles: BTreeSet::new() }))
+        .map(|(since, name)| (name.clone(), MemberAttributes { since, roles: BTreeSet::new() }))
         .collect();
     if facts.len() == names.len() {
         return Ok(Cluster { facts, down: BTreeSet::new() });
@@ -110,7 +115,8 @@ fn configs(args: &SimulateSplitArgs, cluster: &Cluster) -> Result<Vec<SplitConfi
         .map_or(Ok(vec![]), |text| list("--voters", text))?
         .into_iter()
         .collect();
-    let counts = |fact: &&Fact| args.role.as_ref().is_none_or(|role| fact.roles.contains(role));
+    let counts =
+        |fact: &&MemberAttributes| args.role.as_ref().is_none_or(|role| fact.roles.contains(role));
     let count = match voters.len() {
         0 => cluster.facts.values().filter(counts).count(),
         count => count,
@@ -140,7 +146,7 @@ fn configs(args: &SimulateSplitArgs, cluster: &Cluster) -> Result<Vec<SplitConfi
     policies.into_iter().map(config).collect()
 }
 
-fn cut(args: &SimulateSplitArgs, cluster: &Cluster) -> Result<Cut, Failure> {
+fn cut(args: &SimulateSplitArgs, cluster: &Cluster) -> Result<FailureScenario, Failure> {
     if args.cut.is_none()
         && args.broken.is_none()
         && args.crash.is_none()
@@ -150,7 +156,7 @@ fn cut(args: &SimulateSplitArgs, cluster: &Cluster) -> Result<Cut, Failure> {
             "no fault to simulate: give --cut n1,n2/n3, --broken n1~n2 or --crash n1".to_owned(),
         ));
     }
-    let mut cut = Cut { crashed: cluster.down.clone(), ..Cut::default() };
+    let mut cut = FailureScenario { crashed: cluster.down.clone(), ..FailureScenario::default() };
     if let Some(text) = &args.crash {
         cut.crashed.extend(list("--crash", text)?);
     }
@@ -266,7 +272,7 @@ fn range(flag: &str, part: &str, first: &str, last: &str) -> Result<Vec<NodeName
 fn json(cluster: &Cluster, outcomes: &[(Policy, Vec<Side>)], output: &mut Output) -> CommandResult {
     let mut members: Vec<_> = cluster.facts.iter().collect();
     members.sort_by_key(|(name, fact)| (fact.since, *name));
-    let node = |(name, opinion): (&NodeName, &Opinion)| NodeReport {
+    let node = |(name, opinion): (&NodeName, &Decision)| NodeReport {
         name: name.to_string(),
         goes_on: opinion.keeps,
         why: opinion.why.to_string(),
@@ -317,14 +323,14 @@ fn outcome(sides: &[Side]) -> (Tone, String) {
 
 /// Describes what the nodes on one side of the partition do, grouping nodes that decide alike.
 fn cell(side: &Side) -> String {
-    let mut groups: Vec<(&Opinion, Vec<&NodeName>)> = Vec::new();
+    let mut groups: Vec<(&Decision, Vec<&NodeName>)> = Vec::new();
     for (node, opinion) in &side.nodes {
         match groups.iter_mut().find(|(other, _)| *other == opinion) {
             Some((_, nodes)) => nodes.push(node),
             None => groups.push((opinion, vec![node])),
         }
     }
-    let verb = |opinion: &Opinion, nodes: usize| match (opinion.keeps, nodes) {
+    let verb = |opinion: &Decision, nodes: usize| match (opinion.keeps, nodes) {
         (true, 1) => "runs",
         (true, _) => "run",
         (false, 1) => "stops",

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use purlin_check::updates::{self, Concurrent, Did};
+use purlin_check::updates::{self, Concurrent, Update};
 use serde_json::Value;
 
 use crate::{cluster::TOKEN, network::Network};
@@ -372,7 +372,7 @@ pub(crate) fn check(records: &[Record], readable: &Snapshot) -> Result<Verdict, 
 /// The operations on one key.
 #[derive(Debug, Default)]
 struct KeyHistory<'a> {
-    did: Vec<Did<()>>,
+    did: Vec<Update<()>>,
     /// Per operation: the writer, the value, and whether a `Doomed` node acknowledged it.
     by: Vec<(usize, Option<&'a str>, bool)>,
 }
@@ -391,7 +391,7 @@ impl<'a> KeyHistory<'a> {
     fn did(&mut self, writer: usize, value: Option<&'a str>, is_sure: bool, doomed: bool) {
         let seen = self.by.iter().enumerate().filter(|(_, (by, ..))| *by == writer);
         let seen = seen.map(|(op, _)| op).collect();
-        self.did.push(Did { key: (), wrote: value.is_some(), seen, may_be_missing: !is_sure });
+        self.did.push(Update { key: (), wrote: value.is_some(), seen, may_be_missing: !is_sure });
         self.by.push((writer, value, doomed));
     }
 

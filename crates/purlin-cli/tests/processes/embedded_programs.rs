@@ -18,11 +18,11 @@ use nix::{
 };
 use purlin::{
     core::{Incarnation, NodeId, SystemClock},
-    names::lease::{self, Fencing, Leases, SoleLeases},
+    names::lease::{Fencing, InMemoryLeases, Leases},
     process::{ExitReason, ProcessRef, Processes, SpawnError, SpawnOptions},
     programs::{
         Exec, ExecArgs, ExecHost, ExecSpec, GuardCommand, LogLimits, LogStream, Logs,
-        ProgramStatus, StopSignal, Turns,
+        ProgramStatus, SingletonLeases, StopSignal,
     },
 };
 use purlin_testkit::FlakyLeases;
@@ -53,11 +53,11 @@ impl Fixture {
 
     /// Creates the node `name`, whose singletons must acquire a lease from `leases`.
     fn leased(name: &str, leases: Arc<dyn Leases>) -> Self {
-        let turns = Turns::new(Fencing { leases, ttl: Duration::from_secs(3) });
+        let turns = SingletonLeases::new(Fencing { leases, ttl: Duration::from_secs(3) });
         Self::with(name, GuardCommand::program(env!("CARGO_BIN_EXE_purlin")), Some(turns))
     }
 
-    fn with(name: &str, guard: GuardCommand, turns: Option<Turns>) -> Self {
+    fn with(name: &str, guard: GuardCommand, turns: Option<SingletonLeases>) -> Self {
         let clock = Arc::new(SystemClock::new());
         let host = ExecHost {
             node: NodeId { name: name.parse().unwrap(), incarnation: Incarnation(3) },
@@ -346,7 +346,7 @@ async fn a_singleton_is_killed_when_its_node_stalls() {
 
 #[tokio::test]
 async fn a_singleton_ends_with_its_lease_before_another_node_starts_it_with_a_greater_token() {
-    let leases = Arc::new(SoleLeases::new(Arc::new(SystemClock::new())));
+    let leases = Arc::new(InMemoryLeases::new(Arc::new(SystemClock::new())));
     let reached = FlakyLeases::new(&leases);
     let [one, other] = [Fixture::leased("n1", reached.clone()), Fixture::leased("n2", leases)];
     // A program that handles SIGTERM gets a moment to exit cleanly.

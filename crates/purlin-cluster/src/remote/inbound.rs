@@ -19,8 +19,8 @@ use purlin_net::{
     },
 };
 use purlin_process::{
-    Response, AnyProcess, CallError, ConsumeRoute, Consumed, Inbound, MessageKind, Pid, ProcessId,
-    ReplyRoute, ReplySlot, ReplyTo, Target,
+    AnyProcess, CallError, ConsumeRoute, Consumed, Inbound, MessageKind, Pid, ProcessId,
+    ReplyRoute, ReplySlot, ReplyTo, Response, Target,
 };
 use tokio::sync::oneshot;
 

@@ -166,8 +166,9 @@ impl GroupState {
     /// Returns the nodes that match `among` and could be members now.
     pub(crate) async fn eligible_nodes(&self, among: &Selector) -> Vec<Bucket<NodeName>> {
         let view = self.rpc.cluster().view();
-        let fits =
-            |member: &&Member| member.is_reachable() && !member.meta.draining && among.matches(member);
+        let fits = |member: &&Member| {
+            member.is_reachable() && !member.meta.draining && among.matches(member)
+        };
         let nodes = view.members.iter().filter(fits);
         let probes = nodes.map(async |member| {
             let (node, zone) = (member.name().clone(), member.meta.zone.clone());

@@ -88,7 +88,8 @@ impl Issuer {
 }
 
 fn inherited_settings(config: &Config) -> BTreeMap<String, String> {
-    let explicit = config.effective_settings().into_iter().filter(|it| it.origin != Origin::Default);
+    let explicit =
+        config.effective_settings().into_iter().filter(|it| it.origin != Origin::Default);
     explicit
         .filter(|it| INHERITED.contains(&it.key.section) || INHERITED.contains(&&*it.key.path()))
         .filter_map(|it| Some((it.key.path(), it.value?)))

@@ -8,7 +8,9 @@ use axum::{
     http::{HeaderMap, StatusCode, Uri},
     response::Response,
 };
-use purlin::names::{DRAIN_LEAVE_DELAY, CountFeed, Cursor, DistError, Event, FeedItem, Feed, FeedOptions};
+use purlin::names::{
+    CountFeed, Cursor, DRAIN_LEAVE_DELAY, DistError, Event, Feed, FeedItem, FeedOptions,
+};
 use purlin_core::{Advice, Incarnation, Outcome};
 
 use super::names::{cursor, cut, limit};

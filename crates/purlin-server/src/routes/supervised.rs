@@ -10,7 +10,9 @@ use axum::{
 };
 use futures_util::{StreamExt as _, stream};
 use purlin::{
-    programs::{LogError, Programs, RunOutcome, ReadFrom, ReadLog, RunError, SpecError, check_name},
+    programs::{
+        LogError, Programs, ReadFrom, ReadLog, RunError, RunOutcome, SpecError, check_name,
+    },
     supervisor::{
         ChildStatus, StartChildError, SupervisorError,
         placement::{CONSTRAINT_BYTES_MAX, Constraints},

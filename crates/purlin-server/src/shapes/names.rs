@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use purlin::names::{Change, CountBatch, Diff, Entry, Event, Field, Page, Update, ChangeReason};
+use purlin::names::{Change, ChangeReason, CountBatch, Diff, Entry, Event, Field, Page, Update};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -14,7 +14,7 @@ use crate::cluster::{
 use purlin::{
     consensus::Role,
     coordination::client::LockOptions,
-    names::Tracked,
+    names::PresenceGuard,
     net::{Direction, FaultRule},
     process::{Intensity, Metadata, SpawnOptions},
     supervisor::ChildOptions,
@@ -50,15 +50,15 @@ fn check_layout(page: &Page, name: &str) {
         (400, 860, false, "narrow"),
         (400, 860, true, "narrow-dark"),
     ] {
-        page.show(width, height, dark);
+        page.set_viewport(width, height, dark);
         page.until(&format!("{name} fits into {width} px"), "document.readyState === 'complete'");
         assert!(page.fits(), "{name} overflows at {width} px");
         if let Some(folder) = &folder {
             std::fs::create_dir_all(folder).unwrap();
-            page.picture(&folder.join(format!("{name}-{how}.png")));
+            page.screenshot(&folder.join(format!("{name}-{how}.png")));
         }
     }
-    page.show(1_600, 1_000, false);
+    page.set_viewport(1_600, 1_000, false);
 }
 
 fn track(
@@ -67,7 +67,7 @@ fn track(
     topic: &str,
     key: &str,
     metadata: &[(&str, &str)],
-) -> Tracked {
+) -> PresenceGuard {
     let metadata = metadata.iter().copied().collect::<Metadata>();
     cluster.node(at).presence().track_while_held(topic, key, metadata).unwrap()
 }
@@ -110,29 +110,29 @@ async fn the_consensus_page_shows_the_state_of_a_group() {
     // Open the page by its former name, which must keep working.
     let page = block_in_place(|| browser.open(&format!("{}/#agreement", cluster.url(3))));
     block_in_place(|| {
-        page.sees("#groups", "leader n");
-        page.sees("#groups", "3 voters; coordination, version ");
-        page.sees("#voters", "follower");
-        page.sees("#kv", "<img src=x onerror=alert(1)> \\u202edessertod\\u0000");
-        page.sees("#kv", "3 bytes, not text");
-        page.sees_no("#kv", "to the end");
+        page.wait_for_text("#groups", "leader n");
+        page.wait_for_text("#groups", "3 voters; coordination, version ");
+        page.wait_for_text("#voters", "follower");
+        page.wait_for_text("#kv", "<img src=x onerror=alert(1)> \\u202edessertod\\u0000");
+        page.wait_for_text("#kv", "3 bytes, not text");
+        page.wait_for_no_text("#kv", "to the end");
         page.click("#kv tbody tr:nth-child(2) .key-name");
-        page.sees("#kv", "to the end");
+        page.wait_for_text("#kv", "to the end");
         page.click("#kv tbody tr:nth-child(2) .key-name");
-        page.sees_no("#kv", "to the end");
-        page.sees("#kv", "shop/096");
-        page.sees_no("#kv", "shop/149");
+        page.wait_for_no_text("#kv", "to the end");
+        page.wait_for_text("#kv", "shop/096");
+        page.wait_for_no_text("#kv", "shop/149");
         page.click("#kv-more");
-        page.sees("#kv", "shop/149");
-        page.sees("#locks", "ada@db1");
-        page.sees("#locks", "2 waiting: bob@db2, cleo@db3");
-        page.sees("#elections", "value http://10.0.0.7:80");
+        page.wait_for_text("#kv", "shop/149");
+        page.wait_for_text("#locks", "ada@db1");
+        page.wait_for_text("#locks", "2 waiting: bob@db2, cleo@db3");
+        page.wait_for_text("#elections", "value http://10.0.0.7:80");
         check_layout(&page, "consensus");
-        page.types("#kv-prefix", "a/");
-        page.sees_no("#kv", "shop/");
-        page.types("#kv-prefix", "nothing/");
-        page.sees("#kv-empty", "No key begins with nothing/");
-        page.types("#kv-prefix", " ");
+        page.type_text("#kv-prefix", "a/");
+        page.wait_for_no_text("#kv", "shop/");
+        page.type_text("#kv-prefix", "nothing/");
+        page.wait_for_text("#kv-empty", "No key begins with nothing/");
+        page.type_text("#kv-prefix", " ");
     });
 
     // A voter that can send but not receive must not depose the leader. The page explains the
@@ -143,19 +143,19 @@ async fn the_consensus_page_shows_the_state_of_a_group() {
     let partitioned = (leader + 1) % 3;
     let name = cluster.node(partitioned).id().name.clone();
     for at in (0..3).filter(|at| *at != partitioned) {
-        let rule = FaultRule::one_way_cut(name.clone(), Direction::Outgoing);
+        let rule = FaultRule::one_way_partition(name.clone(), Direction::Outgoing);
         cluster.node(at).transport().faults().add(rule).unwrap();
     }
     block_in_place(|| {
         let what = format!("{name} and the leader n{} cannot reach each other", leader + 1);
-        page.sees("#groups-problems", &what);
-        page.sees("#voters", "partitioned");
+        page.wait_for_text("#groups-problems", &what);
+        page.wait_for_text("#voters", "partitioned");
         check_layout(&page, "consensus-partitioned");
     });
     for at in 0..3 {
         cluster.node(at).transport().faults().clear();
     }
-    block_in_place(|| page.sees_no("#groups-problems", "cannot reach"));
+    block_in_place(|| page.wait_for_no_text("#groups-problems", "cannot reach"));
     // The page also explains frequent leader changes while all voters are alive.
     for round in 0..4 {
         let to = cluster.node(round % 3).id().name.clone();
@@ -165,8 +165,8 @@ async fn the_consensus_page_shows_the_state_of_a_group() {
         .await;
     }
     block_in_place(|| {
-        page.sees("#groups-problems", "times in a minute, and no voter is down");
-        assert_eq!(page.complaints(), Vec::<String>::new());
+        page.wait_for_text("#groups-problems", "times in a minute, and no voter is down");
+        assert_eq!(page.errors(), Vec::<String>::new());
     });
     led.resign(std::time::Duration::from_secs(5)).await;
     drop(held);
@@ -179,7 +179,7 @@ async fn the_consensus_page_shows_the_state_of_a_group() {
 async fn the_presence_page_follows_changes() {
     let Some((browser, cluster)) = start_with_browser(3).await else { return };
     let names = ["bob", "cleo", "dev", "eve", "fred", "grace", "heidi", "ivan", "judy", "kim"];
-    let crowd: Vec<Tracked> = names
+    let crowd: Vec<PresenceGuard> = names
         .iter()
         .enumerate()
         .map(|(n, name)| {
@@ -202,51 +202,51 @@ async fn the_presence_page_follows_changes() {
     let page = block_in_place(|| browser.open(&format!("{}/#presence", cluster.url(0))));
     block_in_place(|| {
         // The largest topic is selected by default.
-        page.sees("#presence-topics", "room/7");
-        page.sees("#presence-topics", "n1 5 · n2 4 · n3 3");
-        page.sees("#h-presences", "room/7");
-        page.sees("#presences-note", "11 keys, 12 presences, live");
-        page.sees("#presences", "device=desk");
-        page.sees("#presence-events-empty", "No joins or leaves yet.");
+        page.wait_for_text("#presence-topics", "room/7");
+        page.wait_for_text("#presence-topics", "n1 5 · n2 4 · n3 3");
+        page.wait_for_text("#h-presences", "room/7");
+        page.wait_for_text("#presences-note", "11 keys, 12 presences, live");
+        page.wait_for_text("#presences", "device=desk");
+        page.wait_for_text("#presence-events-empty", "No joins or leaves yet.");
     });
     // An update, a join and a leave.
     ada.update(Metadata::from_iter([("device", "phone"), ("status", "away")])).unwrap();
-    block_in_place(|| page.sees("#presence-events", "status online → away"));
+    block_in_place(|| page.wait_for_text("#presence-events", "status online → away"));
     let lou = track(&cluster, 1, "room/7", "lou", &[("device", "watch")]);
     block_in_place(|| {
-        page.sees("#presence-events", "lou joined");
-        page.sees("#presences", "device=watch");
-        page.sees("#presence-topics", "n1 5 · n2 5 · n3 3");
+        page.wait_for_text("#presence-events", "lou joined");
+        page.wait_for_text("#presences", "device=watch");
+        page.wait_for_text("#presence-topics", "n1 5 · n2 5 · n3 3");
         check_layout(&page, "presence");
-        page.types("#presences-search", "watch");
-        page.sees_no("#presences", "grace");
-        page.sees("#presences", "lou");
-        page.types("#presences-search", "no such key");
-        page.sees("#presences-empty", "No presence matches the search.");
-        page.types("#presences-search", " ");
-        page.sees("#presences", "grace");
+        page.type_text("#presences-search", "watch");
+        page.wait_for_no_text("#presences", "grace");
+        page.wait_for_text("#presences", "lou");
+        page.type_text("#presences-search", "no such key");
+        page.wait_for_text("#presences-empty", "No presence matches the search.");
+        page.type_text("#presences-search", " ");
+        page.wait_for_text("#presences", "grace");
     });
     drop(lou);
-    block_in_place(|| page.sees("#presence-events", "untracked, on n2"));
+    block_in_place(|| page.wait_for_text("#presence-events", "untracked, on n2"));
     // A stopped node's presences disappear after their clients have had time to reconnect.
     cluster.stop_node(2).await;
     block_in_place(|| {
-        page.sees_no("#presences-nodes", "n3");
-        page.sees_no("#presence-topics", "street");
-        page.sees("#presence-events", "on n3");
+        page.wait_for_no_text("#presences-nodes", "n3");
+        page.wait_for_no_text("#presence-topics", "street");
+        page.wait_for_text("#presence-events", "on n3");
     });
     // Select another topic, first from the list and then by URL.
     block_in_place(|| {
         page.click("#presence-topics li:nth-child(2) button");
-        page.sees("#h-presences", "docs/plan");
-        page.sees("#presences", "cursor=12:3");
-        page.go(&format!("{}/#presence/room%2F7", cluster.url(1)));
-        page.sees("#h-presences", "room/7");
-        page.sees("#presences", "heidi");
-        assert_eq!(page.complaints(), Vec::<String>::new());
+        page.wait_for_text("#h-presences", "docs/plan");
+        page.wait_for_text("#presences", "cursor=12:3");
+        page.navigate(&format!("{}/#presence/room%2F7", cluster.url(1)));
+        page.wait_for_text("#h-presences", "room/7");
+        page.wait_for_text("#presences", "heidi");
+        assert_eq!(page.errors(), Vec::<String>::new());
     });
     drop(crowd);
-    block_in_place(|| page.sees_no("#presences", "heidi"));
+    block_in_place(|| page.wait_for_no_text("#presences", "heidi"));
     cluster.stop().await;
 }
 
@@ -267,27 +267,27 @@ async fn the_processes_page_covers_all_nodes() {
     }
     let page = block_in_place(|| browser.open(&format!("{}/#processes", cluster.url(0))));
     block_in_place(|| {
-        page.sees("#processes-nodes", "n2");
-        page.sees("#processes", "three apples");
-        page.sees("#names", "cart/ada");
-        page.sees("#names", "cart/bob");
-        page.sees("#names", "shop=oslo");
-        page.sees("#names", "pool of=n1");
-        page.sees("#names", "pool of=n2");
-        page.sees("#changes", "cart/bob is n2#");
+        page.wait_for_text("#processes-nodes", "n2");
+        page.wait_for_text("#processes", "three apples");
+        page.wait_for_text("#names", "cart/ada");
+        page.wait_for_text("#names", "cart/bob");
+        page.wait_for_text("#names", "shop=oslo");
+        page.wait_for_text("#names", "pool of=n1");
+        page.wait_for_text("#names", "pool of=n2");
+        page.wait_for_text("#changes", "cart/bob is n2#");
         check_layout(&page, "processes");
-        page.types("#processes-search", &there.pid().to_string());
-        page.sees("#processes-note", "1, live");
-        page.types("#processes-search", "nothing of the kind");
-        page.sees("#processes-empty", "No process matches the search.");
+        page.type_text("#processes-search", &there.pid().to_string());
+        page.wait_for_text("#processes-note", "1, live");
+        page.type_text("#processes-search", "nothing of the kind");
+        page.wait_for_text("#processes-empty", "No process matches the search.");
     });
     there.kill();
     block_in_place(|| {
-        page.sees("#changes", "cart/bob was removed from n2#");
-        page.sees_no("#names", "cart/bob");
-        page.types("#names-prefix", "cart/z");
-        page.sees("#names-empty", "No name matches.");
-        assert_eq!(page.complaints(), Vec::<String>::new());
+        page.wait_for_text("#changes", "cart/bob was removed from n2#");
+        page.wait_for_no_text("#names", "cart/bob");
+        page.type_text("#names-prefix", "cart/z");
+        page.wait_for_text("#names-empty", "No name matches.");
+        assert_eq!(page.errors(), Vec::<String>::new());
     });
     cluster.stop().await;
 }
@@ -306,19 +306,19 @@ async fn the_supervisors_page_manages_children() {
         browser.open(&format!("{}/#token={}", cluster.url(0), crate::cluster::TOKEN))
     });
     block_in_place(|| {
-        page.go(&format!("{}/#supervisors", cluster.url(0)));
-        page.sees("#supervisors", "3 children");
-        page.sees("#children", "cleo");
-        page.sees("#child-events", "cleo runs on n");
+        page.navigate(&format!("{}/#supervisors", cluster.url(0)));
+        page.wait_for_text("#supervisors", "3 children");
+        page.wait_for_text("#children", "cleo");
+        page.wait_for_text("#child-events", "cleo runs on n");
         check_layout(&page, "supervisors");
         page.click("#plan-show");
-        page.sees("#plan-note", "ould move");
+        page.wait_for_text("#plan-note", "ould move");
         page.click("#plan-pause");
-        page.sees("#supervisors", "rebalancing paused");
+        page.wait_for_text("#supervisors", "rebalancing paused");
         page.click("#plan-pause");
-        page.sees_no("#supervisors", "rebalancing paused");
-        page.types("#children-prefix", "b");
-        page.sees_no("#children", "ada");
+        page.wait_for_no_text("#supervisors", "rebalancing paused");
+        page.type_text("#children-prefix", "b");
+        page.wait_for_no_text("#children", "ada");
     });
     // Releasing a quarantined child needs a click and a confirmation.
     let quarantine = Intensity { restarts_max: 0, within: std::time::Duration::from_secs(600) };
@@ -331,20 +331,20 @@ async fn the_supervisors_page_manages_children() {
         }
     }
     block_in_place(|| {
-        page.sees("#children", "quarantined");
+        page.wait_for_text("#children", "quarantined");
         page.click("#children button:not([hidden])");
-        page.sees("#release-note", "b/sick failed too often");
+        page.wait_for_text("#release-note", "b/sick failed too often");
         check_layout(&page, "supervisors-release");
         page.click("#release-go");
-        page.sees("#release-note", "b/sick is being started again");
-        page.sees_no("#children", "quarantined");
+        page.wait_for_text("#release-note", "b/sick is being started again");
+        page.wait_for_no_text("#children", "quarantined");
     });
     carts.stop_child("b/sick").await.unwrap();
     carts.stop_child("bob").await.unwrap();
     block_in_place(|| {
-        page.sees("#child-events", "bob was stopped");
-        page.sees("#children-empty", "No child matches.");
-        assert_eq!(page.complaints(), Vec::<String>::new());
+        page.wait_for_text("#child-events", "bob was stopped");
+        page.wait_for_text("#children-empty", "No child matches.");
+        assert_eq!(page.errors(), Vec::<String>::new());
     });
     cluster.stop().await;
 }
@@ -360,8 +360,8 @@ async fn a_tab_uses_one_connection_only_while_visible() {
         .map(|_| {
             block_in_place(|| {
                 let page = browser.open(&url);
-                page.sees("#presences-note", "1 key, 1 presence, live");
-                page.sees("#connection-text", "live");
+                page.wait_for_text("#presences-note", "1 key, 1 presence, live");
+                page.wait_for_text("#connection-text", "live");
                 page
             })
         })
@@ -385,9 +385,9 @@ async fn a_tab_uses_one_connection_only_while_visible() {
     let _bob = track(&cluster, 0, "room/7", "bob", &[]);
     block_in_place(|| {
         hide(&pages[0], false);
-        pages[0].sees("#presences", "bob");
-        pages[0].sees("#connection-text", "live");
-        assert_eq!(pages[0].complaints(), Vec::<String>::new());
+        pages[0].wait_for_text("#presences", "bob");
+        pages[0].wait_for_text("#connection-text", "live");
+        assert_eq!(pages[0].errors(), Vec::<String>::new());
     });
     cluster.stop().await;
 }

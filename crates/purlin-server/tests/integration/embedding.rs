@@ -62,12 +62,12 @@ async fn the_console_works_below_a_path_prefix() {
     block_in_place(|| {
         for slash in ["", "/"] {
             let page = browser.open(&format!("{url}{slash}#token={TOKEN}"));
-            page.sees("#members", "n1");
+            page.wait_for_text("#members", "n1");
             for (name, note) in [("state", "keys"), ("caches", "caches"), ("flags", "flags")] {
                 page.click(&format!("#nav-{name}"));
-                page.sees(&format!("#{note}-note"), "live");
+                page.wait_for_text(&format!("#{note}-note"), "live");
             }
-            assert_eq!(page.complaints(), Vec::<String>::new());
+            assert_eq!(page.errors(), Vec::<String>::new());
         }
     });
     cluster.stop().await;

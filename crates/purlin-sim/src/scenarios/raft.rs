@@ -193,7 +193,8 @@ impl RaftRun<'_> {
     }
 
     fn request(&mut self, host: &str, key: &'static str, request: Request) -> usize {
-        let number = self.observations.lock().invoke(key.to_owned(), request.act(), self.world.now());
+        let number =
+            self.observations.lock().invoke(key.to_owned(), request.act(), self.world.now());
         let client = |node| self.client(node);
         let Some(client) = self.world.at(host, |node| client(node.clone())) else { return number };
         self.world.spawn(host, async move |_| client.request(number, key, request).await);

@@ -25,7 +25,7 @@ use purlin::{
         flags::{FlagsError, Reason},
     },
 };
-use purlin_check::updates::{self, Concurrent, Update, Op};
+use purlin_check::updates::{self, Concurrent, Op, Update};
 use purlin_core::Rng;
 
 use super::{

@@ -63,8 +63,11 @@ impl Shell {
             if split_state.lease_until.is_some_and(|until| until <= service.clock.continuous()) {
                 (split_state.lease, split_state.lease_until) = (LeaseStatus::Unknown, None);
             }
-            let connectivity =
-                Connectivity::of(&view, service.cluster.last_received_at(), split_state.lease.clone());
+            let connectivity = Connectivity::of(
+                &view,
+                service.cluster.last_received_at(),
+                split_state.lease.clone(),
+            );
             let Some(split) = &mut split_state.split else {
                 drop(split_state);
                 self.step(service, |core, now, out| core.gate_changed(now, Gate::Open, out));

@@ -6,7 +6,7 @@ use purlin::{
     Node, StartError,
     consensus::{
         Effects, Group, Machine, Meta, Role,
-        machine::{Destination, ProcessExit, Process},
+        machine::{Destination, Process, ProcessExit},
         snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
     },
     net::FaultRule,

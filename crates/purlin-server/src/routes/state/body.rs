@@ -8,7 +8,7 @@ use axum::{
 };
 use bytes::Bytes;
 use purlin_core::HlcTimestamp;
-use purlin_replica::{VALUE_BYTES_MAX, StampedValue};
+use purlin_replica::{StampedValue, VALUE_BYTES_MAX};
 
 use crate::{
     app::App,

@@ -1,6 +1,6 @@
 //! Carts, as processes and as children of a supervisor.
 
-use purlin::supervisor::{Birth, Kind, KindError};
+use purlin::supervisor::{Kind, KindError, StartContext};
 
 pub(crate) struct Cart;
 
@@ -28,7 +28,7 @@ impl Kind for Carts {
     type Args = ();
     type State = ();
 
-    fn args(&self, (): (), _birth: Birth<()>) -> Result<(), KindError> {
+    fn args(&self, (): (), _birth: StartContext<()>) -> Result<(), KindError> {
         Ok(())
     }
 }

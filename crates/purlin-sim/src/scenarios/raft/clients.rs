@@ -13,7 +13,7 @@ use purlin::{
 };
 use purlin_check::linearizability::Action;
 
-use super::history::{Accepted, Grant, How, SharedObservations, SequenceDraw, Value};
+use super::history::{Accepted, Grant, How, SequenceDraw, SharedObservations, Value};
 use crate::{ms, secs};
 
 /// How long a call waits for an answer.
