@@ -57,6 +57,10 @@ pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
     let DrainResult { state, took_ms, process_ended, .. } = drained;
     if state != "left" {
         let text = format!("{name} is {state}: it stopped before its drain was finished");
+        if args.remove {
+            output.note(&text);
+            return output.line(&format!("{name} is no longer a member"));
+        }
         return Err(Failure::NotDone(text));
     }
     output.line(&format!("{name} has left after {took_ms} ms"))?;

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     host::NodeAdapter,
-    shapes::{RaftGroupReport, RetireReport},
+    shapes::{RaftGroupReport, RaftNodeReport, RetireReport},
 };
 
 /// How long a group may lack a leader, or keep failing, before the removal gives up.
@@ -23,7 +23,10 @@ const CHANGE_WITHIN: Duration = Duration::from_secs(60);
 
 /// Returns the most recent status of every group that has the member `name`.
 pub(crate) async fn groups_of(host: &NodeAdapter, name: &NodeName) -> Vec<RaftGroupReport> {
-    let nodes = host.raft_groups(true).await.nodes;
+    latest_groups(host.raft_groups(true).await.nodes, name)
+}
+
+fn latest_groups(nodes: Vec<RaftNodeReport>, name: &NodeName) -> Vec<RaftGroupReport> {
     let mut reports: Vec<_> = nodes.into_iter().flat_map(|node| node.groups).collect();
     reports.sort_by_key(|report| (report.role == "leader", report.term, report.last_index));
     let latest: BTreeMap<_, _> = reports.into_iter().map(|it| (it.name.clone(), it)).collect();
@@ -43,8 +46,17 @@ pub(crate) async fn retire(
     wait_for_suspects(host).await;
     let deadline = Instant::now() + RETRY_FOR;
     loop {
+        let nodes = host.raft_groups(true).await.nodes;
+        if is_report_missing(host, &nodes, name) {
+            if Instant::now() >= deadline {
+                let reason = format!("{name} is not down but did not report its groups: try again");
+                return Err((ManageError::Refused(reason), outcome));
+            }
+            sleep(RETRY_INTERVAL).await;
+            continue;
+        }
         let mut failure = None;
-        for group in groups_of(host, name).await {
+        for group in latest_groups(nodes, name) {
             let Some(leader) = group.leader.clone().filter(|_| group.role == "leader") else {
                 failure = Some(ManageError::NoQuorum(group.name));
                 continue;
@@ -85,6 +97,15 @@ pub(crate) fn successors_may_have_majority(founders: &BTreeSet<NodeName>, view: 
     let (original, others): (Vec<_>, Vec<_>) =
         reachable.partition(|it| founders.contains(it.name()));
     original.len() + others.len().min(forgotten) > founders.len() / 2
+}
+
+/// Whether `name` is running but has not reported its groups. It may hold the only copy of a group.
+fn is_report_missing(host: &NodeAdapter, nodes: &[RaftNodeReport], name: &NodeName) -> bool {
+    let view = host.node().cluster().view();
+    // A node without the HTTP API never reports its groups.
+    let can_report =
+        view.get(name).is_some_and(|it| it.is_reachable() && it.meta.http_addr.is_some());
+    can_report && !nodes.iter().any(|it| it.node == name.as_str() && it.problem.is_none())
 }
 
 /// Waits briefly until no member is suspect, so that a slow node is not passed over as a successor.

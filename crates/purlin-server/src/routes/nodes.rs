@@ -4,7 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use axum::{
     Extension, Json,
-    extract::State,
+    body::Body,
+    extract::{FromRequest, Request, State},
     http::{StatusCode, Uri},
 };
 use purlin_cluster::ForgetError;
@@ -13,7 +14,7 @@ use super::raft::{manage_problem, node_name};
 use crate::{
     access,
     app::App,
-    input::{Params, Path},
+    input::{Params, Path, read_body},
     join::{
         JoinReply, JoinRequest,
         issuer::{Issuer, cannot_issue},
@@ -26,6 +27,8 @@ use crate::{
 
 /// How long the other members have to confirm that they forgot a node.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
+/// The size limit of a join request. It is small because the body is parsed before authentication.
+const JOIN_BYTES_MAX: usize = 4096;
 
 /// Issues a certificate, the gossip keys, seeds and settings to a new node. `purlin join` calls it.
 ///
@@ -38,6 +41,7 @@ const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
         (status = 200, body = JoinReply),
         (status = 401, description = "The proof was not made with this node's token", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 409, description = "`name_taken` or `cannot_issue`", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 413, description = "The body exceeds 4 KiB", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 422, description = "The request is invalid", body = ProblemDocument, content_type = "application/problem+json"),
     ),
 )]
@@ -45,8 +49,12 @@ pub(super) async fn join(
     State(app): State<Arc<App>>,
     Extension(issuer): Extension<Issuer>,
     uri: Uri,
-    body: JsonObject,
+    request: Request,
 ) -> Result<Json<JoinReply>, Problem> {
+    let (head, body) = request.into_parts();
+    let body = read_body("the request", body, JOIN_BYTES_MAX, app.config.body_within).await?;
+    let request = Request::from_parts(head, Body::from(body));
+    let body = <JsonObject as FromRequest<Arc<App>>>::from_request(request, &app).await?;
     Params::read(&uri, &[])?;
     let request: JoinRequest = body.read("name, public_key and proof")?;
     let Some(token) = app.config.token.as_ref().filter(|token| request.is_authentic(token)) else {

@@ -163,6 +163,14 @@ async fn every_route_that_needs_a_json_object_refuses_everything_else() {
     api.node.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_oversized_join_request_is_refused() {
+    let api = TestApi::start().await;
+    let (status, _) = api.request("POST", "/v1/join", &" ".repeat(4097)).await;
+    assert_eq!(status, StatusCode::PAYLOAD_TOO_LARGE);
+    api.node.shutdown().await;
+}
+
 #[test]
 fn operator_routes_need_the_admin_token() {
     let prefixes = ["/v1/backup", "/v1/restore", "/v1/members/"];
