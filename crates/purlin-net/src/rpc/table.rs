@@ -359,8 +359,15 @@ impl<C: Callback> CallTable<C> {
         calls.into_iter().map(|call| u64::from(self.finish(call, Err(error.clone())))).sum()
     }
 
-    /// Fails the calls whose deadline has passed, and returns the next deadline.
+    /// Fails the calls whose deadline has passed, and returns when to check again.
     fn expire(&self, now: Instant) -> Option<Instant> {
+        // Scan only when a call may be due. A call begun during a scan wakes the expiry task, so
+        // under load a scan on every wake-up would trigger the next one.
+        let wake_at = self.wake_at.load(Ordering::Acquire);
+        if nanos(now) < wake_at {
+            let next = Instant::from_start(Duration::from_nanos(wake_at));
+            return (wake_at < u64::MAX).then_some(next);
+        }
         // Reset first, so that a call begun during the scan wakes the expiry task.
         self.wake_at.store(u64::MAX, Ordering::Release);
         let mut next: Option<Instant> = None;

@@ -115,6 +115,15 @@ fn a_lost_connection_ends_only_its_own_calls() {
 }
 
 #[test]
+fn the_table_is_not_scanned_before_a_deadline_is_due() {
+    let table = table(10);
+    assert!(table.cancel(table.begin(polled(1, 5)).unwrap()));
+    table.begin(polled(1, 9)).unwrap();
+    assert_eq!(table.expire(at(4)), Some(at(5)), "only a scan notices the cancellation");
+    assert_eq!(table.expire(at(5)), Some(at(9)));
+}
+
+#[test]
 fn each_call_expires_at_its_own_deadline() {
     let table = table(10);
     let early = table.begin(polled(1, 5)).unwrap();
