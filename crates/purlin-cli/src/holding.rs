@@ -203,6 +203,12 @@ impl LeaseRequest<'_> {
             }
         }
         let keeper = LeaseKeeper::new(clock, requested_at, ttl);
+        if !keeper.is_held() {
+            // Another client may hold the lease by now, so the command must not start.
+            self.release(&grant.lease).await;
+            let text = format!("{} was granted too late to use", self.description);
+            return Err(Failure::Unknown(text));
+        }
         Ok(Lease { lease: grant.lease, token: grant.token, ttl, keeper })
     }
 
