@@ -59,11 +59,11 @@ impl<T: Encode<()> + for<'b> Decode<'b, ()> + Send + 'static> Stored for T {}
 ///
 /// # Example
 /// ```
-/// # mod purlin { pub use {purlin_consensus as agreement}; }
-/// use purlin::agreement::machine::{Effects, Machine, Meta};
+/// # mod purlin { pub use purlin_consensus as consensus; }
+/// use purlin::consensus::machine::{Effects, Machine, Meta};
 /// // The derives need the name `minicbor` in scope, but no dependency on that crate.
-/// use purlin::agreement::minicbor::{self, Decode, Encode};
-/// use purlin::agreement::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter};
+/// use purlin::consensus::minicbor::{self, Decode, Encode};
+/// use purlin::consensus::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter};
 ///
 /// #[derive(Encode, Decode)]
 /// struct Add {

@@ -44,10 +44,10 @@ pub enum PlacementError {
 /// per-group hash.
 ///
 /// ```
-/// # mod purlin { pub use {purlin_consensus as agreement, purlin_core as core, purlin_ring as ring}; }
+/// # mod purlin { pub use {purlin_consensus as consensus, purlin_core as core, purlin_ring as ring}; }
 /// use std::collections::BTreeSet;
 /// use purlin::core::NodeName;
-/// use purlin::agreement::placement::choose;
+/// use purlin::consensus::placement::choose;
 /// use purlin::ring::Bucket;
 ///
 /// let names = ["n1", "n2", "n3", "n4"].map(|name| NodeName::parse(name).expect("a name"));
@@ -57,7 +57,7 @@ pub enum PlacementError {
 /// let [n1, n2, n3, n4] = names;
 /// let chosen = choose("main", 3, &able, &BTreeSet::from([n1, n2.clone(), n3.clone()]))?;
 /// assert!(chosen.is_superset(&[n3, n4].into()));
-/// # Ok::<(), purlin::agreement::placement::PlacementError>(())
+/// # Ok::<(), purlin::consensus::placement::PlacementError>(())
 /// ```
 ///
 /// # Errors

@@ -97,9 +97,9 @@ impl fmt::Display for Difference {
 ///
 /// # Example
 /// ```
-/// # mod purlin { pub use {purlin_consensus as agreement}; }
+/// # mod purlin { pub use purlin_consensus as consensus; }
 /// # use std::time::Duration;
-/// # use purlin::agreement::{Effects, Machine, Meta, snapshot::{SnapshotError, SnapshotReader, SnapshotWriter}};
+/// # use purlin::consensus::{Effects, Machine, Meta, snapshot::{SnapshotError, SnapshotReader, SnapshotWriter}};
 /// # #[derive(Debug, Default)]
 /// # struct Counter(u64);
 /// # impl Machine for Counter {
@@ -118,12 +118,12 @@ impl fmt::Display for Difference {
 /// #         Ok(Self(from.record()?))
 /// #     }
 /// # }
-/// use purlin::agreement::replay::replay;
+/// use purlin::consensus::replay::replay;
 ///
 /// let every = Duration::from_millis(10);
 /// let counter = replay::<Counter>((1..=4).map(|by| (every, by)))?;
 /// assert_eq!(counter.0, 10);
-/// # Ok::<(), purlin::agreement::replay::ReplayError>(())
+/// # Ok::<(), purlin::consensus::replay::ReplayError>(())
 /// ```
 pub fn replay<M: Machine>(
     commands: impl IntoIterator<Item = (Duration, M::Command)>,

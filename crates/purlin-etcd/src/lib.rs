@@ -6,13 +6,10 @@
 //! ```no_run
 //! # mod purlin {
 //! #     pub use purlin_etcd as etcd;
-//! #     pub mod agreement { pub use purlin_services::{self as services, lock as client}; }
+//! #     pub use purlin_services as services;
 //! # }
 //! use purlin::etcd::{Etcd, EtcdConfig};
-//! use purlin::agreement::{
-//!     client::{LockError, LockOptions},
-//!     services::{Holding, LockService},
-//! };
+//! use purlin::services::lock::{Holding, LockError, LockOptions, LockService};
 //!
 //! // Works with any backend.
 //! async fn close_books(locks: &impl LockService) -> Result<(), LockError> {

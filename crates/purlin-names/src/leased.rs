@@ -59,9 +59,9 @@ pub const TOKEN: &str = "purlin.token";
 /// persisted, so processes must register again.
 ///
 /// ```no_run
-/// # mod purlin { pub use purlin_names as dist; }
+/// # mod purlin { pub use purlin_names as names; }
 /// # use std::{sync::Arc, time::Duration};
-/// use purlin::dist::{Registry, lease::{Fencing, Leases}};
+/// use purlin::names::{Registry, lease::{Fencing, Leases}};
 /// # use purlin_process::{AnyProcess, Metadata};
 /// # async fn example(registry: &Registry, leases: Arc<dyn Leases>, ledger: &AnyProcess)
 /// # -> Result<(), Box<dyn std::error::Error>> {

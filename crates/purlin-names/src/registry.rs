@@ -78,10 +78,10 @@ impl From<Metadata> for RegisterOptions {
 /// names of [`Registry::linearizable`], or consensus-based locks and elections.
 ///
 /// ```
-/// # mod purlin { pub use purlin_names as dist; }
-/// use purlin::dist::Registry;
+/// # mod purlin { pub use purlin_names as names; }
+/// use purlin::names::Registry;
 /// # use purlin_process::{AnyProcess, Metadata};
-/// fn register_cart(registry: &Registry, cart: &AnyProcess) -> Result<(), purlin::dist::DistError> {
+/// fn register_cart(registry: &Registry, cart: &AnyProcess) -> Result<(), purlin::names::DistError> {
 ///     registry.register("cart:42", cart, Metadata::from_iter([("shop", "oslo")]))?;
 ///     let found = registry.lookup("cart:42").expect("a writer reads what it wrote");
 ///     assert_eq!(found.metadata.get("shop"), Some("oslo"));

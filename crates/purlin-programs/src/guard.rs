@@ -71,9 +71,9 @@ static IS_GUARDED: AtomicBool = AtomicBool::new(false);
 /// Call it first in the `main` of any executable whose nodes run programs:
 ///
 /// ```no_run
-/// # mod purlin { pub mod dist { pub use purlin_programs as exec; } }
+/// # mod purlin { pub use purlin_programs as programs; }
 /// fn main() -> std::process::ExitCode {
-///     if let Some(code) = purlin::dist::exec::guarded() {
+///     if let Some(code) = purlin::programs::guarded() {
 ///         return code;
 ///     }
 ///     // Start the runtime and the node here.

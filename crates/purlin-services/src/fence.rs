@@ -6,8 +6,8 @@
 /// store its token in the resource so that both are equally durable.
 ///
 /// ```
-/// # mod purlin { pub mod agreement { pub use purlin_services::fence as client; } }
-/// use purlin::agreement::client::Fence;
+/// # mod purlin { pub use purlin_services as services; }
+/// use purlin::services::fence::Fence;
 ///
 /// let mut fence = Fence::default();
 /// assert!(fence.admit(7).is_ok());

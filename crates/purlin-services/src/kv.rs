@@ -211,8 +211,8 @@ impl KvError {
 /// Borrows text or bytes as a key. Every method takes its key as `&str`, because keys are UTF-8.
 ///
 /// ```
-/// # mod purlin { pub mod agreement { pub use purlin_services::kv as client; } }
-/// use purlin::agreement::client::as_key;
+/// # mod purlin { pub use purlin_services as services; }
+/// use purlin::services::kv::as_key;
 ///
 /// assert_eq!(as_key(b"orders/7"), Ok("orders/7"));
 /// assert!(as_key(b"\xff").is_err());

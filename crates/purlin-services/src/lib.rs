@@ -6,11 +6,8 @@
 //! barriers and stale reads are available only on `Coordinator`.
 //!
 //! ```
-//! # mod purlin { pub mod agreement { pub use purlin_services::{self as services, lock as client}; } }
-//! use purlin::agreement::{
-//!     client::{LockError, LockOptions},
-//!     services::{Holding, LockService},
-//! };
+//! # mod purlin { pub use purlin_services as services; }
+//! use purlin::services::lock::{Holding, LockError, LockOptions, LockService};
 //!
 //! /// Closes the books on one node at a time. A former holder that resumes after a pause cannot
 //! /// write.

@@ -45,8 +45,8 @@ pub const ACTOR_IDLE_FOR: Duration = Duration::from_secs(300);
 /// child's fencing token ([`StartContext::fence`](crate::StartContext)).
 ///
 /// ```no_run
-/// # mod purlin { pub mod dist { pub use purlin_supervisor::{self as supervisor, singleton}; } }
-/// use purlin::dist::supervisor::{ChildOptions, Kind, Supervisor, Supervisors};
+/// # mod purlin { pub use purlin_supervisor as supervisor; }
+/// use purlin::supervisor::{ChildOptions, Kind, Supervisor, Supervisors};
 /// # async fn example<Rooms: Kind<Args = u32>>(supervisors: Supervisors, rooms: Rooms)
 /// # -> Result<(), Box<dyn std::error::Error>> {
 /// let supervisor = supervisors.get("rooms")?;

@@ -57,9 +57,9 @@ pub struct StartContext<T> {
 /// Defines how to start and hand off one kind of child. Register it on every node that may run it.
 ///
 /// ```
-/// # mod purlin { pub mod dist { pub use purlin_supervisor::{self as supervisor, singleton}; } }
+/// # mod purlin { pub use purlin_supervisor as supervisor; }
 /// # use purlin_process::{Context, Envelope, ExitReason, Inbound, MessageKind, RemoteServer, Server, Undelivered};
-/// use purlin::dist::supervisor::{StartContext, Kind, KindError};
+/// use purlin::supervisor::{StartContext, Kind, KindError};
 ///
 /// struct Table { seats: u32, taken: u32 }
 /// # impl Server for Table {

@@ -170,9 +170,9 @@ pub struct TooManyCandidates {
 /// node, and none per child.
 ///
 /// ```
-/// # mod purlin { pub mod dist { pub use purlin_supervisor::{self as supervisor, singleton}; } }
+/// # mod purlin { pub use purlin_supervisor as supervisor; }
 /// # use purlin_core::NodeId;
-/// use purlin::dist::supervisor::placement::{Candidate, Placer, Strategy, Constraints};
+/// use purlin::supervisor::placement::{Candidate, Placer, Strategy, Constraints};
 /// let mut placer = Placer::new(Strategy::default());
 /// let nodes = ["n1@1", "n2@1", "n3@1"].map(|id| Candidate::new(id.parse().unwrap()));
 /// placer.set_candidates(nodes.to_vec())?;

@@ -50,8 +50,8 @@ type Work = dyn Fn(SingletonRun) -> BoxFuture<'static, Result<(), String>> + Sen
 /// A singleton: see the [module](self). Cheap to clone.
 ///
 /// ```no_run
-/// # mod purlin { pub mod dist { pub use purlin_supervisor::{self as supervisor, singleton}; } }
-/// use purlin::dist::{singleton::{Singleton, SingletonRun}, supervisor::Supervisors};
+/// # mod purlin { pub use purlin_supervisor as supervisor; }
+/// use purlin::supervisor::{singleton::{Singleton, SingletonRun}, Supervisors};
 /// # async fn example(supervisors: &Supervisors) -> Result<(), Box<dyn std::error::Error>> {
 /// let billing = Singleton::new(supervisors, "billing")?;
 /// billing
