@@ -23,8 +23,7 @@ pub type Answer = crate::entry::ChangeResult;
 pub type Life = crate::entry::Lifetime;
 
 #[doc(hidden)]
-#[deprecated(note = "renamed to `Content`")]
-pub type Held = crate::entry::Content;
+pub use crate::entry::Content as Held;
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `LoadResult`")]
@@ -47,8 +46,7 @@ pub type Told = wire::InvalidationPush;
 pub type Question = wire::PollRequest;
 
 #[doc(hidden)]
-#[deprecated(note = "renamed to `StoreCondition`")]
-pub type How = wire::StoreCondition;
+pub use crate::wire::StoreCondition as How;
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `INVALIDATE`")]

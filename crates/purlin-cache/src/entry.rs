@@ -7,7 +7,7 @@ use purlin_core::{HlcTimestamp, Instant};
 use serde::{Deserialize, Serialize};
 
 #[doc(hidden)]
-#[expect(deprecated, reason = "re-exports former names")]
+#[allow(deprecated, reason = "re-exports former names")]
 pub use crate::deprecated::{Answer, Held, Life};
 
 /// How long the tombstone of a removed key is kept. It stops a copy in flight or an earlier load

@@ -15,7 +15,7 @@ use crate::{
 };
 
 #[doc(hidden)]
-#[expect(deprecated, reason = "re-exports former names")]
+#[allow(deprecated, reason = "re-exports former names")]
 pub use crate::deprecated::{How, MISSED, Question, TOLD, Told};
 
 /// Identifies a partitioned cache and carries the settings needed to open it on the receiver.

@@ -3,7 +3,7 @@
 use std::{fmt::Debug, time::Duration};
 
 use crate::{
-    coordination::{Completion, History, Invocation, OperationOutcome, SequenceDraw},
+    coordination::{Completion, History, Invocation, SequenceDraw},
     linearizability::Action,
     ownership::OwnershipPeriod,
     updates::Update,
@@ -17,17 +17,15 @@ pub type Asked<K, V> = Invocation<K, V>;
 #[deprecated(note = "renamed to `Completion`")]
 pub type Ended<V> = Completion<V>;
 
-/// The former name of [`OperationOutcome`].
-#[deprecated(note = "renamed to `OperationOutcome`")]
-pub type How<V> = OperationOutcome<V>;
+#[doc(hidden)]
+pub use crate::coordination::OperationOutcome as How;
 
 /// The former name of [`SequenceDraw`].
 #[deprecated(note = "renamed to `SequenceDraw`")]
 pub type Taken = SequenceDraw;
 
-/// The former name of [`Action`].
-#[deprecated(note = "renamed to `Action`")]
-pub type Act<V> = Action<V>;
+#[doc(hidden)]
+pub use crate::linearizability::Action as Act;
 
 /// The former name of [`OwnershipPeriod`].
 #[deprecated(note = "renamed to `OwnershipPeriod`")]

@@ -10,9 +10,8 @@ use crate::{
     swim::{MemberSnapshot, Swim},
 };
 
-/// The former name of [`crate::swim::DownReason`].
-#[deprecated(note = "renamed to `DownReason`")]
-pub type Why = crate::swim::DownReason;
+#[doc(hidden)]
+pub use crate::swim::DownReason as Why;
 
 /// The former name of [`crate::swim::MemberSnapshot`].
 #[deprecated(note = "renamed to `MemberSnapshot`")]

@@ -22,8 +22,8 @@ pub(crate) mod group {
 }
 
 pub(crate) mod hosted {
-    #[deprecated(note = "renamed to `Response`")]
-    pub type Answer = crate::hosted::Response;
+    #[doc(hidden)]
+    pub use crate::hosted::Response as Answer;
     #[deprecated(note = "renamed to `tick_delay`")]
     #[must_use]
     pub fn say_after(time: crate::LogTime, timer: crate::LogTime) -> std::time::Duration {
@@ -32,10 +32,10 @@ pub(crate) mod hosted {
 }
 
 pub(crate) mod machine {
-    #[deprecated(note = "renamed to `ProcessExit`")]
-    pub type Ended = crate::machine::ProcessExit;
-    #[deprecated(note = "renamed to `NodeStatus`")]
-    pub type Seen = crate::machine::NodeStatus;
+    #[doc(hidden)]
+    pub use crate::machine::NodeStatus as Seen;
+    #[doc(hidden)]
+    pub use crate::machine::ProcessExit as Ended;
     #[deprecated(note = "renamed to `QueryReply`")]
     pub type Told = crate::machine::QueryReply;
 }
@@ -47,8 +47,8 @@ pub(crate) mod node {
 }
 
 pub(crate) mod snapshot {
-    #[deprecated(note = "renamed to `SnapshotError`")]
-    pub type Cut = crate::snapshot::SnapshotError;
+    #[doc(hidden)]
+    pub use crate::snapshot::SnapshotError as Cut;
 }
 
 #[doc(hidden)]

@@ -9,8 +9,8 @@ use crate::{
 };
 
 pub(crate) mod client {
-    #[deprecated(note = "renamed to `RequestError`")]
-    pub type AskError = crate::client::RequestError;
+    #[doc(hidden)]
+    pub use crate::client::RequestError as AskError;
     #[deprecated(note = "renamed to `GetResult`")]
     pub type Got = crate::client::GetResult;
     #[deprecated(note = "renamed to `DEFAULT_TIMEOUT`")]
@@ -18,16 +18,16 @@ pub(crate) mod client {
 }
 
 pub(crate) mod machine {
-    #[deprecated(note = "renamed to `QueryResult`")]
-    pub type Answer = crate::machine::QueryResult;
-    #[deprecated(note = "renamed to `ClaimLease`")]
-    pub type By = crate::machine::ClaimLease;
+    #[doc(hidden)]
+    pub use crate::machine::ClaimLease as By;
+    #[doc(hidden)]
+    pub use crate::machine::QueryResult as Answer;
     #[deprecated(note = "renamed to `ResourceState`")]
     pub type Held = crate::machine::ResourceState;
     #[deprecated(note = "renamed to `ElectionState`")]
     pub type Office = crate::machine::ElectionState;
-    #[deprecated(note = "renamed to `Query`")]
-    pub type Question = crate::machine::Query;
+    #[doc(hidden)]
+    pub use crate::machine::Query as Question;
 }
 
 #[doc(hidden)]

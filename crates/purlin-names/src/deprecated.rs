@@ -11,20 +11,20 @@ use crate::{
     feed::{CountFeed, Feed},
 };
 
-#[deprecated(note = "renamed to `ChangeReason`")]
-pub type Why = crate::directory::ChangeReason;
-#[deprecated(note = "renamed to `MemberStatus`")]
-pub type Standing = crate::directory::MemberStatus;
-#[deprecated(note = "renamed to `RowValue`")]
-pub type Word = crate::row::RowValue;
-#[deprecated(note = "renamed to `EndReason`")]
-pub type End = crate::row::EndReason;
+#[doc(hidden)]
+pub use crate::directory::ChangeReason as Why;
+#[doc(hidden)]
+pub use crate::directory::MemberStatus as Standing;
+#[doc(hidden)]
+pub use crate::row::EndReason as End;
+#[doc(hidden)]
+pub use crate::row::RowValue as Word;
 #[deprecated(note = "renamed to `Dependencies`")]
 pub type Ground = crate::dist::Dependencies;
 #[deprecated(note = "renamed to `NameConflict`")]
 pub type Lost = crate::dist::NameConflict;
-#[deprecated(note = "renamed to `FeedItem`")]
-pub type Fed = crate::feed::FeedItem;
+#[doc(hidden)]
+pub use crate::feed::FeedItem as Fed;
 #[deprecated(note = "renamed to `CountBatch`")]
 pub type Counted = crate::feed::CountBatch;
 #[deprecated(note = "renamed to `CountFeed`")]

@@ -4,17 +4,14 @@ use purlin_core::{Deadline, NodeName};
 
 use crate::{Bound, ChannelId, Direction, FaultRule, PartitionKey, Peer, SendError};
 
-/// The former name of [`crate::handshake::HelloReply`].
-#[deprecated(note = "renamed to `HelloReply`")]
-pub type Answer = crate::handshake::HelloReply;
+#[doc(hidden)]
+pub use crate::handshake::HelloReply as Answer;
 
-/// The former name of [`crate::frame::CloseReason`].
-#[deprecated(note = "renamed to `CloseReason`")]
-pub type Farewell = crate::frame::CloseReason;
+#[doc(hidden)]
+pub use crate::frame::CloseReason as Farewell;
 
-/// The former name of [`crate::datagram::replay::ReplayCheck`].
-#[deprecated(note = "renamed to `ReplayCheck`")]
-pub type Seen = crate::datagram::replay::ReplayCheck;
+#[doc(hidden)]
+pub use crate::datagram::replay::ReplayCheck as Seen;
 
 impl Peer {
     #[doc(hidden)]

@@ -11,10 +11,10 @@ use crate::{LogError, LogRead, Logs, Programs, ReadLog, logs::read_remote};
 
 #[deprecated(note = "renamed to `SingletonLeases`")]
 pub type Turns = crate::lease::SingletonLeases;
-#[deprecated(note = "renamed to `RunOutcome`")]
-pub type Ran = crate::programs::RunOutcome;
-#[deprecated(note = "renamed to `SetupError`")]
-pub type TakePartError = crate::programs::SetupError;
+#[doc(hidden)]
+pub use crate::programs::RunOutcome as Ran;
+#[doc(hidden)]
+pub use crate::programs::SetupError as TakePartError;
 #[deprecated(note = "renamed to `HEARTBEAT_TIMEOUT`")]
 pub const SILENT_MAX: Duration = crate::guard::HEARTBEAT_TIMEOUT;
 

@@ -13,12 +13,10 @@ use crate::{
 pub type Asker = crate::flag::EvaluationContext;
 
 #[doc(hidden)]
-#[deprecated(note = "renamed to `EvaluationReason`")]
-pub type Because = crate::flag::EvaluationReason;
+pub use crate::flag::EvaluationReason as Because;
 
 #[doc(hidden)]
-#[deprecated(note = "renamed to `WriteEffect`")]
-pub type Made = crate::store::WriteEffect;
+pub use crate::store::WriteEffect as Made;
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `StampedValue`")]

@@ -16,7 +16,7 @@ use purlin_ring::key_hash;
 use serde::{Deserialize, Serialize};
 
 #[doc(hidden)]
-#[expect(deprecated, reason = "re-exports former names")]
+#[allow(deprecated, reason = "re-exports former names")]
 pub use crate::deprecated::{Asker, Because};
 
 /// The most rules a flag may have.

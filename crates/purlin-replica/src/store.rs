@@ -22,7 +22,6 @@ use crate::{
 };
 
 #[doc(hidden)]
-#[expect(deprecated, reason = "re-exports former names")]
 pub use crate::deprecated::Made;
 
 /// A delta that carries one or more writes to other replicas.

@@ -10,7 +10,6 @@ use purlin_net::ChannelName;
 use purlin_store::disk::Step;
 
 #[doc(hidden)]
-#[expect(deprecated, reason = "released names")]
 pub use crate::deprecated::Struck;
 use crate::{Failure, World, ms, secs};
 

@@ -8,8 +8,8 @@ use crate::{
     scenarios::{RunOptions, RunReport, Scenario},
 };
 
-#[deprecated(note = "renamed to `HostChange`")]
-pub type Struck = HostChange;
+#[doc(hidden)]
+pub use crate::chaos::HostChange as Struck;
 #[deprecated(note = "renamed to `RunOptions`")]
 pub type Play = RunOptions;
 #[deprecated(note = "renamed to `RunReport`")]

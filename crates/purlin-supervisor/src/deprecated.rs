@@ -19,38 +19,38 @@ pub type Birth<T> = crate::kind::StartContext<T>;
 pub type Handed = HandoffState;
 #[deprecated(note = "renamed to `Placement`")]
 pub type Place = Placement;
-#[deprecated(note = "renamed to `PlacementState`")]
-pub type PlaceState = crate::record::PlacementState;
+#[doc(hidden)]
+pub use crate::record::PlacementState as PlaceState;
 #[deprecated(note = "renamed to `Dependencies`")]
 pub type Footing = crate::Dependencies;
 #[deprecated(note = "renamed to `WaitReporter`")]
 pub type Needs = WaitReporter;
 #[deprecated(note = "renamed to `ListedChild`")]
 pub type Listed = crate::ListedChild;
-#[deprecated(note = "renamed to `StopOutcome`")]
-pub type Stopped = crate::handle::StopOutcome;
+#[doc(hidden)]
+pub use crate::handle::StopOutcome as Stopped;
 #[deprecated(note = "renamed to `RecordedEvent`")]
 pub type Happened = crate::events::RecordedEvent;
-#[deprecated(note = "renamed to `EventKind`")]
-pub type What = crate::core::EventKind;
-#[deprecated(note = "renamed to `AfterHandoff`")]
-pub type Then = crate::core::AfterHandoff;
-#[deprecated(note = "renamed to `StopReason`")]
-pub type StopWhy = crate::core::StopReason;
+#[doc(hidden)]
+pub use crate::core::AfterHandoff as Then;
+#[doc(hidden)]
+pub use crate::core::EventKind as What;
+#[doc(hidden)]
+pub use crate::core::StopReason as StopWhy;
 #[deprecated(note = "renamed to `StartRequest`")]
 pub type StartHere = crate::core::StartRequest;
-#[deprecated(note = "renamed to `StartResponse`")]
-pub type StartAnswer = crate::core::StartResponse;
+#[doc(hidden)]
+pub use crate::core::StartResponse as StartAnswer;
 #[deprecated(note = "renamed to `MemberInfo`")]
 pub type Seen = crate::core::MemberInfo;
 
 pub(crate) mod placement {
     #[deprecated(note = "renamed to `Constraints`")]
     pub type Wish = crate::placement::Constraints;
-    #[deprecated(note = "renamed to `ConstraintError`")]
-    pub type WishError = crate::placement::ConstraintError;
-    #[deprecated(note = "renamed to `MoveReason`")]
-    pub type Why = crate::placement::MoveReason;
+    #[doc(hidden)]
+    pub use crate::placement::ConstraintError as WishError;
+    #[doc(hidden)]
+    pub use crate::placement::MoveReason as Why;
     #[deprecated(note = "renamed to `PlacedChild`")]
     pub type Placed<'a> = crate::placement::PlacedChild<'a>;
     #[deprecated(note = "renamed to `CONSTRAINTS_MAX`")]
@@ -60,14 +60,14 @@ pub(crate) mod placement {
 }
 
 pub(crate) mod split {
-    #[deprecated(note = "renamed to `DecisionReason`")]
-    pub type Why = crate::split::DecisionReason;
+    #[doc(hidden)]
+    pub use crate::split::DecisionReason as Why;
     #[deprecated(note = "renamed to `Decision`")]
     pub type Opinion = crate::split::Decision;
     #[deprecated(note = "renamed to `Connectivity`")]
     pub type Sight = crate::split::Connectivity;
-    #[deprecated(note = "renamed to `LeaseStatus`")]
-    pub type LeaseSight = crate::split::LeaseStatus;
+    #[doc(hidden)]
+    pub use crate::split::LeaseStatus as LeaseSight;
     #[deprecated(note = "renamed to `MemberAttributes`")]
     pub type Fact = crate::split::MemberAttributes;
     #[deprecated(note = "renamed to `FailureScenario`")]
