@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn times_and_rates_of_the_same_round_agree() {
+    fn a_rate_is_the_inverse_of_its_time() {
         let elapsed = Duration::from_millis(500);
         assert_eq!(Unit::Nanos.express(1_000, elapsed), 500_000.0);
         assert_eq!(Unit::Micros.express(1_000, elapsed), 500.0);

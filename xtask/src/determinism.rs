@@ -57,7 +57,7 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
     ("TcpListener::bind", &["purlin-net/src/network.rs"]),
     ("UdpSocket::bind", &["purlin-net/src/network.rs"]),
     ("lookup_host", &["purlin-cluster/src/discovery/static_seeds.rs"]),
-    // `exec/files.rs` stores program output. Simulated nodes run no programs.
+    // `files.rs` stores program output. Simulated nodes run no programs.
     ("tokio::fs", &["purlin-cluster/src/discovery/seed_file.rs", "purlin-programs/src/files.rs"]),
     (
         "std::fs::",

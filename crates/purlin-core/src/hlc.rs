@@ -151,7 +151,9 @@ pub enum HlcError {
     },
     /// The next timestamp would pass the durable high-water mark, so that a restart could issue
     /// it a second time. Persist a higher mark and call [`Hlc::raise_ceiling`].
-    #[error("the durable high-water mark {ceiling:?} has been reached: persist a higher one")]
+    #[error(
+        "the clock has reached its stored limit {ceiling:?}: check that the data directory has free space"
+    )]
     CeilingReached {
         /// The current high-water mark.
         ceiling: WallTime,

@@ -60,8 +60,8 @@ or drained, or whose disk is full, is not chosen.")]
     /// Recover a group from one node's log after its majority is permanently lost
     #[command(after_help = "\
 Examples:
-  purlin --node http://survivor:7600 raft recover main
-  purlin --node http://survivor:7600 raft recover main --yes-lose
+  purlin --node http://survivor:4900 raft recover main
+  purlin --node http://survivor:4900 raft recover main --yes-lose
 
 Without --yes-lose, it only reports what would be kept and what may be lost. Afterwards the contacted
 node is the only member; add others with `purlin raft members`. Never restart former members where they
@@ -77,7 +77,7 @@ to discard its old log, then add it again.")]
     /// Remove the contacted node from a group and delete that node's data for the group
     #[command(after_help = "\
 Examples:
-  purlin --node http://n3:7600 raft leave tenant/7
+  purlin --node http://n3:4900 raft leave tenant/7
 
 The group continues with its other members. The last voter cannot leave: use `purlin raft end`.")]
     Leave {

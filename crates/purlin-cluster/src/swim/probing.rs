@@ -220,7 +220,7 @@ impl Swim {
             self.ping(now, target, &mut probe, Path::Control, out);
         }
         if attempt.helpers > 0 {
-            self.ask_helpers(target, &mut probe, attempt.helpers, out);
+            self.request_indirect_probes(target, &mut probe, attempt.helpers, out);
         }
         probe.stage += 1;
         probe.next_at = now + probe.step / 2 * attempt.half_steps;
@@ -241,7 +241,7 @@ impl Swim {
         self.send(target, path, &Message::Ping { seq }, &[], out);
     }
 
-    fn ask_helpers(
+    fn request_indirect_probes(
         &mut self,
         target: &NodeName,
         probe: &mut Probe,

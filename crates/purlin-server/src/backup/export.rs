@@ -40,6 +40,7 @@ impl Snapshot {
         if !node.crdt().status().keeps.is_all() {
             return Err(partial_node(&node, "replicates only some CRDTs (replica.interest)"));
         }
+        wait_for_replicas(&node).await?;
         let machine = read_machine(&node, Coordination::clone).await?;
         let summary = BackupSummary {
             cluster: node.config().cluster.name.to_string(),
@@ -111,6 +112,24 @@ impl Snapshot {
             }
         }
         Ok(())
+    }
+}
+
+/// Waits until this node has synchronised its CRDTs and flags with each neighbour at least once.
+/// Before that, a new or wiped node would pass off its empty replicas as the cluster's data.
+pub(super) async fn wait_for_replicas(node: &Node) -> Result<(), Problem> {
+    let deadline = tokio::time::Instant::now() + READ_WITHIN;
+    loop {
+        let mut neighbours = node.crdt().status().lag;
+        neighbours.extend(node.flags().set().status().lag);
+        let Some(neighbour) = neighbours.iter().find(|it| it.caught_up.is_none()) else {
+            return Ok(());
+        };
+        if tokio::time::Instant::now() >= deadline {
+            let reason = format!("has not yet received the data of {}", neighbour.node.name);
+            return Err(partial_node(node, &reason));
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 

@@ -47,7 +47,12 @@ impl Issuer {
             return Err(cannot_issue("the certificate of the authority has expired"));
         }
         let name = name.unwrap_or_else(|| self.next_name(node));
-        if let Some(member) = view.get(&name) {
+        // Certificates hold DNS names, which ignore case.
+        let mut listed = view.members.iter();
+        if let Some(member) =
+            listed.find(|it| it.name().as_str().eq_ignore_ascii_case(name.as_str()))
+        {
+            let name = member.name();
             let state = member.state.as_str();
             let mut detail = format!("{name} is already a member ({state}): choose another name");
             if !member.is_reachable() {
