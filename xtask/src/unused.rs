@@ -68,8 +68,17 @@ impl Sources {
     }
 }
 
+/// Concatenates the Rust files below `folder`, and the files that they include with `#[path]`.
 fn text_below(folder: &Path) -> Result<String, Failure> {
-    files_below(folder, "rs")?.iter().map(|file| read(file)).collect()
+    let mut all = String::new();
+    for file in files_below(folder, "rs")? {
+        let text = read(&file)?;
+        for path in text.lines().filter_map(|line| line.strip_prefix("#[path = \"")) {
+            all += &read(&file.with_file_name(path.trim_end_matches("\"]")))?;
+        }
+        all += &text;
+    }
+    Ok(all)
 }
 
 /// Whether `word` occurs in `text` and is not a part of a longer one.

@@ -41,6 +41,7 @@ fn a_refused_join_writes_nothing() {
     for (options, error) in [
         ("--data new --token another-token-0123456789", "token_wrong"),
         ("--data new --token-file token --name n1", "name_taken"),
+        ("--data new --token-file token --name N1", "name_taken"),
         ("--data new --token-file token --set node.zoen=a", "did you mean"),
         ("--data n1 --token-file token", "choose an empty directory"),
     ] {

@@ -252,8 +252,8 @@ impl Coordination {
             }
             Query::Leader { resource, known } => {
                 let leader = self.election_state(resource);
-                let has_changed = known.as_ref() != Some(&leader);
-                return (QueryResult::Leader(leader), has_changed);
+                let is_news = known.as_ref() != Some(&leader);
+                return (QueryResult::Leader(leader), is_news);
             }
             Query::Open { barrier, round } => {
                 let is_open = self.round(barrier, *round).is_some_and(|round| round.is_open);
@@ -273,9 +273,9 @@ impl Coordination {
             let bytes: usize = changes.changes.iter().map(size_of_change).sum();
             if bytes <= ANSWER_BYTES_MAX || most == 1 {
                 let scanned = changes.through - after;
-                let has_changed = !changes.changes.is_empty() || scanned >= limits::PAGE_MAX as u64;
+                let is_news = !changes.changes.is_empty() || scanned >= limits::PAGE_MAX as u64;
                 let (changes, through) = (changes.changes, changes.through);
-                return (QueryResult::Changes { changes, through }, has_changed);
+                return (QueryResult::Changes { changes, through }, is_news);
             }
             most /= 2;
         }
@@ -310,8 +310,8 @@ impl Coordination {
 
     pub(super) fn answer_encoded(&self, query: &[u8]) -> Option<QueryReply> {
         let query = decode_whole::<Query>(query).ok()?;
-        let (answer, has_changed) = self.answer(&query);
+        let (answer, is_news) = self.answer(&query);
         let answer = encoded(&answer);
-        Some(QueryReply { answer, has_changed })
+        Some(QueryReply { answer, is_news })
     }
 }

@@ -117,7 +117,7 @@ impl Snapshot {
 
 /// Waits until this node has synchronised its CRDTs and flags with each neighbour at least once.
 /// Before that, a new or wiped node would pass off its empty replicas as the cluster's data.
-pub(super) async fn wait_for_replicas(node: &Node) -> Result<(), Problem> {
+async fn wait_for_replicas(node: &Node) -> Result<(), Problem> {
     let deadline = tokio::time::Instant::now() + READ_WITHIN;
     loop {
         let mut neighbours = node.crdt().status().lag;
