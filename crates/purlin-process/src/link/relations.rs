@@ -13,6 +13,8 @@ pub(crate) struct Relations<P>(Mutex<RelationsState<P>>);
 struct RelationsState<P> {
     /// Set when the process exits. No link, monitor or registration is added afterwards.
     ended: bool,
+    /// Whether the clean-up after the exit has begun.
+    is_exiting: bool,
     links: SmallMap<ProcessId, P>,
     watchers: SmallMap<MonitorId, Arc<dyn DownSink>>,
     registered: Vec<RegistryKey>,
@@ -28,6 +30,7 @@ impl<P> Relations<P> {
     pub(crate) fn new() -> Self {
         Self(Mutex::new(RelationsState {
             ended: false,
+            is_exiting: false,
             links: SmallMap::default(),
             watchers: SmallMap::default(),
             registered: Vec::new(),
@@ -38,10 +41,10 @@ impl<P> Relations<P> {
     /// registered.
     pub(crate) fn register(&self, registered: RegistryKey) -> bool {
         let mut state = self.0.lock();
-        if !state.ended {
+        if !state.is_exiting {
             state.registered.push(registered);
         }
-        !state.ended
+        !state.is_exiting
     }
 
     pub(crate) fn unregister(&self, registered: &RegistryKey) {
@@ -80,15 +83,24 @@ impl<P> Relations<P> {
         self.0.lock().links.remove(&from).is_some()
     }
 
-    /// Marks the process as exited. New links and monitors fire immediately from now on.
-    pub(crate) fn end(&self) -> (ExitObservers<P>, Vec<RegistryKey>) {
+    /// Refuses further registrations, passes the existing ones to `clean_up`, and returns the links
+    /// and monitors to notify.
+    ///
+    /// A monitor that is added during `clean_up` is returned too. If it fired at once, its owner
+    /// could find the exited process still registered.
+    pub(crate) fn end(&self, clean_up: impl FnOnce(Vec<RegistryKey>)) -> ExitObservers<P> {
+        let registered = {
+            let mut state = self.0.lock();
+            state.is_exiting = true;
+            std::mem::take(&mut state.registered)
+        };
+        clean_up(registered);
         let mut state = self.0.lock();
         state.ended = true;
-        let observers = ExitObservers {
+        ExitObservers {
             links: std::mem::take(&mut state.links),
             watchers: std::mem::take(&mut state.watchers),
-        };
-        (observers, std::mem::take(&mut state.registered))
+        }
     }
 }
 
@@ -104,5 +116,23 @@ impl RegistryKey {
         match self {
             Self::Name(text) | Self::Key(text) => text,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_observer_added_during_clean_up_is_notified_afterwards() {
+        let relations = Relations::new();
+        let observers = relations.end(|_| assert!(relations.link(ProcessId(1), ())));
+        assert_eq!(observers.links.len(), 1);
+    }
+
+    #[test]
+    fn a_registration_during_clean_up_is_refused() {
+        let relations = Relations::<()>::new();
+        relations.end(|_| assert!(!relations.register(RegistryKey::Name("late".into()))));
     }
 }

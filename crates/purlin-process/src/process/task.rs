@@ -45,9 +45,10 @@ impl<S: Server> Drop for ExitGuard<S> {
 }
 
 fn announce_exit(system: &System, core: &Core, reason: &ExitReason) {
-    let (observers, registered) = core.relations.end();
-    system.registry.remove_all(core.pid.process, registered);
-    system.ended(core, reason);
+    let observers = core.relations.end(|registered| {
+        system.registry.remove_all(core.pid.process, registered);
+        system.ended(core, reason);
+    });
     observers.notify(&core.pid, reason);
 }
 

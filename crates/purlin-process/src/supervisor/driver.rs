@@ -470,8 +470,8 @@ impl SupervisorRef {
     /// # Cancel safety
     /// Dropping the future does not stop the shutdown.
     pub async fn shutdown(&self) -> ExitReason {
-        self.0.drain();
-        self.0.exited().await
+        // Monitor first: after a quick exit, a later monitor would report `NoProcess`.
+        futures_util::future::join(self.0.exited(), async { self.0.drain() }).await.0
     }
 
     async fn request<T>(
