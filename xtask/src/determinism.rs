@@ -11,6 +11,7 @@ use crate::{
     checkout::{Checkout, Failure},
     docs::files_below,
     layers::{Position, position},
+    unused::has_word,
 };
 
 /// The highest layer that runs in a simulated node.
@@ -57,8 +58,7 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
     ("TcpListener::bind", &["purlin-net/src/network.rs"]),
     ("UdpSocket::bind", &["purlin-net/src/network.rs"]),
     ("lookup_host", &["purlin-cluster/src/discovery/static_seeds.rs"]),
-    // `files.rs` stores program output. Simulated nodes run no programs.
-    ("tokio::fs", &["purlin-cluster/src/discovery/seed_file.rs", "purlin-programs/src/files.rs"]),
+    ("tokio::fs", &["purlin-cluster/src/discovery/seed_file.rs"]),
     (
         "std::fs::",
         &[
@@ -66,7 +66,7 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
             // Reads the resolver configuration. Simulated nodes have no name servers.
             "purlin-cluster/src/discovery/dns.rs",
             "purlin/src/config/check.rs",
-            "purlin/src/config/source.rs",
+            "purlin/src/config/file.rs",
             // Reads files only if a memory limit is set, which simulated nodes never have.
             "purlin/src/memory.rs",
         ],
@@ -144,7 +144,7 @@ fn leaks_in<'a>(
         if line.contains("select! {") && next != "biased;" {
             found.push((*number, "`select!` without `biased;` polls in a random order".to_owned()));
         }
-        if line.contains("sync::") && line.contains("watch") && !line.contains("purlin_core") {
+        if line.contains("sync::") && has_word(line, "watch") && !line.contains("purlin_core") {
             let what = "tokio's `watch` wakes in a random order; `purlin_core::watch` does not";
             found.push((*number, what.to_owned()));
         }

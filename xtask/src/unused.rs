@@ -82,7 +82,7 @@ fn text_below(folder: &Path) -> Result<String, Failure> {
 }
 
 /// Whether `word` occurs in `text` and is not a part of a longer one.
-fn has_word(text: &str, word: &str) -> bool {
+pub(crate) fn has_word(text: &str, word: &str) -> bool {
     let continues = |c: char| c.is_alphanumeric() || c == '_';
     text.match_indices(word).any(|(at, _)| {
         !text[..at].ends_with(continues) && !text[at + word.len()..].starts_with(continues)

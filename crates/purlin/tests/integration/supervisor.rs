@@ -304,7 +304,7 @@ async fn an_invalid_start_is_refused_with_its_cause() {
         node.supervisor("test").unwrap().register_kind(FailingKind).unwrap();
     }
     until("both have the kind", || supervisor.hosts("stuck").len() == 2).await;
-    for (hangs, report) in [(false, "poison"), (true, "did not end within 2s")] {
+    for (hangs, report) in [(false, "poison"), (true, "did not finish within 2s")] {
         let error = supervisor.start_child::<FailingKind>("y", &hangs, ChildOptions::default());
         let error = error.await.unwrap_err();
         assert!(error.to_string().contains(report), "{error}");
