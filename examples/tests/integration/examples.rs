@@ -153,6 +153,17 @@ impl Participant {
         writeln!(self.child.stdin.as_mut().unwrap(), "{line}").unwrap();
     }
 
+    /// Sends `line` until `other` prints `expected`. A message reaches only subscriptions that have
+    /// already propagated.
+    fn send_until_received(&mut self, line: &str, other: &Self, expected: &str) {
+        let deadline = Instant::now() + TIMEOUT;
+        while !other.seen.lock().unwrap().contains(expected) {
+            assert!(Instant::now() < deadline, "{expected:?} was never received");
+            self.send_line(line);
+            thread::sleep(Duration::from_millis(20));
+        }
+    }
+
     fn wait_for(&self, text: &str) {
         self.until(text, |seen| seen.contains(text).then_some(()));
     }
@@ -200,16 +211,8 @@ fn chat_delivers_lines_in_both_directions() {
     let mut bob = Participant::start(keys.path(), &["bob", "127.0.0.1:0", &address]);
     ann.wait_for("* bob joined");
     bob.wait_for("* ann joined");
-    // A message reaches only current subscribers, so repeat it until bob's subscription has
-    // propagated.
-    let deadline = Instant::now() + TIMEOUT;
-    while !bob.seen.lock().unwrap().contains("ann: hello bob") {
-        assert!(Instant::now() < deadline, "bob never received ann's message");
-        ann.send_line("hello bob");
-        thread::sleep(Duration::from_millis(200));
-    }
-    bob.send_line("hello ann");
-    ann.wait_for("bob: hello ann");
+    ann.send_until_received("hello bob", &bob, "ann: hello bob");
+    bob.send_until_received("hello ann", &ann, "bob: hello ann");
     bob.quit();
     ann.wait_for("* bob left");
     ann.quit();

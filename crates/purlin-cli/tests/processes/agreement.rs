@@ -202,10 +202,13 @@ fn observers_see_each_leader_of_an_election() {
         })
     };
     assert!(seen(3, "ada leads with token").contains("at home"));
-    let mut second = elect(2, "bob", "sleep 600");
+    let started = cluster.sandbox.path("started");
+    let mut second = elect(2, "bob", &format!(": > {}; sleep 600", started.display()));
     fs::write(&flag, "").unwrap();
     assert!(first.wait().unwrap().success());
     seen(1, "bob leads with token");
+    // An observer can learn the result before the winner does.
+    wait_until("bob's command has started", TIMEOUT, || started.exists().then_some(()));
     // On SIGTERM, `elect` stops its command, resigns and returns the command's exit code.
     let pid = i32::try_from(second.id()).unwrap();
     kill(Pid::from_raw(pid), Signal::SIGTERM).unwrap();

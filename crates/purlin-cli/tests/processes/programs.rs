@@ -88,6 +88,7 @@ fn a_program_fails_over_when_its_node_is_killed() {
         Some(pids.split(' ').map(|pid| pid.parse().unwrap()).collect())
     });
     assert!(pids.len() == 2 && pids.iter().all(|pid| !has_exited(*pid)));
+    wait_for_state(&cluster, reader, "nightly", "running");
     // Running the same program again succeeds. A different program with the same name is refused.
     let (code, out, err) = cluster.run_on(reader, &run);
     assert_eq!(code, Some(0), "{err}");
@@ -127,6 +128,10 @@ fn a_program_fails_over_when_its_node_is_killed() {
         },
         || cluster.logs(),
     );
+    wait_until("the other survivor knows of the failover", TIMEOUT, || {
+        program(&cluster, other, "nightly")
+            .filter(|it| it["state"] == "running" && it["fence"].as_u64() >= Some(now))
+    });
     let (code, out, err) = cluster.run_on(other, &["stop", "nightly"]);
     assert_eq!((code, out.trim()), (Some(0), "nightly has ended"), "{err}");
     let mut following = following;
@@ -181,6 +186,8 @@ fn operators_control_the_placement_of_programs() {
             (code == Some(0)).then_some(out)
         });
         assert!(out.contains(&format!("on n{node}")), "{out}");
+        // The `supervisor` commands below read n2's replica.
+        wait_for_state(&cluster, 2, &name, "running");
     }
     let (code, _, err) = cluster.run_on(1, &["run", "x", "--label", "disk=ssd", "--", "true"]);
     assert!(code == Some(1) && err.contains("disk=ssd"), "{err}");

@@ -34,7 +34,8 @@ fn readiness(cluster: &Cluster) -> String {
 fn a_lost_majority_is_reported_as_an_error() {
     let cluster = Cluster::start(3);
     wait_for_status(&cluster, 0, "3 alive");
-    assert!(readiness(&cluster).starts_with("HTTP/1.1 200"));
+    let ready = || readiness(&cluster).starts_with("HTTP/1.1 200").then_some(());
+    wait_until_or("n1 is ready", TIMEOUT, ready, || readiness(&cluster));
     cluster.signal(2, Signal::SIGKILL);
     cluster.signal(3, Signal::SIGKILL);
     wait_for_status(&cluster, 1, "no majority: 1 of 3 voters reachable (missing: n2, n3)");

@@ -538,6 +538,7 @@ async fn a_node_that_joins_gets_its_share_with_state_unless_that_is_paused_or_ve
         cluster.at(n).veto(|_, plan| plan.id == "child-0001");
     }
     cluster.at(2).pause().unwrap();
+    until("n1 knows of the pause", || cluster.at(1).is_paused()).await;
     cluster.start(100).await;
     cluster.until_all_run(100).await;
     for i in 0..100 {
