@@ -202,10 +202,10 @@ async fn an_ephemeral_value_obeys_the_options_of_its_write() {
     }
     let event = watch.next().await.unwrap();
     assert_eq!(event.data["now"]["value"], "n1 again");
-    put(&cluster, 0, "/v1/ephemeral/lease/a?ttl_ms=400", "n1 for a while").await;
+    put(&cluster, 0, "/v1/ephemeral/lease/a?ttl_ms=2000", "n1 for a while").await;
     let event = watch.next().await.unwrap();
     assert_eq!(event.data["now"]["value"], "n1 for a while");
-    assert!(event.data["now"]["expires_in_ms"].as_u64().unwrap() <= 400);
+    assert!(event.data["now"]["expires_in_ms"].as_u64().unwrap() <= 2000);
     let event = watch.next().await.unwrap();
     assert_eq!((&event.data["cause"], &event.data["now"]), (&json!("expired"), &Value::Null));
     for at in 0..2 {
