@@ -9,12 +9,14 @@
 //! - `TestCluster`, with the feature `node`: complete nodes
 //! - [`FlakyLeases`]: a lease service that a test can make unreachable
 //! - [`in_own_process`]: for tests that change or inspect process-wide state
+//! - [`simulation`]: a virtual network and membership view for seeded simulations of pure cores
 
 #[cfg(feature = "node")]
 mod cluster;
 mod leases;
 mod member;
 mod network;
+pub mod simulation;
 mod subprocess;
 mod wait;
 

@@ -5,8 +5,6 @@
 //! must show the same rows, with a reason for every removal. A failure prints its seed:
 //! `PURLIN_SIM_SEED=7 cargo test -p purlin-names simulation`.
 
-mod view;
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -18,8 +16,8 @@ use purlin_replica::{
     sync::{self, Sync, SyncConfig},
     wire::Message,
 };
+use purlin_testkit::simulation::{Network, View, replay_seed, seed_count};
 
-use self::view::View;
 use super::*;
 use crate::row;
 
@@ -41,7 +39,7 @@ struct Node {
     is_up: bool,
     has_left: bool,
     next_row: u64,
-    view: View,
+    view: View<MemberStatus>,
     /// The visible rows, as reconstructed from watcher events.
     reported: BTreeMap<String, RowKey>,
 }
@@ -61,10 +59,7 @@ struct World {
     rng: Rng,
     now: Instant,
     nodes: Vec<Node>,
-    wire: BTreeMap<(Instant, u64), (NodeId, NodeId, Vec<u8>)>,
-    sequence: u64,
-    broken_links: BTreeSet<(usize, usize)>,
-    loss: f64,
+    network: Network<Vec<u8>>,
     /// The reference model: each row's space, key, precedence and how it ended.
     rows: BTreeMap<RowKey, (Space, String, HlcTimestamp, Option<RemovalCause>)>,
     coverage: Coverage,
@@ -77,10 +72,7 @@ impl World {
             rng: Rng::from_seed(seed),
             now: at_start(),
             nodes: Vec::new(),
-            wire: BTreeMap::new(),
-            sequence: 0,
-            broken_links: BTreeSet::new(),
-            loss: 0.0,
+            network: Network::default(),
             rows: BTreeMap::new(),
             coverage: Coverage::default(),
             trace: Vec::new(),
@@ -106,7 +98,11 @@ impl World {
             is_up: true,
             has_left: false,
             next_row: 1,
-            view: View::default(),
+            view: View::new(
+                MemberStatus::Present,
+                MemberStatus::Down,
+                MemberStatus::Left { drained: false },
+            ),
             reported: BTreeMap::new(),
             id,
         }
@@ -138,10 +134,7 @@ impl World {
     }
 
     fn reaches(&self, a: usize, b: usize) -> bool {
-        self.nodes[a].is_up
-            && self.nodes[b].is_up
-            && !self.broken_links.contains(&(a, b))
-            && !self.broken_links.contains(&(b, a))
+        self.nodes[a].is_up && self.nodes[b].is_up && self.network.connects(a, b)
     }
 
     /// Updates the membership views, with random delays unless `at_once` is set.
@@ -160,7 +153,7 @@ impl World {
                 changed |= self.nodes[n].view.update(&id, has_left, reaches, self.now);
             }
             if changed {
-                let members = self.nodes[n].view.0.values();
+                let members = self.nodes[n].view.members.values();
                 let members = members.map(|(id, status, _)| (id.clone(), *status)).collect();
                 self.step(n, Input::Members(members));
             }
@@ -200,16 +193,10 @@ impl World {
 
     fn send(&mut self, n: usize, to: &NodeId, message: &Message) {
         let Some(m) = self.nodes.iter().position(|node| node.id == *to) else { return };
-        if self.broken_links.contains(&(n, m)) || self.rng.chance(self.loss) {
+        if self.network.drops(&mut self.rng, n, m) {
             return;
         }
-        let copies = if self.rng.chance(self.loss / 4.0) { 2 } else { 1 };
-        for _ in 0..copies {
-            let arrives = self.now + self.rng.jitter(Duration::from_millis(40));
-            self.sequence += 1;
-            let from = self.nodes[n].id.clone();
-            self.wire.insert((arrives, self.sequence), (from, to.clone(), message.encode()));
-        }
+        self.network.send(&mut self.rng, self.now, &self.nodes[n].id, to, message.encode());
     }
 
     /// Passes a changed replica key to the directory, as the shell does.
@@ -318,7 +305,7 @@ impl World {
                 .filter(|&n| self.nodes[n].is_up)
                 .map(|n| (self.nodes[n].sync.wake_at(self.now, wall), n))
                 .min();
-            let arrival = self.wire.first_key_value().map(|(&(at, _), _)| at);
+            let arrival = self.network.next_arrival();
             let times = arrival.into_iter().chain(wake.map(|(at, _)| at)).chain([update_views_at]);
             let next = times.min().unwrap().max(self.now);
             if next > until {
@@ -327,7 +314,7 @@ impl World {
             }
             self.now = next;
             if arrival.is_some_and(|at| at <= next) {
-                let (_, (from, to, bytes)) = self.wire.pop_first().unwrap();
+                let (from, to, bytes) = self.network.receive().unwrap();
                 let n = self.nodes.iter().position(|node| node.id == to && node.is_up);
                 if let Some(n) = n {
                     self.step_replica(
@@ -417,19 +404,17 @@ impl World {
     fn fault(&mut self) {
         let size = self.nodes.len();
         match self.rng.below(9) {
-            0 => self.loss = 0.4,
-            1 => self.loss = 0.0,
+            0 => self.network.loss = 0.4,
+            1 => self.network.loss = 0.0,
             2 => {
                 let (a, b) = (self.rng.below(size), self.rng.below(size));
-                self.broken_links.insert((a, b));
+                self.network.block(a, b);
             }
             3 => {
                 let alone = self.rng.below(size);
-                for other in (0..size).filter(|&other| other != alone) {
-                    self.broken_links.extend([(alone, other), (other, alone)]);
-                }
+                self.network.isolate(alone, size);
             }
-            4 | 5 => self.broken_links.clear(),
+            4 | 5 => self.network.heal(),
             6 => self.stop(false),
             7 => self.stop(true),
             _ => self.restart_stopped(),
@@ -481,7 +466,7 @@ impl World {
                 }
             }
             for at in shown {
-                let member = node.view.0.get(&at.owner.name);
+                let member = node.view.members.get(&at.owner.name);
                 let is_present = member
                     .is_some_and(|(id, how, _)| *id == at.owner && *how == MemberStatus::Present);
                 assert!(
@@ -533,8 +518,8 @@ fn scenario(seed: u64) -> (Coverage, Vec<String>) {
         world.run(until);
         world.check(seed);
     }
-    world.broken_links.clear();
-    world.loss = 0.0;
+    world.network.heal();
+    world.network.loss = 0.0;
     world.restart_stopped();
     let deadline = world.now + Duration::from_secs(180);
     while let Err(difference) = world.settled() {
@@ -563,11 +548,11 @@ fn scenario(seed: u64) -> (Coverage, Vec<String>) {
 
 #[test]
 fn all_nodes_converge_on_the_same_rows_after_faults() {
-    if let Ok(seed) = std::env::var("PURLIN_SIM_SEED") {
-        scenario(seed.parse().unwrap());
+    if let Some(seed) = replay_seed() {
+        scenario(seed);
         return;
     }
-    let seeds: u64 = std::env::var("PURLIN_SIM_SEEDS").map_or(40, |n| n.parse().unwrap());
+    let seeds = seed_count(40);
     let mut all = Coverage::default();
     for seed in 0..seeds {
         let (coverage, _) = scenario(seed);

@@ -21,6 +21,7 @@ use purlin_replica::{
     sync::{Counters, Input, Membership, Output, Sync, SyncConfig},
     wire::Message,
 };
+use purlin_testkit::simulation::{Network, replay_seed, seed_count};
 
 struct Node {
     id: NodeId,
@@ -63,11 +64,7 @@ struct World {
     rng: Rng,
     now: Instant,
     nodes: Vec<Node>,
-    /// (arrives, tie, from, to, bytes)
-    wire: BTreeMap<(Instant, u64), (NodeId, NodeId, Vec<u8>)>,
-    tie: u64,
-    blocked_links: BTreeSet<(usize, usize)>,
-    loss: f64,
+    network: Network<Vec<u8>>,
     config: SyncConfig,
     /// Every operation, with the writes that it observed and the node that performed it.
     history: Vec<(updates::Update<String>, NodeId)>,
@@ -129,10 +126,7 @@ impl World {
             rng: Rng::from_seed(seed),
             now: Instant::ZERO,
             nodes: Vec::new(),
-            wire: BTreeMap::new(),
-            tie: 0,
-            blocked_links: BTreeSet::new(),
-            loss: 0.0,
+            network: Network::default(),
             config,
             history: Vec::new(),
             lost_incarnations: BTreeSet::new(),
@@ -234,16 +228,10 @@ impl World {
             }
             let Output::Send(to, message) = output else { continue };
             let m = self.nodes.iter().position(|node| node.id.name == to.name).unwrap();
-            if self.blocked_links.contains(&(n, m)) || self.rng.chance(self.loss) {
+            if self.network.drops(&mut self.rng, n, m) {
                 continue;
             }
-            let copies = if self.rng.chance(self.loss / 4.0) { 2 } else { 1 };
-            for _ in 0..copies {
-                let arrives = self.now + self.rng.jitter(Duration::from_millis(40));
-                self.tie += 1;
-                let from = self.nodes[n].id.clone();
-                self.wire.insert((arrives, self.tie), (from, to.clone(), message.encode()));
-            }
+            self.network.send(&mut self.rng, self.now, &self.nodes[n].id, &to, message.encode());
         }
     }
 
@@ -256,7 +244,7 @@ impl World {
                 .map(|n| (self.nodes[n].sync.wake_at(self.now, wall), n))
                 .min()
                 .unwrap();
-            let arrival = self.wire.first_key_value().map(|(&(at, _), _)| at);
+            let arrival = self.network.next_arrival();
             let next = arrival.map_or(wake.0, |at| at.min(wake.0)).max(self.now);
             if next > until {
                 self.now = until;
@@ -264,7 +252,7 @@ impl World {
             }
             self.now = next;
             if arrival.is_some_and(|at| at <= next) {
-                let (_, (from, to, bytes)) = self.wire.pop_first().unwrap();
+                let (from, to, bytes) = self.network.receive().unwrap();
                 let here = |node: &Node| node.id == to && node.away_until.is_none();
                 let n = self.nodes.iter().position(here);
                 if let Some(n) = n {
@@ -393,20 +381,18 @@ impl World {
     fn fault(&mut self) {
         let size = self.nodes.len();
         match self.rng.below(9) {
-            0 => self.loss = 0.5,
-            1 => self.loss = 0.0,
+            0 => self.network.loss = 0.5,
+            1 => self.network.loss = 0.0,
             2 => {
                 let (a, b) = (self.rng.below(size), self.rng.below(size));
-                self.blocked_links.insert((a, b));
+                self.network.block(a, b);
             }
             3 => {
                 let alone = self.rng.below(size);
-                for other in 0..size {
-                    self.blocked_links.insert((alone, other));
-                    self.blocked_links.insert((other, alone));
-                }
+                self.network.isolate(alone, size);
+                self.network.block(alone, alone);
             }
-            4 | 5 => self.blocked_links.clear(),
+            4 | 5 => self.network.heal(),
             6 => {
                 // A connection breaks and is restored. Both ends are notified.
                 let edge = self.rng.below(self.edges.len());
@@ -488,8 +474,8 @@ impl World {
     }
 
     fn heal(&mut self) {
-        self.blocked_links.clear();
-        self.loss = 0.0;
+        self.network.heal();
+        self.network.loss = 0.0;
         for n in 0..self.nodes.len() {
             if self.nodes[n].away_until.is_some() {
                 self.restart(n, true);
@@ -605,11 +591,11 @@ fn scenario(seed: u64) -> World {
 
 #[test]
 fn replicas_converge_to_the_correct_state_under_random_faults() {
-    if let Ok(seed) = std::env::var("PURLIN_SIM_SEED") {
-        scenario(seed.parse().unwrap());
+    if let Some(seed) = replay_seed() {
+        scenario(seed);
         return;
     }
-    let seeds: u64 = std::env::var("PURLIN_SIM_SEEDS").map_or(96, |n| n.parse().unwrap());
+    let seeds = seed_count(96);
     let (mut pruned, mut interrupted) = (0, BTreeMap::new());
     for seed in 0..seeds {
         let world = scenario(seed);
@@ -639,14 +625,14 @@ fn retransmission_alone_delivers_writes_over_a_lossy_network() {
         world.run(world.now + Duration::from_secs(10));
         let compared = |world: &World| world.counters().map(|all| all.compared).sum::<u64>();
         let before = compared(&world);
-        world.loss = 0.4;
+        world.network.loss = 0.4;
         for _ in 0..60 {
             let (n, key) = (world.rng.below(3), world.rng.below(9));
             world.write(n, &format!("shared:{key}"), true);
             let until = world.now + world.rng.jitter(Duration::from_millis(200));
             world.run(until);
         }
-        world.loss = 0.0;
+        world.network.loss = 0.0;
         world.until_converged(Duration::from_secs(30), seed);
         world.check_updates(seed);
         assert_eq!(compared(&world), before, "seed {seed}: states were compared");

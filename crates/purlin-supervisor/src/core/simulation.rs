@@ -7,9 +7,6 @@
 //! they were quarantined. A failure prints its seed:
 //! `PURLIN_SIM_SEED=7 cargo test -p purlin-supervisor core::simulation`.
 
-#[path = "../../../purlin-names/src/directory/simulation/view.rs"]
-mod view;
-
 use bytes::Bytes;
 use purlin_core::{Hlc, Incarnation, Rng, WallTime};
 use purlin_process::{Backoff, ExitReason, Intensity};
@@ -19,8 +16,8 @@ use purlin_replica::{
     sync::{self, Sync, SyncConfig},
     wire::Message,
 };
+use purlin_testkit::simulation::{Network, View, replay_seed, seed_count};
 
-use self::view::View;
 use super::*;
 use crate::{
     kind::KindError,
@@ -87,7 +84,7 @@ struct Node {
     is_up: bool,
     has_left: bool,
     draining: bool,
-    view: View,
+    view: View<MemberStatus>,
     processes: BTreeMap<ProcessId, Process>,
     next_process: u64,
     pending: BTreeMap<u64, PendingStart>,
@@ -114,6 +111,7 @@ struct Coverage {
 }
 
 /// A message in the network: replication or RPC.
+#[derive(Clone)]
 enum Frame {
     Record(Vec<u8>),
     Rpc(Rpc),
@@ -123,11 +121,9 @@ struct World {
     rng: Rng,
     now: Instant,
     nodes: Vec<Node>,
-    wire: BTreeMap<(Instant, u64), (NodeId, NodeId, Frame)>,
+    network: Network<Frame>,
     tasks: BTreeMap<(Instant, u64), (NodeId, Task)>,
     sequence: u64,
-    broken_links: BTreeSet<(usize, usize)>,
-    loss: f64,
     /// By how many milliseconds the clock of each node is ahead.
     ahead: Vec<u64>,
     /// The greatest fencing token that any process of each child has had.
@@ -147,11 +143,9 @@ impl World {
             rng: Rng::from_seed(seed),
             now: Instant::from_start(Duration::from_secs(1)),
             nodes: Vec::new(),
-            wire: BTreeMap::new(),
+            network: Network::default(),
             tasks: BTreeMap::new(),
             sequence: 0,
-            broken_links: BTreeSet::new(),
-            loss: 0.0,
             ahead: Vec::new(),
             fences: BTreeMap::new(),
             coverage: Coverage::default(),
@@ -188,7 +182,11 @@ impl World {
             is_up: true,
             has_left: false,
             draining: false,
-            view: View::default(),
+            view: View::new(
+                MemberStatus::Present,
+                MemberStatus::Down,
+                MemberStatus::Left { drained: false },
+            ),
             processes: BTreeMap::new(),
             next_process: 1,
             pending: BTreeMap::new(),
@@ -243,10 +241,7 @@ impl World {
     }
 
     fn reaches(&self, a: usize, b: usize) -> bool {
-        self.nodes[a].is_up
-            && self.nodes[b].is_up
-            && !self.broken_links.contains(&(a, b))
-            && !self.broken_links.contains(&(b, a))
+        self.nodes[a].is_up && self.nodes[b].is_up && self.network.connects(a, b)
     }
 
     /// Updates the membership views, with random delays unless `at_once` is set.
@@ -271,7 +266,7 @@ impl World {
     }
 
     fn notify_members(&mut self, n: usize) {
-        let members = self.nodes[n].view.0.values().map(|(id, standing, _)| {
+        let members = self.nodes[n].view.members.values().map(|(id, standing, _)| {
             let drains = self.nodes.iter().any(|node| node.id == *id && node.draining);
             let fits = *standing == MemberStatus::Present && !drains;
             let candidate = fits.then(|| Candidate::new(id.clone()));
@@ -293,7 +288,7 @@ impl World {
         for output in out {
             match output {
                 sync::Output::Send(to, message) => {
-                    self.send(n, &to, || Frame::Record(message.encode()));
+                    self.send(n, &to, Frame::Record(message.encode()));
                 }
                 sync::Output::Changed { changed, .. } => {
                     let wall = self.wall(n);
@@ -313,28 +308,16 @@ impl World {
         }
     }
 
-    fn send(&mut self, n: usize, to: &NodeId, frame: impl Fn() -> Frame) {
+    fn send(&mut self, n: usize, to: &NodeId, frame: Frame) {
         let Some(m) = self.nodes.iter().position(|node| node.id == *to) else { return };
-        if self.broken_links.contains(&(n, m)) || self.rng.chance(self.loss) {
+        if self.network.drops(&mut self.rng, n, m) {
             return;
         }
-        let frame = frame();
-        let copies = if matches!(frame, Frame::Record(_)) && self.rng.chance(self.loss / 4.0) {
-            2
-        } else {
-            1
-        };
-        let from = self.nodes[n].id.clone();
-        if let (2, Frame::Record(bytes)) = (copies, &frame) {
-            self.put_on_wire(&from, to, Frame::Record(bytes.clone()));
+        let from = &self.nodes[n].id;
+        match frame {
+            Frame::Record(_) => self.network.send(&mut self.rng, self.now, from, to, frame),
+            Frame::Rpc(_) => self.network.send_once(&mut self.rng, self.now, from, to, frame),
         }
-        self.put_on_wire(&from, to, frame);
-    }
-
-    fn put_on_wire(&mut self, from: &NodeId, to: &NodeId, frame: Frame) {
-        let arrives = self.now + self.rng.jitter(Duration::from_millis(40));
-        self.sequence += 1;
-        self.wire.insert((arrives, self.sequence), (from.clone(), to.clone(), frame));
     }
 
     fn later(&mut self, n: usize, most: Duration, task: Task) {
@@ -414,7 +397,7 @@ impl World {
     fn send_only(&mut self, n: usize, out: Vec<sync::Output>) {
         for output in out {
             if let sync::Output::Send(to, message) = output {
-                self.send(n, &to, || Frame::Record(message.encode()));
+                self.send(n, &to, Frame::Record(message.encode()));
             }
         }
     }
@@ -559,10 +542,9 @@ impl World {
 
     fn send_rpc(&mut self, n: usize, to: &NodeId, rpc: Rpc) {
         if *to == self.nodes[n].id {
-            let me = to.clone();
-            self.put_on_wire(&me, to, Frame::Rpc(rpc));
+            self.network.send_once(&mut self.rng, self.now, to, to, Frame::Rpc(rpc));
         } else {
-            self.send(n, to, || Frame::Rpc(rpc.clone()));
+            self.send(n, to, Frame::Rpc(rpc));
         }
     }
 
@@ -741,7 +723,7 @@ impl World {
             let up = || (0..self.nodes.len()).filter(|&n| self.nodes[n].is_up);
             let wake = up().map(|n| (self.nodes[n].sync.wake_at(self.now, self.wall(n)), n)).min();
             let due = up().filter_map(|n| Some((self.nodes[n].core.wake_at()?, n))).min();
-            let arrival = self.wire.first_key_value().map(|(&(at, _), _)| at);
+            let arrival = self.network.next_arrival();
             let task = self.tasks.first_key_value().map(|(&(at, _), _)| at);
             let times = [arrival, wake.map(|(at, _)| at), due.map(|(at, _)| at), task];
             let next = times.into_iter().flatten().chain([update_views_at]).min().unwrap();
@@ -752,7 +734,7 @@ impl World {
             }
             self.now = next;
             if arrival.is_some_and(|at| at <= next) {
-                let (_, (from, to, frame)) = self.wire.pop_first().unwrap();
+                let (from, to, frame) = self.network.receive().unwrap();
                 let Some(n) = self.find(&to) else { continue };
                 match frame {
                     Frame::Record(bytes) => {
@@ -855,19 +837,17 @@ impl World {
             self.outage = !self.outage;
         }
         match self.rng.below(10) {
-            0 => self.loss = 0.3,
-            1 => self.loss = 0.0,
+            0 => self.network.loss = 0.3,
+            1 => self.network.loss = 0.0,
             2 => {
                 let (a, b) = (self.rng.below(size), self.rng.below(size));
-                self.broken_links.insert((a, b));
+                self.network.block(a, b);
             }
             3 => {
                 let alone = self.rng.below(size);
-                for other in (0..size).filter(|&other| other != alone) {
-                    self.broken_links.extend([(alone, other), (other, alone)]);
-                }
+                self.network.isolate(alone, size);
             }
-            4 | 5 => self.broken_links.clear(),
+            4 | 5 => self.network.heal(),
             6 => self.stop(false),
             7 => self.stop(true),
             8 => self.drain(),
@@ -943,7 +923,10 @@ impl World {
                 self.connect(n);
                 let id = self.nodes[n].id.clone();
                 let now = self.now;
-                self.nodes[n].view.0.insert(id.name.clone(), (id, MemberStatus::Present, now));
+                self.nodes[n]
+                    .view
+                    .members
+                    .insert(id.name.clone(), (id, MemberStatus::Present, now));
                 self.notify_members(n);
                 self.announce(n);
             }
@@ -1064,8 +1047,8 @@ fn scenario(seed: u64) -> (Coverage, Vec<String>) {
         world.leave();
         world.check(seed);
     }
-    world.broken_links.clear();
-    (world.loss, world.outage) = (0.0, false);
+    world.network.heal();
+    (world.network.loss, world.outage) = (0.0, false);
     for n in 0..world.nodes.len() {
         if world.nodes[n].draining && world.nodes[n].is_up {
             world.kills = true;
@@ -1088,11 +1071,11 @@ fn scenario(seed: u64) -> (Coverage, Vec<String>) {
 
 #[test]
 fn every_child_runs_exactly_once_after_faults_end() {
-    if let Ok(seed) = std::env::var("PURLIN_SIM_SEED") {
-        scenario(seed.parse().unwrap());
+    if let Some(seed) = replay_seed() {
+        scenario(seed);
         return;
     }
-    let seeds: u64 = std::env::var("PURLIN_SIM_SEEDS").map_or(12, |n| n.parse().unwrap());
+    let seeds = seed_count(12);
     let mut all = Coverage::default();
     for seed in 0..seeds {
         let (coverage, _) = scenario(seed);
