@@ -167,6 +167,9 @@ fn caller(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     while let Some(names) = worker.next_round() {
         member.register(names)?;
         worker.done(names);
+        let replicated =
+            member.node.registry().sync_to(purlin::names::SyncTo::All, REPLICATION_TIMEOUT);
+        member.runtime.block_on(replicated).map_err(Failure::role("replicating the names"))?;
         // Give the other nodes time to count the names. They start the next round only after the
         // names are removed.
         member.runtime.block_on(async { tokio::time::sleep(Duration::from_millis(200)).await });
