@@ -37,7 +37,7 @@ impl<V> fmt::Debug for Cache<V> {
 }
 
 impl<V: Serialize + DeserializeOwned> Cache<V> {
-    /// The same cache, as bytes.
+    /// Returns a handle to this cache that reads and writes values as bytes.
     #[must_use]
     pub fn raw(&self) -> &RawCache {
         &self.raw
@@ -197,7 +197,7 @@ impl Cache<i64> {
 }
 
 impl RawCache {
-    /// The same cache with values of type `V`.
+    /// Returns a handle to this cache that encodes and decodes values of type `V`.
     #[must_use]
     pub fn typed<V>(self) -> Cache<V> {
         Cache { raw: self, values: PhantomData }
