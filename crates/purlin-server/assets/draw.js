@@ -33,7 +33,7 @@ export function reconcile(parent, items, key, create, update) {
     if (node === cursor) cursor = cursor.nextElementSibling;
     else parent.insertBefore(node, cursor);
   }
-  for (const gone of old.values()) gone.remove();
+  for (const removed of old.values()) removed.remove();
 }
 
 /** Marks a change for one animation. */

@@ -18,7 +18,7 @@ import { startSupervisors } from "./supervisors.js";
 import { showTopics } from "./topics.js";
 
 // The node sends at least every 2 s. After three missed intervals the data counts as stale.
-const STALE_MS = 6000, GONE_MS = 12000;
+const STALE_MS = 6000, DISCONNECTED_MS = 12000;
 const state = { node: null, view: null, links: null, receivedAt: 0, lostAt: 0, ended: null, refused: null, everLive: false };
 
 function drawCluster() {
@@ -54,12 +54,12 @@ function showConnection() {
   const now = Date.now(), quiet = state.receivedAt ? now - state.receivedAt : 0;
   const connection = byId("connection"), notice = byId("notice");
   let health = "live";
-  if (!state.everLive) health = state.refused ? "gone" : state.lostAt && now - state.lostAt > 3000 ? "gone" : "waiting";
-  else if (state.lostAt || quiet > STALE_MS) health = (state.lostAt && now - state.lostAt > 2000) || quiet > GONE_MS ? "gone" : "stale";
+  if (!state.everLive) health = state.refused ? "disconnected" : state.lostAt && now - state.lostAt > 3000 ? "disconnected" : "waiting";
+  else if (state.lostAt || quiet > STALE_MS) health = (state.lostAt && now - state.lostAt > 2000) || quiet > DISCONNECTED_MS ? "disconnected" : "stale";
   connection.dataset.state = health;
   const name = state.node?.name ?? "this node";
-  setText(byId("connection-text"), { live: "live", waiting: "connecting", stale: `no data for ${span(Math.max(quiet, 1000))}`, gone: state.refused ? "refused" : "disconnected" }[health]);
-  document.documentElement.classList.toggle("stale", state.everLive && health === "gone");
+  setText(byId("connection-text"), { live: "live", waiting: "connecting", stale: `no data for ${span(Math.max(quiet, 1000))}`, disconnected: state.refused ? "refused" : "disconnected" }[health]);
+  document.documentElement.classList.toggle("stale", state.everLive && health === "disconnected");
   const hide = health === "live" || health === "waiting" || health === "stale";
   notice.hidden = hide;
   if (hide) return;

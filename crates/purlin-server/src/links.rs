@@ -110,25 +110,25 @@ pub(crate) async fn collect(node: &Node) -> LinksReport {
     let view = node.cluster().view();
     let me = &node.id().name;
     let mut nodes = vec![report(me, own_links(node.cluster(), node.transport()))];
-    let mut silent = Vec::new();
+    let mut unresponsive = Vec::new();
     let mut peers = Vec::new();
     for member in
         view.members.iter().filter(|member| member.is_reachable() && member.id != *node.id())
     {
         match node.transport().peer(&member.id) {
             Some(peer) if peer.is_up() => peers.push(peer),
-            Some(_) | None => silent.push(member.id.name.to_string()),
+            Some(_) | None => unresponsive.push(member.id.name.to_string()),
         }
     }
     for (id, reply) in node.rpc().rpc().multi_call(&peers, LINKS, &(), LINKS_WITHIN).await {
         match reply {
             Ok(links) => nodes.push(report(&id.name, links)),
-            Err(_no_answer) => silent.push(id.name.to_string()),
+            Err(_no_answer) => unresponsive.push(id.name.to_string()),
         }
     }
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
-    silent.sort();
-    LinksReport { nodes, silent }
+    unresponsive.sort();
+    LinksReport { nodes, silent: unresponsive }
 }
 
 /// Pings the member `name` and measures the round-trip time.

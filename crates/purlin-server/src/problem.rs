@@ -172,9 +172,9 @@ impl Problem {
     }
 
     /// Sets the stored kind and the requested kind.
-    pub(crate) fn with_kinds(mut self, held: &str, asked: &str) -> Self {
+    pub(crate) fn with_kinds(mut self, held: &str, expected: &str) -> Self {
         self.document.kind_held = Some(held.to_owned());
-        self.document.kind_asked = Some(asked.to_owned());
+        self.document.kind_asked = Some(expected.to_owned());
         self
     }
 

@@ -214,11 +214,11 @@ pub(crate) fn refused(error: &StateError) -> Problem {
             bad("key", &format!("{} bytes", size.0), &format!("1 to {KEY_BYTES_MAX} bytes"))
         }
         StateError::Name => bad("name", "(a zero byte)", "no zero bytes"),
-        StateError::Write(WriteError::WrongKind { key, is, asked }) => {
+        StateError::Write(WriteError::WrongKind { key, is: held, asked: expected }) => {
             let name = String::from_utf8_lossy(key.key()).into_owned();
             conflict("wrong_kind", "The name holds another kind of value")
-                .with_field("name", &name, &format!("a {asked}; it holds a {is}"))
-                .with_kinds(is.as_str(), asked.as_str())
+                .with_field("name", &name, &format!("a {expected}; it holds a {held}"))
+                .with_kinds(held.as_str(), expected.as_str())
         }
         StateError::Write(WriteError::OnlyGrows { key, kind }) => {
             let name = String::from_utf8_lossy(key.key()).into_owned();

@@ -25,7 +25,7 @@ impl LocalBuilder {
     /// Call this first: it discards earlier settings.
     #[must_use]
     pub fn config(self, config: &Config) -> Self {
-        Self { settings: Sources::over(config), has_data_dir: true, ..self }
+        Self { settings: Sources::from_config(config), has_data_dir: true, ..self }
     }
 
     /// Sets the node name: 1 to 63 letters, digits and inner `-`.

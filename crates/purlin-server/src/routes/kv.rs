@@ -446,9 +446,9 @@ impl Source for KvSource {
                 }
                 Next::More
             }
-            Err(KvError::Compacted(gone)) => {
+            Err(KvError::Compacted(gap)) => {
                 frames.gap("compacted", None);
-                match self.kv.watch(&self.prefix, Some(gone.compacted)).await {
+                match self.kv.watch(&self.prefix, Some(gap.compacted)).await {
                     Ok(watch) => {
                         self.watch = watch;
                         Next::More

@@ -126,7 +126,7 @@ pub(super) async fn put(
     };
     // A program that runs once may already have exited and been removed.
     let program = report(programs, &name).await;
-    let program = program.unwrap_or_else(|_finished| ProgramReport::over(&name));
+    let program = program.unwrap_or_else(|_finished| ProgramReport::finished(&name));
     Ok((status, Json(RanReport { ran: ran.to_owned(), program })))
 }
 

@@ -211,7 +211,7 @@ pub struct ProgramReport {
 
 impl ProgramReport {
     /// Builds the report for a program that has exited and been removed.
-    pub(crate) fn over(name: &str) -> Self {
+    pub(crate) fn finished(name: &str) -> Self {
         Self { name: name.to_owned(), state: "over".to_owned(), ..Self::default() }
     }
 

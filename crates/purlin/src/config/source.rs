@@ -110,7 +110,7 @@ impl Sources {
     }
 
     /// Starts from a config that was read before instead of from the defaults.
-    pub(crate) fn over(config: &Config) -> Self {
+    pub(crate) fn from_config(config: &Config) -> Self {
         Self { base_settings: Some(config.settings.clone()), ..Self::default() }
     }
 

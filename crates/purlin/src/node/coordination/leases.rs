@@ -65,7 +65,7 @@ impl GroupLeases {
         })
     }
 
-    async fn ask(&self, command: &Command) -> Result<Reply, LeaseError> {
+    async fn propose(&self, command: &Command) -> Result<Reply, LeaseError> {
         self.coordinator.execute(command).await.map_err(|error| self.unreachable(&error))
     }
 
@@ -95,7 +95,7 @@ impl GroupLeases {
             wait: false,
             value: bytes::Bytes::new(),
         };
-        match self.ask(&command).await? {
+        match self.propose(&command).await? {
             Reply::Granted { token, lease, .. } => {
                 self.known.lock().insert(token, lease);
                 Ok(Lease { name: name.into(), holder: holder.clone(), token })
@@ -114,7 +114,7 @@ impl GroupLeases {
         let ended = || LeaseError::Over(lease.name.to_string());
         let number = self.number(lease).await?.ok_or_else(ended)?;
         let (ttl_ms, of) = (Some(millis(ttl)), Some(lock(&lease.name)));
-        match self.ask(&Command::Renew { lease: number, ttl_ms, of }).await? {
+        match self.propose(&Command::Renew { lease: number, ttl_ms, of }).await? {
             Reply::Granted { token, .. } if token == lease.token => Ok(()),
             Reply::Granted { .. }
             | Reply::Waits { .. }
@@ -131,7 +131,8 @@ impl GroupLeases {
         let Some(number) = self.number(lease).await? else {
             return Ok(());
         };
-        match self.ask(&Command::Release { resource: lock(&lease.name), lease: number }).await? {
+        match self.propose(&Command::Release { resource: lock(&lease.name), lease: number }).await?
+        {
             Reply::Noted | Reply::NotHeld | Reply::NoLease { .. } => {
                 self.known.lock().remove(&lease.token);
                 Ok(())
