@@ -3,28 +3,46 @@
 //! These files are public because a browser cannot send a token when it loads a page. They contain
 //! no cluster data. The page fetches all data through the API, with its token if it has one.
 
-use askama::Template;
 use axum::{
     body::Body,
     http::{HeaderMap, HeaderValue, StatusCode, header},
     response::{IntoResponse as _, Response},
 };
-use bytes::Bytes;
-use rust_embed::RustEmbed;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use crate::problem::Problem;
 
-#[derive(RustEmbed)]
-#[folder = "assets/"]
-struct Assets;
-
-#[derive(Template)]
-#[template(path = "console.html")]
-struct Page<'a> {
-    /// The URL of the server's root, relative to the page.
-    base: &'a str,
-    version: &'static str,
+macro_rules! assets {
+    ($($name:literal,)*) => { &[$(($name, include_str!(concat!("../assets/", $name)))),*] };
 }
+
+/// The name and content of each file in `assets/`.
+static ASSETS: &[(&str, &str)] = assets![
+    "alarms.js",
+    "api.js",
+    "caches.js",
+    "consensus.js",
+    "console.css",
+    "draw.js",
+    "events.js",
+    "flags.js",
+    "main.js",
+    "mark.svg",
+    "members.js",
+    "messages.js",
+    "pages.js",
+    "presence.js",
+    "processes.js",
+    "state.js",
+    "supervisors.js",
+    "theme.js",
+    "topics.js",
+    "topology.js",
+];
+
+/// The characters to encode in the page's base URL, which comes from the request. The remaining
+/// characters have no meaning in HTML.
+const UNSAFE_IN_HTML: &AsciiSet = &CONTROLS.add(b'"').add(b'\'').add(b'&').add(b'<').add(b'>');
 
 /// The Content Security Policy. The page may run and fetch only what this node serves. Inline
 /// scripts, other origins and framing are forbidden.
@@ -38,10 +56,7 @@ pub(crate) fn page() -> Response {
 
 /// Renders the console page with `base` as the prefix of its URLs.
 pub(crate) fn page_with_base(base: &str) -> Response {
-    let text = Page { base, version: env!("CARGO_PKG_VERSION") }
-        .render()
-        .expect("the template writes one string into memory");
-    let mut response = Response::new(Body::from(text));
+    let mut response = Response::new(Body::from(render(base)));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
@@ -50,7 +65,7 @@ pub(crate) fn page_with_base(base: &str) -> Response {
 
 /// Serves a console file, or 304 if the browser has cached this version.
 pub(crate) fn asset(name: &str, request: &HeaderMap) -> Response {
-    let Some(file) = Assets::get(name) else {
+    let Some(content) = content(name) else {
         return Problem::new(
             StatusCode::NOT_FOUND,
             "no_such_route",
@@ -59,27 +74,41 @@ pub(crate) fn asset(name: &str, request: &HeaderMap) -> Response {
         )
         .into_response();
     };
-    let hash: String =
-        file.metadata.sha256_hash()[..12].iter().map(|byte| format!("{byte:02x}")).collect();
+    let digest = ring::digest::digest(&ring::digest::SHA256, content.as_bytes());
+    let hash: String = digest.as_ref()[..12].iter().map(|byte| format!("{byte:02x}")).collect();
     let tag = HeaderValue::try_from(format!("\"{hash}\""))
         .expect("hex digits in quotes are a header value");
     let is_known = has_tag(request, tag.as_bytes());
     let mut response = if is_known {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        Response::new(Body::from(match file.data {
-            std::borrow::Cow::Borrowed(data) => Bytes::from_static(data),
-            std::borrow::Cow::Owned(data) => Bytes::from(data),
-        }))
+        Response::new(Body::from(content))
     };
     let headers = response.headers_mut();
-    let media =
-        HeaderValue::try_from(file.metadata.mimetype()).expect("a media type is a header value");
-    headers.insert(header::CONTENT_TYPE, media);
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type(name)));
     headers.insert(header::ETAG, tag);
     // Always revalidate, because modules import each other by unversioned names.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     response
+}
+
+fn render(base: &str) -> String {
+    include_str!("../templates/console.html")
+        .replace("{{ version }}", env!("CARGO_PKG_VERSION"))
+        .replace("{{ base }}", &utf8_percent_encode(base, UNSAFE_IN_HTML).to_string())
+}
+
+fn content(name: &str) -> Option<&'static str> {
+    ASSETS.iter().find(|(asset, _)| *asset == name).map(|(_, content)| *content)
+}
+
+fn media_type(name: &str) -> &'static str {
+    match name.rsplit('.').next() {
+        Some("css") => "text/css",
+        Some("js") => "text/javascript",
+        Some("svg") => "image/svg+xml",
+        _ => "text/plain; charset=utf-8",
+    }
 }
 
 /// Whether `If-None-Match` matches `tag` (RFC 9110, section 13.1.2). Accepts tag lists in one or
@@ -96,38 +125,36 @@ fn has_tag(request: &HeaderMap, tag: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    fn text(name: &str) -> String {
-        String::from_utf8(
-            Assets::get(name).unwrap_or_else(|| panic!("no asset {name}")).data.into_owned(),
-        )
-        .unwrap()
-    }
-
     /// The texts between `before` and the next quote.
     fn quoted_after<'a>(text: &'a str, before: &str) -> Vec<&'a str> {
         text.split(before).skip(1).map(|rest| rest.split('"').next().unwrap()).collect()
     }
 
     #[test]
+    fn the_mount_path_cannot_add_markup_to_the_page() {
+        assert!(render("./\"><b>/").contains("href=\"./%22%3E%3Cb%3E/console/console.css\""));
+    }
+
+    #[test]
     fn every_referenced_asset_exists() {
-        let page = Page { base: "/", version: "0" }.render().unwrap();
+        let page = render("/");
         let named =
             [quoted_after(&page, "href=\"/console/"), quoted_after(&page, "src=\"/console/")]
                 .concat();
         assert!(named.len() >= 4, "{named:?}");
-        named.into_iter().for_each(|name| assert!(Assets::get(name).is_some(), "{name}"));
-        for module in Assets::iter().filter(|name| name.ends_with(".js")) {
-            for imported in quoted_after(&text(&module), "from \"./") {
-                assert!(Assets::get(imported).is_some(), "{module} imports {imported}");
+        named.into_iter().for_each(|name| assert!(content(name).is_some(), "{name}"));
+        for (module, text) in ASSETS.iter().filter(|(name, _)| name.ends_with(".js")) {
+            for imported in quoted_after(text, "from \"./") {
+                assert!(content(imported).is_some(), "{module} imports {imported}");
             }
         }
     }
 
     #[test]
     fn every_element_a_module_looks_up_is_on_the_page() {
-        let page = Page { base: "/", version: "0" }.render().unwrap();
-        for module in Assets::iter().filter(|name| name.ends_with(".js")) {
-            for id in quoted_after(&text(&module), "byId(\"") {
+        let page = render("/");
+        for (module, text) in ASSETS.iter().filter(|(name, _)| name.ends_with(".js")) {
+            for id in quoted_after(text, "byId(\"") {
                 assert!(page.contains(&format!("id=\"{id}\"")), "{module} looks for #{id}");
             }
         }
@@ -135,15 +162,15 @@ mod tests {
 
     #[test]
     fn the_console_obeys_its_content_security_policy() {
-        let page = Page { base: "/", version: "0" }.render().unwrap();
+        let page = render("/");
         for forbidden in
             [" style=\"", " onclick", " onload", "<style", "javascript:", "//cdn", "https://"]
         {
             assert!(!page.contains(forbidden), "the page holds {forbidden}");
         }
         assert!(!page.contains("<script>"), "an inline script");
-        for name in Assets::iter() {
-            let text = text(&name).replace("http://www.w3.org/", "");
+        for (name, text) in ASSETS {
+            let text = text.replace("http://www.w3.org/", "");
             for forbidden in [
                 "innerHTML",
                 "eval(",
