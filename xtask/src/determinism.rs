@@ -67,6 +67,8 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
             "purlin-cluster/src/discovery/dns.rs",
             "purlin/src/config/check.rs",
             "purlin/src/config/file.rs",
+            // Memory and the age of secrets, which a node on a simulated disk does not measure.
+            "purlin/src/node/review/machine.rs",
             // Reads files only if a memory limit is set, which simulated nodes never have.
             "purlin/src/memory.rs",
         ],

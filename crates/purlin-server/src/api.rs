@@ -153,6 +153,7 @@ impl ApiBuilder {
         let local_addr = self.config.bind;
         let app = Arc::new(App::new(node, self.config, local_addr, self.loopback, closing));
         app.host.register_rpcs();
+        routes::review::report_listener(app.host.node(), local_addr, closing.clone());
         tasks.spawn(run_background(Arc::clone(&app)));
         routes::router(&app)
     }

@@ -215,6 +215,14 @@ error_responses! {
         ("404", "Not found"),
         ("409", "The name holds another kind of value"),
     ];
+    /// Writes to the records of reviews.
+    ReviewWriteErrors: [
+        ("404", "Check not found"),
+        ("408", "The body did not arrive"),
+        ("413", "The body is too large"),
+        ("500", "Sent to the members, but not on this node's disk: outcome `unknown`"),
+        ("503", "This node could not load its records"),
+    ];
     /// Writes to replicated state.
     WriteErrors: [
         ("403", "A request without a token has a foreign Host or Origin"),

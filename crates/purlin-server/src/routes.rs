@@ -20,6 +20,7 @@ mod presence;
 mod raft;
 #[cfg(test)]
 mod released;
+pub(crate) mod review;
 mod state;
 mod streams;
 mod supervised;
@@ -256,6 +257,15 @@ const TABLE: &[Route] = &[
     route("/v1/raft/recover", Access::Admin, || post(raft::recover)),
     route("/v1/raft/leave", Access::Admin, || post(raft::leave)),
     route("/v1/raft/end", Access::Admin, || post(raft::end)),
+    route("/v1/review", Access::Read, || get(review::review)),
+    route("/v1/review/facts", Access::Read, || get(review::facts)),
+    route("/v1/review/checks", Access::Read, || get(review::checks)),
+    route("/v1/review/history", Access::Read, || get(review::history)),
+    route("/v1/review/answers", Access::Read, || get(review::answers)),
+    route("/v1/review/answers/{id}", Access::Admin, || {
+        put(review::put_answer).delete(review::withdraw_answer)
+    }),
+    route("/v1/review/drills/{kind}", Access::Admin, || put(review::put_drill)),
     route("/v1/processes", Access::Read, || get(inspect::processes)),
     route("/v1/config", Access::Read, || get(inspect::config)),
     route("/v1/health/live", Access::Open, || get(operate::live)),
@@ -326,7 +336,7 @@ async fn method_not_allowed(method: Method, uri: Uri) -> Response {
             The last name in a path may hold slashes as they are or as %2F; other names hold them as %2F.\n\n\
             Reads on loopback are open to callers that address the node by a loopback name or its own; writes on \
             loopback must also have no foreign Origin; from elsewhere both need the bearer token. Administrative \
-            requests always need it: drains, backups, programs, children and membership changes.",
+            requests always need it: drains, backups, programs, children, membership changes, review answers and chaos experiments.",
         license(name = "Apache-2.0 OR MIT", identifier = "Apache-2.0 OR MIT"),
     ),
     paths(
@@ -361,6 +371,8 @@ async fn method_not_allowed(method: Method, uri: Uri) -> Response {
         raft::leave, raft::end,
         presence::topics, presence::list, presence::get, presence::put, presence::remove,
         presence::watch, presence::sync, presence::counts,
+        review::review, review::facts, review::checks, review::answers, review::history,
+        review::put_answer, review::withdraw_answer, review::put_drill,
         inspect::processes, inspect::config,
         operate::live, operate::ready, operate::metrics, operate::openapi, operate::console, operate::asset,
     ),

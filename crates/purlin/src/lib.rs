@@ -31,7 +31,7 @@
 //!
 //! # Cargo features
 //! All features except `etcd` and `otel` are on by default. With `default-features = false`, the
-//! crate provides [`LocalNode`] and [`process`]. Purlin runs on Unix only.
+//! crate provides [`LocalNode`], [`process`] and [`guard`]. Purlin runs on Unix only.
 //!
 //! | feature | adds | also enables |
 //! |---|---|---|
@@ -45,6 +45,9 @@
 //! | `supervisor` | [`supervisor`]: children, singletons, actors | `names` |
 //! | `programs` | [`programs`]: operating system programs | `supervisor` |
 //! | `coordination` | [`consensus`], [`coordination`]: Raft, keys, locks, elections | `cluster`, `pubsub` |
+//! | `health` | [`health`]: detectors for slow nodes, one-way partitions and other faults | `cluster` |
+//! | `review` | [`review`], [`Node::review`]: checks of production readiness | `cluster` |
+//! | `chaos` | [`chaos`]: fault experiments, if `chaos.allow` is set | `cluster` |
 //! | `etcd` | `etcd`: the traits of [`services`] on an etcd cluster | |
 //! | `otel` | `otel`: span export over OTLP | |
 //!
@@ -94,9 +97,12 @@
 #![cfg_attr(
     not(all(
         feature = "cache",
+        feature = "chaos",
         feature = "coordination",
         feature = "flags",
-        feature = "programs"
+        feature = "health",
+        feature = "programs",
+        feature = "review"
     )),
     allow(rustdoc::broken_intra_doc_links, reason = "the docs describe the default features")
 )]
@@ -130,12 +136,17 @@ pub use environment::Environment;
 pub use error::StartError;
 pub use local::{LocalBuilder, LocalNode};
 pub use memory::resident_bytes;
+#[cfg(feature = "review")]
+pub use node::{DrillKind, RecordError, Review};
 #[cfg(feature = "cluster")]
 pub use node::{Node, NodeBuilder, Service, Stop};
 
 #[cfg(feature = "cache")]
 #[doc(inline)]
 pub use purlin_cache as cache;
+#[cfg(feature = "chaos")]
+#[doc(inline)]
+pub use purlin_chaos as chaos;
 #[cfg(feature = "cluster")]
 #[doc(inline)]
 pub use purlin_cluster as cluster;
@@ -153,6 +164,11 @@ pub use purlin_crdt as crdt;
 #[cfg(feature = "etcd")]
 #[doc(inline)]
 pub use purlin_etcd as etcd;
+#[doc(inline)]
+pub use purlin_guard as guard;
+#[cfg(feature = "health")]
+#[doc(inline)]
+pub use purlin_health as health;
 pub use purlin_macros::server;
 #[cfg(feature = "cache")]
 pub use purlin_macros::{cache_evict, cache_put, cached};
@@ -173,6 +189,9 @@ pub use purlin_pubsub as pubsub;
 #[cfg(feature = "data")]
 #[doc(inline)]
 pub use purlin_replica as replica;
+#[cfg(feature = "review")]
+#[doc(inline)]
+pub use purlin_review as review;
 #[cfg(feature = "cluster")]
 #[doc(inline)]
 pub use purlin_ring as ring;

@@ -25,6 +25,8 @@ mod programs;
 mod pubsub;
 #[cfg(feature = "data")]
 mod replicas;
+#[cfg(feature = "review")]
+mod review;
 #[cfg(feature = "supervisor")]
 mod supervisor;
 
@@ -41,6 +43,8 @@ use purlin_core::{Clock, Hlc, Instant, NodeId, Rng, watch};
 use purlin_net::Transport;
 use purlin_process::Processes;
 
+#[cfg(feature = "review")]
+pub use self::review::{DrillKind, RecordError, Review};
 pub use self::{builder::NodeBuilder, services::Service, signals::Stop};
 use self::{lifecycle::Stage, services::Services};
 use crate::{Config, DataDir};

@@ -32,6 +32,7 @@ Examples:
   purlin restore monday.purlin --check           verify the file; needs no cluster
   purlin --cluster new restore monday.purlin
   purlin --cluster staging restore monday.purlin --skip-programs
+  purlin --cluster scratch restore monday.purlin --skip-programs --record-in prod
   purlin restore monday.purlin --overwrite       complete an interrupted restore
 
 The whole file is verified before anything is written. Programs start last, so stop the original
@@ -56,6 +57,9 @@ pub(crate) struct RestoreArgs {
     /// Numbers that each sequence skips; must cover those taken since the backup
     #[arg(long, value_name = "N", default_value_t = 1_000_000)]
     pub(crate) sequence_gap: u32,
+    /// Also record the result as a restore test in this context, for `purlin review`
+    #[arg(long, value_name = "CONTEXT", conflicts_with = "check")]
+    pub(crate) record_in: Option<String>,
 }
 
 #[derive(Debug, Args)]

@@ -239,6 +239,12 @@ impl NodeBuilder {
         let mut transport_config =
             transport_config(&config, id.clone(), tls, gossip, self.channels);
         transport_config.network = network;
+        #[cfg(feature = "review")]
+        {
+            let channels = transport_config.channels.iter();
+            self.options.backlog_limits = channels.map(|it| it.backlog_bytes_max).collect();
+            self.options.has_custom_discovery = !self.discovery.is_empty();
+        }
         let transport = Transport::bind(transport_config, Arc::clone(&clock), rng.fork()).await?;
         let limits = ProcessLimits { processes_max: config.limits.processes_max };
         let processes = Processes::with_limits(id, Arc::clone(&clock), limits);

@@ -47,6 +47,11 @@ pub(super) struct ServiceOptions {
     pub(super) selected: Option<Vec<Service>>,
     pub(super) http_addr: Option<SocketAddr>,
     pub(super) memory_high: Option<u64>,
+    #[cfg(feature = "review")]
+    pub(super) has_custom_discovery: bool,
+    /// The backlog limit in bytes of each channel, by channel id.
+    #[cfg(feature = "review")]
+    pub(super) backlog_limits: Vec<usize>,
 }
 
 /// The services of a node. A cell is empty until its service has started.
@@ -71,6 +76,8 @@ pub(super) struct Services {
     pub(super) programs: OnceLock<purlin_programs::Programs>,
     #[cfg(feature = "coordination")]
     pub(super) consensus: OnceLock<super::coordination::Consensus>,
+    #[cfg(feature = "review")]
+    pub(super) review: OnceLock<super::review::State>,
 }
 
 impl Services {
@@ -128,6 +135,8 @@ impl Node {
         if let Some(supervisors) = services.supervisors.get() {
             super::programs::start(self, supervisors)?;
         }
+        #[cfg(feature = "review")]
+        super::review::start(self)?;
         Ok(())
     }
 
