@@ -8,6 +8,7 @@ mod programs;
 mod raft;
 #[cfg(test)]
 mod released;
+mod review;
 mod state;
 mod supervisor;
 
@@ -24,6 +25,7 @@ pub(crate) use self::names::{GroupsCommand, PresenceCommand, RegistryCommand};
 pub(crate) use self::operations::{BackupArgs, ContextCommand, ForgetArgs, JoinArgs, RestoreArgs};
 pub(crate) use self::programs::{LogsArgs, PsArgs, RunArgs, StopArgs};
 pub(crate) use self::raft::{RaftCommand, RaftLogCommand};
+pub(crate) use self::review::{FailOn, ReviewArgs, ReviewCommand};
 pub(crate) use self::state::{
     CacheCommand, CounterCommand, EphemeralCommand, FlagCommand, MapCommand, RegisterCommand,
     SetCommand, Signature, StateCommand, SwitchCommand, TextCommand,
@@ -84,6 +86,12 @@ pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Cli, cla
     let mut command = command();
     let matches = command.try_get_matches_from_mut(line)?;
     let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+    if !matches!(cli.global.output, OutputForm::Text | OutputForm::Json)
+        && !matches!(cli.command, Command::Review(ReviewArgs { command: None, .. }))
+    {
+        let text = "only the report of `purlin review` has this format: use --output text or json";
+        return Err(command.error(clap::error::ErrorKind::InvalidValue, text));
+    }
     if cli.global.cluster.is_some()
         || matches!(cli.command, Command::Context(ContextCommand::Add { .. }))
     {
@@ -126,7 +134,7 @@ pub(crate) struct Global {
     )]
     pub(crate) token_file: Option<PathBuf>,
     /// Output format. With json, a listing is one document, a stream is one document per line, and
-    /// an error is an object on standard error
+    /// an error is an object on standard error. Markdown, sarif and junit are only for `review`
     #[arg(long, global = true, value_enum, default_value_t = OutputForm::Text, help_heading = "Global options")]
     pub(crate) output: OutputForm,
 }
@@ -173,6 +181,8 @@ Examples:
 Each alarm states its cause and its effect. The exit code is 1 if any alarm is an error, such as
 a lost majority or a full disk.")]
     Status,
+    /// Check whether the cluster is safe to run, with evidence and fixes
+    Review(ReviewArgs),
     /// List the members with state, address, zone and round-trip time
     #[command(after_help = "\
 Examples:

@@ -32,6 +32,7 @@ mod programs;
 mod publish;
 mod raft;
 mod replicated;
+mod review;
 mod signals;
 mod sse;
 mod state;
@@ -114,6 +115,7 @@ fn run(cli: &Cli, output: &mut Output) -> CommandResult {
         Command::Up(args) => on_runtime(up::up(args, cli.global.cluster.as_deref(), output)),
         Command::Chaos(args) => on_runtime(chaos::chaos(args, output)),
         Command::Status => on_runtime(status::status(&Client::new(&cli.global)?, output)),
+        Command::Review(args) => on_runtime(review::review(&cli.global, args, output)),
         Command::Members(args) => {
             on_runtime(members::members(&Client::new(&cli.global)?, args, output))
         }

@@ -4,7 +4,10 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use purlin::config::{Key, Kind};
+use purlin::{
+    config::{Key, Kind},
+    review::Check,
+};
 use serde_json::Value;
 
 use crate::documents::{help, subcommands};
@@ -64,6 +67,40 @@ fn the_metrics_reference_is_current() {
         page += &format!("| `{}` | {} | {} | {} |\n", it.name, it.kind, it.labels, cell(it.help));
     }
     check("metrics.md", &page);
+}
+
+#[test]
+fn the_check_reference_is_current() {
+    let mut page = String::from(
+        "# Checks\n\n[`purlin review`](../operations/review.md) runs these checks. The topics of the \
+         two tables come from the `distributed-systems` skill in \
+         [jeffweiss/elixir-production](https://github.com/jeffweiss/elixir-production).\n",
+    );
+    let tables =
+        [("Production checklist", Check::checklist()), ("Failure modes", Check::failure_modes())];
+    for (title, topics) in tables {
+        page += &format!("\n## {title}\n\n| | topic | meaning | measured | asked |\n");
+        page += "|---|---|---|---|---|\n";
+        for (number, (topic, meaning)) in (1..).zip(topics) {
+            let [measured, asked] = [false, true].map(|is_asked| {
+                let links = Check::all()
+                    .iter()
+                    .filter(|it| it.is_asked() == is_asked && it.covers.contains(&topic))
+                    .map(|it| format!("[{}](#{})", it.id, it.id.to_lowercase()));
+                links.collect::<Vec<_>>().join(", ")
+            });
+            page += &format!("| {number} | {topic} | {meaning} | {measured} | {asked} |\n");
+        }
+    }
+    page += "\n## Catalogue\n";
+    for it @ Check { id, severity, question, why, impact, .. } in Check::all() {
+        let (method, fix) = (it.measured.unwrap_or("An operator answers it."), it.fix_with(&[]));
+        page += &format!(
+            "\n### {id}\n\n**{question}** {why}\n\n- Method: {method}\n\
+             - Impact ({severity}): {impact}\n- Fix: {fix}\n"
+        );
+    }
+    check("checks.md", &page);
 }
 
 fn check(file: &str, page: &str) {
