@@ -143,6 +143,9 @@ pub(crate) struct Global {
 pub(crate) enum OutputForm {
     Text,
     Json,
+    Markdown,
+    Sarif,
+    Junit,
 }
 
 #[derive(Debug, Subcommand)]

@@ -21,6 +21,7 @@ mod programs;
 mod raft_log;
 mod reference;
 mod replicated;
+mod review_records;
 mod status;
 mod stored;
 mod support;

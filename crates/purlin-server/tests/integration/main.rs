@@ -11,4 +11,5 @@ mod embedding;
 mod http;
 mod names;
 mod programs;
+mod review;
 mod state;

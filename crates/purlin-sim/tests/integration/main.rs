@@ -6,5 +6,6 @@ mod determinism;
 mod network;
 mod nodes;
 mod raft;
+mod review_collection;
 mod scenarios;
 mod supervised;
