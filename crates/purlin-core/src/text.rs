@@ -5,6 +5,8 @@
 //! tokens, seeds, JSON and `purlin.toml` therefore accept the same encodings and report the same
 //! errors.
 
+use std::time::Duration;
+
 /// The UTF-8 byte-order mark.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
@@ -73,6 +75,21 @@ pub fn looks_secret(text: &str) -> bool {
     let is_encoded = |byte: u8| byte.is_ascii_alphanumeric() || b"+=".contains(&byte);
     text.contains("-----BEGIN")
         || text.split_whitespace().any(|word| word.len() >= 32 && word.bytes().all(is_encoded))
+}
+
+/// Parses a whole number with the unit `ms`, `s`, `m` or `h`, such as `250ms`.
+#[must_use]
+pub fn parse_duration(text: &str) -> Option<Duration> {
+    let digits_end = text.find(|c: char| !c.is_ascii_digit())?;
+    let (digits, unit) = text.split_at(digits_end);
+    let number: u64 = digits.parse().ok()?;
+    match unit.trim() {
+        "ms" => Some(Duration::from_millis(number)),
+        "s" => Some(Duration::from_secs(number)),
+        "m" => number.checked_mul(60).map(Duration::from_secs),
+        "h" => number.checked_mul(3600).map(Duration::from_secs),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

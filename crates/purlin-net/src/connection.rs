@@ -82,6 +82,8 @@ pub(crate) struct Connection {
     is_closed: AtomicBool,
     /// Whether `delayed` holds messages. Later messages must not overtake them.
     has_delayed: AtomicBool,
+    /// Whether a fault rule has dropped a message of this connection.
+    pub(crate) has_gap: AtomicBool,
 }
 
 impl std::fmt::Debug for Connection {
@@ -147,6 +149,7 @@ impl Connection {
             is_delivering: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             has_delayed: AtomicBool::new(false),
+            has_gap: AtomicBool::new(false),
         })
     }
 
@@ -538,6 +541,7 @@ impl Connection {
         let lane = Lane::Channel(self.channel);
         let effects = self.env.faults.effects(&self.node.name, lane, Direction::Outgoing);
         if effects.lost {
+            self.has_gap.store(true, Ordering::Relaxed);
             self.env.counters.faults_lost(1);
             return Ok(());
         }
@@ -589,6 +593,7 @@ impl Connection {
                         .send_now(message.service, Urgency::Batch, |p| p.put(&message.payload))
                         .is_err()
                     {
+                        self.has_gap.store(true, Ordering::Relaxed);
                         self.env.counters.faults_lost(1);
                     }
                 }

@@ -15,7 +15,7 @@ use std::{
     net::SocketAddr,
     path::Path,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     task::Poll,
@@ -25,6 +25,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use purlin_core::{ClusterName, NodeId, Rng};
+use tokio::sync::mpsc;
 
 use crate::{
     certs::{self, CertError},
@@ -44,6 +45,11 @@ pub use self::seal::DATAGRAM_BYTES_MAX;
 
 /// The maximum payload size of a datagram, independent of the length of the node's name.
 pub const DATAGRAM_PAYLOAD_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - seal::OVERHEAD_BYTES_MAX;
+
+/// The first byte of a datagram that controls injected faults; see [`Datagrams::fault_control`].
+pub const FAULT_CONTROL: u8 = 0xC4;
+/// How many fault control datagrams may wait for their receiver. More are dropped.
+const FAULT_CONTROL_QUEUE_MAX: usize = 1024;
 
 /// The cluster's gossip keys. The first key encrypts, and any key can decrypt. To rotate, append
 /// the new key on all nodes, then move it to the front, then remove the old key.
@@ -183,6 +189,7 @@ struct Inner {
     counter: AtomicU64,
     /// `LogOnce` holds the addresses already logged for sending datagrams under an unknown key.
     opener: Mutex<(Opener, ReplayGuard, LogOnce<SocketAddr>)>,
+    fault_control: OnceLock<mpsc::Sender<(NodeId, SocketAddr, Bytes)>>,
 }
 
 impl Datagrams {
@@ -203,6 +210,7 @@ impl Datagrams {
                 LogOnce::default(),
             )),
             counter: AtomicU64::new(0),
+            fault_control: OnceLock::new(),
             socket: ArcSwapOption::from_pointee(socket),
             env,
         }))
@@ -212,6 +220,19 @@ impl Datagrams {
     pub fn set_keys(&self, keys: &GossipKeys) {
         self.0.opener.lock().0.set_keys(keys.keys.clone());
         self.0.sealer.rcu(|sealer| sealer.with_key(&keys.keys[0]));
+    }
+
+    /// Exempts datagrams that start with [`FAULT_CONTROL`] from fault rules, so that a partition
+    /// can be healed from the other side. [`Datagrams::recv`] passes them to the returned receiver
+    /// instead of its caller. Only the first call returns a receiver.
+    #[must_use]
+    pub fn fault_control(&self) -> Option<mpsc::Receiver<(NodeId, SocketAddr, Bytes)>> {
+        let (sender, receiver) = mpsc::channel(FAULT_CONTROL_QUEUE_MAX);
+        self.0.fault_control.set(sender).ok().map(|()| receiver)
+    }
+
+    fn control_queue(&self, payload: &[u8]) -> Option<&mpsc::Sender<(NodeId, SocketAddr, Bytes)>> {
+        self.0.fault_control.get().filter(|_| payload.first() == Some(&FAULT_CONTROL))
     }
 
     /// Frees the port. Nothing is sent or received any more.
@@ -238,7 +259,7 @@ impl Datagrams {
         let inner = &self.0;
         let number = inner.counter.fetch_add(1, Ordering::Relaxed);
         let sealed = inner.sealer.load().seal(to, number, payload);
-        if inner.env.faults.is_active() {
+        if inner.env.faults.is_active() && self.control_queue(payload).is_none() {
             let effects = inner.env.faults.effects(&to.name, Lane::Datagrams, Direction::Outgoing);
             if effects.lost {
                 inner.env.counters.faults_lost(1);
@@ -302,6 +323,10 @@ impl Datagrams {
                 }
             };
             let Some((from, payload)) = self.open(addr, &mut buffer[..bytes]) else { continue };
+            if let Some(queue) = self.control_queue(&payload) {
+                drop(queue.try_send((from, addr, payload)));
+                continue;
+            }
             let faults = &self.0.env.faults;
             if faults.is_active()
                 && faults.effects(&from.name, Lane::Datagrams, Direction::Incoming).lost

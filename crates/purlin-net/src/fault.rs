@@ -100,7 +100,17 @@ pub const RULES_MAX: usize = 1024;
 pub struct Faults {
     active: AtomicBool,
     next: AtomicU64,
-    rules: Mutex<(Vec<(FaultId, FaultRule)>, Rng)>,
+    rules: Mutex<(Vec<ActiveRule>, Rng)>,
+    /// The probability that an incoming call fails, as the bits of an `f64`.
+    call_failure: AtomicU64,
+    calls_failed: AtomicU64,
+}
+
+#[derive(Debug)]
+struct ActiveRule {
+    id: FaultId,
+    rule: FaultRule,
+    hits: u64,
 }
 
 /// The combined effect of all matching rules on one message.
@@ -117,6 +127,8 @@ impl Faults {
             active: AtomicBool::new(false),
             next: AtomicU64::new(1),
             rules: Mutex::new((Vec::new(), rng)),
+            call_failure: AtomicU64::new(0),
+            calls_failed: AtomicU64::new(0),
         }
     }
 
@@ -129,7 +141,7 @@ impl Faults {
             return None;
         }
         let id = FaultId(self.next.fetch_add(1, Ordering::Relaxed));
-        rules.0.push((id, rule));
+        rules.0.push(ActiveRule { id, rule, hits: 0 });
         self.active.store(true, Ordering::Relaxed);
         Some(id)
     }
@@ -138,13 +150,14 @@ impl Faults {
     pub fn remove(&self, id: FaultId) -> bool {
         let mut rules = self.rules.lock();
         let before = rules.0.len();
-        rules.0.retain(|(other, _)| *other != id);
+        rules.0.retain(|active| active.id != id);
         self.active.store(!rules.0.is_empty(), Ordering::Relaxed);
         rules.0.len() < before
     }
 
-    /// Removes all rules.
+    /// Removes all rules, and stops failing calls.
     pub fn clear(&self) {
+        self.fail_calls(0.0);
         self.rules.lock().0.clear();
         self.active.store(false, Ordering::Relaxed);
     }
@@ -152,7 +165,39 @@ impl Faults {
     /// The active rules.
     #[must_use]
     pub fn rules(&self) -> Vec<(FaultId, FaultRule)> {
-        self.rules.lock().0.clone()
+        self.rules.lock().0.iter().map(|active| (active.id, active.rule.clone())).collect()
+    }
+
+    /// Returns how many messages and dials an active rule has affected.
+    #[must_use]
+    pub fn hits(&self, id: FaultId) -> u64 {
+        self.rules.lock().0.iter().find(|active| active.id == id).map_or(0, |active| active.hits)
+    }
+
+    /// Fails each incoming call with `probability`, before its handler runs. Zero ends the fault.
+    /// The node still answers membership probes, so this is a gray failure.
+    pub fn fail_calls(&self, probability: f64) {
+        let bits = if probability > 0.0 { probability.to_bits() } else { 0 };
+        self.call_failure.store(bits, Ordering::Relaxed);
+    }
+
+    /// Returns how many calls [`Faults::fail_calls`] has failed since startup.
+    #[must_use]
+    pub fn calls_failed(&self) -> u64 {
+        self.calls_failed.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    pub(crate) fn fails_call(&self) -> bool {
+        let bits = self.call_failure.load(Ordering::Relaxed);
+        bits != 0 && self.draw_call_failure(f64::from_bits(bits))
+    }
+
+    #[cold]
+    fn draw_call_failure(&self, probability: f64) -> bool {
+        let fails = self.rules.lock().1.chance(probability);
+        self.calls_failed.fetch_add(u64::from(fails), Ordering::Relaxed);
+        fails
     }
 
     #[inline]
@@ -176,12 +221,14 @@ impl Faults {
                 && (rule.lane == Lane::Everything || rule.lane == lane)
                 && (rule.direction == Direction::Both || rule.direction == direction)
         };
-        for (_, rule) in rules.iter().filter(|(_, rule)| applies(rule)) {
-            match rule.effect {
+        for active in rules.iter_mut().filter(|active| applies(&active.rule)) {
+            let before = effects;
+            match active.rule.effect {
                 Effect::Drop { probability } => effects.lost |= rng.chance(probability),
                 Effect::Duplicate { probability } => effects.duplicated |= rng.chance(probability),
                 Effect::Delay { by, jitter } => effects.delay += by + rng.jitter(jitter),
             }
+            active.hits += u64::from(effects != before);
         }
         effects
     }
@@ -223,6 +270,7 @@ mod tests {
         assert!(!lost("n2", rpc, Direction::Incoming));
         assert!(!lost("n3", rpc, Direction::Outgoing));
         assert!(!lost("n2", Lane::Datagrams, Direction::Outgoing));
+        assert_eq!(faults.hits(id), 1);
         assert!(faults.remove(id));
         assert!(!faults.remove(id));
         assert!(!faults.is_active());

@@ -340,6 +340,7 @@ impl Reader {
         }
         self.connection.env().counters.faults_lost(1);
         if frame.header.kind == Kind::Data {
+            self.connection.has_gap.store(true, std::sync::atomic::Ordering::Relaxed);
             let bytes = frame.payload.len() as u64;
             let _fits = self.connection.on_received(bytes, self.payload_bytes_max as u64);
             *consumed += bytes;

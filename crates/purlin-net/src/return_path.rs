@@ -21,6 +21,14 @@ impl fmt::Debug for ReturnPath {
 }
 
 impl ReturnPath {
+    /// Decides whether an injected fault fails the call that has just arrived; see
+    /// [`Faults::fail_calls`](crate::Faults::fail_calls).
+    #[inline]
+    #[must_use]
+    pub fn fails_call(&self) -> bool {
+        self.0.env().faults.fails_call()
+    }
+
     /// The connection's number on this node; never used again for another.
     #[must_use]
     pub fn connection(&self) -> u64 {

@@ -3,7 +3,7 @@
 use std::{
     fmt, io,
     net::SocketAddr,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 
@@ -297,6 +297,16 @@ impl Transport {
     #[must_use]
     pub fn faults(&self) -> &Faults {
         &self.inner.env.faults
+    }
+
+    /// Resets each connection on which a fault rule has dropped a message. Call it after removing
+    /// the rule: TCP leaves no gaps, so services resynchronise only when a connection closes.
+    pub fn reset_connections_with_gaps(&self) {
+        for connection in self.peers().iter().flat_map(Peer::connections) {
+            if connection.has_gap.load(Ordering::Relaxed) {
+                connection.close(Cause::Reset, None);
+            }
+        }
     }
 
     /// This node's certificate.

@@ -64,6 +64,11 @@ pub trait Disk: Send + Sync + fmt::Debug {
     fn pace(&self) -> Pace {
         Pace::Blocks
     }
+    /// Returns the free and the total bytes of the file system that holds `dir`, if they are known.
+    fn space(&self, dir: &Path) -> Option<(u64, u64)> {
+        let _ = dir;
+        None
+    }
     /// Disables copy-on-write for files created in `dir` from now on. A zero-filled file stays
     /// writable on a full disk only if it is overwritten in place. Has no effect if the file system
     /// does not support this.
@@ -227,6 +232,13 @@ impl Disk for RealDisk {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         File::open(dir)?.sync_all()
+    }
+
+    #[cfg(target_os = "linux")]
+    fn space(&self, dir: &Path) -> Option<(u64, u64)> {
+        let stat = rustix::fs::statvfs(dir).ok()?;
+        let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
+        Some((bytes(stat.f_bavail), bytes(stat.f_blocks)))
     }
 
     #[cfg(target_os = "linux")]

@@ -469,6 +469,12 @@ impl Disk for FaultyDisk {
         Ok(Box::new(FaultyLock { shared, path: path.to_owned(), number }))
     }
 
+    fn space(&self, _dir: &Path) -> Option<(u64, u64)> {
+        let state = self.shared.lock();
+        let total = state.bytes_max;
+        (total < u64::MAX).then(|| (total.saturating_sub(state.bytes()), total))
+    }
+
     fn pace(&self) -> Pace {
         Pace::Sleeps(self.shared.lock().flush_takes)
     }

@@ -92,6 +92,10 @@ impl Disk for Gate {
         self.disk.lock(path)
     }
 
+    fn space(&self, dir: &Path) -> Option<(u64, u64)> {
+        self.disk.space(dir)
+    }
+
     fn pace(&self) -> Pace {
         self.disk.pace()
     }
