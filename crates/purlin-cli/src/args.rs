@@ -19,7 +19,7 @@ use clap::{
     parser::ValueSource,
 };
 
-pub(crate) use self::chaos::ChaosArgs;
+pub(crate) use self::chaos::{ChaosArgs, ChaosCommand};
 pub(crate) use self::coordination::{ElectArgs, HoldingArgs, KvCommand, LockArgs};
 pub(crate) use self::names::{GroupsCommand, PresenceCommand, RegistryCommand};
 pub(crate) use self::operations::{BackupArgs, ContextCommand, ForgetArgs, JoinArgs, RestoreArgs};
@@ -380,17 +380,19 @@ A gradual rollout:
   purlin flag audit new-cart"
     )]
     Flag(FlagCommand),
-    /// Inject faults into a temporary cluster under load, and check the clients' history
+    /// Run fault experiments on a running cluster, or test a temporary cluster under load
     #[command(after_help = "\
 Examples:
+  purlin chaos run split-brain                   an experiment on the running cluster
   sudo purlin chaos                              all kinds of faults for one minute
   sudo purlin chaos --for 30m --clients 8 --history history.jsonl
   purlin chaos --faults kill,pause               needs no root
   purlin chaos --check history.jsonl             check a recorded history without a cluster
 
-Starts its own nodes and touches no other cluster. Clients read, write and compare-and-set keys,
-and take locks, over HTTP. Afterwards every node must serve again, and the history must be
-linearizable: no acknowledged write is lost, no read is stale, and no lock has two holders.
+Without a subcommand, it starts its own nodes and touches no other cluster. Clients read, write and
+compare-and-set keys, and take locks, over HTTP. Afterwards every node must serve again, and the
+history must be linearizable: no acknowledged write is lost, no read is stale, and no lock has two
+holders.
 Partitions, packet loss and full disks need root, ip and nft; otherwise they are skipped with a note.
 A seed gives the same faults at the same times, not the same history: the nodes are real.
 
@@ -441,6 +443,12 @@ pub(crate) struct UpArgs {
     /// Restart a node when it crashes
     #[arg(long)]
     pub(crate) restart: bool,
+    /// Allow `purlin chaos run` to inject faults into the nodes
+    #[arg(long)]
+    pub(crate) allow_chaos: bool,
+    /// Spread the nodes over this many zones [default: one zone per node]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=32))]
+    pub(crate) zones: Option<u16>,
     #[command(flatten)]
     pub(crate) log: LogArgs,
 }

@@ -113,7 +113,7 @@ fn run(cli: &Cli, output: &mut Output) -> CommandResult {
             output.bytes_line(&script)
         }
         Command::Up(args) => on_runtime(up::up(args, cli.global.cluster.as_deref(), output)),
-        Command::Chaos(args) => on_runtime(chaos::chaos(args, output)),
+        Command::Chaos(args) => on_runtime(chaos::chaos(&cli.global, args, output)),
         Command::Status => on_runtime(status::status(&Client::new(&cli.global)?, output)),
         Command::Review(args) => on_runtime(review::review(&cli.global, args, output)),
         Command::Members(args) => {

@@ -63,6 +63,7 @@ async fn serve(config: &Config, args: &NodeArgs) -> CommandResult {
         .start()
         .await
         .map_err(Failure::not_done)?;
+    let wants_restart = crate::chaos::accept_process_faults(&node);
     let pid = args.config.data.as_deref().map(PidFile::write).transpose()?;
     let server = bound.loopback(config.http.loopback).serve(node.clone());
     tracing::info!(node = %node.id(), cluster = %config.cluster.name, addr = %node.cluster_addr(), http = %server.local_addr(), "node is up");
@@ -76,6 +77,7 @@ async fn serve(config: &Config, args: &NodeArgs) -> CommandResult {
     server.shutdown().await;
     drop(pid);
     match stop {
+        Stop::Drained if wants_restart() => Err(Failure::Exited(crate::chaos::RESTART_EXIT_CODE)),
         Stop::Drained => {
             tracing::info!("node has left");
             Ok(())

@@ -5,6 +5,7 @@
 
 mod backup;
 mod caches;
+mod chaos;
 mod cluster;
 mod ephemeral;
 mod events;
@@ -92,6 +93,9 @@ const TABLE: &[Route] = &[
     route("/v1/join", Access::Open, || post(nodes::join).with_extension(Issuer::default())),
     route("/v1/members/{node}/retire", Access::Admin, || post(nodes::retire)),
     route("/v1/members/{node}/forget", Access::Admin, || post(nodes::forget)),
+    route("/v1/chaos", Access::Read, || get(chaos::status)),
+    route("/v1/chaos/heal", Access::Admin, || post(chaos::heal)),
+    route("/v1/chaos/relay", Access::Admin, || post(chaos::relay)),
     route("/v1/backup", Access::Admin, || get(backup::backup)),
     route("/v1/restore", Access::Admin, || post(backup::begin_restore)),
     route("/v1/restore/records", Access::Admin, || post(backup::restore_records)),
@@ -342,6 +346,7 @@ async fn method_not_allowed(method: Method, uri: Uri) -> Response {
     paths(
         cluster::node, cluster::members, cluster::alarms, cluster::links, cluster::ping, cluster::drain,
         nodes::join, nodes::retire, nodes::forget,
+        chaos::status, chaos::heal, chaos::relay,
         backup::backup, backup::begin_restore, backup::restore_records,
         events::events, events::live, streams::streams,
         topics::list, topics::publish, topics::stream,

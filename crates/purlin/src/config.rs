@@ -37,6 +37,7 @@ mod tests;
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
+pub use purlin_core::text::parse_duration;
 use purlin_core::{ClusterName, NodeName};
 
 #[cfg(feature = "programs")]
@@ -55,7 +56,6 @@ pub use self::{
     key::{Key, Kind},
     log_filter::{LOG_LEVELS, expand_log_filter, parse_log_filter},
     source::{Origin, Sources},
-    value::parse_duration,
 };
 #[cfg(feature = "cluster")]
 #[doc(hidden)]
@@ -103,6 +103,9 @@ pub struct Config {
     /// `[exec]`: whether this node runs programs.
     #[cfg(feature = "programs")]
     pub exec: ExecSection,
+    /// `[chaos]`: whether this node takes part in fault experiments.
+    #[cfg(feature = "chaos")]
+    pub chaos: ChaosSection,
     /// `[log]`: log level and format.
     pub log: LogSection,
     settings: Settings,
@@ -245,6 +248,15 @@ impl LimitsSection {
     }
 }
 
+/// The `[chaos]` section: fault experiments on the running cluster.
+#[cfg(feature = "chaos")]
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ChaosSection {
+    /// Whether an experiment may inject faults on this node or relay through it.
+    pub allow: bool,
+}
+
 /// The `[log]` section: log level and format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -336,6 +348,8 @@ impl Config {
             raft: raft::read(&settings, problems),
             #[cfg(feature = "programs")]
             exec: exec::read(&settings, problems),
+            #[cfg(feature = "chaos")]
+            chaos: ChaosSection { allow: settings.switch("chaos.allow") },
             log: LogSection {
                 level: settings.text("log.level").expect("log.level has a default"),
                 format: match settings.text("log.format").as_deref() {

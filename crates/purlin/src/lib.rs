@@ -47,7 +47,7 @@
 //! | `coordination` | [`consensus`], [`coordination`]: Raft, keys, locks, elections | `cluster`, `pubsub` |
 //! | `health` | [`health`]: detectors for slow nodes, one-way partitions and other faults | `cluster` |
 //! | `review` | [`review`], [`Node::review`]: checks of production readiness | `cluster` |
-//! | `chaos` | [`chaos`]: fault experiments, if `chaos.allow` is set | `cluster` |
+//! | `chaos` | [`chaos`]: fault experiments, if `chaos.allow` is set | `pubsub`, `review` |
 //! | `etcd` | `etcd`: the traits of [`services`] on an etcd cluster | |
 //! | `otel` | `otel`: span export over OTLP | |
 //!

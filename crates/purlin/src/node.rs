@@ -11,6 +11,8 @@ mod signals;
 
 #[cfg(feature = "cache")]
 mod cache;
+#[cfg(feature = "chaos")]
+mod chaos;
 #[cfg(feature = "coordination")]
 mod coordination;
 #[cfg(feature = "data")]

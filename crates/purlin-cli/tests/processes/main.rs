@@ -12,6 +12,7 @@ mod commands;
 mod contexts;
 mod documents;
 mod embedded_programs;
+mod experiments;
 mod failure;
 mod join;
 mod names;

@@ -3,9 +3,11 @@
 #![expect(clippy::unwrap_used, reason = "a failed set-up fails the test")]
 
 mod determinism;
+mod experiments;
 mod network;
 mod nodes;
 mod raft;
 mod review_collection;
+mod review_faults;
 mod scenarios;
 mod supervised;

@@ -12,6 +12,7 @@ const FEATURES: [(&str, &str, bool); 6] = [
     ("dist.", "names", cfg!(feature = "names")),
     ("raft.", "coordination", cfg!(feature = "coordination")),
     ("exec.", "programs", cfg!(feature = "programs")),
+    ("chaos.", "chaos", cfg!(feature = "chaos")),
 ];
 
 pub(super) fn check(settings: &Settings, problems: &mut Vec<Problem>) {

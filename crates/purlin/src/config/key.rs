@@ -485,6 +485,13 @@ const KEYS: &[Key] = &[
               estimate)",
     },
     Key {
+        section: "chaos",
+        name: "allow",
+        kind: Kind::Switch,
+        default: Some("false"),
+        doc: "whether `purlin chaos run` may inject faults on this node or relay through it",
+    },
+    Key {
         section: "log",
         name: "level",
         kind: Kind::LogFilter,

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use purlin_core::{ClusterName, NodeName};
+use purlin_core::{ClusterName, NodeName, text::parse_duration};
 
 use super::{Kind, parse_log_filter};
 
@@ -178,21 +178,4 @@ fn bytes(text: &str) -> Option<usize> {
         _ => return None,
     };
     digits.parse::<usize>().ok()?.checked_mul(factor)
-}
-
-/// Parses a duration in the format of `purlin.toml`: `250ms`, `5s`, `2m` or `1h`.
-///
-/// Returns `None` for any other text, including a number without a unit, which is ambiguous.
-#[must_use]
-pub fn parse_duration(text: &str) -> Option<Duration> {
-    let digits_end = text.find(|c: char| !c.is_ascii_digit())?;
-    let (digits, unit) = text.split_at(digits_end);
-    let number: u64 = digits.parse().ok()?;
-    match unit.trim() {
-        "ms" => Some(Duration::from_millis(number)),
-        "s" => Some(Duration::from_secs(number)),
-        "m" => number.checked_mul(60).map(Duration::from_secs),
-        "h" => number.checked_mul(3600).map(Duration::from_secs),
-        _ => None,
-    }
 }

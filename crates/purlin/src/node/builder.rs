@@ -227,6 +227,8 @@ impl NodeBuilder {
         let config = self.base.settings.clone().load()?;
         config.check_name()?;
         let environment = self.base.environment.unwrap_or_else(Environment::system);
+        #[cfg(feature = "chaos")]
+        let (environment, hooks) = super::chaos::hook(&config, environment);
         let (tls, gossip) = match (self.identity, &self.dev) {
             (Some(identity), _) => identity,
             (None, Some(dev)) => dev.identity(&config.node.name)?,
@@ -277,6 +279,8 @@ impl NodeBuilder {
         };
         let node = Node { inner: Arc::new(inner) };
         node.start_services().await?;
+        #[cfg(feature = "chaos")]
+        super::chaos::start(&node, hooks)?;
         Ok(node)
     }
 

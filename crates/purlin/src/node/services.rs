@@ -58,6 +58,8 @@ pub(super) struct ServiceOptions {
 #[derive(Default)]
 pub(super) struct Services {
     pub(super) options: ServiceOptions,
+    #[cfg(feature = "chaos")]
+    pub(super) chaos: OnceLock<purlin_chaos::Chaos>,
     #[cfg(feature = "pubsub")]
     pub(super) pubsub: OnceLock<purlin_pubsub::PubSub>,
     #[cfg(feature = "data")]
