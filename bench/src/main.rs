@@ -14,6 +14,7 @@ mod adder;
 mod case;
 mod children;
 mod deployment;
+mod detectors;
 mod failure;
 mod harness;
 mod idle;
@@ -99,6 +100,7 @@ fn cases() -> Vec<Case> {
         log::cases(),
         raft::cases(),
         membership::cases(),
+        detectors::cases(),
         simulator::cases(),
     ]
     .into_iter()

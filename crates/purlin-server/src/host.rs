@@ -14,7 +14,8 @@ use purlin::{
 use purlin_cluster::{
     drain::Phase as DrainPhase,
     swim::State,
-    view::{Events, Member, View, Watch},
+    timeline::Timeline,
+    view::{Member, View, Watch},
 };
 use purlin_core::{NodeId, NodeName, WallTime};
 use purlin_process::{Processes, Registration};
@@ -242,9 +243,9 @@ impl NodeAdapter {
         }
     }
 
-    /// Returns the membership events after sequence number `seq`.
-    pub(crate) fn events_after(&self, seq: u64) -> Events {
-        self.node.cluster().events_after(seq)
+    /// Returns the membership events and notices after sequence number `seq`.
+    pub(crate) fn events_after(&self, seq: u64) -> Timeline {
+        self.node.cluster().timeline_after(seq)
     }
 
     pub(crate) fn view_changes(&self) -> Watch {

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use purlin_cluster::view::{Events, Watch};
+use purlin_cluster::{timeline::Timeline, view::Watch};
 use purlin_replica::Change;
 use tokio::sync::{broadcast, watch};
 
@@ -86,7 +86,7 @@ async fn sample(app: Arc<App>) {
 /// The event source for one client of `/v1/live`.
 pub(crate) struct LiveSource {
     app: Arc<App>,
-    events: Resumable<Events>,
+    events: Resumable<Timeline>,
     samples: watch::Receiver<Option<Arc<Sample>>>,
     views: Watch,
     sent_members: Option<MembersReport>,
@@ -97,7 +97,7 @@ pub(crate) struct LiveSource {
 }
 
 impl LiveSource {
-    pub(crate) fn new(app: &Arc<App>, events: Resumable<Events>) -> Self {
+    pub(crate) fn new(app: &Arc<App>, events: Resumable<Timeline>) -> Self {
         Self {
             events,
             samples: app.sampler.watch(app),

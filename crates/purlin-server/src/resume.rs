@@ -14,7 +14,7 @@ use purlin::{
     names::{self},
     supervisor::events as children,
 };
-use purlin_cluster::view;
+use purlin_cluster::timeline;
 use purlin_core::{Incarnation, event_log::Missed};
 
 use crate::{
@@ -107,7 +107,7 @@ macro_rules! event_reader {
     };
 }
 
-event_reader!(view::Events, view::ClusterEvent, seq);
+event_reader!(timeline::Timeline, timeline::TimelineEntry, seq);
 event_reader!(names::Watch, names::Event, revision);
 event_reader!(children::Events, children::RecordedEvent, revision);
 
@@ -146,12 +146,12 @@ pub(crate) struct Resumable<R: EventReader> {
     skips_first_gap: bool,
 }
 
-impl Resumable<view::Events> {
+impl Resumable<timeline::Timeline> {
     /// Opens the membership events. A client that cannot resume starts at the oldest retained one.
     pub(crate) fn membership(
         app: &App,
         from: ResumeFrom,
-        encode: Encode<view::ClusterEvent>,
+        encode: Encode<timeline::TimelineEntry>,
         frames: &mut Frames,
     ) -> Self {
         let reader = app.host.events_after(from.seq().unwrap_or(0));

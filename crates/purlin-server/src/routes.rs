@@ -7,6 +7,7 @@ mod backup;
 mod caches;
 mod chaos;
 mod cluster;
+mod detectors;
 mod ephemeral;
 mod events;
 mod flags;
@@ -86,6 +87,7 @@ const TABLE: &[Route] = &[
     route("/v1/node", Access::Read, || get(cluster::node)),
     route("/v1/members", Access::Read, || get(cluster::members)),
     route("/v1/alarms", Access::Read, || get(cluster::alarms)),
+    route("/v1/detectors", Access::Read, || get(detectors::detectors)),
     route("/v1/links", Access::Read, || get(cluster::links)),
     route("/v1/ping/{node}", Access::Read, || get(cluster::ping)),
     route("/v1/drain", Access::Admin, || post(cluster::drain)),
@@ -346,6 +348,7 @@ async fn method_not_allowed(method: Method, uri: Uri) -> Response {
     paths(
         cluster::node, cluster::members, cluster::alarms, cluster::links, cluster::ping, cluster::drain,
         nodes::join, nodes::retire, nodes::forget,
+        detectors::detectors,
         chaos::status, chaos::heal, chaos::relay,
         backup::backup, backup::begin_restore, backup::restore_records,
         events::events, events::live, streams::streams,

@@ -1,16 +1,41 @@
-//! Converts membership events to their JSON form.
+//! Converts membership events and notices to their JSON form.
 
 use purlin_cluster::{
     swim::{Event, State},
-    view::ClusterEvent,
+    timeline::{TimelineEntry, TimelineEvent},
 };
 
 use crate::shapes::EventReport;
 
-pub(crate) fn event_report(event: &ClusterEvent) -> EventReport {
-    let node = event.what.node();
+pub(crate) fn event_report(entry: &TimelineEntry) -> EventReport {
+    let (kind, node, incarnation, (text, detail, tone)) = match &entry.what {
+        TimelineEvent::Membership(event) => {
+            let node = event.node();
+            (event.as_str(), Some(&node.name), Some(node.incarnation.0), describe(event))
+        }
+        TimelineEvent::Notice(notice) => {
+            let tone = if notice.is_problem { "suspect" } else { "alive" };
+            (notice.kind, notice.node.as_ref(), None, (notice.text.clone(), None, tone))
+        }
+    };
+    EventReport {
+        seq: entry.seq,
+        at_ms: entry.at.as_millis(),
+        kind: kind.to_owned(),
+        node: node.map(ToString::to_string),
+        incarnation,
+        epoch: entry.epoch.0,
+        text,
+        detail,
+        tone: tone.to_owned(),
+    }
+}
+
+/// Returns the text, the detail and the tone of a membership event.
+fn describe(event: &Event) -> (String, Option<String>, &'static str) {
+    let node = event.node();
     let name = &node.name;
-    let (text, detail, tone) = match &event.what {
+    match event {
         Event::Joined { .. } => {
             (format!("{name} joined"), Some(format!("incarnation {}", node.incarnation)), "alive")
         }
@@ -31,17 +56,6 @@ pub(crate) fn event_report(event: &ClusterEvent) -> EventReport {
         Event::Draining { .. } => {
             (format!("{name} is draining"), Some("it takes no new work".to_owned()), "left")
         }
-    };
-    EventReport {
-        seq: event.seq,
-        at_ms: event.at.as_millis(),
-        kind: event.what.as_str().to_owned(),
-        node: Some(name.to_string()),
-        incarnation: Some(node.incarnation.0),
-        epoch: event.epoch.0,
-        text,
-        detail,
-        tone: tone.to_owned(),
     }
 }
 

@@ -12,6 +12,8 @@
 #[cfg(feature = "cluster")]
 mod check;
 mod conflicts;
+#[cfg(feature = "health")]
+mod detectors;
 #[cfg(feature = "names")]
 mod dist;
 mod error;
@@ -103,6 +105,9 @@ pub struct Config {
     /// `[exec]`: whether this node runs programs.
     #[cfg(feature = "programs")]
     pub exec: ExecSection,
+    /// `[detectors]`: the thresholds of the detectors.
+    #[cfg(feature = "health")]
+    pub detectors: purlin_health::DetectorConfig,
     /// `[chaos]`: whether this node takes part in fault experiments.
     #[cfg(feature = "chaos")]
     pub chaos: ChaosSection,
@@ -348,6 +353,8 @@ impl Config {
             raft: raft::read(&settings, problems),
             #[cfg(feature = "programs")]
             exec: exec::read(&settings, problems),
+            #[cfg(feature = "health")]
+            detectors: detectors::read(&settings),
             #[cfg(feature = "chaos")]
             chaos: ChaosSection { allow: settings.switch("chaos.allow") },
             log: LogSection {

@@ -19,6 +19,8 @@ mod coordination;
 mod data;
 #[cfg(feature = "flags")]
 mod flags;
+#[cfg(feature = "health")]
+mod health;
 #[cfg(feature = "names")]
 mod names;
 #[cfg(feature = "programs")]

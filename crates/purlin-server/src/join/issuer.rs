@@ -12,7 +12,7 @@ use super::exchange::JoinGrant;
 use crate::problem::Problem;
 
 /// The configuration sections and keys that a new node copies from the issuing member.
-const INHERITED: [&str; 9] = [
+const INHERITED: [&str; 10] = [
     "cluster.name",
     "cluster.profile",
     "cluster.dns",
@@ -22,6 +22,7 @@ const INHERITED: [&str; 9] = [
     "exec.enabled",
     "exec.split",
     "exec.voters",
+    "detectors",
 ];
 
 /// Issues credentials to new nodes. Clones share their state.

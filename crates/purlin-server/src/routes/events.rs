@@ -17,7 +17,7 @@ use axum::{
     http::{HeaderMap, StatusCode, Uri},
     response::{IntoResponse as _, Response},
 };
-use purlin_cluster::view::{ClusterEvent, Events};
+use purlin_cluster::timeline::{Timeline, TimelineEntry};
 
 /// Streams membership events: first those that this node retains, oldest first, then new ones.
 ///
@@ -87,17 +87,17 @@ pub(super) async fn live(
     Ok(stream.respond(LiveSource::new(&app, events)))
 }
 
-fn encode_by_kind(frames: &mut Frames, id: &str, event: &ClusterEvent) {
+fn encode_by_kind(frames: &mut Frames, id: &str, event: &TimelineEntry) {
     let report = event_report(event);
     frames.json(&report.kind, Some(id), &report);
 }
 
-fn encode_for_console(frames: &mut Frames, id: &str, event: &ClusterEvent) {
+fn encode_for_console(frames: &mut Frames, id: &str, event: &TimelineEntry) {
     frames.json("event", Some(id), &event_report(event));
 }
 
 /// A source that ends after the last retained event.
-struct RetainedEvents(Resumable<Events>);
+struct RetainedEvents(Resumable<Timeline>);
 
 impl Source for RetainedEvents {
     async fn fill(&mut self, frames: &mut Frames) -> Next {

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use super::{Key, Origin, Problem, source::Settings, value::Value};
 
 /// Key prefixes, the cargo feature that they need, and whether that feature is compiled.
-const FEATURES: [(&str, &str, bool); 6] = [
+const FEATURES: [(&str, &str, bool); 8] = [
     ("cluster.dns", "dns", cfg!(feature = "dns")),
     ("cluster.", "cluster", cfg!(feature = "cluster")),
     ("replica.", "data", cfg!(feature = "data")),
     ("dist.", "names", cfg!(feature = "names")),
     ("raft.", "coordination", cfg!(feature = "coordination")),
     ("exec.", "programs", cfg!(feature = "programs")),
+    ("detectors.", "health", cfg!(feature = "health")),
     ("chaos.", "chaos", cfg!(feature = "chaos")),
 ];
 

@@ -277,7 +277,7 @@ impl Settings {
         }
     }
 
-    #[cfg(feature = "programs")]
+    #[cfg(any(feature = "programs", feature = "health", feature = "chaos"))]
     pub(super) fn switch(&self, path: &str) -> bool {
         match self.get(path) {
             Some(Value::Switch(is_on)) => *is_on,

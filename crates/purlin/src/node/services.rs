@@ -78,6 +78,8 @@ pub(super) struct Services {
     pub(super) programs: OnceLock<purlin_programs::Programs>,
     #[cfg(feature = "coordination")]
     pub(super) consensus: OnceLock<super::coordination::Consensus>,
+    #[cfg(feature = "health")]
+    pub(super) health: OnceLock<purlin_health::Health>,
     #[cfg(feature = "review")]
     pub(super) review: OnceLock<super::review::State>,
 }
@@ -117,6 +119,8 @@ impl Node {
         let selected = services.options.selected.as_ref();
         let wants = |service| selected.is_none_or(|selected| selected.contains(&service));
         let is_durable = self.data_dir().is_some();
+        #[cfg(feature = "health")]
+        super::health::start(self);
         #[cfg(feature = "flags")]
         self.start_if(wants(Service::Flags) || is_durable, &services.flags, super::flags::start)?;
         #[cfg(feature = "data")]
