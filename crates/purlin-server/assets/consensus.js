@@ -1,7 +1,7 @@
 // The consensus page: Raft groups, and the keys, locks and elections that they store.
 
 import { request } from "./api.js";
-import { byId, h, micros, reconcile, setText, span } from "./draw.js";
+import { byId, h, micros, printable, reconcile, setText, span } from "./draw.js";
 import { isShown, whenShown } from "./pages.js";
 
 const EVERY_MS = 2000, PAGE = 100, SHOWN_CHARS = 160, NAMED = 5;
@@ -120,8 +120,7 @@ function valueText(entry, whole) {
     const padding = (entry.value_base64 ?? "").match(/=*$/)[0].length;
     return `${count(((entry.value_base64 ?? "").length * 3) / 4 - padding)} bytes, not text`;
   }
-  // Escape invisible characters and those that change the text direction.
-  const text = entry.value.replace(/[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u200b-\u200f\u202a-\u202e\u2060-\u2069\ufeff]/g, (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`);
+  const text = printable(entry.value);
   return whole || text.length <= SHOWN_CHARS ? text : `${text.slice(0, SHOWN_CHARS)}…`;
 }
 

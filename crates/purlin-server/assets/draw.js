@@ -20,6 +20,21 @@ export function setText(node, text) {
   if (node.textContent !== text) node.textContent = text;
 }
 
+/** Shows `text` in `node`, or hides the node if there is no text. */
+export function showNote(node, text) {
+  node.hidden = !text;
+  setText(node, printable(text || ""));
+}
+
+/** Builds a label with the colour and shape of a membership state. */
+export const tag = (state, text) => h("span", { class: "tag", "data-state": state }, text);
+
+/** Escapes invisible characters and those that change the text direction. */
+export const printable = (text) => text.replace(/[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u200b-\u200f\u202a-\u202e\u2060-\u2069\ufeff]/g, (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`);
+
+/** Orders names so that n2 comes before n10. */
+export const byName = new Intl.Collator("en", { numeric: true }).compare;
+
 /** Makes `parent`'s children match `items` by key, keeping elements that stay. */
 export function reconcile(parent, items, key, create, update) {
   const old = new Map([...parent.children].map((child) => [child.dataset.key, child]));

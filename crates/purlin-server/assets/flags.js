@@ -1,19 +1,16 @@
 // The flags page: the list at a glance, one flag to edit, its kill switch, its history, and a test.
 
 import { request, segments } from "./api.js";
+import { rememberAuthor, rememberedAuthor } from "./author.js";
 import { byId, h, reconcile, setText, span } from "./draw.js";
 import { isShown, restOfAddress, whenShown } from "./pages.js";
 
 let flags = [], chosen = null, draft = null, dirty = false, seen = -1, rollouts = 0;
 const form = byId("flag-form"), who = byId("flag-who"), result = byId("flag-result");
-const WHO = "purlin-who";
 const when = (ms) => (Date.now() - ms < 2000 ? "just now" : Date.now() - ms < 86400000 ? `${span(Date.now() - ms)} ago` : new Date(ms).toLocaleDateString());
 const words = (text) => text.split(",").map((word) => word.trim()).filter(Boolean);
 const percentOf = (then) => (then === "on" ? 100 : then === "off" ? 0 : then.basis_points / 100);
 const percentText = (points) => `${Number((points / 100).toFixed(2))} %`;
-
-function remember(name) { try { localStorage.setItem(WHO, name); } catch { /* asked again next time */ } }
-function remembered() { try { return localStorage.getItem(WHO) ?? ""; } catch { return ""; } }
 
 /** Returns a flag's state (`on`, `off`, `share` or `killed`), label and percentage. */
 function summarize(flag) {
@@ -110,7 +107,7 @@ function drawEditor(flag, isNew) {
   byId("flag-description").value = flag.description;
   byId("flag-delete").hidden = byId("kill-row").hidden = isNew;
   byId("flag-otherwise").replaceChildren(rolloutBox(draft.otherwise, (then) => { draft.otherwise = then; edited(); }, "When no rule matches"));
-  who.value ||= remembered();
+  who.value ||= rememberedAuthor();
   byId("flag-why").value = "";
   drawRules();
   setText(byId("flag-title"), isNew ? "New flag" : flag.name);
@@ -201,7 +198,7 @@ async function save(event) {
   if (isNew && flags.some((flag) => flag.name === name)) { fail({ message: `there is a flag ${name} already`, problem: { outcome: "not_done" } }); return; }
   const body = { ...draft, description: byId("flag-description").value, who: who.value.trim(), why: byId("flag-why").value.trim() };
   const condition = isNew ? "" : `?if_version=${encodeURIComponent(version.split(" ")[0])}`;
-  remember(body.who);
+  rememberAuthor(body.who);
   result.dataset.bad = "false";
   setText(result, "saving");
   try {
@@ -217,7 +214,7 @@ async function save(event) {
 function confirmed(title, text, yes, danger = true) {
   const dialog = byId("confirm-dialog");
   setText(byId("h-confirm"), title); setText(byId("confirm-text"), text); setText(byId("confirm-yes"), yes); byId("confirm-yes").className = danger ? "danger" : "";
-  byId("confirm-who").value = who.value || remembered();
+  byId("confirm-who").value = who.value || rememberedAuthor();
   byId("confirm-why").value = "";
   dialog.returnValue = "";
   dialog.showModal();
@@ -225,7 +222,7 @@ function confirmed(title, text, yes, danger = true) {
   return new Promise((resolve) => dialog.addEventListener("close", () => {
     if (dialog.returnValue !== "yes") return resolve(null);
     const signature = { who: byId("confirm-who").value.trim(), why: byId("confirm-why").value.trim() };
-    remember(signature.who);
+    rememberAuthor(signature.who);
     who.value = signature.who;
     return resolve(signature);
   }, { once: true }));

@@ -7,12 +7,14 @@ import { startCaches } from "./caches.js";
 import { byId, bytes, clock, h, micros, rate, setText, span } from "./draw.js";
 import { showEvent } from "./events.js";
 import { flagsChanged, startFlags } from "./flags.js";
+import { startHealth } from "./health.js";
 import { drawTopology } from "./topology.js";
 import { showMembers, urlOf } from "./members.js";
 import { listen, startMessages } from "./messages.js";
 import { showPage } from "./pages.js";
 import { startPresence } from "./presence.js";
 import { startProcesses } from "./processes.js";
+import { startReview } from "./review.js";
 import { showState, startState } from "./state.js";
 import { startSupervisors } from "./supervisors.js";
 import { showTopics } from "./topics.js";
@@ -123,6 +125,8 @@ startState();
 startConsensus();
 startCaches();
 startFlags();
+startHealth();
+startReview();
 showPage();
 
 // Theme: the system's preference until the user chooses one.

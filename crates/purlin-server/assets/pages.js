@@ -2,7 +2,7 @@
 
 import { byId } from "./draw.js";
 
-const PAGES = ["overview", "processes", "supervisors", "presence", "state", "consensus", "caches", "flags"];
+const PAGES = ["overview", "health", "review", "processes", "supervisors", "presence", "state", "consensus", "caches", "flags"];
 // Former page names, which bookmarks may still use.
 const ALIASES = new Map([["agreement", "consensus"]]);
 const shown = new Map(), hidden = new Map();

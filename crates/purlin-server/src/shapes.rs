@@ -212,8 +212,9 @@ pub struct EventReport {
     pub seq: u64,
     /// When this node observed the event, in Unix milliseconds by its own clock.
     pub at_ms: u64,
-    /// The event type: `joined`, `suspected`, `refuted`, `down`, `left`, `meta_changed` or
-    /// `draining`. These are stable; later releases may add more.
+    /// The event type: `joined`, `suspected`, `refuted`, `down`, `left`, `meta_changed`,
+    /// `draining`, `verdict_raised`, `verdict_cleared`, `chaos_started` or `chaos_ended`.
+    /// These are stable; later releases may add more.
     #[schema(example = "suspected")]
     pub kind: String,
     /// The affected member.

@@ -19,7 +19,7 @@ use axum::{
 };
 use purlin_cluster::timeline::{Timeline, TimelineEntry};
 
-/// Streams membership events: first those that this node retains, oldest first, then new ones.
+/// Streams membership changes, verdicts and chaos faults: first the retained events, then new ones.
 ///
 /// Each event is named by its `kind` and has an id. A client that reconnects with `Last-Event-ID`
 /// receives exactly the events after that id. If the node no longer retains them all, it first

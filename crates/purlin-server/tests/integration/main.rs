@@ -6,6 +6,7 @@ mod backup;
 mod caches;
 mod cluster;
 mod console;
+mod console_review;
 mod coordination;
 mod embedding;
 mod http;
