@@ -1,5 +1,6 @@
 //! The command-line arguments and their help texts, with examples.
 
+mod advise;
 mod chaos;
 mod coordination;
 mod names;
@@ -19,6 +20,7 @@ use clap::{
     parser::ValueSource,
 };
 
+pub(crate) use self::advise::AdviseArgs;
 pub(crate) use self::chaos::{ChaosArgs, ChaosCommand};
 pub(crate) use self::coordination::{ElectArgs, HoldingArgs, KvCommand, LockArgs};
 pub(crate) use self::names::{GroupsCommand, PresenceCommand, RegistryCommand};
@@ -186,6 +188,8 @@ a lost majority or a full disk.")]
     Status,
     /// Check whether the cluster is safe to run, with evidence and fixes
     Review(ReviewArgs),
+    /// Recommend the lowest level that meets your requirements, with features and configuration
+    Advise(AdviseArgs),
     /// List the members with state, address, zone and round-trip time
     #[command(after_help = "\
 Examples:

@@ -1,5 +1,6 @@
 //! The `purlin` binary: a ready-made node, and client commands for running nodes.
 
+mod advise;
 mod args;
 mod backup;
 mod cache;
@@ -116,6 +117,7 @@ fn run(cli: &Cli, output: &mut Output) -> CommandResult {
         Command::Chaos(args) => on_runtime(chaos::chaos(&cli.global, args, output)),
         Command::Status => on_runtime(status::status(&Client::new(&cli.global)?, output)),
         Command::Review(args) => on_runtime(review::review(&cli.global, args, output)),
+        Command::Advise(args) => on_runtime(advise::advise(&cli.global, args, output)),
         Command::Members(args) => {
             on_runtime(members::members(&Client::new(&cli.global)?, args, output))
         }
