@@ -61,7 +61,7 @@ export function flash(node) {
 export function micros(us) {
   if (us === null || us === undefined) return "–";
   if (us < 1000) return `${Math.round(us)} µs`;
-  if (us < 100000) return `${(us / 1000).toFixed(us < 10000 ? 1 : 0)} ms`;
+  if (us < 1e6) return `${(us / 1000).toFixed(us < 10000 ? 1 : 0)} ms`;
   return `${(us / 1e6).toFixed(1)} s`;
 }
 export function bytes(n) {

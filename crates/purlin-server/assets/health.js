@@ -7,11 +7,12 @@ import { isShown, whenShown } from "./pages.js";
 
 // Each poll queries every member, so the interval grows with the cluster.
 const INTERVAL_MS_MIN = 2000, INTERVAL_MS_PER_NODE = 150;
+const NAMES_MAX = 12;
 const BREAKER_TONES = { open: "down", half_open: "suspect", closed: "alive" };
 let nodeCount = 0;
 
 const count = (n) => n.toLocaleString("en");
-const nameList = (names) => names.toSorted(byName).join(", ");
+const nameList = (names) => names.toSorted(byName).slice(0, NAMES_MAX).join(", ") + (names.length > NAMES_MAX ? ` and ${names.length - NAMES_MAX} more` : "");
 
 /** Shows a number whose name may end in its unit, such as `round_trip_us`. */
 function measurement({ name, value }) {

@@ -60,12 +60,13 @@ function drawRow(line, { node, links }, names) {
 function draw() {
   if (!report) return;
   const all = namesByFaults(), words = byId("matrix-search").value.toLowerCase().split(/[\s,]+/).filter(Boolean);
-  const names = all.filter((name) => !words.length || words.some((word) => name.toLowerCase().includes(word))).slice(0, NODES_MAX).sort(byName);
-  const rowNames = new Set([...new Set([...names, ...all])].slice(0, NODES_MAX));
-  const rows = report.matrix.filter((row) => rowNames.has(row.node)).sort((a, b) => byName(a.node, b.node));
+  // A large matrix scrolls, so it keeps the faults first, where they are visible.
+  if (all.length <= NUMBERS_MAX) all.sort(byName);
+  const names = all.filter((name) => !words.length || words.some((word) => name.toLowerCase().includes(word))).slice(0, NODES_MAX);
+  const rows = [...new Set([...names, ...all])].slice(0, NODES_MAX).flatMap((name) => report.matrix.filter((row) => row.node === name));
   const emptyText = all.length < 2 ? "No other member has been measured." : !names.length && "No node matches the search.";
   showNote(byId("matrix-empty"), emptyText);
-  showNote(byId("matrix-more"), all.length > NODES_MAX && `The matrix shows at most ${NODES_MAX} of the ${all.length} nodes, and prefers those with faults. Search for the others.`);
+  showNote(byId("matrix-more"), all.length > NUMBERS_MAX && `${names.length} of ${all.length} columns, nodes with faults first. Search for up to ${NUMBERS_MAX} nodes to see their numbers.`);
   byId("matrix-view").hidden = Boolean(emptyText);
   table.dataset.compact = String(names.length > NUMBERS_MAX);
   drawCells(table.tHead.rows[0], h("th", { scope: "col" }, "from \\ to"), names, (name) => h("th", { scope: "col", title: name }, h("span", {}, name)), () => {});
