@@ -16,6 +16,7 @@ mod children;
 mod deployment;
 mod detectors;
 mod failure;
+mod guard;
 mod harness;
 mod idle;
 mod local;
@@ -93,6 +94,7 @@ fn cases() -> Vec<Case> {
         pubsub::cases(),
         idle::cases(),
         pure::cases(),
+        guard::cases(),
         replica::cases(),
         presence::cases(),
         registry::cases(),

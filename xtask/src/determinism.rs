@@ -37,7 +37,8 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
             "purlin-etcd/src/claims.rs",
         ],
     ),
-    ("Rng::from_os", &["purlin/src/environment.rs"]),
+    // `Guard::new` is for programs without a node.
+    ("Rng::from_os", &["purlin/src/environment.rs", "purlin-guard/src/guard.rs"]),
     ("SysRng", &["purlin-core/src/rng.rs"]),
     ("SystemRandom", &["purlin-net/src/datagram.rs"]),
     ("thread::spawn", &["purlin-programs/src/guard.rs"]),

@@ -23,6 +23,7 @@ use crate::{
     live::Sampler,
     problem::Problem,
     shapes::ProcessCost,
+    shedding,
     sse::{EventStream, StreamPermit},
     telemetry::{self, MetricsError},
     usage::UsageMeter,
@@ -35,6 +36,7 @@ pub(crate) struct App {
     pub(crate) config: HttpConfig,
     pub(crate) message_bytes_max: usize,
     pub(crate) gate: Gate,
+    http_guard: purlin::guard::Guard,
     pub(crate) sampler: Sampler,
     pub(crate) cost: UsageMeter,
     pub(crate) clock: SystemClock,
@@ -63,6 +65,7 @@ impl App {
         let message_limit = config.message_bytes_max.unwrap_or(node_limit).min(node_limit);
         Self {
             message_bytes_max: message_limit.get(),
+            http_guard: shedding::http_guard(host.node().guards(), config.connections_max),
             gate,
             host,
             sampler: Sampler::default(),
@@ -102,7 +105,7 @@ impl App {
 
 /// The per-route state of the guard middleware.
 #[derive(Debug, Clone)]
-pub(crate) struct GuardState {
+pub(crate) struct RouteState {
     pub(crate) app: Arc<App>,
     pub(crate) template: &'static str,
     pub(crate) access: Access,
@@ -110,12 +113,12 @@ pub(crate) struct GuardState {
 
 /// Checks access, runs the handler and records metrics. The labels are route templates, so their
 /// cardinality does not grow with the topics or nodes that clients request.
-pub(crate) async fn guard(
-    State(guarded): State<GuardState>,
+pub(crate) async fn admit(
+    State(route): State<RouteState>,
     request: Request,
     next: Next,
 ) -> Response {
-    let started = guarded.app.clock.now();
+    let started = route.app.clock.now();
     let method = method_label(request.method());
     let peer = request
         .extensions()
@@ -123,12 +126,15 @@ pub(crate) async fn guard(
         .expect("the listener sets the peer of every request")
         .0;
     let caller = Caller { peer, headers: request.headers() };
-    let response = match guarded.app.gate.check(guarded.access, &caller) {
-        Ok(()) => next.run(request).await,
+    let response = match route.app.gate.check(route.access, &caller) {
+        Ok(()) => {
+            let RouteState { app, template, access } = &route;
+            shedding::run(&app.http_guard, template, *access, request, |it| next.run(it)).await
+        }
         Err(problem) => problem.into_response(),
     };
-    let elapsed = guarded.app.clock.now().saturating_since(started);
-    let route = guarded.template;
+    let elapsed = route.app.clock.now().saturating_since(started);
+    let route = route.template;
     metrics::histogram!("purlin_server_request_seconds", "method" => method, "route" => route)
         .record(elapsed.as_secs_f64());
     let status = response.status().as_str().to_owned();

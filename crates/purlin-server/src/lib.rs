@@ -42,6 +42,7 @@ mod resume;
 mod routes;
 mod serve;
 pub mod shapes;
+mod shedding;
 mod sse;
 mod state;
 mod telemetry;

@@ -11,6 +11,7 @@ mod detectors;
 mod ephemeral;
 mod events;
 mod flags;
+mod guards;
 mod inspect;
 mod kv;
 mod locks;
@@ -48,7 +49,7 @@ use self::{
 
 use crate::{
     access::Access,
-    app::{App, GuardState, guard, harden},
+    app::{App, RouteState, admit, harden},
     join::issuer::Issuer,
     problem::Problem,
     shapes,
@@ -89,6 +90,7 @@ const TABLE: &[Route] = &[
     route("/v1/alarms", Access::Read, || get(cluster::alarms)),
     route("/v1/detectors", Access::Read, || get(detectors::detectors)),
     route("/v1/links", Access::Read, || get(cluster::links)),
+    route("/v1/guards", Access::Read, || get(guards::guards)),
     route("/v1/ping/{node}", Access::Read, || get(cluster::ping)),
     route("/v1/drain", Access::Admin, || post(cluster::drain)),
     // The handler authenticates the body, so that the token does not cross the network.
@@ -299,15 +301,14 @@ fn assemble(
 ) -> Router {
     let mut router = Router::new();
     for row in rows {
-        let guarded =
-            GuardState { app: Arc::clone(app), template: row.template, access: row.access };
+        let route = RouteState { app: Arc::clone(app), template: row.template, access: row.access };
         let handler = match streams {
             Some(streams) if row.path == STREAMS => {
                 (row.handler)().into_router().layer(Extension(streams.clone()))
             }
             _ => (row.handler)().into_router(),
         };
-        let handler = handler.route_layer(middleware::from_fn_with_state(guarded, guard));
+        let handler = handler.route_layer(middleware::from_fn_with_state(route, admit));
         router = router.route(row.path, handler);
     }
     router
@@ -381,7 +382,7 @@ async fn method_not_allowed(method: Method, uri: Uri) -> Response {
         presence::watch, presence::sync, presence::counts,
         review::review, review::facts, review::checks, review::answers, review::history,
         review::put_answer, review::withdraw_answer, review::put_drill,
-        inspect::processes, inspect::config,
+        inspect::processes, inspect::config, guards::guards,
         operate::live, operate::ready, operate::metrics, operate::openapi, operate::console, operate::asset,
     ),
     components(schemas(

@@ -145,6 +145,12 @@ impl LocalNode {
         self.processes.node()
     }
 
+    /// Level 0: the named guards of this node.
+    #[must_use]
+    pub fn guards(&self) -> &purlin_guard::Guards {
+        self.processes.guards()
+    }
+
     /// Level 0: processes, their registry and their supervisors.
     #[must_use]
     pub fn processes(&self) -> &Processes {

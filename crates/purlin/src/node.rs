@@ -4,6 +4,7 @@
 
 mod builder;
 mod credentials;
+mod guards;
 mod lifecycle;
 mod network;
 mod services;

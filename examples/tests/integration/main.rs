@@ -4,4 +4,5 @@
 
 mod chat_web;
 mod examples;
+mod retry_storm;
 mod under_a_partition;

@@ -5,6 +5,7 @@
 mod detectors;
 mod determinism;
 mod experiments;
+mod guards;
 mod network;
 mod nodes;
 mod raft;

@@ -278,6 +278,7 @@ impl NodeBuilder {
             data,
         };
         let node = Node { inner: Arc::new(inner) };
+        super::guards::start(&node);
         node.start_services().await?;
         #[cfg(feature = "chaos")]
         super::chaos::start(&node, hooks)?;
