@@ -40,7 +40,8 @@ use parking_lot::{Mutex, RwLock};
 use purlin_core::{NodeId, NodeName};
 use purlin_net::{
     Cause, ChannelId, Incoming, PeerEvent, ReturnPath, SendError, Service, ServiceId, Transport,
-    frame::ErrorReport, rpc::table::CallTable,
+    frame::ErrorReport,
+    rpc::{PeerCalls, table::CallTable},
 };
 use purlin_process::{
     Address, AnyProcess, CallError, DownSink, ExitReason, Monitored, Pid, ProcessId, Processes,
@@ -304,6 +305,12 @@ impl Remote {
             casts_refused: read(&counts.casts_refused),
             malformed: read(&counts.malformed),
         }
+    }
+
+    /// Returns how this node's process calls have ended, sorted by peer and message kind.
+    #[must_use]
+    pub fn peer_calls(&self) -> Vec<PeerCalls> {
+        self.0.calls.peer_calls()
     }
 
     /// Publishes the counts as metrics; call it periodically, for instance at every scrape.

@@ -150,10 +150,16 @@ impl Guard {
         }
     }
 
+    /// Returns whether the policy retries or hedges.
+    #[must_use]
+    pub fn may_repeat(&self) -> bool {
+        self.policy().attempts_max() > 1
+    }
+
     /// Logs a warning if the policy retries or hedges. For code that can run a request only once.
     #[doc(hidden)]
     pub fn warn_if_repeating(&self) {
-        if self.policy().attempts_max() > 1 {
+        if self.may_repeat() {
             let guard = self.name();
             tracing::warn!(
                 guard,

@@ -5,6 +5,7 @@ use quote::{format_ident, quote};
 use syn::{Path, PathArguments, Type};
 
 use crate::{
+    call_options::CallOptions,
     method::{Arg, Method, Role, replace_self},
     server::{InvalidBlock, Server, call_site},
 };
@@ -102,6 +103,7 @@ fn message(server: &Server, method: &Method) -> TokenStream {
             }
         }
     });
+    let guard_policy = guard_policy(server, method);
     let debug_name = Literal::string(&name.to_string());
     quote! {
         #(#cfgs)*
@@ -129,6 +131,7 @@ fn message(server: &Server, method: &Method) -> TokenStream {
         impl #krate::Message for #name {
             type Reply = #reply;
             const NAME: &'static str = #wire_name;
+            #guard_policy
 
             fn bytes(&self) -> usize {
                 #[allow(unused_imports, reason = "which of them is used depends on the fields")]
@@ -157,6 +160,15 @@ fn message(server: &Server, method: &Method) -> TokenStream {
             #now
         }
     }
+}
+
+fn guard_policy(server: &Server, method: &Method) -> Option<TokenStream> {
+    let Role::Call(CallOptions { guard: Some(policy), .. }) = &method.role else { return None };
+    let krate = &server.options.krate;
+    Some(quote! {
+        const GUARD_POLICY: ::core::option::Option<fn() -> #krate::guard::Policy> =
+            ::core::option::Option::Some(|| #policy);
+    })
 }
 
 fn args_type(server: &Server, init: &Method) -> TokenStream {
@@ -341,17 +353,18 @@ fn handle(server: &Server) -> TokenStream {
     let types: Vec<_> = init.values().map(|(_, ty)| replace_self(ty, &server.ty)).collect();
     let pattern = args_pattern(init);
     let methods = server.messages().map(|method| handle_method(server, method));
+    let (with_guard, no_guard) = (with_guard(server), quote!(::core::option::Option::None));
     let from_remote = (!server.options.local).then(|| {
         quote! {
             impl ::core::convert::From<#krate::Address<#ty>> for #name {
                 fn from(address: #krate::Address<#ty>) -> Self {
-                    Self { address, within: #krate::CALL_WITHIN }
+                    Self { address, within: #krate::CALL_WITHIN, guard: #no_guard }
                 }
             }
 
             impl ::core::convert::From<#krate::RemoteRef<#ty>> for #name {
                 fn from(process: #krate::RemoteRef<#ty>) -> Self {
-                    Self { address: process.into(), within: #krate::CALL_WITHIN }
+                    Self { address: process.into(), within: #krate::CALL_WITHIN, guard: #no_guard }
                 }
             }
         }
@@ -365,11 +378,12 @@ fn handle(server: &Server) -> TokenStream {
         #visibility struct #name {
             address: #address,
             within: ::core::time::Duration,
+            guard: ::core::option::Option<#krate::guard::Guard>,
         }
 
         impl ::core::clone::Clone for #name {
             fn clone(&self) -> Self {
-                Self { address: self.address.clone(), within: self.within }
+                self.within(self.within)
             }
         }
 
@@ -381,7 +395,7 @@ fn handle(server: &Server) -> TokenStream {
 
         impl ::core::convert::From<#krate::ProcessRef<#ty>> for #name {
             fn from(process: #krate::ProcessRef<#ty>) -> Self {
-                Self { address: process.into(), within: #krate::CALL_WITHIN }
+                Self { address: process.into(), within: #krate::CALL_WITHIN, guard: #no_guard }
             }
         }
 
@@ -420,7 +434,7 @@ fn handle(server: &Server) -> TokenStream {
             /// The same handle with another deadline for calls; the default is 5 s.
             #[must_use]
             #visibility fn within(&self, within: ::core::time::Duration) -> Self {
-                Self { address: self.address.clone(), within }
+                Self { address: self.address.clone(), within, guard: self.guard.clone() }
             }
 
             /// The process behind the handle, for links, monitors and the trait form.
@@ -435,8 +449,53 @@ fn handle(server: &Server) -> TokenStream {
                 self.address.pid()
             }
 
+            #with_guard
             #(#methods)*
         }
+    }
+}
+
+/// Generates the handle's `with_guard`, unless the server has a message with that name.
+fn with_guard(server: &Server) -> Option<TokenStream> {
+    let (krate, visibility) = (&server.options.krate, &server.visibility);
+    server.messages().all(|method| method.name != "with_guard").then(|| {
+        quote! {
+            /// The same handle, with its calls under the policy of `guard`. Casts are not guarded.
+            #[must_use]
+            #visibility fn with_guard(&self, guard: &#krate::guard::Guard) -> Self {
+                let guard = ::core::option::Option::Some(guard.clone());
+                Self { address: self.address.clone(), within: self.within, guard }
+            }
+        }
+    })
+}
+
+/// Generates the body of a handle's call. The guarded path is boxed to keep the future small.
+fn send_call(server: &Server, method: &Method, options: &CallOptions) -> TokenStream {
+    let (krate, message) = (&server.options.krate, message_name(server, method));
+    let names: Vec<_> = method.values().map(|(name, _)| name).collect();
+    let (guard, clones) = if options.is_idempotent {
+        // Require `Clone`, because the option would have no effect without it.
+        let clones = quote!(#(#names: ::core::clone::Clone::clone(&__message.#names)),*);
+        (quote!(&__guard.idempotent()), clones)
+    } else {
+        let field = quote!(#krate::__private::Field);
+        (quote!(__guard), quote!(#(#names: (&#field(&__message.#names)).clone_field()?),*))
+    };
+    quote! {
+        #[allow(unused_imports, reason = "which of them is used depends on the fields")]
+        use #krate::__private::{CloneField as _, UncloneableField as _};
+        let ::core::option::Option::Some(__guard) = &self.guard else {
+            return self.address.call_within(#message { #(#names),* }, self.within).await;
+        };
+        ::std::boxed::Box::pin(#krate::__private::call_guarded(
+            #guard,
+            self.within,
+            #message { #(#names),* },
+            |__message| ::core::option::Option::Some(#message { #clones }),
+            |__message, __within| self.address.call_within(__message, __within),
+        ))
+        .await
     }
 }
 
@@ -451,7 +510,7 @@ fn handle_method(server: &Server, method: &Method) -> TokenStream {
         let doc = format!("Runs `{}::{name}` in the process.", server.name);
         quote!(#[doc = #doc])
     });
-    let (output, errors, send) = if matches!(method.role, Role::Call) {
+    let (output, errors, send) = if let Role::Call(options) = &method.role {
         let reply = method.output.as_ref().map_or_else(
             || quote!(()),
             |output| {
@@ -462,7 +521,7 @@ fn handle_method(server: &Server, method: &Method) -> TokenStream {
         (
             quote!(::core::result::Result<#reply, #krate::CallError>),
             "`CallError`, which reports whether the process may have acted.",
-            quote!(self.address.call_within(#message { #(#names),* }, self.within).await),
+            send_call(server, method, options),
         )
     } else {
         (

@@ -13,6 +13,7 @@
 //! the code).
 
 mod cached;
+mod call_options;
 mod expand;
 mod method;
 mod server;
@@ -53,6 +54,13 @@ use proc_macro::TokenStream;
 /// All but `#[init]` take `&mut self` or `&self`; all but `#[summary]` may be `async` and may take
 /// `&mut Context<Self>` anywhere in their arguments. Arguments of calls and casts are owned: the
 /// message outlives the caller.
+///
+/// # Guards
+/// - `#[call(guard = Policy::new().bulkhead(100))]`: a guard admits each call before it enters the
+///   mailbox. All processes of the type on one node share it. Its name is the message's name.
+/// - `cart.with_guard(&guard)`: a handle whose calls run under the caller's guard. A call is
+///   retried or hedged only if all its arguments are `Clone`.
+/// - `#[call(idempotent)]`: such a handle may hedge the call, and retry it after an unknown outcome.
 ///
 /// # Generated code
 /// For `Cart` with a method `add_item`: the message `CartAddItem`, its `Message` and `Handle`,

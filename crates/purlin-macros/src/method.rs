@@ -10,11 +10,13 @@ use syn::{
     visit_mut::{self, VisitMut},
 };
 
+use crate::call_options::CallOptions;
+
 /// The role that a method's attribute assigns to it.
 #[derive(Clone, Debug)]
 pub(crate) enum Role {
     Init,
-    Call,
+    Call(CallOptions),
     Cast,
     Timer(Option<Duration>),
     Info,
@@ -43,7 +45,7 @@ impl Role {
     pub(crate) fn word(&self) -> &'static str {
         match self {
             Self::Init => "init",
-            Self::Call => "call",
+            Self::Call(_) => "call",
             Self::Cast => "cast",
             Self::Timer(_) => "timer",
             Self::Info => "info",
@@ -57,7 +59,7 @@ impl Role {
     }
 
     pub(crate) fn is_message(&self) -> bool {
-        matches!(self, Self::Call | Self::Cast)
+        matches!(self, Self::Call(_) | Self::Cast)
     }
 }
 
@@ -208,7 +210,7 @@ fn take_role(method: &mut ImplItemFn) -> syn::Result<Option<Role>> {
 fn read_role(word: &str, attr: &Attribute, name: &Ident) -> syn::Result<Role> {
     let role = match word {
         "init" => Role::Init,
-        "call" => Role::Call,
+        "call" => return CallOptions::read(attr, name).map(Role::Call),
         "cast" => Role::Cast,
         "info" => Role::Info,
         "terminate" => Role::Terminate,
@@ -348,7 +350,7 @@ fn read_args(role: &Role, method: &ImplItemFn, local: bool) -> syn::Result<Vec<A
             continue;
         }
         match role {
-            Role::Init | Role::Call | Role::Cast => {
+            Role::Init | Role::Call(_) | Role::Cast => {
                 args.push(read_value(role, name, arg, local)?);
             }
             Role::Info | Role::Terminate => {
@@ -446,7 +448,7 @@ fn read_output(role: &Role, method: &ImplItemFn, local: bool) -> syn::Result<Opt
         (Role::Summary, None) => {
             Err(Error::new(name.span(), format!("`{name}` is a summary and must return `String`")))
         }
-        (Role::Call, Some(ty)) => {
+        (Role::Call(_), Some(ty)) => {
             check_owned(ty, !local, |what| {
                 format!(
                     "the reply of `{name}` {what}; it outlives the state it came from, so return \

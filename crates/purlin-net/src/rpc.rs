@@ -2,6 +2,7 @@
 //!
 //! A call that went unanswered may have run. An automatic retry could run a payment twice, so a
 //! call ends as done, not done or **unknown** ([`CallError::outcome`]) and the caller decides.
+//! [`Rpc::call_guarded`] and [`Rpc::serve_guarded`] add safe retries, breakers and limits.
 //!
 //! # How to use it
 //! ```no_run
@@ -36,8 +37,10 @@
 //! trace context, and on the caller `outcome`. Casts have no spans.
 
 mod error;
+mod guarded;
 mod handlers;
 mod method;
+mod peer_calls;
 mod responder;
 mod stats;
 pub mod wire;
@@ -64,6 +67,7 @@ use std::{
 };
 
 use purlin_core::{Clock, Deadline, NodeId};
+use purlin_guard::ServedCalls;
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::{
@@ -88,8 +92,9 @@ pub use self::{
     error::{CallError, Rejection, ServeError},
     handlers::{RawHandler, RawRequest, RpcContext},
     method::{CallOptions, Method},
+    peer_calls::PeerCalls,
     responder::Responder,
-    stats::RpcStats,
+    stats::{HandlerPool, MethodLoad, RpcStats},
     wire::{FailureCode, MethodId, RPC},
 };
 
@@ -168,7 +173,7 @@ impl Rpc {
     {
         let runner =
             HandlerRunner { clock: Arc::clone(&self.0.clock), stats: Arc::clone(&self.0.stats) };
-        let typed = TypedHandler::<Q, R, F> { runner, handler, types: PhantomData };
+        let typed = TypedHandler::<Q, R, F> { runner, guard: None, handler, types: PhantomData };
         self.serve_raw(method.name(), Arc::new(typed))
     }
 
@@ -246,16 +251,17 @@ impl Rpc {
         &self,
         peer: &Peer,
         method: MethodId,
-        name: Option<&str>,
+        name: Option<&'static str>,
         options: CallOptions,
         write: impl FnOnce(&mut PayloadBuf<'_>),
     ) -> Result<PendingCall, CallError> {
         let RpcInner { outgoing, handlers, stats, .. } = &*self.0;
         let CallOptions { within, trace, key, channel } = options;
         let path = peer.path(channel, key).map_err(CallError::NotSent)?;
+        let (label, waiter) = ((method.0, name), Waiter::Polled(None));
         let name = || name.map_or_else(|| handlers.name_of(method), str::to_owned);
         let span = CallSpan::caller(peer.node(), trace.as_ref(), &name);
-        let call = outgoing.send(&path, within, Waiter::Polled(None), span, |call, payload| {
+        let call = outgoing.send(&path, label, within, waiter, span, |call, payload| {
             wire::request(payload, call.0, within, &Head { method, trace });
             write(payload);
         })?;
@@ -399,7 +405,7 @@ impl Rpc {
             calls: get(&counts.calls),
             casts: get(&counts.casts),
             calls_pending: self.0.outgoing.pending(),
-            requests: get(&counts.requests),
+            requests: get(&counts.calls_received) + get(&counts.casts_received),
             handlers_running: self.0.incoming.running.load(Ordering::Relaxed) as u64,
             replies_late: self.0.outgoing.late(),
             replies_unsent: get(&counts.replies_unsent),
@@ -414,6 +420,28 @@ impl Rpc {
             casts_refused: get(&counts.casts_refused),
             malformed: get(&counts.malformed),
         }
+    }
+
+    /// Returns how this node's calls have ended, sorted by peer and method.
+    #[must_use]
+    pub fn peer_calls(&self) -> Vec<PeerCalls> {
+        self.0.outgoing.peer_calls()
+    }
+
+    /// Returns the throughput and goodput of this node's handlers. The answer of a raw handler, or
+    /// of a handler that never waits, always counts as in time.
+    #[must_use]
+    pub fn served(&self) -> ServedCalls {
+        let Counts { calls_received, in_time, late, .. } = &*self.0.stats;
+        let get = |count: &AtomicU64| count.load(Ordering::Relaxed);
+        ServedCalls { received: get(calls_received), in_time: get(in_time), late: get(late) }
+    }
+
+    /// Returns each method's share of the running handlers.
+    #[must_use]
+    pub fn handler_pool(&self) -> HandlerPool {
+        let methods = self.0.handlers.loads(&self.0.incoming.waiting_methods());
+        HandlerPool { running: self.in_flight(), max: self.0.incoming.running_max, methods }
     }
 
     /// Publishes the counts as metrics; call it periodically, for instance at every scrape.
@@ -510,7 +538,9 @@ impl RpcInner {
         head: &Head,
         body: &[u8],
     ) {
-        self.stats.requests.fetch_add(1, Ordering::Relaxed);
+        let Counts { calls_received, casts_received, .. } = &*self.stats;
+        let received = if call.is_some() { calls_received } else { casts_received };
+        received.fetch_add(1, Ordering::Relaxed);
         let (path, peer) = (frame.path(), frame.peer());
         // Casts have no call number; their failures are sent with number zero.
         let number = call.map_or(CallId(0), |(call, _)| call);
@@ -523,8 +553,13 @@ impl RpcInner {
             None => None,
             Some((call, _)) => {
                 let name = || self.handlers.name_of(head.method);
+                if path.fails_call() && !is_exempt_from_faults(&name()) {
+                    return send_failure(path, call, FailureCode::Overloaded, "injected fault");
+                }
                 let span = CallSpan::callee(peer.node(), head.trace.as_ref(), &name);
-                let Some(responder) = self.incoming.accept(path, call, span) else { return };
+                let Some(responder) = self.incoming.accept(path, call, head.method, span) else {
+                    return;
+                };
                 Some(responder)
             }
         };
@@ -539,4 +574,10 @@ impl RpcInner {
             frame,
         });
     }
+}
+
+/// Whether `method` must keep working during an injected fault, to report or heal that fault.
+fn is_exempt_from_faults(method: &str) -> bool {
+    let area = method.trim_start_matches("purlin.").split('.').next();
+    matches!(area, Some("chaos" | "health" | "review"))
 }

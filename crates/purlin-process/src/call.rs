@@ -14,12 +14,14 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use purlin_guard::{Completion, Permit};
 use tokio::{task::coop, time::Sleep};
 
 use crate::{
     CallError, Callee, Context, Envelope, Handle, Message, Overload, ProcessRef, Server,
     current_trace,
     deadline::PRECISE_BELOW,
+    guarded::method_completion,
     mailbox::{
         PushError,
         envelope::{Body, HandlerFuture, QueuedCall, no_deadline},
@@ -90,9 +92,26 @@ struct CallCell<M: Message> {
 struct Slot<M: Message> {
     state: State<M>,
     caller: Option<Waker>,
+    /// The permit of a guarded method, held until the process has finished with the call.
+    permit: Option<Box<Permit>>,
+    is_expired: bool,
 }
 
 impl<M: Message> CallCell<M> {
+    /// Ends the permit before the caller is woken, so that it is free for the caller's next call.
+    #[inline]
+    fn finish_permit(&self, completion: Completion) {
+        if M::GUARD_POLICY.is_none() {
+            return;
+        }
+        let mut slot = self.slot.lock();
+        let (permit, is_expired) = (slot.permit.take(), slot.is_expired);
+        drop(slot);
+        if let Some(permit) = permit {
+            permit.finish(if is_expired { Completion::Late } else { completion });
+        }
+    }
+
     fn complete(&self, result: Result<M::Reply, CallError>) {
         let mut slot = self.slot.lock();
         match slot.state {
@@ -139,6 +158,7 @@ impl<S: Handle<M>, M: Message> QueuedCall<S> for CallCell<M> {
     ) -> Option<HandlerFuture<'a>> {
         let message = match server.handle_now(self.start()?, ctx) {
             Ok(reply) => {
+                self.finish_permit(Completion::Success);
                 self.complete(Ok(reply));
                 return None;
             }
@@ -146,19 +166,25 @@ impl<S: Handle<M>, M: Message> QueuedCall<S> for CallCell<M> {
         };
         Some(Box::pin(async move {
             let reply = server.handle(message, ctx).await;
+            self.finish_permit(Completion::Success);
             self.complete(Ok(reply));
         }))
     }
 
     fn fail(&self, error: CallError) {
+        self.finish_permit(method_completion(&error));
         self.complete(Err(error));
     }
 
     fn expire(&self) {
-        let started = matches!(self.slot.lock().state, State::Handling);
+        let mut slot = self.slot.lock();
+        slot.is_expired = true;
+        let started = matches!(slot.state, State::Handling);
+        drop(slot);
         // The process may start handling the message after the check above, which makes the outcome
         // unknown. Report "not done" only after taking the message out of the cell.
         let error = if !started && self.start().is_some() {
+            self.finish_permit(Completion::Late);
             CallError::Expired(self.within)
         } else {
             CallError::NoReply(self.within)
@@ -213,9 +239,19 @@ impl<'a, S: Handle<M>, M: Message> Call<'a, S, M> {
         if process.core.is_current_task() {
             return Err(CallError::CallsItself);
         }
+        let mut permit = None;
+        if let Some(guard) = process.system.guard_of::<M>() {
+            permit = Some(Box::new(guard.admit()?));
+            self.within = self.within.min(guard.attempt_timeout());
+        }
         let bytes = message.bytes();
         let cell = Arc::new(CallCell {
-            slot: Mutex::new(Slot { state: State::Waiting(message), caller: Some(caller.clone()) }),
+            slot: Mutex::new(Slot {
+                state: State::Waiting(message),
+                caller: Some(caller.clone()),
+                permit,
+                is_expired: false,
+            }),
             within: self.within,
         });
         let envelope = Envelope {

@@ -165,6 +165,10 @@ impl<S> Context<S> {
         &self.process
     }
 
+    pub(crate) fn count_served(&self, is_late: bool) {
+        self.processes.system().count_served(is_late);
+    }
+
     pub(crate) fn now(&self) -> Instant {
         self.processes.system().clock.now()
     }

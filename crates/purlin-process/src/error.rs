@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use purlin_core::{Advice, NodeId, Outcome};
+use purlin_guard::{AttemptError, Completion, Refusal};
 
 use crate::{ExitReason, MessageKind, ProcessId};
 
@@ -109,6 +110,9 @@ pub enum CallError {
     /// The callee's node is draining or shutting down and accepts no new work. Nothing ran.
     #[error("the node is draining and accepts no new work")]
     Draining,
+    /// The guard of the handle or of the method refused the call. Nothing ran. Retry later.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
 }
 
 impl CallError {
@@ -129,6 +133,7 @@ impl CallError {
             | Self::Unencodable(_)
             | Self::TooLarge { .. }
             | Self::Unreachable(_)
+            | Self::Refused(_)
             | Self::Draining => Outcome::NotDone,
             Self::NoReply(_)
             | Self::ExitedDuring(_)
@@ -141,9 +146,11 @@ impl CallError {
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
-            Self::Overloaded { .. } | Self::Full(_) | Self::Expired(_) | Self::Unreachable(_) => {
-                Advice::Retry
-            }
+            Self::Overloaded { .. }
+            | Self::Full(_)
+            | Self::Expired(_)
+            | Self::Unreachable(_)
+            | Self::Refused(_) => Advice::Retry,
             // A supervisor starts a successor under the same name: a fresh lookup finds it.
             Self::NoProcess(_)
             | Self::NotRunning { .. }
@@ -159,6 +166,25 @@ impl CallError {
             | Self::Undecodable { .. }
             | Self::Unencodable(_)
             | Self::TooLarge { .. } => Advice::GiveUp,
+        }
+    }
+}
+
+impl AttemptError for CallError {
+    fn outcome(&self) -> Outcome {
+        Self::outcome(self)
+    }
+
+    fn is_transient(&self) -> bool {
+        self.advice() != Advice::GiveUp
+    }
+
+    fn completion(&self) -> Completion {
+        match self {
+            Self::Expired(_) | Self::NoReply(_) => Completion::Late,
+            Self::Overloaded { .. } | Self::Full(_) | Self::Refused(_) => Completion::Overloaded,
+            _ if self.is_transient() => Completion::Failure,
+            _ => Completion::Cancelled,
         }
     }
 }

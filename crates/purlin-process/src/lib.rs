@@ -79,6 +79,7 @@ pub mod deadline;
 mod deprecated;
 pub mod error;
 pub mod exit;
+mod guarded;
 pub mod id;
 pub mod introspect;
 pub mod link;
@@ -105,6 +106,8 @@ pub use link::{DownSink, Monitored, Unwatch};
 pub use mailbox::{Envelope, MailboxLimits, Overload};
 pub use message::{Handle, Info, Message, MessageKind, Server};
 pub use process::{AnyProcess, Phase, ProcessRef, SpawnOptions};
+#[doc(hidden)]
+pub use purlin_guard as guard;
 pub use purlin_macros::server;
 pub use registry::{Metadata, RegisterError, Registration, Registry};
 pub use remote::{
@@ -127,6 +130,8 @@ pub use crate::deprecated::Answer;
 #[doc(hidden)]
 pub mod __private {
     pub use serde;
+
+    pub use crate::guarded::{CloneField, Field, UncloneableField, call_guarded};
 
     /// Estimates the heap bytes of a message field from its type, using autoref specialization.
     /// Method lookup on `&&Heap` selects the trait: it tries the receiver as is, then with one more

@@ -5,6 +5,8 @@
 
 use std::future::Future;
 
+use purlin_guard::Policy;
+
 use crate::{Context, ExitReason};
 
 mod info;
@@ -23,6 +25,13 @@ pub trait Message: Send + Sized + 'static {
 
     /// The message's kind on the wire.
     const KIND: MessageKind = MessageKind::of(Self::NAME);
+
+    /// Creates the policy of the guard that admits calls with this message to a mailbox.
+    ///
+    /// Each node has one such guard, named [`Message::NAME`], for all its processes. A call holds
+    /// its permit until it has been handled. Every reply in time is a success, whatever its value.
+    /// Casts are not guarded.
+    const GUARD_POLICY: Option<fn() -> Policy> = None;
 
     /// How many bytes the message holds, for the mailbox's bound in bytes.
     ///

@@ -11,12 +11,14 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use purlin_core::{Clock, Incarnation, NodeId, NodeName, SystemClock};
+use purlin_core::{Clock, Fnv1a, Incarnation, NodeId, NodeName, Rng, SystemClock};
+use purlin_guard::{Guard, Guards, ServedCalls};
 
 use crate::{
-    AnyProcess, CallError, Callee, ExitReason, Inbound, MessageKind, MonitorId, ProcessId,
-    RegisterError, Registry, SpawnError, SpawnOptions, Swept, Target,
+    AnyProcess, CallError, Callee, ExitReason, Inbound, Message, MessageKind, MonitorId, ProcessId,
+    ProcessInfo, RegisterError, Registry, SpawnError, SpawnOptions, Swept, Target,
     deadline::Deadlines,
+    guarded::MethodGuards,
     link::propagation,
     process::{
         startup::Startup,
@@ -55,10 +57,15 @@ pub(crate) struct System {
     shutting_down: AtomicBool,
     refusing_inbound: AtomicBool,
     inbound: InboundCounters,
+    guards: Guards,
+    method_guards: MethodGuards,
 }
 
 #[derive(Debug, Default)]
 struct InboundCounters {
+    calls: AtomicU64,
+    in_time: AtomicU64,
+    late: AtomicU64,
     delivered: AtomicU64,
     stale: AtomicU64,
     no_process: AtomicU64,
@@ -81,13 +88,26 @@ pub struct InboundCounts {
     pub unknown_message: u64,
     /// Of a known kind, but not decodable.
     pub undecodable: u64,
-    /// Refused by a full mailbox.
+    /// Refused by a full mailbox or a guard.
     pub overloaded: u64,
     /// Refused because this node drains.
     pub draining: u64,
 }
 
 impl System {
+    /// Returns the guard of the method behind `M`. Costs nothing if the method has none.
+    #[inline]
+    pub(crate) fn guard_of<M: Message>(&self) -> Option<&Guard> {
+        Some(self.method_guards.get(&self.guards, M::KIND, M::NAME, M::GUARD_POLICY?))
+    }
+
+    /// Counts the end of a call from another node.
+    #[inline]
+    pub(crate) fn count_served(&self, is_late: bool) {
+        let counter = if is_late { &self.inbound.late } else { &self.inbound.in_time };
+        counter.fetch_add(1, Ordering::Relaxed);
+    }
+
     pub(crate) fn next_monitor(&self) -> MonitorId {
         MonitorId(self.monitors.fetch_add(1, Ordering::Relaxed))
     }
@@ -186,7 +206,11 @@ impl Processes {
     /// The process system of the node `node`.
     #[must_use]
     pub fn with_limits(node: NodeId, clock: Arc<dyn Clock>, limits: ProcessLimits) -> Self {
+        // Retry jitter only has to differ between nodes and incarnations.
+        let jitter = Rng::from_seed(Fnv1a::hash(node.to_string().as_bytes()));
         Self(Arc::new(System {
+            guards: Guards::new(Arc::clone(&clock), jitter),
+            method_guards: MethodGuards::default(),
             node,
             deadlines: Deadlines::new(Arc::clone(&clock)),
             clock,
@@ -237,6 +261,20 @@ impl Processes {
         self.0.shutting_down.load(Ordering::Acquire)
     }
 
+    /// Returns the named guards of this node.
+    #[must_use]
+    pub fn guards(&self) -> &Guards {
+        &self.0.guards
+    }
+
+    /// Returns the throughput and goodput of calls from other nodes to this node's processes.
+    #[must_use]
+    pub fn served(&self) -> ServedCalls {
+        let InboundCounters { calls, in_time, late, .. } = &self.0.inbound;
+        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        ServedCalls { received: read(calls), in_time: read(in_time), late: read(late) }
+    }
+
     /// The local registry.
     #[must_use]
     pub fn registry(&self) -> &Registry {
@@ -270,6 +308,28 @@ impl Processes {
         }
         all.sort_by_key(AnyProcess::id);
         all
+    }
+
+    /// Returns up to `count` processes with queued messages, fullest first. Fullness is the higher
+    /// share of the two mailbox limits. Visits every process, but describes only those it returns.
+    #[must_use]
+    pub fn fullest_mailboxes(&self, count: usize) -> Vec<ProcessInfo> {
+        let mut fullest: Vec<(f64, AnyProcess)> = Vec::new();
+        for shard in &self.0.table {
+            // Copy the shard, so that spawns do not wait for the locks of its mailboxes.
+            let processes: Vec<_> = shard.lock().values().cloned().collect();
+            for process in processes {
+                let (usage, limits) = (process.usage(), process.limits());
+                let share = (usage.messages as f64 / limits.messages_max as f64)
+                    .max(usage.bytes as f64 / limits.bytes_max as f64);
+                if usage.messages > 0 {
+                    let at = fullest.partition_point(|(other, _)| *other >= share);
+                    fullest.insert(at, (share, AnyProcess(process)));
+                    fullest.truncate(count);
+                }
+            }
+        }
+        fullest.iter().map(|(_, process)| process.info()).collect()
     }
 
     /// Puts a message from another node into its target's mailbox. Never waits or spawns a task.
@@ -311,6 +371,9 @@ impl Processes {
         payload: &[u8],
         inbound: Inbound,
     ) -> Result<(), CallError> {
+        if inbound.reply.is_some() {
+            self.0.inbound.calls.fetch_add(1, Ordering::Relaxed);
+        }
         let outcome = if self.0.refusing_inbound.load(Ordering::Acquire) {
             Err(inbound.refuse(CallError::Draining))
         } else {

@@ -5,9 +5,12 @@ use std::{sync::Arc, time::Duration};
 use purlin_core::Outcome;
 use purlin_net::{
     SendError,
-    rpc::{self, table::Callback},
+    rpc::{
+        self,
+        table::{CallEnd, Callback},
+    },
 };
-use purlin_process::{CallError, ReplySlot};
+use purlin_process::{CallError, ExitReason, ReplySlot};
 
 use super::wire::Failure;
 
@@ -19,16 +22,18 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// Delivers the callee's encoded [`Failure`] and returns its outcome.
-    pub(crate) fn fail_encoded(self, failure: &[u8]) -> Outcome {
-        let error = match postcard::from_bytes::<Failure>(failure) {
-            Ok(failure) => failure.into_error(self.within),
+    /// Delivers the callee's encoded [`Failure`] and classifies it.
+    pub(crate) fn fail_encoded(self, failure: &[u8]) -> (Outcome, CallEnd) {
+        let error = match postcard::take_from_bytes::<Failure>(failure) {
+            Ok((failure @ Failure::Overloaded(..), refusal)) => postcard::from_bytes(refusal)
+                .map_or_else(|_| failure.into_error(self.within), CallError::Refused),
+            Ok((failure, _)) => failure.into_error(self.within),
             // A later release may send failure variants that this release cannot decode.
             Err(error) => CallError::ReplyUndecodable(error.to_string()),
         };
-        let outcome = error.outcome();
+        let classified = (error.outcome(), call_end(&error));
         self.slot.complete(Err(error));
-        outcome
+        classified
     }
 }
 
@@ -40,6 +45,18 @@ impl Callback for Caller {
 
     fn fail(self, error: rpc::CallError) {
         self.slot.complete(Err(process_error(error, self.within)));
+    }
+}
+
+fn call_end(error: &CallError) -> CallEnd {
+    match error {
+        CallError::ExitedDuring(_)
+        | CallError::ExitedBefore(ExitReason::Failed(_) | ExitReason::Panicked(_)) => {
+            CallEnd::Failure
+        }
+        CallError::Overloaded { .. } | CallError::Refused(_) => CallEnd::Overloaded,
+        CallError::Expired(_) => CallEnd::Timeout,
+        _ => CallEnd::Other,
     }
 }
 
@@ -60,6 +77,15 @@ mod tests {
     use purlin_net::Cause;
 
     use super::*;
+
+    #[test]
+    fn a_refusal_is_not_done_for_a_caller_that_decodes_only_the_failure() {
+        let guard = purlin_guard::Guard::new("db", purlin_guard::Policy::new().bulkhead(0));
+        let refusal = guard.admit().unwrap_err();
+        let bytes = postcard::to_stdvec(&(Failure::of(&refusal.clone().into()), refusal)).unwrap();
+        let failure: Failure = postcard::from_bytes(&bytes).unwrap();
+        assert_eq!(failure.into_error(Duration::ZERO).outcome(), Outcome::NotDone);
+    }
 
     #[test]
     fn a_process_error_has_the_outcome_that_the_call_table_decided() {

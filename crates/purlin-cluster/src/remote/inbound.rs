@@ -19,8 +19,8 @@ use purlin_net::{
     },
 };
 use purlin_process::{
-    AnyProcess, CallError, ConsumeRoute, Consumed, Inbound, MessageKind, Pid, ProcessId,
-    ReplyRoute, ReplySlot, ReplyTo, Response, Target,
+    AnyProcess, CallError, ConsumeRoute, Consumed, ExitReason, Inbound, MessageKind, Pid,
+    ProcessId, ReplyRoute, ReplySlot, ReplyTo, Response, Target,
 };
 use tokio::sync::oneshot;
 
@@ -100,6 +100,9 @@ impl Route {
                 Message::Reply { request, body: &[] }.write(|part| payload.put(part));
                 payload.append(|buffer| value.encode(buffer));
             }),
+            Response::Failed(error @ CallError::Refused(refusal)) => {
+                self.fail(request, &(Failure::of(error), refusal))
+            }
             Response::Failed(error) => self.fail(request, &Failure::of(error)),
         };
         let Err(error) = sent else { return };
@@ -112,7 +115,7 @@ impl Route {
         }
     }
 
-    fn fail(&self, request: u64, failure: &Failure) -> Result<(), SendError> {
+    fn fail(&self, request: u64, failure: &impl serde::Serialize) -> Result<(), SendError> {
         self.path.send(SERVICE, Urgency::Now, |payload| {
             Message::Failure { request, failure: &[] }.write(|part| payload.put(part));
             payload.encode(failure);
@@ -162,6 +165,11 @@ impl Inner {
         match message {
             Message::Call { request, process, kind, remaining, trace, body } => {
                 let route = self.route(frame.path());
+                if frame.path().fails_call() {
+                    let error =
+                        CallError::ExitedBefore(ExitReason::Failed("injected fault".into()));
+                    return route.send_answer(request, Response::Failed(&error));
+                }
                 let span =
                     CallSpan::callee(frame.peer().node(), trace.as_ref(), &|| kind.to_string());
                 if span.is_enabled() {
@@ -314,7 +322,7 @@ impl Inner {
         let slot = Arc::new(LookupSlot(Mutex::new(Some(sender))));
         let span = CallSpan::caller(peer.node(), None, &|| "whereis".to_owned());
         let waiter = Waiter::Callback(Caller { slot, within });
-        let sent = self.calls.send(&path, within, waiter, span, |call, payload| {
+        let sent = self.calls.send(&path, (0, None), within, waiter, span, |call, payload| {
             Message::Whereis { request: call.0, name }.write(|part| payload.put(part));
         });
         let call = sent.map_err(|error| match error {

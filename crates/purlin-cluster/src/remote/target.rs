@@ -177,7 +177,8 @@ impl Target {
         let path = self.path(remote)?;
         let span = CallSpan::caller(&self.pid.node, message.trace, &|| message.kind.to_string());
         let waiter = Waiter::Callback(Caller { slot, within });
-        let sent = remote.calls.send(&path, within, waiter, span, |call, payload| {
+        let method = (message.kind.0, None);
+        let sent = remote.calls.send(&path, method, within, waiter, span, |call, payload| {
             let head = Message::Call {
                 request: call.0,
                 process: self.pid.process,

@@ -4,7 +4,7 @@
 //! call      | 1 | flags | request (8) | process (8) | kind (8) | remaining ms (4) | [trace (25)] | body
 //! cast      | 2 | flags | process (8) | kind (8) | [trace (25)] | body
 //! reply     | 3 | request (8) | body
-//! failure   | 4 | request (8) | failure
+//! failure   | 4 | request (8) | failure | [refusal of a guard]
 //! consumed  | 5 | process (8) | count (4)
 //! whereis   | 6 | request (8) | name                        answered by a reply: process and kind
 //! monitor   | 7 | monitor (8) | process (8)
@@ -346,6 +346,8 @@ impl Failure {
                 *messages_max as u64,
                 *bytes_max as u64,
             ),
+            // The refusal follows as a second value, which release 0.1.0 ignores.
+            CallError::Refused(_) => Self::Overloaded(0, 0, 0, 0),
             CallError::Expired(_) => Self::Expired,
             CallError::ExitedBefore(reason) => Self::ExitedBefore(reason.into()),
             CallError::ExitedDuring(reason) => Self::ExitedDuring(reason.into()),

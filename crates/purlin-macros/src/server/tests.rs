@@ -183,9 +183,9 @@ fn a_destructured_argument_is_rejected() {
 }
 
 #[test]
-fn an_option_on_a_call_is_rejected() {
+fn an_unknown_option_on_a_call_is_rejected() {
     let errors = method_errors("#[call(fast)] fn add(&mut self) {}");
-    assert_eq!(errors, ["`#[call]` on `add` takes no options"]);
+    assert_eq!(errors, ["`add` has an unknown option; expected `guard = POLICY` or `idempotent`"]);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Errors of remote calls.
 
 use purlin_core::{Advice, NodeId, Outcome};
+use purlin_guard::{AttemptError, Completion, Refusal};
 
 use super::wire::FailureCode;
 use crate::error::{Cause, SendError};
@@ -48,7 +49,7 @@ pub enum CallError {
         /// Whether another node may accept the request.
         elsewhere: bool,
     },
-    /// The peer is at its limit of concurrent requests. Nothing ran.
+    /// The peer is at its limit of concurrent requests, or its guard refused. Nothing ran.
     #[error("overloaded: {0}")]
     Overloaded(String),
     /// The peer is being drained and takes no new calls. Nothing ran; call another node.
@@ -76,6 +77,9 @@ pub enum CallError {
     /// A failure with an unknown code, sent by a newer version.
     #[error("failed with unknown code: {0}")]
     Other(String),
+    /// The caller's guard refused the call. Nothing was sent.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
 }
 
 impl CallError {
@@ -104,6 +108,7 @@ impl CallError {
         match self {
             Self::NotSent(_)
             | Self::TooMany { .. }
+            | Self::Refused(_)
             | Self::NoService(_)
             | Self::NoMethod(_)
             | Self::Undecodable(_)
@@ -127,7 +132,7 @@ impl CallError {
     pub fn advice(&self) -> Advice {
         match self {
             Self::NotSent(error) => error.advice(),
-            Self::TooMany { .. } => Advice::Retry,
+            Self::TooMany { .. } | Self::Refused(_) => Advice::Retry,
             Self::NoService(_)
             | Self::NoMethod(_)
             | Self::Overloaded(_)
@@ -143,6 +148,29 @@ impl CallError {
             | Self::NoProcess(_)
             | Self::Stale(_)
             | Self::Other(_) => Advice::GiveUp,
+        }
+    }
+}
+
+impl AttemptError for CallError {
+    fn outcome(&self) -> Outcome {
+        Self::outcome(self)
+    }
+
+    fn is_transient(&self) -> bool {
+        self.advice() != Advice::GiveUp
+    }
+
+    fn completion(&self) -> Completion {
+        match self {
+            Self::Deadline => Completion::Late,
+            Self::Overloaded(_)
+            | Self::Refused(_)
+            | Self::TooMany { .. }
+            | Self::NotSent(SendError::Full { .. }) => Completion::Overloaded,
+            Self::Rejected { elsewhere: false, .. } => Completion::Success,
+            _ if self.is_transient() => Completion::Failure,
+            _ => Completion::Cancelled,
         }
     }
 }
@@ -171,6 +199,10 @@ impl Rejection {
     #[must_use]
     pub fn text(&self) -> &str {
         &self.text
+    }
+
+    pub(crate) fn completion(&self) -> Completion {
+        if self.elsewhere { Completion::Failure } else { Completion::Success }
     }
 
     pub(crate) fn code(&self) -> FailureCode {

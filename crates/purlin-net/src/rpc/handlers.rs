@@ -9,18 +9,19 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     sync::{Arc, atomic::Ordering},
-    task::{Context, Poll, Waker},
+    task::{Context, Poll, Waker, ready},
 };
 
 use arc_swap::ArcSwap;
 use purlin_core::{Clock, Deadline, NodeId, TraceContext};
+use purlin_guard::{Completion, Guard, Permit};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::oneshot;
 
 use super::{
     error::{Rejection, ServeError},
     responder::{Responder, send_failure},
-    stats::Counts,
+    stats::{Counts, MethodLoad},
     table::CallId,
     wire::{FailureCode, MethodId},
 };
@@ -72,6 +73,11 @@ impl RawRequest<'_, '_> {
 pub trait RawHandler: Send + Sync + 'static {
     /// Handles one incoming request.
     fn on_request(&self, request: RawRequest<'_, '_>);
+
+    /// Returns whether a guard admits the requests, for [`MethodLoad::is_guarded`].
+    fn is_guarded(&self) -> bool {
+        false
+    }
 }
 
 /// A pass-through hasher, because method numbers are already hashes.
@@ -106,6 +112,19 @@ impl Handlers {
             .load()
             .get(&method)
             .map_or_else(|| format!("{method:?}"), |(name, _)| name.to_string())
+    }
+
+    /// Counts how often each served method occurs in `waiting`. Returns the busiest first.
+    pub(crate) fn loads(&self, waiting: &[MethodId]) -> Vec<MethodLoad> {
+        let table = self.table.load();
+        let loads = table.iter().map(|(id, (name, handler))| MethodLoad {
+            name: name.to_string(),
+            running: waiting.iter().filter(|method| *method == id).count(),
+            is_guarded: handler.is_guarded(),
+        });
+        let mut loads: Vec<_> = loads.collect();
+        loads.sort_unstable_by(|a, b| (b.running, &a.name).cmp(&(a.running, &b.name)));
+        loads
     }
 
     pub(crate) fn add(&self, name: &str, handler: Arc<dyn RawHandler>) -> Result<(), ServeError> {
@@ -145,6 +164,7 @@ impl Handlers {
 /// Adapts a typed handler: decodes the request, runs the handler and encodes the reply.
 pub(crate) struct TypedHandler<Q, R, F> {
     pub(crate) runner: HandlerRunner,
+    pub(crate) guard: Option<Guard>,
     pub(crate) handler: F,
     pub(crate) types: PhantomData<fn(Q) -> R>,
 }
@@ -157,19 +177,41 @@ where
     Fut: Future<Output = Result<R, Rejection>> + Send + 'static,
 {
     fn on_request(&self, request: RawRequest<'_, '_>) {
-        self.runner.run(request, &|context, body| {
+        self.runner.run(request, self.guard.as_ref(), &|context, body| {
             Ok(Box::pin((self.handler)(context, postcard::from_bytes(body)?)))
         });
+    }
+
+    fn is_guarded(&self) -> bool {
+        self.guard.is_some()
+    }
+}
+
+/// An admitted request that has not ended. A cast has no responder.
+struct Admitted {
+    responder: Option<Responder>,
+    permit: Option<Permit>,
+}
+
+impl Admitted {
+    /// Ends the permit and returns the responder. In the opposite order, the caller's next request
+    /// could arrive while the permit is still held.
+    fn finish(&mut self, completion: Completion) -> Option<Responder> {
+        if let Some(permit) = self.permit.take() {
+            let is_late = self.responder.as_ref().is_some_and(|responder| responder.is_late);
+            permit.finish(if is_late { Completion::Late } else { completion });
+        }
+        self.responder.take()
     }
 }
 
 /// A handler's future with its reply type erased, so that `HandlerRunner` is compiled only once.
 trait HandlerFuture: Send {
-    /// Polls the handler, and sends its result through `responder` when it is ready.
+    /// Polls the handler, and sends its result to the caller when it is ready.
     fn poll_reply(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        responder: &mut Option<Responder>,
+        request: &mut Admitted,
     ) -> Poll<()>;
 }
 
@@ -177,14 +219,18 @@ impl<R: Serialize, F: Future<Output = Result<R, Rejection>> + Send> HandlerFutur
     fn poll_reply(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        responder: &mut Option<Responder>,
+        request: &mut Admitted,
     ) -> Poll<()> {
-        self.poll(context).map(|result| match (responder.take(), result) {
+        let result = ready!(self.poll(context));
+        let completion =
+            result.as_ref().map_or_else(Rejection::completion, |_| Completion::Success);
+        match (request.finish(completion), result) {
             // `reply` counts a failed send and notifies the caller where possible.
             (Some(responder), Ok(reply)) => drop(responder.reply(|payload| payload.encode(&reply))),
             (Some(responder), Err(rejection)) => responder.reject(&rejection),
             (None, _) => {}
-        })
+        }
+        Poll::Ready(())
     }
 }
 
@@ -199,27 +245,36 @@ pub(crate) struct HandlerRunner {
 }
 
 impl HandlerRunner {
-    fn run(&self, request: RawRequest<'_, '_>, start: StartHandler<'_>) {
-        let RawRequest { peer, body, deadline, trace, mut responder, frame, .. } = request;
+    fn run(&self, request: RawRequest<'_, '_>, guard: Option<&Guard>, start: StartHandler<'_>) {
+        let RawRequest { peer, body, mut deadline, trace, responder, frame, .. } = request;
+        let refuse = |responder: Option<Responder>, code, text: String| match responder {
+            Some(responder) => responder.fail(code, &text),
+            None => send_failure(frame.path(), CallId(0), code, &text),
+        };
+        let permit = match guard.map(Guard::admit).transpose() {
+            Ok(permit) => permit,
+            Err(refusal) => return refuse(responder, FailureCode::Overloaded, refusal.to_string()),
+        };
+        if let (Some(guard), Some(deadline)) = (guard, &mut deadline) {
+            deadline.at = deadline.at.min(self.clock.now() + guard.attempt_timeout());
+        }
+        let mut request = Admitted { responder, permit };
         let context = RpcContext { from: peer.node().clone(), deadline, trace };
         let mut running = match catch_unwind(AssertUnwindSafe(|| start(context, body))) {
             Ok(Ok(running)) => running,
             Ok(Err(error)) => {
                 self.stats.undecodable.fetch_add(1, Ordering::Relaxed);
-                let (code, text) = (FailureCode::Undecodable, error.to_string());
-                return match responder {
-                    Some(responder) => responder.fail(code, &text),
-                    None => send_failure(frame.path(), CallId(0), code, &text),
-                };
+                let responder = request.finish(Completion::Cancelled);
+                return refuse(responder, FailureCode::Undecodable, error.to_string());
             }
-            Err(panic) => return self.on_panic(&*panic, responder),
+            Err(panic) => return self.on_panic(&*panic, &mut request),
         };
         // Most handlers are ready at once; only the others need a task.
         if self
-            .poll(&mut running, &mut Context::from_waker(Waker::noop()), &mut responder)
+            .poll(&mut running, &mut Context::from_waker(Waker::noop()), &mut request)
             .is_pending()
         {
-            self.clone().spawn(running, responder, deadline);
+            self.clone().spawn(running, request, deadline);
         }
     }
 
@@ -227,37 +282,32 @@ impl HandlerRunner {
         &self,
         running: &mut Running,
         context: &mut Context<'_>,
-        responder: &mut Option<Responder>,
+        request: &mut Admitted,
     ) -> Poll<()> {
         let polled =
-            catch_unwind(AssertUnwindSafe(|| running.as_mut().poll_reply(context, responder)));
+            catch_unwind(AssertUnwindSafe(|| running.as_mut().poll_reply(context, request)));
         polled.unwrap_or_else(|panic| {
-            self.on_panic(&*panic, responder.take());
+            self.on_panic(&*panic, request);
             Poll::Ready(())
         })
     }
 
-    fn on_panic(&self, panic: &(dyn Any + Send), responder: Option<Responder>) {
+    fn on_panic(&self, panic: &(dyn Any + Send), request: &mut Admitted) {
         let text = panic.downcast_ref::<&str>().copied();
         let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
         let text = text.unwrap_or("panic without a message");
         self.stats.panics.fetch_add(1, Ordering::Relaxed);
         tracing::error!(panic = text, "a handler panicked");
-        if let Some(responder) = responder {
+        if let Some(responder) = request.finish(Completion::Failure) {
             responder.fail(FailureCode::Panicked, text);
         }
     }
 
     /// Runs a handler in its own task until it finishes, is cancelled or reaches its deadline.
-    fn spawn(
-        self,
-        mut running: Running,
-        mut responder: Option<Responder>,
-        deadline: Option<Deadline>,
-    ) {
-        let (Some(call), Some(deadline)) = (&mut responder, deadline) else {
+    fn spawn(self, mut running: Running, mut request: Admitted, deadline: Option<Deadline>) {
+        let (Some(call), Some(deadline)) = (&mut request.responder, deadline) else {
             // A cast cannot be cancelled, so its handler runs to completion.
-            tokio::spawn(poll_fn(move |context| self.poll(&mut running, context, &mut responder)));
+            tokio::spawn(poll_fn(move |context| self.poll(&mut running, context, &mut request)));
             return;
         };
         let (cancel, cancelled) = oneshot::channel::<()>();
@@ -267,7 +317,10 @@ impl HandlerRunner {
         tokio::spawn(async move {
             let handler = poll_fn(|context| {
                 let _entered = span.enter();
-                self.poll(&mut running, context, &mut responder)
+                if let Some(responder) = &mut request.responder {
+                    responder.is_late = deadline.is_past(self.clock.now());
+                }
+                self.poll(&mut running, context, &mut request)
             });
             let is_expired = tokio::select! {
                 biased;
@@ -275,7 +328,8 @@ impl HandlerRunner {
                 _cancelled = cancelled => false,
                 () = tokio::time::sleep(remaining) => true,
             };
-            let Some(responder) = responder else { return };
+            let completion = if is_expired { Completion::Late } else { Completion::Cancelled };
+            let Some(responder) = request.finish(completion) else { return };
             if is_expired {
                 responder.fail(FailureCode::Deadline, "stopped at the deadline");
             } else {

@@ -17,7 +17,7 @@ use super::{
     span::CallSpan,
     stats::Counts,
     table::CallId,
-    wire::{self, FailureCode, RPC},
+    wire::{self, FailureCode, MethodId, RPC},
 };
 use crate::{error::SendError, outbox::Urgency, payload::PayloadBuf, return_path::ReturnPath};
 
@@ -28,6 +28,9 @@ pub struct Responder {
     call: CallId,
     calls: Arc<IncomingCalls>,
     pub(crate) span: CallSpan,
+    method: MethodId,
+    /// Whether the deadline had passed when the handler was last polled.
+    pub(crate) is_late: bool,
     is_answered: bool,
     /// Whether a cancellation callback is registered.
     watches_cancel: bool,
@@ -46,7 +49,7 @@ impl Responder {
     /// [`SendError`] if the reply was not sent. The caller's outcome is unknown. If the reply was
     /// too large or could not be encoded, the caller receives that reason.
     pub fn reply(mut self, write: impl FnOnce(&mut PayloadBuf<'_>)) -> Result<(), SendError> {
-        self.is_answered = true;
+        self.count_answer();
         let call = self.call;
         let sent = self.path.send(RPC, Urgency::Now, |payload| {
             wire::reply(payload, call.0);
@@ -63,13 +66,16 @@ impl Responder {
 
     /// Rejects the call. The caller's outcome is not done.
     pub fn reject(mut self, rejection: &Rejection) {
-        self.is_answered = true;
+        self.count_answer();
         self.send_failure(rejection.code(), rejection.text());
     }
 
     /// Ends the call with a failure.
     pub fn fail(mut self, code: FailureCode, text: &str) {
         self.is_answered = true;
+        if code == FailureCode::Deadline {
+            self.calls.stats.late.fetch_add(1, Ordering::Relaxed);
+        }
         self.send_failure(code, text);
     }
 
@@ -95,11 +101,18 @@ impl Responder {
     pub fn on_cancel(&mut self, callback: impl FnOnce() + Send + 'static) {
         self.watches_cancel = true;
         let key = (self.path.connection(), self.call);
-        self.calls.watch_cancel(key, Box::new(callback));
+        self.calls.watch_cancel(key, self.method, Box::new(callback));
         // If the connection closed before the callback was registered, nothing else would run it.
         if self.path.is_closed() {
             let _ran = self.calls.cancel(key);
         }
+    }
+
+    fn count_answer(&mut self) {
+        self.is_answered = true;
+        let Counts { late, in_time, .. } = &*self.calls.stats;
+        let counter = if self.is_late { late } else { in_time };
+        counter.fetch_add(1, Ordering::Relaxed);
     }
 
     fn send_failure(&self, code: FailureCode, text: &str) {
@@ -132,9 +145,9 @@ type OnCancel = Box<dyn FnOnce() + Send>;
 /// The calls that this node has accepted and not yet answered.
 pub(crate) struct IncomingCalls {
     /// The callbacks to run when a call is cancelled.
-    cancels: Mutex<BTreeMap<CallKey, OnCancel>>,
+    cancels: Mutex<BTreeMap<CallKey, (MethodId, OnCancel)>>,
     pub(crate) running: AtomicUsize,
-    running_max: usize,
+    pub(crate) running_max: usize,
     /// Whether new calls are refused because the node drains.
     pub(crate) is_draining: AtomicBool,
     pub(crate) stats: Arc<Counts>,
@@ -156,6 +169,7 @@ impl IncomingCalls {
         self: &Arc<Self>,
         path: &ReturnPath,
         call: CallId,
+        method: MethodId,
         span: CallSpan,
     ) -> Option<Responder> {
         // Increment before checking `is_draining`. A drain calls `Rpc::refuse_new` before it reads
@@ -176,6 +190,8 @@ impl IncomingCalls {
                 call,
                 calls: Arc::clone(self),
                 span,
+                method,
+                is_late: false,
                 is_answered: false,
                 watches_cancel: false,
             });
@@ -186,8 +202,13 @@ impl IncomingCalls {
         None
     }
 
-    pub(crate) fn watch_cancel(&self, key: CallKey, callback: OnCancel) {
-        self.cancels.lock().insert(key, callback);
+    /// Returns the method of each call that can be cancelled.
+    pub(crate) fn waiting_methods(&self) -> Vec<MethodId> {
+        self.cancels.lock().values().map(|(method, _)| *method).collect()
+    }
+
+    pub(crate) fn watch_cancel(&self, key: CallKey, method: MethodId, callback: OnCancel) {
+        self.cancels.lock().insert(key, (method, callback));
     }
 
     pub(crate) fn forget_cancel(&self, key: CallKey) {
@@ -199,7 +220,7 @@ impl IncomingCalls {
     /// Runs a call's cancellation callback. Returns whether there was one.
     pub(crate) fn cancel(&self, key: CallKey) -> bool {
         let callback = self.cancels.lock().remove(&key);
-        callback.map(|callback| callback()).is_some()
+        callback.map(|(_, callback)| callback()).is_some()
     }
 
     /// Runs the cancellation callbacks of a closed connection. Returns their number.
@@ -212,7 +233,7 @@ impl IncomingCalls {
             keys.into_iter().filter_map(|key| cancels.remove(&key)).collect()
         };
         let count = all.len() as u64;
-        for callback in all {
+        for (_, callback) in all {
             callback();
         }
         count
@@ -231,6 +252,7 @@ mod tests {
             let count = Arc::clone(&count);
             calls.watch_cancel(
                 (7, CallId(call)),
+                MethodId(0),
                 Box::new(move || {
                     count.fetch_add(1, Ordering::Relaxed);
                 }),

@@ -6,7 +6,10 @@ use std::sync::atomic::AtomicU64;
 pub(crate) struct Counts {
     pub(crate) calls: AtomicU64,
     pub(crate) casts: AtomicU64,
-    pub(crate) requests: AtomicU64,
+    pub(crate) calls_received: AtomicU64,
+    pub(crate) casts_received: AtomicU64,
+    pub(crate) in_time: AtomicU64,
+    pub(crate) late: AtomicU64,
     pub(crate) replies_unsent: AtomicU64,
     pub(crate) unknown_method: AtomicU64,
     pub(crate) undecodable: AtomicU64,
@@ -17,6 +20,31 @@ pub(crate) struct Counts {
     pub(crate) cancelled: AtomicU64,
     pub(crate) casts_refused: AtomicU64,
     pub(crate) malformed: AtomicU64,
+}
+
+/// The use of the handler pool, which all methods of a node share.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HandlerPool {
+    /// The calls that are accepted and not yet answered.
+    pub running: usize,
+    /// [`super::RpcLimits::handlers_max`].
+    pub max: usize,
+    /// All served methods, busiest first.
+    pub methods: Vec<MethodLoad>,
+}
+
+/// One method's share of the handler pool.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MethodLoad {
+    /// The method's name.
+    pub name: String,
+    /// The calls whose handler is waiting. A raw handler's calls count only after
+    /// [`super::Responder::on_cancel`].
+    pub running: usize,
+    /// Whether a guard admits the method's requests.
+    pub is_guarded: bool,
 }
 
 /// RPC statistics since startup.

@@ -22,7 +22,13 @@ use parking_lot::{Mutex, MutexGuard};
 use purlin_core::{Clock, Instant, Outcome};
 use tokio::sync::Notify;
 
-use super::{error::CallError, span::CallSpan, wire::Message};
+pub use super::peer_calls::{CallEnd, MethodLabel};
+use super::{
+    error::CallError,
+    peer_calls::{PeerCalls, RowRef, Rows},
+    span::CallSpan,
+    wire::Message,
+};
 use crate::{
     environment::nanos,
     error::{Cause, SendError},
@@ -90,6 +96,7 @@ struct Waiting<C> {
     waiter: Waiter<C>,
     connection: u64,
     deadline: Instant,
+    row: RowRef,
     span: CallSpan,
 }
 
@@ -110,6 +117,7 @@ struct Slot<C> {
 struct Shard<C> {
     slots: Vec<Slot<C>>,
     free: Vec<usize>,
+    rows: Rows,
 }
 
 impl<C> Shard<C> {
@@ -151,7 +159,7 @@ impl<C: Callback> CallTable<C> {
             service,
             clock,
             shards: std::array::from_fn(|_| {
-                Mutex::new(Shard { slots: Vec::new(), free: Vec::new() })
+                Mutex::new(Shard { slots: Vec::new(), free: Vec::new(), rows: Rows::default() })
             }),
             next_shard: AtomicUsize::new(0),
             pending: AtomicUsize::new(0),
@@ -173,6 +181,15 @@ impl<C: Callback> CallTable<C> {
         self.late.load(Ordering::Relaxed)
     }
 
+    /// Returns how calls have ended, sorted by peer and method.
+    pub fn peer_calls(&self) -> Vec<PeerCalls> {
+        let mut totals = Vec::new();
+        for shard in &self.shards {
+            shard.lock().rows.add_to(&mut totals);
+        }
+        totals
+    }
+
     pub(crate) fn expired(&self) -> u64 {
         self.expired.load(Ordering::Relaxed)
     }
@@ -187,13 +204,13 @@ impl<C: Callback> CallTable<C> {
     pub fn send(
         &self,
         path: &ReturnPath,
+        method: MethodLabel,
         within: Duration,
         waiter: Waiter<C>,
         span: CallSpan,
         write: impl FnOnce(CallId, &mut PayloadBuf<'_>),
     ) -> Result<CallId, CallError> {
-        let deadline = self.clock.now() + within;
-        let call = self.begin(Waiting { waiter, connection: path.connection(), deadline, span })?;
+        let call = self.begin_on(path, method, within, waiter, span)?;
         match path.send(self.service, Urgency::Now, |payload| write(call, payload)) {
             Ok(()) => Ok(call),
             Err(error) => self.on_unsent(call, error),
@@ -211,7 +228,24 @@ impl<C: Callback> CallTable<C> {
         Err(CallError::NotSent(error))
     }
 
-    fn begin(&self, waiting: Waiting<C>) -> Result<CallId, CallError> {
+    fn begin_on(
+        &self,
+        path: &ReturnPath,
+        method: MethodLabel,
+        within: Duration,
+        waiter: Waiter<C>,
+        span: CallSpan,
+    ) -> Result<CallId, CallError> {
+        let (now, connection, row) = (self.clock.now(), path.connection(), RowRef::default());
+        let waiting = Waiting { waiter, connection, deadline: now + within, row, span };
+        self.insert(waiting, |rows| rows.begin(now, &path.node().name, method))
+    }
+
+    fn insert(
+        &self,
+        mut waiting: Waiting<C>,
+        find_row: impl FnOnce(&mut Rows) -> RowRef,
+    ) -> Result<CallId, CallError> {
         let calls = self.pending.fetch_add(1, Ordering::Relaxed);
         if calls >= self.pending_max {
             self.pending.fetch_sub(1, Ordering::Relaxed);
@@ -221,6 +255,7 @@ impl<C: Callback> CallTable<C> {
         let due = nanos(waiting.deadline);
         let at = self.next_shard.fetch_add(1, Ordering::Relaxed) & (SHARDS - 1);
         let mut shard = self.shards[at].lock();
+        waiting.row = find_row(&mut shard.rows);
         let index = shard.free.pop().unwrap_or_else(|| {
             shard.slots.push(Slot { generation: 1, state: State::Free });
             shard.slots.len() - 1
@@ -270,12 +305,15 @@ impl<C: Callback> CallTable<C> {
     }
 
     /// Ends a [`Waiter::Callback`] call with a failure that is specific to the service. `fail`
-    /// delivers the failure and returns its outcome.
-    pub fn on_failure(&self, call: CallId, fail: impl FnOnce(C) -> Outcome) {
-        if let Some(State::Waiting(Waiting { waiter: Waiter::Callback(callback), span, .. })) =
-            self.remove(call)
+    /// delivers the failure and classifies it.
+    pub fn on_failure(&self, call: CallId, fail: impl FnOnce(C) -> (Outcome, CallEnd)) {
+        if let Some(State::Waiting(Waiting {
+            waiter: Waiter::Callback(callback), span, row, ..
+        })) = self.remove(call)
         {
-            span.finish(Err(fail(callback)));
+            let (outcome, end) = fail(callback);
+            self.shards[call.shard()].lock().rows.end(row, end, &*self.clock);
+            span.finish(Err(outcome));
         } else {
             self.late.fetch_add(1, Ordering::Relaxed);
         }
@@ -305,8 +343,12 @@ impl<C: Callback> CallTable<C> {
         let outcome = result.as_ref().map(|_| ()).map_err(CallError::outcome);
         let mut shard = self.shards[call.shard()].lock();
         let Some(State::Waiting(waiting)) = shard.state(call) else { return false };
-        let span = std::mem::take(&mut waiting.span);
-        if let Waiter::Polled(waker) = &mut waiting.waiter {
+        let (span, row) = (std::mem::take(&mut waiting.span), waiting.row);
+        let end = result.as_ref().map_or_else(CallEnd::of, |_| CallEnd::Success);
+        shard.rows.end(row, end, &*self.clock);
+        if let State::Waiting(Waiting { waiter: Waiter::Polled(waker), .. }) =
+            &mut shard.slots[call.slot()].state
+        {
             let waker = waker.take();
             shard.slots[call.slot()].state =
                 State::Ended(result.map(Cow::into_owned).map_err(Box::new));

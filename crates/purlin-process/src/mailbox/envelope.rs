@@ -3,8 +3,9 @@
 use std::{fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use purlin_core::{Instant, TraceContext};
+use purlin_guard::Refusal;
 
-use crate::{CallError, Context, Info, Server};
+use crate::{CallError, Context, Info, Server, system::System};
 
 /// A future that borrows the server and its context while one message is handled.
 pub(crate) type HandlerFuture<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
@@ -33,6 +34,10 @@ pub(crate) trait QueuedMessage<S: Server>: Send {
         server: &'a mut S,
         ctx: &'a mut Context<S>,
     ) -> Option<HandlerFuture<'a>>;
+    /// Takes a permit if this is a call to a guarded method, whose guard may shorten `deadline`.
+    fn admit(&mut self, _system: &System, _deadline: &mut Instant) -> Result<(), Refusal> {
+        Ok(())
+    }
     /// Notifies the remote caller, if any, that the message was not handled.
     fn fail(self: Box<Self>, error: CallError);
     fn name(&self) -> &'static str;

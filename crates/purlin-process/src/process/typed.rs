@@ -15,7 +15,7 @@ use crate::{
     AnyProcess, CallError, Callee, CastError, Envelope, Inbound, Info, MailboxLimits, MessageKind,
     MonitorId, Phase, Pid, ProcessId, Server, SpawnOptions, Swept, Undelivered,
     link::relations::Relations,
-    mailbox::{Mailbox, NeedsSweep, PushError, limits::Usage, signal::Signal},
+    mailbox::{Mailbox, NeedsSweep, PushError, envelope::Body, limits::Usage, signal::Signal},
     process::{
         startup::Startup,
         untyped::{Control, Core},
@@ -28,7 +28,7 @@ pub(crate) type Decode<S> = fn(MessageKind, &[u8], Inbound) -> Result<Envelope<S
 
 pub(crate) struct Process<S: Server> {
     pub(crate) core: Core,
-    pub(super) system: Arc<System>,
+    pub(crate) system: Arc<System>,
     pub(crate) mailbox: Mailbox<S>,
     decode: Option<Decode<S>>,
 }
@@ -153,10 +153,18 @@ impl<S: Server> Control for Process<S> {
             let error = CallError::UnknownMessage { kind, server: S::KIND.to_owned() };
             return Err(inbound.refuse(error));
         };
+        let is_call = inbound.reply.is_some();
         let mut envelope = match decode(kind, payload, inbound) {
             Ok(envelope) => envelope,
             Err(undelivered) => return Err(undelivered.refuse()),
         };
+        if is_call
+            && let Body::Cast(call) = &mut envelope.body
+            && let Err(refusal) = call.admit(&self.system, &mut envelope.deadline)
+        {
+            envelope.fail(refusal.clone().into());
+            return Err(refusal.into());
+        }
         envelope.bytes = envelope.bytes.max(payload.len());
         // No timeout is passed, so the mailbox need not be registered with the deadline sweeper.
         let (envelope, error) = match self.mailbox.push(envelope, None, &self.system.deadlines) {

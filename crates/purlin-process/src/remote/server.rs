@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
+use purlin_core::Instant;
+use purlin_guard::{Completion, Permit, Refusal};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     CallError, Consumed, Context, DecodeError, Envelope, Handle, Inbound, Message, MessageKind,
     ReplyTo, Response, Server, Undelivered,
+    guarded::method_completion,
     mailbox::envelope::{Body, HandlerFuture, QueuedMessage, no_deadline},
+    system::System,
 };
 
 /// A message that can be sent between nodes. Implemented for every message that is serializable and
@@ -81,7 +85,7 @@ impl Inbound {
                     Self { reply: None, deadline: None, consumed, .. } => {
                         Box::new(ReceivedCast { message, consumed })
                     }
-                    inbound => Box::new(ReceivedMessage { message, inbound }),
+                    inbound => Box::new(ReceivedMessage { message, inbound, permit: None }),
                 };
                 let deadline = deadline.unwrap_or_else(no_deadline);
                 Ok(Envelope { body: Body::Cast(queued), bytes, deadline, trace })
@@ -135,6 +139,7 @@ impl<S: Handle<M>, M: Message> QueuedMessage<S> for ReceivedCast<M> {
 struct ReceivedMessage<M> {
     message: M,
     inbound: Inbound,
+    permit: Option<Box<Permit>>,
 }
 
 impl<S: Handle<M>, M: RemoteMessage> QueuedMessage<S> for ReceivedMessage<M> {
@@ -143,27 +148,42 @@ impl<S: Handle<M>, M: RemoteMessage> QueuedMessage<S> for ReceivedMessage<M> {
         server: &'a mut S,
         ctx: &'a mut Context<S>,
     ) -> Option<HandlerFuture<'a>> {
-        let Self { message, inbound: Inbound { reply, consumed, deadline, .. } } = *self;
+        let Self { message, inbound: Inbound { reply, consumed, deadline, .. }, permit } = *self;
         drop(consumed);
-        if deadline.is_some_and(|deadline| deadline <= ctx.now()) {
+        let caller = RemoteCaller { permit, reply };
+        let remaining = deadline.map_or(Duration::MAX, |deadline| deadline - ctx.now());
+        if remaining.is_zero() {
             // The caller has already timed out. Only its node knows the timeout, so report zero.
-            if let Some(reply) = reply {
-                reply.answer(Response::Failed(&CallError::Expired(Duration::ZERO)));
-            }
+            caller.answer(ctx, true, Response::Failed(&CallError::Expired(Duration::ZERO)));
             return None;
         }
+        let is_late = move |ctx: &Context<S>| deadline.is_some_and(|at| at <= ctx.now());
         match server.handle_now(message, ctx) {
             Ok(value) => {
-                if let Some(reply) = reply {
-                    reply.answer(Response::Reply(&value));
-                }
+                let is_late = remaining < SYNC_HANDLER_MAX && is_late(ctx);
+                caller.answer(ctx, is_late, Response::Reply(&value));
                 None
             }
-            Err(message) => Some(Box::pin(handle_and_reply(server, ctx, message, reply))),
+            Err(message) => Some(Box::pin(async move {
+                let value = server.handle(message, ctx).await;
+                caller.answer(ctx, is_late(ctx), Response::Reply(&value));
+            })),
         }
     }
 
+    fn admit(&mut self, system: &System, deadline: &mut Instant) -> Result<(), Refusal> {
+        if let Some(guard) = system.guard_of::<M>() {
+            self.permit = Some(Box::new(guard.admit()?));
+            *deadline = (system.clock.now() + guard.attempt_timeout()).min(*deadline);
+            self.inbound.deadline = Some(*deadline);
+        }
+        Ok(())
+    }
+
     fn fail(self: Box<Self>, error: CallError) {
+        if let Some(permit) = self.permit {
+            permit.finish(method_completion(&error));
+        }
         self.inbound.refuse(error);
     }
 
@@ -172,14 +192,24 @@ impl<S: Handle<M>, M: RemoteMessage> QueuedMessage<S> for ReceivedMessage<M> {
     }
 }
 
-async fn handle_and_reply<S: Handle<M>, M: RemoteMessage>(
-    server: &mut S,
-    ctx: &mut Context<S>,
-    message: M,
+/// A synchronous handler is assumed to finish within this time, which saves a clock reading.
+const SYNC_HANDLER_MAX: Duration = Duration::from_secs(1);
+
+/// The caller of the message that is being handled.
+struct RemoteCaller {
+    permit: Option<Box<Permit>>,
     reply: Option<ReplyTo>,
-) {
-    let value = server.handle(message, ctx).await;
-    if let Some(reply) = reply {
-        reply.answer(Response::Reply(&value));
+}
+
+impl RemoteCaller {
+    fn answer<S: Server>(self, ctx: &Context<S>, is_late: bool, response: Response<'_>) {
+        // End the permit first, so that it is free when the caller's next request arrives.
+        if let Some(permit) = self.permit {
+            permit.finish(if is_late { Completion::Late } else { Completion::Success });
+        }
+        if let Some(reply) = self.reply {
+            ctx.count_served(is_late);
+            reply.answer(response);
+        }
     }
 }

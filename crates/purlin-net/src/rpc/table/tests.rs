@@ -17,6 +17,12 @@ impl Callback for Results {
     }
 }
 
+impl CallTable<Results> {
+    fn begin(&self, waiting: Waiting<Results>) -> Result<CallId, CallError> {
+        self.insert(waiting, |_| RowRef::default())
+    }
+}
+
 struct WakeFlag(AtomicBool);
 
 impl Wake for WakeFlag {
@@ -38,6 +44,7 @@ fn polled(connection: u64, millis: u64) -> Waiting<Results> {
         waiter: Waiter::Polled(None),
         connection,
         deadline: at(millis),
+        row: RowRef::default(),
         span: CallSpan::default(),
     }
 }
