@@ -50,7 +50,7 @@ pub(crate) trait Backend: Any + Send + Sync {
     /// Looks up `key` on this node, including stale entries, negative entries and tombstones.
     fn get_local(&self, key: &[u8]) -> Option<Arc<Entry>>;
 
-    /// Like [`Backend::get_local`], but may ask other nodes.
+    /// Like [`Backend::get_local`], but may read from other nodes.
     fn get<'a>(&'a self, key: &'a Bytes) -> Operation<'a, Option<Arc<Entry>>> {
         done(Ok(self.get_local(key)))
     }

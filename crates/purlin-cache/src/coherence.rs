@@ -288,13 +288,13 @@ mod tests {
                         copies.insert(key, now);
                     }
                     Event::Poll { writer, lasts, arrives } => {
-                        let asked = now;
+                        let sent_at = now;
                         now += lasts;
                         let id = node(writer, incarnations[writer]);
                         let applied = reader.positions().find(|(n, _)| **n == id).unwrap().1;
                         let result = logs[writer].since(applied);
                         if arrives {
-                            for write in reader.record_response(&id, at(asked), result) {
+                            for write in reader.record_response(&id, at(sent_at), result) {
                                 // Only copies older than the write are stale.
                                 let key = key_of(&write);
                                 let when = write.version.millis().as_millis();

@@ -30,8 +30,8 @@ pub(crate) async fn poll_writers(inner: Weak<Registry>) {
         };
         let next = tokio::time::Instant::now() + lease / POLLS_PER_LEASE;
         let positions = registry.node.invalidator.positions();
-        let asked = positions.into_iter().map(|(node, at)| poll(&registry, node, at, lease));
-        futures_util::future::join_all(asked).await;
+        let polls = positions.into_iter().map(|(node, at)| poll(&registry, node, at, lease));
+        futures_util::future::join_all(polls).await;
         drop(registry);
         tokio::time::sleep_until(next).await;
     }

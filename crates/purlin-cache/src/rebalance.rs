@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// How long a former owner keeps an entry. Readers that have not seen the membership change still
-/// ask it.
+/// read from it.
 const KEEP_STRAYS_FOR: Duration = Duration::from_secs(3);
 
 /// Rebalances this node's entries after every membership change.

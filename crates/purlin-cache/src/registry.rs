@@ -41,7 +41,7 @@ impl Registry {
         Arc::new(Self { node: Arc::new(node), open: RwLock::default() })
     }
 
-    /// Opens `name`. `is_opened_locally` is `true` if local code asked. A cache opened by another
+    /// Opens `name`. `is_opened_locally` is `true` for a local caller. A cache opened by another
     /// node's request has only the storage settings, so a later local open can supply the rest.
     pub(crate) fn open(
         &self,

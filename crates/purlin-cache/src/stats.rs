@@ -55,7 +55,7 @@ pub struct CacheStats {
     /// Near caches and near copies: entries not served because an invalidation may have been
     /// missed, as when a writer did not respond within the lease.
     pub distrusted: u64,
-    /// Partitioned: second replicas asked because the first was slow.
+    /// Partitioned: reads sent to a second replica because the first was slow.
     pub hedges: u64,
     /// Partitioned: entries sent to other nodes because the members changed.
     pub moved: u64,

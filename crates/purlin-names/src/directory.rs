@@ -432,10 +432,10 @@ impl Directory {
                 // The rows were hidden and stay hidden.
                 _ => continue,
             };
-            let is_back = owner.state == OwnerState::Present;
+            let is_present = owner.state == OwnerState::Present;
             let rows: Vec<Arc<Entry>> = owner.rows.values().cloned().collect();
             for row in rows {
-                let (before, now) = if is_back { (None, Some(row)) } else { (Some(row), None) };
+                let (before, now) = if is_present { (None, Some(row)) } else { (Some(row), None) };
                 self.emit_change(before, now, why.clone(), out);
             }
         }

@@ -490,8 +490,9 @@ mod tests {
         let late = ReadLog { wait_ms: 1, ..request(ReadFrom::After { life: 1, seq: 0 }) };
         assert_eq!(texts(&logs.read_local(&me(1), &late).await), Vec::<&str>::new());
         let me = me(1);
-        let patient = ReadLog { wait_ms: 20_000, ..late };
-        let (read, ()) = tokio::join!(logs.read_local(&me, &patient), async { writer.note("now") });
+        let long_poll = ReadLog { wait_ms: 20_000, ..late };
+        let (read, ()) =
+            tokio::join!(logs.read_local(&me, &long_poll), async { writer.note("now") });
         assert_eq!(texts(&read), ["now"]);
     }
 }

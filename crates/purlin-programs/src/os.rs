@@ -250,8 +250,8 @@ fn sweep(base: &Path, name: &str) {
         let file_name = entry.file_name();
         let guard = file_name.to_str().and_then(|text| text.rsplit_once('@'));
         let Some((owner, guard)) = guard else { continue };
-        let is_gone = guard.parse().is_ok_and(|pid| kill(Pid::from_raw(pid), None).is_err());
-        if owner == name && is_gone {
+        let has_exited = guard.parse().is_ok_and(|pid| kill(Pid::from_raw(pid), None).is_err());
+        if owner == name && has_exited {
             end_cgroup(&entry.path());
         }
     }

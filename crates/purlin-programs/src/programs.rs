@@ -346,7 +346,7 @@ impl Programs {
         listed.map(|listed| (Program::from(listed.child), listed.status)).collect()
     }
 
-    /// Returns the `PURLIN_FENCE` value of `program`. A singleton's process is asked, because only
+    /// Returns the `PURLIN_FENCE` value of `program`. Calls a singleton's process, because only
     /// it knows the lease token. Returns `None` if the singleton is not running or its node does
     /// not reply within a second.
     ///

@@ -108,7 +108,7 @@ pub struct ProgramStatus {
 ///
 /// The process exits when the program does: with [`ExitReason::Normal`] for status 0, otherwise
 /// with [`ExitReason::Failed`] and the status or signal. A run-once program that lost its lease or
-/// its guard gives [`ExitReason::Killed`]. When asked to stop, the process sends the stop signal to
+/// its guard gives [`ExitReason::Killed`]. On a stop request, the process sends the stop signal to
 /// the program's group, waits for the grace period, then kills the group. If the process or its
 /// node is killed, so is the program: see [`guard`](mod@crate::guard). Descendants that outlive the
 /// program are killed.

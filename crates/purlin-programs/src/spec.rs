@@ -147,7 +147,7 @@ impl FromStr for StopSignal {
     }
 }
 
-/// Why a program cannot be run as asked. Nothing was started.
+/// Why a program cannot be run as specified. Nothing was started.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SpecError {

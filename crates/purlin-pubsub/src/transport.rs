@@ -63,7 +63,7 @@ pub enum StartError {
 }
 
 impl PubSub {
-    /// Starts pubsub on `transport`: from now on its peers are asked for their interest.
+    /// Starts pubsub on `transport` and requests the interest of each peer.
     ///
     /// Spawns three small tasks; they end when the transport is closed or this is shut down. One
     /// pubsub per transport: a second would take over the first one's messages.
@@ -101,7 +101,7 @@ impl PubSub {
     }
 }
 
-/// Forwards peer events to the hub. Exits when the hub or the transport is gone.
+/// Forwards peer events to the hub. Exits when the hub or the transport is dropped.
 async fn follow(mut events: broadcast::Receiver<PeerEvent>, hub: Weak<Hub>) {
     loop {
         let event = events.recv().await;

@@ -133,7 +133,7 @@ impl<'a> Cursor<'a> {
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        Ok(self.take(N)?.try_into().expect("take gives as many bytes as asked for"))
+        Ok(self.take(N)?.try_into().expect("take returns exactly N bytes"))
     }
 
     fn text(&mut self, bytes: usize) -> Result<&'a str, DecodeError> {

@@ -331,7 +331,7 @@ impl DotStore<NodeTag> for Cell {
         let other = other.clone().into_parts();
         self.edit(|parts| {
             // A reset writes the same dot into every account that it observed, so only a comparison
-            // of the whole cell shows whether that dot is gone. A resettable counter has only a few
+            // of the whole cell shows whether that dot is removed. A resettable counter has only a few
             // accounts per incarnation.
             if parts.resettable_counter.is_empty() && other.resettable_counter.is_empty() {
                 parts.join_reporting(ours, &other, theirs, scope, report);

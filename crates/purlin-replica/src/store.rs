@@ -318,15 +318,15 @@ impl Store {
     pub(crate) fn check_writable(
         &self,
         slot: &Slot,
-        asked: Kind,
+        wanted: Kind,
         bytes: usize,
     ) -> Result<(), WriteError> {
         if bytes > VALUE_BYTES_MAX {
             return Err(WriteError::TooLarge { bytes });
         }
-        let is = self.get(slot).and_then(|cell| cell.kinds().find(|&kind| kind != asked));
+        let is = self.get(slot).and_then(|cell| cell.kinds().find(|&kind| kind != wanted));
         match is {
-            Some(is) => Err(WriteError::WrongKind { key: slot.clone(), is, asked }),
+            Some(is) => Err(WriteError::WrongKind { key: slot.clone(), is, asked: wanted }),
             None => Ok(()),
         }
     }

@@ -88,6 +88,9 @@ pub trait Holding: Send + Sync + 'static {
 
     /// Writes `key` only if this grant is still held when the write is applied.
     ///
+    /// In a generic function that is spawned, pass a `String`, `Vec<u8>` or [`Bytes`] as `value`.
+    /// For a string literal there, use [`Holding::fenced_write_boxed`].
+    ///
     /// # Errors
     /// [`LockError::Lost`] if the token is stale: nothing was written. [`LockError::Ask`].
     ///

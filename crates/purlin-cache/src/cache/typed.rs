@@ -17,8 +17,11 @@ use crate::{
 /// after this node restarts. The entries of a partitioned or replicated cache survive on the other
 /// nodes.
 ///
-/// The operations are documented on [`RawCache`]. A value that cannot be decoded as `V` is reported
-/// as missing, so two releases can use different types.
+/// Keys are text or bytes. A value that cannot be decoded as `V` is reported as missing, so two
+/// releases can use different types. Use [`RawCache`] to encode values yourself.
+///
+/// # Cancel safety
+/// A read is safe to cancel. If the future of a write is dropped, its outcome is unknown.
 pub struct Cache<V> {
     raw: RawCache,
     values: PhantomData<fn(V) -> V>,
@@ -62,43 +65,55 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
         value.ok()
     }
 
-    /// See [`RawCache::get`].
+    /// Returns the value under `key`, or `None` if it is absent, expired or not a valid `V`.
     ///
     /// # Errors
-    /// The same as `RawCache::get`.
+    /// [`CacheError::Key`] if the key is empty or too long. A partitioned cache returns
+    /// [`CacheError::Unreachable`] if none of the key's owners responded.
+    ///
+    /// # Guarantees
+    /// The value can be stale. The cache's [`Kind`](crate::Kind) determines by how much.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<V>, CacheError> {
         Ok(self.decode(self.raw.get(key).await?))
     }
 
-    /// See [`RawCache::get_all`].
+    /// Reads several keys concurrently and returns their values in the order of `keys`. The result
+    /// is not a snapshot.
     ///
     /// # Errors
-    /// The same as `RawCache::get_all`.
+    /// The error of the first key for which [`Cache::get`] would fail.
     pub async fn get_all<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<V>>, CacheError> {
         let found = self.raw.get_all(keys).await?;
         Ok(found.into_iter().map(|json| self.decode(json)).collect())
     }
 
-    /// See [`RawCache::ttl`].
+    /// Returns the remaining TTL of `key`: `Some(None)` if the value never expires, and `None` if
+    /// there is no value.
     ///
     /// # Errors
-    /// The same as `RawCache::ttl`.
+    /// As [`Cache::get`].
     pub async fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Option<Duration>>, CacheError> {
         self.raw.ttl(key).await
     }
 
-    /// See [`RawCache::put`]. Uses the configured TTL.
+    /// Stores `value` under `key` with the configured TTL. A full cache evicts other entries.
     ///
     /// # Errors
-    /// The same as `RawCache::put`.
+    /// - [`CacheError::Key`], [`CacheError::Encode`]: the key or value is invalid. Not done.
+    /// - [`CacheError::TooLarge`]: the JSON exceeds the cache's `value_bytes_max`. Not done.
+    /// - [`CacheError::Unreachable`]: no owner was reached, or this node is draining. Not done.
+    /// - [`CacheError::Unknown`]: some nodes did not confirm the write. Retrying is safe.
+    ///
+    /// # Guarantees
+    /// In a partition, each side accepts writes. After the heal, the later write wins.
     pub async fn put(&self, key: impl AsRef<[u8]>, value: &V) -> Result<(), CacheError> {
         self.raw.put(key, Self::encode(value)?, Ttl::Usual).await
     }
 
-    /// See [`RawCache::put`].
+    /// Stores `value` under `key` with its own TTL: a [`Duration`], or [`Ttl::Unlimited`].
     ///
     /// # Errors
-    /// The same as `RawCache::put`.
+    /// As [`Cache::put`].
     pub async fn put_for(
         &self,
         key: impl AsRef<[u8]>,
@@ -108,34 +123,51 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
         self.raw.put(key, Self::encode(value)?, ttl).await
     }
 
-    /// See [`RawCache::put_new`].
+    /// Stores `value` with the configured TTL only if `key` has no value. Returns whether it was
+    /// stored.
     ///
     /// # Errors
-    /// The same as `RawCache::put_new`.
+    /// As [`Cache::put`].
+    ///
+    /// # Guarantees
+    /// This is not a lock. One node checks the condition: the key's first owner in a partitioned
+    /// cache, and otherwise this node. Calls on two nodes can both succeed in a near or replicated
+    /// cache, during a partition, or while the membership changes.
     pub async fn put_new(&self, key: impl AsRef<[u8]>, value: &V) -> Result<bool, CacheError> {
         self.raw.put_new(key, Self::encode(value)?, Ttl::Usual).await
     }
 
-    /// See [`RawCache::replace`].
+    /// Stores `value` with the configured TTL only if `key` already has a value. Returns whether it
+    /// was stored.
     ///
     /// # Errors
-    /// The same as `RawCache::replace`.
+    /// As [`Cache::put`].
+    ///
+    /// # Guarantees
+    /// One node checks the condition, as for [`Cache::put_new`].
     pub async fn replace(&self, key: impl AsRef<[u8]>, value: &V) -> Result<bool, CacheError> {
         self.raw.replace(key, Self::encode(value)?, Ttl::Usual).await
     }
 
-    /// See [`RawCache::take`].
+    /// Removes and returns the value under `key`. A value that is not a valid `V` is removed too,
+    /// and returned as `None`.
     ///
     /// # Errors
-    /// The same as `RawCache::take`.
+    /// As [`Cache::put`]. After an unknown outcome, the value may be removed and not returned.
+    ///
+    /// # Guarantees
+    /// Calls on two nodes can both get the value, in the cases listed at [`Cache::put_new`].
     pub async fn take(&self, key: impl AsRef<[u8]>) -> Result<Option<V>, CacheError> {
         Ok(self.decode(self.raw.take(key).await?))
     }
 
-    /// See [`RawCache::touch`].
+    /// Sets a new TTL for the value under `key`, starting now. Returns whether there is a value.
     ///
     /// # Errors
-    /// The same as `RawCache::touch`.
+    /// As [`Cache::put`].
+    ///
+    /// # Guarantees
+    /// One node checks the condition, as for [`Cache::put_new`].
     pub async fn touch(
         &self,
         key: impl AsRef<[u8]>,
@@ -144,26 +176,41 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
         self.raw.touch(key, ttl).await
     }
 
-    /// See [`RawCache::remove`].
+    /// Removes the value under `key`, if there is one.
     ///
     /// # Errors
-    /// The same as `RawCache::remove`.
+    /// As [`Cache::put`].
+    ///
+    /// # Guarantees
+    /// Neither a load in progress nor an older copy in flight can restore the value.
     pub async fn remove(&self, key: impl AsRef<[u8]>) -> Result<(), CacheError> {
         self.raw.remove(key).await
     }
 
-    /// See [`RawCache::clear`].
+    /// Removes all entries on all reachable nodes. A local cache is cleared on this node only.
     ///
     /// # Errors
-    /// The same as `RawCache::clear`.
+    /// [`CacheError::Unknown`] if a reachable node did not confirm.
     pub async fn clear(&self) -> Result<(), CacheError> {
         self.raw.clear().await
     }
 
-    /// See [`RawCache::get_or_load`]. `load` returns `None` if the value does not exist.
+    /// Returns the value under `key`. On a miss, calls `load` and caches its result. `load` returns
+    /// `None` if the value does not exist.
+    ///
+    /// Each node runs at most one load per key at a time. Concurrent callers share its result. An
+    /// expired value within [`stale_for`](crate::CacheConfig::stale_for) is returned at once, and
+    /// reloaded in the background.
     ///
     /// # Errors
-    /// The same as `RawCache::get_or_load`.
+    /// [`LoadError`] if `load` fails, panics, times out or returns a value that is too large. An
+    /// unreachable cache is not an error: the value is loaded.
+    ///
+    /// # Guarantees
+    /// A loaded value never overwrites a write or removal made during the load.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the load. Other callers still get its result.
     pub async fn get_or_load<F, Fut, E>(
         &self,
         key: impl AsRef<[u8]>,
@@ -187,10 +234,15 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
 }
 
 impl Cache<i64> {
-    /// See [`RawCache::incr`]. Uses the configured TTL.
+    /// Adds `by` to the number under `key` and returns the sum. A missing value counts as 0 and
+    /// gets the configured TTL. An existing value keeps its TTL.
     ///
     /// # Errors
-    /// The same as `RawCache::incr`.
+    /// [`CacheError::NotANumber`], [`CacheError::Overflow`], and the errors of [`Cache::put`]. A
+    /// retry after an unknown outcome may add twice.
+    ///
+    /// # Guarantees
+    /// Concurrent additions on two nodes can be lost, in the cases listed at [`Cache::put_new`].
     pub async fn incr(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64, CacheError> {
         self.raw.incr(key, by, Ttl::Usual).await
     }

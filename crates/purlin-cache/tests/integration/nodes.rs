@@ -547,17 +547,20 @@ async fn concurrent_callers_share_the_outcome_of_one_load() {
 
         // A load does not restore a key that was removed while it ran.
         let running = loads.load(Ordering::SeqCst);
-        let loading = load("gone", || Ok(Some("past".into())));
+        let loading = load("removed", || Ok(Some("past".into())));
         until("the load runs", || loads.load(Ordering::SeqCst) == running + 1).await;
-        cache.put("gone", &"present".into()).await.unwrap();
-        cache.remove("gone").await.unwrap();
+        cache.put("removed", &"present".into()).await.unwrap();
+        cache.remove("removed").await.unwrap();
         go.notify_one();
         assert_eq!(
             loading.await.unwrap().unwrap().unwrap(),
             "past",
             "the caller gets the loaded value"
         );
-        assert!(cache.get("gone").await.unwrap().is_none(), "{name}: the stale load is not cached");
+        assert!(
+            cache.get("removed").await.unwrap().is_none(),
+            "{name}: the stale load is not cached"
+        );
     }
 }
 

@@ -483,8 +483,8 @@ proptest! {
                 || matches!(op, MapOp::Clear);
             let expected = done.iter().enumerate().rev().find_map(|(n, applied)| match applied.op {
                 MapOp::Insert(k, value) if k == key => {
-                    let gone = done.iter().any(|later| touches(&later.op) && later.seen.contains(&n));
-                    (!gone).then_some(value)
+                    let replaced = done.iter().any(|later| touches(&later.op) && later.seen.contains(&n));
+                    (!replaced).then_some(value)
                 }
                 MapOp::Insert(..) | MapOp::Remove(_) | MapOp::Clear => None,
             });

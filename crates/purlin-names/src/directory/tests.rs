@@ -257,8 +257,8 @@ proptest! {
         let members = Input::Members(
             nodes.iter().zip(&statuses).map(|(n, &code)| (n.clone(), status(code))).collect(),
         );
-        let everyone = nodes.iter().map(|n| (n.clone(), MemberStatus::Present)).collect();
-        let straight: Vec<Input> = std::iter::once(Input::Members(everyone))
+        let all_present = nodes.iter().map(|n| (n.clone(), MemberStatus::Present)).collect();
+        let straight: Vec<Input> = std::iter::once(Input::Members(all_present))
             .chain(last.values().cloned())
             .chain([members.clone()])
             .collect();

@@ -235,9 +235,9 @@ async fn a_count_feed_reports_counts_per_node() {
     drop(others);
     until("the topic is empty", || presence.count("room/1") == 0).await;
     let mut counts = presence.watch_counts("room/", cursor, Duration::ZERO);
-    let gone = counts.next().await;
-    assert!(!gone.first);
-    assert_eq!(describe(gone), ["room/1 0 "], "only what changed");
+    let emptied = counts.next().await;
+    assert!(!emptied.first);
+    assert_eq!(describe(emptied), ["room/1 0 "], "only what changed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -266,8 +266,8 @@ async fn a_thousand_readers_of_a_topic_fetch_each_key_once() {
     let held: Vec<_> = (0..100)
         .map(|n| presence.track_while_held("room", &format!("user:{n}"), none()).unwrap())
         .collect();
-    let asked = Arc::new(AtomicUsize::new(0));
-    let counting = Arc::clone(&asked);
+    let fetched_keys = Arc::new(AtomicUsize::new(0));
+    let counting = Arc::clone(&fetched_keys);
     let fetcher =
         presence.fetcher(FetchConfig::default(), move |keys: Vec<Arc<str>>| {
             counting.fetch_add(keys.len(), Ordering::SeqCst);
@@ -286,6 +286,6 @@ async fn a_thousand_readers_of_a_topic_fetch_each_key_once() {
         let names = reader.await.unwrap();
         assert_eq!((names.len(), names["user:7"].as_str()), (100, "USER:7"));
     }
-    assert_eq!(asked.load(Ordering::SeqCst), 100);
+    assert_eq!(fetched_keys.load(Ordering::SeqCst), 100);
     drop(held);
 }

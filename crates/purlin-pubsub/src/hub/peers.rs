@@ -42,7 +42,7 @@ impl Hub {
     }
 
     /// Handles a replaced connection by requesting the peer's interest again. If the peer had lost
-    /// the old connection, it sends no interest changes until it is asked.
+    /// the old connection, it sends no interest changes until this node requests them.
     pub(crate) fn peer_reconnected(&self, node: &NodeId) {
         match self.tables.write().peers.get_mut(node) {
             Some(entry) => entry.interest.mark_stale(),
@@ -147,7 +147,7 @@ impl Hub {
                 let link = Arc::clone(&entry.link);
                 drop(tables);
                 if let Some(reply) = applied.reply {
-                    // If this send fails, the peer announces again or we ask again.
+                    // If this send fails, the peer announces again or this node repeats the request.
                     link.send_interest(&reply);
                 }
             }

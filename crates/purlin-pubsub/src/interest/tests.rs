@@ -104,15 +104,15 @@ fn only_changes_of_the_set_of_topics_are_announced() {
 fn changes_of_one_flush_travel_in_one_delta() {
     let mut pair = Pair::connected();
     pair.run();
-    for topic in ["a", "b", "gone"] {
+    for topic in ["a", "b", "removed"] {
         pair.announcer.subscribed(&pattern(topic));
     }
-    pair.announcer.unsubscribed(&pattern("gone"));
+    pair.announcer.unsubscribed(&pattern("removed"));
     pair.flush();
     let delta = InterestFrame::Delta { from: 1, added: text(&["a", "b"]), removed: vec![] };
     assert_eq!(pair.to_listener, [delta]);
     pair.run();
-    assert!(pair.listener.wants("a") && !pair.listener.wants("gone"));
+    assert!(pair.listener.wants("a") && !pair.listener.wants("removed"));
     assert!(pair.announcer.is_acknowledged_by_all(2, &[]));
 }
 

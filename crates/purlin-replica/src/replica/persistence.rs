@@ -76,7 +76,7 @@ impl Inner {
             drop(sender.send(Err(error)));
             done
         });
-        // The receiver is gone only when the set is being dropped.
+        // The receiver is closed only when the set is being dropped.
         drop(self.pending_appends.send((number, done)));
         self.recorded.store(number, Ordering::Release);
     }

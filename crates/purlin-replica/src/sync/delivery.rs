@@ -15,15 +15,15 @@ pub(super) struct MissedWrites {
     /// The counter of this incarnation's last such write, or 0 if all are from earlier
     /// incarnations.
     upto: u64,
-    /// When to ask the neighbour again to run anti-entropy.
-    ask_at: Instant,
+    /// When to send the neighbour the next anti-entropy request.
+    request_at: Instant,
 }
 
 impl MissedWrites {
     /// Covers this incarnation's writes up to the counter `upto` and all writes of earlier
     /// incarnations.
     pub(super) fn upto(upto: u64) -> Self {
-        Self { upto, ask_at: Instant::ZERO }
+        Self { upto, request_at: Instant::ZERO }
     }
 }
 
@@ -96,9 +96,9 @@ impl Sync {
                 peer.missed = None;
             }
             if let Some(missed) = &mut peer.missed
-                && missed.ask_at <= now
+                && missed.request_at <= now
             {
-                missed.ask_at = now + self.config.resend_after;
+                missed.request_at = now + self.config.resend_after;
                 out.push(Output::Send(node.clone(), Message::Behind));
             }
             behind += usize::from(peer.missed.is_some() || peer.confirmed < last);

@@ -315,10 +315,10 @@ fn a_stale_neighbour_cannot_restore_a_removed_key() {
     let [a, b, c] = ["a", "b", "c"].map(id);
     cluster.input(0, Input::Up(b.clone()));
     cluster.input(1, Input::Up(a.clone()));
-    cluster.put(1, "gone");
+    cluster.put(1, "removed");
     cluster.deliver_all();
     cluster.partition();
-    cluster.write(1, "gone", |store, slot, _| Ok(store.remove(&slot).unwrap())).unwrap();
+    cluster.write(1, "removed", |store, slot, _| Ok(store.remove(&slot).unwrap())).unwrap();
     cluster.put(1, "kept");
     // c is new and fetches from a and b concurrently. The pieces from b are delayed.
     for (n, node) in [(2, &a), (2, &b), (0, &c), (1, &c)] {
@@ -335,12 +335,12 @@ fn a_stale_neighbour_cannot_restore_a_removed_key() {
         }
     }
     assert!(
-        cluster.has(2, "gone") && !cluster.has(2, "kept"),
+        cluster.has(2, "removed") && !cluster.has(2, "kept"),
         "only the pieces from a have arrived"
     );
     cluster.wire.extend(late);
     cluster.deliver_all();
-    assert!(!cluster.has(2, "gone") && cluster.has(2, "kept"));
+    assert!(!cluster.has(2, "removed") && cluster.has(2, "kept"));
 }
 
 #[test]

@@ -91,7 +91,7 @@ pub struct Versioned {
     pub version: u64,
 }
 
-/// The changes asked for are no longer kept. Read the present state and watch from its revision.
+/// The requested changes are no longer kept. Read the current state and watch from its revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "changes up to revision {compacted} are compacted: read the state again and watch from there"
