@@ -21,7 +21,7 @@
 //! newest it has seen. Use [`Guard::fenced_write`] for keys in this store and [`Fence`] for
 //! everything else.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use purlin_consensus::{
     CommandError, Group, LogTime, ReadError,
@@ -43,6 +43,7 @@ mod lessor;
 mod locks;
 mod sequence;
 mod watch;
+mod write_counts;
 
 pub use barrier::Barrier;
 pub use elections::{Elections, Leadership, Observer};
@@ -73,13 +74,14 @@ const UPGRADE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub struct Coordinator {
     group: Group<Coordination>,
     within: Duration,
+    writes: Arc<write_counts::WriteCounts>,
 }
 
 impl Coordinator {
     /// Wraps the group that runs the coordination machine.
     #[must_use]
     pub fn new(group: Group<Coordination>) -> Self {
-        Self { group, within: DEFAULT_TIMEOUT }
+        Self { group, within: DEFAULT_TIMEOUT, writes: Arc::default() }
     }
 
     /// Returns a handle whose calls time out after `within`. The default is [`DEFAULT_TIMEOUT`].
@@ -94,8 +96,18 @@ impl Coordinator {
         &self.group
     }
 
+    /// Returns how many key writes this handle and its clones have sent, as `(fenced, unfenced)`.
+    ///
+    /// A fenced write requires a fencing token to be current. An unfenced write has no condition at
+    /// all, and was sent while a lock's [`Guard`] or a [`Leadership`] of these handles existed. The
+    /// key may be unrelated to that lock. Other writes are not counted.
+    #[must_use]
+    pub fn write_counts(&self) -> (u64, u64) {
+        self.writes.get()
+    }
+
     /// The local clock, which holders use to detect lease expiry.
-    fn clock(&self) -> &std::sync::Arc<dyn purlin_core::Clock> {
+    fn clock(&self) -> &Arc<dyn purlin_core::Clock> {
         self.group.clock()
     }
 
@@ -147,6 +159,7 @@ impl Coordinator {
             // Refuses the reserved sequence names, which may come from user input.
             command.check().map_err(CommandError::from)?;
         }
+        self.writes.record(command);
         self.submit(command).await
     }
 

@@ -8,7 +8,7 @@ use purlin_core::Instant;
 
 use super::{
     Coordinator, Keeper, KvError, LockError, LockOptions, Lost, RequestError, Written, kv::millis,
-    lessor::ReleaseTarget, unexpected_reply,
+    lessor::ReleaseTarget, unexpected_reply, write_counts::LiveGuard,
 };
 use crate::machine::{
     ClaimLease, Claimants, Command, Condition, Coordination, Kind, Mode, Operation, Outcome, Query,
@@ -127,7 +127,7 @@ pub(super) async fn claim(
     match coordinator.execute(&command).await? {
         Reply::Granted { token, lease, .. } => {
             let keeper = keep(coordinator, &resource, lease, requested_at, ttl).await?;
-            Ok(Guard { keeper, coordinator: coordinator.clone(), token, resource })
+            Ok(Guard::new(coordinator, keeper, resource, token))
         }
         Reply::Waits { lease, .. } => {
             let keeper = keep(coordinator, &resource, lease, requested_at, ttl).await?;
@@ -147,7 +147,7 @@ pub(super) async fn claim(
                     tokio::time::timeout(wait, granted).await.map_err(|_elapsed| timed_out)??
                 }
             };
-            Ok(Guard { keeper, coordinator: coordinator.clone(), token, resource })
+            Ok(Guard::new(coordinator, keeper, resource, token))
         }
         Reply::Taken { owner, ttl_ms, .. } => {
             let (name, ends_in) = (resource.name, Duration::from_millis(ttl_ms));
@@ -221,9 +221,16 @@ pub struct Guard {
     pub(super) coordinator: Coordinator,
     pub(super) token: u64,
     pub(super) resource: Resource,
+    /// `None` for a semaphore, which limits concurrency and does not protect keys.
+    _live: Option<LiveGuard>,
 }
 
 impl Guard {
+    fn new(coordinator: &Coordinator, keeper: Keeper, resource: Resource, token: u64) -> Self {
+        let _live = (resource.kind != Kind::Semaphore).then(|| LiveGuard::new(&coordinator.writes));
+        Self { keeper, coordinator: coordinator.clone(), token, resource, _live }
+    }
+
     /// Returns the fencing token, which is greater than that of every earlier grant. Pass it with
     /// every write to the protected resource.
     #[must_use]

@@ -127,3 +127,19 @@ async fn generic_code_that_writes_literals_can_be_spawned() {
     });
     assert_eq!(task.await.unwrap(), 4);
 }
+
+#[tokio::test]
+async fn only_an_unconditional_write_under_a_lock_counts_as_unfenced() {
+    let (_world, [member, _]) = member_and_client().await;
+    let kv = member.kv();
+    kv.put("k", "before").await.unwrap();
+    let options = LockOptions { ttl: TIMEOUT * 10, ..LockOptions::default() };
+    let guard = member.locks().lock("l", options).await.unwrap();
+    let written = guard.fenced_write("k", "fenced").await.unwrap();
+    kv.put_if("k", "conditional", written.version).await.unwrap();
+    assert_eq!(member.write_counts(), (1, 0));
+    kv.put("k", "unfenced").await.unwrap();
+    drop(guard);
+    kv.put("k", "after").await.unwrap();
+    assert_eq!(member.write_counts(), (1, 1));
+}

@@ -244,9 +244,9 @@ fn a_full_history_drops_its_oldest_revisions_whole() {
 #[test]
 fn a_refusal_names_the_invalid_field() {
     let mut group = Group::default();
-    let vast = "v".repeat(limits::VALUE_BYTES_MAX + 1);
+    let too_large = "v".repeat(limits::VALUE_BYTES_MAX + 1);
     assert_eq!(
-        refusal(group.run(&put("a", &vast))),
+        refusal(group.run(&put("a", &too_large))),
         "bytes of the value of 1048577 exceeds limit 1048576"
     );
     assert_eq!(
