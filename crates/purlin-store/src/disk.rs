@@ -274,7 +274,14 @@ impl Disk for RealDisk {
 }
 
 #[derive(Debug)]
-struct RealLock(#[expect(dead_code, reason = "the open file holds the lock")] File);
+struct RealLock(File);
+
+impl Drop for RealLock {
+    fn drop(&mut self) {
+        // Closing is not enough: a child that is being spawned shares the descriptor until its exec.
+        drop(self.0.unlock());
+    }
+}
 
 impl DiskLock for RealLock {}
 
@@ -297,5 +304,18 @@ impl DiskFile for RealFile {
 
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dropped_lock_is_free_although_its_descriptor_is_shared() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().lock().unwrap();
+        drop(RealLock(file.as_file().try_clone().unwrap()));
+        RealDisk.lock(file.path()).unwrap();
     }
 }
