@@ -5,6 +5,7 @@
 //! locks over HTTP. The recorded history is then checked for linearizability. It is a file of JSON
 //! lines, so external checkers can read it too.
 //!
+//! - `live`, `process`: the subcommands, which work on a running cluster instead
 //! - `plan`: the fault schedule (pure)
 //! - `cluster`: node processes and fault injection
 //! - `clients`: the workload
@@ -14,8 +15,10 @@
 mod clients;
 mod cluster;
 mod history;
+mod live;
 mod network;
 mod plan;
+mod process;
 mod site;
 
 use std::{
@@ -30,10 +33,9 @@ use clap::ValueEnum as _;
 use serde::Serialize;
 use tokio::{
     sync::{oneshot, watch},
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep},
 };
 
-pub(crate) use self::plan::Kind;
 use self::{
     clients::Clients,
     cluster::{Cluster, Disk},
@@ -41,8 +43,12 @@ use self::{
     network::Network,
     plan::{Plan, Step},
 };
+pub(crate) use self::{
+    plan::Kind,
+    process::{RESTART_EXIT_CODE, accept_process_faults},
+};
 use crate::{
-    args::ChaosArgs,
+    args::{ChaosArgs, Global},
     exit::{CommandResult, Failure},
     files,
     output::{Output, Tone},
@@ -80,7 +86,14 @@ struct Report {
     folder: Option<PathBuf>,
 }
 
-pub(crate) async fn chaos(args: &ChaosArgs, output: &mut Output) -> CommandResult {
+pub(crate) async fn chaos(global: &Global, args: &ChaosArgs, output: &mut Output) -> CommandResult {
+    if let Some(command) = &args.command {
+        if args.has_options() {
+            let why = "the options of `purlin chaos` configure a temporary cluster: omit them before a subcommand";
+            return Err(Failure::Usage(why.to_owned()));
+        }
+        return live::command(global, command, output).await;
+    }
     if let Some(path) = &args.check {
         return check(path, output);
     }
@@ -287,11 +300,13 @@ impl Nemesis<'_> {
         output: &mut Output,
     ) -> Result<BTreeMap<&'static str, u64>, Failure> {
         self.until_served().await?;
-        let until = Instant::now() + lasts;
+        // Count planned time, so that a seed gives the same faults on a busy machine.
+        let mut left = lasts;
         let mut faults = BTreeMap::new();
-        while Instant::now() < until {
+        while !left.is_zero() {
             let Step { quiet, faults: step, lasts } = plan.next();
-            sleep_until(until.min(Instant::now() + quiet)).await;
+            sleep(quiet.min(left)).await;
+            left = left.saturating_sub(quiet + lasts);
             for fault in &step {
                 self.cluster.begin(fault)?;
                 *faults.entry(fault.kind().as_str()).or_default() += 1;

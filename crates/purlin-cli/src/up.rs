@@ -243,6 +243,10 @@ impl RunningCluster {
             return output.line(&format!("{} has left; start it again with: {command}", exit.name));
         }
         node.missing = true;
+        if exit.is_by_experiment() {
+            output.line(&format!("a chaos experiment ended {}; restarting it", exit.name))?;
+            return self.restart(&exit.name);
+        }
         if !restart {
             return output
                 .line(&format!("{} died ({exit}); bring it back with: {command}", exit.name));
@@ -259,9 +263,13 @@ impl RunningCluster {
         output.flush()?;
         // Back off exponentially, so that a node that cannot start does not cause a busy loop.
         tokio::time::sleep(Duration::from_millis(100) * 2_u32.pow(node.failures)).await;
-        let files = node.files.clone();
+        self.restart(&exit.name)
+    }
+
+    fn restart(&mut self, name: &str) -> CommandResult {
+        let files = self.node(name).files.clone();
         let process = NodeProcess::spawn(&files, self.exit_sender.clone())?;
-        let node = self.node(&exit.name);
+        let node = self.node(name);
         node.process = Some(process);
         node.started = Instant::now();
         Ok(())

@@ -33,6 +33,7 @@
 //! - [`World`]: hosts, faults, time
 //! - [`condition`]: what a scenario waits for
 //! - [`Chaos`]: random faults; [`scenarios`]: checks of Purlin's guarantees under those faults
+//! - [`experiment`]: the files of `purlin chaos run`
 //! - [`Trace`]: what happened; [`Failure`]: what went wrong
 //! - [`Latency`], [`net`]: how the network behaves
 //! - Clocks are in [`time`]
@@ -46,6 +47,7 @@ pub mod chaos;
 pub mod condition;
 mod crypto;
 mod deprecated;
+pub mod experiment;
 mod failure;
 mod host;
 mod link;

@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use super::layout::NodeFiles;
-use crate::exit::Failure;
+use crate::{chaos::RESTART_EXIT_CODE, exit::Failure};
 
 /// A running node. Dropping this value closes the node's standard input, which makes it drain.
 #[derive(Debug)]
@@ -38,6 +38,11 @@ impl NodeExit {
     /// Whether the node exited successfully, which means that it finished draining.
     pub(super) fn is_drained(&self) -> bool {
         self.status.as_ref().is_ok_and(ExitStatus::success)
+    }
+
+    /// Whether a chaos experiment ended the node, and expects its restart.
+    pub(super) fn is_by_experiment(&self) -> bool {
+        self.status.as_ref().is_ok_and(|status| status.code() == Some(RESTART_EXIT_CODE.into()))
     }
 }
 

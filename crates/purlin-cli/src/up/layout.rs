@@ -178,6 +178,10 @@ impl NodeFiles {
         // More voters would only make majorities larger.
         let voters: Vec<_> =
             plan.iter().take(VOTERS_MAX).map(|node| format!("\"{}\"", node.name)).collect();
+        let index = plan.iter().take_while(|node| node.name != self.name).count();
+        let zone = args.zones.map_or(index, |zones| index % usize::from(zones)) + 1;
+        // Omitted by default, so that the previous release can read the file.
+        let chaos = if args.allow_chaos { "[chaos]\nallow = true\n\n" } else { "" };
         let mut log = String::new();
         if let Some(level) = &args.log.log_level {
             log.push_str(&format!("level = {}\n", toml::Value::String(level.clone())));
@@ -220,12 +224,12 @@ voters = [{voters}]
 [exec]
 enabled = true
 
-[log]
+{chaos}[log]
 {log}",
             dir = self.dir.display(),
             name = self.name,
             // One machine is one failure domain. The separate zones are only for demonstration.
-            zone = format_args!("zone-{}", self.name.trim_start_matches('n')),
+            zone = format_args!("zone-{zone}"),
             cluster_addr = self.cluster_addr,
             http_addr = self.http_addr,
             seeds = seeds.join(", "),

@@ -19,8 +19,10 @@ use std::{
 };
 
 use clap::Parser;
+use purlin::chaos::{self, Experiment, Verdict};
 use purlin_sim::{
     World, add_steps,
+    experiment::Runner,
     scenarios::{self, RunOptions, RunReport, Scenario},
 };
 use purlin_store::disk::{Step, StepCount};
@@ -64,6 +66,21 @@ struct Arguments {
     /// Lists the scenarios.
     #[arg(long)]
     list: bool,
+    /// Runs an experiment of `purlin chaos run` instead: a file, or a name from `purlin chaos ls`.
+    #[arg(long, value_name = "FILE|NAME")]
+    #[arg(conflicts_with_all = ["scenario", "steps", "offenders", "fresh", "threads", "trace"])]
+    #[arg(conflicts_with_all = ["every_step", "list"])]
+    experiment: Option<String>,
+    /// Number of nodes for the experiment.
+    #[arg(long, default_value_t = 5, requires = "experiment")]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..))]
+    nodes: u8,
+    /// Number of zones for the experiment. Default: one per node.
+    #[arg(long, requires = "experiment", value_parser = clap::value_parser!(u8).range(1..))]
+    zones: Option<u8>,
+    /// Runs the experiment even if the review says that the cluster would not survive.
+    #[arg(long, requires = "experiment")]
+    force: bool,
 }
 
 /// The file of previously failing seeds.
@@ -98,13 +115,47 @@ fn main() -> ExitCode {
         }
         return ExitCode::SUCCESS;
     }
-    match jobs(&arguments) {
-        Ok(jobs) => sweep(&jobs, &arguments),
-        Err(message) => {
-            println!("{message}");
-            ExitCode::from(2)
+    let ran = match &arguments.experiment {
+        Some(source) => load_experiment(source).map(|it| run_experiment(&it, &arguments)),
+        None => jobs(&arguments).map(|jobs| sweep(&jobs, &arguments)),
+    };
+    ran.unwrap_or_else(|message| {
+        println!("{message}");
+        ExitCode::from(2)
+    })
+}
+
+fn load_experiment(source: &str) -> Result<Experiment, String> {
+    let text = match fs::read(source) {
+        Ok(bytes) => purlin_core::text::decode(&bytes).map_err(|why| format!("{source}: {why}"))?,
+        Err(error) => chaos::scenario(source)
+            .map_err(|hint| format!("cannot read {source}: {error}; for a scenario, {hint}"))?
+            .to_owned(),
+    };
+    Experiment::parse(&text).map_err(|error| format!("{source}, {error}"))
+}
+
+fn run_experiment(experiment: &Experiment, arguments: &Arguments) -> ExitCode {
+    let (nodes, zones) = (arguments.nodes, arguments.zones.unwrap_or(arguments.nodes));
+    let (first, count) = (arguments.seed.unwrap_or(arguments.from), arguments.seeds.unwrap_or(1));
+    let mut options = chaos::RunOptions::default();
+    options.force = arguments.force;
+    let progress = |line: &str| {
+        if count == 1 {
+            println!("{line}");
+        }
+    };
+    let mut all_passed = true;
+    for seed in first..=first.saturating_add(count - 1) {
+        let runner = Runner::cluster(seed, nodes.into(), zones.into());
+        let ran = runner.and_then(|mut runner| runner.run(experiment.clone(), options, progress));
+        all_passed &= ran.as_ref().is_ok_and(|report| report.verdict == Verdict::Passed);
+        match ran {
+            Ok(report) => println!("seed {seed}: {report}"),
+            Err(failure) => println!("seed {seed}: {failure}"),
         }
     }
+    if all_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn find(name: &str) -> Result<&'static Scenario, String> {

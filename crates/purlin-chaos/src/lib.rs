@@ -1,0 +1,32 @@
+//! Fault experiments on a running cluster.
+//!
+//! An [`Experiment`] lists faults, a steady-state condition and limits. A [`Driver`] runs it through
+//! one node, which relays to the agent ([`Chaos`]) of every node that allows experiments. Each fault
+//! has a short [`LEASE`], so the cluster heals when the driver or the relaying node dies.
+//!
+//! An experiment checks availability and recovery. It does not check histories for linearizability.
+//!
+//! In reading order:
+//! - `experiment`, `fault`: the file and the kinds of fault
+//! - `plan`, `driver`, `report`: target selection, the run and its result (pure)
+//! - `protocol`, `lease`: the messages, and an agent's decisions (pure)
+//! - `agent`, `hooks`, `host`: injection and probes on a node
+
+mod agent;
+mod driver;
+mod experiment;
+mod fault;
+mod hooks;
+mod host;
+mod lease;
+mod plan;
+mod protocol;
+mod report;
+
+pub use agent::Chaos;
+pub use driver::{Driver, RunOptions};
+pub use experiment::{Experiment, FileError, SCENARIOS, scenario};
+pub use hooks::Hooks;
+pub use host::{Dependencies, Host, ProcessFault};
+pub use protocol::{AgentStatus, LEASE, MemberStatus, Request, Status, not_allowed};
+pub use report::{Report, StepReport, Verdict};
