@@ -9,10 +9,10 @@ use std::{fmt::Display, fs, path::Path, time::Duration};
 
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use purlin::{core::WallTime, net::certs::date};
+use purlin::{DrillKind, core::WallTime, net::certs::date};
 use purlin_server::backup::{Backup, BackupSummary, RestoreReport, RestoreRequest};
 use reqwest::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{
     args::{BackupArgs, Global, RestoreArgs},
@@ -25,6 +25,8 @@ use crate::{
 
 /// How long a node may take to write one batch.
 const BATCH_WITHIN: Duration = Duration::from_secs(300);
+/// How long a node may take to record a backup or a restore.
+const RECORD_WITHIN: Duration = Duration::from_secs(40);
 /// The number of failed records that are listed with their reason.
 const FAILURES_SHOWN: usize = 100;
 
@@ -39,11 +41,12 @@ pub(crate) async fn backup(
     file::check_destination(&args.file).map_err(unwritable)?;
     let progress = progress_bar("{spinner} backing up  {bytes}  {elapsed}", output);
     let download = async |node: &Client| node.download("/v1/backup", |n| progress.inc(n)).await;
-    let (_, contents) = on_node_with_all_data(client, download).await?;
+    let (node, contents) = on_node_with_all_data(client, download).await?;
     let summary = Backup::parse(contents.clone()).map_err(Failure::not_done)?.summary;
     let encoded = file::encode(&contents, passphrase.as_ref());
     file::write(&args.file, &encoded).map_err(unwritable)?;
     drop(progress);
+    record_or_warn(&node, DrillKind::Backup, true, &summary, output).await;
     let (bytes, encrypted) = (encoded.len() as u64, passphrase.is_some());
     if output.is_json() {
         return output.json(
@@ -71,6 +74,7 @@ pub(crate) async fn restore(
         backup.programs.clear();
         backup.summary.counts.programs = 0;
     }
+    let origin = origin_client(global, args, &backup.summary).await?;
     let request = RestoreRequest { summary: backup.summary.clone(), overwrite: args.overwrite };
     let request = serde_json::to_vec(&request).expect("a request is plain data");
     let begin = async |node: &Client| node.post::<RestoreReport>("/v1/restore", &*request).await;
@@ -82,9 +86,13 @@ pub(crate) async fn restore(
         ))
     };
     let batches = [backup.data, backup.programs].concat();
-    let RestoreReport { expired, failed, .. } = upload(&node, batches, args, output)
-        .await
-        .map_err(|failure| incomplete(failure.text().unwrap_or_default()))?;
+    let uploaded = upload(&node, batches, args, output).await;
+    let passed = uploaded.as_ref().is_ok_and(|report| report.failed.is_empty());
+    for cluster in [Some(&node), origin.as_ref()].into_iter().flatten() {
+        record_or_warn(cluster, DrillKind::RestoreTest, passed, &backup.summary, output).await;
+    }
+    let RestoreReport { expired, failed, .. } =
+        uploaded.map_err(|failure| incomplete(failure.text().unwrap_or_default()))?;
     for (name, reason) in failed.iter().take(FAILURES_SHOWN) {
         output.note(&format!("{name}: {reason}"));
     }
@@ -101,6 +109,50 @@ pub(crate) async fn restore(
         output.line(&format!("records skipped because they have expired: {expired}"))?;
     }
     Ok(())
+}
+
+/// Returns a client for `--record-in`, after checking that the backup is from that cluster.
+async fn origin_client(
+    global: &Global,
+    args: &RestoreArgs,
+    summary: &BackupSummary,
+) -> Result<Option<Client>, Failure> {
+    let Some(context) = &args.record_in else { return Ok(None) };
+    let refuse = |reason: &str| Failure::NotDone(format!("--record-in {context}: {reason}"));
+    let failed = |failure: Failure| refuse(failure.text().unwrap_or_default());
+    // `--node` and `--token-file` belong to the cluster that is restored.
+    let global = Global { cluster: Some(context.clone()), node: None, token_file: None, ..*global };
+    let client = Client::new(&global).map_err(failed)?;
+    let report: Value = client.get("/v1/review").await.map_err(failed)?;
+    if report["cluster"] != summary.cluster {
+        let (name, other) = (&summary.cluster, &report["cluster"]);
+        return Err(refuse(&format!("the backup is of cluster {name:?}, not {other}")));
+    }
+    Ok(Some(client))
+}
+
+/// Records a drill for `purlin review`. A failure does not change the outcome of the command.
+async fn record_or_warn(
+    client: &Client,
+    kind: DrillKind,
+    passed: bool,
+    summary: &BackupSummary,
+    output: &mut Output,
+) {
+    let (kind, taken) = (kind.as_str(), date(WallTime::from_millis(summary.taken_at_ms)));
+    let what = format!("{}, taken {taken}", summary.counts);
+    let body = json!({ "passed": passed, "what": what }).to_string();
+    let path = format!("/v1/review/drills/{kind}");
+    // An older release has no reviews, and therefore no such route.
+    if let Err(failure) = client.send_within::<Value>(Method::PUT, &path, body, RECORD_WITHIN).await
+        && failure.word() != "no_such_route"
+    {
+        let (url, reason) = (&client.endpoints()[0].url, failure.text().unwrap_or_default());
+        let flag = if passed { "" } else { " --failed" };
+        output.note(&format!(
+            "{url} did not confirm the record for reviews: {reason}; repeat it with `purlin review record {kind}{flag}`"
+        ));
+    }
 }
 
 fn read_backup(args: &RestoreArgs) -> Result<Backup, Failure> {
