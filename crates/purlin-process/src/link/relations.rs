@@ -11,13 +11,18 @@ use crate::{DownSink, ExitReason, MonitorId, Pid, ProcessId, small_map::SmallMap
 pub(crate) struct Relations<P>(Mutex<RelationsState<P>>);
 
 struct RelationsState<P> {
-    /// Set when the process exits. No link, monitor or registration is added afterwards.
-    ended: bool,
-    /// Whether the clean-up after the exit has begun.
-    is_exiting: bool,
+    stage: Stage,
     links: SmallMap<ProcessId, P>,
     watchers: SmallMap<MonitorId, Arc<dyn DownSink>>,
-    registered: Vec<RegistryKey>,
+}
+
+enum Stage {
+    /// The process runs and has these registrations.
+    Running(Vec<RegistryKey>),
+    /// The clean-up after the exit has begun. No registration is added.
+    Exiting,
+    /// The process has exited. No link or monitor is added.
+    Ended(ExitReason),
 }
 
 /// The links and monitors of a process that has just exited.
@@ -29,11 +34,9 @@ pub(crate) struct ExitObservers<P> {
 impl<P> Relations<P> {
     pub(crate) fn new() -> Self {
         Self(Mutex::new(RelationsState {
-            ended: false,
-            is_exiting: false,
+            stage: Stage::Running(Vec::new()),
             links: SmallMap::default(),
             watchers: SmallMap::default(),
-            registered: Vec::new(),
         }))
     }
 
@@ -41,14 +44,15 @@ impl<P> Relations<P> {
     /// registered.
     pub(crate) fn register(&self, registered: RegistryKey) -> bool {
         let mut state = self.0.lock();
-        if !state.is_exiting {
-            state.registered.push(registered);
-        }
-        !state.is_exiting
+        let Stage::Running(keys) = &mut state.stage else { return false };
+        keys.push(registered);
+        true
     }
 
     pub(crate) fn unregister(&self, registered: &RegistryKey) {
-        self.0.lock().registered.retain(|other| other != registered);
+        if let Stage::Running(keys) = &mut self.0.lock().stage {
+            keys.retain(|other| other != registered);
+        }
     }
 
     pub(crate) fn counts(&self) -> (usize, usize) {
@@ -57,13 +61,23 @@ impl<P> Relations<P> {
     }
 
     pub(crate) fn watch(&self, pid: &Pid, monitor: MonitorId, sink: Arc<dyn DownSink>) {
-        let mut state = self.0.lock();
-        if state.ended {
-            drop(state);
+        if let Err((sink, _)) = self.try_watch(monitor, sink) {
             sink.down(monitor, pid, &ExitReason::NoProcess);
-        } else {
-            state.watchers.insert(monitor, sink);
         }
+    }
+
+    /// Adds a monitor. If the process has exited, returns `sink` and the exit reason instead.
+    pub(crate) fn try_watch(
+        &self,
+        monitor: MonitorId,
+        sink: Arc<dyn DownSink>,
+    ) -> Result<(), (Arc<dyn DownSink>, ExitReason)> {
+        let mut state = self.0.lock();
+        if let Stage::Ended(reason) = &state.stage {
+            return Err((sink, reason.clone()));
+        }
+        state.watchers.insert(monitor, sink);
+        Ok(())
     }
 
     pub(crate) fn unwatch(&self, monitor: MonitorId) {
@@ -73,10 +87,11 @@ impl<P> Relations<P> {
 
     pub(super) fn link(&self, id: ProcessId, to: P) -> bool {
         let mut state = self.0.lock();
-        if !state.ended {
+        let has_ended = matches!(state.stage, Stage::Ended(_));
+        if !has_ended {
             state.links.insert(id, to);
         }
-        !state.ended
+        !has_ended
     }
 
     pub(super) fn unlink(&self, from: ProcessId) -> bool {
@@ -88,15 +103,17 @@ impl<P> Relations<P> {
     ///
     /// A monitor that is added during `clean_up` is returned too. If it fired at once, its owner
     /// could find the exited process still registered.
-    pub(crate) fn end(&self, clean_up: impl FnOnce(Vec<RegistryKey>)) -> ExitObservers<P> {
-        let registered = {
-            let mut state = self.0.lock();
-            state.is_exiting = true;
-            std::mem::take(&mut state.registered)
-        };
-        clean_up(registered);
+    pub(crate) fn end(
+        &self,
+        reason: &ExitReason,
+        clean_up: impl FnOnce(Vec<RegistryKey>),
+    ) -> ExitObservers<P> {
+        let stage = std::mem::replace(&mut self.0.lock().stage, Stage::Exiting);
+        if let Stage::Running(registered) = stage {
+            clean_up(registered);
+        }
         let mut state = self.0.lock();
-        state.ended = true;
+        state.stage = Stage::Ended(reason.clone());
         ExitObservers {
             links: std::mem::take(&mut state.links),
             watchers: std::mem::take(&mut state.watchers),
@@ -126,13 +143,28 @@ mod tests {
     #[test]
     fn an_observer_added_during_clean_up_is_notified_afterwards() {
         let relations = Relations::new();
-        let observers = relations.end(|_| assert!(relations.link(ProcessId(1), ())));
+        let observers =
+            relations.end(&ExitReason::Normal, |_| assert!(relations.link(ProcessId(1), ())));
         assert_eq!(observers.links.len(), 1);
+    }
+
+    #[test]
+    fn the_exit_reason_is_kept_for_a_late_monitor() {
+        struct Ignore;
+        impl DownSink for Ignore {
+            fn down(&self, _: MonitorId, _: &Pid, _: &ExitReason) {}
+        }
+        let (relations, reason) = (Relations::<()>::new(), ExitReason::failed("exit status 7"));
+        relations.end(&reason, drop);
+        let late = relations.try_watch(MonitorId(1), Arc::new(Ignore));
+        assert_eq!(late.map_err(|(_, reason)| reason), Err(reason));
     }
 
     #[test]
     fn a_registration_during_clean_up_is_refused() {
         let relations = Relations::<()>::new();
-        relations.end(|_| assert!(!relations.register(RegistryKey::Name("late".into()))));
+        relations.end(&ExitReason::Normal, |_| {
+            assert!(!relations.register(RegistryKey::Name("late".into())))
+        });
     }
 }

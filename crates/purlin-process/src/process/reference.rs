@@ -153,6 +153,16 @@ impl<S: Server> From<&ProcessRef<S>> for AnyProcess {
 }
 
 impl AnyProcess {
+    /// Monitors the process until it exits. If it already has, `sink` immediately receives its exit
+    /// reason, where [`Monitored::watch`] reports [`ExitReason::NoProcess`]. Use it after a spawn,
+    /// because a process can exit before the spawn returns.
+    pub fn watch_with_reason(&self, monitor: MonitorId, sink: Arc<dyn DownSink>) {
+        let core = self.control().core();
+        if let Err((sink, reason)) = core.relations.try_watch(monitor, sink) {
+            sink.down(monitor, &core.pid, &reason);
+        }
+    }
+
     /// The typed reference, if it is a process of type `S`.
     #[must_use]
     pub fn downcast<S: Server>(&self) -> Option<ProcessRef<S>> {

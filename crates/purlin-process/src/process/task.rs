@@ -45,7 +45,7 @@ impl<S: Server> Drop for ExitGuard<S> {
 }
 
 fn announce_exit(system: &System, core: &Core, reason: &ExitReason) {
-    let observers = core.relations.end(|registered| {
+    let observers = core.relations.end(reason, |registered| {
         system.registry.remove_all(core.pid.process, registered);
         system.ended(core, reason);
     });
