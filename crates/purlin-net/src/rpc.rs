@@ -576,8 +576,8 @@ impl RpcInner {
     }
 }
 
-/// Whether `method` must keep working during an injected fault, to report or heal that fault.
+/// Whether `method` must keep working during an injected fault, to report that fault.
 fn is_exempt_from_faults(method: &str) -> bool {
     let area = method.trim_start_matches("purlin.").split('.').next();
-    matches!(area, Some("chaos" | "health" | "review"))
+    matches!(area, Some("health" | "review"))
 }
