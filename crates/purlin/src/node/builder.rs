@@ -244,7 +244,9 @@ impl NodeBuilder {
         #[cfg(feature = "review")]
         {
             let channels = transport_config.channels.iter();
-            self.options.backlog_limits = channels.map(|it| it.backlog_bytes_max).collect();
+            // A backlog cannot outgrow its credit, which is the lower bound by default.
+            self.options.backlog_limits =
+                channels.map(|it| it.backlog_bytes_max.min(it.credit_bytes as usize)).collect();
             self.options.has_custom_discovery = !self.discovery.is_empty();
         }
         let transport = Transport::bind(transport_config, Arc::clone(&clock), rng.fork()).await?;
