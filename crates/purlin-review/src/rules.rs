@@ -1,0 +1,30 @@
+//! The rule that evaluates each check. `checks.txt` states every threshold, under `measured`.
+
+mod capacity;
+mod configuration;
+mod consensus;
+mod credentials;
+mod network;
+mod practices;
+mod workload;
+
+use crate::{Check, evaluation::Evaluation};
+
+type Rule = fn(&mut Evaluation<'_>);
+
+/// The rules of the measured checks, by id.
+pub(crate) const MEASURED: [&[(&str, Rule)]; 7] = [
+    capacity::RULES,
+    configuration::RULES,
+    consensus::RULES,
+    credentials::RULES,
+    network::RULES,
+    practices::RULES,
+    workload::RULES,
+];
+
+/// Returns the rule of `check`. A check without its own rule is answered by an operator.
+pub(crate) fn of(check: &Check) -> Rule {
+    let found = MEASURED.into_iter().flatten().find(|(id, _)| *id == check.id);
+    found.map_or(practices::answer, |(_, rule)| *rule)
+}
