@@ -12,6 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::{Stream, stream};
 use openraft::{
     LogState, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
@@ -133,6 +134,21 @@ impl RaftLogReader<Types> for Log {
             from = last.log_id.index + 1;
             all.extend(some);
         }
+    }
+
+    /// Reads committed entries for the state machine. A failed write may have rolled them back.
+    /// That must be an error, because openraft counts the whole range as applied.
+    async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + Send>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<Entry>> + Send {
+        let (from, to) = limits(&range);
+        let (entries, error) = match self.try_get_log_entries(from..to).await {
+            Ok(entries) if from + entries.len() as u64 == to => (entries, None),
+            Ok(_) => (Vec::new(), Some(io::Error::other("the disk refused committed entries"))),
+            Err(error) => (Vec::new(), Some(error)),
+        };
+        stream::iter(entries.into_iter().map(Ok).chain(error.map(Err)))
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
