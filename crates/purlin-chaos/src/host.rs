@@ -39,6 +39,10 @@ pub trait Host: Send + Sync + fmt::Debug {
     fn write(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async { Err("this node has no Raft".to_owned()) })
     }
+    /// Waits until this node's replica of the group `main` is current, if it has one.
+    fn catch_up(&self, _within: Duration) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { Ok(()) })
+    }
     /// Publishes `payload`, and returns how many subscribers and nodes it was sent to.
     fn publish(&self, topic: &str, payload: &str) -> usize;
     /// Checks that the cluster would survive the loss of each set of nodes, one set at a time.

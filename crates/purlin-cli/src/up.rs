@@ -136,6 +136,8 @@ struct ManagedNode {
     failures: u32,
     /// Whether the node crashed and has not been seen alive since.
     missing: bool,
+    /// The incarnation that `up` last replaced.
+    exited_incarnation: Option<u64>,
 }
 
 impl RunningCluster {
@@ -147,6 +149,7 @@ impl RunningCluster {
             started: Instant::now(),
             failures: 0,
             missing: false,
+            exited_incarnation: None,
         });
         Ok(())
     }
@@ -268,6 +271,7 @@ impl RunningCluster {
 
     fn restart(&mut self, name: &str) -> CommandResult {
         let files = self.node(name).files.clone();
+        self.node(name).exited_incarnation = files.incarnation();
         let process = NodeProcess::spawn(&files, self.exit_sender.clone())?;
         let node = self.node(name);
         node.process = Some(process);
@@ -283,9 +287,9 @@ impl RunningCluster {
             else {
                 continue;
             };
-            // Just after a crash the node may still be listed as alive, so also require a running
-            // process.
-            if node.process.is_some() || node.files.is_running() {
+            // Just after a crash the old incarnation may still be listed as alive.
+            let is_new = Some(member.incarnation) != node.exited_incarnation;
+            if is_new && (node.process.is_some() || node.files.is_running()) {
                 node.missing = false;
                 output.line(&format!(
                     "{} is back (incarnation {})",

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use purlin_cluster::{Member, State};
 use purlin_net::Method;
 
@@ -40,7 +41,7 @@ impl Prober {
         loop {
             let started = self.context.now();
             let operation = match probe {
-                Probe::Write => self.context.node.host.write(),
+                Probe::Write => Box::pin(self.write()) as BoxFuture<'_, _>,
                 Probe::Members => Box::pin(std::future::ready(self.count_members())),
                 Probe::Call => Box::pin(self.call(self.peer(turn))),
             };
@@ -68,6 +69,14 @@ impl Prober {
             let call = Box::pin(self.call(Some(target.clone())));
             drop(self.context.measure(&tally, self.timeout, call).await);
         }
+    }
+
+    async fn write(&self) -> Result<(), String> {
+        let host = &self.context.node.host;
+        host.write().await?;
+        // A node forwards writes even if its own replica is behind. The next fault may need that
+        // replica for a majority.
+        if self.targets.is_empty() { host.catch_up(self.timeout).await } else { Ok(()) }
     }
 
     fn is_exempt(&self, member: &Member) -> bool {

@@ -244,6 +244,11 @@ enabled = true
         pid.is_some_and(state::is_running)
     }
 
+    /// Returns the incarnation of this node's latest start.
+    pub(super) fn incarnation(&self) -> Option<u64> {
+        fs::read_to_string(self.dir.join("data/incarnation")).ok()?.trim().parse().ok()
+    }
+
     pub(super) fn keep_log_bounded(&self) -> io::Result<()> {
         match fs::metadata(&self.log) {
             Ok(log) if log.len() > LOG_BYTES_MAX => {

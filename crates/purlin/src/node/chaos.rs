@@ -73,6 +73,15 @@ impl Host for NodeHost {
         })
     }
 
+    #[cfg(feature = "coordination")]
+    fn catch_up(&self, within: std::time::Duration) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let main = self.node().and_then(|node| node.coordination().cloned());
+            let Some(main) = main.filter(|main| main.is_member()) else { return Ok(()) };
+            main.linearizable(within, |_| ()).await.map(drop).map_err(|error| error.to_string())
+        })
+    }
+
     fn publish(&self, topic: &str, payload: &str) -> usize {
         let sent =
             self.node().and_then(|node| node.pubsub().publish(topic, payload.to_owned()).ok());
