@@ -50,7 +50,7 @@ function drawRow(line, { node, links }, names) {
   const linkTo = new Map(links.map((link) => [link.to, link]));
   drawCells(line, h("th", { scope: "row", title: node }, h("span", {}, node)), names, () => h("td", { tabindex: -1 }), (cell, to) => {
     const link = linkTo.get(to), reach = to === node ? "self" : link?.reach ?? "unknown";
-    const isOutlier = reach === "both" && outliers.includes(to), state = isOutlier ? "outlier" : reach;
+    const isOutlier = reach === "both" && (outliers.includes(to) || outliers.includes(node)), state = isOutlier ? "outlier" : reach;
     cell.dataset.reach = state;
     cell.title = cell.ariaLabel = describe(node, to, link);
     setText(cell, reach === "both" && names.length <= NUMBERS_MAX ? `${isOutlier ? "! " : ""}${measure.text(link)}` : SYMBOLS[state]);

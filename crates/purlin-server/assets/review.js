@@ -15,12 +15,12 @@ const dateTime = (ms) => new Date(ms).toLocaleString([], { dateStyle: "medium", 
 const isQuestion = (finding) => checks.get(finding.id)?.measured === null;
 const isProblem = (finding) => finding.outcome === "fail" || finding.outcome === "issues";
 
-/** Splits `text` at backticks, and builds each quoted part with `code`. */
-function withCode(text, code = (part) => h("code", {}, part)) {
-  return printable(text).split(/`([^`]+)`/).map((part, index) => (index % 2 ? code(part) : part));
+/** Splits `text` at backticks, and builds each quoted part and the punctuation after it with `code`. */
+function withCode(text, code = (part, punctuation) => h("span", {}, h("code", {}, part), punctuation)) {
+  return printable(text).split(/(`[^`]+`[.,]?)/).map((part, index) => (index % 2 ? code(...part.split("`").slice(1)) : part));
 }
 
-function copyable(text) {
+function copyable(text, punctuation) {
   const code = h("code", {}, text);
   const button = h("button", { type: "button", class: "ghost copy", title: `Copy ${text}`, "aria-live": "polite", onclick: copy }, "Copy");
   async function copy() {
@@ -34,7 +34,7 @@ function copyable(text) {
     }
     setTimeout(() => setText(button, "Copy"), 2000);
   }
-  return h("span", {}, code, button);
+  return h("span", { class: "copyable" }, code, button, punctuation);
 }
 
 function findingRow(finding, open) {
@@ -69,24 +69,32 @@ function drawSummary() {
     h("li", {}, h("strong", {}, report.findings.filter((finding) => finding.outcome === outcome).length), outcomeTag(outcome))));
   const byReason = Map.groupBy(report.unanswered, (member) => member.reason);
   byId("review-unanswered").replaceChildren(...[...byReason].map(([reason, missing]) =>
-    h("li", { class: "callout" }, h("strong", {}, `The report has no facts from ${missing.map((member) => member.node).join(", ")}`), printable(reason))));
+    h("li", { class: "callout" }, h("strong", {}, `The report has no facts from ${missing.map((member) => member.node).join(", ")}`), `Reason: ${printable(reason)}`)));
+  const open = report.findings.filter((finding) => isQuestion(finding) && finding.outcome === "skipped").length;
+  showNote(byId("review-questions"), open && `${open} open ${open === 1 ? "question" : "questions"}`);
 }
 
 function drawChanges() {
   setText(byId("review-changes-note"), report.compared_with ? `since ${dateTime(report.compared_with)}` : "");
   showNote(byId("review-changes-empty"), !report.changes.length && (report.compared_with ? "No outcome has changed." : "There is no earlier review to compare with."));
-  byId("review-changes").replaceChildren(...report.changes.map((change) =>
-    h("li", {}, h("button", { type: "button", class: "key-name", onclick: () => reveal(change.id) }, change.id), outcomeTag(change.from), " to ", outcomeTag(change.to))));
+  // One missing member can skip dozens of checks, so those changes come last.
+  const rank = (change) => ["fail", "issues", "pass", "skipped"].indexOf(change.to);
+  const groups = Map.groupBy(report.changes.toSorted((a, b) => rank(a) - rank(b)), ({ from, to }) => `${from} ${to}`);
+  byId("review-changes").replaceChildren(...[...groups.values()].map((changes) => h("li", {},
+    h("p", {}, outcomeTag(changes[0].from), " to ", outcomeTag(changes[0].to)),
+    ...changes.map(({ id }) => h("button", { type: "button", class: "key-name", onclick: () => reveal(id) }, id)))));
+}
+
+function setFilter(name) {
+  byId("findings-outcome").value = name;
+  byId("findings-search").value = "";
+  drawFindings();
 }
 
 /** Expands and focuses the finding `id`. Clears a filter that hides it. */
 function reveal(id) {
   if (!report?.findings.some((finding) => finding.id === id)) return;
-  if (!byId(`finding-${id}`)) {
-    byId("findings-outcome").value = "all";
-    byId("findings-search").value = "";
-    drawFindings();
-  }
+  if (!byId(`finding-${id}`)) setFilter("all");
   const details = byId(`finding-${id}`);
   details.open = true;
   details.firstElementChild.focus();
@@ -160,6 +168,7 @@ export function startReview() {
     reveal(restOfAddress().toUpperCase());
   });
   whenHidden("review", () => { isOpen = false; });
+  byId("review-questions").addEventListener("click", () => setFilter("questions"));
   byId("review-run").addEventListener("click", runReview);
   byId("findings-form").addEventListener("input", drawFindings);
   byId("findings-form").addEventListener("submit", (event) => event.preventDefault());
