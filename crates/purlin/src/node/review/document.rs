@@ -111,8 +111,17 @@ impl Document {
                 all.partition_point(|old| (old.at, &old.outcomes) < (new.at, &new.outcomes));
             all.insert(index, new.clone());
         }
-        for snapshot in all {
-            snapshot.append_to(&mut self.history);
+        // Dropping a snapshot can leave two equal ones adjacent. Repeat until nothing is dropped,
+        // or a member would receive a different history from the one that was sent.
+        loop {
+            let count = all.len();
+            for snapshot in all {
+                snapshot.append_to(&mut self.history);
+            }
+            if self.history.len() == count {
+                return;
+            }
+            all = std::mem::take(&mut self.history);
         }
     }
 
@@ -188,8 +197,12 @@ mod tests {
             copies[writer].merge_history(&[serde_json::from_value(snapshot).unwrap()]);
         }
         for turn in 0..12 {
-            let sent = Document::decode(&copies[turn % 3].encode()).unwrap();
-            copies[(turn + 1) % 3].merge(&sent);
+            // An exchange is a request and its reply.
+            for (from, to) in [(turn, turn + 1), (turn + 1, turn)] {
+                let received = Document::decode(&copies[from % 3].encode()).unwrap();
+                assert_eq!(received, copies[from % 3]);
+                copies[to % 3].merge(&received);
+            }
         }
         assert!(copies.iter().all(|copy| *copy == copies[0]));
         assert_eq!(copies[0].entries.len(), ENTRIES_MAX);
