@@ -1,8 +1,14 @@
 //! The public API of the membership: start, inspect, wait, drain and leave.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
-use purlin_core::{Advice, Clock, Deadline, Instant, NodeId, NodeName, Outcome, Rng, watch};
+use purlin_core::{
+    Advice, Clock, Deadline, EventLog, Instant, NodeId, NodeName, Outcome, Rng, watch,
+};
 use purlin_net::Transport;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -14,9 +20,11 @@ use crate::{
     drain::{DrainHook, DrainProgress, Intake, Phase},
     drainer::Drainer,
     driver::{Command, Driver, FRAMES_MAX, FrameForwarder, SERVICE},
+    piggyback::Piggyback,
     seed_errors::SeedErrors,
     seeding::Seeding,
     swim::{Config, Meta, MetaError, State, Swim},
+    timeline::{Notice, Timeline, TimelineEvent},
     view::{Events, Member, View, ViewPublisher, Watch},
 };
 
@@ -24,6 +32,8 @@ use crate::{
 const LEAVE_WITHIN: Duration = Duration::from_secs(2);
 /// The capacity of the membership loop's command queue. Callers wait while it is full.
 const COMMANDS_MAX: usize = 64;
+/// How many entries [`Cluster::elections`] retains.
+const ELECTIONS_MAX: usize = 1_024;
 
 /// The configuration of a node's membership.
 #[derive(Debug, Clone)]
@@ -141,6 +151,8 @@ struct Shared {
     seed_errors: Arc<SeedErrors>,
     superseded: watch::Receiver<bool>,
     drainer: Drainer,
+    elections: EventLog<(String, NodeName)>,
+    slow: watch::Sender<Vec<NodeName>>,
     clock: Arc<dyn Clock>,
 }
 
@@ -207,6 +219,7 @@ impl Cluster {
             peer_events,
             contacts: JoinSet::new(),
             announced: None,
+            piggyback: None,
             consecutive_packets: 0,
             refresh_at: now,
         };
@@ -219,6 +232,8 @@ impl Cluster {
             seed_errors,
             superseded,
             drainer,
+            elections: EventLog::new(ELECTIONS_MAX),
+            slow: watch::Sender::new(Vec::new()),
             clock,
         })))
     }
@@ -270,6 +285,44 @@ impl Cluster {
     #[must_use]
     pub fn events_after(&self, seq: u64) -> Events {
         self.0.publisher.event_log().follow(seq)
+    }
+
+    /// Subscribes to the timeline after entry number `seq`. Pass 0 for all retained entries.
+    #[must_use]
+    pub fn timeline_after(&self, seq: u64) -> Timeline {
+        self.0.publisher.timeline.follow(seq)
+    }
+
+    /// Adds `notice` to this node's timeline. Other members do not receive it.
+    pub fn add_notice(&self, notice: Notice) {
+        self.0.publisher.add_to_timeline(self.0.clock.wall(), TimelineEvent::Notice(notice));
+    }
+
+    /// Follows the list of slow members. They are alive, but get new children and leaderships only
+    /// if no other member is eligible.
+    #[must_use]
+    pub fn slow_members(&self) -> watch::Receiver<Vec<NodeName>> {
+        self.0.slow.subscribe()
+    }
+
+    /// Replaces this node's list of slow members. The detectors call this while they are enabled.
+    pub fn set_slow_members(&self, names: Vec<NodeName>) {
+        self.0.slow.send_if_modified(|slow| std::mem::replace(slow, names) != *slow);
+    }
+
+    /// The latest elections in this node's Raft groups, as (group, new leader). Consensus writes
+    /// the log and the detectors read it.
+    #[must_use]
+    pub fn elections(&self) -> &EventLog<(String, NodeName)> {
+        &self.0.elections
+    }
+
+    /// Lets `piggyback` use the membership's datagrams until it is dropped or replaced.
+    ///
+    /// # Errors
+    /// [`Stopped`] if the membership has stopped.
+    pub async fn set_piggyback(&self, piggyback: Weak<dyn Piggyback>) -> Result<(), Stopped> {
+        self.0.commands.send(Command::Piggyback(piggyback)).await.map_err(|_closed| Stopped)
     }
 
     /// Waits until at least `count` members are alive, this node included. Use it as a barrier at

@@ -4,7 +4,12 @@
 //! and time, and performs the resulting outputs. All protocol decisions are made in [`crate::swim`]
 //! and [`crate::seeding`].
 
-use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use purlin_core::{Clock, Deadline, Instant, NodeId, WallTime, watch};
@@ -19,6 +24,7 @@ use tokio::{
 
 use crate::{
     discovery::{Discovery, DiscoveryError},
+    piggyback::{self, Attachment, Piggyback},
     seed_errors::SeedErrors,
     seeding::Seeding,
     swim::{Event, Input, Meta, MetaError, Output, Path, State, Swim},
@@ -51,6 +57,8 @@ pub(crate) enum Command {
     Leave(oneshot::Sender<()>),
     /// Remove a member that is down or has left. Replies `false` if it is alive or suspect.
     Forget(NodeId, oneshot::Sender<bool>),
+    /// Attach this protocol to datagrams.
+    Piggyback(Weak<dyn Piggyback>),
     /// End the loop.
     Stop,
 }
@@ -101,6 +109,7 @@ pub(crate) struct Driver {
     pub(crate) peer_events: broadcast::Receiver<PeerEvent>,
     pub(crate) contacts: JoinSet<ContactResult>,
     pub(crate) announced: Option<oneshot::Sender<()>>,
+    pub(crate) piggyback: Option<Weak<dyn Piggyback>>,
     /// Packets received since timers and queued control frames were last checked.
     pub(crate) consecutive_packets: u32,
     pub(crate) refresh_at: Instant,
@@ -124,9 +133,14 @@ impl Driver {
                     self.swim.step(now, packet, &mut out);
                 }
                 LoopEvent::Datagram(from, addr, bytes) => {
+                    let (attachment, packet) = piggyback::split(&bytes);
+                    if let Some(piggyback) = self.piggyback() {
+                        piggyback.incoming(&from, attachment);
+                    }
+                    let Some(bytes) = packet else { continue };
                     self.publisher.record_received(now);
                     let (addr, path) = (Some(addr), Path::Datagram);
-                    let packet = Input::Packet { from, addr, path, bytes: &bytes };
+                    let packet = Input::Packet { from, addr, path, bytes };
                     self.swim.step(now, packet, &mut out);
                 }
                 LoopEvent::Peer(event) => self.peer_event(now, event, &mut out),
@@ -214,6 +228,7 @@ impl Driver {
                 self.publish(now, Vec::new());
                 done.send(is_removed).ok();
             }
+            Command::Piggyback(piggyback) => self.piggyback = Some(piggyback),
             Command::Stop => {}
         }
     }
@@ -355,9 +370,7 @@ impl Driver {
     /// Sends a packet. The protocol tolerates loss, so errors are only counted.
     fn send(&self, to: &NodeId, addr: Option<SocketAddr>, path: Path, bytes: &[u8]) {
         let sent = match (path, addr) {
-            (Path::Datagram, Some(addr)) => {
-                self.transport.datagrams().send(to, addr, bytes).is_ok()
-            }
+            (Path::Datagram, Some(addr)) => self.send_datagram(to, addr, bytes),
             (Path::Datagram, None) => false,
             (Path::Control, _) => self.transport.peer(to).is_some_and(|peer| {
                 peer.is_up()
@@ -377,6 +390,23 @@ impl Driver {
         if !sent {
             metrics::counter!("purlin_cluster_packets_unsent_total").increment(1);
         }
+    }
+
+    /// Sends `packet` with its attachment. Returns whether the packet was sent.
+    fn send_datagram(&self, to: &NodeId, addr: SocketAddr, packet: &[u8]) -> bool {
+        let send = |payload: &[u8]| self.transport.datagrams().send(to, addr, payload).is_ok();
+        match self.piggyback().map(|it| it.outgoing(to, piggyback::space_beside(packet))) {
+            Some(Attachment::Bytes(bytes)) => send(&piggyback::join(&bytes, packet)),
+            Some(Attachment::Offer) => {
+                send(&piggyback::offer(packet));
+                send(packet)
+            }
+            Some(Attachment::None) | None => send(packet),
+        }
+    }
+
+    fn piggyback(&self) -> Option<Arc<dyn Piggyback>> {
+        self.piggyback.as_ref()?.upgrade()
     }
 
     fn publish(&mut self, now: Instant, events: Vec<Event>) {

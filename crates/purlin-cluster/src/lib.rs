@@ -10,6 +10,7 @@
 //! - [`view`]: reading the membership: snapshots, watching, events, selectors
 //! - [`members_rpc`]: remote calls by member name and selector; `forget`: removes a down member
 //! - [`swim`]: the failure detector, a pure state machine
+//! - [`piggyback`]: attachments to its datagrams; [`timeline`]: the events that operators see
 //! - [`discovery`]: finds seed addresses; `seeding`: schedules contacts to them
 //! - [`drain`]: graceful shutdown, a pure state machine
 //! - [`remote`]: processes across nodes
@@ -22,11 +23,14 @@ pub mod drain;
 mod drainer;
 mod driver;
 mod forget;
+mod guarded_rpc;
 pub mod members_rpc;
+pub mod piggyback;
 pub mod remote;
 mod seed_errors;
 mod seeding;
 pub mod swim;
+pub mod timeline;
 pub mod view;
 
 pub use cluster::{Cluster, ClusterConfig, StartError, Stopped, TooFewMembers, UpdateMetaError};

@@ -37,7 +37,7 @@ mod member;
 mod probing;
 mod suspicion;
 mod updates;
-mod wire;
+pub(crate) mod wire;
 
 #[cfg(test)]
 mod tests;

@@ -24,7 +24,10 @@ use purlin_core::{
     watch,
 };
 
-use crate::swim::{DownReason, Event, MemberSnapshot, Meta, State};
+use crate::{
+    swim::{DownReason, Event, MemberSnapshot, Meta, State},
+    timeline::{TimelineEntry, TimelineEvent},
+};
 
 /// How many events are retained for late or slow readers.
 pub const EVENTS_MAX: usize = 4_096;
@@ -240,6 +243,7 @@ pub(crate) struct ViewPublisher {
     changed: Mutex<Option<watch::Sender<Epoch>>>,
     epochs: watch::Receiver<Epoch>,
     event_log: EventLog<ClusterEvent>,
+    pub(crate) timeline: EventLog<TimelineEntry>,
     /// When a packet from another node last arrived, in nanoseconds since the start of the clock.
     last_received_at: AtomicU64,
 }
@@ -253,6 +257,7 @@ impl ViewPublisher {
             changed: Mutex::new(Some(changed)),
             epochs,
             event_log: EventLog::new(EVENTS_MAX),
+            timeline: EventLog::new(EVENTS_MAX),
             last_received_at: AtomicU64::new(0),
         }
     }
@@ -282,6 +287,7 @@ impl ViewPublisher {
         let epoch = if is_new { old.epoch.next() } else { old.epoch };
         self.view.store(Arc::new(View { epoch, me: old.me.clone(), members }));
         for what in events {
+            self.add_to_timeline(at, TimelineEvent::Membership(what.clone()));
             self.event_log.push(|seq| ClusterEvent { seq, at, epoch, what });
         }
         if is_new && let Some(changed) = &*self.changed.lock() {
@@ -289,10 +295,16 @@ impl ViewPublisher {
         }
     }
 
+    pub(crate) fn add_to_timeline(&self, at: WallTime, what: TimelineEvent) {
+        let epoch = self.view.load().epoch;
+        self.timeline.push(|seq| TimelineEntry { seq, at, epoch, what });
+    }
+
     /// Ends the streams of views and events.
     pub(crate) fn close(&self) {
         *self.changed.lock() = None;
         self.event_log.close();
+        self.timeline.close();
     }
 
     pub(crate) fn watch(self: &Arc<Self>) -> Watch {

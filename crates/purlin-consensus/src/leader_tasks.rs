@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use purlin_cluster::{Cluster, Member, Remote, View};
+use purlin_cluster::{Cluster, Member, Remote, State, View};
 use purlin_core::{NodeName, watch};
 use purlin_process::{DownSink, ExitReason, MonitorId, Pid, Unwatch};
 use tokio::{sync::mpsc, task::AbortHandle, time::Instant};
@@ -37,6 +37,9 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a leader that is no longer a voter, or whose disk is full, tries to transfer
 /// leadership.
 const TRANSFER_INTERVAL: Duration = Duration::from_millis(300);
+/// How often a slow leader tries to transfer leadership. Its messages are late, so each attempt
+/// needs longer than [`TRANSFER_INTERVAL`].
+const SLOW_TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a member with unapplied entries checks its progress.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the leader sends the members the known committed index of each log.
@@ -133,7 +136,8 @@ impl Task {
     async fn transfer_leadership(&self, voters: &BTreeSet<NodeName>) {
         let followers = self.engine.status().followers;
         let voting = followers.iter().filter(|(name, _)| voters.contains(*name));
-        if let Some((successor, _)) = voting.max_by_key(|(_, follower)| follower.matched) {
+        let best = voting.max_by_key(|(name, follower)| (follower.matched, !self.is_slow(name)));
+        if let Some((successor, _)) = best {
             // The caller retries a failed transfer.
             drop(self.engine.transfer(successor).await);
         }
@@ -142,11 +146,17 @@ impl Task {
     async fn follow_leaderships(&self, mut backoff: ElectionBackoff) {
         let mut changes = self.engine.watch_leadership();
         let mut last: Option<Leadership> = None;
+        let mut elected = None;
         loop {
             let now = changes.now();
             self.log_change(last.as_ref(), &now);
-            if now.leader.is_some() {
+            if let Some(leader) = &now.leader {
                 backoff.reset();
+                if let Some((term, before)) = elected.replace((now.term, leader.clone()))
+                    && term < now.term
+                {
+                    self.record_election(&before, leader);
+                }
             }
             let role_tasks = async {
                 if now.is_me {
@@ -178,6 +188,14 @@ impl Task {
             (&before.voters, &before.learners) != (&now.voters, &now.learners)
         }) {
             tracing::info!(group, voters = ?now.voters, learners = ?now.learners, "group membership changed");
+        }
+    }
+
+    /// Reports an election to the detectors, unless the previous leader was stopped on purpose.
+    fn record_election(&self, before: &NodeName, leader: &NodeName) {
+        let cluster = &self.dependencies.cluster;
+        if !cluster.member(before).is_some_and(|it| it.meta.draining || it.state == State::Left) {
+            cluster.elections().push(|_| (self.group_state.name.clone(), leader.clone()));
         }
     }
 
@@ -244,6 +262,7 @@ impl Task {
             self.publish_watermarks(),
             self.transfer_if_demoted(now),
             self.transfer_if_disk_full(),
+            self.transfer_if_slow(),
             self.transfer_to_preferred_zone()
         );
     }
@@ -283,6 +302,36 @@ impl Task {
         }
     }
 
+    /// Transfers leadership while this node is slow. It stays the leader if no other voter is
+    /// alive, fast and up to date.
+    async fn transfer_if_slow(&self) {
+        let mut slow = self.dependencies.cluster.slow_members();
+        while slow.wait_for(|slow| slow.contains(self.engine.me())).await.is_ok() {
+            let (view, status) = (self.dependencies.cluster.view(), self.engine.status());
+            let eligible = status.followers.iter().filter(|(name, follower)| {
+                status.voters.contains(*name)
+                    && follower.matched >= status.committed
+                    && view.get(name).is_some_and(Member::is_placeable)
+                    && !self.is_slow(name)
+            });
+            let best = eligible.max_by_key(|(name, follower)| {
+                (follower.matched, preference::tie_breaker(self.group_state.id, name))
+            });
+            if let Some((successor, _)) = best
+                && self.group_state.has_disk_space(successor, SLOW_TRANSFER_INTERVAL).await
+            {
+                tracing::warn!(group = self.group_state.name, %successor, "this node is slow: transferring leadership");
+                // The loop retries a failed transfer.
+                drop(self.engine.transfer(successor).await);
+            }
+            tokio::time::sleep(SLOW_TRANSFER_INTERVAL).await;
+        }
+    }
+
+    fn is_slow(&self, name: &NodeName) -> bool {
+        self.dependencies.cluster.slow_members().borrow().contains(name)
+    }
+
     /// Sends the members the known committed index of each log, for as long as it changes.
     async fn publish_watermarks(&self) {
         let mut last_sent = BTreeMap::new();
@@ -309,7 +358,9 @@ impl Task {
             let view = self.dependencies.cluster.view();
             let status = self.engine.status();
             let eligible = status.followers.iter().filter(|(name, follower)| {
-                status.voters.contains(*name) && follower.matched == status.last
+                status.voters.contains(*name)
+                    && follower.matched == status.last
+                    && !self.is_slow(name)
             });
             let eligible = eligible.filter_map(|(name, _)| {
                 let member = view.get(name).filter(|member| member.is_placeable())?;

@@ -2,7 +2,8 @@
 //!
 //! `GET /v1/alarms`, the readiness check, `purlin status` and the console's first page show the
 //! same sentences. Local alarms, such as those for disks and certificates, are collected from every
-//! node. The others are derived from this node's view of the cluster.
+//! node. The others are derived from this node's view of the cluster, which includes the
+//! detectors' verdicts.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,6 +15,7 @@ use std::{
 use purlin::{
     Node,
     consensus::{GroupStatus, Raft, Role},
+    health::{Detector, Verdict},
     programs::PROGRAMS,
     supervisor::{ChildStatus, ListedChild},
 };
@@ -21,7 +23,7 @@ use purlin_cluster::{
     swim::State,
     view::{Selector, View},
 };
-use purlin_core::{Clock, NodeName};
+use purlin_core::{Clock, NodeName, WallTime};
 use purlin_net::{Transport, rpc::Method};
 
 use crate::shapes::{AlarmReport, AlarmsReport, Severity};
@@ -178,12 +180,40 @@ fn disk_alarm(_: &Path) -> Option<(Severity, String)> {
     None
 }
 
-/// Derives the cluster-wide alarms from this node's view of members, groups and programs.
+/// Derives the cluster-wide alarms from this node's view of members, groups, programs and verdicts.
 fn cluster_alarms(node: &Node) -> Vec<AlarmReport> {
     let groups = node.raft().map(Raft::statuses).unwrap_or_default();
     let mut alarms = without_majority(node, &groups);
     alarms.extend(failing_programs(node));
+    let now = node.clock().wall();
+    alarms.extend(node.health().verdicts().iter().map(|verdict| verdict_alarm(now, verdict)));
+    alarms.extend(node.chaos().and_then(|chaos| chaos.active()).map(|text| AlarmReport {
+        code: "chaos_experiment".to_owned(),
+        severity: Severity::Warning,
+        text,
+        node: None,
+    }));
     alarms
+}
+
+fn verdict_alarm(now: WallTime, verdict: &Verdict) -> AlarmReport {
+    let lasted = match now.as_millis().saturating_sub(verdict.since_ms) / 1_000 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ 120..7_200 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3_600),
+    };
+    AlarmReport {
+        code: verdict.id.code().to_owned(),
+        severity: Severity::Warning,
+        text: format!("{} for {lasted}: {}", verdict.id.id(), verdict.text),
+        node: verdict.nodes.first().filter(|_| verdict.id != Detector::RepeatedElections).cloned(),
+    }
+}
+
+/// Whether a verdict already reports the elections of `group`.
+fn has_repeated_elections(node: &Node, group: &str) -> bool {
+    let verdicts = node.health().verdicts();
+    verdicts.iter().any(|it| it.id == Detector::RepeatedElections && it.subject == group)
 }
 
 /// The membership states of a group's voters in this node's view.
@@ -260,7 +290,7 @@ fn without_majority(node: &Node, groups: &[GroupStatus]) -> Vec<AlarmReport> {
             && !matches!(group.role, Role::Candidate | Role::LeaderWithoutQuorum);
         if !voters.is_empty() && Voters::of(voters, &view).lack_majority(Some(has_leader)) {
             lost.entry(voters).or_default().push(&group.name);
-        } else if !has_leader {
+        } else if !has_leader && !has_repeated_elections(node, &group.name) {
             leaderless.push(group.name.as_str());
         }
     }

@@ -47,6 +47,7 @@ mod once;
 mod queries;
 mod reconcile;
 mod records;
+mod slow;
 mod status;
 mod timers;
 
@@ -496,6 +497,7 @@ pub struct Core {
     unknown_since: BTreeMap<NodeId, Instant>,
     hosts: BTreeMap<NodeId, Host>,
     placers: BTreeMap<Arc<str>, Placer>,
+    slow: slow::SlowNodes,
     on_node: BTreeMap<NodeId, usize>,
     to_plan: BTreeSet<Arc<str>>,
     removed: BTreeMap<Arc<str>, (HlcTimestamp, Instant)>,
@@ -535,6 +537,7 @@ impl Core {
             unknown_since: BTreeMap::new(),
             hosts: BTreeMap::new(),
             placers: BTreeMap::new(),
+            slow: slow::SlowNodes::default(),
             on_node: BTreeMap::new(),
             to_plan: BTreeSet::new(),
             removed: BTreeMap::new(),

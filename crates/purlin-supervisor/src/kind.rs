@@ -340,6 +340,11 @@ pub(crate) trait AnyKind: Send + Sync {
     /// How long its processes may take to terminate.
     fn terminate_within(&self) -> Duration;
 
+    /// Whether its processes work only while they hold a lease.
+    fn is_fenced(&self) -> bool {
+        false
+    }
+
     /// See [`Kind::RUNS_ONCE`].
     fn runs_once(&self) -> bool {
         false

@@ -200,6 +200,7 @@ impl Service {
         });
         service.serve()?;
         task.start(&service);
+        service.follow_slow_members();
         service.cluster.on_drain(Arc::new(HandoffHook(Arc::downgrade(&service))));
         Ok(service)
     }
@@ -239,6 +240,7 @@ impl Service {
         let members = member_infos(&self.cluster.view());
         shell.step(self, |core, now, out| core.members_changed(now, members, out));
         shell.apply_memory_pressure(self);
+        self.apply_slow_members(&shell);
         Ok(shell)
     }
 

@@ -207,6 +207,10 @@ impl AnyKind for SingletonKind {
         Ok(())
     }
 
+    fn is_fenced(&self) -> bool {
+        self.fencing.is_some()
+    }
+
     fn terminate_within(&self) -> Duration {
         SpawnOptions::default().terminate_within
     }

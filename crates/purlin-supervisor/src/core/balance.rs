@@ -44,7 +44,7 @@ impl Core {
             moves.extend(placer.moves(placed, self.config.slack_percent, left));
         }
         // Failover handles the children of lost nodes.
-        moves.retain(|it| self.is_present(&it.from));
+        moves.retain(|it| self.is_present(&it.from) && !self.is_slow(&it.to));
         moves
     }
 
@@ -85,7 +85,7 @@ impl Core {
         }
         while self.can_move() && self.next_move_at <= now {
             let Some(next) = self.moves.pop_front() else { return };
-            let is_current = self.node_of(&next.id) == Some(&next.from);
+            let is_current = self.node_of(&next.id) == Some(&next.from) && !self.is_slow(&next.to);
             if is_current && self.is_present(&next.from) && self.is_present(&next.to) {
                 self.next_move_at = self.next_move_at + pause;
                 self.moving += 1;

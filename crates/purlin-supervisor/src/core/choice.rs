@@ -13,7 +13,8 @@ use crate::{
 
 /// Choosing a node.
 impl Core {
-    /// Chooses a node for an unplaced child, using the configured strategy.
+    /// Chooses a node for an unplaced child, using the configured strategy. A slow node is chosen
+    /// only if no other node is eligible.
     ///
     /// # Errors
     /// [`Unplaceable`].
@@ -24,7 +25,11 @@ impl Core {
         constraints: &Constraints,
     ) -> Result<NodeId, Unplaceable> {
         let placer = self.placers.get(kind).ok_or(Unplaceable::NoNode)?;
-        placer.place(id, constraints, |other| self.node_of(other).cloned())
+        let node = placer.place(id, constraints, |other| self.node_of(other).cloned())?;
+        match self.is_slow(&node) {
+            true => Ok(self.choose_fast(id, kind, constraints, &[]).unwrap_or(node)),
+            false => Ok(node),
+        }
     }
 
     /// Chooses a node by the child's id, ignoring load and excluding `tried`. All nodes that see

@@ -192,7 +192,8 @@ impl Core {
         let chosen = if refused.is_empty() {
             self.choose(id, &spec.kind, constraints)
         } else {
-            self.choose_fixed(id, &spec.kind, constraints, &refused)
+            self.choose_fast(id, &spec.kind, constraints, &refused)
+                .or_else(|_| self.choose_fixed(id, &spec.kind, constraints, &refused))
         };
         let Ok(to) = chosen else { return false };
         self.assign(id, to, restarts, refused, cause, out);

@@ -8,7 +8,7 @@ use purlin_process::AnyProcess;
 use purlin_services::lease::Leases;
 
 use super::Supervisor;
-use crate::{core::Gate, shell::Conflict};
+use crate::{core::Gate, shell::Conflict, split::SplitConfig};
 
 /// The losing copy of a child that ran twice because of a partition.
 ///
@@ -28,6 +28,12 @@ pub struct LostCopy {
 }
 
 impl Supervisor {
+    /// Returns this node's split policy and its settings.
+    #[must_use]
+    pub fn split_config(&self) -> SplitConfig {
+        self.shell.config.read().split.clone()
+    }
+
     /// Sets the lease service for [`Policy::Lease`](crate::split::Policy::Lease). Without one, that
     /// policy stops every side of a partition.
     pub fn set_lease_service(&self, leases: Arc<dyn Leases>) {

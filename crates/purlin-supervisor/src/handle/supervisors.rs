@@ -7,7 +7,7 @@ use purlin_net::rpc::ServeError;
 use purlin_replica::{ReplicaConfig, ReplicaSet};
 
 use super::Supervisor;
-use crate::{config::Dependencies, error::SupervisorError, shell::Service};
+use crate::{config::Dependencies, error::SupervisorError, shell::Service, singleton::SINGLETONS};
 
 /// The supervisors of a cluster, as this node sees them. Cheap to clone.
 #[derive(Clone)]
@@ -53,6 +53,15 @@ impl Supervisors {
     #[must_use]
     pub fn names(&self) -> Vec<Arc<str>> {
         self.service.shells.read().keys().cloned().collect()
+    }
+
+    /// Returns the singletons that this node offers to run, and whether each is fenced.
+    #[must_use]
+    pub fn singletons(&self) -> Vec<(Arc<str>, bool)> {
+        let Some(shell) = self.service.shells.read().get(SINGLETONS).cloned() else {
+            return Vec::new();
+        };
+        shell.kinds.read().iter().map(|(name, kind)| (Arc::clone(name), kind.is_fenced())).collect()
     }
 
     /// Sets a soft memory limit. While `used` reports more than `high` bytes, local children sleep

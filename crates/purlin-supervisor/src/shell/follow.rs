@@ -7,7 +7,7 @@ use purlin_cluster::View;
 use purlin_core::Instant;
 use purlin_replica::follower::{ChangedKey, Follower};
 
-use super::Service;
+use super::{Service, Shell};
 use crate::{core::MemberInfo, placement::Candidate, record::RecordKey};
 
 /// Polling interval while members' records are still arriving.
@@ -71,6 +71,23 @@ impl Follower for Service {
 }
 
 impl Service {
+    /// Applies each change of the slow members to all supervisors, until the node stops.
+    pub(super) fn follow_slow_members(&self) {
+        let (mut slow, weak) = (self.cluster.slow_members(), self.weak.clone());
+        tokio::spawn(async move {
+            while slow.changed().await.is_ok()
+                && let Some(service) = weak.upgrade()
+            {
+                service.all().iter().for_each(|shell| service.apply_slow_members(shell));
+            }
+        });
+    }
+
+    pub(super) fn apply_slow_members(&self, shell: &Arc<Shell>) {
+        let slow = self.cluster.slow_members();
+        shell.step(self, |core, now, _| core.slow_changed(now, slow.borrow().clone()));
+    }
+
     fn handle_timers(&self) {
         let now = self.clock.now();
         for shell in self.all() {

@@ -7,7 +7,7 @@ use purlin_process::ProcessId;
 
 use super::{
     REQUEST_WITHIN, Service, Shell,
-    wire::{MOVE, StartAtError},
+    wire::{IfSlow, MOVE, StartAtError},
 };
 use crate::{
     core::{AfterHandoff, StartRequest},
@@ -127,7 +127,8 @@ impl Shell {
         let outcome = loop {
             let left = end.saturating_since(service.clock.now());
             let within = left.min(DELIVER_WITHIN);
-            let outcome = service.start_at(&self, &to, &id, request.clone(), within).await;
+            let outcome =
+                service.start_at(&self, &to, &id, request.clone(), within, IfSlow::Decline).await;
             match &outcome {
                 // Retry: the request is idempotent, and if it was lost the child runs nowhere.
                 Err(StartAtError::Call(error))

@@ -13,7 +13,7 @@ use tracing::Instrument as _;
 use super::{
     STOP_WITHIN, Service, Shell, State,
     tasks::DetachOnDrop,
-    wire::{StartRejection, StartResult},
+    wire::{IfSlow, StartRejection, StartResult},
 };
 use crate::{
     core::{Output, Refusal, RemainingWork, SLOW_START, StartRequest, StartResponse, StopReason},
@@ -32,6 +32,7 @@ impl Shell {
         requester: &NodeId,
         id: &Arc<str>,
         request: StartRequest,
+        if_slow: IfSlow,
     ) -> StartResult {
         let (waiter, begun) = {
             let kind = self.kinds.read().get(&request.spec.kind).cloned();
@@ -46,6 +47,10 @@ impl Shell {
             let can_write = service.records.now_after(request.version);
             can_write.map_err(|error| Refusal::Unwritable(error.to_string()))?;
             let mut state = self.state.lock();
+            if if_slow == IfSlow::Decline && state.core.declines(service.clock.now(), id, &request)
+            {
+                return Err(StartRejection::slow());
+            }
             // Register before the step, because the start may complete during it.
             let waiter = state.starting.wait(id);
             let mut out = Vec::new();

@@ -7,7 +7,7 @@ use purlin_names::error::check_key;
 
 use super::{
     Service, Shell,
-    wire::{StartAtError, StartRejection},
+    wire::{IfSlow, StartAtError, StartRejection},
 };
 use crate::{
     core::{Gate, Refusal, StartRequest},
@@ -112,8 +112,14 @@ impl Shell {
         let mut node = first;
         let mut tried: Vec<NodeName> = Vec::new();
         let mut busy_until = None;
+        let (mut declined, mut if_slow) = (Vec::new(), IfSlow::Decline);
         loop {
-            let outcome = service.start_at(self, &node, id, request.clone(), within).await;
+            let outcome = service.start_at(self, &node, id, request.clone(), within, if_slow).await;
+            if if_slow == IfSlow::Decline
+                && outcome.as_ref().is_err_and(|error| *error == StartRejection::slow().into())
+            {
+                declined.push(node.clone());
+            }
             let refusal: StartChildError = match outcome {
                 Ok((version, placement)) => {
                     let known = (version, placement.clone());
@@ -153,7 +159,10 @@ impl Shell {
                 let state = self.state.lock();
                 state.core.choose_fixed(id, &spec.kind, &spec.options.wish, &tried)
             };
-            node = next.map_err(|_none_left| refusal)?;
+            (node, if_slow) = match next {
+                Ok(next) => (next, IfSlow::Decline),
+                Err(_none_left) => (declined.pop().ok_or(refusal)?, IfSlow::Start),
+            };
         }
     }
 

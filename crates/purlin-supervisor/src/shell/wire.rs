@@ -50,6 +50,20 @@ pub(crate) enum StartRejection {
     Malformed(String),
 }
 
+impl StartRejection {
+    /// The answer of a slow node. Every release tries another node after this variant.
+    pub(super) fn slow() -> Self {
+        Self::Kind(KindError::Refused("the node is slow".to_owned()))
+    }
+}
+
+/// What a slow node does with a request for a new child.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfSlow {
+    Decline,
+    Start,
+}
+
 /// The reason why a start on a given node failed or was not confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum StartAtError {
@@ -62,6 +76,8 @@ pub(crate) enum StartAtError {
 pub(super) type StartResult = Result<(HlcTimestamp, Placement), StartRejection>;
 
 const START: Method<WireStart, StartResult> = Method::new("supervisor.start");
+/// As [`START`], for a slow node that declined the child when no other node started it.
+const START_IF_SLOW: Method<WireStart, StartResult> = Method::new("supervisor.start_if_slow");
 pub(crate) const STOP: Method<(String, String, HlcTimestamp), bool> =
     Method::new("supervisor.stop");
 /// Asks whether the called node has this version of the child's spec, or a later one.
@@ -80,9 +96,10 @@ impl Service {
         id: &Arc<str>,
         request: StartRequest,
         within: Duration,
+        if_slow: IfSlow,
     ) -> Result<(HlcTimestamp, Placement), StartAtError> {
         if *node == self.me {
-            return Ok(shell.start_here(self, node, id, request).await?);
+            return Ok(shell.start_here(self, node, id, request, if_slow).await?);
         }
         let wire = WireStart {
             supervisor: shell.name.to_string(),
@@ -98,7 +115,8 @@ impl Service {
         if wire.state.as_ref().is_some_and(|state| state.bytes.len() > LARGE_BYTES) {
             options.channel = purlin_net::ChannelId::BULK;
         }
-        Ok(self.rpc.call(&node.name, START, &wire, options).await??)
+        let method = if if_slow == IfSlow::Start { START_IF_SLOW } else { START };
+        Ok(self.rpc.call(&node.name, method, &wire, options).await??)
     }
 
     /// The latest version of the child that any member knows.
@@ -121,14 +139,16 @@ impl Service {
                 service.shell(supervisor).map_err(|error| Rejection::new(error.to_string()))?;
             Ok::<_, Rejection>((service, shell))
         };
-        let weak = Weak::clone(&self.weak);
-        self.rpc.serve(START, move |context, wire| {
-            let service = weak.upgrade();
-            async move {
-                let service = service.ok_or_else(stopped)?;
-                Ok(service.handle_start(&context.from, wire).await)
-            }
-        })?;
+        for (method, if_slow) in [(START, IfSlow::Decline), (START_IF_SLOW, IfSlow::Start)] {
+            let weak = Weak::clone(&self.weak);
+            self.rpc.serve(method, move |context, wire| {
+                let service = weak.upgrade();
+                async move {
+                    let service = service.ok_or_else(stopped)?;
+                    Ok(service.handle_start(&context.from, wire, if_slow).await)
+                }
+            })?;
+        }
         let weak = Weak::clone(&self.weak);
         self.rpc.serve(HAS_SPEC, move |_context, (supervisor, id, version)| {
             let service = weak.upgrade();
@@ -165,7 +185,12 @@ impl Service {
         })
     }
 
-    async fn handle_start(self: Arc<Self>, requester: &NodeId, wire: WireStart) -> StartResult {
+    async fn handle_start(
+        self: Arc<Self>,
+        requester: &NodeId,
+        wire: WireStart,
+        if_slow: IfSlow,
+    ) -> StartResult {
         // Yield, so that the user code below does not run in the connection's reader.
         tokio::task::yield_now().await;
         let malformed = |text: &dyn fmt::Display| StartRejection::Malformed(text.to_string());
@@ -179,6 +204,6 @@ impl Service {
             state: wire.state,
             cause: wire.cause,
         };
-        shell.start_here(&self, requester, &wire.id.into(), request).await
+        shell.start_here(&self, requester, &wire.id.into(), request, if_slow).await
     }
 }
