@@ -34,7 +34,7 @@ use openraft::{
     },
 };
 use parking_lot::Mutex;
-use purlin_cluster::{MemberCallError, MembersRpc};
+use purlin_cluster::{MemberCallError, MembersRpc, State};
 use purlin_core::NodeName;
 use purlin_net::{
     ChannelId, PartitionKey, PayloadBuf,
@@ -145,12 +145,23 @@ impl Link {
         Address { group: self.group, log: self.log, epoch: self.recovery_state.lock().epoch }
     }
 
+    /// Whether this node has left the cluster and another voter could lead. No member sends commands
+    /// to such a node, but its connections stay open, so its heartbeats would prevent an election.
+    fn must_not_lead(&self) -> bool {
+        self.rpc.cluster().has_left()
+            && !self.gate.leader_status().is_some_and(|status| status.is_sole_voter)
+    }
+
     fn call(
         &self,
         method: Method<(), ()>,
         within: Duration,
         write: impl FnOnce(&mut PayloadBuf<'_>),
     ) -> Result<PendingCall, MemberCallError> {
+        if method.id() != TRANSFER.id() && self.must_not_lead() {
+            let node = self.rpc.cluster().node().clone();
+            return Err(MemberCallError::Gone { node, state: State::Left });
+        }
         let peer = self.rpc.peer(&self.to)?;
         let options = CallOptions {
             within,

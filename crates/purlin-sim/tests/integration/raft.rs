@@ -95,6 +95,39 @@ fn a_voter_that_receives_nothing_does_not_depose_the_leader() -> Result<(), Fail
     Ok(())
 }
 
+/// Makes the leader leave the cluster without stopping, and waits for its successor.
+fn leave_as_leader(world: &mut World) -> Result<(), Failure> {
+    let old = leader(world).expect("a leader is elected").0;
+    let left = world.on(old, async |node| node.cluster().leave().await)?;
+    left.expect("the membership is running");
+    let replaced = move |world: &World| match leader(world) {
+        Some((name, _)) if name != old => Ok(()),
+        other => Err(format!("the leader is {other:?}")),
+    };
+    world.until(("another voter to be elected", replaced), secs(3)).map(drop)
+}
+
+/// Its connections stay open, but no member sends it commands.
+#[test]
+fn a_leader_that_has_left_the_cluster_is_replaced() -> Result<(), Failure> {
+    let mut world = three_nodes(8)?;
+    put(&mut world, "a", "key", "before".to_owned())?;
+    leave_as_leader(&mut world)?;
+    let successor = leader(&world).expect("a leader is elected").0;
+    put(&mut world, successor, "key", "after".to_owned())
+}
+
+/// Such a group never goes quiet, so the other follower would receive heartbeats forever.
+#[test]
+fn a_leader_that_leaves_while_it_reaches_only_one_follower_is_replaced() -> Result<(), Failure> {
+    let mut world = three_nodes(9)?;
+    let old = leader(&world).expect("a leader is elected").0;
+    let lagging = NAMES.iter().find(|name| **name != old).expect("there are two followers");
+    world.cut_streams(old, lagging);
+    put(&mut world, old, "key", "value".to_owned())?;
+    leave_as_leader(&mut world)
+}
+
 /// Jepsen found in etcd 3.4 that a lease alone does not stop a paused writer.
 #[test]
 fn the_write_of_a_paused_lock_holder_is_refused() -> Result<(), Failure> {
