@@ -236,9 +236,18 @@ async fn a_member_installs_a_refused_snapshot_when_disk_space_is_freed() {
         sum = world.add(leader, 1).await;
     }
     for n in others {
-        assert_eq!(world.sum(n).await, sum);
-        world.nodes[n].raft.snapshot("main").await.unwrap();
-        until("the log is purged", || world.status(n).purged.is_some()).await;
+        // A leader postpones a purge while it sends those entries to the partitioned member. If it
+        // is deposed meanwhile, it purges only after its next snapshot.
+        let mut snapshot_term = None;
+        purlin_testkit::until_async("the log is purged", async || {
+            let status = world.status(n);
+            if snapshot_term.replace(status.term) != Some(status.term) {
+                assert_eq!(world.sum(n).await, sum);
+                world.nodes[n].raft.snapshot("main").await.unwrap();
+            }
+            status.purged.is_some()
+        })
+        .await;
     }
     // Leave enough space for votes but not for the snapshot.
     disks[full].limit(disks[full].bytes() + 20_000);

@@ -262,6 +262,11 @@ impl TestCluster {
         for node in &nodes {
             groups.push(node.adder(&voters).await);
         }
+        // A command waits only for a majority. A voter that is killed before it has received any
+        // entry would return with an empty log.
+        for group in &groups[..voters.len()] {
+            group.linearizable(TIMEOUT, sum_of).await.unwrap();
+        }
         Self { dir, nodes, groups, voters, last_incarnation: 1 }
     }
 

@@ -123,6 +123,7 @@ async fn an_interrupted_membership_change_has_an_unknown_outcome() {
 async fn a_group_that_lost_its_majority_restarts_only_through_a_recovery() {
     let mut world = TestCluster::of(3, 3).await;
     let sum = world.add(0, 1).await;
+    assert_eq!(world.sum(0).await, sum, "n1 has the entry even if it is not the leader");
     let [has_log, was_away, lost_it] = ["n1", "n2", "n3"].map(name);
     world.kill(&was_away).await;
     world.kill(&lost_it).await;
@@ -131,6 +132,9 @@ async fn a_group_that_lost_its_majority_restarts_only_through_a_recovery() {
     };
     wipe(&world, &lost_it);
     world.restart(&lost_it).await;
+    // A recovery considers only the nodes that reply.
+    let reaches_n1 = async || world.nodes[1].raft.recover("main", false).await.err();
+    purlin_testkit::eventually("a dry run on n3 is refused", reaches_n1).await;
     let refused = world.nodes[1].raft.recover("main", true).await.unwrap_err();
     assert!(refused.to_string().contains("n1 has more of the log"), "{refused}");
     assert!(world.nodes[0].raft.recover("main", true).await.unwrap().is_done);
@@ -237,6 +241,8 @@ async fn an_ended_group_is_deleted_even_on_members_that_were_down() {
     }
     let add = Add { to: "sum".into(), by: 1 };
     tenants[2].command(&add, TIMEOUT).await.unwrap();
+    // The reply comes from the leader, so n3 may have nothing to put in a snapshot yet.
+    tenants[2].linearizable(TIMEOUT, sum_of).await.unwrap();
     world.nodes[2].raft.snapshot("tenant").await.unwrap();
     until("a snapshot is taken", || tenants[2].status().unwrap().snapshot.is_some()).await;
     let away = name("n3");
