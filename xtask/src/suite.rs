@@ -254,6 +254,8 @@ fn tests(checkout: &Checkout, log: &mut Log) -> Result<(), Failure> {
         .iter()
         .filter(|(is_present, _)| *is_present)
         .map(|(_, name)| (*name, "1"))
+        // A commit must get the same verdict every time. Plain `cargo test` draws new cases.
+        .chain([("PROPTEST_RNG_SEED", "1")])
         .collect();
     test_binaries::build_and_run(checkout, &mut build, &environment, &mut log.test_times)
 }
