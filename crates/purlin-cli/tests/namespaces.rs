@@ -17,7 +17,6 @@ mod site;
 mod writers;
 
 use std::net::UdpSocket;
-use std::sync::mpsc;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -38,9 +37,9 @@ fn one_way_loss_between_two_members_marks_no_member_down() {
     let Some((_alone, cluster)) = three_nodes() else {
         return;
     };
-    let cut = Instant::now();
-    cluster.network.partition_one_way(1, 2);
-    assert_no_member_goes_down(&cluster, cut, Duration::from_secs(30));
+    assert_no_member_goes_down(&cluster, Duration::from_secs(30), |network| {
+        network.partition_one_way(1, 2);
+    });
 }
 
 #[test]
@@ -62,6 +61,7 @@ fn membership_follows_a_partition_until_it_heals() {
         assert!(!(sample.host == 2 && sample.reports_down(1)), "{sample:?}");
     }
     let dropped = cluster.network.heal();
+    assert!(!down_events(&cluster).is_empty(), "the event logs lack the partition");
     let healed = cluster.wait_until_all_alive(CONVERGES_WITHIN);
 
     assert!(dropped > 0, "the partition dropped no packets");
@@ -167,11 +167,9 @@ fn losing_a_quarter_of_all_datagrams_marks_no_member_down() {
     let Some((_alone, cluster)) = three_nodes() else {
         return;
     };
-    let cut = Instant::now();
-    for host in 1..=3 {
-        cluster.network.lose_datagrams(host, 25);
-    }
-    assert_no_member_goes_down(&cluster, cut, Duration::from_secs(20));
+    assert_no_member_goes_down(&cluster, Duration::from_secs(20), |network| {
+        (1..=3).for_each(|host| network.lose_datagrams(host, 25));
+    });
 }
 
 #[test]
@@ -191,17 +189,9 @@ fn a_one_way_partition_leaves_the_other_direction_open() {
 fn passes(network: &Network, from: usize, to: usize) -> bool {
     const ATTEMPTS: usize = 5;
     let target = format!("{}:9999", network.address(to));
-    let (ready, is_ready) = mpsc::channel();
     let bind = target.clone();
-    let receiver = network.on_host(to, move || {
-        let socket = UdpSocket::bind(bind).expect("a free port in a fresh namespace");
-        socket
-            .set_read_timeout(Some(Duration::from_millis(500)))
-            .expect("a timeout that is not zero");
-        ready.send(()).expect("the test waits");
-        socket.recv(&mut [0; 8]).is_ok()
-    });
-    is_ready.recv().expect("the receiver binds");
+    let receiver = network.on_host(to, move || UdpSocket::bind(bind)).join();
+    let receiver = receiver.expect("the thread only binds").expect("the port is free");
     let sender = network.on_host(from, move || {
         let socket = UdpSocket::bind("0.0.0.0:0").expect("a free port");
         for _ in 0..ATTEMPTS {
@@ -209,7 +199,8 @@ fn passes(network: &Network, from: usize, to: usize) -> bool {
         }
     });
     sender.join().expect("the sender sends");
-    receiver.join().expect("the receiver waits")
+    receiver.set_read_timeout(Some(Duration::from_millis(500))).expect("the timeout is not zero");
+    receiver.recv(&mut [0; 8]).is_ok()
 }
 
 /// Writes to three of five nodes for a minute, while two nodes are killed and restarted and a
@@ -387,9 +378,11 @@ fn network(hosts: usize) -> Option<Network> {
     }
 }
 
-/// Observes three nodes for `lasts` under the fault that began at `cut`, then heals the network.
+/// Observes three nodes for `lasts` under the fault that `inject` begins, then heals the network.
 /// Asserts that no node was declared down.
-fn assert_no_member_goes_down(cluster: &Cluster, cut: Instant, lasts: Duration) {
+fn assert_no_member_goes_down(cluster: &Cluster, lasts: Duration, inject: impl FnOnce(&Network)) {
+    let (earlier, cut) = (down_events(cluster), Instant::now());
+    inject(&cluster.network);
     let history = cluster.observe(lasts);
     assert!(cluster.network.heal() > 0, "nothing was dropped, so nothing was proved");
     assert_eq!(
@@ -399,8 +392,16 @@ fn assert_no_member_goes_down(cluster: &Cluster, cut: Instant, lasts: Duration) 
         history.timeline(cut),
         cluster.logs()
     );
-    // A longer gap between samples could hide a member that was briefly down.
-    let gap = history.longest_gap();
-    assert!(gap < Duration::from_secs(3), "a node did not respond for {gap:?}");
+    // The samples can miss a member that was briefly down, but the event logs cannot.
+    assert_eq!(down_events(cluster), earlier, "{}", cluster.logs());
     cluster.wait_until_all_alive(CONVERGES_WITHIN);
+}
+
+/// Returns the events of all nodes that declare a member down.
+fn down_events(cluster: &Cluster) -> Vec<serde_json::Value> {
+    let log_of = |host| cluster.run_on(host, &["events", "--output", "json"]);
+    let logs: Option<String> = (1..=cluster.size).map(log_of).collect();
+    let parse = |line| serde_json::from_str::<serde_json::Value>(line).expect("a line is JSON");
+    let logs = logs.expect("every node responds");
+    logs.lines().map(parse).filter(|event| event["kind"] == "down").collect()
 }

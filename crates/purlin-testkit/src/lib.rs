@@ -25,5 +25,5 @@ pub use cluster::{ClusterBuilder, TestCluster, node_builder};
 pub use leases::FlakyLeases;
 pub use member::TestMember;
 pub use network::{partition, transport, transport_config};
-pub use subprocess::in_own_process;
+pub use subprocess::{in_own_process, wait_until_halted};
 pub use wait::{TIMEOUT, eventually, in_time, until, until_async};

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// The timeout of every wait, long enough for a busy machine. Only a failing test waits this long.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Awaits `future` for at most [`TIMEOUT`].
 pub async fn in_time<T>(future: impl Future<Output = T>) -> T {

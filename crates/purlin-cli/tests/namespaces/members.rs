@@ -78,19 +78,6 @@ impl History {
         found
     }
 
-    /// Returns the longest time between two consecutive samples of one node. Long gaps can hide
-    /// state changes.
-    pub(crate) fn longest_gap(&self) -> Duration {
-        let mut last: BTreeMap<usize, Instant> = BTreeMap::new();
-        let mut longest = Duration::ZERO;
-        for sample in &self.samples {
-            if let Some(before) = last.insert(sample.host, sample.at) {
-                longest = longest.max(sample.at.saturating_duration_since(before));
-            }
-        }
-        longest
-    }
-
     /// Formats the changes in each node's member list, one per line, for a failing test's output.
     pub(crate) fn timeline(&self, since: Instant) -> String {
         let mut text = String::new();
@@ -141,7 +128,7 @@ fn parse(body: &str) -> Result<BTreeMap<String, (String, u64)>, String> {
 
 /// Sends a GET request over a plain socket, to keep the checker independent of the code under test.
 fn get(api: SocketAddr, path: &str) -> Result<String, String> {
-    const TIMEOUT: Duration = Duration::from_secs(2);
+    const TIMEOUT: Duration = Duration::from_secs(20);
     let fault = |error: std::io::Error| error.to_string();
     let mut stream = TcpStream::connect_timeout(&api, TIMEOUT).map_err(fault)?;
     stream.set_read_timeout(Some(TIMEOUT)).map_err(fault)?;

@@ -53,7 +53,8 @@ impl Fixture {
 
     /// Creates the node `name`, whose singletons must acquire a lease from `leases`.
     fn leased(name: &str, leases: Arc<dyn Leases>) -> Self {
-        let turns = SingletonLeases::new(Fencing { leases, ttl: Duration::from_secs(3) });
+        // A program that loses its lease has an eighth of the TTL to exit.
+        let turns = SingletonLeases::new(Fencing { leases, ttl: Duration::from_secs(8) });
         Self::with(name, GuardCommand::program(env!("CARGO_BIN_EXE_purlin")), Some(turns))
     }
 
@@ -233,7 +234,10 @@ async fn a_program_receives_a_signal_that_its_node_ignores() {
     let ignoring = format!("trap '' INT; exec {} \"$@\"", env!("CARGO_BIN_EXE_purlin"));
     let dir = tempfile::tempdir().unwrap();
     let wrapper = dir.path().join("ignoring.sh");
-    std::fs::write(&wrapper, format!("#!/bin/sh\n{ignoring}\n")).unwrap();
+    // Write in another process. A concurrent test's child would inherit the open file, and a file
+    // that is open for writing cannot be executed.
+    let write = ["-c", r#"printf '#!/bin/sh\n%s\n' "$0" > "$1""#, &ignoring];
+    assert!(std::process::Command::new("sh").args(write).arg(&wrapper).status().unwrap().success());
     std::fs::set_permissions(&wrapper, Permissions::from_mode(0o755)).unwrap();
     let fixture = Fixture::guarded_by(GuardCommand::program(&wrapper));
     let mut spec = sh(script);

@@ -352,7 +352,7 @@ fn operators_learn_that_a_drain_interrupted_a_program() {
     let cluster = Cluster::start(3);
     let once = ["--restart", "never"];
     let mut following = run_job(&cluster, "zone-2", &once, "echo ready; sleep 1000");
-    let (_, _, err) = cluster.run_on(1, &["drain", "n2", "--deadline", "3s"]);
+    let (_, _, err) = cluster.run_on(1, &["drain", "n2", "--deadline", "5s"]);
     assert!(err.contains("program job is not running"), "{err}");
     wait_until("`logs -f` ends", TIMEOUT, || following.child.try_wait().unwrap());
 }

@@ -152,14 +152,14 @@ impl Cluster {
         Self::start_with(Sandbox::new(), nodes, &[])
     }
 
-    /// Starts `up` in `scene` and waits until it reports that the cluster is ready.
+    /// Starts `up` in `sandbox` and waits until the cluster is ready and has a leader.
     pub(crate) fn start_with(sandbox: Sandbox, nodes: u16, more: &[&str]) -> Self {
         for _ in 0..20 {
             let (http_port, cluster_port) = free_ports(nodes);
             let mut cluster =
                 Self::launch(sandbox.path("up"), &sandbox, nodes, http_port, cluster_port, more);
             if cluster.wait_until_ready() {
-                return Self {
+                let cluster = Self {
                     sandbox,
                     http_port,
                     cluster_port,
@@ -168,9 +168,20 @@ impl Cluster {
                     printed: cluster.printed,
                     manual_nodes: Vec::new(),
                 };
+                cluster.wait_for_first_election();
+                return cluster;
             }
         }
         panic!("no free ports found in twenty tries");
+    }
+
+    /// `up` waits only for membership. The group `main` is created later, and only while all its
+    /// voters run.
+    fn wait_for_first_election(&self) {
+        for port in self.http_port..self.http_port + self.nodes {
+            let read = || get_json(port, "/v1/kv?limit=1");
+            wait_until_or("every node reaches a leader", TIMEOUT, read, || self.logs());
+        }
     }
 
     fn launch(
@@ -225,8 +236,13 @@ impl Cluster {
         fs::read_to_string(&path).unwrap().trim().parse().unwrap()
     }
 
+    /// Sends `signal` to `node`. Waits until SIGKILL or SIGSTOP has taken effect.
     pub(crate) fn signal(&self, node: u16, signal: Signal) {
-        kill(Pid::from_raw(self.pid(node)), signal).unwrap();
+        let pid = self.pid(node);
+        kill(Pid::from_raw(pid), signal).unwrap();
+        if matches!(signal, Signal::SIGKILL | Signal::SIGSTOP) {
+            purlin_testkit::wait_until_halted(pid.unsigned_abs());
+        }
     }
 
     pub(crate) fn signal_up(&self, signal: Signal) {
@@ -444,8 +460,9 @@ pub(crate) fn request_json(method: &str, port: u16, path: &str) -> Option<Value>
 ///
 /// No port is returned twice, because an earlier caller may not have bound it yet.
 pub(crate) fn free_ports(nodes: u16) -> (u16, u16) {
-    // Below the range from which the kernel hands out ports to outgoing connections.
-    const PORTS: std::ops::Range<u16> = 10_000..32_000;
+    // Below the range from which the kernel hands out ports to outgoing connections, and above the
+    // ports of the tests with etcd.
+    const PORTS: std::ops::Range<u16> = 16_000..32_000;
     static NEXT: LazyLock<Mutex<u16>> = LazyLock::new(|| {
         Mutex::new(PORTS.start + u16::try_from(random() % PORTS.len() as u64).unwrap())
     });

@@ -3,7 +3,13 @@
 
 mod children;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU32, Ordering},
+    },
+    time::Duration,
+};
 
 use children::{Actors, Cluster, Counter, CounterHandle, Counters, PANICS, REFUSED, SlowKind, id};
 use purlin::{
@@ -132,7 +138,7 @@ async fn a_drain_hands_off_children_without_losing_a_call() {
     let mut cluster = Cluster::of(3).await;
     cluster.start(60).await;
     cluster.until_all_run(60).await;
-    let stop = Arc::new(tokio::sync::Notify::new());
+    let stop = Arc::new(AtomicBool::new(false));
     let mut callers = Vec::new();
     for n in [1, 3] {
         let supervisor = cluster.at(n);
@@ -140,18 +146,15 @@ async fn a_drain_hands_off_children_without_losing_a_call() {
         callers.push(tokio::spawn(async move {
             let counters: Vec<_> = (0..60).map(|i| counter(&supervisor, &id(i))).collect();
             let mut rounds = 0_u64;
-            let stopped = stop.notified();
-            tokio::pin!(stopped);
             loop {
                 for counter in &counters {
                     counter.add(1).await.unwrap();
                 }
                 rounds += 1;
-                tokio::select! {
-                    biased;
-                    () = &mut stopped => return rounds,
-                    () = tokio::time::sleep(Duration::from_millis(1)) => {}
+                if stop.load(Ordering::SeqCst) {
+                    return rounds;
                 }
+                tokio::time::sleep(Duration::from_millis(1)).await;
             }
         }));
     }
@@ -159,7 +162,7 @@ async fn a_drain_hands_off_children_without_losing_a_call() {
     let progress = node.drain(Some(TIMEOUT)).await;
     assert!(progress.problems.is_empty(), "{:?}", progress.problems);
     cluster.until_all_run(60).await;
-    stop.notify_waiters();
+    stop.store(true, Ordering::SeqCst);
     let mut rounds = 0;
     for caller in callers {
         rounds += caller.await.unwrap();
@@ -214,7 +217,8 @@ async fn a_drain_waits_for_a_run_once_child() {
 async fn the_drain_deadline_interrupts_a_run_once_child() {
     let mut cluster = Cluster::of(2).await;
     let (node, _process) = with_a_job(&mut cluster).await;
-    let progress = node.drain(Some(Duration::from_secs(2))).await;
+    // Announcing the drain may take 2 s, and the handoff must begin before the deadline.
+    let progress = node.drain(Some(Duration::from_secs(5))).await;
     let report = progress.problems.join("; ");
     assert!(report.contains("interrupted before they had finished: job"), "{report}");
     let (_, remaining) = cluster.nodes.first_key_value().unwrap();
@@ -760,4 +764,43 @@ async fn a_singleton_moves_with_a_greater_token() {
     let node = cluster.nodes.values().next().unwrap();
     node.singleton("eventual").unwrap().stop().await.unwrap();
     assert_eq!(node.singleton("eventual").unwrap().which(), None);
+}
+
+/// A child kind that counts its starts. Its processes finish as soon as they have started.
+struct QuickKind(Arc<AtomicU32>);
+
+struct Quick;
+
+#[purlin::server]
+impl Quick {
+    #[init]
+    fn open(ctx: &mut purlin::process::Context<Self>) -> Self {
+        ctx.me().stop(ExitReason::Normal);
+        Self
+    }
+}
+
+impl Kind for QuickKind {
+    const NAME: &'static str = "quick";
+    type Server = Quick;
+    type Args = ();
+    type State = ();
+
+    fn args(&self, (): (), _: StartContext<()>) -> Result<(), KindError> {
+        self.0.fetch_add(1, Ordering::SeqCst);
+        Ok(())
+    }
+}
+
+/// On a single thread, the process exits before the supervisor can monitor it.
+#[tokio::test]
+async fn a_transient_child_that_finishes_immediately_is_not_restarted() {
+    let node = node_builder("n1").start().await.unwrap();
+    let (supervisor, starts) = (node.supervisor("test").unwrap(), Arc::default());
+    supervisor.register_kind(QuickKind(Arc::clone(&starts))).unwrap();
+    let options = ChildOptions { restart: Restart::Transient, ..ChildOptions::default() };
+    supervisor.start_child::<QuickKind>("job", &(), options).await.unwrap();
+    let starts = || starts.load(Ordering::SeqCst);
+    until("the exit is handled", || supervisor.which("job").is_none() || starts() > 1).await;
+    assert_eq!(starts(), 1);
 }

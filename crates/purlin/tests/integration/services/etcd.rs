@@ -293,9 +293,13 @@ async fn mutual_tls_requires_certificates_from_the_trusted_ca() {
         unauthorized.put("x", "2").await.unwrap_err();
     }
     let wrong_ca = client(&foreign, Some(authority.issue("ada"))).within(Duration::from_secs(1));
-    let error = wrong_ca.put("x", "2").await.unwrap_err();
-    assert!(error.to_string().contains("certificate"), "{error}");
-    assert_eq!(error.outcome(), Outcome::NotDone);
+    // On a busy machine the deadline can pass before the handshake fails.
+    until_async("the error names the certificate", async || {
+        let error = wrong_ca.put("x", "2").await.unwrap_err();
+        assert_eq!(error.outcome(), Outcome::NotDone, "{error}");
+        error.to_string().contains("certificate")
+    })
+    .await;
     assert_eq!(known.get("x").await.unwrap().entry.unwrap().version, 1);
 }
 

@@ -22,8 +22,8 @@ use tokio::{
 /// while a server restarts.
 fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Other test programs may run at the same time.
-    let start = 10_000 + u16::try_from(std::process::id() % 200).unwrap() * 100;
+    // Other test programs may run at the same time. Those of purlin-cli use ports from 16,000.
+    let start = 10_000 + u16::try_from(std::process::id() % 50).unwrap() * 100;
     loop {
         let port = start + NEXT.fetch_add(1, Ordering::Relaxed);
         if TcpListener::bind(("127.0.0.1", port)).is_ok() {
@@ -123,9 +123,10 @@ impl Server {
         assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
     }
 
-    /// Suspends the server with SIGSTOP.
+    /// Suspends the server with SIGSTOP, and waits until all its threads have stopped.
     pub(crate) fn pause(&self) {
         self.signal("-STOP");
+        purlin_testkit::wait_until_halted(self.child.id());
     }
 
     pub(crate) fn resume(&self) {
