@@ -6,7 +6,7 @@ use std::{
 };
 
 use purlin_core::{HlcTimestamp, NodeId};
-use purlin_process::{AnyProcess, DownSink, ExitReason, MonitorId, Monitored as _, Pid, ProcessId};
+use purlin_process::{AnyProcess, DownSink, ExitReason, MonitorId, Pid, ProcessId};
 use purlin_replica::Cell;
 use tracing::Instrument as _;
 
@@ -189,10 +189,10 @@ impl Shell {
                     state.reply_to_starters(&id);
                     state.changes.notify(&id, &());
                 }
-                // The lock must not be held: if the process has already exited, `watch` calls the
+                // The lock must not be held: if the process has already exited, watching calls the
                 // sink synchronously.
                 let exit_monitor: Arc<dyn DownSink> = Arc::clone(&self.exit_monitor) as _;
-                process.watch(service.processes.next_monitor(), exit_monitor).forever();
+                process.watch_with_reason(service.processes.next_monitor(), exit_monitor);
             }
             Err(StartFailure { error, is_fault }) => {
                 span.record("error", tracing::field::display(&error));
