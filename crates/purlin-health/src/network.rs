@@ -43,7 +43,12 @@ impl SlowDetector {
         // counts as the slowest.
         let medians = links.iter().filter_map(|link| Some(link.fresh(now)?.peer_median_us));
         let cluster_us = median(medians.filter(|us| *us > 0).chain([u32::MAX]).collect());
-        let limit = cluster_us.saturating_mul(config.slow_factor).max(micros(config.slow_floor));
+        // The median varies with load. Half the factor keeps a verdict near the limit from flapping.
+        let factor = match self.latch.raised_since() {
+            Some(_) => config.slow_factor.div_ceil(2).max(2).min(config.slow_factor),
+            None => config.slow_factor,
+        };
+        let limit = cluster_us.saturating_mul(factor).max(micros(config.slow_floor));
         let (mut slow, mut has_normal) = (Vec::new(), false);
         for link in links {
             let Some(us) = link.tick_best_us.map(|us| us.max(late_us)) else { continue };

@@ -65,6 +65,15 @@ fn a_slow_node_recovers_only_after_twice_the_stated_time() {
 }
 
 #[test]
+fn a_slow_node_stays_slow_when_the_median_rises_a_little() {
+    let mut world = settled(5);
+    world.delay_ms = |from, _| slow_if(from == 0);
+    after(&mut world, 8, &["SLOW-001 n000"]);
+    world.delay_ms = |from, _| Some(if from == 0 { 200 } else { 13 });
+    after(&mut world, 20, &["SLOW-001 n000"]);
+}
+
+#[test]
 fn latency_that_is_not_one_nodes_fault_raises_nothing() {
     let patterns: [fn(usize, usize) -> Option<u64>; 5] = [
         |_, _| slow_if(true),
