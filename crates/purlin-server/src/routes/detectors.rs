@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::{Json, extract::State};
-use purlin::health::Report;
+use purlin_health::Report;
 
 use crate::{app::App, problem::ProblemDocument};
 
