@@ -43,6 +43,19 @@ fn one_way_loss_between_two_members_marks_no_member_down() {
 }
 
 #[test]
+fn a_third_member_names_one_way_loss_with_its_direction() {
+    let Some((_alone, cluster)) = three_nodes() else {
+        return;
+    };
+    cluster.network.partition_one_way(1, 2);
+    let is_named = |status: String| status.contains("one-way partition from n1 to n2");
+    let took = cluster.wait_until("n3 shows the verdict", purlin_testkit::TIMEOUT, |_| {
+        cluster.run_on(3, &["status"]).is_some_and(is_named)
+    });
+    println!("named after {took:?}");
+}
+
+#[test]
 fn membership_follows_a_partition_until_it_heals() {
     let Some((_alone, cluster)) = three_nodes() else {
         return;
