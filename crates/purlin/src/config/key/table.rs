@@ -212,8 +212,8 @@ pub(super) const KEYS: &[Key] = &[
         name: "backlog_bytes_max",
         kind: Kind::Bytes { min: MIB, max: 1024 * MIB },
         default: Some("16MiB"),
-        doc: "maximum bytes queued per connection; further sends return Full (default is an \
-              estimate)",
+        doc: "maximum bytes queued per connection; further sends return Full. A value below the \
+              default has no effect: lower limits.credit_bytes instead",
     },
     Key {
         section: "limits",
