@@ -12,7 +12,7 @@ use purlin_core::{Instant, NodeId, NodeName};
 use super::{Core, StartRequest};
 use crate::{
     placement::{Constraints, Unplaceable},
-    record::Cause,
+    record::{Cause, PlacementState},
 };
 
 /// How long the end of a verdict, or a new placement, may take to reach all members.
@@ -53,6 +53,7 @@ impl Core {
         let declines = (is_slow || was_declined)
             && matches!(request.cause, Cause::Asked | Cause::Woken)
             && self.local_version(id).is_none()
+            && !self.is_stale_start(id, request)
             && self
                 .choose_fast(
                     id,
@@ -68,6 +69,18 @@ impl Core {
             self.slow.declined.push_back((now, Arc::clone(id)));
         }
         declines
+    }
+
+    /// Whether this node's records rule out the start. A substitute may not have them yet, so this
+    /// node must answer the request itself.
+    fn is_stale_start(&self, id: &str, request: &StartRequest) -> bool {
+        if self.removed.get(id).is_some_and(|(removed, _)| *removed >= request.version) {
+            return true;
+        }
+        let Some((spec, Some(placement))) = self.child(id) else { return false };
+        let is_stopped =
+            matches!(placement.state, PlacementState::Quarantined | PlacementState::Interrupted);
+        **spec == *request.spec && (is_stopped || self.runs_elsewhere(id))
     }
 
     pub(super) fn is_slow(&self, node: &NodeId) -> bool {

@@ -107,6 +107,26 @@ fn a_placement_from_a_reply_overrides_the_replica_for_a_bounded_time() {
     assert_eq!(core.child("job").unwrap().1, Some(&earlier.1));
 }
 
+#[test]
+fn a_slow_node_does_not_decline_a_child_that_runs_elsewhere() {
+    let (mut core, id, version, placement) = started();
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    let members = ["n1", "n2"].map(|name| {
+        let candidate = Some(Candidate::new(node(name)));
+        MemberInfo { node: node(name), standing: MemberStatus::Present, candidate }
+    });
+    core.members_changed(now, members.to_vec(), &mut out);
+    let host = Host { since: version, kinds: ["exec".into()].into(), cost: None };
+    core.host_changed(now, &node("n2"), Some(host));
+    core.slow_changed(now, vec![node("n1").name]);
+    let (spec, fence) = (Arc::clone(core.child(&id).unwrap().0), FencingToken(1));
+    let request =
+        StartRequest { version, spec, fence, restarts: 0, state: None, cause: Cause::Woken };
+    assert!(core.declines(now, &id, &request));
+    core.placement_changed(now, &id, Some(placement), &mut out);
+    assert!(!core.declines(now, &id, &request));
+}
+
 /// Like [`started`], but the child runs on n1 as process 7 with token 1, and n2 and n3 are members.
 fn runs_here() -> (Core, Arc<str>, Hlc, Placement) {
     let (mut core, id, _, (at, mut placement)) = started();
