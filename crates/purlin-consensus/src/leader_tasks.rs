@@ -314,15 +314,17 @@ impl Task {
                     && view.get(name).is_some_and(Member::is_placeable)
                     && !self.is_slow(name)
             });
-            let best = eligible.max_by_key(|(name, follower)| {
+            let mut successors: Vec<_> = eligible.collect();
+            successors.sort_by_key(|(name, follower)| {
                 (follower.matched, preference::tie_breaker(self.group_state.id, name))
             });
-            if let Some((successor, _)) = best
-                && self.group_state.has_disk_space(successor, SLOW_TRANSFER_INTERVAL).await
-            {
-                tracing::warn!(group = self.group_state.name, %successor, "this node is slow: transferring leadership");
-                // The loop retries a failed transfer.
-                drop(self.engine.transfer(successor).await);
+            while let Some((successor, _)) = successors.pop() {
+                if self.group_state.has_disk_space(successor, SLOW_TRANSFER_INTERVAL).await {
+                    tracing::warn!(group = self.group_state.name, %successor, "this node is slow: transferring leadership");
+                    // The outer loop retries a failed transfer.
+                    drop(self.engine.transfer(successor).await);
+                    break;
+                }
             }
             tokio::time::sleep(SLOW_TRANSFER_INTERVAL).await;
         }
