@@ -737,3 +737,19 @@ async fn a_topic_named_dot_opens_in_a_combined_stream() {
     drop(streams);
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn chaos_commands_are_refused_without_the_token_or_chaos_allow() {
+    let cluster = TestCluster::start(1).await;
+    for path in ["/v1/chaos/relay", "/v1/chaos/heal"] {
+        let url = format!("{}{path}", cluster.url(0));
+        let request = cluster.http.post(&url);
+        assert_eq!(request.send().await.unwrap().status(), StatusCode::UNAUTHORIZED, "{path}");
+        let mut request = cluster.http.post(&url).bearer_auth(TOKEN);
+        if path.ends_with("/relay") {
+            request = request.body(purlin::chaos::Request::heal().to_json());
+        }
+        assert_eq!(request.send().await.unwrap().status(), StatusCode::CONFLICT, "{path}");
+    }
+    cluster.stop().await;
+}
