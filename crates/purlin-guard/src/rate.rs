@@ -63,7 +63,8 @@ pub(crate) struct TokenBucket {
 impl TokenBucket {
     pub(crate) fn new(Rate { per_second, burst, .. }: Rate, now: Instant) -> Self {
         let usage = RateUsage { per_second, share: 1.0, requested: 0 };
-        Self { usage, burst, tokens: burst, refilled_at: now }
+        let tokens = if per_second > 0.0 { burst } else { 0.0 };
+        Self { usage, burst, tokens, refilled_at: now }
     }
 
     pub(crate) fn per_second(&self) -> f64 {

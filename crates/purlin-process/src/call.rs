@@ -270,6 +270,7 @@ impl<'a, S: Handle<M>, M: Message> Call<'a, S, M> {
             Err(PushError::Closed(_)) => Err(CallError::NoProcess(Callee::Id(self.to.id()))),
             Err(PushError::Full(envelope, usage)) => {
                 let Overload::Wait(at_most) = process.mailbox.limits.overload else {
+                    cell.finish_permit(Completion::Overloaded);
                     return Err(process.overloaded(usage).into());
                 };
                 let (to, within) = (self.to, self.within);

@@ -162,6 +162,7 @@ async fn a_rate_limit_reports_when_to_retry() {
 #[test]
 fn a_limit_of_zero_refuses_every_call() {
     assert!(guard(Policy::new().rate(Rate::per_second(0))).admit().is_err());
+    assert!(guard(Policy::new().rate(Rate::per_second(0).burst(5))).admit().is_err());
     assert!(guard(Policy::new().bulkhead(0)).admit().is_err());
 }
 
