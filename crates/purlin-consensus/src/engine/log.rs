@@ -249,6 +249,7 @@ impl RaftLogStorage<Types> for Log {
 mod tests {
     use std::path::Path;
 
+    use futures_util::StreamExt as _;
     use purlin_store::{
         FaultyDisk,
         shared::{GroupId, SharedLog, SharedLogConfig},
@@ -259,6 +260,18 @@ mod tests {
         engine::types::Payload,
         hosted::{Hosted, tests::Ledger},
     };
+
+    #[tokio::test]
+    async fn applying_entries_that_the_log_lacks_is_an_error() {
+        let disk = FaultyDisk::new(1).mount();
+        let shared = SharedLog::open(disk, Path::new("/log"), SharedLogConfig::default());
+        let group = shared.expect("an empty log").group(GroupId(1));
+        let applied = AppliedState::new(1, Box::new(Hosted::<Ledger>::new()));
+        let log = Log::open(group, Arc::default(), Arc::default(), applied);
+        let mut log = log.expect("the empty log opens");
+        let entries: Vec<_> = log.entries_stream(0..2).await.collect().await;
+        assert!(matches!(entries[..], [Err(_)]));
+    }
 
     #[tokio::test]
     async fn the_commit_index_excludes_entries_that_the_disk_refused() {
