@@ -18,8 +18,8 @@ use crate::{
     signals::Signals,
 };
 
-/// Long enough for a review and an exchange with the agents.
-const REPLY_WITHIN: Duration = Duration::from_secs(8);
+/// Long enough for a review and an exchange with the agents, even if many members time out.
+const REPLY_WITHIN: Duration = Duration::from_secs(15);
 
 pub(super) async fn command(
     global: &Global,
