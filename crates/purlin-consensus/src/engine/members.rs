@@ -18,7 +18,7 @@ use super::{
     Engine, ProposeError,
     codec::term_of,
     identity,
-    types::{CommittedLeaderId, LogId, MemberNode, Membership, Types},
+    types::{CommittedLeaderId, MemberNode, Membership, Types},
 };
 
 /// How long to wait for a new member to report its log number.
@@ -97,7 +97,15 @@ impl Engine {
         let retain = !matches!(change, ChangeMembers::RemoveNodes(_));
         let committed_leader_id = CommittedLeaderId::new(term);
         let leads = Precondition::CommittedLeaderId { committed_leader_id };
-        self.0.raft.change_membership_if(change, retain, [leads]).await
+        let done = self.0.raft.change_membership_if(change, retain, [leads]).await?;
+        // openraft can reply before it updates its metrics, from which the next change starts.
+        let mut metrics = self.0.raft.metrics();
+        while *metrics.borrow_and_update().membership_config.log_id() < Some(done.log_id) {
+            if metrics.changed().await.is_err() {
+                break;
+            }
+        }
+        Ok(done)
     }
 
     /// Adds the log `id` of `name` as a learner. If `catches_up`, waits until it is nearly current.
@@ -105,28 +113,25 @@ impl Engine {
         let nodes = BTreeMap::from([(id, MemberNode(name.clone()))]);
         let added = self.step(term, ChangeMembers::AddNodes(nodes)).await?;
         if catches_up && id != self.0.id {
-            self.caught_up(id, added.log_id).await;
+            self.caught_up(id).await;
         }
         Ok(added)
     }
 
-    /// Waits until the log `id`, added by the entry `since`, is nearly current. Also returns if it
-    /// is removed or this node loses leadership.
-    async fn caught_up(&self, id: u64, since: LogId) {
+    /// Waits until the log `id` is nearly current or removed, or this node loses leadership.
+    async fn caught_up(&self, id: u64) {
         let mut changes = self.0.raft.metrics();
         loop {
             {
                 let metrics = changes.borrow_and_update();
-                let members = &metrics.membership_config;
-                let is_known = *members.log_id() >= Some(since);
-                let is_removed = is_known && members.membership().get_node(&id).is_none();
+                let is_removed = metrics.membership_config.membership().get_node(&id).is_none();
                 let Some(logs) = metrics.replication.as_ref().filter(|_| !is_removed) else {
                     return;
                 };
                 let next = |last: Option<u64>| last.map_or(0, |last| last + 1);
                 let matched = logs.get(&id).copied().flatten().map(|id| id.index);
                 let lacks = next(metrics.last_log_index).saturating_sub(next(matched));
-                if is_known && lacks <= self.0.config.lag_max() {
+                if lacks <= self.0.config.lag_max() {
                     return;
                 }
             }

@@ -274,8 +274,14 @@ async fn members_change_only_when_an_entry_of_the_leaders_own_term_is_applied() 
     let add = |term| engine.add(term, 3, &c, false);
     add(term + 1).await.expect_err("the term is not the leader's");
     assert_eq!(engine.logs(), [MEMBER]);
-    add(term).await.expect("the member is the leader");
-    assert_eq!(engine.logs(), [MEMBER, 3]);
+    // Repeated, because the reply to a change races with the update of openraft's metrics.
+    for _ in 0..100 {
+        add(term).await.expect("the member is the leader");
+        assert_eq!(engine.logs(), [MEMBER, 3]);
+        let remove = openraft::ChangeMembers::RemoveNodes([3].into());
+        engine.step(term, remove).await.expect("the member is the leader");
+        assert_eq!(engine.logs(), [MEMBER]);
+    }
     member.stop().await;
 }
 
