@@ -152,12 +152,16 @@ async fn a_voter_with_a_stale_copy_of_its_disk_rejoins_as_a_new_member() {
     world.kill(&name).await;
     std::fs::remove_dir_all(&dir).unwrap();
     std::fs::rename(&copy, &dir).unwrap();
-    world.restart(&name).await;
-    until("the member votes with a new log number", || {
-        let status = world.status(2);
-        status.log != log && votes(&status)
-    })
-    .await;
+    // A leader could send the lost entries before the member has noticed the loss.
+    let leader = world.leader().await;
+    let node = world.restart_node(&name).await;
+    node.partition_from(&[&world.nodes[leader]]);
+    world.open_group(node).await;
+    until("the member has a new log number", || world.status(2).log != log).await;
+    for n in [leader, 2] {
+        world.nodes[n].transport.faults().clear();
+    }
+    until("the member votes", || votes(&world.status(2))).await;
     let other = world.nodes[0].name.clone();
     world.kill(&other).await;
     assert_eq!(world.add(1, 100).await, done.reply + 100);

@@ -295,10 +295,20 @@ impl TestCluster {
 
     /// Restarts a node from its directory and appends it to `nodes`.
     pub(crate) async fn restart(&mut self, name: &NodeName) {
+        let node = self.restart_node(name).await;
+        self.open_group(node).await;
+    }
+
+    /// Restarts a node from its directory, without opening the group.
+    pub(crate) async fn restart_node(&mut self, name: &NodeName) -> Node {
         let seeds: Vec<_> = self.nodes.iter().map(|node| node.transport.local_addr()).collect();
         let dir = self.dir.path().join(name.as_str());
         self.last_incarnation += 1;
-        let node = Node::start(name.as_str(), self.last_incarnation, &seeds, &dir).await;
+        Node::start(name.as_str(), self.last_incarnation, &seeds, &dir).await
+    }
+
+    /// Opens the group on `node`, and appends the node to `nodes`.
+    pub(crate) async fn open_group(&mut self, node: Node) {
         self.groups.push(node.adder(&self.voters).await);
         self.nodes.push(node);
     }
