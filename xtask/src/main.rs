@@ -12,6 +12,7 @@ mod checkout;
 mod determinism;
 mod docs;
 mod features;
+mod flaky;
 mod fuzz;
 mod generated;
 mod guarantees;

@@ -14,6 +14,9 @@ pub(crate) struct Options {
     /// Runs only this step; may be given several times.
     #[arg(long = "only", value_name = "STEP", value_parser = step_names())]
     only: Vec<String>,
+    /// Fails on the first failure of a test, instead of repeating it to see whether it is flaky.
+    #[arg(long)]
+    strict: bool,
 }
 
 /// A step of the suite: its command-line name, description and function.
@@ -60,6 +63,10 @@ const STEPS: &[Step] = &[
 struct Log {
     /// Things that were not checked, each with its reason.
     skipped: Vec<String>,
+    /// Whether a flaky test fails the suite.
+    is_strict: bool,
+    /// The tests that failed once and passed every repetition.
+    flaky: Vec<String>,
     /// The duration and name of each test that ran.
     test_times: Vec<(Duration, String)>,
     /// Whether network namespaces are available. `None` until checked.
@@ -86,7 +93,7 @@ fn step_names() -> Vec<&'static str> {
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure> {
     let chosen =
         |step: &&Step| options.only.is_empty() || options.only.iter().any(|o| o == step.name);
-    let mut log = Log::default();
+    let mut log = Log { is_strict: options.strict, ..Log::default() };
     let mut taken: Vec<(&str, Duration)> = Vec::new();
     let mut failed = None;
     for step in STEPS.iter().filter(chosen) {
@@ -118,6 +125,9 @@ fn summarize(mut taken: Vec<(&str, Duration)>, mut log: Log) {
     }
     let total: Duration = taken.iter().map(|(_, time)| *time).sum();
     println!("{:>12} {:>8.1} s", "total", total.as_secs_f64());
+    for test in &log.flaky {
+        println!("FLAKY: {test} failed (see above), then passed {} times", crate::flaky::REPEATS);
+    }
     for message in &log.skipped {
         println!("NOT CHECKED: {message}");
     }
@@ -257,7 +267,10 @@ fn tests(checkout: &Checkout, log: &mut Log) -> Result<(), Failure> {
         // A commit must get the same verdict every time. Plain `cargo test` draws new cases.
         .chain([("PROPTEST_RNG_SEED", "1")])
         .collect();
-    test_binaries::build_and_run(checkout, &mut build, &environment, &mut log.test_times)
+    let times = &mut log.test_times;
+    log.flaky =
+        test_binaries::build_and_run(checkout, &mut build, &environment, times, log.is_strict)?;
+    Ok(())
 }
 
 fn doc_tests(checkout: &Checkout, _: &mut Log) -> Result<(), Failure> {

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use cargo_metadata::{Artifact, Message, Package};
 
 use crate::checkout::{Checkout, Failure};
+use crate::flaky;
 
 /// A test executable, with the package details that cargo would pass in its environment.
 struct Program {
@@ -40,11 +41,12 @@ impl Program {
         })
     }
 
-    fn run(&self, environment: &[(&str, &str)]) -> std::io::Result<Output> {
+    fn run(&self, environment: &[(&str, &str)], filter: &[&str]) -> std::io::Result<Output> {
         Command::new(&self.path)
             // The test harness reports the time per test only through an unstable option. The
             // variable unlocks it at run time; compilation stays on stable Rust.
             .args(["-Zunstable-options", "--report-time"])
+            .args(filter)
             .env("RUSTC_BOOTSTRAP", "1")
             .current_dir(&self.folder)
             .env("CARGO_MANIFEST_DIR", &self.folder)
@@ -54,10 +56,21 @@ impl Program {
             .stdin(Stdio::null())
             .output()
     }
+
+    /// Runs only `test`, and returns whether it passed.
+    fn passes(&self, environment: &[(&str, &str)], test: &str) -> bool {
+        println!("\nrepeating {test}");
+        let started = Instant::now();
+        let output = self.run(environment, &["--exact", test]);
+        let has_run =
+            |output: Output| String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed");
+        report(self, &output, started) && output.is_ok_and(has_run)
+    }
 }
 
 /// Runs `build`, a `cargo test --no-run` command, and then every test program that it built.
-/// Appends the duration and name of each test to `times`.
+/// Appends the duration and name of each test to `times`. Returns the [`flaky`] tests; with
+/// `is_strict` they are failures.
 ///
 /// # Errors
 /// Fails if the build or any test program fails. A failing program does not stop the others.
@@ -66,7 +79,8 @@ pub(crate) fn build_and_run(
     build: &mut Command,
     environment: &[(&str, &str)],
     times: &mut Vec<(Duration, String)>,
-) -> Result<(), Failure> {
+    is_strict: bool,
+) -> Result<Vec<String>, Failure> {
     let mut programs = built(checkout, build)?;
     // Programs that spawn processes take longest. Start them first, so that none runs alone at the
     // end.
@@ -84,7 +98,7 @@ pub(crate) fn build_and_run(
                 while let Some(program) = { waiting.lock().expect("no worker panics").pop_front() }
                 {
                     let started = Instant::now();
-                    let output = program.run(environment);
+                    let output = program.run(environment, &[]);
                     if let Ok(output) = &output {
                         let text = String::from_utf8_lossy(&output.stdout);
                         let timed = text
@@ -95,18 +109,29 @@ pub(crate) fn build_and_run(
                     }
                     let passed = report(&program, &output, started);
                     if !passed {
-                        failed.lock().expect("no worker panics").push(program.title);
+                        let tests = output.ok().and_then(|output| {
+                            flaky::failed_tests(&String::from_utf8_lossy(&output.stdout))
+                        });
+                        failed.lock().expect("no worker panics").push((program, tests));
                     }
                 }
             });
         }
     });
     let failed = failed.into_inner().expect("no worker panics");
-    if failed.is_empty() {
-        Ok(())
-    } else {
-        Err(Failure::list("test programs that failed:", &failed))
+    let may_repeat = failed.iter().all(|(_, tests)| tests.is_some() && !is_strict);
+    let tests: Vec<(&Program, &String)> = failed
+        .iter()
+        .flat_map(|(program, tests)| tests.iter().flatten().map(move |test| (program, test)))
+        .collect();
+    if may_repeat && flaky::are_flaky(&tests, |(program, test)| program.passes(environment, test)) {
+        return Ok(tests
+            .iter()
+            .map(|(program, test)| format!("{} {test}", program.package))
+            .collect());
     }
+    let titles: Vec<String> = failed.into_iter().map(|(program, _)| program.title).collect();
+    Err(Failure::list("test programs that failed:", &titles))
 }
 
 /// Runs `build` and returns the test programs that it built.
