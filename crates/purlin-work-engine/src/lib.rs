@@ -1,0 +1,1 @@
+//! The pure state machine behind jobs, cron and workflows.

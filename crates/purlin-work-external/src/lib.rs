@@ -1,0 +1,1 @@
+//! Commands and HTTP calls as jobs and workflow steps, defined in TOML.

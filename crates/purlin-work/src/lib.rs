@@ -1,0 +1,1 @@
+//! Durable jobs, cron, workflows and sagas.
