@@ -77,7 +77,7 @@ pub fn looks_secret(text: &str) -> bool {
         || text.split_whitespace().any(|word| word.len() >= 32 && word.bytes().all(is_encoded))
 }
 
-/// Parses a whole number with the unit `ms`, `s`, `m` or `h`, such as `250ms`.
+/// Parses a whole number with the unit `ms`, `s`, `m`, `h` or `d` (24 hours), such as `250ms`.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<Duration> {
     let digits_end = text.find(|c: char| !c.is_ascii_digit())?;
@@ -88,6 +88,7 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
         "s" => Some(Duration::from_secs(number)),
         "m" => number.checked_mul(60).map(Duration::from_secs),
         "h" => number.checked_mul(3600).map(Duration::from_secs),
+        "d" => number.checked_mul(86_400).map(Duration::from_secs),
         _ => None,
     }
 }
