@@ -20,6 +20,7 @@
 //! - [`server`]: [`Exec`]; `run`: the node's side of a guard connection; [`lease`]: singleton
 //!   leases
 //! - [`programs`]: [`Programs`], the cluster-wide API
+//! - [`once`]: one run without a supervisor, for jobs
 //! - `wire`: the protocol between node and guard; [`guard`](mod@guard): the guard process
 //! - `os`: system calls
 
@@ -32,6 +33,7 @@ pub mod lease;
 mod lines;
 pub mod log;
 pub mod logs;
+pub mod once;
 mod os;
 pub mod programs;
 mod run;

@@ -191,13 +191,36 @@ pub(crate) async fn start(
     log: Arc<Writer>,
     on_exit: impl FnOnce(Outcome) + Send + 'static,
 ) -> Result<RunningProgram, StartError> {
+    let read = |pipe, stream| tokio::spawn(read_output(pipe, stream, Arc::clone(&log)));
+    let (connection, signals) = connect(guard, launch, watchdog, &read).await?;
+    let (pid, (end, ended)) = (connection.pid, watch::channel(None));
+    tokio::spawn(async move {
+        let outcome = connection.until_end().await;
+        log.note(format_args!("ended: {outcome}"));
+        end.send_replace(Some(outcome));
+        on_exit(outcome);
+    });
+    Ok(RunningProgram { pid, signals, ended })
+}
+
+/// One output stream of a program.
+pub(crate) type Pipe = Box<dyn AsyncRead + Send + Unpin>;
+
+/// Starts the program, and calls `read` for each of its output streams. Dropping the connection or
+/// the sender of signals kills the program.
+pub(crate) async fn connect(
+    guard: std::process::Command,
+    launch: LaunchSpec,
+    watchdog: Watchdog,
+    read: &(dyn Fn(Pipe, LogStream) -> JoinHandle<()> + Sync),
+) -> Result<(GuardConnection, mpsc::Sender<Signal>), StartError> {
     let (ours, theirs) = StdStream::pair()?;
     ours.set_nonblocking(true)?;
     let (mut reader, mut writer) = UnixStream::from_std(ours)?.into_split();
     let mut guard = spawn(guard, theirs)?;
     let readers = [
-        guard.stdout.take().map(|out| tokio::spawn(read_output(out, LogStream::Out, log.clone()))),
-        guard.stderr.take().map(|out| tokio::spawn(read_output(out, LogStream::Err, log.clone()))),
+        guard.stdout.take().map(|out| read(Box::new(out), LogStream::Out)),
+        guard.stderr.take().map(|out| read(Box::new(out), LogStream::Err)),
     ];
     writer.write_all(&wire::encode(&Request::Run(Box::new(launch)))?).await?;
     let pid = match read_report(&mut reader).await? {
@@ -206,16 +229,8 @@ pub(crate) async fn start(
         Report::Ended(_) => return Err(io::Error::other("exit reported before the start").into()),
     };
     let (signals, to_send) = mpsc::channel(8);
-    let (end, ended) = watch::channel(None);
-    let connection =
-        GuardConnection { pid, reader, writer: Some(writer), to_send, watchdog, guard, readers };
-    tokio::spawn(async move {
-        let outcome = connection.until_end().await;
-        log.note(format_args!("ended: {outcome}"));
-        end.send_replace(Some(outcome));
-        on_exit(outcome);
-    });
-    Ok(RunningProgram { pid, signals, ended })
+    let writer = Some(writer);
+    Ok((GuardConnection { pid, reader, writer, to_send, watchdog, guard, readers }, signals))
 }
 
 fn spawn(guard: std::process::Command, theirs: StdStream) -> io::Result<Child> {
@@ -232,7 +247,7 @@ fn spawn(guard: std::process::Command, theirs: StdStream) -> io::Result<Child> {
         .spawn()
 }
 
-struct GuardConnection {
+pub(crate) struct GuardConnection {
     pid: i32,
     reader: OwnedReadHalf,
     /// `None` once the program's handle is dropped. The guard then reads end-of-file.
@@ -244,7 +259,7 @@ struct GuardConnection {
 }
 
 impl GuardConnection {
-    async fn until_end(mut self) -> Outcome {
+    pub(crate) async fn until_end(mut self) -> Outcome {
         let outcome = self.until_reported().await;
         if outcome == Outcome::GuardLost {
             // The kernel killed the program with its guard, but not the program's descendants.

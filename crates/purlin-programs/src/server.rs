@@ -242,7 +242,7 @@ fn log_start_error<E: fmt::Display>(log: &Writer, why: E) -> E {
     why
 }
 
-fn signal(stop: StopSignal) -> Signal {
+pub(crate) fn signal(stop: StopSignal) -> Signal {
     match stop {
         StopSignal::Term => Signal::SIGTERM,
         StopSignal::Int => Signal::SIGINT,
@@ -271,7 +271,7 @@ impl ExecArgs {
         Ok(())
     }
 
-    fn launch(&self, watchdog: &Watchdog) -> LaunchSpec {
+    pub(crate) fn launch(&self, watchdog: &Watchdog) -> LaunchSpec {
         let Self { host, spec, .. } = self;
         let is_limited = spec.memory_max.is_some() || spec.cpu_millis.is_some();
         let cgroup = host.cgroup.as_ref().map(|dir| dir.to_string_lossy().into_owned());
