@@ -22,14 +22,18 @@ pub(crate) const FOR_PAGES: &[Package] = &[Package { program: "chromium", packag
 
 const ETCD: Package = Package { program: "etcd", package: "etcd-server" };
 
-/// The packages for the tests of the `etcd` feature.
-pub(crate) const FOR_SERVICES: &[Package] = &[ETCD];
+/// Debian keeps the server itself outside the PATH.
+const POSTGRES: Package = Package { program: "pg_ctlcluster", package: "postgresql" };
+
+/// The packages for the tests of the `etcd` and `postgres` features.
+pub(crate) const FOR_SERVICES: &[Package] = &[ETCD, POSTGRES];
 
 /// The systems that the benchmarks compare Purlin with.
 pub(crate) const FOR_BENCHES: &[Package] = &[
     Package { program: "erl", package: "erlang-base" },
     Package { program: "nats-server", package: "nats-server" },
     ETCD,
+    POSTGRES,
     // Provides ra, RabbitMQ's Raft library.
     Package { program: "rabbitmq-server", package: "rabbitmq-server" },
 ];

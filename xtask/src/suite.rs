@@ -73,8 +73,8 @@ struct Log {
     namespaces: Option<bool>,
     /// Whether a browser is available. `None` until checked.
     browser: Option<bool>,
-    /// Whether etcd is available. `None` until checked.
-    etcd: Option<bool>,
+    /// Whether etcd and PostgreSQL are available. `None` until checked.
+    services: Option<bool>,
 }
 
 impl Log {
@@ -136,7 +136,7 @@ fn summarize(mut taken: Vec<(&str, Duration)>, mut log: Log) {
 fn needed_packages(_: &Checkout, log: &mut Log) -> Result<(), Failure> {
     check_namespaces(log);
     check_browser(log);
-    check_etcd(log);
+    check_services(log);
     Ok(())
 }
 
@@ -175,15 +175,18 @@ fn check_browser(log: &mut Log) -> bool {
 /// The environment variable that forbids the tests of the `etcd` feature to skip.
 const ETCD_REQUIRED: &str = "PURLIN_ETCD_REQUIRED";
 
-/// Checks once for etcd, installing it if needed. Records a skip if it is unavailable.
-fn check_etcd(log: &mut Log) -> bool {
-    if let Some(known) = log.etcd {
+/// The environment variable that forbids the tests of the `postgres` feature to skip.
+const POSTGRES_REQUIRED: &str = "PURLIN_POSTGRES_REQUIRED";
+
+/// Checks once for etcd and PostgreSQL, installing them if needed. Records a skip if that fails.
+fn check_services(log: &mut Log) -> bool {
+    if let Some(known) = log.services {
         return known;
     }
     let result = packages::ensure(packages::FOR_SERVICES);
-    log.etcd = Some(result.is_ok());
+    log.services = Some(result.is_ok());
     if let Err(Failure(why)) = &result {
-        log.skip(format!("keys, locks and elections over a real etcd: {why}"));
+        log.skip(format!("coordination on a real etcd, or jobs on a real PostgreSQL: {why}"));
     }
     result.is_ok()
 }
@@ -258,7 +261,8 @@ fn tests(checkout: &Checkout, log: &mut Log) -> Result<(), Failure> {
     let required = [
         (check_namespaces(log), namespaces::REQUIRED),
         (check_browser(log), BROWSER_REQUIRED),
-        (check_etcd(log), ETCD_REQUIRED),
+        (check_services(log), ETCD_REQUIRED),
+        (check_services(log), POSTGRES_REQUIRED),
     ];
     let environment: Vec<_> = required
         .iter()

@@ -7,6 +7,7 @@
 //! - [`transport`]: only the network layer
 //! - [`TestMember`]: membership, calls and processes, for testing one service on top of them
 //! - `TestCluster`, with the feature `node`: complete nodes
+//! - [`TestPostgres`]: a PostgreSQL server that a test can crash
 //! - [`FlakyLeases`]: a lease service that a test can make unreachable
 //! - [`in_own_process`]: for tests that change or inspect process-wide state
 //! - [`simulation`]: a virtual network and membership view for seeded simulations of pure cores
@@ -16,6 +17,7 @@ mod cluster;
 mod leases;
 mod member;
 mod network;
+mod postgres;
 pub mod simulation;
 mod subprocess;
 mod wait;
@@ -25,5 +27,6 @@ pub use cluster::{ClusterBuilder, TestCluster, node_builder};
 pub use leases::FlakyLeases;
 pub use member::TestMember;
 pub use network::{partition, transport, transport_config};
+pub use postgres::TestPostgres;
 pub use subprocess::{in_own_process, wait_until_halted};
 pub use wait::{TIMEOUT, eventually, in_time, until, until_async};

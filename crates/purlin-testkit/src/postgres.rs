@@ -1,0 +1,148 @@
+//! A PostgreSQL server for one test.
+
+use std::{
+    env, fs,
+    net::{Ipv4Addr, SocketAddr},
+    os::unix::{
+        fs::{MetadataExt as _, chown},
+        process::CommandExt as _,
+    },
+    path::{Path, PathBuf},
+    process::{self, Child, Command, Stdio},
+    sync::atomic::{AtomicU16, Ordering},
+};
+
+use tempfile::TempDir;
+
+use crate::wait::{POLL_INTERVAL, TIMEOUT};
+
+/// If this variable is set, a missing PostgreSQL fails a test instead of skipping it.
+const REQUIRED: &str = "PURLIN_POSTGRES_REQUIRED";
+
+/// The user and group `nobody`. PostgreSQL refuses to run as root.
+const NOBODY: u32 = 65_534;
+
+/// Runs its arguments until stdin is closed, so that a killed test leaves no server behind.
+/// SIGQUIT stops PostgreSQL without a checkpoint.
+const UNTIL_STDIN_CLOSES: &str = r#""$@" 2>>log & read _; kill -QUIT $!; wait"#;
+
+/// A PostgreSQL server on loopback that flushes its commits. Dropping it removes it and its data.
+#[derive(Debug)]
+pub struct TestPostgres {
+    programs: PathBuf,
+    dir: TempDir,
+    is_root: bool,
+    address: SocketAddr,
+    server: Option<Child>,
+}
+
+impl TestPostgres {
+    /// The password in every URL of the server.
+    pub const PASSWORD: &str = "fixture-secret";
+
+    /// Returns whether a test that needs PostgreSQL should run. Prints a notice if not.
+    #[must_use]
+    #[allow(clippy::print_stderr, reason = "a skipped test must be visible")]
+    pub fn is_available() -> bool {
+        let is_available = programs().is_some() || env::var_os(REQUIRED).is_some();
+        if !is_available {
+            eprintln!("NOT CHECKED: PostgreSQL is missing: apt-get install postgresql");
+        }
+        is_available
+    }
+
+    /// Creates a server and waits until it accepts connections.
+    pub async fn start() -> Self {
+        let programs = programs().expect("PostgreSQL is installed: apt-get install postgresql");
+        let dir = tempfile::tempdir().expect("a temporary directory is created");
+        let password = dir.path().join("password");
+        fs::write(&password, Self::PASSWORD).expect("the directory is writable");
+        let is_root = password.metadata().expect("the file exists").uid() == 0;
+        if is_root {
+            for path in [dir.path(), &password] {
+                chown(path, Some(NOBODY), Some(NOBODY)).expect("root may change owners");
+            }
+        }
+        let mut postgres = Self { programs, dir, is_root, address: own_address(), server: None };
+        let arguments = "-D data -U purlin -A password --pwfile password -E UTF8 --no-locale -N";
+        postgres.run("initdb", &arguments.split(' ').collect::<Vec<_>>()).await;
+        postgres.restart().await;
+        postgres
+    }
+
+    /// Returns the URL of the default database.
+    #[must_use]
+    pub fn url(&self) -> String {
+        self.url_of("postgres")
+    }
+
+    /// Creates an empty database and returns its URL.
+    pub async fn create_database(&self, name: &str) -> String {
+        self.run("createdb", &["--maintenance-db", &self.url(), name]).await;
+        self.url_of(name)
+    }
+
+    /// Stops the server abruptly, so that its next start runs crash recovery.
+    pub async fn crash(&mut self) {
+        let Some(mut server) = self.server.take() else { return };
+        // Waiting closes stdin.
+        drop(tokio::task::spawn_blocking(move || server.wait()).await);
+    }
+
+    /// Starts the server at its previous address. Crashes it first if it is running.
+    pub async fn restart(&mut self) {
+        self.crash().await;
+        let mut command = self.command(Path::new("/bin/sh"));
+        command.args(["-c", UNTIL_STDIN_CLOSES, "sh"]).arg(self.programs.join("postgres"));
+        command.args(["-D", "data", "-k", "", "-h", &self.address.ip().to_string()]);
+        command.args(["-p", &self.address.port().to_string()]);
+        self.server = Some(command.stdin(Stdio::piped()).spawn().expect("the shell starts"));
+        let read = |name| fs::read_to_string(self.dir.path().join(name)).unwrap_or_default();
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
+        while !read("data/postmaster.pid").contains("\nready") {
+            assert!(tokio::time::Instant::now() < deadline, "not started: {}", read("log"));
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn url_of(&self, database: &str) -> String {
+        format!("postgres://purlin:{}@{}/{database}", Self::PASSWORD, self.address)
+    }
+
+    fn command(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        command.current_dir(self.dir.path()).env_clear().env("TZ", "UTC");
+        if self.is_root {
+            command.uid(NOBODY).gid(NOBODY);
+        }
+        command
+    }
+
+    async fn run(&self, program: &str, arguments: &[&str]) {
+        let mut command = tokio::process::Command::from(self.command(&self.programs.join(program)));
+        let output = command.args(arguments).output().await.expect("the program starts");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
+}
+
+impl Drop for TestPostgres {
+    fn drop(&mut self) {
+        drop(self.server.as_mut().map(Child::wait));
+    }
+}
+
+/// Returns a loopback address that stays free while the server restarts: the host is derived from
+/// the process id, and the port is below the ephemeral range.
+fn own_address() -> SocketAddr {
+    static NEXT_PORT: AtomicU16 = AtomicU16::new(15_432);
+    let host = Ipv4Addr::from_bits(0x7f80_0000 | process::id());
+    (host, NEXT_PORT.fetch_add(1, Ordering::Relaxed)).into()
+}
+
+/// Finds the directory of the server's programs, which Debian keeps outside the PATH.
+fn programs() -> Option<PathBuf> {
+    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let path = env::var_os("PATH").unwrap_or_default();
+    let debian = versions.map(|version| version.path().join("bin"));
+    debian.chain(env::split_paths(&path)).find(|dir| dir.join("initdb").is_file())
+}
