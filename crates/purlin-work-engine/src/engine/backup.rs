@@ -1,0 +1,184 @@
+//! Backups, which are read from and loaded into a running engine in pages.
+
+use minicbor::{Decode, Encode};
+
+use super::{
+    Engine, Header, Result,
+    cron_entries::{CronEntry, check_spec},
+    enqueue::Outbox,
+    listing::fits_page,
+    record::Job,
+    snapshot::encode,
+    validate,
+};
+use crate::{
+    Answer, JobId, JobState, QueueSettings,
+    RefusalKind::{Conflict, Invalid},
+    Reply,
+    limits::TABLE_MAX,
+};
+
+const FORMAT: u32 = 1;
+/// Added to the token counter, because the original engine issued more tokens after the backup.
+const TOKEN_MARGIN: u64 = 1 << 40;
+/// No real counter reaches this value, and a counter below it cannot overflow.
+const COUNTER_MAX: u64 = 1 << 62;
+
+/// The first page has the tables, and the following pages have the jobs in order of id.
+#[derive(Default, Encode, Decode)]
+struct Page {
+    #[n(0)]
+    header: Header,
+    #[n(1)]
+    is_first: bool,
+    #[n(2)]
+    is_last: bool,
+    #[n(3)]
+    queues: Vec<(String, QueueSettings)>,
+    #[n(4)]
+    cron: Vec<CronEntry>,
+    #[n(5)]
+    outboxes: Vec<Outbox>,
+    #[n(6)]
+    jobs: Vec<SavedJob>,
+}
+
+#[derive(Encode, Decode)]
+struct SavedJob {
+    #[n(0)]
+    kind: String,
+    #[n(1)]
+    queue: String,
+    #[n(2)]
+    job: Box<Job>,
+    #[n(3)]
+    awaited: Vec<JobId>,
+}
+
+impl Engine {
+    pub(super) fn backup(&self, cursor: Option<JobId>) -> Answer {
+        let mut page =
+            Page { header: self.header.clone(), is_first: cursor.is_none(), ..Page::default() };
+        let mut rest = self.jobs.range(cursor.unwrap_or(0)..).map(|(_, job)| &**job).peekable();
+        if page.is_first {
+            page.queues = self
+                .queue_names
+                .iter()
+                .map(|(name, queue)| (name.to_owned(), self.queue(queue).settings.clone()))
+                .collect();
+            (page.cron, page.outboxes) = (self.cron.clone(), self.outboxes.clone());
+        } else {
+            let mut fits = fits_page(Job::bytes);
+            while let Some(job) = rest.next_if(&mut fits) {
+                page.jobs.push(SavedJob {
+                    kind: self.kind_names.name(job.kind).to_owned(),
+                    queue: self.queue_names.name(job.queue).to_owned(),
+                    job: Box::new(job.clone()),
+                    awaited: self.awaited(job),
+                });
+            }
+        }
+        let next = rest.next().map(|job| job.id);
+        page.is_last = next.is_none();
+        let mut bytes = Vec::new();
+        encode(&FORMAT, &mut bytes);
+        encode(&page, &mut bytes);
+        Answer::Backup { page: bytes.into(), next }
+    }
+
+    pub(super) fn load_backup(&mut self, bytes: &[u8]) -> Result<Reply> {
+        let mut page = decode(bytes)?;
+        self.admit_page(&mut page)?;
+        self.header.last_id = self.header.last_id.max(page.header.last_id);
+        self.header.last_token = self.header.last_token.max(page.header.last_token + TOKEN_MARGIN);
+        for (name, settings) in page.queues {
+            let queue = self.intern_queue(&name);
+            self.queue_mut(queue).settings = settings;
+        }
+        if page.is_first {
+            self.header.capacity = page.header.capacity;
+            // Only this cluster's nodes know whether one of them writes an archive.
+            page.header.retention.archive = self.header.retention.archive;
+            self.header.retention = page.header.retention;
+            self.refresh_all_tenants();
+        }
+        self.outboxes.extend(page.outboxes);
+        for entry in page.cron {
+            self.put_cron(entry.spec, entry.next_at)?;
+        }
+        let count = page.jobs.len() as u64;
+        page.jobs.into_iter().for_each(|saved| self.load_job(saved));
+        if page.is_last {
+            // An awaited job may have been removed between two pages. It then counts as failed.
+            let awaited = self.waiters.iter().map(|(id, _)| *id);
+            self.notifying.extend(awaited.filter(|id| !self.jobs.contains_key(id)));
+        }
+        Ok(Reply::Changed { count, next: None })
+    }
+
+    /// Checks that the page can be loaded, and removes from it what the engine already has.
+    ///
+    /// The capacity does not apply, because the backup of a full engine must load completely.
+    fn admit_page(&mut self, page: &mut Page) -> Result<()> {
+        validate::range(
+            "a counter of the backup",
+            page.header.last_id.max(page.header.last_token),
+            0,
+            COUNTER_MAX,
+        )?;
+        let mut previous = 0;
+        for SavedJob { kind, job, .. } in &page.jobs {
+            validate::range("a job id of the backup", job.id, previous + 1, page.header.last_id)?;
+            previous = job.id;
+            let differs = |own: &Job| {
+                own.created_at != job.created_at || self.kind_names.name(own.kind) != kind
+            };
+            if self.job(job.id).is_ok_and(differs) {
+                return Err(Conflict.with(format!(
+                    "a different job has id {}: restore into a cluster without jobs",
+                    job.id
+                )));
+            }
+        }
+        page.jobs.retain(|saved| !self.jobs.contains_key(&saved.job.id));
+        page.cron.retain(|entry| self.find_cron(&entry.spec.name).is_err());
+        page.outboxes.retain(|new| self.outboxes.iter().all(|own| own.source != new.source));
+        page.cron.iter().try_for_each(|entry| check_spec(&entry.spec))?;
+        validate::count("cron entries", self.cron.len() + page.cron.len(), TABLE_MAX)?;
+        validate::count("outboxes", self.outboxes.len() + page.outboxes.len(), TABLE_MAX)?;
+
+        let kinds: Vec<&str> = page.jobs.iter().map(|saved| saved.kind.as_str()).collect();
+        let mut queues: Vec<&str> = page.jobs.iter().map(|saved| saved.queue.as_str()).collect();
+        queues.extend(page.queues.iter().map(|(name, _)| name.as_str()));
+        kinds.iter().chain(&queues).try_for_each(|name| validate::name("name", name))?;
+        self.reserve_names(&kinds, &queues)
+    }
+
+    fn load_job(&mut self, SavedJob { kind, queue, mut job, awaited }: SavedJob) {
+        (job.kind, job.queue) = (self.intern_kind(&kind), self.intern_queue(&queue));
+        for id in awaited {
+            self.waiters.insert((id, job.id));
+            if self.job(id).is_ok_and(|job| job.state.is_ended()) {
+                self.notifying.insert(id);
+            }
+        }
+        if job.state == JobState::Running {
+            self.return_job(&mut job);
+        } else if job.state == JobState::Available || job.awaits_code() {
+            self.make_available(&mut job);
+        }
+        self.put(job);
+    }
+}
+
+fn decode(bytes: &[u8]) -> Result<Page> {
+    let damaged = |error| Invalid.with(format!("the backup of jobs is damaged: {error}"));
+    let mut decoder = minicbor::Decoder::new(bytes);
+    match decoder.u32().map_err(damaged)? {
+        FORMAT => decoder.decode().map_err(damaged),
+        other => Err(Invalid.with(format!(
+            "the backup of jobs has format {other}, but this release reads format {FORMAT}: \
+             restore it with a newer release"
+        ))),
+    }
+}

@@ -1,0 +1,198 @@
+use super::*;
+
+fn step(name: &str, state: EntryState) -> JournalEntry {
+    JournalEntry { name: name.into(), key: "#1".into(), state, ..JournalEntry::default() }
+}
+
+fn done(name: &str) -> JournalEntry {
+    step(name, EntryState::Done)
+}
+
+fn undo(name: &str) -> JournalEntry {
+    JournalEntry { kind: EntryKind::Undo, ..done(name) }
+}
+
+fn signal(id: JobId, name: &str) -> Command {
+    Command::Signal {
+        request: String::new(),
+        to: id.into(),
+        name: name.into(),
+        payload: "1".into(),
+    }
+}
+
+fn await_approval() -> Ending {
+    Ending::Suspend(Wait { signals: vec!["approved".into()], ..Wait::default() })
+}
+
+fn start_child(d: &Driver, id: JobId, job: NewJob) -> Command {
+    Command::StartChild { id, token: d.job(id).token, entry: Box::default(), job: Box::new(job) }
+}
+
+#[test]
+fn a_write_of_an_older_revision_is_ignored() {
+    let mut d = Driver::new();
+    let id = d.start(order());
+    let newer = JournalEntry { revision: 2, ..step("a", EntryState::Started) };
+    let older = JournalEntry { revision: 1, ..step("a", EntryState::Retrying) };
+    d.record(id, vec![newer.clone(), older]).unwrap();
+    assert_eq!(d.detail(id).journal, [newer]);
+}
+
+#[test]
+fn a_late_write_does_not_undo_a_result() {
+    let mut d = Driver::new();
+    let id = d.start(order());
+    d.record(id, vec![step("a", EntryState::Started), done("b"), done("a")]).unwrap();
+    d.record(id, vec![step("a", EntryState::Started)]).unwrap();
+    assert_eq!(d.detail(id).journal, [done("a"), done("b")]);
+}
+
+#[test]
+fn after_its_finish_a_token_can_only_repeat_stored_entries() {
+    let mut d = Driver::new();
+    let id = d.start(order());
+    d.record(id, vec![done("a")]).unwrap();
+    d.finish(id, complete());
+    assert_eq!(d.record(id, vec![done("a")]), Ok(Reply::Done));
+    assert_eq!(d.record(id, vec![done("b")]).unwrap_err().kind, RefusalKind::Fenced);
+}
+
+#[test]
+fn a_signal_wakes_the_workflow_until_it_is_consumed() {
+    let mut d = Driver::new();
+    let id = d.start(order());
+    d.ok(signal(id, "approved"));
+    assert_eq!(d.finish(id, await_approval()), JobState::Available);
+    d.claim("n1");
+    d.record(id, vec![JournalEntry { signal: Some(1), ..done("approved") }]).unwrap();
+    assert_eq!(d.finish(id, await_approval()), JobState::Suspended);
+}
+
+#[test]
+fn a_full_inbox_accepts_only_the_awaited_signal() {
+    let mut d = Driver::new();
+    let id = d.start(order());
+    d.finish(id, await_approval());
+    for _ in 0..SIGNALS_MAX {
+        d.engine.apply(d.now, signal(id, "other"));
+    }
+    assert_eq!(d.refused(signal(id, "other")), RefusalKind::Full);
+    d.ok(signal(id, "approved"));
+    assert_eq!(d.claim("n1"), [id]);
+}
+
+#[test]
+fn the_parent_keeps_the_result_of_a_removed_child() {
+    let mut d = Driver::new();
+    let id = d.start(order());
+    let child = d.enqueued(start_child(&d, id, mail()))[0];
+    d.finish(id, Ending::Suspend(Wait { children: vec![child], ..Wait::default() }));
+    assert_eq!(d.claim("n1"), [child]);
+    d.finish(child, complete());
+    assert!(d.act(Action::Delete, child));
+    assert_eq!(d.claim("n1"), [id]);
+    assert_eq!(d.detail(id).journal[0].output, Some("42".into()));
+}
+
+#[test]
+fn a_workflow_cannot_wait_for_its_own_parent() {
+    let mut d = Driver::new();
+    let parent = || NewJob { unique: Some(key("a")), ..order() };
+    let id = d.start(parent());
+    let child = d.enqueued(start_child(&d, id, order()))[0];
+    d.claim("n1");
+    assert_eq!(d.refused(start_child(&d, child, parent())), RefusalKind::Conflict);
+}
+
+#[test]
+fn a_cancelled_workflow_runs_again_to_compensate() {
+    let mut d = Driver::new();
+    let id = d.start(order());
+    d.act(Action::Cancel, id);
+    assert_eq!(d.finish(id, await_approval()), JobState::Available);
+    d.claim("n1");
+    let backoff = Wait { until: Some(d.now.wall_ms + 5), ..Wait::default() };
+    assert_eq!(d.finish(id, Ending::Suspend(backoff)), JobState::Suspended);
+    d.advance(5);
+    assert_eq!(d.claim("n1"), [id]);
+    assert!(d.job(id).cancel_requested);
+}
+
+#[test]
+fn a_full_journal_still_takes_compensation() {
+    let mut d = Driver::new();
+    let id = d.start(order());
+    let large = |entry| JournalEntry { output: Some("1".repeat(250_000).into()), ..entry };
+    d.record(id, ["a", "b", "c", "d"].map(done).map(large).into()).unwrap();
+    assert_eq!(d.engine.status().long_journals, [id]);
+    assert!(d.record(id, vec![large(done("e"))]).unwrap_err().message.contains("restart_with"));
+    d.record(id, vec![large(undo("d"))]).unwrap();
+}
+
+#[test]
+fn a_restart_clears_the_journal_and_keeps_the_inbox() {
+    let mut d = Driver::new();
+    let id = d.start(order());
+    d.record(id, vec![done("a")]).unwrap();
+    d.ok(signal(id, "approved"));
+    d.finish(id, Ending::Restart { args: "7".into() });
+    let JobDetail { job, signals, .. } = d.detail(id);
+    assert_eq!((job.args.as_str(), job.generation, job.steps, signals.len()), ("7", 1, 0, 1));
+}
+
+#[test]
+fn a_retry_keeps_the_journal_only_of_a_parked_workflow() {
+    for (ending, steps) in [(Ending::Park { reason: "refund failed".into() }, 1), (discard(), 0)] {
+        let mut d = Driver::new();
+        let id = d.start(order());
+        d.record(id, vec![done("a")]).unwrap();
+        d.finish(id, ending);
+        d.act(Action::Retry, id);
+        assert_eq!((d.claim("n1"), d.job(id).steps), (vec![id], steps));
+    }
+}
+
+#[test]
+fn a_fork_never_reuses_a_compensated_result() {
+    let mut d = Driver::new();
+    let id = d.start(order());
+    d.record(id, vec![done("a"), done("b"), done("c"), step("d", EntryState::Failed), undo("b")])
+        .unwrap();
+    let fork = |from: Option<&str>| Command::Fork {
+        request: String::new(),
+        id,
+        from: from.map(str::to_owned),
+    };
+    for (from, kept) in
+        [(None, vec![done("a")]), (Some("a#1"), vec![]), (Some("d"), vec![done("a"), done("c")])]
+    {
+        let copy = d.enqueued(fork(from))[0];
+        assert_eq!(d.detail(copy).journal, kept);
+    }
+    assert_eq!(d.refused(fork(Some("e"))), RefusalKind::NotFound);
+}
+
+#[test]
+fn an_unfit_workflow_runs_only_on_other_versions() {
+    let mut d = Driver::new();
+    let id = d.add(order());
+    d.ok(Command::MarkUnfit { version: 2, jobs: vec![(id, "result does not decode".into())] });
+    d.ok(Command::Register(spec("n1", 2)));
+    assert!(d.claim("n1").is_empty());
+    assert_eq!(d.engine.workflow_groups()[0].nodes, ["n2"]);
+    d.ok(Command::Leave { runner: runner("n2") });
+    assert_eq!(d.job(id).state, JobState::Parked);
+    d.ok(Command::Register(spec("n2", 3)));
+    assert_eq!(d.claim("n2"), [id]);
+}
+
+#[test]
+fn a_declined_workflow_is_parked_if_the_old_node_crashed_while_idle() {
+    let mut d = Driver::new();
+    d.ok(Command::Register(spec("n1", 2)));
+    let id = d.start(order());
+    assert_eq!(d.finish(id, Ending::Decline { reason: "changed".into() }), JobState::Available);
+    d.advance(d.duties("n1").timers.wait_ms(d.now).unwrap());
+    assert_eq!((d.job(id).state, d.job(id).attempt), (JobState::Parked, 0));
+}
