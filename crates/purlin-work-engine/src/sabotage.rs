@@ -1,0 +1,37 @@
+//! Deliberate bugs, which the simulator switches on to show that its checkers detect them.
+//!
+//! Without the cargo feature `sabotage` they cannot be switched on, and the compiler removes them.
+
+/// A deliberate bug.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sabotage {
+    /// A running job accepts writes with the fencing token of an earlier claim.
+    ClaimWithoutFence,
+    /// The embedded store replies before it has flushed the commands.
+    AcknowledgeBeforeStore,
+    /// An expired lease releases each of its slots twice.
+    SlotReleasedTwice,
+}
+
+#[cfg(feature = "sabotage")]
+thread_local! {
+    static ACTIVE: std::cell::Cell<Option<Sabotage>> = const { std::cell::Cell::new(None) };
+}
+
+impl Sabotage {
+    /// Returns whether this bug is switched on for the current thread.
+    #[inline]
+    #[must_use]
+    pub fn is_active(self) -> bool {
+        #[cfg(feature = "sabotage")]
+        return ACTIVE.get() == Some(self);
+        #[cfg(not(feature = "sabotage"))]
+        false
+    }
+
+    /// Selects the bug, or none, for the current thread. A simulation runs on one thread.
+    #[cfg(feature = "sabotage")]
+    pub fn select(sabotage: Option<Self>) {
+        ACTIVE.set(sabotage);
+    }
+}
