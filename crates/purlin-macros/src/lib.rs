@@ -8,6 +8,7 @@
 //! surface in generated code.
 //!
 //! `#[cached]`, `#[cache_put]` and `#[cache_evict]` wrap a function with a cache (module `cached`).
+//! `#[worker]` and `#[workflow]` define durable jobs and workflows (module `work`).
 //!
 //! In reading order: `server` (parses the block), `method` (parses one method), `expand` (generates
 //! the code).
@@ -17,6 +18,7 @@ mod call_options;
 mod expand;
 mod method;
 mod server;
+mod work;
 
 use proc_macro::TokenStream;
 
@@ -45,7 +47,7 @@ use proc_macro::TokenStream;
 /// - `#[call]`: the caller waits for the value it returns.
 /// - `#[cast]`: the caller does not wait for it to run; it returns nothing.
 /// - `#[timer]`: runs when the timer with the method's name fires; `#[timer(every = "30s")]`
-///   also starts it with the process. Units: `ms`, `s`, `m`, `h`.
+///   also starts it with the process. Units: `ms`, `s`, `m`, `h`, `d`.
 /// - `#[info]`: gets every other `Info`; takes it by value.
 /// - `#[terminate]`: the last callback; may take `&ExitReason`.
 /// - `#[summary]`: `&self -> String`, a one-line, human-readable description of the state.
@@ -84,6 +86,99 @@ pub fn server(options: TokenStream, block: TokenStream) -> TokenStream {
         Ok(server) => expand::expand(&server).into(),
         Err(refused) => expand::refused(&krate, &refused).into(),
     }
+}
+
+/// Turns the marked methods of an `impl` block into durable jobs, and generates a handle that
+/// enqueues them.
+///
+/// ```text
+/// #[purlin::worker(queue = "mail", at_once = 50)]
+/// impl Mailer {
+///     #[job(tries = 20, timeout = "30s", unique = order, rate = "10/s", per = shop)]
+///     async fn receipt(&self, job: &Job, shop: u32, order: u64) -> Result<(), MailError> { .. }
+///
+///     #[cron("0 7 * * Mon-Fri", zone = "Europe/Berlin", missed = "once")]
+///     async fn digest(&self, job: &Job) -> Result<(), MailError> { .. }
+/// }
+///
+/// let mail = MailerJobs::work(node.jobs(), Mailer { smtp }).await?;
+/// mail.receipt(shop, order).enqueue().await?;
+/// ```
+///
+/// A marked method is `async`. It takes `&self`, optionally `&Job`, and then owned arguments. Its
+/// error is a `JobError`, or any type with `Display`, which causes a retry.
+///
+/// The kind (`mailer.receipt`) and the argument names are stored. An argument takes serde's field
+/// attributes, so `#[serde(default)]` lets jobs of an older release run without it.
+///
+/// # Options of `#[job]` and `#[cron]`
+/// - `name = "mail.receipt"`: the kind. Set it when you rename the method.
+/// - `queue`, `tries`, `timeout`, `backoff`, `priority`, `tag`, `encrypted`: as on `Kind`.
+/// - `unique`, `unique = order` or `unique = (shop, order)`: refuses duplicates by all or these
+///   arguments. Refine it with `unique_within = "1h"`, `unique_states = [..]` and `replace`.
+/// - `limit = 5` and `rate = "100/5m"`: limits for the cluster, or for each value of `per = shop`.
+/// - `zone`, and `missed = "skip"`, `"once"` or `"all"`: for `#[cron]` only.
+///
+/// # Options of `#[worker]`
+/// - `queue = "mail"`: the default queue of its jobs.
+/// - `at_once = 50`: the most running jobs on this node, for each of its queues.
+/// - `name = "mailer"`: the prefix of its kinds.
+/// - `crate = "::purlin_work"`: for crates that do not depend on `purlin`.
+///
+/// # Generated code
+/// `MailerJobs`, as visible as the most visible marked method. `work` runs the jobs on this node,
+/// `client` only enqueues them, and `worker` returns the unregistered `Worker`.
+#[proc_macro_attribute]
+pub fn worker(options: TokenStream, block: TokenStream) -> TokenStream {
+    work::expand(&work::WORKER, options.into(), block.into()).into()
+}
+
+/// Turns an `impl` block into a durable workflow, and generates a handle that starts it.
+///
+/// ```text
+/// #[purlin::workflow]
+/// impl Checkout {
+///     #[run]
+///     async fn run(&self, flow: &CheckoutFlow, order: Order) -> Result<Receipt, FlowError> {
+///         let held = flow.reserve(order.items).await?;
+///         flow.charge(order.card, held.total).await
+///     }
+///
+///     #[step(tries = 5, undo = release)]
+///     async fn reserve(&self, step: &Step, items: Vec<Item>) -> Result<Held, JobError> { .. }
+///     async fn release(&self, step: &Step, held: Held) -> Result<(), JobError> { .. }
+///
+///     #[step(pivot)]
+///     async fn charge(&self, step: &Step, card: Card, sum: u64) -> Result<Receipt, JobError> { .. }
+/// }
+///
+/// let checkout = CheckoutRuns::serve(node.workflows(), Checkout { stock, bank }).await?;
+/// checkout.start(order_id, order).await?;
+/// ```
+///
+/// # The block's methods
+/// Their signatures follow the rules of [`macro@worker`].
+/// - `#[run]`, exactly one: calls the steps through `&CheckoutFlow`. It may run many times, so it
+///   must have no effects of its own. If it returns an error, the steps are undone in reverse.
+/// - `#[step]`: options `name`, `tries`, `timeout`, `backoff`, `undo = METHOD`, `pivot` and
+///   `strict`, as on `StepOptions`.
+/// - `#[undo]`: takes the step's result, or nothing. Options `name`, `tries`, `timeout`, `backoff`
+///   and `by_key`, with which it takes the result as an `Option`. The attribute is needed only for
+///   options, or to keep an undo that no step names any more.
+///
+/// # Options of `#[workflow]`
+/// - `name = "checkout"`: the kind.
+/// - `version = EXPR`: text that is hashed with the block and the package's version to identify the
+///   code. Change it if a deploy changes only types or functions outside the block.
+/// - `queue`, `at_once`, `priority`, `tag`, `encrypted`, `limit`, `rate`, `per` and `crate`: as for
+///   [`macro@worker`].
+///
+/// # Generated code
+/// `CheckoutFlow`, which dereferences to `Flow` and has a method for each step. `CheckoutRuns`,
+/// with `serve`, `client`, `workflow`, `start`, `prepare`, `find` and `child`.
+#[proc_macro_attribute]
+pub fn workflow(options: TokenStream, block: TokenStream) -> TokenStream {
+    work::expand(&work::WORKFLOW, options.into(), block.into()).into()
 }
 
 /// Returns the cached value, and runs the function only when the value has to be loaded.

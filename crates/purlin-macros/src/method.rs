@@ -251,7 +251,7 @@ fn read_timer(attr: &Attribute, name: &Ident) -> syn::Result<Option<Duration>> {
     Ok(every)
 }
 
-fn parse_duration(text: &str) -> Option<Duration> {
+pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
     let unit_at = text.find(|c: char| !c.is_ascii_digit())?;
     let number: u64 = text[..unit_at].parse().ok()?;
     let millis = match &text[unit_at..] {
@@ -259,6 +259,7 @@ fn parse_duration(text: &str) -> Option<Duration> {
         "s" => 1_000,
         "m" => 60_000,
         "h" => 3_600_000,
+        "d" => 86_400_000,
         _ => return None,
     };
     let every = Duration::from_millis(number.checked_mul(millis)?);
@@ -278,7 +279,7 @@ fn suggestion(word: &str) -> Option<&'static str> {
 }
 
 /// Returns the Levenshtein distance between `a` and `b`.
-fn distance(a: &str, b: &str) -> usize {
+pub(crate) fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, from) in a.chars().enumerate() {
@@ -472,7 +473,11 @@ fn is_context(ty: &Type) -> bool {
 
 /// Rejects types that cannot be stored or sent: borrowed data, raw pointers, `impl Trait` and
 /// inferred types.
-fn check_owned(ty: &Type, is_remote: bool, why: impl Fn(&str) -> String) -> syn::Result<()> {
+pub(crate) fn check_owned(
+    ty: &Type,
+    is_remote: bool,
+    why: impl Fn(&str) -> String,
+) -> syn::Result<()> {
     let mut finder = BorrowFinder { is_remote, found: None };
     finder.visit_type_mut(&mut ty.clone());
     match finder.found {

@@ -104,7 +104,8 @@ impl Server {
         if let Some(error) = errors.0 {
             return Err(Box::new(InvalidBlock { error, block, could_be_server: true }));
         }
-        let visibility = most_visible(&methods);
+        let messages = methods.iter().filter(|method| method.role.is_message());
+        let visibility = most_visible(messages.map(|method| &method.visibility));
         Ok(Self { options, ty: (*block.self_ty).clone(), block, name, methods, visibility })
     }
 
@@ -122,10 +123,10 @@ impl Server {
 }
 
 /// Collects all errors of a block, so that they are reported together.
-struct Errors(Option<Error>);
+pub(crate) struct Errors(pub(crate) Option<Error>);
 
 impl Errors {
-    fn record<T>(&mut self, result: syn::Result<T>) -> Option<T> {
+    pub(crate) fn record<T>(&mut self, result: syn::Result<T>) -> Option<T> {
         match (result, &mut self.0) {
             (Ok(value), _) => Some(value),
             (Err(error), Some(errors)) => {
@@ -220,19 +221,13 @@ fn has_init_attribute(block: &ItemImpl) -> bool {
     })
 }
 
-fn most_visible(methods: &[Method]) -> Visibility {
+pub(crate) fn most_visible<'a>(visibilities: impl Iterator<Item = &'a Visibility>) -> Visibility {
     let rank = |visibility: &Visibility| match visibility {
         Visibility::Public(_) => 2,
         Visibility::Restricted(_) => 1,
         Visibility::Inherited => 0,
     };
-    methods
-        .iter()
-        .filter(|method| method.role.is_message())
-        .map(|method| &method.visibility)
-        .max_by_key(|visibility| rank(visibility))
-        .cloned()
-        .unwrap_or(Visibility::Inherited)
+    visibilities.max_by_key(|visibility| rank(visibility)).cloned().unwrap_or(Visibility::Inherited)
 }
 
 /// The span of the macro invocation, for generated names that belong to the whole block.
