@@ -1,0 +1,120 @@
+//! The [`Store`] trait and its three back ends.
+//!
+//! A store only orders commands, stamps them with the time and keeps them. The engine makes every
+//! decision, so jobs behave the same on each back end.
+//!
+//! | back end | feature | keeps commands in | serves |
+//! |---|---|---|---|
+//! | [`EmbeddedStore`] | | a log on the node's disk | one node |
+//! | `ReplicatedStore` | `replicated` | a Raft group | a cluster |
+//! | `PostgresStore` | `postgres` | a table | all nodes that reach the database |
+//!
+//! Check another implementation with the module `conformance`, behind the feature of that name.
+
+#[cfg(feature = "postgres")]
+pub(crate) mod database;
+mod embedded;
+mod format;
+#[cfg(feature = "postgres")]
+mod postgres;
+mod replica;
+#[cfg(feature = "replicated")]
+mod replicated;
+
+use std::{fmt, time::Duration};
+
+use futures_util::future::BoxFuture;
+use purlin_core::{Advice, Outcome};
+use purlin_work_engine::{Answer, Command, Query, Reply};
+
+pub use self::embedded::{EmbeddedConfig, EmbeddedStore};
+#[cfg(feature = "postgres")]
+pub use self::postgres::{PostgresConfig, PostgresStore};
+#[cfg(feature = "replicated")]
+pub use self::replicated::{ReplicatedStore, WorkMachine};
+
+/// The limit on the encoded commands of one batch, in bytes.
+pub const BATCH_BYTES_MAX: usize = 3 << 20;
+
+/// The result of a request to a [`Store`].
+pub type StoreFuture<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
+
+/// Orders and stores the commands of one engine.
+pub trait Store: fmt::Debug + Send + Sync + 'static {
+    /// Returns the name of the back end, such as `embedded`.
+    fn name(&self) -> &'static str;
+
+    /// Stores `commands`, applies them in order, and returns one reply for each.
+    ///
+    /// # Errors
+    /// [`StoreError::outcome`] says whether the batch may have been stored. A batch above
+    /// [`BATCH_BYTES_MAX`] is not done.
+    ///
+    /// # Guarantees
+    /// A batch is stored completely or not at all, and at most once per call. No other command
+    /// comes between its commands. No reply, query or poll shows it before it is durable.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the outcome is unknown.
+    fn execute<'a>(&'a self, commands: &'a [Command]) -> StoreFuture<'a, Vec<Reply>>;
+
+    /// Answers `query` from a state that includes every batch acknowledged before this call.
+    ///
+    /// # Errors
+    /// The store is unreachable or closed.
+    fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, Answer>;
+
+    /// Repeats `query` after each batch until its answer is news. After `within` it returns the
+    /// current answer, even if that is not news.
+    ///
+    /// The answer includes every batch that this handle acknowledged before the call. It may lack
+    /// recent batches of other nodes.
+    ///
+    /// # Errors
+    /// The store is unreachable or closed.
+    fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, Answer>;
+
+    /// Ends waiting polls, refuses further requests, and releases files and connections.
+    fn close(&self) -> BoxFuture<'_, ()>;
+}
+
+/// Why a store did not open or did not answer.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum StoreError {
+    /// The disk is full, or the leader or the database is unreachable. Nothing was done. Retry.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The batch may have been stored. Its commands are safe to repeat.
+    #[error("{0}")]
+    Unknown(String),
+    /// The batch has this many bytes, which is too large. Nothing was done. Split it.
+    #[error("batch of {0} bytes exceeds limit {BATCH_BYTES_MAX}")]
+    TooLarge(usize),
+    /// The configuration is wrong, or the data is damaged or too new. Nothing was done. An operator
+    /// must act.
+    #[error("{0}")]
+    Unusable(String),
+    /// The store was closed. Nothing was done.
+    #[error("the job store is closed")]
+    Closed,
+}
+
+impl StoreError {
+    /// Returns whether the batch may have been stored.
+    #[must_use]
+    pub fn outcome(&self) -> Outcome {
+        if matches!(self, Self::Unknown(_)) { Outcome::Unknown } else { Outcome::NotDone }
+    }
+
+    /// Returns what the caller should do next.
+    #[must_use]
+    pub fn advice(&self) -> Advice {
+        match self {
+            Self::Unavailable(_) => Advice::Retry,
+            Self::Unknown(_) => Advice::SameRequestIdOnly,
+            Self::TooLarge(_) | Self::Unusable(_) => Advice::GiveUp,
+            Self::Closed => Advice::RetryElsewhere(None),
+        }
+    }
+}

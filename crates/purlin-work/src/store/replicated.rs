@@ -1,0 +1,253 @@
+//! The back end for a cluster: the engine as the state machine of a Raft group.
+
+use std::{
+    io,
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
+use futures_util::future::BoxFuture;
+use minicbor::bytes::ByteVec;
+use purlin_consensus::{
+    CommandError, Effects, Group, Machine, Meta, ReadError,
+    machine::QueryReply,
+    snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
+};
+use purlin_core::{Advice, Outcome};
+use purlin_work_engine::{Answer, Command, Engine, Now, Query, Reply, Restore, VERSION};
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{Store, StoreError, StoreFuture, format};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The age at which the group's wall time is stale, so that the sender's wall time is used.
+const WALL_STALE_MS: u64 = 1_000;
+
+/// A [`Store`] in a Raft group. A batch costs one round trip and one flush on a majority.
+///
+/// It also works on a node without a replica. On the minority side of a partition, commands and
+/// queries fail within 10 seconds, and polls return stale answers or fail.
+#[derive(Debug)]
+pub struct ReplicatedStore {
+    group: Group<WorkMachine>,
+    /// The highest log index that this handle has returned. A poll never answers from before it.
+    seen: AtomicU64,
+    closed: CancellationToken,
+}
+
+impl ReplicatedStore {
+    /// The name of the group in which a node keeps its jobs.
+    pub const GROUP: &str = "purlin.work";
+
+    /// Creates a store in `group`. Closing the store does not stop the group.
+    #[must_use]
+    pub fn new(group: Group<WorkMachine>) -> Self {
+        Self { group, seen: AtomicU64::new(0), closed: CancellationToken::new() }
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.group.clock().wall().as_millis()
+    }
+
+    async fn read(&self, query: &Query, mode: ReadMode) -> Result<Answer, StoreError> {
+        let query = minicbor::to_vec((self.wall_ms(), mode == ReadMode::News, query))
+            .expect("encoding to memory cannot fail");
+        let read = Box::pin(async {
+            if mode == ReadMode::Linearizable {
+                let read = self.group.query(&query, REQUEST_TIMEOUT).await?;
+                return Ok((read.index, read.value));
+            }
+            let read = self.group.long_poll(&query, self.seen.load(Ordering::Relaxed)).await?;
+            Ok::<_, ReadError>((read.index, read.value))
+        });
+        let (index, answer) = tokio::select! {
+            biased;
+            () = self.closed.cancelled() => return Err(StoreError::Closed),
+            _ = self.group.stopped() => return Err(StoreError::Closed),
+            read = read => read.map_err(|error| StoreError::Unavailable(error.to_string()))?,
+        };
+        self.seen.fetch_max(index, Ordering::Relaxed);
+        minicbor::decode(&answer).map_err(|error| {
+            StoreError::Unusable(format!("cannot decode an answer: {error}: upgrade this node"))
+        })
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReadMode {
+    Linearizable,
+    /// Any replica answers when it has news, or after some seconds.
+    News,
+    /// Any replica answers at once.
+    Current,
+}
+
+impl Store for ReplicatedStore {
+    fn name(&self) -> &'static str {
+        "replicated"
+    }
+
+    fn execute<'a>(&'a self, commands: &'a [Command]) -> StoreFuture<'a, Vec<Reply>> {
+        Box::pin(async move {
+            if self.closed.is_cancelled() {
+                return Err(StoreError::Closed);
+            }
+            let entry = (VERSION, self.wall_ms(), format::encode(commands)?.into());
+            let done = self.group.command(&entry, REQUEST_TIMEOUT).await.map_err(convert)?;
+            self.seen.fetch_max(done.index, Ordering::Relaxed);
+            done.reply.map_err(|why| StoreError::Unusable(format!("batch refused: {why}")))
+        })
+    }
+
+    fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, Answer> {
+        Box::pin(self.read(query, ReadMode::Linearizable))
+    }
+
+    fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, Answer> {
+        Box::pin(async move {
+            let news = async {
+                loop {
+                    let answer = self.read(query, ReadMode::News).await?;
+                    if answer.is_news() {
+                        return Ok(answer);
+                    }
+                }
+            };
+            if let Ok(answer) = timeout(within, news).await {
+                return answer;
+            }
+            timeout(REQUEST_TIMEOUT, self.read(query, ReadMode::Current)).await.map_err(
+                |_late| {
+                    let group = self.group.name();
+                    StoreError::Unavailable(format!(
+                        "no current replica of group {group} is reachable"
+                    ))
+                },
+            )?
+        })
+    }
+
+    fn close(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async { self.closed.cancel() })
+    }
+}
+
+fn convert(error: CommandError) -> StoreError {
+    match (error.outcome(), error.advice()) {
+        (Outcome::Unknown, _) => StoreError::Unknown(error.to_string()),
+        (Outcome::NotDone, Advice::GiveUp) => StoreError::Unusable(error.to_string()),
+        (Outcome::NotDone, _) => StoreError::Unavailable(error.to_string()),
+    }
+}
+
+/// The state machine of the group behind a [`ReplicatedStore`].
+#[derive(Debug, Default)]
+pub struct WorkMachine {
+    engine: Engine,
+    /// The group's time when its wall time last advanced.
+    wall_advanced: Now,
+    /// When this replica last changed. It is not replicated, and only queries read it.
+    changed_at: Option<Instant>,
+}
+
+impl WorkMachine {
+    /// Returns the time of a batch.
+    ///
+    /// The group's wall time never decreases, so it stands still after a fast clock is corrected.
+    /// That would delay every retry and schedule. The sender's clock is used until it advances.
+    fn stamp(&mut self, group: Now, sender_wall_ms: u64) -> Now {
+        if group.wall_ms > self.wall_advanced.wall_ms {
+            self.wall_advanced = group;
+        }
+        let is_stale = group.log_ms.saturating_sub(self.wall_advanced.log_ms) >= WALL_STALE_MS;
+        if is_stale { Now { wall_ms: sender_wall_ms, ..group } } else { group }
+    }
+
+    /// Estimates the time that a batch would get now.
+    ///
+    /// The sender's clock reveals a jump or a downtime. It is ignored just after a batch, because
+    /// a sender with a fast clock would otherwise send ticks without a pause.
+    fn estimate(&self, sender_wall_ms: u64) -> Now {
+        let Some(changed_at) = self.changed_at else {
+            return Now { wall_ms: sender_wall_ms, log_ms: 0 };
+        };
+        let idle_ms = u64::try_from(changed_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let last = self.engine.now();
+        let wall_ms = last.wall_ms.saturating_add(idle_ms);
+        Now {
+            wall_ms: if idle_ms < WALL_STALE_MS { wall_ms } else { wall_ms.max(sender_wall_ms) },
+            log_ms: last.log_ms.saturating_add(idle_ms),
+        }
+    }
+}
+
+impl Machine for WorkMachine {
+    const NAME: &'static str = "work";
+    const VERSION: u32 = VERSION;
+    /// The engine version that the batch needs, the sender's wall time, and the batch.
+    type Command = (u32, u64, ByteVec);
+    type Reply = Result<Vec<Reply>, String>;
+
+    fn apply(&mut self, meta: &Meta, entry: Self::Command, _: &mut Effects) -> Self::Reply {
+        let (_, sender_wall_ms, batch) = entry;
+        let commands = format::decode(&batch)?;
+        let group = Now { wall_ms: meta.wall.as_millis(), log_ms: meta.time.as_millis() };
+        let now = self.stamp(group, sender_wall_ms);
+        if !commands.is_empty() {
+            self.changed_at = Some(Instant::now());
+        }
+        Ok(commands.into_iter().map(|command| self.engine.apply(now, command)).collect())
+    }
+
+    fn since((version, ..): &Self::Command) -> u32 {
+        *version
+    }
+
+    fn query(&self, query: &[u8]) -> Option<QueryReply> {
+        let (sender_wall_ms, waits, query): (u64, bool, Query) = minicbor::decode(query).ok()?;
+        let answer = self.engine.query(self.estimate(sender_wall_ms), &query);
+        let is_news = !waits || answer.is_news();
+        Some(QueryReply { answer: minicbor::to_vec(&answer).ok()?, is_news })
+    }
+
+    fn snapshot(&self, into: &mut SnapshotWriter<'_>) -> io::Result<()> {
+        into.record(&self.wall_advanced)?;
+        self.engine.snapshot(&mut |record| into.record(&ByteVec::from(record.to_vec())))
+    }
+
+    fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, SnapshotError> {
+        let invalid = |record, why| SnapshotError::Unexpected { record, why: format!("{why}") };
+        let wall_advanced = from.record()?;
+        let (mut restore, mut record) = (Restore::default(), 0);
+        while !restore.is_complete() {
+            record += 1;
+            restore.push(&from.record::<ByteVec>()?).map_err(|error| invalid(record, error))?;
+        }
+        let engine = restore.finish().map_err(|error| invalid(record, error))?;
+        Ok(Self { engine, wall_advanced, changed_at: Some(Instant::now()) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_senders_clock_is_used_while_the_groups_wall_time_stands_still() {
+        let mut machine = WorkMachine::default();
+        let mut stamp = |wall_ms, log_ms| machine.stamp(Now { wall_ms, log_ms }, 7).wall_ms;
+        let stamps = [stamp(900, 0), stamp(900, 999), stamp(900, 1_000), stamp(901, 5_000)];
+        assert_eq!(stamps, [900, 900, 7, 901]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_query_ignores_a_fast_sender_just_after_a_batch() {
+        let machine = WorkMachine { changed_at: Some(Instant::now()), ..WorkMachine::default() };
+        tokio::time::advance(Duration::from_millis(600)).await;
+        assert_eq!(machine.estimate(9_000), Now { wall_ms: 600, log_ms: 600 });
+        tokio::time::advance(Duration::from_millis(600)).await;
+        assert_eq!(machine.estimate(9_000), Now { wall_ms: 9_000, log_ms: 1_200 });
+    }
+}

@@ -1,0 +1,202 @@
+//! The PostgreSQL store on a real server. The cases share it, because its start takes a second.
+
+use std::{
+    cell::{Cell, RefCell},
+    sync::Arc,
+};
+
+use futures_util::future::join3;
+use purlin_core::Outcome;
+use purlin_testkit::{TestPostgres, eventually, until, until_async};
+use purlin_work::{
+    conformance,
+    engine::Command,
+    store::{PostgresConfig, PostgresStore, Store, StoreError},
+};
+use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _};
+
+use super::{add, numbers};
+
+/// An empty schema, with a connection for the test's own statements.
+pub(super) struct Schema {
+    pub(super) url: String,
+    pub(super) connection: PgConnection,
+}
+
+impl Schema {
+    pub(super) async fn create(server: &TestPostgres, name: &str) -> Self {
+        let url = format!("{}?options=-csearch_path%3D{name}", server.url());
+        let mut schema = Self::connect(&url).await;
+        schema.run(&format!("CREATE SCHEMA {name}")).await;
+        schema
+    }
+
+    pub(super) async fn connect(url: &str) -> Self {
+        let connection = Box::pin(PgConnection::connect(url)).await.unwrap();
+        Self { url: url.to_owned(), connection }
+    }
+
+    pub(super) async fn run(&mut self, sql: &str) {
+        self.connection.execute(AssertSqlSafe(sql)).await.unwrap();
+    }
+
+    pub(super) async fn number(&mut self, sql: &str) -> i64 {
+        self.connection.fetch_all(AssertSqlSafe(sql)).await.unwrap()[0].get(0)
+    }
+
+    pub(super) async fn open(&self) -> Arc<dyn Store> {
+        Arc::new(open(&self.url).await.unwrap())
+    }
+}
+
+async fn open(url: &str) -> Result<PostgresStore, StoreError> {
+    let mut config = PostgresConfig::new(url);
+    config.snapshot_every_bytes = 8_000;
+    eventually("PostgreSQL answers", async || {
+        let opened = Box::pin(PostgresStore::open(config.clone())).await;
+        Some(opened).filter(|opened| !matches!(opened, Err(StoreError::Unavailable(_))))
+    })
+    .await
+}
+
+#[tokio::test]
+async fn the_postgres_store_conforms_and_survives_faults() {
+    if !TestPostgres::is_available() {
+        return;
+    }
+    let mut server = TestPostgres::start().await;
+    conforms(&mut server).await;
+    a_crash_under_load_loses_and_repeats_nothing(&mut server).await;
+    an_old_transaction_stops_neither_commands_nor_truncation(&server).await;
+    nodes_follow_a_database_that_lost_commits(&server).await;
+    tables_of_format_1_open_unless_damaged(&server).await;
+    data_of_a_newer_release_is_refused(&server).await;
+    no_text_contains_the_password(&mut server).await;
+}
+
+async fn conforms(server: &mut TestPostgres) {
+    let mut schema = Schema::create(server, "conformance").await;
+    // The store must override both defaults.
+    schema.url += "%20-csynchronous_commit%3Doff%20-cdefault_transaction_isolation%3Dserializable";
+    let mut is_first = true;
+    let report = conformance::run(async || {
+        if !std::mem::take(&mut is_first) {
+            server.restart().await;
+        }
+        tokio::join!(schema.open(), schema.open()).into()
+    });
+    assert_eq!(report.await.failed, []);
+}
+
+async fn a_crash_under_load_loses_and_repeats_nothing(server: &mut TestPostgres) {
+    let schema = Schema::create(server, "crash").await;
+    let stores = [schema.open().await, schema.open().await];
+    let outcomes = RefCell::new(Vec::new());
+    let (done, next, stops) = ([Cell::new(0), Cell::new(0)], Cell::new(0), Cell::new(false));
+    let write = async |node: usize| {
+        until_async("the load ends", async || {
+            loop {
+                let number = next.replace(next.get() + 1);
+                let outcome = add(&*stores[node], number).await.map_err(|error| error.outcome());
+                outcomes.borrow_mut().push((number, outcome));
+                if outcome.is_err() || stops.get() {
+                    return stops.get();
+                }
+                done[node].update(|done| done + 1);
+            }
+        })
+        .await;
+    };
+    let crash = async {
+        let both_write = || until("both write", || done.iter().all(|done| done.get() > 40));
+        both_write().await;
+        server.restart().await;
+        done.iter().for_each(|done| done.set(0));
+        both_write().await;
+        stops.set(true);
+    };
+    join3(write(0), write(1), crash).await;
+    let found = numbers(&*schema.open().await).await;
+    for (number, outcome) in outcomes.take() {
+        let copies = found.iter().filter(|found| **found == number).count();
+        let is_allowed =
+            matches!((outcome, copies), (Ok(()) | Err(Outcome::Unknown), 1) | (Err(_), 0));
+        assert!(is_allowed, "job {number}: {outcome:?}, stored {copies} times");
+    }
+    for store in stores {
+        assert_eq!(numbers(&*store).await, found);
+    }
+}
+
+async fn an_old_transaction_stops_neither_commands_nor_truncation(server: &TestPostgres) {
+    let mut schema = Schema::create(server, "old_transaction").await;
+    let store = schema.open().await;
+    let mut old = Schema::connect(&schema.url).await;
+    old.run("BEGIN ISOLATION LEVEL REPEATABLE READ").await;
+    old.run("SELECT txid_current() FROM purlin_work_log").await;
+    add(&*store, 7).await.unwrap();
+    until_async("the log is truncated", async || {
+        store.execute(&vec![Command::Tick; 300]).await.unwrap();
+        schema.number("SELECT min(number) FROM purlin_work_log").await > 30
+    })
+    .await;
+    assert_eq!(numbers(&*schema.open().await).await, [7]);
+    // Counting index entries shows that the deleted rows cost nothing, without measuring time.
+    let entries = "SELECT pg_stat_get_xact_tuples_returned('purlin_work_log_pkey'::regclass)";
+    schema.run("BEGIN; SET LOCAL enable_seqscan = off").await;
+    let before = schema.number(entries).await;
+    schema.run("SELECT purlin_work_append('')").await;
+    assert_eq!(schema.number(entries).await - before, 1);
+}
+
+async fn nodes_follow_a_database_that_lost_commits(server: &TestPostgres) {
+    let mut schema = Schema::create(server, "failover").await;
+    let store = schema.open().await;
+    add(&*store, 1).await.unwrap();
+    add(&*store, 2).await.unwrap();
+    schema.run("DELETE FROM purlin_work_log WHERE number = 2").await;
+    add(&*schema.open().await, 3).await.unwrap();
+    add(&*store, 4).await.unwrap();
+    assert_eq!(numbers(&*store).await, [1, 3, 4]);
+}
+
+async fn tables_of_format_1_open_unless_damaged(server: &TestPostgres) {
+    let mut schema = Schema::create(server, "stored").await;
+    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/postgres-1.sql");
+    schema.run(&std::fs::read_to_string(stored).unwrap()).await;
+    let store = schema.open().await;
+    add(&*store, 20).await.unwrap();
+    assert_eq!(numbers(&*store).await, Vec::from_iter(0..=20));
+    schema.run("DELETE FROM purlin_work_log WHERE number = 19").await;
+    assert_refused(&schema.url, "lack batch 19").await;
+    schema.run("DELETE FROM purlin_work_snapshots").await;
+    assert_refused(&schema.url, "lack the snapshot").await;
+}
+
+async fn data_of_a_newer_release_is_refused(server: &TestPostgres) {
+    let mut schema = Schema::create(server, "newer").await;
+    let store = schema.open().await;
+    schema.run(r"SELECT purlin_work_append('\x016300000080')").await;
+    add(&*store, 1).await.unwrap_err();
+    assert!(matches!(add(&*store, 2).await, Err(StoreError::Unusable(_))));
+    assert_refused(&schema.url, "engine version 99").await;
+    schema.run("UPDATE purlin_formats SET format = 2").await;
+    assert_refused(&schema.url, "format 2, and this release reads 1: start a newer release").await;
+}
+
+async fn no_text_contains_the_password(server: &mut TestPostgres) {
+    let url = server.url();
+    assert_refused(&url.replace('@', "x@"), "password authentication failed").await;
+    assert_refused(&format!("{url}x"), "does not exist").await;
+    let store = open(&url).await.unwrap();
+    server.crash().await;
+    let errors = [add(&store, 1).await.unwrap_err(), add(&store, 2).await.unwrap_err()];
+    assert_eq!(errors[1].outcome(), Outcome::NotDone);
+    let text = format!("{errors:?} {store:?} {:?}", PostgresConfig::new(url));
+    assert!(!text.contains(TestPostgres::PASSWORD), "{text}");
+}
+
+async fn assert_refused(url: &str, cause: &str) {
+    let error = open(url).await.unwrap_err().to_string();
+    assert!(error.contains(cause) && !error.contains(TestPostgres::PASSWORD), "{error}");
+}
