@@ -1,0 +1,185 @@
+//! The node's long poll for claimable jobs, cancellations, timers, cron ticks and the archive.
+
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use purlin_core::watch;
+use purlin_work_engine::{Action, Answer, Command, Duties, Query, RunnerId, Selection, Timers};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    Archive, Work, WorkError,
+    backoff::millis,
+    cron,
+    driver::Message,
+    runner::{Input, Status},
+    store::StoreError,
+};
+
+/// A jump of the wall clock over a timer is noticed within this time.
+const POLL_MAX: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// The wait for the runner to handle a duty. A cancellation can arrive before its claim's reply.
+const RUNNER_WAIT: Duration = Duration::from_millis(10);
+/// Lets jobs that expire close together share one flush of the archive.
+const ARCHIVE_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) async fn run(work: Work) {
+    let archiver_idle = watch::Sender::new(false);
+    join(follow(&work, &archiver_idle), retain(&work, &archiver_idle)).await;
+}
+
+impl Work {
+    /// Reads the current duties, timers and time of the store.
+    pub(crate) async fn duties(&self, runner: Option<RunnerId>) -> Result<Duties, WorkError> {
+        let (cancelling, timers) = (Vec::new(), Timers::default());
+        match self.query(Query::Duties { runner, cancelling, timers, archives: false }).await? {
+            Answer::Duties(duties) => Ok(duties),
+            _ => Err(WorkError::unexpected()),
+        }
+    }
+}
+
+async fn follow(work: &Work, archiver_idle: &watch::Sender<bool>) {
+    let (mut status, mut idle) = (work.inner.status.subscribe(), archiver_idle.subscribe());
+    let (mut timers, mut due_at) = (Timers::default(), None::<purlin_core::Instant>);
+    let mut failures = FailureLog::new("claim jobs or fire their timers");
+    loop {
+        let Status { session, cancelling, .. } = status.borrow_and_update().clone();
+        let archives = *idle.borrow_and_update();
+        let query = Query::Duties { runner: session.clone(), cancelling, timers, archives };
+        let within =
+            due_at.map_or(POLL_MAX, |at| at.saturating_since(work.clock().now()).min(POLL_MAX));
+        let answer = tokio::select! {
+            biased;
+            answer = work.poll(query, within) => answer,
+            _ = status.changed() => continue,
+            _ = idle.changed() => continue,
+        };
+        let Ok(Answer::Duties(duties)) = answer else {
+            failures.check(Err(answer.err().unwrap_or_else(WorkError::unexpected))).await;
+            continue;
+        };
+        timers = duties.timers;
+        due_at = timers
+            .wait_ms(duties.now)
+            .map(|ms| work.clock().now() + Duration::from_millis(ms.max(1)));
+        if duties.archive {
+            archiver_idle.send_replace(false);
+        }
+        let cancel =
+            || (!duties.cancel.is_empty()).then(|| Input::CancelRequested(duties.cancel.clone()));
+        if let Some(input) =
+            session.filter(|_| duties.register).map(Input::Unregistered).or_else(cancel)
+        {
+            work.send(Message::Input(input));
+            timeout(RUNNER_WAIT, status.changed()).await.ok();
+        }
+        failures.check(send_commands(work, &duties).await).await;
+    }
+}
+
+async fn send_commands(work: &Work, duties: &Duties) -> Result<(), WorkError> {
+    // The runner adds its claim to the batch of any of these commands.
+    let tick = (duties.claim || duties.tick).then_some(Ok(Command::Tick));
+    let mut replies = Vec::new();
+    let mut result = Ok(());
+    for command in duties.cron.iter().map(|entry| cron::fire(entry, duties.now.wall_ms)).chain(tick)
+    {
+        match command {
+            Ok(command) => replies.push(work.submit(command)),
+            Err(error) => result = Err(error),
+        }
+    }
+    for reply in join_all(replies).await {
+        reply?;
+    }
+    result
+}
+
+/// Stores this node's retention settings, and then archives whenever `idle` is cleared.
+async fn retain(work: &Work, idle: &watch::Sender<bool>) {
+    let mut failures = FailureLog::new("apply the retention of jobs");
+    while !failures.check(configure(work).await).await {}
+    let Some(archive) = &work.inner.archive else { return };
+    loop {
+        idle.send_replace(true);
+        idle.subscribe().wait_for(|idle| !idle).await.ok();
+        failures.check(archive_expired(work, archive).await).await;
+        sleep(ARCHIVE_INTERVAL).await;
+    }
+}
+
+async fn configure(work: &Work) -> Result<(), WorkError> {
+    let (keep, archive) = (work.inner.retention.map(millis), work.inner.archive.is_some());
+    // In a shared store, a node with default settings must not turn off the archive of the others.
+    if keep.is_none() && !archive && work.store().name() != "embedded" {
+        return Ok(());
+    }
+    let Answer::Status(status) = work.query(Query::Status).await? else {
+        return Err(WorkError::unexpected());
+    };
+    let mut retention = status.retention;
+    retention.archive = archive;
+    if let Some(keep) = keep {
+        (retention.completed_ms, retention.failed_ms) = (keep, keep);
+    }
+    if retention != status.retention {
+        work.execute(Command::Configure { capacity: None, retention: Some(retention) }).await?;
+    }
+    Ok(())
+}
+
+async fn archive_expired(work: &Work, archive: &Archive) -> Result<(), WorkError> {
+    loop {
+        let Answer::Details { jobs, .. } = work.query(Query::Expired).await? else {
+            return Err(WorkError::unexpected());
+        };
+        if jobs.is_empty() {
+            return Ok(());
+        }
+        let mut lines = Vec::new();
+        for job in &jobs {
+            serde_json::to_writer(&mut lines, job).expect("a job contains no map");
+            lines.push(b'\n');
+        }
+        archive.append(lines).await.map_err(|error| {
+            metrics::counter!("purlin_work_archive_errors_total").increment(1);
+            StoreError::Unavailable(format!(
+                "expired jobs stay stored until the archive is writable: {error}"
+            ))
+        })?;
+        metrics::counter!("purlin_work_archived_total").increment(jobs.len() as u64);
+        let ids = Selection::Ids(jobs.iter().map(|detail| detail.job.id).collect());
+        match work.act(Action::Delete, ids).await {
+            // Another node is archiving the same jobs.
+            Ok(0) | Err(WorkError::Refused(_)) => return Ok(()),
+            deleted => deleted?,
+        };
+    }
+}
+
+/// Logs the first of consecutive failures, and pauses after each.
+struct FailureLog {
+    activity: &'static str,
+    failing: bool,
+}
+
+impl FailureLog {
+    fn new(activity: &'static str) -> Self {
+        Self { activity, failing: false }
+    }
+
+    /// Returns whether `result` is a success.
+    async fn check(&mut self, result: Result<(), WorkError>) -> bool {
+        let was_failing = std::mem::replace(&mut self.failing, result.is_err());
+        let Err(error) = result else { return true };
+        if !was_failing
+            && !matches!(error, WorkError::Stopped | WorkError::Store(StoreError::Closed))
+        {
+            tracing::warn!(%error, "cannot {}; retrying", self.activity);
+        }
+        sleep(RETRY_DELAY).await;
+        false
+    }
+}

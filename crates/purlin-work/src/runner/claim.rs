@@ -1,0 +1,110 @@
+//! One claimed job, and the ending that its handler's result leads to.
+
+use std::time::Duration;
+
+use purlin_core::{Instant, Rng};
+use purlin_work_engine::{
+    Ending, JobId, JobView,
+    limits::{JSON_BYTES_MAX, TEXT_BYTES_MAX},
+};
+
+use super::HandlerResult;
+use crate::{JobError, Kind, backoff::millis, error::Verdict};
+
+pub(super) struct Claim {
+    pub(super) id: JobId,
+    pub(super) kind: Kind,
+    pub(super) stage: Stage,
+    /// When the claim moves to its next stage.
+    pub(super) deadline: Option<Instant>,
+    attempt: u32,
+    timeout: Option<Duration>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    Running,
+    /// The handler was asked to return.
+    Interrupted(StopReason),
+    /// The handler's future is dropped as soon as it yields.
+    Aborted(StopReason),
+    /// The ending is queued.
+    Ended,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum StopReason {
+    Cancelled,
+    TimedOut,
+    /// The node is draining or has lost its lease.
+    Released,
+}
+
+impl Claim {
+    pub(super) fn new(now: Instant, job: &JobView, kind: Kind) -> Self {
+        // Each step of a workflow has its own timeout.
+        let timeout = job.timeout_ms.filter(|_| !kind.is_workflow()).map(Duration::from_millis);
+        let deadline = timeout.map(|timeout| now + timeout);
+        Self { id: job.id, kind, stage: Stage::Running, deadline, attempt: job.attempt, timeout }
+    }
+
+    pub(super) fn end(&mut self, result: HandlerResult, rng: &mut Rng) -> Ending {
+        let reason = match self.stage {
+            Stage::Interrupted(reason) | Stage::Aborted(reason) => Some(reason),
+            Stage::Running | Stage::Ended => None,
+        };
+        (self.stage, self.deadline) = (Stage::Ended, None);
+        let mut failure = |error, retry_in: Option<Duration>| {
+            let backoff = || self.kind.retry_delay(self.attempt, rng.next_u64());
+            Ending::Error { error, retry_in_ms: millis(retry_in.unwrap_or_else(backoff)) }
+        };
+        let ending =
+            match (result.map(|result| result.map_err(|JobError(verdict)| verdict)), reason) {
+                (Some(Ok(result)), _) => Ending::Complete { result: result.into() },
+                (Some(Err(Verdict::Finish(ending))), _) => ending,
+                // The interruption probably caused the handler's error, so the reason takes precedence.
+                (_, Some(StopReason::Released)) | (None, None) => Ending::Release,
+                (_, Some(StopReason::Cancelled)) => {
+                    Ending::Cancel { reason: "cancelled while running".into() }
+                }
+                (_, Some(StopReason::TimedOut)) => {
+                    failure(format!("timed out after {:?}", self.timeout.unwrap_or_default()), None)
+                }
+                (Some(Err(Verdict::Fail { why, retry_in })), None) => failure(why, retry_in),
+                (Some(Err(Verdict::Cancel(reason))), None) => Ending::Cancel { reason },
+                (Some(Err(Verdict::Discard(error))), None) => Ending::Discard { error },
+                (Some(Err(Verdict::Snooze(delay))), None) => {
+                    Ending::Snooze { delay_ms: millis(delay) }
+                }
+            };
+        self.bounded(ending)
+    }
+
+    /// Applies the engine's size limits early, because an oversized command could never be sent.
+    fn bounded(&self, mut ending: Ending) -> Ending {
+        match &mut ending {
+            Ending::Complete { result: json } | Ending::Restart { args: json }
+                if json.len() > JSON_BYTES_MAX =>
+            {
+                let error = format!(
+                    "result of {} bytes exceeds limit {JSON_BYTES_MAX}: store it elsewhere and return a reference",
+                    json.len()
+                );
+                return if self.kind.is_workflow() {
+                    Ending::Park { reason: error }
+                } else {
+                    Ending::Discard { error }
+                };
+            }
+            Ending::Error { error: text, .. }
+            | Ending::Discard { error: text }
+            | Ending::Cancel { reason: text }
+            | Ending::Park { reason: text }
+            | Ending::Decline { reason: text } => {
+                text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX))
+            }
+            _ => {}
+        }
+        ending
+    }
+}

@@ -1,0 +1,174 @@
+//! Handlers, and their registration on a node.
+
+use std::{fmt, future::Future, pin::Pin, sync::Arc};
+
+use purlin_work_engine::{Command, Engine, Now, RunnerSpec};
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{Cron, Job, JobError, Kind, Work, WorkError, driver::Message, runner::Input};
+
+/// One try of a job. Its result is JSON text.
+pub type Running = Pin<Box<dyn Future<Output = Result<String, JobError>> + Send>>;
+
+/// Runs the jobs of a kind, with JSON as input and output. [`Worker::job`] adds the types.
+pub trait Handler: Send + Sync + 'static {
+    /// Starts one try. [`Job::cancelled`] describes when the future is dropped.
+    fn run(&self, job: Job) -> Running;
+}
+
+impl<F: Fn(Job) -> Running + Send + Sync + 'static> Handler for F {
+    fn run(&self, job: Job) -> Running {
+        self(job)
+    }
+}
+
+/// A set of handlers and cron entries for [`Work::register`]. `#[worker]` builds one from methods.
+#[derive(Clone, Default)]
+#[must_use = "a worker runs nothing until it is passed to `Work::register`"]
+pub struct Worker {
+    handlers: Vec<(Kind, Arc<dyn Handler>)>,
+    queues: Vec<(String, u32)>,
+    cron: Vec<Cron>,
+}
+
+impl Worker {
+    /// Creates an empty worker.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Sets how many jobs of `queue` this node runs at once. The default is 10.
+    pub fn at_once(mut self, queue: impl Into<String>, slots: u32) -> Self {
+        let queue = queue.into();
+        self.queues.retain(|(name, _)| *name != queue);
+        self.queues.push((queue, slots));
+        self
+    }
+
+    /// Runs the jobs of `kind` with an async function of the job and its arguments.
+    pub fn job<A, R, E, F>(
+        self,
+        kind: Kind,
+        run: impl Fn(Job, A) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        A: DeserializeOwned,
+        R: Serialize,
+        E: Into<JobError>,
+        F: Future<Output = Result<R, E>> + Send + 'static,
+    {
+        let handler = move |job: Job| -> Running {
+            let running = job.args().map(|args| run(job, args));
+            Box::pin(async move {
+                let result = running?.await.map_err(Into::<JobError>::into)?;
+                // Another try would repeat the job's effects and fail in the same way.
+                serde_json::to_string(&result).map_err(|error| {
+                    JobError::discard(format_args!(
+                        "the job ran, but its result is not JSON: {error}"
+                    ))
+                })
+            })
+        };
+        self.handler(kind, Arc::new(handler))
+    }
+
+    /// Runs the jobs of `kind` with `handler`.
+    pub fn handler(mut self, kind: Kind, handler: Arc<dyn Handler>) -> Self {
+        self.handlers.push((kind, handler));
+        self
+    }
+
+    /// Adds a cron entry, as [`Work::put_cron`] does.
+    pub fn cron(mut self, cron: Cron) -> Self {
+        self.cron.push(cron);
+        self
+    }
+
+    pub(crate) fn find(&self, name: &str) -> Option<&(Kind, Arc<dyn Handler>)> {
+        self.handlers.iter().find(|(kind, _)| kind.name() == name)
+    }
+
+    fn kinds(&self) -> Vec<Kind> {
+        self.handlers.iter().map(|(kind, _)| kind.clone()).collect()
+    }
+}
+
+impl fmt::Debug for Worker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.handlers.iter().map(|(kind, _)| kind.name())).finish()
+    }
+}
+
+impl Work {
+    /// Starts running the worker's jobs on this node, and stores its cron entries.
+    ///
+    /// Registering a kind again replaces its handler for later tries.
+    ///
+    /// # Errors
+    /// If an option or a schedule is invalid, nothing is registered. If the store is unreachable,
+    /// the handlers start when it returns, but the cron entries need another call.
+    pub async fn register(&self, mut worker: Worker) -> Result<(), WorkError> {
+        self.validate(&worker)?;
+        let cron = std::mem::take(&mut worker.cron);
+        self.add_handlers(worker)?;
+        // The registration is stored at the latest with this command.
+        self.execute(Command::Tick).await?;
+        let refusal = self.inner.status.borrow().refusal.clone();
+        refusal.map_or(Ok(()), Err)?;
+        for entry in cron {
+            Box::pin(self.put_cron(entry)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the kinds that are registered on this node.
+    #[must_use]
+    pub fn kinds(&self) -> Vec<Kind> {
+        self.inner.worker.lock().kinds()
+    }
+
+    fn validate(&self, worker: &Worker) -> Result<(), WorkError> {
+        let kinds = worker.kinds();
+        for (index, kind) in kinds.iter().enumerate() {
+            let name = kind.name();
+            if kinds[..index].iter().any(|earlier| earlier.name() == name) {
+                return Err(WorkError::Invalid(format!(
+                    "kind {name:?} has two handlers: rename one"
+                )));
+            }
+            if kind.is_encrypted() {
+                self.inner.keys.require(name)?;
+            }
+        }
+        for entry in &worker.cron {
+            entry.schedule()?;
+        }
+        // All kinds of a node are registered together, so an invalid kind would block the others.
+        let spec = RunnerSpec {
+            kinds: kinds.iter().map(Kind::to_spec).collect(),
+            queues: worker.queues.clone(),
+            ..self.inner.runner.clone()
+        };
+        Engine::default().apply(Now::default(), Command::Register(spec)).into_result()?;
+        Ok(())
+    }
+
+    fn add_handlers(&self, new: Worker) -> Result<(), WorkError> {
+        let mut all = self.inner.worker.lock();
+        if self.inner.stopped.is_cancelled() {
+            return Err(WorkError::Stopped);
+        }
+        let is_replaced = |(kind, _): &mut (Kind, _)| new.find(kind.name()).is_some();
+        let _replaced: Vec<_> = all.handlers.extract_if(.., is_replaced).collect();
+        all.handlers.extend(new.handlers);
+        all.queues.retain(|(old, _)| new.queues.iter().all(|(name, _)| name != old));
+        all.queues.extend(new.queues);
+        self.send(Message::Input(Input::Offered {
+            kinds: all.kinds(),
+            queues: all.queues.clone(),
+        }));
+        // Dropping a handler runs the application's code, which must not hold this lock.
+        drop(all);
+        Ok(())
+    }
+}
