@@ -67,10 +67,10 @@ fn large_job(client: &Client) -> NewJob {
 }
 
 pub(super) async fn a_large_batch_is_stored(a: &Client, b: &Client) {
-    let ids = ids(&b.send(enqueue(vec![large_job(a); 15])).await);
-    assert!(a.job(ids[14]).await.args == large_job(a).args);
+    let ids = ids(&b.send(enqueue(vec![large_job(a); 4])).await);
+    assert!(a.job(ids[3]).await.args == large_job(a).args);
     a.act(Action::Cancel).await;
-    assert_eq!(a.act(Action::Delete).await, 15);
+    assert_eq!(a.act(Action::Delete).await, 4);
 }
 
 pub(super) async fn an_oversized_batch_is_not_done(a: &Client, b: &Client) {

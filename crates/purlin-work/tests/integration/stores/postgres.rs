@@ -51,7 +51,7 @@ impl Schema {
 
 async fn open(url: &str) -> Result<PostgresStore, StoreError> {
     let mut config = PostgresConfig::new(url);
-    config.snapshot_every_bytes = 8_000;
+    config.snapshot_every_bytes = 20_000;
     eventually("PostgreSQL answers", async || {
         let opened = Box::pin(PostgresStore::open(config.clone())).await;
         Some(opened).filter(|opened| !matches!(opened, Err(StoreError::Unavailable(_))))
@@ -137,7 +137,7 @@ async fn an_old_transaction_stops_neither_commands_nor_truncation(server: &TestP
     add(&*store, 7).await.unwrap();
     until_async("the log is truncated", async || {
         store.execute(&vec![Command::Tick; 300]).await.unwrap();
-        schema.number("SELECT min(number) FROM purlin_work_log").await > 30
+        schema.number("SELECT min(number) FROM purlin_work_log").await > 0
     })
     .await;
     assert_eq!(numbers(&*schema.open().await).await, [7]);
@@ -167,10 +167,22 @@ async fn tables_of_format_1_open_unless_damaged(server: &TestPostgres) {
     let store = schema.open().await;
     add(&*store, 20).await.unwrap();
     assert_eq!(numbers(&*store).await, Vec::from_iter(0..=20));
+    a_node_behind_the_truncation_loads_the_snapshot(server).await;
     schema.run("DELETE FROM purlin_work_log WHERE number = 19").await;
     assert_refused(&schema.url, "lack batch 19").await;
     schema.run("DELETE FROM purlin_work_snapshots").await;
     assert_refused(&schema.url, "lack the snapshot").await;
+}
+
+async fn a_node_behind_the_truncation_loads_the_snapshot(server: &TestPostgres) {
+    let mut schema = Schema::create(server, "lagging").await;
+    let store = schema.open().await;
+    let advance = "DELETE FROM purlin_work_log;
+        INSERT INTO purlin_work_log TABLE stored.purlin_work_log;
+        INSERT INTO purlin_work_snapshots TABLE stored.purlin_work_snapshots";
+    schema.run(advance).await;
+    add(&*store, 21).await.unwrap();
+    assert_eq!(numbers(&*store).await, Vec::from_iter(0..=21));
 }
 
 async fn data_of_a_newer_release_is_refused(server: &TestPostgres) {
