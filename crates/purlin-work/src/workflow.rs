@@ -1,11 +1,13 @@
 //! Workflows: jobs that store the result of each step, and undo their steps if they fail.
 //!
-//! Most programs define a workflow with `#[purlin::workflow]`, which generates calls to this module.
+//! Most programs define a workflow with `#[purlin::workflow]`, which generates calls to this
+//! module.
 //!
 //! A workflow's `run` function calls steps through a [`Flow`]. Each result is stored in a journal
 //! under the step's name, and its key or occurrence. When `run` can only wait, the workflow is
-//! suspended and frees its slot. Later `run` starts again from the top on any node, and stored steps
-//! return their results without running. So `run` must await only the flow, and have no effects.
+//! suspended and frees its slot. Later `run` starts again from the top on any node, and stored
+//! steps return their results without running. So `run` must await only the flow, and have no
+//! effects.
 //!
 //! In reading order:
 //! - `definition`: [`Workflow`] and [`StepOptions`]
@@ -44,6 +46,14 @@ use crate::{Job, Running, Work, WorkError, Worker};
 /// The workflows that this node serves.
 #[derive(Debug, Default)]
 pub(crate) struct Registry(Mutex<Vec<Arc<Workflow>>>);
+
+impl Registry {
+    /// Drops the workflows. One that owns a [`Work`] would otherwise keep the store open.
+    pub(crate) fn clear(&self) {
+        let workflows = std::mem::take(&mut *self.0.lock());
+        drop(workflows);
+    }
+}
 
 impl Work {
     /// Rehearses the unfinished workflows of this kind, and then runs those that fit on this node.

@@ -146,7 +146,7 @@ impl Drop for RawCall {
     }
 }
 
-/// A call failed for good. If `run` returns the error, the workflow undoes its steps.
+/// A call failed and will not be retried. If `run` returns the error, the workflow undoes its steps.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct FlowError {

@@ -69,16 +69,16 @@ impl Workflow {
 
     /// Changes the options of the kind. Tries, timeout and backoff belong in [`StepOptions`].
     ///
-    /// Encryption covers the arguments, and the inputs and results in the journal. It does not cover
-    /// keys, errors, waiting signals, exposed values or the workflow's result.
+    /// Encryption covers the arguments, and the inputs and results in the journal. It does not
+    /// cover keys, errors, waiting signals, exposed values or the workflow's result.
     pub fn options(self, change: impl FnOnce(Kind) -> Kind) -> Self {
         Self { kind: change(self.kind), ..self }
     }
 
     /// Adds `text` to the hash that identifies this code. The hash also covers the step names.
     ///
-    /// A workflow that does not fit is refused by all nodes with the same hash. So code that behaves
-    /// differently needs a different text.
+    /// A workflow that does not fit is refused by all nodes with the same hash. So code that
+    /// behaves differently needs a different text.
     pub fn version(self, text: &str) -> Self {
         Self { version: self.version.update(text.as_bytes()).update(&[0]), ..self }
     }
@@ -211,7 +211,8 @@ impl StepOptions {
         Self { backoff, ..self }
     }
 
-    /// Sets the time after which a try is dropped, with an unknown outcome. The default is one hour.
+    /// Sets the time after which a try is dropped, with an unknown outcome. The default is one
+    /// hour.
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }
@@ -221,8 +222,8 @@ impl StepOptions {
         Self { undo: Some(name.into()), ..self }
     }
 
-    /// Makes the step commit the workflow. After it succeeds, the workflow ignores cancellation, and
-    /// a failure parks it instead of undoing it.
+    /// Makes the step commit the workflow. After it succeeds, the workflow ignores cancellation,
+    /// and a failure parks it instead of undoing it.
     pub fn pivot(self) -> Self {
         Self { pivot: true, ..self }
     }
@@ -233,8 +234,8 @@ impl StepOptions {
         Self { strict: true, ..self }
     }
 
-    /// Declares that an undo needs only [`Step::original_key`]. If the step's outcome is unknown, the
-    /// undo runs with `None` as the result, and the step is not repeated.
+    /// Declares that an undo needs only [`Step::original_key`]. If the step's outcome is unknown,
+    /// the undo runs with `None` as the result, and the step is not repeated.
     pub fn by_key(self) -> Self {
         Self { by_key: true, ..self }
     }

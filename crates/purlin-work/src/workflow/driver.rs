@@ -118,6 +118,7 @@ impl Driver {
     async fn wait(&mut self, wake_at: Option<u64>) {
         let is_idle = self.writes.is_empty() && self.tasks.is_empty();
         let delay = wake_at.map(|at| Duration::from_millis(at.saturating_sub(self.now())));
+        let timer = tokio::time::sleep(delay.unwrap_or(OUTSIDE_WAIT_MAX));
         tokio::select! {
             biased;
             Some((result, actions)) = self.writes.next() => {
@@ -128,7 +129,7 @@ impl Driver {
             }
             Some((index, report)) = self.tasks.next() => self.report(index, report),
             () = poll_fn(|context| self.run.poll_woken(context)) => {}
-            () = tokio::time::sleep(delay.unwrap_or(OUTSIDE_WAIT_MAX)), if is_idle || delay.is_some() => {
+            () = timer, if is_idle || delay.is_some() => {
                 if is_idle {
                     self.run.flow.0.lock().decline(format!(
                         "run waited {OUTSIDE_WAIT_MAX:?} for something outside its flow: move that \

@@ -4,8 +4,8 @@
 //! can be delivered. So a rerun reaches the point at which the last claim ended before it has any
 //! effect, and a branch that lost a race is dropped before it can win.
 //!
-//! The handlers share one state: `calls` serves `run`, `waits` resolves timers and signals, `attempts`
-//! starts and retries steps, and `compensation` ends the workflow.
+//! The handlers share one state: `calls` serves `run`, `waits` resolves timers and signals,
+//! `attempts` starts and retries steps, and `compensation` ends the workflow.
 
 mod attempts;
 mod calls;
@@ -138,8 +138,8 @@ impl Execution {
         execution
     }
 
-    /// Declines the workflow if this code cannot read a stored result or undo a step. This covers the
-    /// entries that `run` reaches only after a new step has had its effect.
+    /// Declines the workflow if this code cannot read a stored result or undo a step. This covers
+    /// the entries that `run` reaches only after a new step has had its effect.
     pub(super) fn check_fit(&mut self) {
         let may_compensate = !self.is_committed();
         let check = |entry: &JournalEntry| {

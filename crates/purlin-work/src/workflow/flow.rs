@@ -57,16 +57,16 @@ impl Flow {
         self.signal_named(signal_name::<T>())
     }
 
-    /// Takes the oldest signal with this name, or waits for one. A signal that does not decode as `T`
-    /// is moved to the journal as a failed entry, and the wait continues.
+    /// Takes the oldest signal with this name, or waits for one. A signal that does not decode as
+    /// `T` is moved to the journal as a failed entry, and the wait continues.
     pub fn signal_named<T: DeserializeOwned>(&self, name: &str) -> Call<T, SignalCall> {
         Call::new(self, name, Ok(Operation::Signal { within_ms: None, accepts: accepts::<T> }))
     }
 
     /// Enqueues a job or workflow of this kind once, and waits for its result.
     ///
-    /// If this workflow fails or is cancelled, it cancels its unfinished children and waits for them
-    /// before it undoes its steps. If it completes, they continue.
+    /// If this workflow fails or is cancelled, it cancels its unfinished children and waits for
+    /// them before it undoes its steps. If it completes, they continue.
     pub fn child<T: DeserializeOwned>(
         &self,
         kind: &str,
@@ -141,8 +141,8 @@ impl Flow {
         Call::new(self, "new_id", Ok(uuid))
     }
 
-    /// Sets the answer to the query `name`. It is stored with the next step or wait, so any node can
-    /// [answer](super::WorkflowHandle::query) without running the workflow.
+    /// Sets the answer to the query `name`. It is stored with the next step or wait, so any node
+    /// can [answer](super::WorkflowHandle::query) without running the workflow.
     pub fn expose(&self, name: &str, value: &impl Serialize) {
         match encode(value) {
             Ok(value) => self.0.lock().expose(name, value),

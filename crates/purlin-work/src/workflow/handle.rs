@@ -137,8 +137,8 @@ impl Work {
         Err(WorkError::Refused(RefusalKind::NotFound.with(message)))
     }
 
-    /// Records an operator's decision in a parked workflow, and resumes the workflow. To try the step
-    /// or undo again instead, use [`JobHandle::retry`].
+    /// Records an operator's decision in a parked workflow, and resumes the workflow. To try the
+    /// step or undo again instead, use [`JobHandle::retry`].
     ///
     /// # Errors
     /// [`WorkError::Refused`] if the workflow is not parked, or the decision does not apply.

@@ -78,8 +78,8 @@ impl Journal {
         self.changed.drain(..).map(|index| self.entries[index].clone()).collect()
     }
 
-    /// Returns whether the changes must be durable before the next action starts. Only the start of a
-    /// step that compensation ignores may be lost.
+    /// Returns whether the changes must be durable before the next action starts. Only the start of
+    /// a step that compensation ignores may be lost.
     pub(super) fn must_flush(&self) -> bool {
         self.changed.iter().map(|index| &self.entries[*index]).any(|entry| {
             let is_start = entry.kind == EntryKind::Step && entry.state == EntryState::Started;

@@ -96,7 +96,8 @@ impl Work {
         Ok(rehearsal)
     }
 
-    /// Rehearses the output of [`export_workflows`](Self::export_workflows) against this node's code.
+    /// Rehearses the output of [`export_workflows`](Self::export_workflows) against this node's
+    /// code.
     ///
     /// # Errors
     /// [`WorkError::Invalid`] if `export` is not a complete export.

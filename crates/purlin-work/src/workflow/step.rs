@@ -27,7 +27,8 @@ const RESULT_BYTES_MAX: usize = JSON_BYTES_MAX / 2 - 1024;
 /// | the step | meaning | retried |
 /// |---|---|---|
 /// | returns any error with `?` | this try had no effect | yes |
-/// | returns [`JobError::discard`] or [`JobError::cancel`] | no try had an effect | no |
+/// | returns [`JobError::cancel`] | this try had no effect | no |
+/// | returns [`JobError::discard`] | no try had an effect | no |
 /// | returns [`unknown`](Self::unknown), panics, times out or loses its node | unknown | yes |
 ///
 /// If a step with an undo is left with an unknown outcome, it is repeated before the workflow ends.
@@ -47,8 +48,8 @@ struct Context {
 }
 
 impl Step {
-    /// Returns the idempotency key. It is the same at every try, and differs between steps, undos and
-    /// workflows. It is printable ASCII.
+    /// Returns the idempotency key. It is the same at every try, and differs between steps, undos
+    /// and workflows. It is printable ASCII.
     #[must_use]
     pub fn key(&self) -> &str {
         &self.0.key
@@ -87,8 +88,8 @@ impl Step {
         why.into()
     }
 
-    /// Completes when the workflow is cancelled and a long step should return early. Never completes
-    /// in an undo, in a pivot or after a pivot.
+    /// Completes when the workflow is cancelled and a long step should return early. Never
+    /// completes in an undo, in a pivot or after a pivot.
     pub async fn cancelled(&self) {
         if self.0.is_cancellable {
             self.0.job.cancelled().await;
@@ -141,6 +142,7 @@ fn classify(error: JobError, is_unknown: bool) -> AttemptOutcome {
         }
         _ if is_unknown => AttemptOutcome::Failed { error: message, is_unknown, retry_in: None },
         Verdict::Snooze(delay) => AttemptOutcome::Snoozed(delay),
-        _ => AttemptOutcome::Refused(message),
+        Verdict::Discard(_) => AttemptOutcome::Refused(message),
+        Verdict::Cancel(_) | Verdict::Finish(_) => AttemptOutcome::Cancelled(message),
     }
 }

@@ -30,6 +30,7 @@ enum Fault {
     Panic,
     Hang,
     Snooze,
+    AwaitCancel,
 }
 
 /// A store, a node, and steps that record their tries.
@@ -62,7 +63,8 @@ impl World {
         self.steps.lock().faults.extend(faults.iter().map(|fault| (step, *fault)));
     }
 
-    /// Defines the kind `flow`. Each step takes as many seconds as its input, and returns the input.
+    /// Defines the kind `flow`. Each step takes as many seconds as its input, and returns the
+    /// input.
     fn define<R: serde::Serialize, F: Future<Output = Result<R, FlowError>> + Send + 'static>(
         &self,
         run: fn(Flow) -> F,
@@ -125,6 +127,10 @@ async fn perform(steps: Arc<Mutex<Steps>>, step: Step, input: Value) -> Result<V
         Some(Fault::Unknown) => Err(step.unknown("no reply")),
         Some(Fault::Panic) => panic!("planned panic"),
         Some(Fault::Hang) => std::future::pending().await,
+        Some(Fault::AwaitCancel) => {
+            step.cancelled().await;
+            Err(JobError::cancel("stopped early"))
+        }
         Some(Fault::Snooze) => Err(JobError::snooze(Duration::from_secs(1))),
     }
 }

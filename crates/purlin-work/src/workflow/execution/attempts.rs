@@ -32,6 +32,8 @@ pub(in crate::workflow) enum AttemptOutcome {
     },
     /// No try had an effect, and no further try would succeed.
     Refused(String),
+    /// This try stopped without an effect. The outcome of earlier tries may still be unknown.
+    Cancelled(String),
     Snoozed(Duration),
     /// The try succeeded, but its result cannot be stored.
     Unstorable(String),
@@ -178,6 +180,7 @@ impl Execution {
                 entry.unknown = false;
                 self.give_up(now, index, attempt, error);
             }
+            AttemptOutcome::Cancelled(error) => self.give_up(now, index, attempt, error),
             AttemptOutcome::Unstorable(error) => {
                 entry.unknown = true;
                 self.block(now, index, attempt, "has run, but cannot be stored", error);
@@ -203,8 +206,8 @@ impl Execution {
     fn block(&mut self, now: u64, index: usize, attempt: &Attempt, problem: &str, error: String) {
         let (label, id) = (self.journal[index].label(), self.id);
         self.park(format!(
-            "{label} {problem}: {error} (idempotency key {}); remove the cause and run `purlin jobs \
-             retry {id}`, or settle it manually and run `purlin workflows resolve {id}`",
+            "{label} {problem}: {error} (idempotency key {}); remove the cause and run `purlin \
+             jobs retry {id}`, or settle it manually and run `purlin workflows resolve {id}`",
             attempt.key
         ));
         let entry = self.journal.edit(index);

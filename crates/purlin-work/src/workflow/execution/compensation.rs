@@ -10,8 +10,8 @@ use crate::workflow::journal::{CANCELLED, EntryExt, FAILURE, new_entry};
 impl Execution {
     /// Plans the next action towards `ending`. No action is running.
     ///
-    /// A failed workflow undoes all its steps. A successful one undoes only the steps with an unknown
-    /// outcome, because `run` has not received their results.
+    /// A failed workflow undoes all its steps. A successful one undoes only the steps with an
+    /// unknown outcome, because `run` has not received their results.
     pub(super) fn settle(&mut self, now: u64, ending: Ending, plan: &mut Plan) {
         let failure = match &ending {
             Ending::Cancel { reason } => Some((CANCELLED, reason)),
@@ -121,7 +121,8 @@ impl Execution {
         have_ended
     }
 
-    /// Ends the steps that `run` no longer waits for, so that no later claim resumes an undone step.
+    /// Ends the steps that `run` no longer waits for, so that no later claim resumes an undone
+    /// step.
     fn fail_dropped_calls(&mut self, now: u64) {
         for index in 0..self.journal.len() {
             if self.journal[index].kind == EntryKind::Step && !self.journal[index].is_ended() {

@@ -1,5 +1,7 @@
 //! The code that `#[worker]` and `#[workflow]` generate.
 
+#![expect(clippy::unused_async, reason = "the macros require async methods")]
+
 use purlin_work::{Backoff, Job, engine::MissedTicks};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -74,7 +76,9 @@ struct Approval(String);
 
 struct Checkout(Arc<Mutex<Vec<String>>>);
 
-#[purlin_macros::workflow(crate = "::purlin_work", queue = "orders", at_once = 5, version = "7", per = key)]
+#[purlin_macros::workflow(
+    crate = "::purlin_work", queue = "orders", at_once = 5, version = "7", per = key
+)]
 impl Checkout {
     #[run]
     async fn run(

@@ -164,3 +164,14 @@ async fn a_cancelled_parent_waits_for_its_children_before_it_undoes_its_own_step
     reaches(&run, Cancelled).await;
     assert_eq!(world.tries(), "a plain c -c -c -b -a");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_stops_on_cancellation_does_not_hide_an_earlier_unknown_try() {
+    for (first, tries) in [(Error, "a a"), (Unknown, "a a a -a")] {
+        let (world, run) = saga("a", &[("a", &[first, Fault::AwaitCancel])]).await;
+        pass(5).await;
+        run.cancel().await.unwrap();
+        reaches(&run, Cancelled).await;
+        assert_eq!(world.tries(), tries);
+    }
+}
