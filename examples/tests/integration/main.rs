@@ -4,5 +4,6 @@
 
 mod chat_web;
 mod examples;
+mod order_saga;
 mod retry_storm;
 mod under_a_partition;
