@@ -1,4 +1,4 @@
-//! The extractor for JSON request bodies, used by every route that takes one.
+//! The extractor for JSON request bodies. Only the routes for jobs use another, which keeps text.
 //!
 //! Anything but a JSON object is refused. That includes an empty body: clients send one when their
 //! input file is missing, and it must not overwrite anything. It also includes arrays, although
@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The size limit of a JSON body. It allows for escapes in a string of 1 MiB.
-const BODY_BYTES_MAX: usize = 2 << 20;
+pub(crate) const BODY_BYTES_MAX: usize = 2 << 20;
 
 /// How many bytes of a refused body a problem document repeats.
 const EXCERPT_BYTES: usize = 512;
@@ -69,7 +69,7 @@ async fn receive(request: Request, app: &App) -> Result<Option<JsonObject>, Prob
 
 /// Checks the content type. Forms and plain text are accepted because curl and `fetch` send these
 /// types by default.
-fn check_media(headers: &HeaderMap) -> Result<(), Problem> {
+pub(crate) fn check_media(headers: &HeaderMap) -> Result<(), Problem> {
     refuse_encoded(headers)?;
     match media_type(headers).as_deref() {
         None

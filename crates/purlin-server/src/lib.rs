@@ -8,8 +8,8 @@
 //! [`serve()`] runs the server on its own port. [`Api`] mounts it in your axum service.
 //!
 //! Start reading at the table in [`routes`], which lists every route with its required access level
-//! ([`access`]). [`shapes`] defines every JSON body. Errors are [`problem`] documents that
-//! distinguish "not done" from "unknown".
+//! ([`access`]). [`shapes`] defines the JSON bodies, except the views of the job engine. Errors are
+//! [`problem`] documents that distinguish "not done" from "unknown".
 //!
 //! - This crate makes no decisions about the cluster. It calls the node and converts the results.
 //! - Sampling of rates and links starts with the first watching client and stops with the last. The
@@ -49,6 +49,7 @@ mod telemetry;
 mod timeline;
 mod trace_headers;
 mod usage;
+mod work;
 
 pub use access::{TOKEN_CHARS_MAX, TOKEN_CHARS_MIN, Token, TokenError};
 pub use api::{Api, ApiBuilder, openapi_json};
@@ -56,3 +57,4 @@ pub use config::HttpConfig;
 pub use problem::{PROBLEM_JSON, ProblemDocument};
 pub use serve::{Bound, ServeError, Server, bind, serve};
 pub use telemetry::{MetricDescription, MetricsError, install_metrics, metric_descriptions};
+pub use work::requests::prepare_job;

@@ -274,6 +274,16 @@ error_responses! {
         ("409", "The child's state does not allow the operation"),
         ("503", "No node can start the child, or its move is unconfirmed"),
     ];
+    /// Changes to jobs, queues and workflows.
+    JobWriteErrors: [
+        ("404", "Not found"),
+        ("408", "The body did not arrive"),
+        ("409", "The state of the job or queue does not allow the operation"),
+        ("413", "The body is too large"),
+        ("503", "The job store is unavailable"),
+        ("504", "The request may have taken effect: outcome `unknown`"),
+        ("507", "The job store or the workflow's inbox is full"),
+    ];
     /// Management of Raft groups.
     GroupErrors: [
         ("403", "A request without a token has a foreign Host or Origin"),

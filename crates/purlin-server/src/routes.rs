@@ -13,6 +13,7 @@ mod events;
 mod flags;
 mod guards;
 mod inspect;
+mod jobs;
 mod kv;
 mod locks;
 mod methods;
@@ -20,6 +21,7 @@ mod names;
 mod nodes;
 mod operate;
 mod presence;
+mod queues;
 mod raft;
 #[cfg(test)]
 mod released;
@@ -30,6 +32,7 @@ mod supervised;
 mod supervisors;
 mod topics;
 mod watch;
+mod workflows;
 
 use std::sync::Arc;
 
@@ -258,6 +261,26 @@ const TABLE: &[Route] = &[
     route("/v1/supervisors/{name}/pause", Access::Admin, || post(supervisors::pause)),
     route("/v1/supervisors/{name}/resume", Access::Admin, || post(supervisors::resume)),
     route("/v1/supervisors/{name}/events", Access::Read, || get(supervisors::events)),
+    // A job can run an operating-system command, so every change needs the token.
+    route("/v1/jobs", Access::Read, || get(jobs::list)),
+    route("/v1/jobs", Access::Admin, || post(jobs::enqueue)),
+    route("/v1/jobs/cancel", Access::Admin, || post(jobs::cancel)),
+    route("/v1/jobs/retry", Access::Admin, || post(jobs::retry)),
+    route("/v1/jobs/delete", Access::Admin, || post(jobs::remove)),
+    route("/v1/jobs/{id}", Access::Read, || get(jobs::get)),
+    route("/v1/jobs/{id}/why", Access::Read, || get(jobs::why)),
+    route("/v1/jobs-watch", Access::Read, || get(jobs::watch)),
+    route("/v1/job-kinds", Access::Read, || get(queues::kinds)),
+    route("/v1/queues", Access::Read, || get(queues::list)),
+    route("/v1/queues/{name}/{action}", Access::Admin, || post(queues::change)),
+    route("/v1/cron", Access::Read, || get(queues::cron)),
+    route("/v1/workflows/export", Access::Read, || get(workflows::export)),
+    route("/v1/workflows/check", Access::Read, || get(workflows::check)),
+    route("/v1/workflows/check", Access::Admin, || post(workflows::check_export)),
+    route("/v1/workflows/{id}/signals/{name}", Access::Admin, || post(workflows::signal)),
+    route("/v1/workflows/{id}/queries/{name}", Access::Read, || get(workflows::query)),
+    route("/v1/workflows/{id}/fork", Access::Admin, || post(workflows::fork)),
+    route("/v1/workflows/{id}/resolve", Access::Admin, || post(workflows::resolve)),
     route("/v1/raft/groups", Access::Read, || get(raft::groups)),
     route("/v1/raft/transfer", Access::Admin, || post(raft::transfer)),
     route("/v1/raft/members", Access::Admin, || post(raft::members)),
@@ -337,13 +360,13 @@ async fn method_not_allowed(method: Method, uri: Uri) -> Response {
 #[openapi(
     info(
         title = "Purlin node",
-        description = "One node of a Purlin cluster: membership, publish and subscribe, replicated state, flags, introspection.\n\n\
+        description = "One node of a Purlin cluster: membership, publish and subscribe, replicated state, flags, jobs, workflows, introspection.\n\n\
             Every error is a problem document (RFC 9457) whose `outcome` says whether anything may have been done. \
             Streams are Server-Sent Events; each ends with an `end` event that says why. \
             The last name in a path may hold slashes as they are or as %2F; other names hold them as %2F.\n\n\
             Reads on loopback are open to callers that address the node by a loopback name or its own; writes on \
             loopback must also have no foreign Origin; from elsewhere both need the bearer token. Administrative \
-            requests always need it: drains, backups, programs, children, membership changes, review answers and chaos experiments.",
+            requests always need it: drains, backups, programs, children, changes to jobs, membership changes, review answers and chaos experiments.",
         license(name = "Apache-2.0 OR MIT", identifier = "Apache-2.0 OR MIT"),
     ),
     paths(
@@ -376,6 +399,11 @@ async fn method_not_allowed(method: Method, uri: Uri) -> Response {
         supervisors::list, supervisors::children, supervisors::release, supervisors::stop,
         supervisors::move_child, supervisors::plan, supervisors::rebalance,
         supervisors::pause, supervisors::resume, supervisors::events,
+        jobs::list, jobs::enqueue, jobs::cancel, jobs::retry,
+        jobs::remove, jobs::get, jobs::why, jobs::watch,
+        queues::kinds, queues::list, queues::change, queues::cron,
+        workflows::export, workflows::check, workflows::check_export, workflows::signal,
+        workflows::query, workflows::fork, workflows::resolve,
         raft::groups, raft::transfer, raft::members, raft::resume, raft::recover,
         raft::leave, raft::end,
         presence::topics, presence::list, presence::get, presence::put, presence::remove,

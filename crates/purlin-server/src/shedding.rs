@@ -30,6 +30,9 @@ const MONITORING: [&str; 8] = [
     "/v1/guards",
 ];
 
+/// The routes that need the token but carry application traffic. They are shed like other writes.
+const JOB_TRAFFIC: [&str; 2] = ["/v1/jobs", "/v1/workflows/{id}/signals/{name}"];
+
 /// Returns the guard of the HTTP API. A service can register its own under this name first.
 pub(crate) fn http_guard(guards: &Guards, connections_max: usize) -> Guard {
     // Critical requests may use twice the limit, so the connections run out before they are shed.
@@ -68,7 +71,7 @@ fn admit(
     request: &Request,
 ) -> Result<Option<Permit>, Refusal> {
     // A shed renewal would cost the client its lease.
-    if matches!(access, Access::Admin)
+    if (matches!(access, Access::Admin) && !JOB_TRAFFIC.contains(&template))
         || MONITORING.contains(&template)
         || template.ends_with("/renew")
     {
@@ -115,6 +118,8 @@ mod tests {
             ("/metrics", Access::Read, 200),
             ("/v1/locks/a/renew", Access::Write, 200),
             ("/v1/drain", Access::Admin, 200),
+            ("/v1/jobs", Access::Admin, 503),
+            ("/v1/jobs/cancel", Access::Admin, 200),
         ] {
             let response = run(&guard, path, access, request(path), async |_| Response::default());
             assert_eq!(response.await.status(), status, "{path}");

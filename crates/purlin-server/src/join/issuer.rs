@@ -12,7 +12,7 @@ use super::exchange::JoinGrant;
 use crate::problem::Problem;
 
 /// The configuration sections and keys that a new node copies from the issuing member.
-const INHERITED: [&str; 10] = [
+const INHERITED: [&str; 14] = [
     "cluster.name",
     "cluster.profile",
     "cluster.dns",
@@ -23,6 +23,10 @@ const INHERITED: [&str; 10] = [
     "exec.split",
     "exec.voters",
     "detectors",
+    "work.store",
+    "work.lease",
+    "work.retention",
+    "work.publish_endings",
 ];
 
 /// Issues credentials to new nodes. Clones share their state.

@@ -7,7 +7,10 @@ use axum::{
     extract::{FromRequest, Request, State},
     http::{StatusCode, Uri},
 };
-use purlin::consensus::{ManageError, Raft, placement::Members};
+use purlin::{
+    consensus::{ManageError, Raft, placement::Members},
+    work::store::ReplicatedStore,
+};
 use purlin_core::{Advice, NodeName, Outcome};
 use serde::de::DeserializeOwned;
 
@@ -84,6 +87,10 @@ pub(super) async fn members(
     };
     let is_empty = named.voters.is_empty() && named.learners.is_empty();
     let group = request.group;
+    if group == ReplicatedStore::GROUP {
+        let detail = format!("group {group} follows group main: change the members of main");
+        return Err(Problem::bad_input("group", &group, "a group with its own members", detail));
+    }
     let members = match request.spread {
         None if !request.dry_run => named,
         Some(count) if is_empty => {

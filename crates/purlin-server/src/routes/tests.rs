@@ -145,7 +145,8 @@ async fn every_route_that_needs_a_json_object_refuses_everything_else() {
     let mut refused = 0;
     for (template, method, operation) in operations(&description) {
         let body = &operation["requestBody"];
-        if body["content"]["application/json"].is_null() {
+        // The payload of a signal may be any JSON value.
+        if body["content"]["application/json"].is_null() || template.contains("/signals/") {
             continue;
         }
         let path = filled(template, "a", |_| true);
