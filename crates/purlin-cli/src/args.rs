@@ -12,6 +12,7 @@ mod released;
 mod review;
 mod state;
 mod supervisor;
+mod work;
 
 use std::{ffi::OsString, path::PathBuf};
 
@@ -33,6 +34,10 @@ pub(crate) use self::state::{
     SetCommand, Signature, StateCommand, SwitchCommand, TextCommand,
 };
 pub(crate) use self::supervisor::{SimulateSplitArgs, SupervisorCommand};
+pub(crate) use self::work::{
+    CronCommand, EnqueueArgs, FilterArgs, JobsCommand, KeyArgs, LimitArgs, ListArgs, QueueCommand,
+    SelectionArgs, ShowArgs, WorkflowsCommand,
+};
 
 const EXIT_CODES: &str =
     "Exit codes: 0 done, 1 not done, 2 usage, 3 outcome unknown, 4 cannot reach a node.";
@@ -94,6 +99,10 @@ pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Cli, cla
         let text = "only the report of `purlin review` has this format: use --output text or json";
         return Err(command.error(clap::error::ErrorKind::InvalidValue, text));
     }
+    if matches.subcommand().is_some_and(|(_, it)| matches!(it.try_get_one("json"), Ok(Some(true))))
+    {
+        cli.global.output = OutputForm::Json;
+    }
     if cli.global.cluster.is_some()
         || matches!(cli.command, Command::Context(ContextCommand::Add { .. }))
     {
@@ -108,7 +117,7 @@ pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Cli, cla
 /// Guesses whether a command line that failed to parse requests JSON output.
 pub(crate) fn wants_json(line: impl IntoIterator<Item = OsString>) -> bool {
     let words: Vec<_> = line.into_iter().take_while(|word| word != "--").collect();
-    words.iter().any(|word| word == "--output=json")
+    words.iter().any(|word| word == "--output=json" || word == "--json")
         || words.windows(2).any(|pair| pair[0] == "--output" && pair[1] == "json")
 }
 
@@ -338,6 +347,15 @@ Examples:
 Sends the stop signal, and kills the program and its descendants after the grace period.
 Waits for the program to exit. The exit code is 3 if its node does not confirm the exit.")]
     Stop(StopArgs),
+    /// Enqueue, inspect, cancel and retry durable jobs, and control their queues
+    #[command(subcommand, arg = work::json_flag(), after_help = work::FIRST_JOB)]
+    Jobs(JobsCommand),
+    /// List the jobs that run on a schedule
+    #[command(subcommand, arg = work::json_flag())]
+    Cron(CronCommand),
+    /// Start, inspect, signal and repair workflows, and check them against new code
+    #[command(subcommand, arg = work::json_flag())]
+    Workflows(WorkflowsCommand),
     /// Read and write keys in the strongly consistent key-value store
     #[command(subcommand)]
     Kv(KvCommand),
@@ -453,6 +471,9 @@ pub(crate) struct UpArgs {
     /// Spread the nodes over this many zones [default: one zone per node]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=32))]
     pub(crate) zones: Option<u16>,
+    /// Run the jobs, cron entries and workflows that this TOML file defines
+    #[arg(long, value_name = "FILE")]
+    pub(crate) work: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) log: LogArgs,
 }
@@ -488,6 +509,9 @@ pub(crate) struct NodeArgs {
     pub(crate) config: ConfigArgs,
     #[command(flatten)]
     pub(crate) log: LogArgs,
+    /// Run the jobs, cron entries and workflows that this TOML file defines
+    #[arg(long, value_name = "FILE")]
+    pub(crate) work: Option<PathBuf>,
     /// Drain when standard input closes; `purlin up` holds the other end of the pipe
     #[arg(long, hide = true)]
     pub(crate) stop_with_stdin: bool,
@@ -560,6 +584,9 @@ pub(crate) struct DrainArgs {
     /// Maximum wait for accepted work to finish [default: the node's node.drain_deadline]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) deadline: Option<std::time::Duration>,
+    /// Drain even if no other node can finish some workflows; they wait for one
+    #[arg(long)]
+    pub(crate) force: bool,
     /// Remove the node permanently: give its Raft votes to other nodes first
     #[arg(long)]
     pub(crate) remove: bool,

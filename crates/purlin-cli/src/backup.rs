@@ -211,7 +211,7 @@ async fn on_node_with_all_data<T>(
 }
 
 /// Creates a progress bar that draws only on a terminal and disappears when it is dropped.
-fn progress_bar(template: &'static str, output: &Output) -> ProgressBar {
+pub(crate) fn progress_bar(template: &'static str, output: &Output) -> ProgressBar {
     if output.is_json() {
         return ProgressBar::hidden();
     }

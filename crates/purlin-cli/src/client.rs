@@ -34,6 +34,7 @@ pub(crate) struct Client {
     endpoints: Vec<Endpoint>,
     chosen: bool,
     timeouts: ReadTimeouts,
+    idempotency_key: Option<String>,
 }
 
 /// Timeouts for read-only requests.
@@ -94,12 +95,18 @@ impl Client {
         let endpoints =
             urls.into_iter().map(|url| Endpoint { token: token.clone(), url }).collect();
         let chosen = global.node.is_some();
-        Ok(Self { http: http()?, endpoints, chosen, timeouts: ReadTimeouts::default() })
+        Ok(Self { chosen, ..Self::of(endpoints)? })
     }
 
     /// Creates a client that contacts only `endpoints`.
     pub(crate) fn of(endpoints: Vec<Endpoint>) -> Result<Self, Failure> {
-        Ok(Self { http: http()?, endpoints, chosen: true, timeouts: ReadTimeouts::default() })
+        let timeouts = ReadTimeouts::default();
+        Ok(Self { http: http()?, endpoints, chosen: true, timeouts, idempotency_key: None })
+    }
+
+    /// Returns a client that sends `key` in the header `Idempotency-Key`.
+    pub(crate) fn with_idempotency_key(&self, key: String) -> Self {
+        Self { idempotency_key: Some(key), ..self.clone() }
     }
 
     pub(crate) fn endpoints(&self) -> &[Endpoint] {
@@ -120,6 +127,7 @@ impl Client {
             endpoints: vec![Endpoint { url: url.to_owned(), token }],
             chosen: true,
             timeouts: self.timeouts,
+            idempotency_key: self.idempotency_key.clone(),
         }
     }
 
@@ -374,8 +382,11 @@ impl Client {
     }
 
     fn request(&self, method: Method, endpoint: &Endpoint, path: &str) -> RequestBuilder {
-        let request =
+        let mut request =
             self.http.request(method, format!("{}{}", endpoint.url, escape_dot_segments(path)));
+        if let Some(key) = &self.idempotency_key {
+            request = request.header("idempotency-key", key);
+        }
         match &endpoint.token {
             Some(token) => request.bearer_auth(token.reveal()),
             None => request,

@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use purlin::work::store::ReplicatedStore;
 use purlin_server::shapes::{ForgottenReport, RetireReport};
 use reqwest::Method;
 use serde_json::json;
@@ -115,7 +116,8 @@ fn print_voters(groups: &VotersByGroup, output: &mut Output) -> CommandResult {
             output.line(&format!("voters of group {group}: {}", voters.join(", ")))?;
             output.flush()?;
         }
-        if voters.len() < 3 {
+        // The group of the jobs follows the members of `main`, which gets its own note.
+        if voters.len() < 3 && group != ReplicatedStore::GROUP {
             output.note(&format!(
                 "group {group} cannot survive the loss of a voter: add nodes, then run `purlin raft members {group} --spread 3`"
             ));

@@ -72,7 +72,7 @@ pub(crate) async fn prepare(
     }
     output.flush()?;
     let config = ConfigArgs { data: Some(dir), ..ConfigArgs::default() };
-    Ok(NodeArgs { config, log: args.log.clone(), stop_with_stdin: false })
+    Ok(NodeArgs { config, log: args.log.clone(), work: None, stop_with_stdin: false })
 }
 
 fn parse_name(name: &str) -> Result<NodeName, Failure> {

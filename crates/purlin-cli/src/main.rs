@@ -19,6 +19,7 @@ mod files;
 mod flag;
 mod forget;
 mod holding;
+mod jobs;
 mod join;
 mod kv;
 mod listing;
@@ -49,7 +50,7 @@ use std::process::ExitCode;
 use futures_util::future::LocalBoxFuture;
 
 use self::{
-    args::{Cli, Command, OutputForm, RaftCommand},
+    args::{Cli, Command, CronCommand, OutputForm, RaftCommand},
     client::Client,
     exit::{CommandResult, Failure},
     output::Output,
@@ -187,6 +188,15 @@ fn run(cli: &Cli, output: &mut Output) -> CommandResult {
         Command::Ps(args) => on_runtime(programs::ps(&Client::new(&cli.global)?, args, output)),
         Command::Logs(args) => on_runtime(programs::logs(&Client::new(&cli.global)?, args, output)),
         Command::Stop(args) => on_runtime(programs::stop(&Client::new(&cli.global)?, args, output)),
+        Command::Jobs(command) => {
+            on_runtime(jobs::jobs(&Client::new(&cli.global)?, command, output))
+        }
+        Command::Cron(CronCommand::Ls) => {
+            on_runtime(jobs::cron(&Client::new(&cli.global)?, output))
+        }
+        Command::Workflows(command) => {
+            on_runtime(jobs::workflows(&Client::new(&cli.global)?, command, output))
+        }
         Command::Flag(command) => {
             on_runtime(flag::flag(&Client::new(&cli.global)?, command, output))
         }

@@ -371,7 +371,7 @@ fn object_in(what: &str, bytes: &[u8]) -> Result<serde_json::Map<String, Value>,
 }
 
 /// Reads all of `input`. Fails as soon as it exceeds `bytes_max`.
-fn read_input(input: impl std::io::Read, bytes_max: usize) -> Result<Vec<u8>, Failure> {
+pub(crate) fn read_input(input: impl std::io::Read, bytes_max: usize) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     input
         .take(bytes_max as u64 + 1)

@@ -1,0 +1,183 @@
+//! `purlin jobs enqueue` and `purlin workflows start`.
+
+use std::path::Path;
+
+use purlin_server::prepare_job;
+use serde_json::{Value, json};
+
+use super::{
+    Writes, count, file, json_argument, outcome, parse,
+    print::{cell, items},
+    report, wait,
+};
+use crate::{
+    args::EnqueueArgs,
+    backup::progress_bar,
+    client::Client,
+    exit::{CommandResult, Failure},
+    output::Output,
+    signals::Signals,
+};
+
+/// The most jobs in one request.
+const REQUEST_JOBS_MAX: usize = 1_000;
+/// The size after which a request takes no further job.
+const REQUEST_BYTES_MAX: usize = 256 << 10;
+
+pub(super) async fn enqueue(
+    client: &Client,
+    args: &EnqueueArgs,
+    workflow: bool,
+    output: &mut Output,
+) -> CommandResult {
+    let (options, mut writes) = (options(args, workflow), Writes::new(client, &args.key));
+    if let Some(path) = &args.file {
+        let jobs = read_jobs(path, args.kind.is_some(), &options, output)?;
+        return send_all(writes, &jobs, output).await;
+    }
+    if let Some(path) = args.kind.as_deref().filter(|kind| file::is_file_name(kind)) {
+        return Err(Failure::Usage(format!("{path} is not a kind: use --file {path}")));
+    }
+    let job = with_args(&json_argument("ARGS", &args.args)?, &options).map_err(Failure::Usage)?;
+    let response = writes.post("/v1/jobs".to_owned(), job).await?;
+    let fields: Value = parse(&response)?;
+    for warning in items(&fields["warnings"]) {
+        output.note(&format!("warning: {}", cell(warning)));
+    }
+    let job = &fields["jobs"][0];
+    let id: u64 = parse(&job["id"].to_string())?;
+    if job["duplicate"] == true {
+        let effect = if job["replaced"] == true { "it was updated" } else { "nothing was added" };
+        output.note(&format!("job {id} has the same unique key, so {effect}"));
+    }
+    let Some(within) = args.waiting.wait else { return report(&response, &id.to_string(), output) };
+    output.note(&format!("waiting for job {id}"));
+    let detail = wait(client, id, within, output).await?;
+    if output.is_json() {
+        output.json(&detail)?;
+    } else if let Some(result) = &detail.job.result {
+        output.json_text(result)?;
+    }
+    outcome(&detail.job)
+}
+
+/// Returns the job options of the command line as a JSON object.
+fn options(args: &EnqueueArgs, workflow: bool) -> String {
+    let mut options = json!({});
+    for (name, text) in [
+        ("kind", &args.kind),
+        ("queue", &args.queue),
+        ("priority", &args.priority),
+        ("tries", &args.tries),
+        ("timeout", &args.timeout),
+        ("after", &args.after),
+        ("at", &args.at),
+        ("tenant", &args.tenant),
+        ("unique", &args.unique),
+    ] {
+        if let Some(text) = text {
+            options[name] = text.as_str().into();
+        }
+    }
+    for (name, is_given, value) in [
+        ("tags", !args.tag.is_empty(), json!(args.tag)),
+        ("depends_on", !args.depends_on.is_empty(), json!(args.depends_on)),
+        ("replace", args.replace, json!(true)),
+        ("workflow", workflow, json!(true)),
+    ] {
+        if is_given {
+            options[name] = value;
+        }
+    }
+    options.to_string()
+}
+
+fn with_args(args: &str, options: &str) -> Result<String, String> {
+    prepare_job(&format!(r#"{{"args":{args}}}"#), options)
+}
+
+/// Reads and checks all jobs of a file. With `only_args`, each record holds a job's arguments.
+fn read_jobs(
+    path: &Path,
+    only_args: bool,
+    options: &str,
+    output: &Output,
+) -> Result<Vec<String>, Failure> {
+    // Check the options alone first, so that their errors are not blamed on the file.
+    prepare_job(options, r#"{"kind":"a","unique":"a"}"#).map_err(Failure::Usage)?;
+    let text = file::read(path)?;
+    let progress = progress_bar("{spinner} checked {human_pos} jobs", output);
+    let mut jobs = Vec::new();
+    let result = file::for_each_record(path, &text, &mut |record| {
+        progress.inc(1);
+        if jobs.is_empty() {
+            file::check_layout(record, only_args)?;
+        }
+        jobs.push(if only_args {
+            with_args(record, options)
+        } else {
+            prepare_job(record, options)
+        }?);
+        Ok(())
+    });
+    let why = match result {
+        Ok(()) if jobs.is_empty() => "the file holds no jobs".to_owned(),
+        Ok(()) => return Ok(jobs),
+        Err(why) => why,
+    };
+    Err(Failure::NotDone(format!("nothing was enqueued: {}: {why}", path.display())))
+}
+
+async fn send_all(mut writes: Writes<'_>, jobs: &[String], output: &mut Output) -> CommandResult {
+    let mut signals = Signals::new()?;
+    let progress = progress_bar("{wide_bar} {human_pos}/{human_len} jobs, {eta} left", output);
+    progress.set_length(jobs.len() as u64);
+    let (mut enqueued, mut warnings, mut duplicates) = (Vec::new(), Vec::new(), 0);
+    let mut rest = jobs;
+    while !rest.is_empty() {
+        let part;
+        (part, rest) = rest.split_at(request_len(rest));
+        let body = format!(r#"{{"jobs":[{}]}}"#, part.join(","));
+        let response = tokio::select! {
+            biased;
+            () = signals.next() => Err(writes.incomplete("interrupted")),
+            response = writes.post("/v1/jobs".to_owned(), body) => response,
+        };
+        let fields: Value = parse(&response.map_err(|failure| match failure {
+            Failure::Unknown(why) => {
+                let (done, total) = (enqueued.len(), jobs.len());
+                Failure::Unknown(format!("{done} of {total} jobs are known to be enqueued: {why}"))
+            }
+            not_done => not_done,
+        })?)?;
+        for warning in items(&fields["warnings"]).iter().map(cell) {
+            if !warnings.contains(&warning) {
+                progress.suspend(|| output.note(&format!("warning: {warning}")));
+                warnings.push(warning);
+            }
+        }
+        for job in items(&fields["jobs"]) {
+            duplicates += u64::from(job["duplicate"] == true);
+            enqueued.push(job.to_string());
+        }
+        progress.inc(part.len() as u64);
+    }
+    drop(progress);
+    let mut line = format!("enqueued {}", count(enqueued.len() as u64 - duplicates));
+    if duplicates > 0 {
+        line += &format!("; {duplicates} had the unique key of an existing job");
+    }
+    let document = format!(r#"{{"jobs":[{}],"warnings":{}}}"#, enqueued.join(","), json!(warnings));
+    report(&document, &line, output)
+}
+
+/// Returns how many of `jobs` the next request takes.
+fn request_len(jobs: &[String]) -> usize {
+    let mut bytes = 0;
+    let fitting = jobs.iter().take(REQUEST_JOBS_MAX).take_while(|job| {
+        let has_space = bytes < REQUEST_BYTES_MAX;
+        bytes += job.len();
+        has_space
+    });
+    fitting.count()
+}
