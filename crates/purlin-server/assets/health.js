@@ -1,9 +1,10 @@
 // The health page: detector verdicts, chaos faults and circuit breakers, polled while the page is visible.
 
 import { request } from "./api.js";
-import { byId, byName, clock, h, micros, printable, reconcile, setText, showNote, span, tag } from "./draw.js";
+import { byId, byName, h, micros, printable, reconcile, setText, showNote, span, tag } from "./draw.js";
 import { showMatrix, startMatrix } from "./matrix.js";
-import { isShown, whenShown } from "./pages.js";
+import { whenShown } from "./pages.js";
+import { poller } from "./poll.js";
 
 // Each poll queries every member, so the interval grows with the cluster.
 const INTERVAL_MS_MIN = 2000, INTERVAL_MS_PER_NODE = 150;
@@ -75,36 +76,14 @@ function drawBreakers({ nodes, missing }) {
     });
 }
 
-/** Returns a function that starts polling `path`. Each panel polls alone, so one slow reply delays no other. */
-function poller(path, draw, note) {
-  let timer = null, loading = false, loadedAt = null;
-  return async function refresh() {
-    if (!isShown("health") || document.hidden || loading) return;
-    loading = true;
-    try {
-      draw(await request(path));
-      loadedAt = Date.now();
-      note.className = "quiet";
-      setText(note, `updated at ${clock(loadedAt)}`);
-    } catch (error) {
-      note.className = "bad";
-      setText(note, `${loadedAt ? `not updated since ${clock(loadedAt)}` : "not loaded"}: ${error.message}`);
-    } finally {
-      loading = false;
-      clearTimeout(timer);
-      timer = setTimeout(refresh, Math.max(INTERVAL_MS_MIN, nodeCount * INTERVAL_MS_PER_NODE));
-    }
-  };
-}
-
 export function startHealth() {
+  const intervalMs = () => Math.max(INTERVAL_MS_MIN, nodeCount * INTERVAL_MS_PER_NODE);
+  // Each panel polls alone, so one slow reply delays no other.
   const pollers = [
-    poller("/v1/detectors", drawDetectors, byId("verdicts-note")),
-    poller("/v1/chaos", drawFaults, byId("faults-note")),
-    poller("/v1/guards", drawBreakers, byId("breakers-note")),
-  ];
-  const refresh = () => pollers.forEach((poll) => poll());
-  whenShown("health", refresh);
-  document.addEventListener("visibilitychange", refresh);
+    ["/v1/detectors", drawDetectors, byId("verdicts-note")],
+    ["/v1/chaos", drawFaults, byId("faults-note")],
+    ["/v1/guards", drawBreakers, byId("breakers-note")],
+  ].map(([path, draw, note]) => poller({ page: "health", note, load: () => request(path), draw, intervalMs }));
+  whenShown("health", () => pollers.forEach((refresh) => refresh()));
   startMatrix();
 }

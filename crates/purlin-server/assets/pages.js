@@ -2,9 +2,11 @@
 
 import { byId } from "./draw.js";
 
-const PAGES = ["overview", "health", "review", "processes", "supervisors", "presence", "state", "consensus", "caches", "flags"];
+const PAGES = ["overview", "health", "review", "processes", "supervisors", "jobs", "job", "workflows", "queues", "cron", "presence", "state", "consensus", "caches", "flags"];
 // Former page names, which bookmarks may still use.
 const ALIASES = new Map([["agreement", "consensus"]]);
+// Pages that use the element or the navigation link of another page.
+const ELEMENT_OF = { workflows: "jobs" }, LINK_OF = { job: "jobs" };
 const shown = new Map(), hidden = new Map();
 let current = null;
 
@@ -20,13 +22,11 @@ export const isShown = (name) => !byId(`page-${name}`).hidden;
 export const restOfAddress = () => decodeURIComponent(location.hash.slice(1).split("/").slice(1).join("/"));
 
 export function showPage() {
-  const requested = location.hash.slice(1).split("/")[0];
+  const requested = location.hash.slice(1).split(/[/?]/)[0];
   const name = PAGES.includes(requested) ? requested : ALIASES.get(requested) ?? "overview";
-  for (const page of PAGES) {
-    byId(`page-${page}`).hidden = page !== name;
-    const link = byId(`nav-${page}`);
-    if (page === name) link.setAttribute("aria-current", "page"); else link.removeAttribute("aria-current");
-  }
+  for (const page of document.querySelectorAll(".page")) page.hidden = page.id !== `page-${ELEMENT_OF[name] ?? name}`;
+  document.querySelector(".pages [aria-current]")?.removeAttribute("aria-current");
+  byId(`nav-${LINK_OF[name] ?? name}`).setAttribute("aria-current", "page");
   if (current !== name) hidden.get(current)?.();
   current = name;
   shown.get(name)?.();

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Appears in the page's text only if it is not parsed as HTML.
-const MARKUP: &str = "<img src=x>";
+pub(crate) const MARKUP: &str = "<img src=x>";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_follows_a_fault_to_its_finding_and_answers_a_question() {
@@ -67,7 +67,7 @@ fn answer_a_question(page: &Page) {
     page.wait_for_text("#findings", id);
 }
 
-fn assert_fits(page: &Page) {
+pub(crate) fn assert_fits(page: &Page) {
     for width in [400, 1_024] {
         page.set_viewport(width, 800, false);
         assert!(page.fits(), "the page overflows at {width} px");
