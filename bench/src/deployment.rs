@@ -37,7 +37,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use crate::failure::Failure;
-use crate::machine::processor_seconds;
+use crate::machine::tree_processor_seconds;
 
 /// How long a process may take to send `ready`, including connecting and compiling.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -93,7 +93,7 @@ impl Deployment {
         let children = active.chain(&self.passive).map(|process| &process.child);
         children
             .chain(self.daemons.iter().map(|daemon| &daemon.child))
-            .map(|child| processor_seconds(child.id()))
+            .map(|child| tree_processor_seconds(child.id()))
             .sum()
     }
 

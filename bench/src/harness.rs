@@ -21,17 +21,19 @@ pub(crate) struct Harness {
     erlang: OnceLock<Erlang>,
     /// The duration of the one-way partition in `raft-one-way-cut`.
     pub(crate) cut: Duration,
+    /// The number of runs of `job-kill`.
+    pub(crate) kills: u16,
 }
 
 impl Harness {
-    pub(crate) fn open(cut: Duration) -> Result<Self, Failure> {
+    pub(crate) fn open(cut: Duration, kills: u16) -> Result<Self, Failure> {
         let scratch = tempfile::Builder::new()
             .prefix("purlin-bench-")
             .tempdir()
             .map_err(Failure::os("making a scratch directory"))?;
         let exe =
             std::env::current_exe().map_err(Failure::os("finding this program's own path"))?;
-        Ok(Self { scratch, exe, erlang: OnceLock::new(), cut })
+        Ok(Self { scratch, exe, erlang: OnceLock::new(), cut, kills })
     }
 
     /// Returns a temporary directory that is deleted at the end of the run.
@@ -64,6 +66,11 @@ impl Harness {
         Ok(self.erlang.get_or_init(|| erlang))
     }
 
+    /// Returns the directory under `target/` in which a baseline stays installed between runs.
+    pub(crate) fn peer_folder(&self, name: &str) -> PathBuf {
+        self.exe.parent().unwrap_or(&self.exe).with_file_name("bench-peers").join(name)
+    }
+
     /// The `purlin` binary next to this one.
     pub(crate) fn purlin(&self) -> Result<PathBuf, Failure> {
         let path = self.exe.with_file_name("purlin");
@@ -73,6 +80,17 @@ impl Harness {
             Err(Failure::NotBuilt { path: path.display().to_string() })
         }
     }
+}
+
+/// Runs a command that installs or builds the baseline `name`. Its output goes to standard error.
+pub(crate) fn install(name: &str, mut command: Command, remedy: &str) -> Result<(), Failure> {
+    let cause = match command.stdout(std::io::stderr()).status() {
+        Ok(status) if status.success() => return Ok(()),
+        Ok(status) => status.to_string(),
+        Err(error) => error.to_string(),
+    };
+    let what = format!("not installed ({}: {cause}): {remedy}", command.get_program().display());
+    Err(Failure::Process { label: name.to_owned(), what })
 }
 
 /// A loopback port that was free a moment ago.

@@ -3,6 +3,7 @@
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::time::Instant;
 
 use bytes::Bytes;
 use purlin::store::{AppendError, GroupId, GroupLog, RealDisk, SharedLog, SharedLogConfig};
@@ -13,7 +14,7 @@ use crate::case::{Bar, Case, Comparison, Contender, RowSpec, Unit};
 use crate::deployment::Deployment;
 use crate::failure::Failure;
 use crate::harness::Harness;
-use crate::worker::{Arguments, Role, Worker, run_round, runtime};
+use crate::worker::{Arguments, Role, Timings, Worker, run_round, runtime};
 
 /// The subprocess roles of the log benchmarks.
 pub(crate) const ROLES: &[(&str, Role)] = &[("log-append", append), ("log-bare", bare)];
@@ -68,7 +69,7 @@ fn ours(harness: &Harness, writers: &str) -> Result<Deployment, Failure> {
     harness.role("log-append", &[&folder, writers]).map(Deployment::with_driver)
 }
 
-fn floor(harness: &Harness) -> Result<Deployment, Failure> {
+pub(crate) fn floor(harness: &Harness) -> Result<Deployment, Failure> {
     let folder = harness.new_folder("bare")?;
     harness.role("log-bare", &[&folder]).map(Deployment::with_driver)
 }
@@ -138,15 +139,17 @@ fn bare(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let record = [7; RECORD_BYTES];
     let mut offset = 0;
     worker.ready("");
-    while let Some(appends) = worker.next_round() {
+    worker.timed_rounds(|appends| {
+        let mut timings = Timings::default();
         for _ in 0..appends {
             if offset + RECORD_BYTES as u64 > FILE_BYTES {
                 offset = 0;
             }
+            let began = Instant::now();
             write(&record, offset).map_err(Failure::os("writing"))?;
+            timings.0.push(began.elapsed());
             offset += RECORD_BYTES as u64;
         }
-        worker.done(appends);
-    }
-    Ok(())
+        Ok(timings)
+    })
 }

@@ -25,17 +25,24 @@ pub(crate) const ETCD: Software = Software { program: "etcd", package: "etcd-ser
 /// RabbitMQ, which has ra, its Raft library, among its plugins. The server itself is never started.
 pub(crate) const RABBITMQ: Software =
     Software { program: "rabbitmq-server", package: "rabbitmq-server" };
+/// Python, which runs the Temporal worker.
+pub(crate) const PYTHON: Software = Software { program: "python3", package: "python3-pip" };
 
 impl Software {
-    /// Finds the program in `PATH`, or in an `sbin` directory that a user's `PATH` may omit.
+    /// Finds the program, or names the package to install.
     pub(crate) fn find(self) -> Result<std::path::PathBuf, Failure> {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        std::env::split_paths(&path)
-            .chain(["/usr/sbin".into(), "/usr/local/sbin".into()])
-            .map(|folder| folder.join(self.program))
-            .find(|candidate| candidate.is_file())
+        find_program(self.program)
             .ok_or(Failure::Missing { program: self.program, package: self.package })
     }
+}
+
+/// Finds a program in `PATH`, or in an `sbin` directory that a user's `PATH` may omit.
+pub(crate) fn find_program(program: &str) -> Option<std::path::PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path)
+        .chain(["/usr/sbin".into(), "/usr/local/sbin".into()])
+        .map(|folder| folder.join(program))
+        .find(|candidate| candidate.is_file())
 }
 
 /// A reading of the machine's counters, to be compared with a later one.
@@ -124,6 +131,14 @@ pub(crate) fn processor_seconds(pid: u32) -> Result<f64, Failure> {
     } else {
         Err(Failure::Role(format!("no times for process {pid}")))
     }
+}
+
+/// Returns the CPU time of process `pid` and its living descendants, in seconds. PostgreSQL works
+/// in a child process for each connection.
+pub(crate) fn tree_processor_seconds(pid: u32) -> Result<f64, Failure> {
+    let children = proc_file(pid, &format!("task/{pid}/children")).unwrap_or_default();
+    let children = children.split_whitespace().filter_map(|child| child.parse().ok());
+    Ok(processor_seconds(pid)? + children.flat_map(tree_processor_seconds).sum::<f64>())
 }
 
 #[cfg(test)]

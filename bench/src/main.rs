@@ -19,6 +19,7 @@ mod failure;
 mod guard;
 mod harness;
 mod idle;
+mod job_failover;
 mod local;
 mod log;
 mod machine;
@@ -37,6 +38,7 @@ mod report;
 mod run;
 mod simulator;
 mod stats;
+mod work;
 mod worker;
 
 use std::fs;
@@ -81,6 +83,9 @@ struct Cli {
     /// Duration of the one-way partition in the row raft-one-way-cut; its target is meant for 600
     #[arg(long, value_name = "SECONDS", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     cut_seconds: u64,
+    /// Runs of the case job-kill; each kills one of three nodes and takes about seven seconds
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1_000))]
+    kills: u16,
     /// Internal: the role and arguments of a contender's subprocess
     #[arg(long, hide = true, num_args = 1.., allow_hyphen_values = true)]
     role: Vec<String>,
@@ -101,6 +106,8 @@ fn cases() -> Vec<Case> {
         children::cases(),
         log::cases(),
         raft::cases(),
+        work::cases(),
+        job_failover::cases(),
         membership::cases(),
         detectors::cases(),
         simulator::cases(),
@@ -123,6 +130,8 @@ fn role(name: &str) -> Option<Role> {
         children::ROLES,
         log::ROLES,
         raft::ROLES,
+        job_failover::ROLES,
+        work::ROLES,
     ]
     .into_iter()
     .flatten()
@@ -162,7 +171,7 @@ fn bench(cli: &Cli, progress: &Progress) -> Result<ExitCode, Failure> {
     }
     let effort = effort(cli);
     let machine = Machine::sample();
-    let harness = Harness::open(Duration::from_secs(cli.cut_seconds))?;
+    let harness = Harness::open(Duration::from_secs(cli.cut_seconds), cli.kills)?;
     let (mut rows, mut unmeasured) = (Vec::new(), 0_usize);
     for case in &cases {
         let wanted = wanted_rows(case, &cli.only);

@@ -1,13 +1,16 @@
 //! The baseline systems. Each uses the best configuration we know, which its module documents.
 
+pub(crate) mod duroxide;
 pub(crate) mod erlang;
 pub(crate) mod etcd;
 pub(crate) mod kameo;
 pub(crate) mod mpsc;
 pub(crate) mod nats;
+pub(crate) mod postgres;
 pub(crate) mod ractor;
 pub(crate) mod ractor_cluster;
 pub(crate) mod tcp_echo;
+pub(crate) mod temporal;
 
 use crate::worker::Role;
 
@@ -22,6 +25,8 @@ pub(crate) const ROLES: &[(&str, Role)] = &[
     ("nats-publisher", nats::publisher),
     ("nats-subscriber", nats::subscriber),
     ("etcd-client", etcd::client),
+    ("postgres-server", postgres::server),
+    ("postgres-client", postgres::client),
     ("ractor-cluster-counter", ractor_cluster::counter),
     ("ractor-cluster-caster", ractor_cluster::caster),
 ];

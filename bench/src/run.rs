@@ -162,7 +162,7 @@ fn rows_of(specs: &[&RowSpec], entries: &[Entry<'_>]) -> Vec<Row> {
 }
 
 /// Finds how many operations fill one round, warming up on the way.
-fn calibrate(
+pub(crate) fn calibrate(
     mut round: impl FnMut(u64) -> Result<Duration, Failure>,
     target: Duration,
 ) -> Result<u64, Failure> {
@@ -172,7 +172,7 @@ fn calibrate(
         let missing = target.as_secs_f64() / elapsed.as_secs_f64().max(1e-6);
         if missing < 2.0 {
             // Round up to a multiple of 64, so that 64 callers can share the work evenly.
-            return Ok(scale(operations, missing).div_ceil(64) * 64);
+            return Ok(scale(operations, missing).max(1).div_ceil(64) * 64);
         }
         operations = scale(operations, missing.min(8.0)).div_ceil(64) * 64;
     }
@@ -225,5 +225,11 @@ mod tests {
         let round = |operations| Ok(Duration::from_micros(1_000 + 10 * operations));
         let operations = calibrate(round, Duration::from_millis(100)).unwrap();
         assert!((9_000..11_000).contains(&operations), "{operations}");
+    }
+
+    #[test]
+    fn a_slow_contender_gets_no_empty_round() {
+        let round = |_| Ok(Duration::from_secs(20));
+        assert_eq!(calibrate(round, Duration::from_millis(100)).unwrap(), 64);
     }
 }
