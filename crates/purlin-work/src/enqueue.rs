@@ -2,6 +2,7 @@
 
 use std::{fmt, marker::PhantomData, mem, time::Duration};
 
+use futures_util::future::BoxFuture;
 use purlin_core::WallTime;
 use purlin_work_engine::{Answer, Command, Enqueued, JobId, Json, NewJob, Query, Reply, RunIf};
 use serde::Serialize;
@@ -30,6 +31,8 @@ pub(crate) struct Draft {
     unique: Option<Unique>,
     error: Option<String>,
 }
+
+type Drafts<'a> = Box<dyn Iterator<Item = Box<Draft>> + Send + 'a>;
 
 impl<R> Enqueue<R> {
     /// Prepares a job of `kind`. This node needs no handler for it.
@@ -222,36 +225,26 @@ impl Work {
     ///
     /// # Errors
     /// [`WorkError::Partial`] lists the jobs that were stored before a failure.
-    pub async fn enqueue_all<R>(
-        &self,
-        jobs: impl IntoIterator<Item = Enqueue<R>>,
-    ) -> Result<Vec<JobHandle<R>>, WorkError> {
-        let mut stored = Vec::new();
-        let result = async {
-            let (mut known, mut chunk, mut bytes) = (Vec::new(), Vec::new(), 0);
-            let mut jobs = jobs.into_iter().peekable();
-            while let Some(job) = jobs.next() {
-                let job = job.draft.build(self, &mut known).await?;
-                bytes += encoded_len(&job);
-                chunk.push(job);
-                if chunk.len() == CHUNK_JOBS_MAX
-                    || bytes >= CHUNK_BYTES_MAX
-                    || jobs.peek().is_none()
-                {
-                    stored.extend(self.insert(self.request_key(), mem::take(&mut chunk)).await?);
-                    bytes = 0;
-                }
+    pub fn enqueue_all<'a, R>(
+        &'a self,
+        jobs: impl IntoIterator<Item = Enqueue<R>, IntoIter: Send + 'a>,
+    ) -> BoxFuture<'a, Result<Vec<JobHandle<R>>, WorkError>>
+    where
+        R: 'a,
+    {
+        // With an `async fn`, rustc cannot prove that a caller who passes `iter().map(..)` is `Send`.
+        let drafts: Drafts<'a> = Box::new(jobs.into_iter().map(|job| job.draft));
+        Box::pin(async move {
+            let mut stored = Vec::new();
+            match self.insert_in_chunks(drafts, &mut stored).await {
+                Ok(()) => Ok(self.handles(stored)),
+                Err(cause) if stored.is_empty() => Err(cause),
+                Err(cause) => Err(WorkError::Partial {
+                    enqueued: stored.iter().map(|job| job.id).collect(),
+                    cause: Box::new(cause),
+                }),
             }
-            Ok(())
-        };
-        match result.await {
-            Ok(()) => Ok(self.handles(stored)),
-            Err(cause) if stored.is_empty() => Err(cause),
-            Err(cause) => Err(WorkError::Partial {
-                enqueued: stored.iter().map(|job| job.id).collect(),
-                cause: Box::new(cause),
-            }),
-        }
+        })
     }
 
     /// Stores all of `jobs` or none. A later call with the same `key`, on any node, stores nothing
@@ -298,6 +291,27 @@ impl Work {
         };
         let spec = kinds.into_iter().find(|kind| kind.name == name).and_then(|kind| kind.spec);
         spec.map_or_else(|| Ok(Kind::new(name)), Kind::from_spec)
+    }
+
+    async fn insert_in_chunks(
+        &self,
+        drafts: Drafts<'_>,
+        stored: &mut Vec<Enqueued>,
+    ) -> Result<(), WorkError> {
+        let (mut known, mut chunk, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for draft in drafts {
+            let job = draft.build(self, &mut known).await?;
+            bytes += encoded_len(&job);
+            chunk.push(job);
+            if chunk.len() == CHUNK_JOBS_MAX || bytes >= CHUNK_BYTES_MAX {
+                stored.extend(self.insert(self.request_key(), mem::take(&mut chunk)).await?);
+                bytes = 0;
+            }
+        }
+        if !chunk.is_empty() {
+            stored.extend(self.insert(self.request_key(), chunk).await?);
+        }
+        Ok(())
     }
 
     async fn insert(&self, request: String, jobs: Vec<NewJob>) -> Result<Vec<Enqueued>, WorkError> {

@@ -116,3 +116,11 @@ async fn a_rate_limit_delays_only_its_own_tenant() {
         assert_eq!(started.elapsed().as_secs(), seconds);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_spawned_task_can_enqueue_from_a_borrowing_iterator() {
+    let (work, orders) = (TestWork::manual(), [1, 2]);
+    let task =
+        async move { work.enqueue_all(orders.iter().map(|order| work.job("k", order))).await };
+    assert_eq!(tokio::spawn(task).await.unwrap().unwrap().len(), 2);
+}
