@@ -259,6 +259,7 @@ impl Work {
     /// Ends the service's tasks and drops its handlers, as a crash would. The store stays open.
     /// Call [`Work::drain`] first, so that running jobs do not wait for the lease to expire.
     pub fn stop(&self) {
+        self.inner.workflows.clear();
         self.inner.stopped.cancel();
         let handlers = std::mem::take(&mut *self.inner.worker.lock());
         drop(handlers);
