@@ -1,1 +1,30 @@
-//! Commands and HTTP calls as jobs and workflow steps, defined in TOML.
+//! Runs commands and HTTP calls as jobs and workflow steps, and connects jobs to topics.
+//!
+//! A node serves the [`WorkFile`] that its setting `work.file` names. `docs/operations/work-file.md`
+//! describes the format, and `work.toml` in this crate is an example. Each try of a command starts
+//! two processes, so write a worker in Rust for thousands of jobs a second.
+//!
+//! In reading order:
+//! - `file`: [`WorkFile`]; `table` reads its TOML, and `template` its placeholders
+//! - `action`: one try, of a `command` or of an HTTP `request`
+//! - `workflow`: a list of steps as a workflow
+//! - `topics`: [`Trigger`] and [`publish_endings`]
+
+#![cfg(unix)]
+
+mod action;
+mod command;
+mod file;
+mod request;
+mod table;
+mod template;
+#[cfg(test)]
+mod tests;
+mod topics;
+mod workflow;
+
+pub use self::{
+    action::Host,
+    file::{FileError, WorkFile},
+    topics::{Trigger, publish_endings},
+};

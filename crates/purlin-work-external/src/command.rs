@@ -1,0 +1,136 @@
+//! Runs an operating-system command as one try.
+
+use std::{path::Path, pin::pin, sync::Arc};
+
+use purlin_programs::{ExecArgs, ExecSpec};
+use purlin_work::Job;
+use serde_json::Value;
+
+use crate::{
+    action::{self, Failure, Runners, Stop},
+    table::{Parsed, Table},
+    template::{Encoding, Template, plain},
+};
+
+pub(crate) const KEYS: &[&str] = &["env", "cwd", "user", "memory_mib"];
+/// The exit status after which no further try is made: `EX_DATAERR` of sysexits.h.
+const EXIT_REFUSED: i32 = 65;
+/// The limit on `PURLIN_ARGS`. Linux allows 128 KiB for one variable.
+const ARGS_BYTES_MAX: usize = 120 << 10;
+const SHELLS: [&str; 7] = ["sh", "ash", "bash", "dash", "fish", "ksh", "zsh"];
+
+#[derive(Debug)]
+pub(crate) struct Command {
+    /// Everything except the arguments and the values of the variables.
+    spec: ExecSpec,
+    args: Vec<Template>,
+    env: Vec<(String, Template)>,
+}
+
+impl Command {
+    pub(crate) fn parse(table: &Table<'_>, scope: &[String], dir: &Path) -> Parsed<Self> {
+        let mut args = Vec::new();
+        for word in table.list("command")?.unwrap_or_default() {
+            args.push(table.template("command", word, scope)?);
+        }
+        if !args.first().is_some_and(Template::is_constant) {
+            return Err(table.error("command", &"must begin with a program, without placeholders"));
+        } else if shell_script(&args).is_some_and(|script| !script.is_constant()) {
+            let text = "the shell would run a placeholder's value as code: pass it in env, and \
+                        write \"$NAME\" in the script";
+            return Err(table.error("command", &text));
+        }
+        let env = table.templates("env", scope)?;
+        let mut spec = ExecSpec::new(args.remove(0).prefix);
+        spec.env = env.iter().map(|(name, _)| (name.clone(), String::new())).collect();
+        spec.cwd = Some(dir.join(table.text("cwd")?.unwrap_or(".")).to_string_lossy().into_owned());
+        spec.user = table.text("user")?.map(str::to_owned);
+        spec.memory_max = table.count("memory_mib")?.map(|mib| u64::from(mib) << 20);
+        spec.check().map_err(|error| table.error("", &error))?;
+        Ok(Self { spec, args, env })
+    }
+
+    pub(crate) fn templates(&self) -> impl Iterator<Item = &Template> {
+        self.args.iter().chain(self.env.iter().map(|(_, value)| value))
+    }
+
+    /// Fills in the placeholders. Each template becomes exactly one argument.
+    pub(crate) fn spec(&self, values: &Value) -> Result<ExecSpec, String> {
+        let mut spec = self.spec.clone();
+        for template in &self.args {
+            let word = template.fill(values, Encoding::Plain)?;
+            let is_negative_number = word.bytes().skip(1).all(|it| b"0123456789.".contains(&it));
+            let is_option = word.starts_with('-') && (word.len() == 1 || !is_negative_number);
+            if is_option && template.prefix.is_empty() && !spec.args.iter().any(|it| it == "--") {
+                return Err(format!(
+                    "argument {} would be an option, because its value begins with '-': put \
+                     \"--\" before the placeholder",
+                    spec.args.len() + 1
+                ));
+            }
+            spec.args.push(word);
+        }
+        for (name, value) in &self.env {
+            spec.env.insert(name.clone(), value.fill(values, Encoding::Plain)?);
+        }
+        spec.check().map_err(|error| error.to_string())?;
+        Ok(spec)
+    }
+
+    pub(crate) async fn run(
+        &self,
+        runners: &Runners,
+        job: &Job,
+        values: &Value,
+        stop: Stop<'_>,
+    ) -> Result<Value, Failure> {
+        let not_done = |why| Failure::NotDone(why, None);
+        let exec = runners.exec.as_ref();
+        let (host, pause_max) = exec.ok_or_else(|| not_done("commands are disabled".into()))?;
+        let args = values["args"].to_string();
+        if args.len() > ARGS_BYTES_MAX {
+            let why = format!("arguments of {} bytes exceed limit {ARGS_BYTES_MAX}", args.len());
+            return Err(Failure::Refused(why));
+        }
+        let variables = [
+            ("PURLIN_ARGS", args),
+            ("PURLIN_JOB_ID", plain(&values["job"]["id"])),
+            ("PURLIN_JOB_KEY", plain(&values["job"]["key"])),
+            ("PURLIN_JOB_TRY", plain(&values["job"]["try"])),
+        ];
+        let program = ExecArgs {
+            host: Arc::clone(host),
+            name: job.kind().into(),
+            spec: self.spec(values).map_err(Failure::Refused)?,
+            fence: job.token(),
+            restarts: 0,
+        };
+        let mut was_stopped = false;
+        let stop = async {
+            stop.await;
+            was_stopped = true;
+        };
+        let exited = program.run_once(&variables, *pause_max, pin!(stop)).await;
+        let exited = exited.map_err(not_done)?;
+        let output = if exited.stderr.bytes.is_empty() { &exited.stdout } else { &exited.stderr };
+        let why = action::with_excerpt(&exited.description, output);
+        match exited.status {
+            // A program that was asked to stop may exit with any status before it has finished.
+            _ if was_stopped => Err(Failure::Unknown(why)),
+            Some(0) => Ok(action::result(&exited.stdout)),
+            Some(EXIT_REFUSED) => Err(Failure::Refused(why)),
+            Some(_) => Err(not_done(why)),
+            None => Err(Failure::Unknown(why)),
+        }
+    }
+}
+
+/// Finds the script of `sh -c SCRIPT`, also after a wrapper such as `env` or `sudo`.
+fn shell_script(words: &[Template]) -> Option<&Template> {
+    let mut words = words.iter();
+    words.find(|it| it.prefix.rsplit('/').next().is_some_and(|name| SHELLS.contains(&name)))?;
+    words.find(|it| {
+        it.prefix.starts_with('-') && !it.prefix.starts_with("--") && it.prefix.contains('c')
+    })?;
+    words.find(|it| !it.prefix.starts_with('-'))
+}
