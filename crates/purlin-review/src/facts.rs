@@ -163,6 +163,8 @@ pub struct NodeFacts {
     pub used: Option<Vec<String>>,
     /// The current verdicts of the detectors, or `None` if the detectors are off.
     pub verdicts: Option<Vec<VerdictFacts>>,
+    /// The job store. Empty if the node does not use jobs.
+    pub work: Option<WorkFacts>,
 }
 
 impl NodeFacts {
@@ -261,6 +263,29 @@ pub struct ReplicaFacts {
     pub lags: Vec<(String, u64)>,
     /// The number of changes that could not be written to disk.
     pub unpersisted: u64,
+}
+
+/// The state of a job store. Only the collecting node reports the contents of a shared store.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct WorkFacts {
+    /// Whether the jobs are stored only on this node.
+    pub is_local: bool,
+    /// Why the store did not answer.
+    pub error: Option<String>,
+    /// The broken invariants.
+    pub violations: Vec<String>,
+    /// The number of unfinished jobs of each kind that no reachable node can run.
+    pub unknown_kinds: Vec<(String, u64)>,
+    /// The number of parked jobs of each kind.
+    pub parked: Vec<(String, u64)>,
+    /// How long each paused queue has been paused.
+    pub paused_ms: Vec<(String, u64)>,
+    /// The ids of workflows whose journal is at least 80 % full.
+    pub long_journals: Vec<u64>,
+    /// Why this node cannot drain all rows of its outbox.
+    pub outbox: Option<String>,
 }
 
 /// A verdict of a detector.

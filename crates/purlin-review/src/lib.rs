@@ -30,7 +30,7 @@ pub use self::{
     evaluation::review,
     facts::{
         ClusterFacts, GroupFacts, MemberFacts, NodeFacts, ReplicaFacts, Reply, Timeouts, Usage,
-        VerdictFacts,
+        VerdictFacts, WorkFacts,
     },
     records::{Answer, Change, Drill, HISTORY_MAX, Records, Snapshot},
     report::{Finding, Outcome, Report, Severity, Unanswered},

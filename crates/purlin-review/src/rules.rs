@@ -4,6 +4,7 @@ mod capacity;
 mod configuration;
 mod consensus;
 mod credentials;
+mod jobs;
 mod network;
 mod practices;
 mod workload;
@@ -13,11 +14,12 @@ use crate::{Check, evaluation::Evaluation};
 type Rule = fn(&mut Evaluation<'_>);
 
 /// The rules of the measured checks, by id.
-pub(crate) const MEASURED: [&[(&str, Rule)]; 7] = [
+pub(crate) const MEASURED: [&[(&str, Rule)]; 8] = [
     capacity::RULES,
     configuration::RULES,
     consensus::RULES,
     credentials::RULES,
+    jobs::RULES,
     network::RULES,
     practices::RULES,
     workload::RULES,

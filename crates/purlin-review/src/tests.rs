@@ -140,6 +140,23 @@ fn falling_headroom_is_an_issue_before_it_is_a_failure() {
 }
 
 #[test]
+fn each_problem_of_the_job_store_has_its_outcome() {
+    for (work, id, expected) in [
+        (json!({"error": "no leader"}), "JOBS-001", Fail),
+        (json!({"error": "no leader"}), "JOBS-002", Skipped),
+        (json!({"violations": ["job 7 has no timer"]}), "JOBS-002", Fail),
+        (json!({"parked": [["order", 1]]}), "JOBS-004", Issues),
+        (json!({"paused_ms": [["mail", DAY_MS - 1]]}), "JOBS-005", Pass),
+        (json!({"paused_ms": [["mail", DAY_MS]]}), "JOBS-005", Issues),
+        (json!({"paused_ms": [["mail", 7 * DAY_MS]]}), "JOBS-005", Fail),
+        (json!({"long_journals": [7]}), "JOBS-006", Issues),
+        (json!({"is_local": true}), "JOBS-007", Issues),
+    ] {
+        assert_eq!(finding(&cluster(2, |_| json!({"work": work})), id).outcome, expected, "{work}");
+    }
+}
+
+#[test]
 fn absurd_numbers_do_not_panic() {
     for n in [0, 1, u64::MAX] {
         for of in [0, 1, u64::MAX] {
