@@ -33,6 +33,8 @@ mod replica;
 mod show;
 mod source;
 mod value;
+#[cfg(feature = "work")]
+mod work;
 
 #[cfg(test)]
 mod tests;
@@ -53,6 +55,10 @@ pub use self::show::EffectiveSetting;
 use self::source::Settings;
 #[cfg(feature = "cluster")]
 pub(crate) use self::value::Raw;
+#[cfg(feature = "work")]
+pub(crate) use self::work::WorkFiles;
+#[cfg(feature = "work")]
+pub use self::work::{WorkSection, WorkStore};
 pub use self::{
     error::{ConfigError, Problem},
     key::{Key, Kind},
@@ -105,6 +111,9 @@ pub struct Config {
     /// `[exec]`: whether this node runs programs.
     #[cfg(feature = "programs")]
     pub exec: ExecSection,
+    /// `[work]`: jobs, cron and workflows.
+    #[cfg(feature = "work")]
+    pub work: WorkSection,
     /// `[detectors]`: the thresholds of the detectors.
     #[cfg(feature = "health")]
     pub detectors: purlin_health::DetectorConfig,
@@ -353,6 +362,8 @@ impl Config {
             raft: raft::read(&settings, problems),
             #[cfg(feature = "programs")]
             exec: exec::read(&settings, problems),
+            #[cfg(feature = "work")]
+            work: work::read(&settings, problems),
             #[cfg(feature = "health")]
             detectors: detectors::read(&settings),
             #[cfg(feature = "chaos")]

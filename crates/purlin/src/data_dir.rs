@@ -178,7 +178,7 @@ impl DataDir {
     }
 
     /// Returns the disk, which is usable until the directory is closed.
-    #[cfg(any(feature = "data", feature = "coordination", feature = "review"))]
+    #[cfg(any(feature = "data", feature = "coordination", feature = "review", feature = "work"))]
     pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }
@@ -216,7 +216,7 @@ impl DataDir {
     }
 
     /// Replaces the content of the file atomically.
-    fn replace(&self, path: &Path, content: &str) -> Result<(), DataDirError> {
+    pub(crate) fn replace(&self, path: &Path, content: &str) -> Result<(), DataDirError> {
         disk::replace(&*self.disk, path, content.as_bytes())
             .map_err(|source| self.io("write", path.to_owned(), source))
     }

@@ -26,12 +26,13 @@
 //! | 2 | [`Node::registry`], [`Node::groups`], [`Node::presence`] | eventual consistency; read-your-writes |
 //! | 2 | [`Node::supervisor`], [`Node::singleton`], [`Node::programs`] | runs on one node and fails over to another; runs on both sides of a partition unless a split policy or a lease prevents it |
 //! | 3 | [`Node::kv`], [`Node::locks`], [`Node::elections`], [`Node::raft`] | linearizable; refuses requests without a majority of the voters |
+//! | 3 | [`Node::jobs`], [`Node::workflows`], also on [`LocalNode`] | runs at least once; only the latest fencing token stores a result |
 //! | 4 | [`Node::crdt`], [`Node::ephemeral`], [`Node::flags`] | strong eventual consistency; writable on every side of a partition |
 //! | 4 | [`Node::cache`], also on [`LocalNode`] | may drop entries at any time; staleness depends on the cache kind |
 //!
 //! # Cargo features
-//! All features except `etcd` and `otel` are on by default. With `default-features = false`, the
-//! crate provides [`LocalNode`], [`process`] and [`guard`]. Purlin runs on Unix only.
+//! All features except `etcd`, `otel` and `postgres` are on by default. Without default features,
+//! the crate provides [`LocalNode`], [`process`] and [`guard`]. Purlin runs on Unix only.
 //!
 //! | feature | adds | also enables |
 //! |---|---|---|
@@ -48,6 +49,9 @@
 //! | `health` | [`health`]: detectors for slow nodes, one-way partitions and other faults | `cluster` |
 //! | `review` | [`review`], [`Node::review`]: checks of production readiness | `cluster` |
 //! | `chaos` | [`chaos`]: fault experiments, if `chaos.allow` is set | `pubsub`, `review` |
+//! | `work` | [`work`], [`worker`], [`workflow`]: jobs, cron, workflows and sagas | |
+//! | `work-external` | [`work_external`]: commands and HTTP calls as jobs; jobs from topics | `work`, `programs`, `pubsub` |
+//! | `postgres` | jobs stored in PostgreSQL, and enqueued in its transactions | `work` |
 //! | `etcd` | `etcd`: the traits of [`services`] on an etcd cluster | |
 //! | `otel` | `otel`: span export over OTLP | |
 //!
@@ -102,7 +106,8 @@
         feature = "flags",
         feature = "health",
         feature = "programs",
-        feature = "review"
+        feature = "review",
+        feature = "work-external"
     )),
     allow(rustdoc::broken_intra_doc_links, reason = "the docs describe the default features")
 )]
@@ -120,6 +125,8 @@ mod environment;
 mod error;
 #[cfg(feature = "cluster")]
 mod high_water;
+#[cfg(feature = "work")]
+mod jobs;
 mod local;
 mod memory;
 #[cfg(feature = "cluster")]
@@ -172,6 +179,8 @@ pub use purlin_health as health;
 pub use purlin_macros::server;
 #[cfg(feature = "cache")]
 pub use purlin_macros::{cache_evict, cache_put, cached};
+#[cfg(feature = "work")]
+pub use purlin_macros::{worker, workflow};
 #[cfg(feature = "names")]
 #[doc(inline)]
 pub use purlin_names as names;
@@ -203,6 +212,12 @@ pub use purlin_store as store;
 #[cfg(feature = "supervisor")]
 #[doc(inline)]
 pub use purlin_supervisor as supervisor;
+#[cfg(feature = "work")]
+#[doc(inline)]
+pub use purlin_work as work;
+#[cfg(feature = "work-external")]
+#[doc(inline)]
+pub use purlin_work_external as work_external;
 
 // The paths of release 0.1.0.
 #[cfg(feature = "names")]

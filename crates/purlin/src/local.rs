@@ -73,15 +73,36 @@ impl LocalBuilder {
         let data = data.map(Arc::new);
         let clock = environment.clock;
         let limits = ProcessLimits { processes_max: config.limits.processes_max };
+        #[cfg(any(feature = "cache", feature = "work"))]
+        let mut rng = environment.rng;
+        #[cfg(feature = "pubsub")]
+        let pubsub = PubSub::on_one_node(id.clone(), config.limits.pubsub(), Arc::clone(&clock));
         Ok(LocalNode {
             #[cfg(feature = "cache")]
             caches: {
                 let hlc = crate::high_water::clock(&id, data.as_ref(), &clock)?;
-                let mut rng = environment.rng;
                 Caches::on_one_node(id.clone(), hlc, Arc::clone(&clock), rng.fork())
             },
+            #[cfg(feature = "work")]
+            jobs: {
+                let dependencies = crate::jobs::Dependencies {
+                    node: id.clone(),
+                    clock: Arc::clone(&clock),
+                    rng: rng.fork(),
+                    data: data.clone(),
+                    #[cfg(feature = "coordination")]
+                    group: None,
+                    #[cfg(feature = "work-external")]
+                    pubsub: pubsub.clone(),
+                    #[cfg(feature = "work-external")]
+                    url: None,
+                };
+                let config = config.without_raft()?;
+                let loaded = crate::jobs::load(&config, data.as_deref())?;
+                crate::jobs::JobService::new(&config, *loaded, dependencies)?
+            },
             #[cfg(feature = "pubsub")]
-            pubsub: PubSub::on_one_node(id.clone(), config.limits.pubsub(), Arc::clone(&clock)),
+            pubsub,
             processes: Processes::with_limits(id, clock, limits),
             data,
         })
@@ -106,7 +127,7 @@ pub(crate) fn identity(
 }
 
 /// A standalone node without a network. It provides processes, supervisors, the local registry,
-/// timers and, with their features, pub/sub and caches.
+/// timers and, with their features, pub/sub, caches and jobs.
 ///
 /// Use it in programs that may need a cluster later. The same code runs on a cluster `Node`,
 /// and only the line that starts the node changes. This type has no methods that need a cluster, so
@@ -129,6 +150,8 @@ pub struct LocalNode {
     pubsub: PubSub,
     #[cfg(feature = "cache")]
     caches: Caches,
+    #[cfg(feature = "work")]
+    jobs: Arc<crate::jobs::JobService>,
     data: Option<Arc<DataDir>>,
 }
 
@@ -166,14 +189,36 @@ impl LocalNode {
 
     /// Closes all subscriptions, then stops all processes, newest first, waiting at most `within`;
     /// see [`Processes::shutdown`]. After this returns, the node no longer writes to the data dir.
+    ///
+    /// Before that, running jobs have `within` to finish. The rest run again after a restart.
     pub async fn shutdown(&self, within: Duration) -> ShutdownReport {
+        #[cfg(feature = "work")]
+        self.jobs.drain(within).await;
         #[cfg(feature = "pubsub")]
         self.pubsub.shut_down();
         let report = self.processes.shutdown(within).await;
+        #[cfg(feature = "work")]
+        self.jobs.stop().await;
         if let Some(data) = &self.data {
             Arc::clone(data).close().await;
         }
         report
+    }
+}
+
+#[cfg(feature = "work")]
+impl LocalNode {
+    /// Durable jobs, queues and cron. The first call opens the store: in the data dir, in memory
+    /// without one, or in the database of `work.postgres_url_file`.
+    #[must_use]
+    pub fn jobs(&self) -> &purlin_work::Work {
+        self.jobs.start()
+    }
+
+    /// Durable workflows and sagas. Returns the same handle as [`LocalNode::jobs`].
+    #[must_use]
+    pub fn workflows(&self) -> &purlin_work::Work {
+        self.jobs()
     }
 }
 

@@ -34,6 +34,8 @@ mod replicas;
 mod review;
 #[cfg(feature = "supervisor")]
 mod supervisor;
+#[cfg(feature = "work")]
+mod work;
 
 use std::{
     fmt,

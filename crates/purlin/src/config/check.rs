@@ -64,6 +64,10 @@ impl Config {
         for error in [self.check_name(), identity].into_iter().filter_map(Result::err) {
             problems.extend_from_slice(error.problems());
         }
+        #[cfg(feature = "work")]
+        if let Err(error) = self.work_files() {
+            problems.extend_from_slice(error.problems());
+        }
         if let Some(path) = &self.http.token_file {
             problems.extend(unreadable(path).map(|why| self.problem("http.token_file", why)));
         }

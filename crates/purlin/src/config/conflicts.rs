@@ -5,13 +5,18 @@ use std::collections::BTreeSet;
 use super::{Key, Origin, Problem, source::Settings, value::Value};
 
 /// Key prefixes, the cargo feature that they need, and whether that feature is compiled.
-const FEATURES: [(&str, &str, bool); 8] = [
+const FEATURES: [(&str, &str, bool); 13] = [
     ("cluster.dns", "dns", cfg!(feature = "dns")),
     ("cluster.", "cluster", cfg!(feature = "cluster")),
     ("replica.", "data", cfg!(feature = "data")),
     ("dist.", "names", cfg!(feature = "names")),
     ("raft.", "coordination", cfg!(feature = "coordination")),
     ("exec.", "programs", cfg!(feature = "programs")),
+    ("work.file", "work-external", cfg!(feature = "work-external")),
+    ("work.publish_endings", "work-external", cfg!(feature = "work-external")),
+    ("work.postgres_url_file", "postgres", cfg!(feature = "postgres")),
+    ("work.outbox_url_file", "postgres", cfg!(feature = "postgres")),
+    ("work.", "work", cfg!(feature = "work")),
     ("detectors.", "health", cfg!(feature = "health")),
     ("chaos.", "chaos", cfg!(feature = "chaos")),
 ];

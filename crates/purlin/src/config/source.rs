@@ -277,7 +277,7 @@ impl Settings {
         }
     }
 
-    #[cfg(any(feature = "programs", feature = "health", feature = "chaos"))]
+    #[cfg(any(feature = "programs", feature = "health", feature = "chaos", feature = "work"))]
     pub(super) fn switch(&self, path: &str) -> bool {
         match self.get(path) {
             Some(Value::Switch(is_on)) => *is_on,

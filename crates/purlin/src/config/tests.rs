@@ -146,6 +146,11 @@ fn every_key_can_come_from_its_variable() {
             "cluster.advertise" => "10.0.0.1:7400",
             "cluster.seeds" => "a:1,b:2",
             "node.labels" => "disk=ssd,rack=7",
+            "work.retention" => "7d",
+            "work.jobs_max" | "work.bytes_max" => "5000000",
+            "work.postgres_url_file" | "work.outbox_url_file" if !cfg!(feature = "postgres") => {
+                continue;
+            }
             path => match path {
                 "node.zone" | "node.region" | "node.roles" | "cluster.dns" => "x",
                 _ => key.default.unwrap_or("file"),

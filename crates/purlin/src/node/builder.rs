@@ -235,6 +235,8 @@ impl NodeBuilder {
             (None, None) => config.identity(environment.clock.wall())?,
         };
         let (data, id) = local::identity(&config, self.base.has_data_dir, &environment)?;
+        #[cfg(feature = "work")]
+        let jobs = crate::jobs::load(&config, data.as_ref())?;
         let data = data.map(Arc::new);
         let Environment { clock, mut rng, network, .. } = environment;
         let hlc = high_water::clock(&id, data.as_ref(), &clock)?;
@@ -282,6 +284,8 @@ impl NodeBuilder {
         let node = Node { inner: Arc::new(inner) };
         super::guards::start(&node);
         node.start_services().await?;
+        #[cfg(feature = "work")]
+        super::work::start(&node, *jobs)?;
         #[cfg(feature = "chaos")]
         super::chaos::start(&node, hooks)?;
         Ok(node)

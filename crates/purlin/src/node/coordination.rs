@@ -179,6 +179,8 @@ fn raft_config(config: &Config, data: &DataDir) -> RaftConfig {
     raft_config.groups_max = config.raft.groups_max;
     raft_config.leader_zones.clone_from(&config.raft.leader_zones);
     raft_config.lasting = vec![MAIN.to_owned()];
+    #[cfg(feature = "work")]
+    raft_config.lasting.push(purlin_work::store::ReplicatedStore::GROUP.to_owned());
     raft_config.log.segment_bytes = config.raft.segment_bytes;
     raft_config
 }

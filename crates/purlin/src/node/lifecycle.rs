@@ -26,6 +26,8 @@ impl Node {
     /// `within` limits the time until the node leaves; `None` uses `node.drain_deadline`. A second
     /// call joins the running drain, and shortens it if the new deadline is earlier.
     ///
+    /// Running jobs have half of that time to finish. The rest start elsewhere and lose no try.
+    ///
     /// # Guarantees
     /// A request accepted before the drain is answered unless the deadline expires first. A later
     /// request is refused with a typed "draining" error, and its outcome is not done.
@@ -73,6 +75,8 @@ impl Node {
     /// the data dir, and another node may use it.
     pub async fn shutdown(&self) {
         self.advance_to(Stage::Stopping);
+        #[cfg(feature = "work")]
+        self.job_service().drain(Duration::ZERO).await;
         #[cfg(feature = "data")]
         super::replicas::replicate_last_writes(self).await;
         // An error means that membership has already stopped, so there is no leave to announce.

@@ -85,7 +85,7 @@ fn host(node: &Node, fencing: Option<Fencing>) -> Result<Arc<ExecHost>, StartErr
 }
 
 /// Returns the URL at which a program reaches its node's HTTP API, which listens at `addr`.
-fn url(mut addr: SocketAddr) -> String {
+pub(super) fn url(mut addr: SocketAddr) -> String {
     if addr.ip().is_unspecified() {
         addr.set_ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
     }

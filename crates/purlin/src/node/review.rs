@@ -12,6 +12,8 @@ mod measure;
 mod members;
 mod schedule;
 mod store;
+#[cfg(feature = "work")]
+mod work;
 
 use std::{sync::Arc, time::Duration};
 

@@ -82,6 +82,8 @@ pub(super) struct Services {
     pub(super) health: OnceLock<purlin_health::Health>,
     #[cfg(feature = "review")]
     pub(super) review: OnceLock<super::review::State>,
+    #[cfg(feature = "work")]
+    pub(super) jobs: OnceLock<std::sync::Arc<crate::jobs::JobService>>,
 }
 
 impl Services {
@@ -167,6 +169,8 @@ impl Node {
         if killed + stuck > 0 {
             tracing::warn!(killed, stuck, "some processes did not stop in time");
         }
+        #[cfg(feature = "work")]
+        self.job_service().stop().await;
         #[cfg(feature = "coordination")]
         super::coordination::stop(self).await;
         self.cluster().stop().await;

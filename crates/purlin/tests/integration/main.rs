@@ -7,6 +7,7 @@ mod coordination;
 mod deferred;
 mod drain;
 mod environment;
+mod jobs;
 mod node;
 mod raft;
 mod rotation;

@@ -22,7 +22,8 @@ const RECENT_RESTART: Duration = Duration::from_secs(600);
 const PROCESSES_PER_POLL: usize = 4_096;
 
 /// Measures this node, and postpones its own scheduled review.
-pub(super) fn node_facts(node: &Node) -> BoxFuture<'_, Box<NodeFacts>> {
+#[cfg_attr(not(feature = "work"), expect(unused_variables, reason = "only jobs use the role"))]
+pub(super) fn node_facts(node: &Node, is_collector: bool) -> BoxFuture<'_, Box<NodeFacts>> {
     Box::pin(async move {
         let state = node.review().state();
         *state.reviewed_at.lock() = Instant::now();
@@ -37,6 +38,8 @@ pub(super) fn node_facts(node: &Node) -> BoxFuture<'_, Box<NodeFacts>> {
         guards(node, &mut facts);
         machine::measure(node, &mut facts);
         capabilities::measure(node, &mut facts);
+        #[cfg(feature = "work")]
+        super::work::measure(node, &mut facts, is_collector).await;
         state.sources.lock().retain(|source| source(&mut facts));
         facts
     })

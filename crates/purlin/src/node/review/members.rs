@@ -47,7 +47,7 @@ async fn respond(
     let node = Node { inner: inner.upgrade().ok_or_else(|| Rejection::new("the node stopped"))? };
     let store = &node.review().state().store;
     let body = if method.id() == FACTS.id() {
-        measure::node_facts(&node).await.encode()
+        measure::node_facts(&node, false).await.encode()
     } else {
         store.merge(&request).map_err(Rejection::new)?;
         // The store logs a failure. The caller's guarantee covers only its own disk.
@@ -68,7 +68,7 @@ pub(super) fn successors(view: &View) -> Vec<NodeId> {
 
 /// Collects the facts of all members, and the digests of the other members' records.
 pub(super) async fn collect(node: &Node) -> (ClusterFacts, Vec<(NodeId, u64)>) {
-    let mut own = measure::node_facts(node).await;
+    let mut own = measure::node_facts(node, true).await;
     let view = node.cluster().view();
     let mut facts = ClusterFacts::default();
     facts.cluster = node.config().cluster.name.to_string();
