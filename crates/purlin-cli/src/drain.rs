@@ -14,6 +14,8 @@ use crate::{
     output::Output,
 };
 
+/// The error code with which a node refuses a drain because of its workflows.
+const LAST_RUNNER: &str = "last_runner";
 /// How often the member list is polled to see whether the node has left.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Extra time after the drain deadline for the other members to learn that the node has left.
@@ -106,6 +108,12 @@ async fn remove<'a>(
         let text = format!("cannot remove {name}: no other reachable member serves HTTP");
         return Err(Failure::NotDone(text));
     }
+    if !args.force {
+        // Check before the votes move. An older release refuses the parameter, and has no jobs.
+        let node = client.at(&format!("http://{address}"));
+        let checked = node.post::<serde_json::Value>("/v1/drain?dry_run=true", Vec::new()).await;
+        checked.err().filter(|failure| failure.word() == LAST_RUNNER).map_or(Ok(()), Err)?;
+    }
     let survivor = Client::of(endpoints)?.pinned().await?;
     let voters = forget::retire(&survivor, members, name, output).await?;
     let drained = drain_member(&survivor, target, address, args, output).await;
@@ -129,7 +137,14 @@ async fn drain_member<'a>(
     };
     let started = Instant::now();
     let node = client.at(&format!("http://{address}"));
-    let _: serde_json::Value = node.post(&path, Vec::new()).await?;
+    let _: serde_json::Value = match node.post(&path, Vec::new()).await {
+        // The first request omits the parameter, because an older release would refuse it.
+        Err(failure) if args.force && failure.word() == LAST_RUNNER => {
+            let separator = if args.deadline.is_some() { '&' } else { '?' };
+            node.post(&format!("{path}{separator}force=true"), Vec::new()).await?
+        }
+        result => result?,
+    };
     if !output.is_json() {
         output.note(&format!("{name} is draining"));
     }

@@ -24,9 +24,11 @@ use crate::{
 static HTTP_PORT: OnceLock<OwnedFd> = OnceLock::new();
 
 pub(crate) fn run(args: &NodeArgs, output: &mut Output) -> CommandResult {
-    let config = config::sources(&args.config, Some(&args.log))
-        .check(config::extra_checks)
-        .map_err(Failure::not_done)?;
+    let mut sources = config::sources(&args.config, Some(&args.log));
+    if let Some(file) = &args.work {
+        sources = sources.set("work.file", file.display().to_string(), "--work");
+    }
+    let config = sources.check(config::extra_checks).map_err(Failure::not_done)?;
     let _traces = logging::start(&config.log)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(config.node.worker_threads)

@@ -55,6 +55,8 @@ pub(crate) async fn up(args: &UpArgs, context: Option<&str>, output: &mut Output
             )
         })?,
     };
+    let work = args.work.as_deref().map(purlin::work_external::WorkFile::load).transpose();
+    let work = work.map_err(Failure::not_done)?.unwrap_or_default();
     let plan = ports::plan(args)?;
     ports::probe(&plan)?;
     let context = context_name(args, context)?;
@@ -67,8 +69,13 @@ pub(crate) async fn up(args: &UpArgs, context: Option<&str>, output: &mut Output
         cluster.start(files.clone())?;
     }
     let client = layout.client()?;
+    let ready = async {
+        cluster.until_ready(&layout, &mut exits).await?;
+        until_registered(&client, &work.kinds(), output).await;
+        CommandResult::Ok(())
+    };
     tokio::select! {
-        ready = cluster.until_ready(&layout, &mut exits) => ready?,
+        ready = ready => ready?,
         () = signals.next() => {
             cluster.kill_all();
             return Err(Failure::NotDone("stopped before the cluster was up".to_owned()));
@@ -87,6 +94,21 @@ pub(crate) async fn up(args: &UpArgs, context: Option<&str>, output: &mut Output
         ));
     }
     stopped
+}
+
+/// Waits until the job store knows `kinds`, so that the first job gets the options of its kind.
+async fn until_registered(client: &Client, kinds: &[&str], output: &mut Output) {
+    let (deadline, mut missing) = (Instant::now() + READY_WITHIN, kinds.to_vec());
+    while let Some(kind) = missing.first() {
+        if Instant::now() >= deadline {
+            return output.note(&format!("no node has registered {kind} yet: see the nodes' logs"));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let listed: serde_json::Value = client.get("/v1/job-kinds").await.unwrap_or_default();
+        for known in listed["kinds"].as_array().into_iter().flatten() {
+            missing.retain(|kind| known["name"] != *kind || known["nodes"][0].is_null());
+        }
+    }
 }
 
 /// Chooses the context name: `--cluster`, else the name of the `--data` directory, else `local`.

@@ -182,6 +182,12 @@ impl NodeFiles {
         let zone = args.zones.map_or(index, |zones| index % usize::from(zones)) + 1;
         // Omitted by default, so that the previous release can read the file.
         let chaos = if args.allow_chaos { "[chaos]\nallow = true\n\n" } else { "" };
+        let work = args.work.as_deref().map_or_else(String::new, |file| {
+            format!(
+                "[work]\nfile = {}\n\n",
+                toml::Value::from(absolute(file).display().to_string())
+            )
+        });
         let mut log = String::new();
         if let Some(level) = &args.log.log_level {
             log.push_str(&format!("level = {}\n", toml::Value::String(level.clone())));
@@ -224,7 +230,7 @@ voters = [{voters}]
 [exec]
 enabled = true
 
-{chaos}[log]
+{chaos}{work}[log]
 {log}",
             dir = self.dir.display(),
             name = self.name,

@@ -8,6 +8,11 @@ use purlin::{
     consensus::ReadError,
     coordination::machine::{Coordination, limits},
     programs::{ExecRestart, programs::StoredSpec},
+    work::{
+        Work, WorkError,
+        engine::{Answer, Query},
+        store::ReplicatedStore,
+    },
 };
 use purlin_core::{Advice, Outcome};
 
@@ -29,7 +34,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Copies the keys at one revision, then the CRDTs, flags and programs of this node.
+    /// Copies the keys at one revision, then the jobs, CRDTs, flags and programs.
     pub(crate) async fn take(host: &NodeAdapter) -> Result<Self, Problem> {
         let node = host.node().clone();
         let reports = host.raft_groups(true).await.nodes.into_iter();
@@ -42,6 +47,15 @@ impl Snapshot {
         }
         wait_for_replicas(&node).await?;
         let machine = read_machine(&node, Coordination::clone).await?;
+        let has_job_group = groups.remove(ReplicatedStore::GROUP);
+        let work = node.jobs_if_used().await;
+        if has_job_group && work.is_none() {
+            return Err(partial_node(&node, "does not use the replicated job store"));
+        }
+        let jobs = match work {
+            Some(work) => read_jobs(work).await?,
+            None => Vec::new(),
+        };
         let summary = BackupSummary {
             cluster: node.config().cluster.name.to_string(),
             node: node.id().name.to_string(),
@@ -54,7 +68,7 @@ impl Snapshot {
             snapshot.add_coordination(&machine.unwrap_or_default());
             let crdts = node.crdt().export().into_iter().map(Record::Crdt);
             let flags = node.flags().set().export().into_iter().map(Record::Flag);
-            crdts.chain(flags).for_each(|record| snapshot.push(record));
+            jobs.into_iter().chain(crdts).chain(flags).for_each(|record| snapshot.push(record));
             snapshot.add_programs(&node)?;
             Ok(snapshot)
         });
@@ -113,6 +127,20 @@ impl Snapshot {
         }
         Ok(())
     }
+}
+
+async fn read_jobs(work: &Work) -> Result<Vec<Record>, WorkError> {
+    let total = if let Answer::Status(it) = work.query(Query::Status).await? { it.jobs } else { 0 };
+    let (mut records, mut cursor) = (Vec::new(), None);
+    while let Answer::Backup { page, next } = work.query(Query::Backup { cursor }).await? {
+        let count = if next.is_some() { 0 } else { total };
+        records.push(Record::Jobs { page: Vec::from(page).into(), count });
+        cursor = next;
+        if cursor.is_none() {
+            break;
+        }
+    }
+    Ok(records)
 }
 
 /// Waits until this node has synchronised its CRDTs and flags with each neighbour at least once.

@@ -53,6 +53,9 @@ pub struct BackupCounts {
     pub flag_records: u64,
     /// Supervised programs.
     pub programs: u64,
+    /// The jobs and workflows that were stored when their copy began.
+    #[serde(default)]
+    pub jobs: u64,
 }
 
 impl BackupCounts {
@@ -63,6 +66,7 @@ impl BackupCounts {
             Record::Crdt(_) => &mut self.crdts,
             Record::Flag(_) => &mut self.flag_records,
             Record::Program { .. } => &mut self.programs,
+            Record::Jobs { count, .. } => return self.jobs = self.jobs.saturating_add(*count),
         } += 1;
     }
 }
@@ -75,6 +79,7 @@ impl fmt::Display for BackupCounts {
             (self.crdts, "CRDT"),
             (self.flag_records, "flag record"),
             (self.programs, "program"),
+            (self.jobs, "job"),
         ];
         let parts: Vec<_> = counts
             .into_iter()
@@ -114,6 +119,8 @@ pub(crate) enum Record {
     Crdt(ExportedEntry),
     Flag(ExportedEntry),
     Program { name: String, spec: Box<StoredSpec>, constraints: Box<Constraints> },
+    // A page of the job store. The last page has the count of all, which reveals a truncation.
+    Jobs { page: Bytes, count: u64 },
 }
 
 /// Why bytes are not a complete backup.
@@ -145,7 +152,7 @@ pub enum FormatError {
 pub struct Backup {
     /// The origin and the contents.
     pub summary: BackupSummary,
-    /// Batches of keys, sequences, CRDTs and flags.
+    /// Batches of keys, sequences, CRDTs, flags and jobs.
     pub data: Vec<Bytes>,
     /// One batch per program. Restore them last, so that the programs find their data.
     pub programs: Vec<Bytes>,

@@ -10,6 +10,7 @@ use purlin::{
         machine::{Operation, Txn, limits},
     },
     programs::programs::StoredSpec,
+    work::{WorkError, engine::Command},
 };
 use purlin_core::Advice;
 use purlin_replica::{ExportedEntry, ReplicaSet};
@@ -94,6 +95,16 @@ pub(crate) async fn write(
                 puts.push((value.len(), Operation::Put { key, value, ttl_ms, lease: None }));
             }
             Record::Sequence { name, last } => sequences.push((name, last)),
+            Record::Jobs { page, .. } => {
+                let command = Command::LoadBackup { page: Vec::from(page).into() };
+                match host.node().jobs().execute(command).await {
+                    Ok(_) => {}
+                    Err(WorkError::Refused(why)) => {
+                        drop(report.failed.insert("jobs".into(), why.to_string()))
+                    }
+                    Err(error) => return Err(error.into()),
+                }
+            }
             Record::Crdt(entry) => crdts.push(entry),
             Record::Flag(entry) => flags.push(entry),
             Record::Program { name, spec, constraints } => programs.push((name, spec, constraints)),

@@ -6,6 +6,7 @@ use axum::{
     Json,
     extract::State,
     http::{StatusCode, Uri},
+    response::{IntoResponse as _, Response},
 };
 use purlin_core::NodeName;
 
@@ -99,10 +100,16 @@ pub(super) async fn ping(
 /// Responds as soon as the drain has started. Pass the deadline in the query or in a JSON body.
 #[utoipa::path(
     post, path = "/v1/drain", tag = "cluster", security(("token" = [])),
-    params(("deadline_ms" = Option<u64>, Query, description = "1 to 3,600,000; default: the node's configuration")),
+    params(
+        ("deadline_ms" = Option<u64>, Query, description = "1 to 3,600,000; default: the node's configuration"),
+        ("force" = Option<bool>, Query, description = "Drain even if no other node can finish some workflows"),
+        ("dry_run" = Option<bool>, Query, description = "Only check whether the drain would be refused"),
+    ),
     request_body(content = Option<DrainRequest>, content_type = "application/json"),
     responses(
         (status = 202, body = DrainReport),
+        (status = 204, description = "With `dry_run`: the drain would start"),
+        (status = 409, description = "`last_runner`: workflows would have no node, or that is unknown", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
         (status = 408, body = ProblemDocument, content_type = "application/problem+json"),
         (status = 413, body = ProblemDocument, content_type = "application/problem+json"),
@@ -114,15 +121,42 @@ pub(super) async fn drain(
     State(app): State<Arc<App>>,
     uri: Uri,
     body: Option<JsonObject>,
-) -> Result<(StatusCode, Json<DrainReport>), Problem> {
-    let params = Params::read(&uri, &["deadline_ms"])?;
+) -> Result<Response, Problem> {
+    let params = Params::read(&uri, &["deadline_ms", "force", "dry_run"])?;
     let in_query = params.number("deadline_ms", &(1..=DRAIN_MS_MAX))?;
     let in_body = match body {
         Some(body) => read_drain_request(body)?.deadline_ms,
         None => None,
     };
     let deadline = in_query.or(in_body).map(Duration::from_millis);
-    Ok((StatusCode::ACCEPTED, Json(app.host.begin_drain(deadline).await)))
+    if params.flag("force")? != Some(true) {
+        check_workflows(app.host.node()).await?;
+    }
+    if params.flag("dry_run")? == Some(true) {
+        return Ok(StatusCode::NO_CONTENT.into_response());
+    }
+    Ok((StatusCode::ACCEPTED, Json(app.host.begin_drain(deadline).await)).into_response())
+}
+
+/// Refuses to drain the last node that can finish a workflow.
+async fn check_workflows(node: &purlin::Node) -> Result<(), Problem> {
+    let name = &node.id().name;
+    let unknown = |why: &dyn std::fmt::Display| {
+        format!("cannot check whether workflows need {name} ({why}): repair the job store")
+    };
+    let cause = match tokio::time::timeout(Duration::from_secs(4), node.workflows_only_here()).await
+    {
+        Ok(Ok(groups)) if groups.is_empty() => return Ok(()),
+        Ok(Ok(groups)) => {
+            let kinds = groups.iter().take(5).map(|it| format!("{} of {}", it.count, it.kind));
+            let kinds = kinds.collect::<Vec<_>>().join(", ");
+            format!("only {name} can finish some workflows ({kinds}): start a node that runs them")
+        }
+        Ok(Err(error)) => unknown(&error),
+        Err(_) => unknown(&"timed out"),
+    };
+    let detail = format!("{cause}, or pass --force (force=true); the workflows stay stored");
+    Err(Problem::new(StatusCode::CONFLICT, "last_runner", "Workflows may need this node", detail))
 }
 
 fn read_drain_request(body: JsonObject) -> Result<DrainRequest, Problem> {

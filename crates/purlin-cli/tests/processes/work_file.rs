@@ -1,0 +1,50 @@
+//! Tests work files with commands, which need the binary as their guard.
+
+use std::fs;
+
+use nix::sys::signal::Signal;
+
+use crate::support::{Cluster, Sandbox, TIMEOUT, has_exited, wait_until};
+
+const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../purlin-work-external/work.toml");
+
+#[test]
+fn the_sample_saga_moves_to_another_cluster_in_a_backup_and_is_undone_there() {
+    // Without cron, which would enqueue a job if the test ran at its time.
+    let text = fs::read_to_string(SAMPLE).unwrap();
+    let tables: Vec<_> = text.split("\n\n").filter(|it| !it.starts_with("[cron")).collect();
+    purlin::work_external::WorkFile::load(SAMPLE.as_ref()).unwrap();
+    let (old, new) = (start(&tables.join("\n")), start(&tables.join("\n")));
+    let user = &old.sandbox;
+    user.wait_for_output(
+        r#"workflows start order {"item":"lamp","card":"declined"} --unique 7"#,
+        "",
+    );
+    user.wait_for_output("workflows ls --state suspended", "order");
+    assert!(user.expect_exit(1, "drain n1").contains("--force"));
+    user.wait_for_output("backup file", "1 job");
+
+    fs::copy(user.path("file"), new.sandbox.path("file")).unwrap();
+    let user = &new.sandbox;
+    user.wait_for_output("restore file --overwrite", "1 job");
+    user.wait_for_output("workflows signal order:7 approved --idempotency-key k", "");
+    user.wait_for_output("--output json workflows show order:7", "released reservation 1 for lamp");
+}
+
+#[test]
+fn a_process_that_a_job_forked_dies_with_its_node() {
+    let cluster = start("jobs.fork.command = ['sh', '-c', 'sleep 1000 & echo $! > pid; wait']");
+    cluster.sandbox.wait_for_output("jobs enqueue fork", "");
+    let read_pid = || fs::read_to_string(cluster.sandbox.path("pid")).ok()?.trim().parse().ok();
+    let pid = wait_until("the job forks", TIMEOUT, read_pid);
+    cluster.signal(1, Signal::SIGKILL);
+    wait_until("the forked process exits", TIMEOUT, || has_exited(pid).then_some(()));
+}
+
+/// Starts one node with `text` as its work file, saved as Windows editors do.
+fn start(text: &str) -> Cluster {
+    let sandbox = Sandbox::new();
+    fs::write(sandbox.path("work.toml"), format!("\u{feff}{}", text.replace('\n', "\r\n")))
+        .unwrap();
+    Cluster::start_with(sandbox, 1, &["--work", "work.toml"])
+}
