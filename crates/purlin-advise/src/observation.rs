@@ -8,8 +8,8 @@ use crate::{
 };
 
 /// The cargo features whose use a node reports.
-pub(crate) const CAPABILITIES: [&str; 8] =
-    ["pubsub", "names", "supervisor", "programs", "coordination", "data", "flags", "cache"];
+pub(crate) const CAPABILITIES: [&str; 9] =
+    ["pubsub", "names", "supervisor", "programs", "coordination", "data", "flags", "cache", "work"];
 
 /// The size of a running cluster, and the capabilities that it uses.
 #[derive(Debug, Clone, Default)]
