@@ -13,6 +13,7 @@
 //! # Guarantees
 //! Each committed row is enqueued exactly once, however long a node or the database is down. One
 //! table must feed only one store. Restoring the database from a backup enqueues its rows again.
+//! One node moves rows at a time. If that node hangs, another takes over within 35 seconds.
 //!
 //! While the store is full, rows wait. A row that the store refuses for another reason stays in the
 //! table and does not delay other rows:

@@ -4,7 +4,7 @@ use std::{fmt, io, time::Duration};
 
 use futures_util::future::BoxFuture;
 use sqlx::{
-    ConnectOptions as _, Executor as _, PgConnection, Postgres, Row as _,
+    ConnectOptions as _, Connection as _, Executor as _, PgConnection, Postgres, Row as _,
     postgres::{PgArguments, PgConnectOptions, PgListener, PgPoolOptions, PgRow},
 };
 use tokio::time::{Instant, timeout, timeout_at};
@@ -89,7 +89,7 @@ impl Database {
 
     pub(crate) async fn connect(&self) -> Result<Connection, StoreError> {
         let connected = in_time(Box::pin(self.0.connect())).await;
-        let failed = |error| classify(&error)(format!("cannot connect to {self:?}: {error}"));
+        let failed = |error| convert(&format!("cannot connect to {self:?}"), &error);
         let mut connection = Connection(Box::new(connected.map_err(failed)?));
         connection.run(SESSION_SETTINGS).await?;
         Ok(connection)
@@ -112,6 +112,8 @@ impl Database {
         channel: &str,
         notify: &(dyn Fn(Option<i64>) + Sync),
     ) -> sqlx::Result<()> {
+        // The pool backs off for seconds, so it is used only once the server accepts connections.
+        in_time(Box::pin(async { self.0.connect().await?.close().await })).await?;
         let pool = PgPoolOptions::new().max_lifetime(None).idle_timeout(None);
         let pool = pool.connect_lazy_with(self.0.clone());
         let mut listener = in_time(Box::pin(PgListener::connect_with(&pool))).await?;
@@ -199,18 +201,23 @@ async fn in_time<T>(request: BoxFuture<'_, sqlx::Result<T>>) -> sqlx::Result<T> 
 }
 
 /// Separates the errors that need an operator from those that a retry may overcome.
-fn classify(error: &sqlx::Error) -> fn(String) -> StoreError {
+fn convert(context: &str, error: &sqlx::Error) -> StoreError {
+    let text = match error.as_database_error() {
+        // sqlx would add a line number of the server's source code.
+        Some(reported) => format!("{context}: {}", reported.message()),
+        None => format!("{context}: {error}"),
+    };
     let code = error.as_database_error().and_then(|error| error.code()).unwrap_or_default();
     // The SQLSTATE classes for a failed login and a missing database, schema, table or privilege.
     let is_permanent = matches!(code.get(..2), Some("28" | "3D" | "3F" | "42"))
         || matches!(error, sqlx::Error::Tls(_) | sqlx::Error::Configuration(_));
-    if is_permanent { StoreError::Unusable } else { StoreError::Unavailable }
+    if is_permanent { StoreError::Unusable(text) } else { StoreError::Unavailable(text) }
 }
 
 /// Converts the error of a statement that stored nothing.
 impl From<sqlx::Error> for StoreError {
     fn from(error: sqlx::Error) -> Self {
-        classify(&error)(format!("PostgreSQL: {error}"))
+        convert("PostgreSQL", &error)
     }
 }
 

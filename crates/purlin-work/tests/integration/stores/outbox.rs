@@ -82,7 +82,8 @@ async fn only_committed_rows_become_jobs(schema: &mut Schema, store: &Arc<dyn St
 async fn a_lost_reply_enqueues_nothing_twice(schema: &mut Schema, store: &Arc<dyn Store>) {
     let lossy: Arc<dyn Store> = Arc::new(Intercepted(store.clone(), |store, commands| {
         Box::pin(async {
-            store.execute(commands).await.and(Err(StoreError::Unknown("lost".into())))
+            store.execute(commands).await?;
+            Err(StoreError::Unknown("lost".into()))
         })
     }));
     schema.insert(522, 525).await;
