@@ -50,6 +50,8 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
         &[
             "purlin/src/data_dir.rs",
             "purlin-consensus/src/engine/snapshots.rs",
+            "purlin-work/src/archive.rs",
+            "purlin-work/src/store/replica.rs",
             // Certificates in files, which simulated nodes do not have.
             "purlin-net/src/credentials.rs",
         ],
@@ -68,6 +70,7 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
             "purlin-cluster/src/discovery/dns.rs",
             "purlin/src/config/check.rs",
             "purlin/src/config/file.rs",
+            "purlin/src/config/work.rs",
             // Memory and the age of secrets, which a node on a simulated disk does not measure.
             "purlin/src/node/review/machine.rs",
             // Reads files only if a memory limit is set, which simulated nodes never have.

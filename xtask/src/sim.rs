@@ -41,6 +41,10 @@ pub(crate) struct Options {
     /// The number of simulations to run in parallel. Default: one per processor.
     #[arg(long)]
     threads: Option<usize>,
+    /// Switches on a deliberate bug, so that `work` or `work-embedded` must fail:
+    /// claim-without-fence, slot-released-twice or acknowledge-before-store (embedded only).
+    #[arg(long, value_name = "BUG", requires = "scenario")]
+    sabotage: Option<String>,
     /// Lists the scenarios.
     #[arg(long)]
     list: bool,
@@ -52,10 +56,12 @@ pub(crate) struct Options {
 impl Options {
     /// Converts the given options to the simulator's arguments.
     fn arguments(&self) -> Vec<String> {
-        let Self { scenario, seed, seeds, from, steps, trace, threads, list, release: _ } = self;
+        let Self { scenario, seed, seeds, from, steps, trace, threads, sabotage, list, release: _ } =
+            self;
         let text = |number: Option<u64>| number.map(|number| number.to_string());
         let given = [
             ("--scenario", scenario.clone()),
+            ("--sabotage", sabotage.clone()),
             ("--seed", text(*seed)),
             ("--seeds", text(*seeds)),
             ("--from", text(*from)),

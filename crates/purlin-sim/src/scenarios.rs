@@ -23,6 +23,7 @@ mod setup;
 mod singleton;
 mod steady;
 mod supervised;
+mod work;
 
 /// The parameters of one scenario run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,6 +84,9 @@ pub const ALL: &[Scenario] = &[
     singleton::SCENARIO,
     supervised::SCENARIO,
     raft::SCENARIO,
+    work::REPLICATED,
+    work::EMBEDDED,
+    work::deploy::SCENARIO,
     steady::SCENARIO,
 ];
 

@@ -26,6 +26,7 @@ use purlin_sim::{
     scenarios::{self, RunOptions, RunReport, Scenario},
 };
 use purlin_store::disk::{Step, StepCount};
+use purlin_work_engine::sabotage::Sabotage;
 use serde::Deserialize;
 
 /// Runs scenarios on a simulated cluster.
@@ -63,6 +64,10 @@ struct Arguments {
     /// Also fails if any step of a background job was never followed by an injected crash.
     #[arg(long)]
     every_step: bool,
+    /// Switches on a deliberate bug, so that `work` or `work-embedded` must fail:
+    /// claim-without-fence, slot-released-twice or acknowledge-before-store (embedded only).
+    #[arg(long, value_name = "BUG", requires = "scenario", value_parser = parse_sabotage)]
+    sabotage: Option<Sabotage>,
     /// Lists the scenarios.
     #[arg(long)]
     list: bool,
@@ -123,6 +128,16 @@ fn main() -> ExitCode {
         println!("{message}");
         ExitCode::from(2)
     })
+}
+
+fn parse_sabotage(name: &str) -> Result<Sabotage, String> {
+    const ALL: [(&str, Sabotage); 3] = [
+        ("claim-without-fence", Sabotage::ClaimWithoutFence),
+        ("slot-released-twice", Sabotage::SlotReleasedTwice),
+        ("acknowledge-before-store", Sabotage::AcknowledgeBeforeStore),
+    ];
+    let found = ALL.into_iter().find_map(|(known, sabotage)| (known == name).then_some(sabotage));
+    found.ok_or_else(|| format!("use one of {}", ALL.map(|(known, _)| known).join(", ")))
 }
 
 fn load_experiment(source: &str) -> Result<Experiment, String> {
@@ -223,6 +238,7 @@ fn sweep(jobs: &[Job], arguments: &Arguments) -> ExitCode {
         for _ in 0..threads {
             let (sender, next) = (sender.clone(), &next);
             scope.spawn(move || {
+                Sabotage::select(arguments.sabotage);
                 while let Ok(at) = usize::try_from(next.fetch_add(1, Ordering::Relaxed))
                     && let Some(job) = jobs.get(at)
                 {

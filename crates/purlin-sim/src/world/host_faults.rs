@@ -117,6 +117,18 @@ impl World {
         self
     }
 
+    /// Moves the wall clock of every host forward by `time`, without simulating that time.
+    ///
+    /// Use it to reach a workflow's timer, a scheduled job or a cron tick that is days away, and
+    /// then wait for the effect. Monotonic clocks do not move, so no lease or timeout expires.
+    pub fn advance_wall_clocks(&mut self, time: Duration) -> &mut Self {
+        let millis = i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
+        for host in &self.hosts {
+            host.skew.set(host.skew.get().saturating_add(millis));
+        }
+        self.note(format!("all wall clocks advance by {time:?}"))
+    }
+
     /// How far the wall clock of `name` is ahead, in milliseconds.
     #[must_use]
     pub fn clock_error_millis(&self, name: &str) -> i64 {
