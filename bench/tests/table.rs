@@ -43,3 +43,16 @@ fn an_unknown_row_name_is_refused() {
     let message = String::from_utf8(output.stderr).unwrap();
     assert!(message.contains("no-such-row"), "{message}");
 }
+
+#[test]
+fn killing_the_leader_loses_no_job_and_commits_none_twice() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("rows.json");
+    let output = bench(&["--only", "job-kill", "--kills", "1", "--json", file.to_str().unwrap()]);
+    let rows: Vec<serde_json::Value> =
+        serde_json::from_str(&std::fs::read_to_string(file).unwrap()).unwrap();
+    // The other rows measure speed.
+    for name in ["job-kill-lost", "job-kill-committed-twice"] {
+        assert!(rows.iter().any(|row| row["name"] == name && row["ours"] == 0.0), "{output:?}");
+    }
+}
