@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use purlin_cluster::Phase;
 use purlin_core::NodeName;
 use purlin_net::rpc::Method;
 use serde::{Deserialize, Serialize};
@@ -260,13 +261,24 @@ impl GroupState {
         }
     }
 
-    /// Answers a query on this member, or redirects the caller if this node is no longer a member.
-    pub(crate) async fn answer(
+    /// Answers another node's query. Redirects a long poll once a drain would wait for it.
+    pub(crate) async fn answer_remote(
         &self,
         engine: &Engine,
         mode: QueryMode,
         query: &[u8],
     ) -> QueryResponse {
+        let mut drain = self.rpc.cluster().drain_progress();
+        let finishing = async { drop(drain.wait_for(|now| now.phase >= Phase::Finishing).await) };
+        tokio::select! {
+            biased;
+            answered = self.answer(engine, mode, query) => answered,
+            () = finishing, if matches!(mode, QueryMode::LongPoll(_)) => QueryResponse::NotLeader(None),
+        }
+    }
+
+    /// Answers a query on this member, or redirects the caller if this node is no longer a member.
+    async fn answer(&self, engine: &Engine, mode: QueryMode, query: &[u8]) -> QueryResponse {
         tokio::select! {
             biased;
             _ = self.membership_ended() => QueryResponse::NotLeader(None),

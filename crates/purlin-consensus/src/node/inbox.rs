@@ -117,7 +117,7 @@ impl RawHandler for Inbox {
                 Ok((mode, query)) => {
                     let query = query.to_vec();
                     engine.serve(request, async move |engine| {
-                        group_state.answer(&engine, mode, &query).await
+                        group_state.answer_remote(&engine, mode, &query).await
                     });
                 }
                 Err(error) => reject(&mut request, error.to_string()),
