@@ -56,5 +56,7 @@ pub const DEFAULT_QUEUE: &str = "default";
 pub const DEFAULT_TRIES: u32 = 20;
 /// The jobs that a runner runs at once in a queue for which it has set no limit.
 pub const DEFAULT_AT_ONCE: u32 = 10;
+/// The name of the `Value` entry with which an operator discards a workflow without compensation.
+pub const ABANDONED: &str = "purlin.abandoned";
 /// The kind of the record that represents a batch. No runner claims it.
 pub const BATCH_KIND: &str = "purlin.batch";

@@ -2,24 +2,47 @@
 
 use super::{Engine, Result, finish::CANCELLED, record::Job, validate};
 use crate::{
-    Action, JobId, JobState, Reply, Selection,
+    Action, JobId, JobState, JournalEntry,
+    RefusalKind::Conflict,
+    Reply, Selection,
     limits::{JOBS_PER_COMMAND_MAX, PAGE_BYTES_MAX, PAGE_MAX},
 };
+
+impl Job {
+    /// Returns whether this is a workflow that has started and ended.
+    fn is_ended_workflow(&self) -> bool {
+        self.workflow && self.token() != 0 && self.state.is_ended()
+    }
+
+    /// Returns whether this is a workflow that has ended without compensation.
+    fn has_final_effects(&self) -> bool {
+        self.is_ended_workflow()
+            && (self.state == JobState::Completed
+                || self.journal().iter().any(JournalEntry::is_abandonment))
+    }
+}
 
 impl Engine {
     pub(super) fn act(&mut self, action: Action, selection: Selection) -> Result<Reply> {
         let (ids, next) = match selection {
             Selection::Ids(ids) => {
                 validate::count("jobs in one request", ids.len(), JOBS_PER_COMMAND_MAX)?;
-                if let [id] = ids[..] {
-                    self.job(id)?;
+                if let [id] = ids[..]
+                    && self.job(id)?.has_final_effects()
+                    && action == Action::Retry
+                {
+                    return Err(Conflict.with(format!(
+                        "workflow {id} has ended without undoing its steps, so a retry would \
+                         repeat them: fork it, or start a new workflow"
+                    )));
                 }
                 (ids, None)
             }
             Selection::Filter { filter, cursor } => {
                 // Cancelling a batch also cancels its jobs, so they count towards the page.
                 let cost = |job: &Job| job.depends_on().len() * (PAGE_BYTES_MAX / PAGE_MAX);
-                let (jobs, next) = self.select(&filter, cursor, u32::MAX, cost);
+                let (mut jobs, next) = self.select(&filter, cursor, u32::MAX, cost);
+                jobs.retain(|job| action != Action::Retry || !job.is_ended_workflow());
                 (jobs.iter().map(|job| job.id).collect(), next)
             }
         };
@@ -48,7 +71,7 @@ impl Engine {
             _ if self.notifying.contains(&job.id) => false,
             Action::Cancel => !ended && (!job.cancel_requested() || job.state == JobState::Parked),
             Action::Delete => ended,
-            Action::Retry if job.batch => false,
+            Action::Retry if job.batch || job.has_final_effects() => false,
             Action::Retry if ended => job.unique_key().is_none_or(|key| {
                 self.holders(job.kind, key).all(|holder| holder.state.is_ended())
             }),
@@ -66,8 +89,12 @@ impl Engine {
         match job.state {
             JobState::Running => {}
             JobState::Waiting if job.batch => {
+                // A member that was a duplicate belongs to the request that created it.
                 for id in job.depends_on() {
-                    if self.job(*id).is_ok_and(|member| !member.batch) {
+                    if self
+                        .job(*id)
+                        .is_ok_and(|member| !member.batch && member.parent() == Some(job.id))
+                    {
                         self.act_on(Action::Cancel, *id);
                     }
                 }
@@ -85,7 +112,7 @@ impl Engine {
         if job.state.is_ended() {
             let run = job.run_mut();
             (run.cancel_requested, run.cancel_unseen, run.result) = Default::default();
-            if job.workflow && job.token() != 0 {
+            if job.is_ended_workflow() {
                 self.next_generation(job);
             }
         }

@@ -57,6 +57,7 @@ impl Engine {
         self.add(record);
         let callbacks = callbacks.into_iter().map(|mut callback| {
             callback.depends_on.push(id);
+            callback.unique = None;
             self.insert(callback, links())
         });
         Ok(Reply::Batch { id, jobs, callbacks: callbacks.collect() })

@@ -12,7 +12,8 @@ use crate::{
     RefusalKind::{Conflict, Full, Invalid, NotFound},
     Reply,
     limits::{
-        JOBS_PER_COMMAND_MAX, JOURNAL_BYTES_MAX, JOURNAL_ENTRIES_MAX, SIGNAL_BYTES_MAX, SIGNALS_MAX,
+        ABANDONED, JOBS_PER_COMMAND_MAX, JOURNAL_BYTES_MAX, JOURNAL_ENTRIES_MAX, SIGNAL_BYTES_MAX,
+        SIGNALS_MAX,
     },
 };
 
@@ -27,6 +28,10 @@ impl JournalEntry {
 
     fn is_compensation(&self) -> bool {
         self.kind == EntryKind::Undo || self.name.starts_with("purlin.")
+    }
+
+    pub(super) fn is_abandonment(&self) -> bool {
+        self.kind == EntryKind::Value && self.name == ABANDONED
     }
 
     fn has_ended(&self) -> bool {
@@ -77,13 +82,21 @@ impl Engine {
     pub(super) fn resolve(&mut self, id: JobId, mut entries: Vec<JournalEntry>) -> Result<Reply> {
         check_entries(&mut entries)?;
         let job = self.workflow(&id.into())?;
-        if job.state != JobState::Parked {
+        // Abandoning needs no runner, because the workflow's code or key may no longer exist.
+        let abandons = entries.iter().any(JournalEntry::is_abandonment);
+        let is_waiting = job.state != JobState::Running && !job.state.is_ended();
+        if job.state != JobState::Parked && !(abandons && is_waiting) {
             return Err(Conflict.with(format!("workflow {id} is {}, not parked", job.state)));
         }
         check_journal_bounds(job, &entries)?;
         let mut job = self.take(id)?;
         write(&mut job, entries);
-        self.resume(&mut job);
+        if abandons {
+            let error = "abandoned by an operator, without further compensation";
+            self.fail(&mut job, JobState::Discarded, error.into());
+        } else {
+            self.resume(&mut job);
+        }
         self.put(job);
         Ok(Reply::Done)
     }

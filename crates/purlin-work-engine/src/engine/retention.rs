@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Engine, index::Update, record::Job};
+use super::{Engine, Header, index::Update, record::Job};
 use crate::{JobId, JobState, limits::DUE_PER_COMMAND_MAX};
 
 const GROUPS: usize = 4;
@@ -52,12 +52,11 @@ impl Engine {
     /// Returns the wall time from which [`Self::expired`] has a job.
     pub(super) fn next_expiry(&self) -> Option<u64> {
         let ended = &self.index.ended;
-        if self.overfull_group(ended.counts(), ended.bytes).is_some() {
+        let firsts = ended.groups.each_ref().map(|group| group.first().map(|(from, _)| *from));
+        if self.overfull_group(firsts, ended.counts(), ended.bytes).is_some() {
             return Some(0);
         }
-        (0..GROUPS)
-            .filter_map(|group| Some(self.expiry(group, ended.groups[group].first()?.0)))
-            .min()
+        (0..GROUPS).filter_map(|group| Some(self.expiry(group, firsts[group]?))).min()
     }
 
     /// Returns the jobs that are too old or exceed a bound.
@@ -66,10 +65,10 @@ impl Engine {
         let (mut counts, mut bytes) = (ended.counts(), ended.bytes);
         let mut groups = ended.groups.each_ref().map(|group| group.iter().peekable());
         let next = move || {
-            let too_old = (0..GROUPS).find(|&group| {
-                groups[group].peek().is_some_and(|(from, _)| self.expiry(group, *from) <= now)
-            });
-            let group = too_old.or_else(|| self.overfull_group(counts, bytes))?;
+            let firsts = groups.each_mut().map(|group| group.peek().map(|(from, _)| *from));
+            let too_old = (0..GROUPS)
+                .find(|&group| firsts[group].is_some_and(|from| self.expiry(group, from) <= now));
+            let group = too_old.or_else(|| self.overfull_group(firsts, counts, bytes))?;
             let job = self.job(groups[group].next()?.1).ok()?;
             counts[group] -= 1;
             bytes[group] = bytes[group].saturating_sub(job.bytes());
@@ -87,12 +86,25 @@ impl Engine {
             .unwrap_or(u64::MAX)
     }
 
-    fn overfull_group(&self, counts: [usize; GROUPS], bytes: [usize; GROUPS]) -> Option<usize> {
-        let capacity = self.header.capacity;
-        let count_max = self.header.retention.ended_max.min(capacity.jobs_max / 2);
-        let (sizes, _) = [(counts, count_max), (bytes, capacity.bytes_max / 4)]
-            .into_iter()
-            .find(|(sizes, max)| sizes.iter().sum::<usize>() as u64 > *max)?;
+    /// Returns the group that must lose its first job. `firsts` has the time of each first job.
+    fn overfull_group(
+        &self,
+        firsts: [Option<u64>; GROUPS],
+        counts: [usize; GROUPS],
+        bytes: [usize; GROUPS],
+    ) -> Option<usize> {
+        let Header { capacity, retention, now, .. } = self.header;
+        // Only the capacity may shorten a unique window.
+        let in_window = |group: usize| group & UNIQUE != 0 && firsts[group] > Some(now.wall_ms);
+        let removable =
+            std::array::from_fn(|group| if in_window(group) { 0 } else { counts[group] });
+        let bounds = [
+            (removable, retention.ended_max),
+            (counts, capacity.jobs_max / 2),
+            (bytes, capacity.bytes_max / 4),
+        ];
+        let (sizes, _) =
+            bounds.into_iter().find(|(sizes, max)| sizes.iter().sum::<usize>() as u64 > *max)?;
         (0..GROUPS).max_by_key(|group| sizes[*group])
     }
 }

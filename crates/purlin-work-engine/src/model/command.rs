@@ -57,7 +57,8 @@ pub enum Command {
         /// The jobs, at least one.
         #[n(1)]
         jobs: Vec<NewJob>,
-        /// Jobs that depend on the batch record, each under its [`NewJob::run_if`].
+        /// Jobs that depend on the batch record, each under its [`NewJob::run_if`]. Their unique
+        /// keys are dropped, so that every batch runs its own callbacks.
         #[n(2)]
         callbacks: Vec<NewJob>,
     },
@@ -216,6 +217,9 @@ pub enum Command {
         from: Option<String>,
     },
     /// Records entries in a parked workflow on behalf of an operator, and resumes it.
+    ///
+    /// An [`ABANDONED`](crate::limits::ABANDONED) entry discards the workflow instead, in any
+    /// unfinished state except running.
     #[n(15)]
     Resolve {
         /// The request key.
@@ -318,8 +322,10 @@ pub enum Action {
     /// that it can stop and compensate.
     #[n(0)]
     Cancel,
-    /// Makes a job available now, with at least one try left, unless it is running or suspended. A
-    /// parked workflow keeps its journal, and an ended workflow starts a new generation.
+    /// Makes a job available now, with at least one try left, unless it is running or suspended.
+    ///
+    /// A parked workflow keeps its journal. A compensated workflow starts again with an empty
+    /// journal, but only if it is selected by id. A completed or abandoned workflow never does.
     #[n(1)]
     Retry,
     /// Removes a job that has ended.

@@ -233,7 +233,7 @@ pub struct Retention {
     /// How long a cancelled or discarded job is kept. The default is seven days.
     #[n(1)]
     pub failed_ms: u64,
-    /// The most ended jobs. The default is 100,000.
+    /// The most ended jobs, not counting those within their unique window. The default is 100,000.
     #[n(2)]
     pub ended_max: u64,
     /// Whether expired jobs stay until a node has archived and pruned them.

@@ -260,3 +260,37 @@ fn json_text_is_embedded_on_one_line() {
     assert_eq!(written("{broken"), "\"{broken\"");
     assert_eq!(serde_json::from_str::<NewJob>(r#"{"kind":"mail","args":{}}"#).unwrap(), mail());
 }
+
+#[test]
+fn the_limit_on_ended_jobs_does_not_shorten_a_unique_window() {
+    let mut d = Driver::new();
+    d.ok(Command::Configure {
+        capacity: None,
+        retention: Some(Retention { ended_max: 1, ..Retention::default() }),
+    });
+    for name in ["a", "b", "c"] {
+        let id = d.start(NewJob {
+            unique: Some(UniqueKey { within_ms: Some(100), ..key(name) }),
+            ..mail()
+        });
+        d.finish(id, complete());
+    }
+    d.advance(99);
+    assert_eq!(d.ids(), [1, 2, 3]);
+    d.advance(1);
+    assert_eq!(d.ids(), [3]);
+}
+
+#[test]
+fn a_batch_does_not_take_over_an_existing_unique_job() {
+    let mut d = Driver::new();
+    let job = || NewJob { unique: Some(key("a")), ..mail() };
+    d.add(job());
+    d.ok(Command::EnqueueBatch {
+        request: String::new(),
+        jobs: vec![job()],
+        callbacks: vec![job()],
+    });
+    d.act(Action::Cancel, 2);
+    assert_eq!((d.job(1).state, d.job(3).state), (JobState::Available, JobState::Waiting));
+}

@@ -196,3 +196,46 @@ fn a_declined_workflow_is_parked_if_the_old_node_crashed_while_idle() {
     d.advance(d.duties("n1").timers.wait_ms(d.now).unwrap());
     assert_eq!((d.job(id).state, d.job(id).attempt), (JobState::Parked, 0));
 }
+
+fn retry(jobs: Selection) -> Command {
+    Command::Act { request: String::new(), action: Action::Retry, jobs }
+}
+
+fn abandon(id: JobId) -> Command {
+    let entries = vec![JournalEntry { kind: EntryKind::Value, ..done(ABANDONED) }];
+    Command::Resolve { request: String::new(), id, entries }
+}
+
+#[test]
+fn a_workflow_can_be_abandoned_without_a_runner() {
+    let mut d = Driver::new();
+    let id = d.start(order());
+    assert_eq!(d.refused(abandon(id)), RefusalKind::Conflict);
+    d.finish(id, await_approval());
+    d.ok(abandon(id));
+    assert_eq!(d.job(id).state, JobState::Discarded);
+}
+
+#[test]
+fn a_completed_or_abandoned_workflow_cannot_be_retried() {
+    let mut d = Driver::new();
+    let ids = [d.start(order()), d.start(order())];
+    d.finish(ids[0], complete());
+    d.finish(ids[1], await_approval());
+    d.ok(abandon(ids[1]));
+    for id in ids {
+        assert_eq!(d.refused(retry(Selection::Ids(vec![id]))), RefusalKind::Conflict);
+    }
+    assert_eq!(d.ok(retry(Selection::Ids(ids.into()))), Reply::Changed { count: 0, next: None });
+}
+
+#[test]
+fn a_retry_by_filter_skips_compensated_workflows() {
+    let mut d = Driver::new();
+    for job in [order(), mail()] {
+        let id = d.start(job);
+        d.finish(id, discard());
+    }
+    d.ok(retry(Selection::Filter { filter: Box::default(), cursor: None }));
+    assert_eq!(d.claim("n1"), [2]);
+}
