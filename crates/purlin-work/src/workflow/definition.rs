@@ -70,7 +70,8 @@ impl Workflow {
     /// Changes the options of the kind. Tries, timeout and backoff belong in [`StepOptions`].
     ///
     /// Encryption covers the arguments, and the inputs and results in the journal. It does not
-    /// cover keys, errors, waiting signals, exposed values or the workflow's result.
+    /// cover keys, errors, waiting signals, exposed values or the workflow's result. A child's
+    /// arguments are encrypted only if its own kind is, and its result is not.
     pub fn options(self, change: impl FnOnce(Kind) -> Kind) -> Self {
         Self { kind: change(self.kind), ..self }
     }

@@ -26,7 +26,7 @@ pub(super) use self::{
 };
 use super::{
     Workflow,
-    journal::{ABANDONED, CANCELLED, EntryExt, FAILURE, Identity, Journal, QUERY, new_entry},
+    journal::{CANCELLED, EntryExt, FAILURE, Identity, Journal, QUERY, new_entry},
 };
 use crate::Kind;
 
@@ -110,9 +110,6 @@ impl Execution {
                 _ => Ending::Discard { error },
             }
         });
-        let halt = journal.find_marker(ABANDONED).map(|_| Ending::Discard {
-            error: "abandoned by an operator, without further compensation".to_owned(),
-        });
         let mut execution = Self {
             id: detail.job.id,
             delivered: journal.iter().map(|entry| entry.order).max().unwrap_or(0),
@@ -130,7 +127,7 @@ impl Execution {
             workflow,
             journal,
             closing,
-            halt,
+            halt: None,
         };
         if detail.job.cancel_requested {
             execution.cancel();

@@ -4,13 +4,13 @@ use std::{fmt, ops::Deref};
 
 use purlin_work_engine::{
     Answer, Command, EntryKind, EntryState, JobDetail, JobId, JobRef, JobState, JournalEntry, Json,
-    Query, RefusalKind,
+    Query, RefusalKind, limits::ABANDONED,
 };
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     flow::{encode, signal_name},
-    journal::{ABANDONED, EntryExt, QUERY, new_entry},
+    journal::{EntryExt, QUERY, new_entry},
 };
 use crate::{Enqueue, JobHandle, Unique, Work, WorkError};
 
@@ -105,11 +105,12 @@ impl<R> Deref for WorkflowHandle<R> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Resolution {
-    /// The step or undo has had its effect, with this result.
+    /// The step or undo has had its effect, with this result. The result is not encrypted.
     Done(Json),
     /// The step had no effect.
     Failed,
-    /// The workflow ends as discarded, and nothing more is undone.
+    /// The workflow ends as discarded, and nothing more is undone. This needs no node with its code,
+    /// and also applies to a waiting workflow that is not parked.
     Abandon,
 }
 
@@ -169,7 +170,8 @@ impl Work {
 /// Returns the entry that records `resolution`.
 fn resolve(detail: &JobDetail, resolution: Resolution, now: u64) -> Result<JournalEntry, String> {
     let JobDetail { job, journal, .. } = detail;
-    if !job.workflow || job.state != JobState::Parked {
+    // The engine decides in which states a workflow can be abandoned.
+    if resolution != Resolution::Abandon && (!job.workflow || job.state != JobState::Parked) {
         return Err(format!("it is {}, and only a parked workflow can be resolved", job.state));
     }
     let mut entry = match resolution {

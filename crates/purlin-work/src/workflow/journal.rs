@@ -15,8 +15,6 @@ pub(super) const RESERVED_PREFIX: &str = "purlin.";
 pub(super) const FAILURE: &str = "purlin.failure";
 /// The key of [`FAILURE`] if the cause was a cancellation.
 pub(super) const CANCELLED: &str = "cancelled";
-/// The entry with which an operator ends a parked workflow.
-pub(super) const ABANDONED: &str = "purlin.abandoned";
 /// The key of an exposed value.
 pub(super) const QUERY: &str = "query";
 

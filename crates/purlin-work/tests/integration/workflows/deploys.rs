@@ -1,7 +1,7 @@
 //! Live workflows under changed code.
 
 use JobState::{Cancelled, Completed, Parked, Suspended};
-use purlin_work::workflow::rehearse;
+use purlin_work::workflow::{Resolution, rehearse};
 
 use super::*;
 
@@ -119,4 +119,13 @@ async fn only_a_complete_export_of_a_known_format_is_read() {
     ] {
         assert_has(&rehearse(&code, export).await.unwrap_err().to_string(), problem);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_workflow_can_be_abandoned_after_its_code_is_gone() {
+    let (world, run) = waiting().await;
+    world.work.drain(Duration::ZERO).await;
+    world.work.resolve_workflow(run.id(), Resolution::Abandon).await.unwrap();
+    assert_has(&reaches(&run, JobState::Discarded).await, "abandoned");
+    assert_eq!(world.tries(), "a b strict");
 }
