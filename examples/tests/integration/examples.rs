@@ -104,6 +104,12 @@ fn supervised_worker_restarts_after_a_panic() {
 }
 
 #[test]
+fn mailer_sends_one_receipt_after_a_retry() {
+    let lines = ["duplicate: true", "sent receipt 7/1042 at try 2"];
+    assert_prints(env!("CARGO_BIN_EXE_mailer"), &lines);
+}
+
+#[test]
 fn ticket_sales_sells_a_seat_once() {
     assert_prints(
         env!("CARGO_BIN_EXE_ticket_sales"),
