@@ -108,6 +108,10 @@ pub(super) async fn publish(
     let text = decode_path("topic", raw)?;
     let topic =
         app.host.pubsub().topic(&text).map_err(|error| bad_topic("topic", &text, &error))?;
+    if topic.topic().as_str().starts_with(JOB_ENDINGS) {
+        let detail = format!("only nodes publish under {JOB_ENDINGS}: choose another topic");
+        return Err(Problem::bad_input("topic", &text, "a topic that is not reserved", detail));
+    }
     refuse_encoded(&headers)?;
     let media = media_type(&headers);
     let is_split = match params.get("split") {
@@ -138,6 +142,8 @@ pub(super) async fn publish(
 }
 
 const PREFIX: &str = "/v1/topics/";
+/// The topics that report ended jobs. Triggers rely on them, so clients must not publish there.
+const JOB_ENDINGS: &str = "purlin/jobs/";
 
 /// The metadata attached to every message of one request.
 struct MessageMetadata<'a> {

@@ -130,6 +130,15 @@ async fn the_members_of_the_job_group_cannot_be_set_directly() {
 }
 
 #[tokio::test]
+async fn a_client_cannot_publish_the_ending_of_a_job() {
+    let api = Api(TestCluster::start(1).await);
+    for topic in ["purlin/jobs/a/completed", "purlin%2Fjobs%2Fa%2Fcompleted"] {
+        assert_eq!(api.send(&format!("topics/{topic}"), None, "{}").await.0, 422);
+    }
+    api.post("topics/purlin/other", "{}").await;
+}
+
+#[tokio::test]
 async fn an_awaited_result_keeps_every_digit() {
     let (api, args) = (Api::start().await, "[123456789012345678901234567890,0.10]");
     api.post("jobs", &format!(r#"{{"kind": "echo", "after": "50ms", "args": {args}}}"#)).await;
