@@ -76,6 +76,8 @@ Examples:
   purlin jobs retry --kind receipt --state discarded
 
 A filter without --state selects only retrying, parked and discarded jobs.
+A compensated workflow starts again from its first step, and only if you give its id. For a
+completed or abandoned workflow, use `purlin workflows fork`.
 Needs the token. The exit code is 1 if none of the given ids can be retried.")]
     Retry(SelectionArgs),
     /// Delete jobs that have ended, without archiving them
@@ -267,6 +269,7 @@ Prints the id of each copy. The originals do not change. Needs the token.")]
   purlin workflows resolve 42 failed             the step had no effect
   purlin workflows resolve 42 abandon            discard it without further compensation
 
+`abandon` also applies to a workflow that is waiting.
 To try the step again instead, use `purlin jobs retry 42`. Needs the token."#)]
     Resolve {
         /// The workflow's id, or KIND:KEY

@@ -59,12 +59,13 @@ pub(super) fn detail(
     let json = |json: &Option<Json>| json.as_deref().map(str::to_owned);
     let id = |id: Option<u64>| id.map(|id| id.to_string());
     let is_stopping = job.cancel_requested && !job.state.is_ended();
+    let error = job.error.clone().filter(|it| !why.as_ref().is_some_and(|why| why.contains(it)));
     let mut lines = vec![
         ("why", why),
         ("cancel", is_stopping.then(|| "requested".to_owned())),
         ("args", Some(job.args.to_string())),
         ("result", json(&job.result)),
-        ("error", job.error.clone()),
+        ("error", error),
         ("progress", job.progress.as_ref().map(|it| format!("{} % {}", it.percent, it.note))),
         ("queue", Some(format!("{}, priority {}", job.queue, job.priority))),
         ("tries", (!job.workflow).then(|| format!("{} of {}", job.attempt, job.tries))),
@@ -86,7 +87,9 @@ pub(super) fn detail(
         ("node", job.node.as_ref().map(|node| format!("{node}, fencing token {}", job.token))),
         ("ended", job.ended_at.map(date_time)),
     ];
-    for it in &detail.errors {
+    for it in
+        detail.errors.iter().filter(|it| !job.workflow || job.error.as_ref() != Some(&it.error))
+    {
         lines.push((
             "failed try",
             Some(format!("{} at {}: {}", it.attempt, date_time(it.at), it.error)),

@@ -222,7 +222,8 @@ pub(super) async fn cancel(State(app): State<Arc<App>>, uri: Uri, body: WriteBod
 
 /// Makes jobs available now, and resumes parked workflows.
 ///
-/// A filter without `state` selects only retrying, parked and discarded jobs.
+/// A filter without `state` selects only retrying, parked and discarded jobs. A compensated
+/// workflow starts again only by id. A completed or abandoned workflow needs a fork.
 #[utoipa::path(
     post, path = "/v1/jobs/retry", tag = "jobs", operation_id = "jobs_retry", security(("token" = [])),
     params(("Idempotency-Key" = Option<String>, Header, description = "As for `POST /v1/jobs`")),
