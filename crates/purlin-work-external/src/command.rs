@@ -57,14 +57,19 @@ impl Command {
     /// Fills in the placeholders. Each template becomes exactly one argument.
     pub(crate) fn spec(&self, values: &Value) -> Result<ExecSpec, String> {
         let mut spec = self.spec.clone();
+        // Only the last constant word counts, because a wrapper such as `sudo --` has its own.
+        let mut follows_separator = false;
         for template in &self.args {
+            if template.is_constant() {
+                follows_separator = template.prefix == "--";
+            }
             let word = template.fill(values, Encoding::Plain)?;
             let is_negative_number = word.bytes().skip(1).all(|it| b"0123456789.".contains(&it));
             let is_option = word.starts_with('-') && (word.len() == 1 || !is_negative_number);
-            if is_option && template.prefix.is_empty() && !spec.args.iter().any(|it| it == "--") {
+            if is_option && template.prefix.is_empty() && !follows_separator {
                 return Err(format!(
                     "argument {} would be an option, because its value begins with '-': put \
-                     \"--\" before the placeholder",
+                     \"--\" directly before the placeholder",
                     spec.args.len() + 1
                 ));
             }
@@ -129,8 +134,17 @@ impl Command {
 fn shell_script(words: &[Template]) -> Option<&Template> {
     let mut words = words.iter();
     words.find(|it| it.prefix.rsplit('/').next().is_some_and(|name| SHELLS.contains(&name)))?;
-    words.find(|it| {
-        it.prefix.starts_with('-') && !it.prefix.starts_with("--") && it.prefix.contains('c')
-    })?;
-    words.find(|it| !it.prefix.starts_with('-'))
+    let mut has_script = false;
+    while let Some(word) = words.next() {
+        match word.prefix.strip_prefix(['-', '+']) {
+            Some(letters) if !letters.starts_with('-') => {
+                has_script |= letters.contains('c');
+                // Each `o` takes a value, as in `-eo pipefail`.
+                words.by_ref().take(letters.matches(['o', 'O']).count()).for_each(drop);
+            }
+            None if has_script => return Some(word),
+            _ => {}
+        }
+    }
+    None
 }

@@ -26,6 +26,7 @@ const METHODS: [Method; 5] =
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Shorter than that of common servers. A call on a closing connection has an unknown outcome.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1_500);
+const FORM: &str = "application/x-www-form-urlencoded";
 const RETRY_AFTER_MAX_S: u64 = 86_400;
 
 pub(crate) type Client = legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
@@ -36,6 +37,7 @@ pub(crate) struct Request {
     url: Template,
     headers: Vec<(HeaderName, Template)>,
     body: Template,
+    body_encoding: Encoding,
 }
 
 impl Request {
@@ -55,7 +57,11 @@ impl Request {
             HeaderValue::from_str(&value.prefix).map_err(|error| refuse(&error))?;
             headers.push((HeaderName::try_from(&name).map_err(|error| refuse(&error))?, value));
         }
-        Ok(Self { method, url, headers, body })
+        let is_form = headers.iter().any(|(name, value)| {
+            name == header::CONTENT_TYPE && value.prefix.to_ascii_lowercase().contains(FORM)
+        });
+        let body_encoding = if is_form { Encoding::Url } else { Encoding::Json };
+        Ok(Self { method, url, headers, body, body_encoding })
     }
 
     pub(crate) fn templates(&self) -> impl Iterator<Item = &Template> {
@@ -72,7 +78,7 @@ impl Request {
             .header("purlin-job-id", plain(&values["job"]["id"]))
             .header("purlin-job-try", plain(&values["job"]["try"]))
             .header("purlin-fence", plain(&values["job"]["token"]))
-            .body(Full::from(self.body.fill(values, Encoding::Json)?))
+            .body(Full::from(self.body.fill(values, self.body_encoding)?))
             .map_err(|error| format!("cannot build the request: {error}"))?;
         if request.uri().path().split('/').any(|segment| matches!(segment, "." | "..")) {
             return Err("the path of the URL would contain \".\" or \"..\"".to_owned());

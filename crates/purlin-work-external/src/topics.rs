@@ -107,6 +107,8 @@ impl Trigger {
         let (key, request) = (key.transpose()?, self.request_key(message));
         loop {
             match self.store(work, &request, key.as_deref(), &payload).await {
+                // The full inbox of one workflow must not block the signals for all others.
+                Err(WorkError::Refused(why)) if self.signal.is_some() => return Err(why.message),
                 Err(error) if is_temporary(&error) => sleep(RETRY_DELAY).await,
                 result => return result.map_err(|error| error.to_string()),
             }

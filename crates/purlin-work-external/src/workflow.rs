@@ -163,6 +163,8 @@ async fn run_step(
     action.run(&runners, job, &values, pin!(step.cancelled())).await.map_err(
         |failure| match failure {
             Failure::Unknown(why) => step.unknown(why),
+            // Unlike `discard`, this does not claim that earlier tries had no effect.
+            Failure::Refused(why) => JobError::cancel(why),
             other => other.into_error(),
         },
     )

@@ -47,6 +47,15 @@ pub(crate) struct Loaded {
 }
 
 pub(crate) fn load(config: &Config, data: Option<&DataDir>) -> Result<Box<Loaded>, StartError> {
+    if config.work.outbox_url_file.is_some() && config.work.store == WorkStore::Embedded {
+        let cluster = &config.cluster;
+        let has_seeds = cluster.seeds.len() + cluster.dns.len() > 0 || cluster.seed_file.is_some();
+        if has_seeds || data.is_none() {
+            let text = "must feed one durable store, or jobs would be lost or doubled: set \
+                        raft.voters or work.postgres_url_file, or use one node with a data dir";
+            return Err(config.refuse("work.outbox_url_file", &text).into());
+        }
+    }
     let recorded = data.map_or(Ok(None), |data| record::read(data, config.work.store));
     let recorded = recorded.map_err(|why| config.refuse("work.store", &why))?;
     Ok(Box::new(Loaded { files: config.work_files()?, recorded }))

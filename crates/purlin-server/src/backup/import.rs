@@ -10,7 +10,11 @@ use purlin::{
         machine::{Operation, Txn, limits},
     },
     programs::programs::StoredSpec,
-    work::{WorkError, engine::Command},
+    work::{
+        Work, WorkError,
+        engine::{Command, Query},
+        store::StoreError,
+    },
 };
 use purlin_core::Advice;
 use purlin_replica::{ExportedEntry, ReplicaSet};
@@ -96,14 +100,8 @@ pub(crate) async fn write(
             }
             Record::Sequence { name, last } => sequences.push((name, last)),
             Record::Jobs { page, .. } => {
-                let command = Command::LoadBackup { page: Vec::from(page).into() };
-                match host.node().jobs().execute(command).await {
-                    Ok(_) => {}
-                    Err(WorkError::Refused(why)) => {
-                        drop(report.failed.insert("jobs".into(), why.to_string()))
-                    }
-                    Err(error) => return Err(error.into()),
-                }
+                let refusal = load_jobs(host.node().jobs(), page.into()).await?;
+                report.failed.extend(refusal.map(|why| ("jobs".to_owned(), why)));
             }
             Record::Crdt(entry) => crdts.push(entry),
             Record::Flag(entry) => flags.push(entry),
@@ -125,6 +123,17 @@ pub(crate) async fn write(
         }
     }
     Ok(report)
+}
+
+/// Loads one page of jobs. Returns a refusal as text, so that the rest of the backup is restored.
+async fn load_jobs(work: &Work, page: Vec<u8>) -> Result<Option<String>, WorkError> {
+    // The query waits until the store is open. The store takes larger commands than `Work::execute`.
+    work.query(Query::Status).await?;
+    match work.store().execute(&[Command::LoadBackup { page: page.into() }]).await {
+        Ok(replies) => Ok(replies.into_iter().find_map(|it| Some(it.into_result().err()?.message))),
+        Err(error @ StoreError::TooLarge(_)) => Ok(Some(error.to_string())),
+        Err(error) => Err(error.into()),
+    }
 }
 
 fn coordinator(host: &NodeAdapter) -> Result<Coordinator, Problem> {
@@ -192,4 +201,19 @@ async fn import_entries(
         sleep(POLL_INTERVAL).await;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use purlin::work::testing::TestWork;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_page_of_jobs_reaches_the_store_and_never_aborts_the_restore() {
+        for (bytes, cause) in [(5 << 19, "format 0"), (4 << 20, "exceeds limit")] {
+            let refusal = load_jobs(&TestWork::live(), vec![0; bytes]).await.unwrap().unwrap();
+            assert!(refusal.contains(cause), "{refusal}");
+        }
+    }
 }

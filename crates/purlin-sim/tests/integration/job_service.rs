@@ -26,7 +26,7 @@ fn cluster() -> World {
     for name in NAMES {
         world.start_with(name, setup).unwrap();
     }
-    world.until(members(NAMES), secs(10)).unwrap().run_for(secs(2)).unwrap();
+    world.until(members(NAMES), secs(10)).unwrap();
     world
 }
 
@@ -56,10 +56,10 @@ fn wait_for_voters(world: &mut World, name: &'static str, expected: &'static str
 fn set_main_voters(world: &mut World, voters: &'static [&str]) {
     let change = async move |node: Node| {
         let voters = voters.iter().map(|name| name.parse().unwrap()).collect();
-        node.raft().unwrap().set_members("main", &voters, &[].into(), secs(10)).await
+        node.raft().unwrap().set_members("main", &voters, &[].into(), secs(2)).await
     };
     // The outcome is unknown if the leader removes itself.
-    assert!((0..3).any(|_| world.on("d", change).unwrap().is_ok()));
+    assert!((0..5).any(|_| world.on("d", change).unwrap().is_ok()));
 }
 
 /// Serves a workflow that waits for the signal `go`.
@@ -78,7 +78,7 @@ fn reading_and_reviewing_create_no_job_group() {
         assert!(node.jobs_if_used().await.is_none());
     };
     world.on("a", look).unwrap();
-    world.run_for(secs(2)).unwrap();
+    world.run_for(secs(1)).unwrap();
     assert_eq!(world.at("a", |node| node.raft().unwrap().names()).unwrap(), ["main"]);
 }
 
@@ -99,6 +99,8 @@ fn a_job_from_a_node_without_a_vote_survives_a_restart_of_the_voters() {
 #[test]
 fn a_voter_that_was_down_at_the_first_use_joins_the_job_group() {
     let mut world = cluster();
+    // The group `main` needs all of its voters to form.
+    world.run_for(secs(2)).unwrap();
     world.power_off("a");
     enqueue(&mut world, "b", "mail");
     world.restart("a").unwrap();

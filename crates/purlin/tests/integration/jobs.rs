@@ -21,3 +21,14 @@ async fn a_node_refuses_a_store_that_would_hide_its_jobs() {
     assert_eq!(work.handle::<()>(id).status().await.unwrap().kind, "mail");
     node.shutdown().await;
 }
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn an_outbox_is_refused_without_one_durable_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let in_memory = || LocalNode::builder().name("n1").set("work.outbox_url_file", "url");
+    for node in [in_memory(), in_memory().data_dir(dir.path()).set("cluster.seed_file", "seeds")] {
+        let error = node.start().await.unwrap_err().to_string();
+        assert!(error.contains("one durable store"), "{error}");
+    }
+}
