@@ -165,7 +165,7 @@ async fn run_step(
             Failure::Unknown(why) => step.unknown(why),
             // Unlike `discard`, this does not claim that earlier tries had no effect.
             Failure::Refused(why) => JobError::cancel(why),
-            other => other.into_error(),
+            other @ Failure::NotDone(..) => other.into_error(),
         },
     )
 }
