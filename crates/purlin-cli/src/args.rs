@@ -99,8 +99,9 @@ pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Cli, cla
         let text = "only the report of `purlin review` has this format: use --output text or json";
         return Err(command.error(clap::error::ErrorKind::InvalidValue, text));
     }
-    if matches.subcommand().is_some_and(|(_, it)| matches!(it.try_get_one("json"), Ok(Some(true))))
-    {
+    // The released `sub --json` prints its errors as text.
+    let subcommand = matches.subcommand().filter(|(name, _)| *name != "sub");
+    if subcommand.is_some_and(|(_, it)| matches!(it.try_get_one("json"), Ok(Some(true)))) {
         cli.global.output = OutputForm::Json;
     }
     if cli.global.cluster.is_some()
@@ -117,7 +118,9 @@ pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Cli, cla
 /// Guesses whether a command line that failed to parse requests JSON output.
 pub(crate) fn wants_json(line: impl IntoIterator<Item = OsString>) -> bool {
     let words: Vec<_> = line.into_iter().take_while(|word| word != "--").collect();
-    words.iter().any(|word| word == "--output=json" || word == "--json")
+    let has = |wanted: &str| words.iter().any(|word| word == wanted);
+    has("--output=json")
+        || (has("--json") && !has("sub"))
         || words.windows(2).any(|pair| pair[0] == "--output" && pair[1] == "json")
 }
 

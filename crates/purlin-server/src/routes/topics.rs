@@ -108,7 +108,10 @@ pub(super) async fn publish(
     let text = decode_path("topic", raw)?;
     let topic =
         app.host.pubsub().topic(&text).map_err(|error| bad_topic("topic", &text, &error))?;
-    if topic.topic().as_str().starts_with(JOB_ENDINGS) {
+    // Release 0.1.0 allowed these topics, so they are reserved only where jobs are used.
+    if topic.topic().as_str().starts_with(JOB_ENDINGS)
+        && app.host.node().jobs_if_used().await.is_some()
+    {
         let detail = format!("only nodes publish under {JOB_ENDINGS}: choose another topic");
         return Err(Problem::bad_input("topic", &text, "a topic that is not reserved", detail));
     }

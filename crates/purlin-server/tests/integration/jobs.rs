@@ -130,8 +130,10 @@ async fn the_members_of_the_job_group_cannot_be_set_directly() {
 }
 
 #[tokio::test]
-async fn a_client_cannot_publish_the_ending_of_a_job() {
+async fn the_topics_of_endings_are_reserved_once_jobs_are_used() {
     let api = Api(TestCluster::start(1).await);
+    api.post("topics/purlin/jobs/a/completed", "{}").await;
+    api.post("jobs", r#"{"kind": "a"}"#).await;
     for topic in ["purlin/jobs/a/completed", "purlin%2Fjobs%2Fa%2Fcompleted"] {
         assert_eq!(api.send(&format!("topics/{topic}"), None, "{}").await.0, 422);
     }
