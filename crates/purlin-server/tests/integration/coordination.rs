@@ -195,7 +195,7 @@ impl OpenApiClient {
         let Some(content) = content.get(media) else {
             return Some(format!("{media} is not described for {status}"));
         };
-        if !media.ends_with("json") {
+        if !matches!(media, "application/json" | "application/problem+json") {
             return None;
         }
         let body: Value = serde_json::from_slice(body).unwrap();
