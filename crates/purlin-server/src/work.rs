@@ -14,12 +14,9 @@ use axum::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use futures_util::future::BoxFuture;
-use purlin::work::{
-    Work, WorkError,
-    engine::{Answer, Engine, JobId, JobRef, Now, Query, RefusalKind},
-    store::StoreError,
-};
+use purlin::work::{Work, WorkError, store::StoreError};
 use purlin_core::Outcome;
+use purlin_work_engine::{Answer, Engine, JobId, JobRef, Now, Query, RefusalKind};
 use ring::digest;
 
 use crate::{
