@@ -43,7 +43,7 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 pub(crate) fn cases() -> Vec<Case> {
     vec![Case::Measurement(Measurement {
         name: "job-kill",
-        about: "SIGKILL of one of three nodes under more than 1,000 jobs/s, with a lease of 2 s; the worst of 3 runs (--kills)",
+        about: "SIGKILL of one of three nodes under more than 1,000 jobs/s, with a lease of 2 s; the worst of --kills runs",
         rows: &[
             LimitRow { name: "job-kill-lost", unit: "jobs", limit: 0.0 },
             LimitRow { name: "job-kill-committed-twice", unit: "jobs", limit: 0.0 },
