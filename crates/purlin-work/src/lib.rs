@@ -27,7 +27,7 @@
 //! - [`Work`]: the handle, with its [`Settings`], [`Keys`] and [`Archive`]
 //! - [`Kind`], [`Worker`], [`Job`], [`JobError`]: defining and running jobs
 //! - [`Enqueue`], [`Batch`], [`Cron`], [`JobHandle`], [`Queue`]: starting and controlling them
-//! - [`workflow`]: jobs with durable steps and compensation
+//! - [`workflow`](mod@workflow): jobs with durable steps and compensation
 //! - [`testing`]: inline and manual execution, and virtual time
 //! - [`store`]: the back ends, which store the commands of the [`engine`]
 
