@@ -231,7 +231,14 @@ fn rustdoc(checkout: &Checkout, _: &mut Log) -> Result<(), Failure> {
 fn package(checkout: &Checkout, _: &mut Log) -> Result<(), Failure> {
     let mut command = checkout.cargo();
     // Verifying would compile the workspace a second time.
-    command.args(["package", "--quiet", "--workspace", "--allow-dirty", "--no-verify"]);
+    command.args([
+        "package",
+        "--quiet",
+        "--workspace",
+        "--exclude=bench",
+        "--allow-dirty",
+        "--no-verify",
+    ]);
     execute(&mut command)
 }
 
