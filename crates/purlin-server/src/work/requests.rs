@@ -177,7 +177,7 @@ impl JobRequest {
     }
 }
 
-/// Jobs of which all or none are enqueued. A single `JobRequest` is also a valid body.
+/// Jobs that are enqueued atomically. A single `JobRequest` is also a valid body.
 #[derive(Debug, ToSchema)]
 pub(crate) struct EnqueueRequest {
     /// 1 to 10,000 jobs.

@@ -95,7 +95,7 @@ pub struct JobView {
     /// The workflow that started the job, or its batch.
     #[n(26)]
     pub parent: Option<u64>,
-    /// The workflow of which this is a copy.
+    /// The workflow that this one was forked from.
     #[n(27)]
     pub forked_from: Option<u64>,
     /// The cron tick for which the job was enqueued.
