@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::{
     command::{self, Command},
-    request::{self, Client, Request},
+    request::{self, Request},
     table::{Parsed, Table},
 };
 
@@ -54,7 +54,7 @@ pub(crate) struct Runners {
     /// The host of commands, and the longest pause of the node that they survive.
     pub(crate) exec: Option<(Arc<ExecHost>, Duration)>,
     /// Created at the first call, because it loads the system's certificates.
-    pub(crate) client: OnceLock<Client>,
+    pub(crate) client: OnceLock<purlin_http::Client>,
 }
 
 #[derive(Debug)]

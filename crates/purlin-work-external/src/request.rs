@@ -1,15 +1,11 @@
 //! Makes an HTTP call as one try.
 
-use std::{error::Error, sync::Arc, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, StatusCode, Uri, header};
-use http_body_util::{BodyExt as _, Full};
-use hyper_rustls::{ConfigBuilderExt as _, HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::{
-    client::legacy::{self, connect::HttpConnector},
-    rt::{TokioExecutor, TokioTimer},
-};
+use purlin_core::Outcome;
+use purlin_http::Client;
 use purlin_programs::once::Tail;
 use serde_json::Value;
 
@@ -24,12 +20,8 @@ const METHODS: [Method; 5] =
     [Method::POST, Method::PUT, Method::PATCH, Method::GET, Method::DELETE];
 /// Shorter than the default timeout of a try, so that an unreachable server counts as not done.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Shorter than that of common servers. A call on a closing connection has an unknown outcome.
-const IDLE_TIMEOUT: Duration = Duration::from_millis(1_500);
 const FORM: &str = "application/x-www-form-urlencoded";
 const RETRY_AFTER_MAX_S: u64 = 86_400;
-
-pub(crate) type Client = legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
 
 #[derive(Debug)]
 pub(crate) struct Request {
@@ -68,7 +60,7 @@ impl Request {
         self.headers.iter().map(|(_, value)| value).chain([&self.url, &self.body])
     }
 
-    pub(crate) fn build(&self, values: &Value) -> Result<http::Request<Full<Bytes>>, String> {
+    pub(crate) fn build(&self, values: &Value) -> Result<http::Request<Bytes>, String> {
         let mut request = http::Request::builder()
             .method(&self.method)
             .uri(self.url.fill(values, Encoding::Url)?)
@@ -78,7 +70,7 @@ impl Request {
             .header("purlin-job-id", plain(&values["job"]["id"]))
             .header("purlin-job-try", plain(&values["job"]["try"]))
             .header("purlin-fence", plain(&values["job"]["token"]))
-            .body(Full::from(self.body.fill(values, self.body_encoding)?))
+            .body(Bytes::from(self.body.fill(values, self.body_encoding)?))
             .map_err(|error| format!("cannot build the request: {error}"))?;
         if request.uri().path().split('/').any(|segment| matches!(segment, "." | "..")) {
             return Err("the path of the URL would contain \".\" or \"..\"".to_owned());
@@ -94,21 +86,17 @@ impl Request {
         let request = self.build(values).map_err(Failure::Refused)?;
         // Errors omit the path and the query, which may hold secrets.
         let server = request.uri().authority().map(ToString::to_string).unwrap_or_default();
-        let response = runners.client.get_or_init(client).request(request).await;
-        let response = response.map_err(|error| match error.is_connect() {
-            true => {
-                Failure::NotDone(format!("cannot connect to {server}: {}", cause(&error)), None)
-            }
-            false => Failure::Unknown(format!("no response from {server}: {}", cause(&error))),
-        })?;
-        let ((head, mut body), mut output) = (response.into_parts(), Tail::default());
+        let client = runners.client.get_or_init(|| Client::new(CONNECT_TIMEOUT));
+        let incomplete = |error: purlin_http::Error| match error.outcome() {
+            Outcome::NotDone => Failure::NotDone(error.to_string(), None),
+            Outcome::Unknown => Failure::Unknown(error.to_string()),
+        };
+        let (head, mut body) = client.send(request).await.map_err(incomplete)?.into_parts();
+        let mut output = Tail::default();
         while output.dropped == 0
-            && let Some(frame) = body.frame().await
+            && let Some(chunk) = body.chunk().await.map_err(incomplete)?
         {
-            let frame = frame.map_err(|error| {
-                Failure::Unknown(format!("incomplete response from {server}: {}", cause(&error)))
-            })?;
-            output.push(&frame.into_data().unwrap_or_default());
+            output.push(&chunk);
         }
         if head.status.is_success() {
             return Ok(action::result(&output));
@@ -143,28 +131,4 @@ fn check_url(url: &Template) -> Result<(), &'static str> {
         Some(it) if it.port().is_some() || it.host() == it.as_str() => Ok(()),
         _ => Err("must be a URL such as \"https://example.com:8443/send\""),
     }
-}
-
-fn client() -> Client {
-    #[expect(deprecated, reason = "the provider of purlin-net; aws-lc-rs builds much more slowly")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let tls = rustls::ClientConfig::builder_with_provider(provider);
-    let tls = tls.with_safe_default_protocol_versions().expect("ring supports TLS 1.2 and 1.3");
-    let tls = tls.clone().with_native_roots().unwrap_or_else(|error| {
-        tracing::warn!(%error, "jobs cannot make HTTPS calls: set SSL_CERT_FILE");
-        tls.with_root_certificates(rustls::RootCertStore::empty())
-    });
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_nodelay(true);
-    tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-    let connector = HttpsConnectorBuilder::new().with_tls_config(tls.with_no_client_auth());
-    legacy::Client::builder(TokioExecutor::new())
-        .pool_timer(TokioTimer::new())
-        .pool_idle_timeout(IDLE_TIMEOUT)
-        .build(connector.https_or_http().enable_http1().wrap_connector(tcp))
-}
-
-fn cause(error: &dyn Error) -> String {
-    error.source().map_or_else(|| error.to_string(), cause)
 }

@@ -2,7 +2,6 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use http_body_util::BodyExt as _;
 use purlin_core::{Incarnation, NodeId};
 use purlin_pubsub::{Limits, PubSub};
 use purlin_work::{engine::limits::SIGNAL_BYTES_MAX, testing::TestWork, workflow::keyed};
@@ -110,13 +109,13 @@ async fn a_response_is_done_not_done_refused_or_unknown() {
     }
 }
 
-#[tokio::test]
-async fn a_value_stays_in_its_field_of_a_form() {
+#[test]
+fn a_value_stays_in_its_field_of_a_form() {
     let form = "headers.Content-Type = 'application/x-www-form-urlencoded'";
     let action = action(&format!("url = 'http://a.test/'\nbody = 'name={{args}}'\n{form}"));
     let Effect::Request(request) = &action.effect else { panic!("not a request") };
     let body = request.build(&json!({"args": "a&b=c"})).unwrap().into_body();
-    assert_eq!(body.collect().await.unwrap().to_bytes(), "name=a%26b%3Dc");
+    assert_eq!(body, "name=a%26b%3Dc");
 }
 
 #[tokio::test]

@@ -1,0 +1,100 @@
+//! The certificates that a client trusts and presents.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use hyper_rustls::ConfigBuilderExt as _;
+use rustls::{
+    ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+};
+
+/// The TLS settings of a [`Client`](crate::Client). The default trusts the system's authorities.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Tls {
+    ca: Option<PathBuf>,
+    identity: Option<(PathBuf, PathBuf)>,
+}
+
+/// A file of a [`Tls`] is unreadable or invalid. Correct the file or its path.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("cannot use {} for TLS: {reason}", path.display())]
+#[non_exhaustive]
+pub struct TlsError {
+    /// The path of the file.
+    pub path: PathBuf,
+    /// What is wrong with the file.
+    pub reason: String,
+}
+
+impl Tls {
+    /// Trusts the authorities in the PEM file `ca`, instead of the system's.
+    #[must_use]
+    pub fn ca_file(mut self, ca: impl Into<PathBuf>) -> Self {
+        self.ca = Some(ca.into());
+        self
+    }
+
+    /// Presents the certificate in the PEM file `cert` to servers that ask for one.
+    #[must_use]
+    pub fn identity_files(mut self, cert: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
+        self.identity = Some((cert.into(), key.into()));
+        self
+    }
+
+    /// Reads the files, and returns the settings for rustls.
+    pub(crate) fn load(&self) -> Result<ClientConfig, TlsError> {
+        let builder = match &self.ca {
+            Some(path) => builder().with_root_certificates(authorities(path)?),
+            None => builder().with_native_roots().unwrap_or_else(|error| {
+                tracing::warn!(%error, "no HTTPS server is trusted: set SSL_CERT_FILE");
+                builder().with_root_certificates(RootCertStore::empty())
+            }),
+        };
+        let Some((cert, key_path)) = &self.identity else {
+            return Ok(builder.with_no_client_auth());
+        };
+        let key = PrivateKeyDer::from_pem_slice(&read(key_path)?)
+            .map_err(|error| invalid(key_path, &format!("no private key in PEM form: {error}")))?;
+        builder.with_client_auth_cert(certificates(cert)?, key).map_err(|it| invalid(key_path, &it))
+    }
+}
+
+/// Returns settings that trust no server, without reading any file.
+pub(crate) fn untrusting() -> ClientConfig {
+    builder().with_root_certificates(RootCertStore::empty()).with_no_client_auth()
+}
+
+fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    #[expect(deprecated, reason = "the provider of purlin-net; aws-lc-rs builds much more slowly")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder = ClientConfig::builder_with_provider(provider);
+    builder.with_safe_default_protocol_versions().expect("ring supports TLS 1.2 and 1.3")
+}
+
+fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates(path)? {
+        roots.add(certificate).map_err(|error| invalid(path, &error))?;
+    }
+    Ok(roots)
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
+        Ok(found) if found.is_empty() => Err(invalid(path, &"no certificate in PEM form")),
+        found => found.map_err(|error| invalid(path, &error)),
+    }
+}
+
+/// Reads a file without its byte-order mark, which would hide the first PEM section.
+fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+    let bytes = std::fs::read(path).map_err(|error| invalid(path, &error))?;
+    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
+}
+
+fn invalid(path: &Path, reason: &dyn std::fmt::Display) -> TlsError {
+    TlsError { path: path.to_owned(), reason: reason.to_string() }
+}
