@@ -23,10 +23,11 @@ impl Failure {
 }
 
 /// The repository this xtask was built from.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Checkout {
     pub(crate) root: PathBuf,
     pub(crate) metadata: Metadata,
+    is_background: bool,
 }
 
 impl Checkout {
@@ -41,7 +42,12 @@ impl Checkout {
             .no_deps()
             .exec()
             .map_err(|error| Failure(format!("cargo metadata failed: {error}")))?;
-        Ok(Self { root, metadata })
+        Ok(Self { root, metadata, is_background: false })
+    }
+
+    /// Returns a checkout whose cargo commands print no progress and run at the lowest priority.
+    pub(crate) fn in_background(&self) -> Self {
+        Self { is_background: true, ..self.clone() }
     }
 
     /// Cargo's target directory, which respects `CARGO_TARGET_DIR`.
@@ -52,7 +58,11 @@ impl Checkout {
     /// Creates a `cargo` command in the root, without the variables that `cargo run` set for xtask.
     pub(crate) fn cargo(&self) -> Command {
         let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-        let mut command = Command::new(cargo);
+        let mut command = Command::new(&cargo);
+        if self.is_background {
+            command = Command::new("nice");
+            command.args(["-n", "19"]).arg(cargo).env("CARGO_TERM_QUIET", "true");
+        }
         command.current_dir(&self.root);
         // These variables describe the xtask package. Build scripts that watch them (ring's does)
         // would rerun on every switch between `cargo test` and `cargo xtask test`.

@@ -1,7 +1,7 @@
 //! Development tasks, run as `cargo xtask <task>`.
 //!
 //! Read in this order: [`checkout`] locates the workspace and runs commands. [`suite`] implements
-//! `cargo xtask test`. The other modules are its steps ([`packages`], [`layers`], [`unused`],
+//! `cargo xtask test`. The other modules are its steps ([`needs`], [`layers`], [`unused`],
 //! [`docs`], [`features`], [`test_binaries`],
 //! [`tools`]) and the long-running tasks ([`bench`], [`fuzz`], [`sim`]).
 #![expect(clippy::print_stdout, reason = "tasks print their results")]
@@ -19,6 +19,7 @@ mod guarantees;
 mod layers;
 mod markdown;
 mod namespaces;
+mod needs;
 mod packages;
 mod released;
 mod sim;

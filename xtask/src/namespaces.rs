@@ -5,12 +5,8 @@ use std::process::{self, Command};
 use crate::checkout::{Failure, capture};
 use crate::packages;
 
-/// The environment variable that forbids `crates/purlin-cli/tests/namespaces.rs` to skip.
-pub(crate) const REQUIRED: &str = "PURLIN_NAMESPACES_REQUIRED";
-
-/// Installs the required packages and checks that a network namespace can be created.
+/// Checks that a network namespace can be created.
 pub(crate) fn available() -> Result<(), Failure> {
-    packages::ensure(packages::FOR_NAMESPACES)?;
     if !packages::is_root() {
         return Err(Failure::new("making network namespaces needs root"));
     }

@@ -11,22 +11,10 @@ pub(crate) struct Package {
     pub(crate) package: &'static str,
 }
 
-/// The packages for the network namespace tests.
-pub(crate) const FOR_NAMESPACES: &[Package] = &[
-    Package { program: "ip", package: "iproute2" },
-    Package { program: "nft", package: "nftables" },
-];
-
-/// The packages for the browser tests.
-pub(crate) const FOR_PAGES: &[Package] = &[Package { program: "chromium", package: "chromium" }];
-
-const ETCD: Package = Package { program: "etcd", package: "etcd-server" };
+pub(crate) const ETCD: Package = Package { program: "etcd", package: "etcd-server" };
 
 /// Debian keeps the server itself outside the PATH.
-const POSTGRES: Package = Package { program: "pg_ctlcluster", package: "postgresql" };
-
-/// The packages for the tests of the `etcd` and `postgres` features.
-pub(crate) const FOR_SERVICES: &[Package] = &[ETCD, POSTGRES];
+pub(crate) const POSTGRES: Package = Package { program: "pg_ctlcluster", package: "postgresql" };
 
 /// The systems that the benchmarks compare Purlin with.
 pub(crate) const FOR_BENCHES: &[Package] = &[

@@ -101,10 +101,9 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure>
 /// Runs the simulations of `cargo xtask test`: the previously failing seeds, the fixed seeds, and
 /// one seed derived from the commit.
 ///
-/// Reuses the binary from the workspace's test build. `cargo run --package` would select different
+/// Needs the binary of the suite's step `build`. `cargo run --package` would select different
 /// features for the dependencies and rebuild them all.
 pub(crate) fn budget(checkout: &Checkout) -> Result<(), Failure> {
-    execute(checkout.cargo_test().args(["--quiet", "--no-run", "--tests"]))?;
     let commit = capture(
         std::process::Command::new("git").current_dir(&checkout.root).args(["rev-parse", "HEAD"]),
     );

@@ -1,12 +1,19 @@
-//! `cargo xtask test`: runs every check, cheapest first.
+//! `cargo xtask test`: runs every check.
+//!
+//! The steps run in three stages. Each stage has a foreground and a background list of steps, which
+//! run at the same time: downloads overlap with the build, and lints use the processor time that
+//! waiting tests leave.
 
+use std::ffi::OsString;
 use std::process::Command;
+use std::sync::{Mutex, MutexGuard};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 
 use crate::checkout::{Checkout, Failure, capture, run as execute};
-use crate::{docs, features, layers, namespaces, packages, sim, test_binaries, tools, unused};
+use crate::{docs, features, layers, needs, sim, test_binaries, tools, unused};
 
 /// The steps to run.
 #[derive(Debug, Args)]
@@ -23,94 +30,148 @@ pub(crate) struct Options {
 struct Step {
     name: &'static str,
     does: &'static str,
-    run: fn(&Checkout, &mut Log) -> Result<(), Failure>,
+    run: fn(&Checkout, &Suite) -> Result<(), Failure>,
 }
 
-const STEPS: &[Step] = &[
-    Step { name: "packages", does: "Debian packages for the tests", run: needed_packages },
-    Step { name: "fmt", does: "formatting", run: fmt },
-    Step {
-        name: "layers",
-        does: "dependencies between crates",
-        run: |checkout, _| layers::run(checkout),
+/// Two lists of steps that run at the same time, each in order.
+struct Stage {
+    foreground: &'static [Step],
+    background: &'static [Step],
+}
+
+const STAGES: &[Stage] = &[
+    Stage {
+        foreground: &[
+            Step { name: "fmt", does: "formatting", run: fmt },
+            Step { name: "layers", does: "dependencies of crates", run: |it, _| layers::run(it) },
+            Step { name: "unused", does: "unused dependencies", run: |it, _| unused::run(it) },
+            Step {
+                name: "docs-check",
+                does: "links, paths and generated pages",
+                run: |it, _| docs::run(it),
+            },
+        ],
+        background: &[],
     },
-    Step { name: "unused", does: "unused dependencies", run: |checkout, _| unused::run(checkout) },
-    Step {
-        name: "docs-check",
-        does: "links, paths and generated pages",
-        run: |checkout, _| docs::run(checkout),
+    Stage {
+        foreground: &[Step { name: "build", does: "binaries and tests", run: build }],
+        background: &[
+            Step { name: "packages", does: "the programs that the tests run", run: packages },
+            Step { name: "deny", does: "licences, bans, sources, advisories", run: deny },
+            Step { name: "package", does: "every published crate can be packaged", run: package },
+        ],
     },
-    Step { name: "clippy", does: "lints, warnings are errors", run: clippy },
-    Step { name: "rustdoc", does: "doc comments and the links between them", run: rustdoc },
-    Step { name: "deny", does: "licences, bans, sources, advisories", run: deny },
-    Step { name: "package", does: "every published crate can be packaged", run: package },
-    Step {
-        name: "features",
-        does: "each feature of purlin alone, and its number of crates",
-        run: |checkout, _| features::run(checkout),
+    Stage {
+        foreground: &[
+            Step { name: "tests", does: "all tests and examples", run: tests },
+            Step {
+                name: "sim",
+                does: "previously failing seeds, fixed seeds and one new seed per scenario",
+                run: |it, _| sim::budget(it),
+            },
+            Step { name: "doc-tests", does: "code in doc comments and README.md", run: doc_tests },
+        ],
+        background: &[
+            Step { name: "clippy", does: "lints, warnings are errors", run: clippy },
+            Step { name: "rustdoc", does: "doc comments and their links", run: rustdoc },
+            Step {
+                name: "features",
+                does: "each feature of purlin alone, and its number of crates",
+                run: |it, _| features::run(it),
+            },
+        ],
     },
-    Step { name: "tests", does: "all tests, and every example in a test of its own", run: tests },
-    Step {
-        name: "sim",
-        does: "previously failing seeds, fixed seeds and one new seed per scenario",
-        run: |checkout, _| sim::budget(checkout),
-    },
-    Step { name: "doc-tests", does: "the code in doc comments and in README.md", run: doc_tests },
 ];
 
-/// The state shared by the steps and the summary.
+/// Pairs of a step and an earlier step whose result it uses.
+const PREREQUISITES: &[(&str, &str)] =
+    &[("tests", "build"), ("tests", "packages"), ("sim", "build")];
+
+/// The state of one run.
 #[derive(Debug, Default)]
-struct Log {
-    /// Things that were not checked, each with its reason.
-    skipped: Vec<String>,
+struct Suite {
     /// Whether a flaky test fails the suite.
     is_strict: bool,
+    log: Mutex<Log>,
+}
+
+/// The results of the steps so far.
+#[derive(Debug, Default)]
+struct Log {
+    /// The test programs that were built and have not run yet.
+    programs: Vec<test_binaries::Program>,
+    /// The variables to set for the tests.
+    environment: Vec<(&'static str, OsString)>,
+    /// Things that were not checked, each with its reason.
+    skipped: Vec<String>,
     /// The tests that failed once and passed every repetition.
     flaky: Vec<String>,
     /// The duration and name of each test that ran.
     test_times: Vec<(Duration, String)>,
-    /// Whether network namespaces are available. `None` until checked.
-    namespaces: Option<bool>,
-    /// Whether a browser is available. `None` until checked.
-    browser: Option<bool>,
-    /// Whether etcd and PostgreSQL are available. `None` until checked.
-    services: Option<bool>,
+    /// The duration and name of each step that ran.
+    step_times: Vec<(Duration, &'static str)>,
+    failures: Vec<String>,
 }
 
-impl Log {
+impl Options {
+    fn includes(&self, step: &str) -> bool {
+        let selects = |only: &str| only == step || PREREQUISITES.contains(&(only, step));
+        self.only.is_empty() || self.only.iter().any(|only| selects(only))
+    }
+}
+
+impl Suite {
+    fn log(&self) -> MutexGuard<'_, Log> {
+        self.log.lock().expect("no step panics")
+    }
+
     /// Prints a skipped check and records it for the summary.
-    fn skip(&mut self, message: String) {
+    fn skip(&self, message: String) {
         println!("NOT CHECKED: {message}");
-        self.skipped.push(message);
+        self.log().skipped.push(message);
+    }
+
+    /// Runs the chosen steps in order, until any step of the suite has failed.
+    fn run_steps(&self, checkout: &Checkout, options: &Options, steps: &[Step]) {
+        for step in steps.iter().filter(|step| options.includes(step.name)) {
+            if !self.log().failures.is_empty() {
+                return;
+            }
+            println!("\n==> {}: {}", step.name, step.does);
+            let started = Instant::now();
+            let outcome = (step.run)(checkout, self);
+            self.log().step_times.push((started.elapsed(), step.name));
+            if let Err(Failure(why)) = outcome {
+                println!("\n==> {} FAILED", step.name);
+                self.log().failures.push(format!("step `{}` failed: {why}", step.name));
+            }
+        }
     }
 }
 
 fn step_names() -> Vec<&'static str> {
-    STEPS.iter().map(|step| step.name).collect()
+    let steps = STAGES.iter().flat_map(|stage| stage.foreground.iter().chain(stage.background));
+    steps.map(|step| step.name).collect()
 }
 
-/// Runs the chosen steps in order and stops at the first that fails.
+/// Runs the chosen steps. After a failure, running steps finish and no other starts.
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure> {
-    let chosen =
-        |step: &&Step| options.only.is_empty() || options.only.iter().any(|o| o == step.name);
-    let mut log = Log { is_strict: options.strict, ..Log::default() };
-    let mut taken: Vec<(&str, Duration)> = Vec::new();
-    let mut failed = None;
-    for step in STEPS.iter().filter(chosen) {
-        println!("\n==> {}: {}", step.name, step.does);
-        let started = Instant::now();
-        let outcome = (step.run)(checkout, &mut log);
-        taken.push((step.name, started.elapsed()));
-        if let Err(Failure(why)) = outcome {
-            failed = Some(Failure(format!("step `{}` failed: {why}", step.name)));
-            break;
-        }
+    let suite = Suite { is_strict: options.strict, ..Suite::default() };
+    let started = Instant::now();
+    for stage in STAGES {
+        let is_shared = stage.foreground.iter().any(|step| options.includes(step.name));
+        let background = if is_shared { checkout.in_background() } else { checkout.clone() };
+        thread::scope(|scope| {
+            scope.spawn(|| suite.run_steps(&background, options, stage.background));
+            suite.run_steps(checkout, options, stage.foreground);
+        });
     }
-    summarize(taken, log);
-    failed.map_or(Ok(()), Err)
+    let mut log = suite.log();
+    summarize(&mut log, started.elapsed());
+    if log.failures.is_empty() { Ok(()) } else { Err(Failure(log.failures.join("\n"))) }
 }
 
-fn summarize(mut taken: Vec<(&str, Duration)>, mut log: Log) {
+fn summarize(log: &mut Log, total: Duration) {
     if !log.test_times.is_empty() {
         println!("\n==> the slowest of {} tests", log.test_times.len());
     }
@@ -118,12 +179,11 @@ fn summarize(mut taken: Vec<(&str, Duration)>, mut log: Log) {
     for (time, name) in log.test_times.iter().rev().take(10) {
         println!("{:>8.1} s  {name}", time.as_secs_f64());
     }
-    println!("\n==> time per step, slowest first");
-    taken.sort_by_key(|(_, time)| std::cmp::Reverse(*time));
-    for (name, time) in &taken {
+    println!("\n==> time per step, slowest first (steps overlap)");
+    log.step_times.sort();
+    for (time, name) in log.step_times.iter().rev() {
         println!("{name:>12} {:>8.1} s", time.as_secs_f64());
     }
-    let total: Duration = taken.iter().map(|(_, time)| *time).sum();
     println!("{:>12} {:>8.1} s", "total", total.as_secs_f64());
     for test in &log.flaky {
         println!("FLAKY: {test} failed (see above), then passed {} times", crate::flaky::REPEATS);
@@ -133,69 +193,26 @@ fn summarize(mut taken: Vec<(&str, Duration)>, mut log: Log) {
     }
 }
 
-fn needed_packages(_: &Checkout, log: &mut Log) -> Result<(), Failure> {
-    check_namespaces(log);
-    check_browser(log);
-    check_services(log);
+fn packages(checkout: &Checkout, suite: &Suite) -> Result<(), Failure> {
+    let installed = needs::install(checkout);
+    for message in installed.skipped {
+        suite.skip(message);
+    }
+    suite.log().environment = installed.environment;
     Ok(())
 }
 
-/// Checks once whether network namespaces work, and records a skip if not.
-fn check_namespaces(log: &mut Log) -> bool {
-    if let Some(known) = log.namespaces {
-        return known;
-    }
-    let result = namespaces::available();
-    log.namespaces = Some(result.is_ok());
-    if let Err(Failure(why)) = &result {
-        log.skip(format!(
-            "partitions in network namespaces (crates/purlin-cli/tests/namespaces.rs): {why}"
-        ));
-    }
-    result.is_ok()
+fn build(checkout: &Checkout, suite: &Suite) -> Result<(), Failure> {
+    let programs = test_binaries::build(checkout)?;
+    suite.log().programs = programs;
+    Ok(())
 }
 
-/// The environment variable that forbids tests using `crates/purlin-browser` to skip.
-const BROWSER_REQUIRED: &str = "PURLIN_BROWSER_REQUIRED";
-
-/// Checks once whether Chromium runs, installing it if needed. Records a skip if it does not.
-fn check_browser(log: &mut Log) -> bool {
-    if let Some(known) = log.browser {
-        return known;
-    }
-    let runs = || capture(Command::new("chromium").arg("--version"));
-    let result = packages::ensure(packages::FOR_PAGES).and_then(|()| runs());
-    log.browser = Some(result.is_ok());
-    if let Err(Failure(why)) = &result {
-        log.skip(format!("pages in a browser (crates/purlin-browser): {why}"));
-    }
-    result.is_ok()
-}
-
-/// The environment variable that forbids the tests of the `etcd` feature to skip.
-const ETCD_REQUIRED: &str = "PURLIN_ETCD_REQUIRED";
-
-/// The environment variable that forbids the tests of the `postgres` feature to skip.
-const POSTGRES_REQUIRED: &str = "PURLIN_POSTGRES_REQUIRED";
-
-/// Checks once for etcd and PostgreSQL, installing them if needed. Records a skip if that fails.
-fn check_services(log: &mut Log) -> bool {
-    if let Some(known) = log.services {
-        return known;
-    }
-    let result = packages::ensure(packages::FOR_SERVICES);
-    log.services = Some(result.is_ok());
-    if let Err(Failure(why)) = &result {
-        log.skip(format!("coordination on a real etcd, or jobs on a real PostgreSQL: {why}"));
-    }
-    result.is_ok()
-}
-
-fn fmt(checkout: &Checkout, _: &mut Log) -> Result<(), Failure> {
+fn fmt(checkout: &Checkout, _: &Suite) -> Result<(), Failure> {
     execute(checkout.cargo().args(["fmt", "--all", "--check"]))
 }
 
-fn clippy(checkout: &Checkout, _: &mut Log) -> Result<(), Failure> {
+fn clippy(checkout: &Checkout, _: &Suite) -> Result<(), Failure> {
     execute(checkout.cargo().args([
         "clippy",
         "--workspace",
@@ -208,7 +225,7 @@ fn clippy(checkout: &Checkout, _: &mut Log) -> Result<(), Failure> {
     ]))
 }
 
-fn rustdoc(checkout: &Checkout, _: &mut Log) -> Result<(), Failure> {
+fn rustdoc(checkout: &Checkout, _: &Suite) -> Result<(), Failure> {
     // `--lib`: the binary and the library are both named purlin, so their pages would collide.
     execute(
         checkout
@@ -228,7 +245,7 @@ fn rustdoc(checkout: &Checkout, _: &mut Log) -> Result<(), Failure> {
     )
 }
 
-fn package(checkout: &Checkout, _: &mut Log) -> Result<(), Failure> {
+fn package(checkout: &Checkout, _: &Suite) -> Result<(), Failure> {
     let mut command = checkout.cargo();
     // Verifying would compile the workspace a second time.
     command.args([
@@ -242,7 +259,7 @@ fn package(checkout: &Checkout, _: &mut Log) -> Result<(), Failure> {
     execute(&mut command)
 }
 
-fn deny(checkout: &Checkout, log: &mut Log) -> Result<(), Failure> {
+fn deny(checkout: &Checkout, suite: &Suite) -> Result<(), Failure> {
     let binary = tools::cargo_deny(checkout)?;
     let deny = || {
         let mut command = Command::new(&binary);
@@ -254,7 +271,7 @@ fn deny(checkout: &Checkout, log: &mut Log) -> Result<(), Failure> {
         Ok(_) => execute(deny().args(["check", "--disable-fetch", "advisories"])),
         Err(Failure(stderr)) => {
             let why = stderr.lines().last().unwrap_or("no reason given");
-            log.skip(format!(
+            suite.skip(format!(
                 "security advisories: the RustSec database cannot be fetched here ({why})"
             ));
             Ok(())
@@ -262,28 +279,34 @@ fn deny(checkout: &Checkout, log: &mut Log) -> Result<(), Failure> {
     }
 }
 
-fn tests(checkout: &Checkout, log: &mut Log) -> Result<(), Failure> {
-    let mut build = checkout.cargo_test();
-    build.args(["--no-run", "--tests"]);
-    let required = [
-        (check_namespaces(log), namespaces::REQUIRED),
-        (check_browser(log), BROWSER_REQUIRED),
-        (check_services(log), ETCD_REQUIRED),
-        (check_services(log), POSTGRES_REQUIRED),
-    ];
-    let environment: Vec<_> = required
-        .iter()
-        .filter(|(is_present, _)| *is_present)
-        .map(|(_, name)| (*name, "1"))
-        // A commit must get the same verdict every time. Plain `cargo test` draws new cases.
-        .chain([("PROPTEST_RNG_SEED", "1")])
-        .collect();
-    let times = &mut log.test_times;
-    log.flaky =
-        test_binaries::build_and_run(checkout, &mut build, &environment, times, log.is_strict)?;
+fn tests(_: &Checkout, suite: &Suite) -> Result<(), Failure> {
+    let programs = std::mem::take(&mut suite.log().programs);
+    let mut environment = suite.log().environment.clone();
+    // A commit must get the same verdict every time. Plain `cargo test` draws new cases.
+    environment.push(("PROPTEST_RNG_SEED", "1".into()));
+    let mut times = Vec::new();
+    let flaky = test_binaries::run(programs, &environment, &mut times, suite.is_strict);
+    suite.log().test_times = times;
+    suite.log().flaky = flaky?;
     Ok(())
 }
 
-fn doc_tests(checkout: &Checkout, _: &mut Log) -> Result<(), Failure> {
+fn doc_tests(checkout: &Checkout, _: &Suite) -> Result<(), Failure> {
     execute(checkout.cargo_test().args(["--no-fail-fast", "--doc"]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn steps_of(only: &str) -> Vec<&'static str> {
+        let options = Options { only: vec![only.to_owned()], strict: false };
+        step_names().into_iter().filter(|step| options.includes(step)).collect()
+    }
+
+    #[test]
+    fn a_chosen_step_runs_with_its_prerequisites() {
+        assert_eq!(steps_of("tests"), ["build", "packages", "tests"]);
+        assert_eq!(steps_of("clippy"), ["clippy"]);
+    }
 }

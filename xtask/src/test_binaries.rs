@@ -4,6 +4,7 @@
 //! which leaves the machine idle half of the time.
 
 use std::collections::VecDeque;
+use std::ffi::OsString;
 use std::io::BufReader;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
@@ -17,7 +18,8 @@ use crate::checkout::{Checkout, Failure};
 use crate::flaky;
 
 /// A test executable, with the package details that cargo would pass in its environment.
-struct Program {
+#[derive(Debug)]
+pub(crate) struct Program {
     title: String,
     path: PathBuf,
     folder: PathBuf,
@@ -41,7 +43,7 @@ impl Program {
         })
     }
 
-    fn run(&self, environment: &[(&str, &str)], filter: &[&str]) -> std::io::Result<Output> {
+    fn run(&self, environment: &[(&str, OsString)], filter: &[&str]) -> std::io::Result<Output> {
         Command::new(&self.path)
             // The test harness reports the time per test only through an unstable option. The
             // variable unlocks it at run time; compilation stays on stable Rust.
@@ -52,13 +54,13 @@ impl Program {
             .env("CARGO_MANIFEST_DIR", &self.folder)
             .env("CARGO_PKG_NAME", &self.package)
             .env("CARGO_PKG_VERSION", &self.version)
-            .envs(environment.iter().copied())
+            .envs(environment.iter().cloned())
             .stdin(Stdio::null())
             .output()
     }
 
     /// Runs only `test`, and returns whether it passed.
-    fn passes(&self, environment: &[(&str, &str)], test: &str) -> bool {
+    fn passes(&self, environment: &[(&str, OsString)], test: &str) -> bool {
         println!("\nrepeating {test}");
         let started = Instant::now();
         let output = self.run(environment, &["--exact", test]);
@@ -68,20 +70,17 @@ impl Program {
     }
 }
 
-/// Runs `build`, a `cargo test --no-run` command, and then every test program that it built.
-/// Appends the duration and name of each test to `times`. Returns the [`flaky`] tests; with
-/// `is_strict` they are failures.
+/// Runs `programs`, and appends the duration and name of each test to `times`. Returns the
+/// [`flaky`] tests; with `is_strict` they are failures.
 ///
 /// # Errors
-/// Fails if the build or any test program fails. A failing program does not stop the others.
-pub(crate) fn build_and_run(
-    checkout: &Checkout,
-    build: &mut Command,
-    environment: &[(&str, &str)],
+/// Fails if any test program fails. A failing program does not stop the others.
+pub(crate) fn run(
+    mut programs: Vec<Program>,
+    environment: &[(&str, OsString)],
     times: &mut Vec<(Duration, String)>,
     is_strict: bool,
 ) -> Result<Vec<String>, Failure> {
-    let mut programs = built(checkout, build)?;
     // Programs that spawn processes take longest. Start them first, so that none runs alone at the
     // end.
     programs.sort_by_key(|program| {
@@ -134,9 +133,11 @@ pub(crate) fn build_and_run(
     Err(Failure::list("test programs that failed:", &titles))
 }
 
-/// Runs `build` and returns the test programs that it built.
-fn built(checkout: &Checkout, build: &mut Command) -> Result<Vec<Program>, Failure> {
-    let mut cargo = build
+/// Builds the workspace's binaries and tests, and returns the test programs.
+pub(crate) fn build(checkout: &Checkout) -> Result<Vec<Program>, Failure> {
+    let mut cargo = checkout
+        .cargo_test()
+        .args(["--no-run", "--tests"])
         .arg("--message-format=json-render-diagnostics")
         .stdout(Stdio::piped())
         .spawn()

@@ -1,4 +1,4 @@
-//! Installs a pinned version of cargo-deny into this checkout's target directory.
+//! Installs pinned versions of programs that Debian lacks into this checkout's target directory.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -15,15 +15,10 @@ pub(crate) fn cargo_deny(checkout: &Checkout) -> Result<PathBuf, Failure> {
     if has_version(&binary) {
         return Ok(binary);
     }
-    println!("installing cargo-deny {CARGO_DENY} into {}", root.display());
     // conda-forge has a binary, which saves a build of 100 s.
-    if on_path("micromamba") {
-        let mut install = Command::new("micromamba");
-        install.args(["create", "--quiet", "--yes", "--channel", "conda-forge", "--prefix"]);
-        match capture(install.arg(&root).arg(format!("cargo-deny={CARGO_DENY}"))) {
-            Ok(_) => return Ok(binary),
-            Err(Failure(why)) => println!("micromamba failed, so cargo builds it: {why}"),
-        }
+    match from_conda(checkout, &format!("cargo-deny={CARGO_DENY}")) {
+        Ok(folder) => return Ok(folder.join("cargo-deny")),
+        Err(Failure(why)) => println!("{why}, so cargo builds it"),
     }
     // A debug build takes a quarter of the time of a release build and checks this tree in seconds.
     run(checkout
@@ -38,6 +33,27 @@ pub(crate) fn cargo_deny(checkout: &Checkout) -> Result<PathBuf, Failure> {
     std::fs::remove_dir_all(&build)
         .map_err(|error| Failure(format!("cannot remove {}: {error}", build.display())))?;
     Ok(binary)
+}
+
+/// Installs `package`, written `NAME=VERSION`, from conda-forge unless that was done before. Returns
+/// the folder of its programs.
+pub(crate) fn from_conda(checkout: &Checkout, package: &str) -> Result<PathBuf, Failure> {
+    let prefix = checkout.target().join("tools").join(package.replace('=', "-"));
+    // An interrupted installation leaves the folder, but not this file.
+    let complete = prefix.join("complete");
+    if !complete.exists() {
+        if !on_path("micromamba") {
+            return Err(Failure(format!("{package} needs micromamba, which is not installed")));
+        }
+        println!("installing {package} into {}", prefix.display());
+        drop(std::fs::remove_dir_all(&prefix));
+        let mut install = Command::new("micromamba");
+        install.args(["create", "--quiet", "--yes", "--channel", "conda-forge", "--prefix"]);
+        capture(install.arg(&prefix).arg(package))
+            .map_err(|Failure(why)| Failure(format!("cannot install {package}: {why}")))?;
+        std::fs::write(complete, "").map_err(Failure::new)?;
+    }
+    Ok(prefix.join("bin"))
 }
 
 /// Whether `binary` is the pinned version.

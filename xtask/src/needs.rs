@@ -1,0 +1,85 @@
+//! The programs that tests run, and their installation.
+//!
+//! A test skips if its program is missing. The suite sets a variable for each program that it has
+//! found, which turns a skip into a failure.
+
+use std::env;
+use std::ffi::OsString;
+use std::process::Command;
+
+use crate::checkout::{Checkout, Failure, capture};
+use crate::packages::{self, ETCD, POSTGRES, Package};
+use crate::{namespaces, tools};
+
+/// The requirements of one group of tests.
+struct Need {
+    /// What is not checked if the requirements are missing.
+    checks: &'static str,
+    /// The environment variable that forbids these tests to skip.
+    variable: &'static str,
+    debian: &'static [Package],
+    /// Packages of conda-forge with their versions, for programs that Debian lacks.
+    conda: &'static [&'static str],
+    /// Checks that the installed programs work on this machine.
+    probe: fn() -> Result<(), Failure>,
+}
+
+const fn need(checks: &'static str, variable: &'static str, debian: &'static [Package]) -> Need {
+    Need { checks, variable, debian, conda: &[], probe: || Ok(()) }
+}
+
+const NEEDS: &[Need] = &[
+    Need {
+        probe: namespaces::available,
+        ..need(
+            "tests in network namespaces",
+            "PURLIN_NAMESPACES_REQUIRED",
+            &[
+                Package { program: "ip", package: "iproute2" },
+                Package { program: "nft", package: "nftables" },
+            ],
+        )
+    },
+    Need {
+        probe: || capture(Command::new("chromium").arg("--version")).map(drop),
+        ..need(
+            "pages in a browser",
+            "PURLIN_BROWSER_REQUIRED",
+            &[Package { program: "chromium", package: "chromium" }],
+        )
+    },
+    need("tests with a real etcd", "PURLIN_ETCD_REQUIRED", &[ETCD]),
+    need("tests with a real PostgreSQL", "PURLIN_POSTGRES_REQUIRED", &[POSTGRES]),
+];
+
+/// The result of [`install`].
+#[derive(Debug, Default)]
+pub(crate) struct Installed {
+    /// The variables to set for the tests.
+    pub(crate) environment: Vec<(&'static str, OsString)>,
+    /// What cannot be checked on this machine, each with its reason.
+    pub(crate) skipped: Vec<String>,
+}
+
+/// Installs what is missing, as far as this machine allows.
+pub(crate) fn install(checkout: &Checkout) -> Installed {
+    // One call of apt-get is faster than several. If it fails, the loop finds out what is missing.
+    let all: Vec<Package> = NEEDS.iter().flat_map(|need| need.debian).copied().collect();
+    drop(packages::ensure(&all));
+    let mut installed = Installed::default();
+    let mut path: Vec<_> = env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect();
+    for need in NEEDS {
+        let result = packages::ensure(need.debian).and_then(|()| {
+            for package in need.conda {
+                path.push(tools::from_conda(checkout, package)?);
+            }
+            (need.probe)()
+        });
+        match result {
+            Ok(()) => installed.environment.push((need.variable, "1".into())),
+            Err(Failure(why)) => installed.skipped.push(format!("{}: {why}", need.checks)),
+        }
+    }
+    installed.environment.extend(env::join_paths(path).map(|path| ("PATH", path)));
+    installed
+}
