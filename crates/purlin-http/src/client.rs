@@ -7,7 +7,6 @@ use std::{
 
 use bytes::Bytes;
 use http::{Request, Response};
-use http_body_util::Full;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
     client::legacy::{self, connect::HttpConnector},
@@ -19,6 +18,7 @@ use crate::{
     body::Body,
     error::{Error, cause},
     tls::{self, Tls, TlsError},
+    upload::Upload,
 };
 
 /// Shorter than that of common servers. A request on a closing connection has an unknown outcome.
@@ -27,7 +27,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The idle time after which the kernel checks that the server of a long response still exists.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
-type Pool = legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
+type Pool = legacy::Client<HttpsConnector<HttpConnector>, Upload>;
 
 /// A client for `http://` and `https://` URLs. Clones share their connections.
 #[derive(Debug, Clone)]
@@ -77,7 +77,7 @@ impl Client {
             }),
             _ => &self.plain,
         };
-        match pool.request(request.map(Full::new)).await {
+        match pool.request(request.map(Upload::new)).await {
             Ok(response) => Ok(response.map(|incoming| Body { incoming, server })),
             Err(error) if error.is_connect() => {
                 Err(Error::Connect { server, reason: cause(&error) })

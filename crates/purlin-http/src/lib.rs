@@ -10,7 +10,9 @@
 mod body;
 mod client;
 mod error;
+mod names;
 mod tls;
+mod upload;
 
 pub use body::Body;
 pub use client::Client;

@@ -5,17 +5,19 @@ use std::{
     sync::Arc,
 };
 
-use hyper_rustls::ConfigBuilderExt as _;
 use rustls::{
     ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
 };
+
+use crate::names::NamesVerifier;
 
 /// The TLS settings of a [`Client`](crate::Client). The default trusts the system's authorities.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tls {
     ca: Option<PathBuf>,
     identity: Option<(PathBuf, PathBuf)>,
+    names: Vec<String>,
 }
 
 /// A file of a [`Tls`] is unreadable or invalid. Correct the file or its path.
@@ -44,14 +46,21 @@ impl Tls {
         self
     }
 
+    /// Also accepts a certificate for `name`, besides one for the host of the URL. Use it to reach a
+    /// server by an address that is not in its certificate.
+    #[must_use]
+    pub fn also_accept(mut self, name: impl Into<String>) -> Self {
+        self.names.push(name.into());
+        self
+    }
+
     /// Reads the files, and returns the settings for rustls.
     pub(crate) fn load(&self) -> Result<ClientConfig, TlsError> {
-        let builder = match &self.ca {
-            Some(path) => builder().with_root_certificates(authorities(path)?),
-            None => builder().with_native_roots().unwrap_or_else(|error| {
-                tracing::warn!(%error, "no HTTPS server is trusted: set SSL_CERT_FILE");
-                builder().with_root_certificates(RootCertStore::empty())
-            }),
+        let roots = self.ca.as_deref().map_or_else(|| Ok(system_authorities()), authorities)?;
+        let builder = builder();
+        let builder = match NamesVerifier::new(&roots, &self.names, builder.crypto_provider()) {
+            Some(verifier) => builder.dangerous().with_custom_certificate_verifier(verifier),
+            None => builder.with_root_certificates(roots),
         };
         let Some((cert, key_path)) = &self.identity else {
             return Ok(builder.with_no_client_auth());
@@ -72,6 +81,15 @@ fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider);
     builder.with_safe_default_protocol_versions().expect("ring supports TLS 1.2 and 1.3")
+}
+
+fn system_authorities() -> RootCertStore {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    if roots.is_empty() {
+        tracing::warn!("no HTTPS server is trusted: set SSL_CERT_FILE");
+    }
+    roots
 }
 
 fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
