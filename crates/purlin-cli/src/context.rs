@@ -1,12 +1,12 @@
 //! `purlin context`: lists, saves, selects and removes named clusters.
 
-use std::path::Path;
+use std::path::PathBuf;
 
 use serde_json::json;
 
 use crate::{
     args::{ContextCommand, Global},
-    client::{parse_url, read_token},
+    client::{Client, Endpoint, parse_url, read_token},
     exit::{CommandResult, Failure},
     output::{Output, Tone, table},
     state::{Context, Contexts},
@@ -16,7 +16,7 @@ pub(crate) fn run(global: &Global, command: &ContextCommand, output: &mut Output
     let message = match command {
         ContextCommand::List => return list(global, output),
         ContextCommand::Add { name, urls } => {
-            add(name, urls, global.token_file.as_deref())?;
+            add(name, urls, global)?;
             format!("added {name}; select it with --cluster {name} or `purlin context use {name}`")
         }
         ContextCommand::Use { name, .. } => {
@@ -34,11 +34,18 @@ pub(crate) fn run(global: &Global, command: &ContextCommand, output: &mut Output
     if output.is_json() { list(global, output) } else { output.line(&message) }
 }
 
-fn add(name: &str, urls: &[String], token_file: Option<&Path>) -> CommandResult {
-    let urls = urls.iter().map(|url| parse_url(url)).collect::<Result<_, _>>()?;
-    token_file.map(read_token).transpose()?;
-    let token_file = token_file.map(std::path::absolute).transpose().map_err(Failure::not_done)?;
-    let context = Context { name: name.to_owned(), urls, token_file, local: None };
+fn add(name: &str, urls: &[String], global: &Global) -> CommandResult {
+    let Global { token_file, ca_file, .. } = global;
+    let urls = urls.iter().map(|url| parse_url(url, ca_file.is_some()));
+    let absolute = |path: &Option<PathBuf>| {
+        path.as_ref().map(std::path::absolute).transpose().map_err(Failure::not_done)
+    };
+    let urls = urls.collect::<Result<Vec<_>, _>>()?;
+    let token = token_file.as_deref().map(read_token).transpose()?;
+    // Creating a client checks the CA file.
+    Client::of(Endpoint::all(&urls, token.as_ref(), ca_file.as_deref()))?;
+    let (token_file, ca_file) = (absolute(token_file)?, absolute(ca_file)?);
+    let context = Context { name: name.to_owned(), urls, token_file, ca_file, local: None };
     Contexts::update(|contexts| contexts.add(context))
 }
 
@@ -50,7 +57,7 @@ fn list(global: &Global, output: &mut Output) -> CommandResult {
     });
     let source = |context: &Context| if context.local.is_some() { "up" } else { "saved" };
     if output.is_json() {
-        let entry = |it: &Context| json!({ "name": it.name, "source": source(it), "urls": it.urls, "token_file": it.token_file });
+        let entry = |it: &Context| json!({ "name": it.name, "source": source(it), "urls": it.urls, "token_file": it.token_file, "ca_file": it.ca_file });
         let all: Vec<_> = contexts.iter().map(entry).collect();
         return output.json(&json!({ "selected": selected.map(|it| &it.name), "contexts": all }));
     }

@@ -30,6 +30,9 @@ pub(crate) struct Context {
     pub(crate) name: String,
     pub(crate) urls: Vec<String>,
     pub(crate) token_file: Option<PathBuf>,
+    /// The authority for HTTPS, instead of the system's. Earlier releases record none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ca_file: Option<PathBuf>,
     /// The running `up`, or `None` for a saved context.
     #[serde(skip)]
     pub(crate) local: Option<LocalCluster>,
@@ -62,6 +65,7 @@ impl Contexts {
             name: cluster.name.clone(),
             urls: cluster.nodes.iter().map(|node| node.url.clone()).collect(),
             token_file: Some(cluster.token_file.clone()),
+            ca_file: None,
             local: Some(cluster),
         }));
         Ok(contexts)

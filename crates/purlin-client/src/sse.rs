@@ -2,70 +2,46 @@
 
 use std::fmt;
 
-use reqwest::Response;
-
-use crate::exit::Failure;
-
 /// One server-sent event.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Event {
+pub struct Event {
     /// The event type. Defaults to `message`.
-    pub(crate) kind: String,
+    pub kind: String,
     /// The data lines, joined with newlines.
-    pub(crate) data: String,
+    pub data: String,
     /// The id to resume after.
-    pub(crate) id: Option<String>,
+    pub id: Option<String>,
 }
 
-/// The events of one connection.
-#[derive(Debug)]
-pub(crate) struct Stream {
-    /// The URL of the sending node.
-    pub(crate) url: String,
-    response: Response,
-    parser: Parser,
-}
-
-impl Stream {
-    pub(crate) fn new(url: String, response: Response) -> Self {
-        Self { url, response, parser: Parser::default() }
-    }
-
-    /// Reads the next chunk and returns the events that it completes, possibly none. Returns `None`
-    /// when the connection has ended.
-    pub(crate) async fn next(&mut self) -> Result<Option<Vec<Event>>, Failure> {
-        let Ok(Some(chunk)) = self.response.chunk().await else { return Ok(None) };
-        let mut events = Vec::new();
-        self.parser.feed(&chunk, &mut events).map_err(Failure::not_done)?;
-        Ok(Some(events))
-    }
-}
-
-/// The line length limit: enough for a 16 MiB payload as base64 within JSON, plus a margin.
-const LINE_BYTES_MAX: usize = 64 << 20;
+/// The size limit of an event: enough for a 16 MiB payload as base64 within JSON, plus a margin.
+const EVENT_BYTES_MAX: usize = 64 << 20;
 
 /// Splits a byte stream into events, regardless of chunk boundaries.
 #[derive(Debug, Default)]
-struct Parser {
+pub(crate) struct Parser {
     line: Vec<u8>,
     event: Event,
     has_data: bool,
     after_carriage_return: bool,
 }
 
-/// A line was longer than [`LINE_BYTES_MAX`].
+/// An event was larger than [`EVENT_BYTES_MAX`].
 #[derive(Debug, PartialEq, Eq)]
-struct LineTooLong;
+pub(crate) struct EventTooLarge;
 
-impl fmt::Display for LineTooLong {
+impl fmt::Display for EventTooLarge {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the node sent a line of more than {LINE_BYTES_MAX} bytes")
+        write!(f, "the node sent an event of more than {EVENT_BYTES_MAX} bytes")
     }
 }
 
 impl Parser {
     /// Takes the next bytes and appends the events they complete to `events`.
-    fn feed(&mut self, mut bytes: &[u8], events: &mut Vec<Event>) -> Result<(), LineTooLong> {
+    pub(crate) fn feed(
+        &mut self,
+        mut bytes: &[u8],
+        events: &mut Vec<Event>,
+    ) -> Result<(), EventTooLarge> {
         // "\r\n" may span two chunks.
         if self.after_carriage_return && bytes.first() == Some(&b'\n') {
             bytes = &bytes[1..];
@@ -90,8 +66,8 @@ impl Parser {
                 }
             }
         }
-        if self.line.len() + bytes.len() > LINE_BYTES_MAX {
-            return Err(LineTooLong);
+        if self.event.data.len() + self.line.len() + bytes.len() > EVENT_BYTES_MAX {
+            return Err(EventTooLarge);
         }
         self.line.extend_from_slice(bytes);
         Ok(())

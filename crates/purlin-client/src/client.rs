@@ -1,0 +1,249 @@
+//! Chooses the node for each request, and decides the outcome of a failure.
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
+use purlin_core::Advice;
+use purlin_http::{
+    Tls,
+    http::{HeaderValue, StatusCode},
+};
+use serde::de::DeserializeOwned;
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    builder::{Builder, Timeouts},
+    error::Error,
+    node::{Failure, Node, NodeUrl},
+    request::Request,
+    response::{Download, Response},
+};
+
+/// The size limit of a response that is read into memory. [`Client::download`] has none.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
+
+/// A client for the nodes of one cluster. Clones share their connections. It needs a tokio runtime.
+///
+/// # Choice of node
+/// Requests go to one node, at first the first of the list, until that node fails.
+///
+/// - A read is also sent to the next node after [`Timeouts::next_node`]. The first response counts.
+/// - A write goes to the next node only if connecting fails, or if the node refuses it because it is
+///   draining. After any other failure the caller decides, with [`Error::advice`].
+///
+/// # Cancel safety
+/// Dropping the future of a write abandons the response, not the write.
+#[derive(Debug, Clone)]
+pub struct Client(Arc<Settings>);
+
+#[derive(Debug)]
+struct Settings {
+    nodes: Vec<Arc<Node>>,
+    /// The index of the node that is tried first.
+    current: AtomicUsize,
+    authorization: Option<HeaderValue>,
+    tls: Tls,
+    timeouts: Timeouts,
+}
+
+/// One way to send a request to a node and receive its result.
+type Attempt<T> =
+    for<'a> fn(&'a Client, &'a Node, &'a Request) -> BoxFuture<'a, Result<T, Failure>>;
+
+impl Client {
+    /// Starts to configure a client for the nodes at `urls`. [`NodeUrl`] lists the accepted forms.
+    pub fn builder(urls: impl IntoIterator<Item = impl AsRef<str>>) -> Builder {
+        Builder::new(urls.into_iter())
+    }
+
+    pub(crate) fn from_parts(
+        urls: Vec<NodeUrl>,
+        authorization: Option<HeaderValue>,
+        tls: Tls,
+        timeouts: Timeouts,
+    ) -> Result<Self, Error> {
+        let node = |url| Arc::new(Node::new(url, &tls, timeouts.connect));
+        let nodes: Vec<_> = urls.into_iter().map(node).collect();
+        // Report an invalid CA file now.
+        nodes.iter().find(|node| node.url.is_https()).map(|node| node.http()).transpose()?;
+        let current = AtomicUsize::new(0);
+        Ok(Self(Arc::new(Settings { nodes, current, authorization, tls, timeouts })))
+    }
+
+    /// Returns a client for only the node at `url`, with this client's token and settings.
+    #[must_use]
+    pub fn at(&self, url: &NodeUrl) -> Self {
+        let Settings { nodes, authorization, tls, timeouts, .. } = &*self.0;
+        let known = nodes.iter().find(|node| node.url == *url).cloned();
+        let node = known.unwrap_or_else(|| Arc::new(Node::new(url.clone(), tls, timeouts.connect)));
+        Self(Arc::new(Settings {
+            nodes: vec![node],
+            current: AtomicUsize::new(0),
+            authorization: authorization.clone(),
+            tls: tls.clone(),
+            timeouts: *timeouts,
+        }))
+    }
+
+    /// Sends `request` and reads the whole response, of at most 256 MiB.
+    ///
+    /// # Errors
+    /// Every status other than 200 to 299 is [`Error::Refused`].
+    pub async fn send(&self, request: Request) -> Result<Response, Error> {
+        if request.is_read() {
+            self.read(&request, Self::receive_all).boxed().await
+        } else {
+            self.write(&request).boxed().await
+        }
+    }
+
+    /// Sends a read, and returns `None` if the node reports that the value is absent.
+    ///
+    /// # Errors
+    /// As [`Client::send`]. A missing route is an error, although its status is also 404.
+    pub async fn find(&self, request: Request) -> Result<Option<Response>, Error> {
+        match self.send(request).await {
+            Err(Error::Refused(problem))
+                if problem.status == StatusCode::NOT_FOUND
+                    && problem.code.as_deref() == Some("absent") =>
+            {
+                Ok(None)
+            }
+            response => response.map(Some),
+        }
+    }
+
+    /// Sends a read, and returns when the response begins. Use it for a large body, such as a backup.
+    ///
+    /// # Errors
+    /// As [`Client::send`], or [`Error::Invalid`] if the request is a write.
+    pub async fn download(&self, request: Request) -> Result<Download, Error> {
+        if !request.is_read() {
+            return Err(Error::Invalid("a download or stream must be a GET request".to_owned()));
+        }
+        self.read(&request, Self::receive_head).boxed().await
+    }
+
+    pub(crate) async fn json<T: DeserializeOwned>(&self, request: Request) -> Result<T, Error> {
+        self.send(request).await?.json()
+    }
+
+    /// Returns the URLs in the order in which they are tried now.
+    pub(crate) fn urls(&self) -> Vec<NodeUrl> {
+        self.order().into_iter().map(|index| self.0.nodes[index].url.clone()).collect()
+    }
+
+    fn order(&self) -> Vec<usize> {
+        let current = self.0.current.load(Ordering::Relaxed);
+        (current..self.0.nodes.len()).chain(0..current).collect()
+    }
+
+    /// Chooses the node for later requests, after the node `index` produced `result`.
+    fn record<T>(&self, index: usize, result: Result<T, Error>) -> Result<T, Error> {
+        let has_failed = result.as_ref().is_err_and(|error| {
+            matches!(error, Error::Unknown(_))
+                || matches!(error.advice(), Advice::RetryElsewhere(_))
+        });
+        let current = (index + usize::from(has_failed)) % self.0.nodes.len();
+        self.0.current.store(current, Ordering::Relaxed);
+        result
+    }
+
+    /// Sends a read to the nodes in turn, and returns the first response.
+    ///
+    /// A request to a slow node stays open while the next node is tried. A node without a majority
+    /// responds late, and its error is more useful than a report that the others are unreachable.
+    async fn read<T>(&self, request: &Request, attempt: Attempt<T>) -> Result<T, Error> {
+        let (mut pending, mut open) = (FuturesUnordered::new(), BTreeSet::new());
+        let (Settings { nodes, timeouts, .. }, mut failures) = (&*self.0, Vec::new());
+        for (number, index) in self.order().into_iter().enumerate() {
+            pending.push(attempt(self, &nodes[index], request).map(move |it| (index, it)).boxed());
+            open.insert(index);
+            let is_last = number + 1 == nodes.len();
+            let last_within = request.timeout.unwrap_or(timeouts.read);
+            let within = if is_last { last_within } else { timeouts.next_node };
+            let mut expiry = std::pin::pin!(sleep(within.saturating_add(request.wait)));
+            loop {
+                let (index, result) = tokio::select! {
+                    biased;
+                    next = pending.next() => if let Some(next) = next { next } else { break },
+                    () = &mut expiry => break,
+                };
+                match result {
+                    Ok(response) => return self.record(index, Ok(response)),
+                    Err(Failure::Final(error)) => return self.record(index, Err(error)),
+                    Err(Failure::NotSent(why) | Failure::Interrupted(why)) => {
+                        open.remove(&index);
+                        failures.push(format!("{} ({why})", nodes[index].url));
+                    }
+                }
+                if !is_last {
+                    break;
+                }
+            }
+        }
+        failures.extend(open.iter().map(|&index| format!("{} (timed out)", nodes[index].url)));
+        Err(Error::Unreachable { failures, timed_out: !open.is_empty() })
+    }
+
+    /// Sends a write to the first node that accepts it.
+    async fn write(&self, request: &Request) -> Result<Response, Error> {
+        let within: Duration = request.timeout.unwrap_or(self.0.timeouts.write);
+        let (mut failures, mut draining) = (Vec::new(), None);
+        for index in self.order() {
+            let node = &self.0.nodes[index];
+            let sent =
+                timeout(within.saturating_add(request.wait), self.receive_all(node, request));
+            let timed_out = |_elapsed| Err(Failure::Interrupted("timed out".to_owned()));
+            let error = match sent.await.unwrap_or_else(timed_out) {
+                Ok(response) => return self.record(index, Ok(response)),
+                Err(Failure::NotSent(why)) => {
+                    failures.push(format!("{} ({why})", node.url));
+                    continue;
+                }
+                Err(Failure::Final(Error::Refused(problem))) if problem.is_draining() => {
+                    draining = Some(Error::Refused(problem));
+                    continue;
+                }
+                Err(Failure::Final(error)) => error,
+                Err(Failure::Interrupted(why)) => {
+                    Error::unknown(&format!("{} did not respond: {why}", node.url))
+                }
+            };
+            return self.record(index, Err(error));
+        }
+        Err(draining.unwrap_or(Error::Unreachable { failures, timed_out: false }))
+    }
+
+    fn receive_all<'a>(
+        &'a self,
+        node: &'a Node,
+        request: &'a Request,
+    ) -> BoxFuture<'a, Result<Response, Failure>> {
+        Box::pin(async move {
+            let response = node.exchange(request, self.0.authorization.as_ref()).await?;
+            let (head, body) = response.into_parts();
+            let (node, body) = (node.url.clone(), body.bytes(RESPONSE_BYTES_MAX).await?);
+            let is_read = request.is_read();
+            Ok(Response { node, status: head.status, headers: head.headers, body, is_read })
+        })
+    }
+
+    fn receive_head<'a>(
+        &'a self,
+        node: &'a Node,
+        request: &'a Request,
+    ) -> BoxFuture<'a, Result<Download, Failure>> {
+        Box::pin(async move {
+            let body = node.exchange(request, self.0.authorization.as_ref()).await?.into_body();
+            Ok(Download { node: node.url.clone(), body, idle: self.0.timeouts.idle })
+        })
+    }
+}
