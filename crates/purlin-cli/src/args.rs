@@ -111,6 +111,7 @@ pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Cli, cla
         let is_from_env = |id| matches.value_source(id) == Some(ValueSource::EnvVariable);
         cli.global.node.take_if(|_| is_from_env("node"));
         cli.global.token_file.take_if(|_| is_from_env("token_file"));
+        cli.global.ca_file.take_if(|_| is_from_env("ca_file"));
     }
     Ok(cli)
 }
@@ -147,6 +148,16 @@ pub(crate) struct Global {
         help_heading = "Global options"
     )]
     pub(crate) token_file: Option<PathBuf>,
+    /// PEM file of the authority that signed the nodes' certificates, for HTTPS. Reach a node by
+    /// its address with `--node https://NAME@HOST:PORT`
+    #[arg(
+        long,
+        global = true,
+        env = "PURLIN_CA_FILE",
+        value_name = "FILE",
+        help_heading = "Global options"
+    )]
+    pub(crate) ca_file: Option<PathBuf>,
     /// Output format. With json, a listing is one document, a stream is one document per line, and
     /// an error is an object on standard error. Markdown, sarif and junit are only for `review`
     #[arg(long, global = true, value_enum, default_value_t = OutputForm::Text, help_heading = "Global options")]

@@ -10,8 +10,8 @@ use std::{fmt::Display, fs, path::Path, time::Duration};
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use purlin::{DrillKind, core::WallTime, net::certs::date};
+use purlin_client::Method;
 use purlin_server::backup::{Backup, BackupSummary, RestoreReport, RestoreRequest};
-use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::{
@@ -120,8 +120,9 @@ async fn origin_client(
     let Some(context) = &args.record_in else { return Ok(None) };
     let refuse = |reason: &str| Failure::NotDone(format!("--record-in {context}: {reason}"));
     let failed = |failure: Failure| refuse(failure.text().unwrap_or_default());
-    // `--node` and `--token-file` belong to the cluster that is restored.
-    let global = Global { cluster: Some(context.clone()), node: None, token_file: None, ..*global };
+    // `--node`, `--token-file` and `--ca-file` belong to the cluster that is restored.
+    let cluster = Some(context.clone());
+    let global = Global { cluster, node: None, token_file: None, ca_file: None, ..*global };
     let client = Client::new(&global).map_err(failed)?;
     let report: Value = client.get("/v1/review").await.map_err(failed)?;
     if report["cluster"] != summary.cluster {

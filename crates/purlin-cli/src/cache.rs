@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as STANDARD};
+use purlin_client::Method;
 use purlin_server::shapes::{CacheAnswer, CacheReport, CacheWritten, CachesReport};
-use reqwest::Method;
 
 use crate::{
     args::CacheCommand,

@@ -187,7 +187,7 @@ mod tests {
                 );
                 let config = Sources::new().text(text).load().unwrap();
                 let token = files::read_token(&dir.join("token")).ok();
-                let endpoint = Endpoint { url: "http://127.0.0.1:1".to_owned(), token };
+                let endpoint = Endpoint::new("http://127.0.0.1:1".to_owned(), token);
                 formatted(node::token(&config)) + &format!("{endpoint:?}")
             }),
         ];

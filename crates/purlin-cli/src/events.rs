@@ -1,5 +1,6 @@
 //! `purlin events [--follow]`: prints cluster events.
 
+use purlin_client::stream::Event;
 use serde::Deserialize;
 
 use crate::{
@@ -7,7 +8,6 @@ use crate::{
     client::Client,
     exit::CommandResult,
     output::{Output, Tone, time_of_day},
-    sse::Event,
     watching::{ResumableStream, ResumeScope, StreamItem},
 };
 

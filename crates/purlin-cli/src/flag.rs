@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use purlin_client::Method;
 use purlin_server::shapes::{
     AskerRequest, EvaluationReport, FlagDefinition, FlagReport, FlagsReport, RolloutDefinition,
     WrittenReport,
 };
-use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::{

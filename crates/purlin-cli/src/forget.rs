@@ -6,8 +6,8 @@ use std::{
 };
 
 use purlin::work::store::ReplicatedStore;
+use purlin_client::Method;
 use purlin_server::shapes::{ForgottenReport, RetireReport};
-use reqwest::Method;
 use serde_json::json;
 
 use crate::{

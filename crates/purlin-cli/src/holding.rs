@@ -13,20 +13,17 @@ use std::{
     os::unix::process::{CommandExt as _, ExitStatusExt as _},
     pin::pin,
     process::{ExitStatus, Stdio},
-    sync::Arc,
     time::Duration,
 };
 
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use nix::sys::signal::Signal;
-use purlin::core::{Clock, SystemClock};
-use purlin_server::shapes::{GrantReport, LeaderReport, ReleasedReport};
-use purlin_services::keeper::{LeaseKeeper, LossReason, Renewal, renewal_interval, usable_for};
-use reqwest::Method;
+use purlin_client::locks::{Grant, LockRequest};
+use purlin_server::shapes::LeaderReport;
+use purlin_services::keeper::{LeaseKeeper, LossReason, Renewal};
 use tokio::{
     process::{Child, Command},
     sync::mpsc,
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep, sleep_until},
 };
 
 use self::sentinel::Sentinel;
@@ -43,18 +40,13 @@ use crate::{
 
 /// The longest time one request waits in the queue. The next request joins the back of the queue.
 const WAIT_MAX: Duration = Duration::from_secs(600);
-/// The response timeout, in addition to the request's wait in the queue.
-const RESPONSE_WITHIN: Duration = Duration::from_secs(15);
 /// The delay before retrying after a transient refusal.
 const RETRY_EVERY: Duration = Duration::from_millis(250);
-/// The timeout for releasing a lease.
-const RELEASE_WITHIN: Duration = Duration::from_secs(5);
 
 pub(crate) async fn lock(client: &Client, args: &LockArgs, output: &mut Output) -> CommandResult {
-    let path = format!("/v1/locks/{}", segment(&args.name));
-    let mode = if args.shared { "&mode=shared" } else { "" };
-    let description = format!("lock {:?}", args.name);
-    let request = LeaseRequest { client, path, extra_query: mode, description, value: &[] };
+    let lock = client.api()?.lock(&args.name);
+    let lock = if args.shared { lock.shared() } else { lock };
+    let request = LeaseRequest { client, lock, description: format!("lock {:?}", args.name) };
     request.run(&args.holding, &args.command, output).await
 }
 
@@ -74,8 +66,8 @@ pub(crate) async fn elect(client: &Client, args: &ElectArgs, output: &mut Output
         )
         .await;
     }
-    let value = args.value.as_bytes();
-    let request = LeaseRequest { client, path, extra_query: "", description, value };
+    let lock = client.api()?.campaign(&args.name, args.value.clone());
+    let request = LeaseRequest { client, lock, description };
     request.run(&args.holding, &args.command, output).await
 }
 
@@ -91,20 +83,16 @@ fn leader_line(leader: &LeaderReport, output: &Output) -> String {
     format!("{} leads with token {token}{published}", output.styled(Tone::Good, owner))
 }
 
-/// The lock or election to acquire, and the API path for it.
+/// The lock or election to acquire.
 struct LeaseRequest<'a> {
     client: &'a Client,
-    path: String,
-    extra_query: &'static str,
+    lock: LockRequest,
     description: String,
-    value: &'a [u8],
 }
 
 /// A held lease, timed on the local clock.
 struct Lease {
-    lease: String,
-    token: u64,
-    ttl: Duration,
+    grant: Grant,
     keeper: LeaseKeeper,
 }
 
@@ -131,9 +119,8 @@ impl LeaseRequest<'_> {
             // The node withdraws the queued request when the client disconnects.
             () = signals.next() => return Err(Failure::NotDone("interrupted while waiting".to_owned())),
         };
-        let lease_id = lease.lease.clone();
-        let ended = self.hold(lease, command, &mut signals, output).await;
-        self.release(&lease_id).await;
+        let ended = self.hold(&lease, command, &mut signals, output).await;
+        lease.grant.release().await;
         let status = ended?;
         if status.success() { Ok(()) } else { Err(Failure::Exited(exit_code(status))) }
     }
@@ -150,8 +137,9 @@ impl LeaseRequest<'_> {
             // The first attempt does not wait, so that the user can be shown why the command
             // blocks.
             let wait = if is_waiting { left } else { Duration::ZERO };
-            match self.request_lease(holding.ttl, wait, &owner).await {
-                Ok(lease) => return Ok(lease),
+            let request = self.lock.clone().ttl(holding.ttl).wait(wait).owner(&owner);
+            match request.grant().await.map_err(|error| self.client.failure(error)) {
+                Ok(grant) => return Ok(Lease { keeper: grant.keeper(), grant }),
                 Err(failure) if until.is_some_and(|until| Instant::now() >= until) => {
                     return Err(failure);
                 }
@@ -174,67 +162,6 @@ impl LeaseRequest<'_> {
         }
     }
 
-    async fn request_lease(
-        &self,
-        ttl: Duration,
-        wait: Duration,
-        owner: &str,
-    ) -> Result<Lease, Failure> {
-        let path = format!(
-            "{}?ttl_ms={}&wait_ms={}&owner={}{}",
-            self.path,
-            ttl.as_millis(),
-            wait.as_millis(),
-            segment(owner),
-            self.extra_query
-        );
-        let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-        let mut requested_at = clock.continuous();
-        let within = wait + RESPONSE_WITHIN;
-        let grant: GrantReport =
-            self.client.send_within(Method::POST, &path, self.value, within).await?;
-        if clock.continuous().saturating_since(requested_at) >= renewal_interval(ttl) {
-            // The request took long, so the remaining lease time is unknown. Renew to get a known
-            // expiry.
-            requested_at = clock.continuous();
-            if let Err(failure) = self.renew_once(&grant.lease, ttl).await {
-                self.release(&grant.lease).await;
-                return Err(failure);
-            }
-        }
-        let keeper = LeaseKeeper::new(clock, requested_at, ttl);
-        if !keeper.is_held() {
-            // Another client may hold the lease by now, so the command must not start.
-            self.release(&grant.lease).await;
-            let text = format!("{} was granted too late to use", self.description);
-            return Err(Failure::Unknown(text));
-        }
-        Ok(Lease { lease: grant.lease, token: grant.token, ttl, keeper })
-    }
-
-    /// Renews the lease through the first node that succeeds. Renewal is safe to repeat, so a slow
-    /// request stays open while the next node is tried.
-    async fn renew_once(&self, lease: &str, ttl: Duration) -> CommandResult {
-        let path = &format!("{}/renew?lease={}", self.path, segment(lease));
-        let mut last = Failure::Unreachable("no node is known".to_owned());
-        let (mut untried, mut pending) = (self.client.endpoints().iter(), FuturesUnordered::new());
-        loop {
-            if let Some(endpoint) = untried.next() {
-                let node = self.client.at(&endpoint.url);
-                pending.push(async move {
-                    node.send_within::<GrantReport>(Method::POST, path, [], usable_for(ttl)).await
-                });
-            }
-            match timeout(renewal_interval(ttl) / 2, pending.next()).await {
-                Ok(Some(Ok(_))) => return Ok(()),
-                Ok(Some(Err(failure))) if is_lease_ended(&failure) => return Err(failure),
-                Ok(Some(Err(failure))) => last = failure,
-                Ok(None) => return Err(last),
-                Err(_elapsed) => {}
-            }
-        }
-    }
-
     /// Renews the lease until it is lost. Sends the result of each renewal to `results`.
     async fn keep(
         &self,
@@ -243,7 +170,7 @@ impl LeaseRequest<'_> {
     ) -> LossReason {
         let report = &|result| drop(results.send(result));
         let renew = |_timeout| async move {
-            match self.renew_once(&lease.lease, lease.ttl).await {
+            match lease.grant.renew().await.map_err(|error| self.client.failure(error)) {
                 Ok(()) => Renewal::Renewed,
                 Err(failure) if is_lease_ended(&failure) => Renewal::Ended,
                 Err(failure) => {
@@ -255,17 +182,10 @@ impl LeaseRequest<'_> {
         lease.keeper.keep(renew, || report(Ok(()))).await
     }
 
-    async fn release(&self, lease: &str) {
-        let path = format!("{}?lease={}", self.path, segment(lease));
-        let released = self.client.send::<ReleasedReport>(Method::DELETE, &path, Vec::new());
-        // If the release fails, the lease expires on its own.
-        drop(timeout(RELEASE_WITHIN, released).await);
-    }
-
     /// Runs the command while renewing the lease. Kills the command before the lease can expire.
     async fn hold(
         &self,
-        lease: Lease,
+        lease: &Lease,
         command: &[String],
         signals: &mut Signals,
         output: &mut Output,
@@ -276,12 +196,12 @@ impl LeaseRequest<'_> {
         let mut sentinel =
             Sentinel::start(lease.kill_at()).map_err(|error| cannot("its sentinel", error))?;
         let mut child = self
-            .spawn(&lease, sentinel.group(), command)
+            .spawn(lease, sentinel.group(), command)
             .map_err(|error| cannot(&format!("{:?}", command[0]), error))?;
         let (mut stopping, mut is_lost) = (false, false);
         // The loop below both fills and empties this channel, so it stays short.
         let (sender, mut renewals) = mpsc::unbounded_channel();
-        let mut keeping = pin!(self.keep(&lease, sender));
+        let mut keeping = pin!(self.keep(lease, sender));
         loop {
             tokio::select! {
                 biased;
@@ -326,7 +246,8 @@ impl LeaseRequest<'_> {
         // Use the sentinel's process group, so that the command's descendants are killed with it. A
         // background group cannot read from the terminal.
         command.args(args).process_group(group);
-        command.env("PURLIN_FENCE", lease.token.to_string()).env("PURLIN_LEASE", &lease.lease);
+        command.env("PURLIN_FENCE", lease.grant.token().to_string());
+        command.env("PURLIN_LEASE", lease.grant.lease().to_string());
         if std::io::stdin().is_terminal() {
             command.stdin(Stdio::null());
         }

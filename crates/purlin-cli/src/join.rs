@@ -86,7 +86,7 @@ fn has_joined(dir: &Path) -> bool {
 /// Runs the join exchange. Returns the grant and the token that obtained it.
 async fn fetch_grant(global: &Global, args: &JoinArgs) -> Result<(JoinGrant, Secret), Failure> {
     let member = Client::new(&Global { node: Some(args.url.clone()), ..global.clone() })?;
-    let Endpoint { url, token } = member.endpoints()[0].clone();
+    let Endpoint { url, token, tls } = member.endpoints()[0].clone();
     let secret = args.token.clone().or(token).ok_or_else(|| {
         Failure::Usage("joining needs the admin token: pass --token-file or --token".to_owned())
     })?;
@@ -94,7 +94,9 @@ async fn fetch_grant(global: &Global, args: &JoinArgs) -> Result<(JoinGrant, Sec
     let attempt = JoinAttempt::new(token, args.name.clone()).map_err(Failure::not_done)?;
     let body = serde_json::to_vec(attempt.request()).expect("a request is plain data");
     // This client has no token, so it sends no `Authorization` header.
-    let reply = match Client::of(vec![Endpoint { url, token: None }])?.post("/v1/join", body).await
+    let reply = match Client::of(vec![Endpoint { url, token: None, tls }])?
+        .post("/v1/join", body)
+        .await
     {
         // A lost grant changes nothing in the cluster.
         Err(Failure::Unknown(_)) => Err(Failure::not_done("no valid reply arrived: check the URL")),

@@ -1,11 +1,11 @@
 //! `purlin kv`: the strongly consistent key-value store.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use purlin_client::Method;
 use purlin_server::shapes::{
     KvChange, KvDeleted, KvEntry, KvPage, KvWritten, TxnCondition, TxnOperation, TxnPut, TxnReport,
     TxnRequest,
 };
-use reqwest::Method;
 
 use crate::{
     args::KvCommand,

@@ -36,7 +36,6 @@ mod raft;
 mod replicated;
 mod review;
 mod signals;
-mod sse;
 mod state;
 mod status;
 mod subscribe;

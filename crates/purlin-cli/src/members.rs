@@ -77,7 +77,7 @@ impl Member {
     /// Returns a client with the token of `cluster`, if the member is reachable and serves HTTP.
     pub(crate) fn client(&self, cluster: &Client) -> Option<Client> {
         let address = self.http_addr.as_ref().filter(|_| self.is_reachable())?;
-        Some(cluster.at(&format!("http://{address}")))
+        Some(cluster.at_member(&self.name, address))
     }
 
     /// Returns the state to display. An alive member that is draining is shown as `draining`.

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use purlin_client::Method;
 use purlin_server::shapes::{
     PresenceChange, PresenceCounts, PresenceReport, PresenceTracked, PresencesReport, RemovedReport,
 };
-use reqwest::Method;
 
 use crate::{
     args::PresenceCommand,

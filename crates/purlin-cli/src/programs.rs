@@ -4,11 +4,11 @@ mod lines;
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
+use purlin_client::{Method, stream::Event};
 use purlin_server::shapes::{
     End, LogLineReport, LogSourceReport, ProgramReport, RanReport, RunRequest, StoppedReport,
     SupervisedReport,
 };
-use reqwest::Method;
 
 use self::lines::LineAssembler;
 use crate::{
@@ -17,7 +17,6 @@ use crate::{
     exit::{CommandResult, Failure},
     listing::{Page, Row, list},
     output::{Output, Tone},
-    sse::Event,
     watching::{ResumableStream, ResumeScope, StreamItem},
 };
 
@@ -74,8 +73,8 @@ pub(crate) async fn run(client: &Client, args: &RunArgs, output: &mut Output) ->
 /// Returns the current directory if the contacted node is on this machine. On another machine the
 /// path would be meaningless.
 fn local_cwd(client: &Client) -> Option<String> {
-    let url = reqwest::Url::parse(&client.endpoints().first()?.url).ok()?;
-    let host = url.host_str()?.trim_matches(['[', ']']);
+    let url: purlin_client::NodeUrl = client.endpoints().first()?.url.parse().ok()?;
+    let host = url.host();
     let is_here = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     let dir = std::env::current_dir().ok().filter(|_| is_here)?;
     dir.into_os_string().into_string().ok()

@@ -5,11 +5,11 @@ use std::io::Read as _;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use purlin::core::text;
+use purlin_client::Method;
 use purlin_server::shapes::{
     CounterReport, ElementReport, EntryReport, MapReport, RemovedReport, SetReport, SpliceRequest,
     SwitchReport, TextReport, ValuesReport, WrittenReport,
 };
-use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::{

@@ -11,7 +11,7 @@ use purlin::review::{
     AcceptedRisks, Answer, Check, Finding, InputError, Outcome, Report, Severity, Snapshot,
     parse_date,
 };
-use reqwest::Method;
+use purlin_client::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

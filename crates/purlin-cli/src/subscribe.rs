@@ -4,6 +4,7 @@
 //! error: a lost connection, and whether the node could resume the stream.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use purlin_client::stream::Event;
 use serde::Deserialize;
 
 use crate::{
@@ -11,7 +12,6 @@ use crate::{
     client::{Client, segment},
     exit::{CommandResult, Failure},
     output::Output,
-    sse::Event,
     watching::{ResumableStream, ResumeScope, StreamItem},
 };
 

@@ -386,7 +386,7 @@ struct NodePlan {
 
 impl NodeFiles {
     fn endpoint(&self, token: &Secret) -> Endpoint {
-        Endpoint { url: self.url(), token: Some(token.clone()) }
+        Endpoint::new(self.url(), Some(token.clone()))
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod reconnect;
 
+use purlin_client::stream::Event;
 use serde::de::DeserializeOwned;
 
 pub(crate) use self::reconnect::{ResumableStream, ResumeScope, StreamItem};
@@ -9,7 +10,6 @@ use crate::{
     client::Client,
     exit::{CommandResult, Failure},
     output::Output,
-    sse::Event,
 };
 
 /// Calls [`follow`] for a stream whose ids are local to the contacted node.

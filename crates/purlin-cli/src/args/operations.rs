@@ -129,7 +129,7 @@ Every running `purlin up` is a context too. Without a selection, commands use th
 pub(crate) enum ContextCommand {
     /// List the contexts and mark the selected one
     List,
-    /// Save a cluster's URLs, and the path given by --token-file, under a name
+    /// Save a cluster's URLs, and the paths given by --token-file and --ca-file, under a name
     Add {
         /// Name for --cluster
         name: String,

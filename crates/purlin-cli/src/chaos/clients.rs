@@ -4,10 +4,10 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use purlin::core::Rng;
+use purlin_client::{Error, Method, Request, Response, Timeouts};
 use purlin_server::shapes::{
     GrantReport, KvDeleted, KvWritten, TxnCondition, TxnOperation, TxnPut, TxnReport, TxnRequest,
 };
-use reqwest::Method;
 use serde_json::Value;
 use tokio::{sync::watch, task::JoinSet, time::sleep};
 
@@ -51,15 +51,19 @@ impl Clients {
     /// # Errors
     /// Names the node that did not recover, the key that is unreadable, or a client's failure.
     pub(crate) async fn run(self, mut should_stop: watch::Receiver<bool>) -> Result<(), String> {
-        let http = reqwest::Client::builder().no_proxy().connect_timeout(CONNECT_WITHIN);
-        let http = http.tcp_nodelay(true).timeout(RESPONSE_TIMEOUT).build();
-        let http = http.map_err(|error| format!("cannot create an HTTP client: {error}"))?;
+        let mut timeouts = Timeouts::default();
+        timeouts.connect = CONNECT_WITHIN;
+        let node = |url| {
+            let builder = purlin_client::Client::builder([url]).token(self.token.reveal());
+            builder.timeouts(timeouts).build().map_err(|error| error.to_string())
+        };
+        let nodes = self.urls.iter().map(node).collect::<Result<Vec<_>, _>>()?;
         let mut rng = Rng::from_seed(self.seed);
         let all = Arc::new(self);
         let client = |number, rng| {
-            let (all, http) = (Arc::clone(&all), http.clone());
+            let (all, nodes) = (Arc::clone(&all), nodes.clone());
             let at = number % all.urls.len();
-            Client { all, http, rng, number, at, round: 0, seen: BTreeMap::new(), values: 0 }
+            Client { all, nodes, rng, number, at, round: 0, seen: BTreeMap::new(), values: 0 }
         };
         let mut busy = JoinSet::new();
         for number in 1..=all.count {
@@ -92,7 +96,8 @@ fn key(round: u64, number: u64) -> String {
 /// One sequential client of the workload.
 struct Client {
     all: Arc<Clients>,
-    http: reqwest::Client,
+    /// One client per node, so that each request goes to exactly one node.
+    nodes: Vec<purlin_client::Client>,
     rng: Rng,
     number: usize,
     /// The index of the node that receives this client's requests.
@@ -320,12 +325,9 @@ impl Client {
             Err((Outcome::NotDone, why)) if why == "absent" => return Ok((None, None)),
             Err(why) => return Err(why),
         };
-        let revision = response.headers().get("purlin-revision");
+        let revision = response.headers.get("purlin-revision");
         let revision = revision.and_then(|text| text.to_str().ok()?.parse().ok());
-        match response.text().await {
-            Ok(value) => Ok((Some(value), revision)),
-            Err(error) => Err((Outcome::Unknown, error.to_string())),
-        }
+        Ok((Some(String::from_utf8_lossy(&response.body).into_owned()), revision))
     }
 
     async fn send<T: serde::de::DeserializeOwned>(
@@ -335,33 +337,24 @@ impl Client {
         body: Vec<u8>,
     ) -> RequestResult<T> {
         let response = self.request(method, path, body).await?;
-        response.json().await.map_err(|error| (Outcome::Unknown, error.to_string()))
+        response.json().map_err(|error| (Outcome::Unknown, error.to_string()))
     }
 
     /// Sends a request. If the node refuses it, the error text is the problem document's `code`.
-    async fn request(
-        &self,
-        method: Method,
-        path: &str,
-        body: Vec<u8>,
-    ) -> RequestResult<reqwest::Response> {
-        let url = format!("{}{path}", self.all.urls[self.at]);
-        let request =
-            self.http.request(method, url).bearer_auth(self.all.token.reveal()).body(body);
-        let response = request.send().await.map_err(|error| {
-            // If connecting failed, the request was never sent.
-            let outcome = if error.is_connect() { Outcome::NotDone } else { Outcome::Unknown };
-            let what = if error.is_timeout() { "timed out" } else { "the connection broke" };
-            (outcome, if error.is_connect() { "unreachable" } else { what }.to_owned())
-        })?;
-        if response.status().is_success() {
-            return Ok(response);
-        }
-        let problem: Value = response.json().await.unwrap_or_default();
-        let outcome = match problem["outcome"].as_str() {
-            Some("not_done") => Outcome::NotDone,
-            _ => Outcome::Unknown,
-        };
-        Err((outcome, problem["code"].as_str().unwrap_or("no problem document").to_owned()))
+    async fn request(&self, method: Method, path: &str, body: Vec<u8>) -> RequestResult<Response> {
+        let request = Request::new(method, path).body(body).timeout(RESPONSE_TIMEOUT);
+        self.nodes[self.at].send(request).await.map_err(|error| {
+            let outcome = match error.outcome() {
+                purlin_client::Outcome::NotDone => Outcome::NotDone,
+                purlin_client::Outcome::Unknown => Outcome::Unknown,
+            };
+            let reason = match &error {
+                Error::Refused(_) => error.code().unwrap_or("no problem document"),
+                Error::Unreachable { timed_out: false, .. } => "unreachable",
+                _ if error.to_string().contains("timed out") => "timed out",
+                _ => "the connection broke",
+            };
+            (outcome, reason.to_owned())
+        })
     }
 }

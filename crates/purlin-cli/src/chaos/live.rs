@@ -6,7 +6,7 @@ use purlin::{
     chaos::{self, Driver, Experiment, MemberStatus, Report, RunOptions, Status, Verdict},
     core::{Clock as _, Rng, SystemClock},
 };
-use reqwest::Method;
+use purlin_client::Method;
 use serde_json::{Value, json};
 
 use crate::{

@@ -25,6 +25,7 @@ mod raft_log;
 mod reference;
 mod replicated;
 mod review_records;
+mod rust_client;
 mod status;
 mod stored;
 mod support;
