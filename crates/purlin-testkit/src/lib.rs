@@ -8,25 +8,31 @@
 //! - [`TestMember`]: membership, calls and processes, for testing one service on top of them
 //! - `TestCluster`, with the feature `node`: complete nodes
 //! - [`TestPostgres`]: a PostgreSQL server that a test can crash
+//! - [`TestServer`], [`KubeApi`]: etcd, Consul, Redis and the Kubernetes API server
 //! - [`FlakyLeases`]: a lease service that a test can make unreachable
 //! - [`in_own_process`]: for tests that change or inspect process-wide state
+//! - [`in_own_network`]: for tests that need multicast, or addresses other than loopback
 //! - [`simulation`]: a virtual network and membership view for seeded simulations of pure cores
 
 #[cfg(feature = "node")]
 mod cluster;
+mod kubernetes;
 mod leases;
 mod member;
 mod network;
 mod postgres;
+mod server;
 pub mod simulation;
 mod subprocess;
 mod wait;
 
 #[cfg(feature = "node")]
 pub use cluster::{ClusterBuilder, TestCluster, node_builder};
+pub use kubernetes::{KubeApi, PodEndpoint};
 pub use leases::FlakyLeases;
 pub use member::TestMember;
 pub use network::{partition, transport, transport_config};
 pub use postgres::TestPostgres;
-pub use subprocess::{in_own_process, wait_until_halted};
+pub use server::{TestServer, own_address};
+pub use subprocess::{in_own_network, in_own_process, pod_ip, wait_until_halted};
 pub use wait::{TIMEOUT, eventually, in_time, until, until_async};

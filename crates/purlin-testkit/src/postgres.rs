@@ -2,19 +2,21 @@
 
 use std::{
     env, fs,
-    net::{Ipv4Addr, SocketAddr},
+    net::SocketAddr,
     os::unix::{
         fs::{MetadataExt as _, chown},
         process::CommandExt as _,
     },
     path::{Path, PathBuf},
-    process::{self, Child, Command, Stdio},
-    sync::atomic::{AtomicU16, Ordering},
+    process::{Child, Command, Stdio},
 };
 
 use tempfile::TempDir;
 
-use crate::wait::{POLL_INTERVAL, TIMEOUT};
+use crate::{
+    server::own_address,
+    wait::{POLL_INTERVAL, TIMEOUT},
+};
 
 /// If this variable is set, a missing PostgreSQL fails a test instead of skipping it.
 const REQUIRED: &str = "PURLIN_POSTGRES_REQUIRED";
@@ -129,14 +131,6 @@ impl Drop for TestPostgres {
     fn drop(&mut self) {
         drop(self.server.as_mut().map(Child::wait));
     }
-}
-
-/// Returns a loopback address that stays free while the server restarts: the host is derived from
-/// the process id, and the port is below the ephemeral range.
-fn own_address() -> SocketAddr {
-    static NEXT_PORT: AtomicU16 = AtomicU16::new(15_432);
-    let host = Ipv4Addr::from_bits(0x7f80_0000 | process::id());
-    (host, NEXT_PORT.fetch_add(1, Ordering::Relaxed)).into()
 }
 
 /// Finds the directory of the server's programs, which Debian keeps outside the PATH.
