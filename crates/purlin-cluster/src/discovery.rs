@@ -9,6 +9,7 @@
 //! In reading order: `seed` (parses `host:port`), [`StaticSeeds`], [`SeedFile`], `DnsSeeds` with
 //! `refresh` (the lookup schedule, without I/O), [`Combined`], and [`conformance`], which checks an
 //! implementation of your own. `DnsSeeds` needs the cargo feature `dns`, which is on by default.
+//! The crate `purlin-discovery` has the sources for Kubernetes, Consul and other servers.
 
 mod combined;
 pub mod conformance;
@@ -40,7 +41,8 @@ pub use static_seeds::StaticSeeds;
 ///
 /// # What an implementation promises
 /// - [`Discovery::next`] resolves with the first list as soon as it is known, and after that only
-///   when the list has changed or something went wrong; otherwise it waits.
+///   when the list has changed or something went wrong; otherwise it waits. After an error it may
+///   repeat the list once, to show that the source works again.
 /// - A list is complete: it replaces the one before. It may be empty.
 /// - After an error the last list stays in use, and the source retries automatically with backoff.
 /// - `next` is cancel safe: a dropped future loses nothing that was not yet returned.

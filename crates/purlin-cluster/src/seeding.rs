@@ -49,7 +49,8 @@ impl Seeding {
 
     /// Replaces the set of addresses. New addresses are due immediately.
     pub(crate) fn replace(&mut self, now: Instant, addrs: &BTreeSet<SocketAddr>) {
-        self.seeds.retain(|addr, _| addrs.contains(addr));
+        let last_kept = addrs.iter().take(SEEDS_MAX).next_back();
+        self.seeds.retain(|addr, _| addrs.contains(addr) && Some(addr) <= last_kept);
         for addr in addrs.iter().take(SEEDS_MAX) {
             self.seeds.entry(*addr).or_insert(Seed {
                 next_at: now,
@@ -65,7 +66,7 @@ impl Seeding {
     /// [`contacted`](Self::contacted). `occupied` holds the addresses of this node and of alive
     /// members.
     pub(crate) fn due(&mut self, now: Instant, occupied: &BTreeSet<SocketAddr>) -> Vec<SocketAddr> {
-        let mut free =
+        let free =
             CONCURRENT_MAX.saturating_sub(self.seeds.values().filter(|s| s.in_progress).count());
         let mut due = Vec::new();
         for (addr, seed) in &mut self.seeds {
@@ -76,13 +77,16 @@ impl Seeding {
                 seed.pause = PAUSE_MIN;
                 seed.next_at = now + PAUSE_MAX;
                 (seed.failing_since, seed.is_reported) = (None, false);
-            } else if free > 0 {
-                free -= 1;
-                seed.in_progress = true;
-                due.push(*addr);
+            } else {
+                due.push((*addr, seed));
             }
         }
-        due
+        // Longest waiting first. In address order, a few addresses that time out would be retried
+        // for ever, and the others never contacted.
+        due.sort_by_key(|(_, seed)| seed.next_at);
+        due.truncate(free);
+        due.iter_mut().for_each(|(_, seed)| seed.in_progress = true);
+        due.into_iter().map(|(addr, _)| addr).collect()
     }
 
     /// Records the result of a contact to `addr`. The delay grows even after a success, because a
@@ -170,6 +174,28 @@ mod tests {
         assert_eq!(seeding.wake_at(), None);
         seeding.contacted(at(0), addr(1), true);
         assert_eq!(seeding.due(at(0), &BTreeSet::new()).len(), 1);
+    }
+
+    #[test]
+    fn addresses_that_time_out_do_not_starve_the_others() {
+        let mut seeding = Seeding::new(Rng::from_seed(1));
+        seeding.replace(at(0), &(1..=80).map(addr).collect());
+        let mut contacted = BTreeSet::new();
+        for round in 0..10 {
+            for addr in seeding.due(at(round * 2_000), &BTreeSet::new()) {
+                seeding.contacted(at(round * 2_000 + 2_000), addr, false);
+                contacted.insert(addr);
+            }
+        }
+        assert_eq!(contacted.len(), 80);
+    }
+
+    #[test]
+    fn a_growing_list_does_not_exceed_the_bound() {
+        let mut seeding = Seeding::new(Rng::from_seed(1));
+        seeding.replace(at(0), &(2_000..4_000).map(addr).collect());
+        seeding.replace(at(0), &(1..4_000).map(addr).collect());
+        assert_eq!(seeding.seeds.len(), SEEDS_MAX);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Combines several discovery sources into one.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     net::SocketAddr,
 };
 
@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use tokio::{sync::mpsc, task::JoinSet};
 
 use super::{Discovery, DiscoveryError};
+use crate::seeding::SEEDS_MAX;
 
 type DiscoveryResult = (usize, Result<BTreeSet<SocketAddr>, DiscoveryError>);
 
@@ -16,13 +17,15 @@ type DiscoveryResult = (usize, Result<BTreeSet<SocketAddr>, DiscoveryError>);
 ///
 /// Each source runs in a task of its own, from the first call of [`Discovery::next`] on, so a slow
 /// source does not delay the others. Dropping this value stops the tasks. A source that fails
-/// contributes its last list.
+/// contributes its last list. The union has at most 1,024 addresses, and each source has an equal
+/// share of them.
 #[derive(Debug)]
 pub struct Combined {
     described: String,
     waiting: Vec<Box<dyn Discovery>>,
     tasks: JoinSet<()>,
     lists: BTreeMap<usize, BTreeSet<SocketAddr>>,
+    failing: BTreeSet<usize>,
     reported: Option<BTreeSet<SocketAddr>>,
     results: mpsc::Receiver<DiscoveryResult>,
     /// Kept here so that the channel stays open even without sources.
@@ -42,6 +45,7 @@ impl Combined {
             waiting: sources,
             tasks: JoinSet::new(),
             lists: BTreeMap::new(),
+            failing: BTreeSet::new(),
             reported: None,
             results,
             sender,
@@ -55,13 +59,30 @@ impl Combined {
         loop {
             let (number, result) =
                 self.results.recv().await.expect("the channel is open: this value holds a sender");
-            self.lists.insert(number, result?);
-            let union: BTreeSet<_> = self.lists.values().flatten().copied().collect();
-            if self.reported.as_ref() != Some(&union) {
+            let was_failing = self.failing.remove(&number);
+            self.lists.insert(number, result.inspect_err(|_| _ = self.failing.insert(number))?);
+            let union = self.union();
+            // Repeating the list after a recovery clears the node's last discovery error.
+            if was_failing || self.reported.as_ref() != Some(&union) {
                 self.reported = Some(union.clone());
                 return Ok(union);
             }
         }
+    }
+
+    /// Takes addresses from the sources in turn, so that a long list cannot displace a short one.
+    fn union(&self) -> BTreeSet<SocketAddr> {
+        let mut lists: VecDeque<_> = self.lists.values().map(BTreeSet::iter).collect();
+        let mut union = BTreeSet::new();
+        while union.len() < SEEDS_MAX
+            && let Some(mut list) = lists.pop_front()
+        {
+            if let Some(addr) = list.next() {
+                union.insert(*addr);
+                lists.push_back(list);
+            }
+        }
+        union
     }
 }
 

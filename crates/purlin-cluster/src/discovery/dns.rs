@@ -30,6 +30,9 @@ use super::{
     refresh::{LookupResult, Refresh, Report, Schedule},
 };
 
+/// The most targets of a service that are looked up. Each needs two sockets at the same time.
+const TARGETS_MAX: usize = 64;
+
 /// Which name servers to query, and how often.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DnsConfig {
@@ -59,7 +62,8 @@ impl Default for DnsConfig {
 /// [`Schedule::refresh_min`] nor less often than [`Schedule::refresh_max`]. While no server
 /// answers, lookups back off and the last list stays in use. When the servers answer that the name
 /// does not exist, the list is kept for [`Schedule::keep_absent`]. When only a part of a lookup
-/// fails, such as one host of a service, the addresses last found for that part stay.
+/// fails, such as one host of a service, the addresses last found for that part stay. Only the first
+/// 64 targets of a service are used.
 ///
 /// A name without a final dot is also looked up under the search domains. It counts as absent only
 /// if all the resulting names are absent. If none has records and one lookup fails, the whole
@@ -259,6 +263,7 @@ impl DnsSeeds {
             _ => None,
         });
         let targets: BTreeSet<_> = targets.collect();
+        let targets: Vec<_> = targets.into_iter().take(TARGETS_MAX).collect();
         // Drop the cached addresses of hosts that are no longer targets.
         self.known.lock().retain(|(host, _), _| targets.iter().any(|(target, _)| target == host));
         let parts = join_all(targets.iter().map(|(host, port)| self.addresses(host, *port))).await;

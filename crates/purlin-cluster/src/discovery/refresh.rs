@@ -34,6 +34,14 @@ impl Default for Schedule {
 }
 
 impl Schedule {
+    /// Returns the delay after `failures` consecutive failures, which doubles from `refresh_min` to
+    /// `refresh_max`. Half of it is random, so that nodes that failed together do not retry together.
+    pub fn retry_delay(&self, failures: u32, rng: &mut Rng) -> Duration {
+        let doubled = self.refresh_min.saturating_mul(1 << failures.saturating_sub(1).min(16));
+        let full = self.clamp(doubled);
+        full / 2 + rng.jitter(full / 2)
+    }
+
     fn clamp(&self, wanted: Duration) -> Duration {
         wanted.min(self.refresh_max).max(self.refresh_min)
     }
@@ -97,7 +105,7 @@ impl Refresh {
             LookupResult::Absent { ttl } => self.on_absent(now, ttl),
             LookupResult::Failed => {
                 self.failures = self.failures.saturating_add(1);
-                let retry_in = self.backoff();
+                let retry_in = self.schedule.retry_delay(self.failures, &mut self.rng);
                 self.due = now + retry_in;
                 Some(Report::Failed { retry_in })
             }
@@ -126,14 +134,6 @@ impl Refresh {
         }
         self.list = Some(addrs.clone());
         Some(Report::List(addrs))
-    }
-
-    /// Returns the retry delay, which doubles from `refresh_min` to `refresh_max`. Half of it is
-    /// random, so that nodes that failed together do not retry together.
-    fn backoff(&mut self) -> Duration {
-        let doubled = self.schedule.refresh_min.saturating_mul(1 << (self.failures - 1).min(16));
-        let full = self.schedule.clamp(doubled);
-        full / 2 + self.rng.jitter(full / 2)
     }
 }
 

@@ -346,3 +346,14 @@ async fn the_conformance_check_names_the_violated_rule() {
         assert_eq!(promise, expected, "{broken:?}: {evidence}");
     }
 }
+
+#[tokio::test]
+async fn a_long_list_does_not_displace_another_source() {
+    let long: Vec<_> = (1..3_000).map(|port| format!("10.0.0.1:{port}")).collect();
+    let long: Vec<_> = long.iter().map(String::as_str).collect();
+    let mut all = Combined::new(vec![Box::new(fixed(&long)), Box::new(fixed(&["10.0.0.2:1"]))]);
+    next(&mut all).await.unwrap();
+    let list = next(&mut all).await.unwrap();
+    assert_eq!(list.len(), crate::seeding::SEEDS_MAX);
+    assert!(list.is_superset(&addrs(&["10.0.0.2:1"])));
+}

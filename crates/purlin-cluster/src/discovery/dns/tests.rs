@@ -18,6 +18,8 @@ use purlin_core::SystemClock;
 use super::*;
 use crate::discovery::conformance::{self, Harness};
 
+mod wrong_answers;
+
 type Zone = Arc<InMemoryZoneHandler<ServerRuntime>>;
 
 /// A real name server for `example.test.` on loopback, UDP and TCP.
