@@ -170,10 +170,9 @@ struct EtcdLessor {
 
 impl Lessor for EtcdLessor {
     async fn renew(&self, within: Duration) -> Renewal {
-        let (method, lease) = ("/etcdserverpb.Lease/LeaseKeepAlive", LeaseRequest { id: self.id });
-        match self.etcd.connections.call(method, lease, RetryPolicy::Idempotent, within).await {
-            Ok(LeaseResponse { ttl, .. }) if ttl > 0 => Renewal::Renewed,
-            Ok(_) => Renewal::Ended,
+        match self.etcd.within(within).renew_lease(self.id).await {
+            Ok(true) => Renewal::Renewed,
+            Ok(false) => Renewal::Ended,
             Err(error) => {
                 tracing::debug!(lease = self.id, %error, "a lease could not be renewed");
                 Renewal::Unknown

@@ -46,6 +46,7 @@
 //! - `config`: [`EtcdConfig`]
 //! - `connection`: failover between members, and the outcome of failed calls
 //! - `kv`: translates key operations and transactions to etcd requests
+//! - `lease`: keys that exist while their writer renews a lease
 //! - `watch`: [`EtcdWatch`]
 //! - `claims`: locks and elections: [`EtcdGuard`] and [`EtcdObserver`]
 //! - `wire`: the messages
@@ -54,6 +55,7 @@ mod claims;
 mod config;
 mod connection;
 mod kv;
+mod lease;
 mod watch;
 mod wire;
 
