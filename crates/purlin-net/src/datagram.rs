@@ -6,6 +6,7 @@
 //! ([`seal`]). Duplicates are dropped ([`replay`]). `recv` reads the socket directly, without a
 //! task or queue in between.
 
+mod broadcast;
 pub mod replay;
 pub mod seal;
 

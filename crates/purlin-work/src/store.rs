@@ -27,6 +27,8 @@ use futures_util::future::BoxFuture;
 use purlin_core::{Advice, Outcome};
 use purlin_work_engine::{Answer, Command, Query, Reply};
 
+#[cfg(feature = "postgres")]
+pub use self::database::postgres_options;
 pub use self::embedded::{EmbeddedConfig, EmbeddedStore};
 #[cfg(feature = "postgres")]
 pub use self::postgres::{PostgresConfig, PostgresStore};

@@ -233,6 +233,15 @@ impl Opener {
     /// # Errors
     /// [`UnsealError`].
     pub fn open<'a>(&mut self, packet: &'a mut [u8]) -> Result<Opened<'a>, UnsealError> {
+        self.open_as(None, packet)
+    }
+
+    /// Like [`Opener::open`], for a packet that is sealed for `receiver` instead of this node.
+    pub(crate) fn open_as<'a>(
+        &mut self,
+        receiver: Option<&NodeId>,
+        packet: &'a mut [u8],
+    ) -> Result<Opened<'a>, UnsealError> {
         if packet.len() > DATAGRAM_BYTES_MAX {
             return Err(UnsealError::Malformed);
         }
@@ -241,7 +250,7 @@ impl Opener {
             self.keys.iter().find(|key| key.id == header.key_id).ok_or(UnsealError::UnknownKey)?;
         let Header { sender, salt, number, bytes, .. } = header;
         let (clear, sealed) = packet.split_at_mut(bytes);
-        let aad = associated(clear, &self.cluster, &self.node);
+        let aad = associated(clear, &self.cluster, receiver.unwrap_or(&self.node));
         let name = (sender.clone(), salt, key.id);
         let payload = match self.derived.get(&name) {
             Some(derived) => derived

@@ -54,6 +54,14 @@ const BEGIN_INSTALL: &str = "
 
 pub(crate) type Statement<'a> = sqlx::query::Query<'a, Postgres, PgArguments>;
 
+/// Parses a database URL as the job store does. No error or log line contains the URL.
+///
+/// # Errors
+/// [`StoreError::Unusable`] if the URL is invalid.
+pub fn postgres_options(url: &str) -> Result<PgConnectOptions, StoreError> {
+    Database::parse(url).map(|database| database.0)
+}
+
 /// The address and the credentials of a database.
 pub(crate) struct Database(PgConnectOptions);
 
