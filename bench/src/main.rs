@@ -24,6 +24,7 @@ mod local;
 mod log;
 mod machine;
 mod membership;
+mod mesh;
 mod nodes;
 mod peers;
 mod presence;
@@ -109,6 +110,7 @@ fn cases() -> Vec<Case> {
         work::cases(),
         job_failover::cases(),
         membership::cases(),
+        mesh::cases(),
         detectors::cases(),
         simulator::cases(),
     ]

@@ -61,14 +61,19 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
     ("TcpListener::bind", &["purlin-net/src/network.rs"]),
     ("UdpSocket::bind", &["purlin-net/src/network.rs"]),
     ("lookup_host", &["purlin-cluster/src/discovery/static_seeds.rs"]),
-    ("tokio::fs", &["purlin-cluster/src/discovery/seed_file.rs"]),
+    (
+        "tokio::fs",
+        &["purlin-cluster/src/discovery/seed_file.rs", "purlin-discovery/src/backend/http.rs"],
+    ),
     (
         "std::fs::",
         &[
             "purlin-store/src/disk.rs",
             // Reads the resolver configuration. Simulated nodes have no name servers.
             "purlin-cluster/src/discovery/dns.rs",
+            "purlin-discovery/src/backend/kubernetes.rs",
             "purlin/src/config/check.rs",
+            "purlin/src/config/discovery.rs",
             "purlin/src/config/file.rs",
             "purlin/src/config/work.rs",
             // Memory and the age of secrets, which a node on a simulated disk does not measure.

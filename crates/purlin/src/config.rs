@@ -14,6 +14,8 @@ mod check;
 mod conflicts;
 #[cfg(feature = "health")]
 mod detectors;
+#[cfg(feature = "discovery")]
+mod discovery;
 #[cfg(feature = "names")]
 mod dist;
 mod error;

@@ -39,6 +39,7 @@
 //! | `cluster` | [`Node`], [`cluster`], [`net`], [`ring`], reading `purlin.toml` | |
 //! | `pubsub` | [`pubsub`]: topics | |
 //! | `dns` | seeds from DNS records | `cluster` |
+//! | `discovery` | [`discovery`]: seeds from Kubernetes, Consul and multicast | `cluster` |
 //! | `data` | [`replica`], [`crdt`]: replicated data | `cluster` |
 //! | `flags` | [`Node::flags`] | `data` |
 //! | `cache` | [`cache`], [`cached`] | `data` |
@@ -51,8 +52,9 @@
 //! | `chaos` | [`chaos`]: fault experiments, if `chaos.allow` is set | `pubsub`, `review` |
 //! | `work` | [`work`], [`worker`], [`workflow`]: jobs, cron, workflows and sagas | |
 //! | `work-external` | [`work_external`]: commands and HTTP calls as jobs; jobs from topics | `work`, `programs`, `pubsub` |
-//! | `postgres` | jobs stored in PostgreSQL, and enqueued in its transactions | `work` |
-//! | `etcd` | `etcd`: the traits of [`services`] on an etcd cluster | |
+//! | `postgres` | jobs stored in PostgreSQL, and enqueued in its transactions; seeds from a table | `work` |
+//! | `redis` | seeds from Redis | `discovery` |
+//! | `etcd` | `etcd`: the traits of [`services`] on an etcd cluster; seeds from etcd | |
 //! | `otel` | `otel`: span export over OTLP | |
 //!
 //! Build all nodes of a cluster with the features that its members rely on. A node starts every
@@ -168,6 +170,9 @@ pub use purlin_core as core;
 #[cfg(feature = "data")]
 #[doc(inline)]
 pub use purlin_crdt as crdt;
+#[cfg(feature = "discovery")]
+#[doc(inline)]
+pub use purlin_discovery as discovery;
 #[cfg(feature = "etcd")]
 #[doc(inline)]
 pub use purlin_etcd as etcd;

@@ -18,6 +18,8 @@ mod chaos;
 mod coordination;
 #[cfg(feature = "data")]
 mod data;
+#[cfg(feature = "discovery")]
+mod discovery;
 #[cfg(feature = "flags")]
 mod flags;
 #[cfg(feature = "health")]

@@ -11,6 +11,7 @@ mod agreement;
 mod backup;
 mod commands;
 mod contexts;
+mod discovery;
 mod documents;
 mod embedded_programs;
 mod experiments;

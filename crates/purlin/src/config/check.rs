@@ -64,6 +64,10 @@ impl Config {
         for error in [self.check_name(), identity].into_iter().filter_map(Result::err) {
             problems.extend_from_slice(error.problems());
         }
+        #[cfg(feature = "discovery")]
+        if let Err(error) = self.discovery_sources() {
+            problems.extend_from_slice(error.problems());
+        }
         #[cfg(feature = "work")]
         if let Err(error) = self.work_files() {
             problems.extend_from_slice(error.problems());

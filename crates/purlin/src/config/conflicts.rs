@@ -5,7 +5,11 @@ use std::collections::BTreeSet;
 use super::{Key, Origin, Problem, source::Settings, value::Value};
 
 /// Key prefixes, the cargo feature that they need, and whether that feature is compiled.
-const FEATURES: [(&str, &str, bool); 13] = [
+const FEATURES: [(&str, &str, bool); 17] = [
+    ("discovery.etcd_", "etcd", cfg!(feature = "etcd")),
+    ("discovery.postgres_", "postgres", cfg!(feature = "postgres")),
+    ("discovery.redis_", "redis", cfg!(feature = "redis")),
+    ("discovery.", "discovery", cfg!(feature = "discovery")),
     ("cluster.dns", "dns", cfg!(feature = "dns")),
     ("cluster.", "cluster", cfg!(feature = "cluster")),
     ("replica.", "data", cfg!(feature = "data")),
@@ -67,9 +71,10 @@ pub(super) fn check(settings: &Settings, problems: &mut Vec<Problem>) {
 
 /// Refuses a setting that this build would otherwise ignore.
 fn missing_feature(settings: &Settings, key: String) -> Option<Problem> {
-    let (_, feature, is_compiled) = FEATURES.iter().find(|(prefix, ..)| key.starts_with(prefix))?;
+    let (_, feature, _) =
+        FEATURES.iter().find(|(prefix, _, is_compiled)| !is_compiled && key.starts_with(prefix))?;
     let origin = settings.origin(&key);
-    (!is_compiled && origin != Origin::Default).then(|| Problem {
+    (origin != Origin::Default).then(|| Problem {
         origin,
         key,
         text: format!("needs the feature \"{feature}\" of the purlin crate"),

@@ -277,7 +277,13 @@ impl Settings {
         }
     }
 
-    #[cfg(any(feature = "programs", feature = "health", feature = "chaos", feature = "work"))]
+    #[cfg(any(
+        feature = "programs",
+        feature = "health",
+        feature = "chaos",
+        feature = "work",
+        feature = "discovery"
+    ))]
     pub(super) fn switch(&self, path: &str) -> bool {
         match self.get(path) {
             Some(Value::Switch(is_on)) => *is_on,

@@ -37,6 +37,8 @@ pub struct NodeBuilder {
     dev: Option<DevAuthority>,
     identity: Option<(TlsIdentity, GossipKeys)>,
     discovery: Vec<Box<dyn Discovery>>,
+    #[cfg(feature = "discovery")]
+    pub(super) sources: Vec<purlin_discovery::Source>,
     channels: Vec<ChannelSpec>,
     pub(super) options: ServiceOptions,
 }
@@ -226,6 +228,8 @@ impl NodeBuilder {
         }
         let config = self.base.settings.clone().load()?;
         config.check_name()?;
+        #[cfg(feature = "discovery")]
+        self.sources.extend(config.discovery_sources()?);
         let environment = self.base.environment.unwrap_or_else(Environment::system);
         #[cfg(feature = "chaos")]
         let (environment, hooks) = super::chaos::hook(&config, environment);
@@ -250,6 +254,10 @@ impl NodeBuilder {
             self.options.backlog_limits =
                 channels.map(|it| it.backlog_bytes_max.min(it.credit_bytes as usize)).collect();
             self.options.has_custom_discovery = !self.discovery.is_empty();
+            #[cfg(feature = "discovery")]
+            {
+                self.options.has_custom_discovery |= !self.sources.is_empty();
+            }
         }
         let transport = Transport::bind(transport_config, Arc::clone(&clock), rng.fork()).await?;
         let limits = ProcessLimits { processes_max: config.limits.processes_max };
@@ -260,10 +268,16 @@ impl NodeBuilder {
         #[cfg(feature = "pubsub")]
         super::pubsub::start(&services, &transport, &config)?;
         let remote = Remote::start(&transport, &processes);
+        #[cfg(feature = "discovery")]
+        let mut services = services;
+        #[cfg(feature = "discovery")]
+        self.discovery.extend(services.registrations.start(self.sources, &transport, &mut rng));
         let discovery = discovery(&config, self.discovery, &clock, &mut rng)?;
         let cluster_config = cluster_config(&config, &transport, services.options.http_addr);
         let cluster = Cluster::start(cluster_config, transport.clone(), discovery, rng.fork())?;
         cluster.add_intake(Arc::new(remote.clone()));
+        #[cfg(feature = "discovery")]
+        services.registrations.connect(&cluster);
         let inner = Inner {
             rpc: MembersRpc::new(cluster.clone(), transport.clone(), rpc),
             rng: Mutex::new(rng),

@@ -58,6 +58,8 @@ pub(super) struct ServiceOptions {
 #[derive(Default)]
 pub(super) struct Services {
     pub(super) options: ServiceOptions,
+    #[cfg(feature = "discovery")]
+    pub(super) registrations: super::discovery::Registrations,
     #[cfg(feature = "chaos")]
     pub(super) chaos: OnceLock<purlin_chaos::Chaos>,
     #[cfg(feature = "pubsub")]
@@ -162,6 +164,8 @@ impl Node {
 
     /// Stops all processes and services and closes all connections. Runs after the node has left.
     pub(super) async fn stop_services(&self) {
+        #[cfg(feature = "discovery")]
+        self.inner.services.registrations.withdraw().await;
         // Close subscriptions so that subscribers do not wait forever.
         #[cfg(feature = "pubsub")]
         self.pubsub().shut_down();
