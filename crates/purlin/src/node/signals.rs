@@ -8,7 +8,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{Node, lifecycle::Stage};
+use super::{Node, lifecycle::Stage, notify};
 
 /// Signals within this interval count as one request. `timeout` and some supervisors signal a
 /// process and then its process group. A user does not press Ctrl-C twice this quickly.
@@ -33,6 +33,9 @@ impl Node {
     ///
     /// SIGHUP reloads the certificates and gossip keys, like [`Node::reload_credentials`]. If the
     /// terminal of the process was closed, SIGHUP starts a drain instead.
+    ///
+    /// If `NOTIFY_SOCKET` is set, as under systemd with `Type=notify`, this reports that the node
+    /// is ready. It then reports the node's status, and extends the stop timeout during the drain.
     ///
     /// # Errors
     /// Fails if the signal handlers cannot be installed. The node keeps running.
@@ -68,7 +71,20 @@ impl Node {
         &self,
         server: impl IntoFuture<Output = io::Result<()>>,
     ) -> io::Result<Stop> {
-        let mut signals = Signals::listen()?;
+        // Listen first: the service manager may send a signal as soon as the node is ready.
+        let signals = Signals::listen()?;
+        tokio::select! {
+            biased;
+            never = notify::report(self) => match never {},
+            stop = self.serve_and_drain(server, signals) => stop,
+        }
+    }
+
+    async fn serve_and_drain(
+        &self,
+        server: impl IntoFuture<Output = io::Result<()>>,
+        mut signals: Signals,
+    ) -> io::Result<Stop> {
         let mut server = Box::pin(maybe_done(server.into_future()));
         let is_signalled = tokio::select! {
             biased;
