@@ -1,0 +1,113 @@
+//! Checks the packages, the unit file and the Dockerfile with their own tools.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::{Packages, Release, Skip, remove_dir, write};
+use crate::checkout::{Checkout, Failure, capture, on_path, run as execute};
+
+/// Update manually. A new version may add lints, and CI must not start failing without a commit.
+const DOCKERFILE_UTILS: &str = "0.16.3";
+
+/// Runs the checks that need neither root nor a container engine.
+pub(super) fn files(
+    release: &Release<'_>,
+    packages: &Packages,
+    skip: Skip<'_>,
+) -> Result<(), Failure> {
+    execute(Command::new("sha256sum").args(["--check", "SHA256SUMS"]).current_dir(&packages.dir))?;
+    let unpacked = packages.dir.join("unpacked");
+    let mut tar = Command::new("tar");
+    tar.args(["--extract", "--strip-components=1", "--one-top-level=unpacked", "--file"]);
+    execute(tar.arg(&packages.archive).current_dir(&packages.dir))?;
+    installed_files(release, &unpacked)?;
+    unit(&unpacked, skip)?;
+    remove_dir(&unpacked)?;
+    match &packages.deb {
+        Some(deb) => {
+            execute(Command::new("dpkg-deb").arg("--extract").arg(deb).arg(&unpacked))?;
+            installed_files(release, &unpacked.join("usr"))?;
+            remove_dir(&unpacked)?;
+        }
+        None => skip("the Debian package: dpkg-deb or dpkg-shlibdeps is missing".to_owned()),
+    }
+    dockerfile(release.checkout, skip)
+}
+
+/// Checks that the binary below `prefix` runs, accepts the example configuration, and has its man
+/// page and completions.
+fn installed_files(release: &Release<'_>, prefix: &Path) -> Result<(), Failure> {
+    let mut show = Command::new(prefix.join("bin/purlin"));
+    show.env_clear().args(["config", "show", "--config"]);
+    capture(show.arg(prefix.join("share/doc/purlin/examples/purlin.toml")))?;
+    let page = capture(Command::new("zcat").arg(prefix.join("share/man/man1/purlin-node.1.gz")))?;
+    if !page.contains(&release.version) {
+        return Err(Failure(format!("purlin-node(1) does not name version {}", release.version)));
+    }
+    let completions = prefix.join("share/bash-completion/completions/purlin");
+    execute(Command::new("bash").arg("-n").arg(completions))
+}
+
+fn unit(prefix: &Path, skip: Skip<'_>) -> Result<(), Failure> {
+    if !on_path("systemd-analyze") {
+        skip("the unit file: systemd-analyze is missing".to_owned());
+        return Ok(());
+    }
+    // The program must exist, and it is not installed here.
+    let unit = prefix.join("lib/systemd/system/purlin.service");
+    let start = format!("ExecStart=\"{}\"", prefix.join("bin/purlin").display());
+    write(&unit, &crate::docs::read(&unit)?.replace("ExecStart=purlin", &start))?;
+    let verified = Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&unit).output();
+    let verified = verified.map_err(Failure::new)?;
+    // An unknown setting is only a warning. Warnings about this machine's units do not count.
+    let warnings = String::from_utf8_lossy(&verified.stderr);
+    if !verified.status.success() || warnings.contains("purlin.service") {
+        return Err(Failure(format!("systemd-analyze verify: {}", warnings.trim())));
+    }
+    println!("systemd-analyze accepts the unit");
+    Ok(())
+}
+
+fn dockerfile(checkout: &Checkout, skip: Skip<'_>) -> Result<(), Failure> {
+    let linter = match dockerfile_linter(checkout) {
+        Ok(linter) => linter,
+        Err(Failure(why)) => {
+            skip(format!("the Dockerfile: cannot install dockerfile-utils: {why}"));
+            return Ok(());
+        }
+    };
+    // The linter exits with 0 after warnings, so any output is a failure.
+    let findings = Command::new(linter).arg("lint").current_dir(&checkout.root).output();
+    let findings = findings.map_err(Failure::new)?;
+    let printed = [findings.stdout, findings.stderr].concat();
+    let printed = String::from_utf8_lossy(&printed);
+    if !findings.status.success() || !printed.trim().is_empty() {
+        return Err(Failure(format!("dockerfile-utils lint: {}", printed.trim())));
+    }
+    println!("dockerfile-utils accepts the Dockerfile");
+    Ok(())
+}
+
+/// Returns the linter, installed into the target directory unless it is already there.
+fn dockerfile_linter(checkout: &Checkout) -> Result<PathBuf, Failure> {
+    let root = checkout.target().join(format!("dockerfile-utils-{DOCKERFILE_UTILS}"));
+    let linter = root.join("node_modules/.bin/dockerfile-utils");
+    if !linter.exists() {
+        let mut install = Command::new("npm");
+        install.args(["install", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix"]);
+        capture(install.arg(&root).arg(format!("dockerfile-utils@{DOCKERFILE_UTILS}")))?;
+    }
+    Ok(linter)
+}
+
+/// Builds the container image and runs it, if a container engine works here.
+pub(super) fn image(release: &Release<'_>, skip: Skip<'_>) -> Result<(), Failure> {
+    let works = |engine: &&str| capture(Command::new(engine).arg("info")).is_ok();
+    let Some(engine) = ["docker", "podman"].into_iter().find(works) else {
+        skip("building the container image: neither docker nor podman works here".to_owned());
+        return Ok(());
+    };
+    let tag = format!("purlin:{}", release.version);
+    execute(Command::new(engine).args(["build", "--tag", &tag]).arg(&release.checkout.root))?;
+    execute(Command::new(engine).args(["run", "--rm", "--network=none", &tag, "--version"]))
+}
