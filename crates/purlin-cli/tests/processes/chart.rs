@@ -1,0 +1,166 @@
+//! Deploys the Helm chart to a real API server with its real controllers. Only the kubelet is
+//! replaced, because no container engine is needed to run the binary as a pod.
+
+mod kubelet;
+
+use std::{
+    fs,
+    process::{Command, Output},
+};
+
+use purlin_testkit::{KubeApi, TestServer, in_own_network, own_address};
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+
+use self::kubelet::Kubelet;
+use crate::{
+    service_manager::has_pid_namespaces,
+    support::{Sandbox, code_and_output},
+};
+
+const REQUIRED: &str = "PURLIN_KUBERNETES_REQUIRED";
+const NAMESPACE: &str = "shop";
+const PODS: [&str; 3] = ["purlin-0", "purlin-1", "purlin-2"];
+
+/// The control plane: an API server, and the controllers that the chart relies on.
+struct ControlPlane {
+    _controllers: TestServer,
+    api: KubeApi,
+    runtime: Runtime,
+}
+
+impl ControlPlane {
+    fn start() -> Self {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let api = runtime.block_on(KubeApi::start());
+        let address = own_address();
+        let command_line = format!(
+            "kube-controller-manager --kubeconfig={} --bind-address={} --secure-port={} \
+             --leader-elect=false --controllers=statefulset,endpointslice,disruption",
+            api.kubeconfig().display(),
+            address.ip(),
+            address.port()
+        );
+        let controllers = TestServer::start(tempfile::tempdir().unwrap(), address, command_line);
+        Self { _controllers: runtime.block_on(controllers), api, runtime }
+    }
+
+    /// Runs `kubectl` with the space-separated `line` in the chart's namespace.
+    fn kubectl(&self, line: &str) -> String {
+        let words: Vec<_> = ["--namespace", NAMESPACE].into_iter().chain(line.split(' ')).collect();
+        self.runtime.block_on(self.api.kubectl(&words))
+    }
+
+    #[track_caller]
+    fn request(&self, method: &str, path: &str, body: Option<&Value>) -> Value {
+        let (status, body) = self.runtime.block_on(self.api.request(method, path, body));
+        assert!((200..300).contains(&status), "{method} {path}: {status} {body}");
+        body
+    }
+
+    fn apply(&self, path: &str, object: &Value) {
+        self.runtime.block_on(self.api.apply(path, object));
+    }
+
+    /// Creates a namespace that admits only pods of the strictest Pod Security Standard.
+    fn create_namespace(&self) {
+        let labels = json!({ "pod-security.kubernetes.io/enforce": "restricted" });
+        let namespace = json!({ "metadata": { "name": NAMESPACE, "labels": labels } });
+        self.request("POST", "/api/v1/namespaces", Some(&namespace));
+    }
+
+    /// Creates the Secret as docs/operations/kubernetes.md does.
+    fn create_credentials(&self, sandbox: &Sandbox) {
+        sandbox.expect_exit(0, "cert new-ca --out credentials");
+        sandbox.expect_exit(0, "cert gossip-key --out credentials/gossip.key");
+        fs::write(sandbox.path("credentials/token"), "0123456789abcdef0123456789abcdef").unwrap();
+        let dir = sandbox.path("credentials");
+        self.kubectl(&format!(
+            "create secret generic purlin-credentials --from-file={}",
+            dir.display()
+        ));
+    }
+
+    fn apply_chart(&self, sandbox: &Sandbox, values: &str, flags: &str) {
+        let (code, manifests, error) = code_and_output(&render(sandbox, values));
+        assert_eq!(code, Some(0), "{error}");
+        let file = sandbox.path("manifests.yaml");
+        fs::write(&file, manifests).unwrap();
+        let apply = "apply --server-side --validate=strict --warnings-as-errors";
+        self.kubectl(&format!("{apply} --filename={}{flags}", file.display()));
+    }
+}
+
+/// Renders the chart for the release `purlin`, with the comma-separated `values`.
+fn render(sandbox: &Sandbox, values: &str) -> Output {
+    let chart = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/helm/purlin");
+    let mut helm = Command::new("helm");
+    helm.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+    helm.env("HOME", sandbox.path("home"));
+    helm.args(["template", "purlin", chart, "--namespace", NAMESPACE]);
+    helm.args(["--set", "image.repository=purlin", "--set", values]).output().unwrap()
+}
+
+#[test]
+fn the_chart_refuses_values_that_cannot_work() {
+    if !TestServer::is_available("helm", REQUIRED) {
+        return;
+    }
+    for (values, cause) in [
+        ("replicas=2", "voters (3) exceeds replicas (2)"),
+        ("image.repository=", "set image.repository"),
+        ("replica=5", "replica"),
+    ] {
+        let (code, _, error) = code_and_output(&render(&Sandbox::new(), values));
+        assert!(code == Some(1) && error.contains(cause), "{values}: {error}");
+    }
+}
+
+#[test]
+fn no_pod_of_the_chart_is_marked_down_in_a_rolling_restart() {
+    let programs = ["helm", "kubectl", "kube-controller-manager"];
+    if !(programs.iter().all(|program| TestServer::is_available(program, REQUIRED))
+        && KubeApi::is_available()
+        && has_pid_namespaces())
+    {
+        return;
+    }
+    in_own_network("chart::no_pod_of_the_chart_is_marked_down_in_a_rolling_restart", || {
+        let (sandbox, plane) = (Sandbox::new(), ControlPlane::start());
+        plane.create_namespace();
+        plane.create_credentials(&sandbox);
+        let other_values = "certManagerIssuer.name=ca,ipv6=true,voters=0,image.pullSecrets={a},\
+                            nodeSelector.disk=ssd,storage.className=fast";
+        plane.apply_chart(&sandbox, other_values, " --dry-run=server");
+        plane.apply_chart(&sandbox, "drainDelaySeconds=1,minReadySeconds=0", "");
+
+        let mut kubelet = Kubelet::new(&plane, sandbox.path("kubelet"));
+        kubelet.run_until("the pods form a cluster", is_complete);
+        kubelet.run_until("a key is written", |it| it.exec(PODS[0], "kv put k before").is_some());
+        let budget = format!("/apis/policy/v1/namespaces/{NAMESPACE}/poddisruptionbudgets/purlin");
+        kubelet.run_until("one pod may be evicted", |_| {
+            plane.request("GET", &budget, None)["status"]["disruptionsAllowed"] == 1
+        });
+
+        plane.kubectl("rollout restart statefulset/purlin");
+        kubelet.run_until("every pod is replaced", |it| it.stopped() == 3 && is_complete(it));
+        kubelet.run_until("the key is read", |it| {
+            it.exec(PODS[2], "kv get k").is_some_and(|value| value.trim() == "before")
+        });
+        let events = kubelet.events();
+        let has = |kind: &str, pod| events.iter().any(|it| it["kind"] == kind && it["node"] == pod);
+        assert!(PODS.into_iter().all(|pod| has("left", pod) && !has("down", pod)), "{events:#?}");
+    });
+}
+
+/// Whether all pods are ready, and each sees all of them alive in the zones of their machines.
+fn is_complete(kubelet: &Kubelet<'_>) -> bool {
+    let sees_all = |pod| {
+        let printed = kubelet.exec(pod, "members --output json").unwrap_or_default();
+        let report: Value = serde_json::from_str(&printed).unwrap_or_default();
+        let members = report["members"].as_array().into_iter().flatten();
+        let alive = members.filter(|member| member["state"] == "alive");
+        alive.map(|member| &member["zone"]).eq(&PODS.map(|pod| json!(format!("zone-of-{pod}"))))
+    };
+    kubelet.ready() == PODS.len() && PODS.into_iter().all(sees_all)
+}

@@ -1,0 +1,59 @@
+image:
+  # Required. Purlin publishes no image: build the Dockerfile and push it to your registry.
+  repository: ""
+  # The chart's appVersion if empty.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets.
+  pullSecrets: []
+
+replicas: 3
+# The first pods are the initial Raft voters. Do not change this after the installation.
+# With 0, the cluster has no keys, locks or elections.
+voters: 3
+
+# The Secret with ca.pem, ca.key, gossip.key and token. NAME-credentials if empty.
+credentialsSecret: ""
+
+# If a name is set, the CSI driver of cert-manager issues and renews the certificate of each pod.
+# Otherwise an init container issues it with ca.key.
+certManagerIssuer:
+  name: ""
+  kind: Issuer
+
+# The content of purlin.toml. The variables that the StatefulSet sets override it.
+config: |
+  [log]
+  format = "json"
+
+# How long a terminating pod keeps serving, until Services no longer send it new connections.
+drainDelaySeconds: 5
+# node.drain_deadline.
+drainDeadlineSeconds: 20
+# Time after the drain for the node to exit. Add the longest grace period of your programs.
+exitSeconds: 20
+# How long a restarted pod must be ready before the next pod restarts.
+minReadySeconds: 5
+
+# Set this if the primary address of a pod is IPv6.
+ipv6: false
+
+storage:
+  size: 10Gi
+  # The cluster's default if empty.
+  className: ""
+
+resources:
+  requests:
+    cpu: 100m
+    memory: 256Mi
+
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+affinity: {}
+
+# Added to the node's container, for example to mount the files that `config` names.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
