@@ -56,6 +56,9 @@ pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
     if output.is_json() {
         return output.json(&drained);
     }
+    if args.no_wait {
+        return Ok(());
+    }
     let DrainResult { state, took_ms, process_ended, .. } = drained;
     if state != "left" {
         let text = format!("{name} is {state}: it stopped before its drain was finished");
@@ -147,6 +150,11 @@ async fn drain_member<'a>(
     };
     if !output.is_json() {
         output.note(&format!("{name} is draining"));
+    }
+    if args.no_wait {
+        let (state, took_ms) = ("draining".to_owned(), started.elapsed().as_millis());
+        let (process_ended, voters) = (false, None);
+        return Ok(DrainResult { node: name, incarnation, state, took_ms, process_ended, voters });
     }
     // The node's default deadline is at most an hour. The user can stop waiting with Ctrl-C.
     let timeout = args.deadline.unwrap_or(Duration::from_secs(3600)) + MARGIN;
