@@ -3,13 +3,14 @@
 //! Read in this order: [`checkout`] locates the workspace and runs commands. [`suite`] implements
 //! `cargo xtask test`. The other modules are its steps ([`needs`], [`layers`], [`unused`],
 //! [`docs`], [`features`], [`test_binaries`],
-//! [`tools`]) and the long-running tasks ([`bench`], [`fuzz`], [`sim`]).
+//! [`tools`]) and the long-running tasks ([`bench`], [`dist`], [`fuzz`], [`sim`]).
 #![expect(clippy::print_stdout, reason = "tasks print their results")]
 
 mod bench;
 mod checkout;
 #[cfg(test)]
 mod determinism;
+mod dist;
 mod docs;
 mod features;
 mod flaky;
@@ -49,6 +50,8 @@ enum Task {
     /// Builds purlin and the benchmarks in release mode, and compares the results with targets and
     /// other systems.
     Bench(bench::Options),
+    /// Builds the release archive, the Debian package and their checksums.
+    Dist(dist::Options),
     /// Checks that every crate depends only on crates in lower layers.
     #[command(alias = "floors")]
     Layers,
@@ -77,6 +80,7 @@ fn run(task: Task) -> Result<(), Failure> {
     match task {
         Task::Test(options) => suite::run(&checkout, &options),
         Task::Bench(options) => bench::run(&checkout, &options),
+        Task::Dist(options) => dist::run(&checkout, &options),
         Task::Layers => layers::run(&checkout),
         Task::Docs => generated::write(&checkout),
         Task::DocsCheck => docs::run(&checkout),

@@ -70,6 +70,7 @@ const STAGES: &[Stage] = &[
                 run: |it, _| sim::budget(it),
             },
             Step { name: "doc-tests", does: "code in doc comments and README.md", run: doc_tests },
+            Step { name: "dist", does: "packages, unit file and Dockerfile", run: dist },
         ],
         background: &[
             Step { name: "clippy", does: "lints, warnings are errors", run: clippy },
@@ -85,7 +86,7 @@ const STAGES: &[Stage] = &[
 
 /// Pairs of a step and an earlier step whose result it uses.
 const PREREQUISITES: &[(&str, &str)] =
-    &[("tests", "build"), ("tests", "packages"), ("sim", "build")];
+    &[("tests", "build"), ("tests", "packages"), ("sim", "build"), ("dist", "build")];
 
 /// The state of one run.
 #[derive(Debug, Default)]
@@ -289,6 +290,10 @@ fn tests(_: &Checkout, suite: &Suite) -> Result<(), Failure> {
     suite.log().test_times = times;
     suite.log().flaky = flaky?;
     Ok(())
+}
+
+fn dist(checkout: &Checkout, suite: &Suite) -> Result<(), Failure> {
+    crate::dist::check_debug_build(checkout, &mut |why| suite.skip(why))
 }
 
 fn doc_tests(checkout: &Checkout, _: &Suite) -> Result<(), Failure> {

@@ -460,6 +460,14 @@ Examples:
         /// Shell to generate the script for
         shell: clap_complete::Shell,
     },
+    /// Write a man page for each command
+    #[command(after_help = "\
+Examples:
+  purlin man ~/.local/share/man/man1             then: man purlin-kv-put")]
+    Man {
+        /// Directory for the pages; created if it is missing
+        dir: PathBuf,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -604,6 +612,9 @@ pub(crate) struct DrainArgs {
     /// Remove the node permanently: give its Raft votes to other nodes first
     #[arg(long)]
     pub(crate) remove: bool,
+    /// Return as soon as the drain has started
+    #[arg(long, conflicts_with = "remove")]
+    pub(crate) no_wait: bool,
 }
 
 fn duration(text: &str) -> Result<std::time::Duration, String> {

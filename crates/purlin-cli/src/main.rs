@@ -19,11 +19,14 @@ mod files;
 mod flag;
 mod forget;
 mod holding;
+#[cfg(target_os = "linux")]
+mod init;
 mod jobs;
 mod join;
 mod kv;
 mod listing;
 mod logging;
+mod man;
 mod members;
 mod names;
 mod node;
@@ -62,6 +65,10 @@ fn main() -> ExitCode {
     }
     // `lock` and `elect` likewise re-execute this binary as the sentinel of their command.
     if let Some(code) = holding::run_if_sentinel() {
+        return code;
+    }
+    #[cfg(target_os = "linux")]
+    if let Some(code) = init::run_if_pid_1() {
         return code;
     }
     let cli = match args::parse(std::env::args_os()) {
@@ -113,6 +120,7 @@ fn run(cli: &Cli, output: &mut Output) -> CommandResult {
             clap_complete::generate(*shell, &mut args::command(), "purlin", &mut script);
             output.bytes_line(&script)
         }
+        Command::Man { dir } => man::write_pages(dir, output),
         Command::Up(args) => on_runtime(up::up(args, cli.global.cluster.as_deref(), output)),
         Command::Chaos(args) => on_runtime(chaos::chaos(&cli.global, args, output)),
         Command::Status => on_runtime(status::status(&Client::new(&cli.global)?, output)),

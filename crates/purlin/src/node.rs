@@ -7,6 +7,7 @@ mod credentials;
 mod guards;
 mod lifecycle;
 mod network;
+mod notify;
 mod services;
 mod signals;
 

@@ -9,6 +9,7 @@
 mod advise;
 mod agreement;
 mod backup;
+mod chart;
 mod commands;
 mod contexts;
 mod discovery;
@@ -27,6 +28,7 @@ mod reference;
 mod replicated;
 mod review_records;
 mod rust_client;
+mod service_manager;
 mod status;
 mod stored;
 mod support;
