@@ -48,6 +48,7 @@ pub(super) fn check(
     remove_dir(&root)?;
     execute(Command::new("cp").arg("--archive").arg(&clean).arg(&root))?;
     copy(deb, &root.join("check/purlin.deb"))?;
+    copy(&packages.archive, &root.join("check/purlin.tar.gz"))?;
     copy(&checkout.root.join("xtask/src/dist/clean_root.sh"), &root.join("check/script.sh"))?;
     write(&root.join("etc/systemd/system/check.service"), UNIT)?;
     println!("booting {}", root.display());

@@ -1,4 +1,5 @@
-# Installs, runs, upgrades, removes and purges /check/purlin.deb, as an operator would.
+# Installs, runs, upgrades, removes and purges /check/purlin.deb, as an operator would, and then
+# installs /check/purlin.tar.gz.
 # clean_root.rs runs this as root in a container whose PID 1 is systemd.
 set -eu
 export HOME=/root PURLIN_TOKEN_FILE=/check/n2/token
@@ -102,4 +103,17 @@ dpkg --purge purlin
 check "a purge deletes the data" '[ ! -e /var/lib/purlin ]'
 check "a purge deletes the credentials, except the authority" '[ "$(ls /etc/purlin)" = ca ]'
 check "a purge disables the unit" '[ ! -L /etc/systemd/system/multi-user.target.wants/purlin.service ]'
+
+# The commands of docs/operations/install.md for a system without dpkg.
+unset -f purlin
+userdel purlin
+rm -r /etc/purlin
+tar --extract --file /check/purlin.tar.gz --directory /usr/local --strip-components 1 --no-overwrite-dir
+systemd-sysusers
+install --directory --group purlin --mode 750 /etc/purlin
+install --mode 644 /usr/local/share/doc/purlin/examples/purlin.toml /etc/purlin/
+systemctl daemon-reload
+hash -r
+sed -n 's/^#   //p' /etc/purlin/purlin.toml | sh -e
+check "a node from the archive serves" 'purlin --token-file /etc/purlin/token members'
 echo "all checks passed"

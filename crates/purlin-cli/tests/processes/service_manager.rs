@@ -236,8 +236,11 @@ fn a_node_under_pid_1_receives_the_exit_status_of_its_programs() {
         .unwrap();
     service.client("run once --restart never -- sh fail.sh");
     fs::write(service.sandbox.path("release"), "").unwrap();
-    let ps = format!("--node 127.0.0.1:{} ps once", service.http_port);
-    service.sandbox.wait_for_output(&ps, "status 7");
+    let node = format!("127.0.0.1:{}", service.http_port);
+    wait_until("the log shows the exit status", TIMEOUT, || {
+        let logs = service.sandbox.run(&["--node", &node, "--token-file", "token", "logs", "once"]);
+        String::from_utf8_lossy(&logs.stderr).contains("ended: exit status 7").then_some(())
+    });
 }
 
 #[test]
