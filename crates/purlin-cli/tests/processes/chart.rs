@@ -118,7 +118,7 @@ fn the_chart_refuses_values_that_cannot_work() {
 
 #[test]
 fn no_pod_of_the_chart_is_marked_down_in_a_rolling_restart() {
-    let programs = ["helm", "kubectl", "kube-controller-manager"];
+    let programs = ["curl", "helm", "kubectl", "kube-controller-manager"];
     if !(programs.iter().all(|program| TestServer::is_available(program, REQUIRED))
         && KubeApi::is_available()
         && has_pid_namespaces())

@@ -7,8 +7,7 @@
 use std::{
     collections::BTreeMap,
     fs::{self, File, Permissions},
-    io::{Read as _, Write as _},
-    net::{IpAddr, TcpStream},
+    net::IpAddr,
     os::unix::fs::{PermissionsExt as _, chown},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
@@ -142,8 +141,8 @@ impl<'a> Kubelet<'a> {
     /// Binds the pod to a machine of its own, gives it a new address and starts its containers.
     fn start(&mut self, name: &str, object: &Value) {
         let labels = json!({ "topology.kubernetes.io/zone": format!("zone-of-{name}") });
-        let machine =
-            json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "labels": labels } });
+        let metadata = json!({ "name": name, "labels": labels });
+        let machine = json!({ "apiVersion": "v1", "kind": "Node", "metadata": metadata });
         self.plane.apply(&format!("/api/v1/nodes/{name}"), &machine);
         let binding = json!({ "metadata": { "name": name }, "target": { "name": name } });
         self.plane.request("POST", &format!("{}/binding", path_of("pods", name)), Some(&binding));
@@ -183,7 +182,9 @@ impl<'a> Kubelet<'a> {
         let status = json!({
             "phase": "Running", "podIP": ip, "podIPs": [{ "ip": ip }], "conditions": [ready],
         });
-        let pod = json!({ "apiVersion": "v1", "kind": "Pod", "status": status });
+        let metadata = json!({ "name": name });
+        let pod =
+            json!({ "apiVersion": "v1", "kind": "Pod", "metadata": metadata, "status": status });
         self.plane.apply(&format!("{}/status", path_of("pods", name)), &pod);
     }
 
@@ -324,17 +325,20 @@ impl Pod {
     fn passes(&self, probe: &str) -> bool {
         let get = &self.node()[probe]["httpGet"];
         let port = items(&self.node()["ports"]).find(|port| port["name"] == get["port"]).unwrap();
-        let address = format!("{}:{}", self.ip, port["containerPort"]);
-        let request = format!(
-            "GET {} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n",
-            text(&get["path"])
-        );
-        let mut response = String::new();
-        let exchange = TcpStream::connect(&address).and_then(|mut stream| {
-            stream.set_read_timeout(Some(TIMEOUT))?;
-            stream.write_all(request.as_bytes())?;
-            stream.read_to_string(&mut response)
-        });
-        exchange.is_ok() && response.starts_with("HTTP/1.1 200")
+        let (scheme, path) = (text(&get["scheme"]), text(&get["path"]));
+        let url = format!("{scheme}://{}:{}{path}", self.ip, port["containerPort"]);
+        // A kubelet does not verify the certificate of a probed pod.
+        let mut curl = Command::new("curl");
+        curl.args([
+            "--disable",
+            "--fail",
+            "--insecure",
+            "--noproxy",
+            "*",
+            "--max-time",
+            "60",
+            &url,
+        ]);
+        curl.output().unwrap().status.success()
     }
 }
