@@ -21,6 +21,9 @@ certManagerIssuer:
   name: ""
   kind: Issuer
 
+# Serves the API and the console over HTTPS, with the certificate of each pod.
+https: false
+
 # The content of purlin.toml. The variables that the StatefulSet sets override it.
 config: |
   [log]

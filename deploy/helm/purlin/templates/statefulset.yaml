@@ -2,6 +2,8 @@
 {{- fail (printf "voters (%d) exceeds replicas (%d): the first election needs every voter" (int .Values.voters) (int .Values.replicas)) }}
 {{- end }}
 {{- $issuer := .Values.certManagerIssuer }}
+{{- $scheme := ternary "HTTPS" "HTTP" .Values.https }}
+{{- $ca := ternary "/etc/purlin/credentials/ca.pem" "/etc/purlin/tls/ca.crt" (empty $issuer.name) }}
 {{- $podIP := ternary "[$(POD_IP)]" "$(POD_IP)" .Values.ipv6 }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -96,15 +98,17 @@ spec:
             - { name: PURLIN_DISCOVERY__KUBERNETES_SERVICE, value: {{ .Release.Name }}-nodes }
             # All addresses, because `kubectl port-forward` connects to loopback.
             - { name: PURLIN_HTTP__BIND, value: "{{ ternary "[::]" "0.0.0.0" .Values.ipv6 }}:4900" }
+            {{- if .Values.https }}
+            - { name: PURLIN_HTTP__TLS, value: "true" }
+            {{- end }}
             - { name: PURLIN_HTTP__LOOPBACK, value: token }
             - { name: PURLIN_HTTP__TOKEN_FILE, value: /etc/purlin/credentials/token }
             - { name: PURLIN_GOSSIP__KEY_FILE, value: /etc/purlin/credentials/gossip.key }
+            - { name: PURLIN_TLS__CA, value: {{ $ca }} }
             {{- if $issuer.name }}
-            - { name: PURLIN_TLS__CA, value: /etc/purlin/tls/ca.crt }
             - { name: PURLIN_TLS__CERT, value: /etc/purlin/tls/tls.crt }
             - { name: PURLIN_TLS__KEY, value: /etc/purlin/tls/tls.key }
             {{- else }}
-            - { name: PURLIN_TLS__CA, value: /etc/purlin/credentials/ca.pem }
             - { name: PURLIN_TLS__CERT, value: /etc/purlin/tls/node.pem }
             - { name: PURLIN_TLS__KEY, value: /etc/purlin/tls/node.key }
             {{- end }}
@@ -112,7 +116,12 @@ spec:
             - { name: PURLIN_RAFT__VOTERS, value: {{ include "purlin.voters" . | quote }} }
             {{- end }}
             # For the preStop hook and `kubectl exec`.
+            {{- if .Values.https }}
+            - { name: PURLIN_NODE, value: "https://$(PURLIN_NODE__NAME)@{{ $podIP }}:4900" }
+            - { name: PURLIN_CA_FILE, value: {{ $ca }} }
+            {{- else }}
             - { name: PURLIN_NODE, value: "http://{{ $podIP }}:4900" }
+            {{- end }}
             - { name: PURLIN_TOKEN_FILE, value: /etc/purlin/credentials/token }
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
@@ -123,17 +132,17 @@ spec:
             - { name: gossip, containerPort: 7400, protocol: UDP }
           # A node reads its logs and snapshots before it serves. This allows ten minutes.
           startupProbe:
-            httpGet: { path: /v1/health/live, port: http }
+            httpGet: { path: /v1/health/live, port: http, scheme: {{ $scheme }} }
             periodSeconds: 2
             failureThreshold: 300
           # Not readiness: all nodes are unready without a majority, and a restart does not help.
           livenessProbe:
-            httpGet: { path: /v1/health/live, port: http }
+            httpGet: { path: /v1/health/live, port: http, scheme: {{ $scheme }} }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: { path: /v1/health/ready, port: http }
+            httpGet: { path: /v1/health/ready, port: http, scheme: {{ $scheme }} }
             periodSeconds: 2
             timeoutSeconds: 2
           lifecycle:
