@@ -82,9 +82,6 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure>
 /// Packages the binary that the tests have built, and runs the checks that take seconds.
 pub(crate) fn check_debug_build(checkout: &Checkout, skip: Skip<'_>) -> Result<(), Failure> {
     let binary = checkout.target().join("debug/purlin");
-    if !binary.exists() {
-        execute(checkout.cargo_test().args(["--no-run", "--tests"]))?;
-    }
     let release = Release::new(checkout, &binary, 1)?;
     let dir = checkout.target().join("dist-debug");
     check::files(&release, &package(&release, &dir)?, skip)?;
