@@ -27,8 +27,10 @@ use rustls::pki_types::{
 
 use x509::AuthorityName;
 
+pub(crate) mod crl;
 mod x509;
 
+pub use crl::{LIST_BYTES_MAX, RevocationList, Revoke};
 pub(crate) use x509::describe_pem_error;
 pub use x509::{CertificateSummary, date};
 
@@ -64,6 +66,9 @@ pub enum CertError {
     /// The certificate cannot be issued.
     #[error("cannot issue a certificate: {0}")]
     Issue(String),
+    /// The revocation list cannot be signed.
+    #[error("cannot revoke: {0}")]
+    Revoke(String),
 }
 
 /// Validity period of the authority's certificate: ten years. It is long because operators rarely
@@ -321,6 +326,18 @@ pub(crate) fn read_key(path: &Path) -> Result<String, CertError> {
 
 fn write(path: &Path, text: &str) -> Result<(), CertError> {
     fs::write(path, text).map_err(|error| CertError::Io { path: path.to_owned(), error })
+}
+
+/// Replaces the file at `path` atomically and durably.
+pub(crate) fn replace(path: &Path, text: &str) -> Result<(), CertError> {
+    let temporary = path.with_extension("new");
+    write(&temporary, text)?;
+    let sync = |path: &Path| fs::File::open(path)?.sync_all();
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    sync(&temporary)
+        .and_then(|()| fs::rename(&temporary, path))
+        .and_then(|()| sync(dir.unwrap_or_else(|| Path::new("."))))
+        .map_err(|error| CertError::Io { path: path.to_owned(), error })
 }
 
 /// Creates a new file that only its owner can read, and writes `text` to it.

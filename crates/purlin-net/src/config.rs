@@ -1,11 +1,12 @@
 //! The transport's configuration and its validation.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use purlin_core::{ClusterName, NodeId, NodeName};
 
 use crate::{
     backoff::Reconnect,
+    certs::CertError,
     channel::ChannelSpec,
     datagram::GossipKeys,
     handshake::{FRAME_BYTES_LEAST, VERSION, VERSION_MIN},
@@ -70,6 +71,12 @@ pub struct TransportConfig {
     pub tls: TlsIdentity,
     /// The keys that seal datagrams.
     pub gossip_keys: GossipKeys,
+    /// A watched PEM file of revocation lists. It need not exist yet. Lists also arrive from peers.
+    pub revocation_file: Option<PathBuf>,
+    /// The file in which the transport keeps all its revocation lists across restarts.
+    pub revocation_store: Option<PathBuf>,
+    /// The watched file of the [member policy](crate::policy). Without one, members may do anything.
+    pub policy_file: Option<PathBuf>,
     /// The channels, [`ChannelSpec::built_in`] first, then the user's own.
     pub channels: Vec<ChannelSpec>,
     /// Limits on frame size, handshakes and peers.
@@ -101,6 +108,9 @@ impl TransportConfig {
             advertise: None,
             tls,
             gossip_keys,
+            revocation_file: None,
+            revocation_store: None,
+            policy_file: None,
             channels: ChannelSpec::built_in(),
             limits: Limits::default(),
             keep_alive: KeepAlive::default(),
@@ -207,4 +217,10 @@ pub enum BindError {
         /// This node's name.
         node: NodeName,
     },
+    /// The certificate is revoked. Issue a new key and certificate.
+    #[error("{0}")]
+    Revoked(String),
+    /// A revocation list or the member policy cannot be read.
+    #[error(transparent)]
+    File(#[from] CertError),
 }

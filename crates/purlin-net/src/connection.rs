@@ -16,6 +16,7 @@ use std::{
 
 use parking_lot::Mutex;
 use purlin_core::{Deadline, Instant, NodeId};
+use rustls::pki_types::CertificateDer;
 use tokio::sync::Notify;
 
 use crate::{
@@ -180,6 +181,11 @@ impl Connection {
 
     pub(crate) fn number(&self) -> Option<ConnectionNumber> {
         self.wire.get().map(|wire| wire.number)
+    }
+
+    /// The certificates that the peer presented; none before the handshake.
+    pub(crate) fn peer_chain(&self) -> Vec<CertificateDer<'static>> {
+        self.wire.get().map(|wire| wire.session.lock().peer_chain().to_vec()).unwrap_or_default()
     }
 
     pub(crate) fn is_open(&self) -> bool {

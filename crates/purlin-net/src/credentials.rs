@@ -1,21 +1,23 @@
-//! Reloads a running node's certificates and gossip keys when their files change.
+//! Reloads a running node's certificates, gossip keys, revocation lists and member policy when
+//! their files change.
 //!
 //! Certificates are renewed more often than nodes are restarted, so the files are polled once a
 //! second. Changed files take effect for new connections and datagrams. Invalid files are not
 //! applied. Established connections keep their certificates.
 
-use std::{sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use purlin_core::{Clock, NodeId};
 
 use crate::{
-    certs::{self, CertError},
+    certs::{self, CertError, crl::ListId},
     config::TransportConfig,
-    datagram::{Datagrams, GossipKeys},
+    datagram::Datagrams,
+    environment::Environment,
     expiry::Validity,
     fingerprint::Fingerprint,
-    tls::TlsIdentity,
+    policy::MemberPolicy,
+    trust::Trust,
 };
 
 /// How often the files are polled. They are small: reading them takes about 50 µs.
@@ -52,40 +54,90 @@ impl ChangeDetector {
 /// The files that a transport's credentials came from. Locked during a reload, so that the later of
 /// two concurrent reloads reads the newer content.
 #[derive(Debug)]
-struct WatchedFiles {
-    tls: Option<ChangeDetector>,
-    gossip: Option<ChangeDetector>,
+pub(crate) struct WatchedFiles {
+    /// The detector of each [`Source`] that has files.
+    detectors: Vec<(Source, ChangeDetector)>,
+    /// The lists in the revocation store, or `None` after a failed write.
+    stored: Option<Vec<ListId>>,
+}
+
+/// A group of files that is reloaded as a whole.
+#[derive(Debug, Clone, Copy)]
+enum Source {
+    Tls,
+    Gossip,
+    Revocations,
+    Policy,
+}
+
+impl Source {
+    /// The fingerprint of the files' current contents; `None` if there are no files.
+    fn fingerprint(self, config: &TransportConfig) -> Option<Fingerprint> {
+        let of_file = |path: &Path| Fingerprint::of_files([path]);
+        match self {
+            Self::Tls => config.tls.fingerprint_of_files(),
+            Self::Gossip => config.gossip_keys.fingerprint_of_file(),
+            Self::Revocations => config.revocation_file.as_deref().map(of_file),
+            Self::Policy => config.policy_file.as_deref().map(of_file),
+        }
+    }
+}
+
+impl WatchedFiles {
+    /// Call it before the revocation lists and the policy are read, so that no change is missed.
+    pub(crate) fn new(config: &TransportConfig) -> Self {
+        let taken = [
+            (Source::Tls, config.tls.fingerprint()),
+            (Source::Gossip, config.gossip_keys.fingerprint()),
+            (Source::Revocations, Source::Revocations.fingerprint(config)),
+            (Source::Policy, Source::Policy.fingerprint(config)),
+        ];
+        let detectors =
+            taken.into_iter().filter_map(|(it, taken)| Some((it, ChangeDetector::new(taken?))));
+        Self { detectors: detectors.collect(), stored: Some(Vec::new()) }
+    }
+
+    /// Writes the revocation lists to the store if they have changed, or if the last write failed.
+    fn store_revocations(&mut self, config: &TransportConfig, trust: &Trust) {
+        let Some(path) = &config.revocation_store else { return };
+        let set = trust.revocations();
+        let ids: Vec<_> = set.lists().iter().map(|list| list.id()).collect();
+        if self.stored.as_ref() == Some(&ids) {
+            return;
+        }
+        let text: String = set.lists().iter().map(|list| list.to_pem()).collect();
+        match certs::replace(path, &text) {
+            Ok(()) => self.stored = Some(ids),
+            Err(error) if self.stored.take().is_some() => {
+                tracing::warn!(%error, "cannot store the revocation lists; they stay in force, and the write is retried");
+            }
+            Err(_logged) => {}
+        }
+    }
 }
 
 /// Reloads the credentials of one transport.
 #[derive(Debug)]
 pub(crate) struct Reloader {
     files: Mutex<WatchedFiles>,
-    node: NodeId,
-    tls: TlsIdentity,
-    gossip_keys: GossipKeys,
+    config: TransportConfig,
     datagrams: Datagrams,
-    clock: Arc<dyn Clock>,
+    env: Arc<Environment>,
 }
 
 impl Reloader {
     pub(crate) fn new(
+        files: WatchedFiles,
         config: &TransportConfig,
         datagrams: Datagrams,
-        clock: Arc<dyn Clock>,
+        env: Arc<Environment>,
     ) -> Self {
-        let (tls, gossip_keys) = (config.tls.clone(), config.gossip_keys.clone());
-        let files = Mutex::new(WatchedFiles {
-            tls: tls.fingerprint().map(ChangeDetector::new),
-            gossip: gossip_keys.fingerprint().map(ChangeDetector::new),
-        });
-        Self { files, node: config.node.clone(), tls, gossip_keys, datagrams, clock }
+        Self { files: Mutex::new(files), config: config.clone(), datagrams, env }
     }
 
-    /// Whether any of the credentials came from files.
+    /// Whether there is any file to watch or to write.
     pub(crate) fn has_files(&self) -> bool {
-        let files = self.files.lock();
-        files.tls.is_some() || files.gossip.is_some()
+        !self.files.lock().detectors.is_empty() || self.config.revocation_store.is_some()
     }
 
     /// Reloads the files whenever they change, until the future is dropped.
@@ -102,25 +154,15 @@ impl Reloader {
     }
 
     fn reload_changed(&self) {
-        let report = |reloaded: Result<(), CertError>| {
-            if let Err(error) = reloaded {
+        let mut files = self.files.lock();
+        for (source, detector) in &mut files.detectors {
+            if source.fingerprint(&self.config).is_some_and(|found| detector.should_reload(found))
+                && let Err(error) = self.reload_source(*source)
+            {
                 tracing::warn!(%error, "a changed file is not used because it is invalid; the previous credentials stay in use");
             }
-        };
-        let mut files = self.files.lock();
-        if let Some(watched) = &mut files.tls
-            && self.tls.fingerprint_of_files().is_some_and(|found| watched.should_reload(found))
-        {
-            report(self.reload_tls());
         }
-        if let Some(watched) = &mut files.gossip
-            && self
-                .gossip_keys
-                .fingerprint_of_file()
-                .is_some_and(|found| watched.should_reload(found))
-        {
-            report(self.reload_gossip_keys());
-        }
+        files.store_revocations(&self.config, &self.env.trust);
     }
 
     /// Reloads all credentials that came from files. If a file is invalid, the credentials read
@@ -128,34 +170,60 @@ impl Reloader {
     pub(crate) fn reload(&self) -> Result<(), CertError> {
         let mut files = self.files.lock();
         let mut outcome = Ok(());
-        if let Some(found) = self.tls.fingerprint_of_files() {
-            files.tls = Some(ChangeDetector::new(found));
-            outcome = self.reload_tls();
+        for (source, detector) in &mut files.detectors {
+            if let Some(found) = source.fingerprint(&self.config) {
+                *detector = ChangeDetector::new(found);
+                let reloaded = self.reload_source(*source);
+                outcome = outcome.and(reloaded);
+            }
         }
-        if let Some(found) = self.gossip_keys.fingerprint_of_file() {
-            files.gossip = Some(ChangeDetector::new(found));
-            let gossip = self.reload_gossip_keys();
-            outcome = outcome.and(gossip);
-        }
+        files.store_revocations(&self.config, &self.env.trust);
         outcome
     }
 
+    fn reload_source(&self, source: Source) -> Result<(), CertError> {
+        match source {
+            Source::Tls => self.reload_tls(),
+            Source::Gossip => self.reload_gossip_keys(),
+            Source::Revocations => self.reload_revocations(),
+            Source::Policy => self.reload_policy(),
+        }
+    }
+
     fn reload_tls(&self) -> Result<(), CertError> {
-        self.tls.reload_for(&self.node.name, self.clock.wall())?;
-        let Validity { certificate, authority } = self.tls.validity();
+        let (TransportConfig { node, tls, .. }, trust) = (&self.config, &self.env.trust);
+        tls.reload_for(&node.name, self.env.clock.wall(), &|chain| trust.revocation_of(chain))?;
+        let Validity { certificate, authority } = tls.validity();
         tracing::info!(
-            node = %self.node,
+            %node,
             valid_until = %certs::date(certificate),
             authority_valid_until = %certs::date(authority),
             "certificate, key and authorities reloaded"
         );
+        trust.drop_untrusted_lists(tls);
+        // The file may hold the list of a new authority. Its own reload reports its faults.
+        drop(self.reload_revocations());
         Ok(())
     }
 
     fn reload_gossip_keys(&self) -> Result<(), CertError> {
-        let keys = self.gossip_keys.read_from_disk()?;
-        tracing::info!(node = %self.node, keys = keys.count(), "gossip keys reloaded");
+        let keys = self.config.gossip_keys.read_from_disk()?;
+        tracing::info!(node = %self.config.node, keys = keys.count(), "gossip keys reloaded");
         self.datagrams.set_keys(&keys);
+        Ok(())
+    }
+
+    fn reload_revocations(&self) -> Result<(), CertError> {
+        let Some(path) = &self.config.revocation_file else { return Ok(()) };
+        self.env.trust.read_revocations(&self.config.tls, path)
+    }
+
+    fn reload_policy(&self) -> Result<(), CertError> {
+        let Some(path) = &self.config.policy_file else { return Ok(()) };
+        let policy = MemberPolicy::read_for(path, &self.config.node.name)?;
+        tracing::info!(node = %self.config.node, digest = policy.digest(), "member policy reloaded");
+        self.env.trust.authorizer.replace(policy);
+        self.env.trust.changed.notify_one();
         Ok(())
     }
 }

@@ -25,7 +25,7 @@ use std::{
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use purlin_core::{ClusterName, NodeId, Rng};
+use purlin_core::{ClusterName, NodeId, NodeName, Rng};
 use tokio::sync::mpsc;
 
 use crate::{
@@ -174,6 +174,9 @@ pub enum DatagramError {
     /// failure is counted; retry later.
     #[error("cannot send the datagram: {0}")]
     Unsent(String),
+    /// The node's certificate is revoked, or the member policy does not list the node.
+    #[error("node {0} is revoked or not listed in the member policy")]
+    Excluded(NodeName),
 }
 
 /// Sends and receives a transport's datagrams. Cheap to clone.
@@ -258,6 +261,9 @@ impl Datagrams {
             return Err(DatagramError::TooLarge { bytes: payload.len(), max });
         }
         let inner = &self.0;
+        if inner.env.trust.excludes(&to.name) {
+            return Err(DatagramError::Excluded(to.name.clone()));
+        }
         let number = inner.counter.fetch_add(1, Ordering::Relaxed);
         let sealed = inner.sealer.load().seal(to, number, payload);
         if inner.env.faults.is_active() && self.control_queue(payload).is_none() {
@@ -362,6 +368,10 @@ impl Datagrams {
             }
         };
         logged.clear_where(|reported| *reported == addr);
+        if self.0.env.trust.excludes(&opened.sender.name) {
+            counters.datagrams_excluded(1);
+            return None;
+        }
         match guard.check(&opened.sender, opened.salt, opened.number) {
             ReplayCheck::New => {
                 counters.datagrams_received(1);

@@ -10,6 +10,7 @@ use purlin_core::NodeId;
 use tokio::time::timeout;
 
 use crate::{
+    certificate_fault::{self, CertificateFault},
     channel::{ChannelId, ChannelSpec},
     error::Cause,
     event::PeerEvent,
@@ -310,10 +311,9 @@ async fn exchange_hello(
     let failure = |failure| match failure {
         HandshakeFailure::Lost(cause) => cause,
         HandshakeFailure::Tls(error) => {
-            transport.counters().tls_failed(1);
-            let refusal = Refusal::new(RefusalCode::Certificate, error.to_string());
+            let refusal = tls_refusal(transport, &error);
             transport.on_refusal(addr, expects.clone(), true, &refusal);
-            Cause::Tls(error.to_string())
+            Cause::Tls(refusal.detail)
         }
         HandshakeFailure::Message(error) => {
             transport.on_refusal(addr, expects.clone(), true, &error.refusal());
@@ -321,6 +321,10 @@ async fn exchange_hello(
         }
     };
     handshake.secure().await.map_err(failure)?;
+    if let Err(refusal) = transport.check_dialled(handshake.session.peer_chain()) {
+        report(&refusal, expects.clone(), true);
+        return Ok(Err(refusal));
+    }
     handshake.send(&hello.encode()).await.map_err(failure)?;
     let (prologue, body) = handshake.receive().await.map_err(failure)?;
     let answer = HelloReply::decode(&body).map_err(HandshakeFailure::Message).map_err(failure)?;
@@ -333,7 +337,10 @@ async fn exchange_hello(
     };
     let refusal = if !handshake.is_for(&welcome.node.name) {
         let detail = format!("certificate is not for node `{}`", welcome.node.name);
+        transport.counters().certificate_refused(CertificateFault::WrongName);
         Refusal::new(RefusalCode::Certificate, detail)
+    } else if let Err(refusal) = transport.check_listed(&welcome.node.name) {
+        refusal
     } else if expects.as_ref().is_some_and(|expected| *expected != welcome.node) {
         let detail = format!("expected {expects:?}, found {}", welcome.node);
         Refusal::new(RefusalCode::WrongNode, detail)
@@ -346,6 +353,15 @@ async fn exchange_hello(
     report(&refusal, Some(welcome.node), true);
     handshake.send_last(&Confirm::Refused(refusal.clone()).encode(config.versions)).await;
     Ok(Err(refusal))
+}
+
+/// Counts and explains a failed TLS handshake.
+fn tls_refusal(transport: &TransportState, error: &rustls::Error) -> Refusal {
+    transport.counters().tls_failed(1);
+    if let Some(fault) = CertificateFault::of(error) {
+        transport.counters().certificate_refused(fault);
+    }
+    Refusal::new(RefusalCode::Certificate, certificate_fault::explain(error))
 }
 
 /// Identifies the node that listens at `addr`.
@@ -400,9 +416,7 @@ async fn on_accept_failed(
     match failure {
         HandshakeFailure::Lost(_) => transport.counters().handshakes_cut(1),
         HandshakeFailure::Tls(error) => {
-            transport.counters().tls_failed(1);
-            let refusal = Refusal::new(RefusalCode::Certificate, error.to_string());
-            transport.on_refusal(addr, None, true, &refusal);
+            transport.on_refusal(addr, None, true, &tls_refusal(transport, &error));
         }
         HandshakeFailure::Message(error) => {
             refuse(transport, &mut handshake, addr, None, &error).await;
@@ -534,6 +548,7 @@ fn check(
     hello: &Hello,
 ) -> Result<(u16, ChannelId), Refusal> {
     let config = &transport.config;
+    transport.check_revocation(handshake.session.peer_chain())?;
     let version = Acceptor {
         versions: config.versions,
         cluster: &config.cluster,
@@ -541,7 +556,12 @@ fn check(
         latest: transport.latest_incarnation(&hello.node.name),
         certificate_fits: handshake.is_for(&hello.node.name),
     }
-    .check(hello)?;
+    .check(hello)
+    .inspect_err(|refusal| {
+        if refusal.code == RefusalCode::Certificate {
+            transport.counters().certificate_refused(CertificateFault::WrongName);
+        }
+    })?;
     transport.admit(&hello.node)?;
     let Purpose::Channel { name, index, .. } = &hello.purpose else {
         return Ok((version, ChannelId::CONTROL));

@@ -1,10 +1,10 @@
-//! The clock, fault rules and counters that all parts of a transport use.
+//! The clock, fault rules, counters and trust that all parts of a transport use.
 
 use std::sync::Arc;
 
 use purlin_core::{Clock, Instant};
 
-use crate::{fault::Faults, stats::Counters};
+use crate::{fault::Faults, stats::Counters, trust::Trust};
 
 /// The dependencies that all connections of a transport share.
 #[derive(Debug)]
@@ -12,6 +12,7 @@ pub(crate) struct Environment {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) faults: Faults,
     pub(crate) counters: Counters,
+    pub(crate) trust: Trust,
 }
 
 /// Converts `at` to nanoseconds since the start of the clock, for storage in an atomic.

@@ -25,7 +25,7 @@ pub const HEADER_BYTES: usize = 8;
 /// Identifies a frame's destination: the service registered under this number on the receiver.
 ///
 /// Numbers below 16 belong to Purlin's own crates, the rest to users:
-/// 1 remote calls, 2 membership, 3 publish/subscribe, 4 remote processes.
+/// 1 remote calls, 2 membership, 3 publish/subscribe, 4 remote processes, 5 revocation lists.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServiceId(pub u8);
 
@@ -228,7 +228,7 @@ impl CloseReason {
 pub enum ErrorCode {
     /// The receiver has no service registered for the frame's [`ServiceId`].
     UnknownService = 1,
-    /// An unknown code, sent by a newer version.
+    /// The member policy denies the message, or a newer version sent an unknown code.
     Other = 255,
 }
 

@@ -50,9 +50,11 @@
 //! - [`handshake`], `link`, `dial`: connection setup and the tie-break for simultaneous dials
 //! - [`frame`], `outbox`, `connection`, `reader`, [`reassembly`]: the send and receive paths
 //! - [`tls`], [`certs`], `credentials`, `expiry`: authentication, reloading and certificate expiry
+//! - [`policy`], `revocation`, `trust`: what a member may do, and which nodes are excluded
 //! - [`fault`]: fault injection
 
 mod backoff;
+mod certificate_fault;
 pub mod certs;
 pub mod channel;
 mod config;
@@ -77,18 +79,24 @@ mod outbox;
 mod payload;
 pub mod peer;
 mod peer_owner;
+pub mod policy;
 mod reader;
 pub mod reassembly;
 mod return_path;
+mod revocation;
 pub mod rpc;
 pub mod service;
 mod state;
 pub mod stats;
 pub mod tls;
 pub mod transport;
+mod trust;
 
 pub use backoff::Reconnect;
-pub use certs::{Authority, CertError, CertificateSummary, IssuedCertificate};
+pub use certificate_fault::CertificateFault;
+pub use certs::{
+    Authority, CertError, CertificateSummary, IssuedCertificate, RevocationList, Revoke,
+};
 pub use channel::{ChannelId, ChannelName, ChannelSpec, PartitionKey, Priority};
 pub use datagram::{DATAGRAM_PAYLOAD_BYTES_MAX, DatagramError, Datagrams, GossipKeys};
 pub use dial::Contact;

@@ -71,6 +71,7 @@ impl PeerOwner for TransportState {
 
     fn on_peer_up(&self, peer: &Peer) {
         self.emit(PeerEvent::Up { peer: peer.clone() });
+        self.offer_revocations(peer);
     }
 
     fn on_peer_down(&self, peer: &Peer, cause: &Cause) {
@@ -82,6 +83,7 @@ impl PeerOwner for TransportState {
             peer: connection.node.clone(),
             channel: connection.channel,
         });
+        self.close_if_excluded(connection);
     }
 
     fn on_connection_closed(&self, connection: &Arc<Connection>, was_open: bool, cause: &Cause) {

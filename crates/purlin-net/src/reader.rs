@@ -18,6 +18,7 @@ use crate::{
     frame::{CloseReason, ErrorCode, ErrorReport, Frame, Kind, ServiceId},
     network::ReadHalf,
     peer::Peer,
+    policy::Action,
     reassembly::Reassembly,
     return_path::ReturnPath,
     service::{Incoming, Services},
@@ -301,15 +302,16 @@ impl Reader {
         payload: &[u8],
         whole: Option<&bytes::Bytes>,
     ) -> bool {
+        let env = self.connection.env();
         let Some(service) = &services[usize::from(id.0)] else {
-            self.connection.env().counters.unknown_service(1);
-            let report = ErrorReport::encode(ErrorCode::UnknownService, payload);
-            // Bound the error frames queued for a peer that floods an unknown service.
-            if self.connection.backlog_and_credit().0 < CONTROL_BACKLOG_BYTES_MAX {
-                self.connection.send_control(Kind::Error, id, &report);
-            }
+            env.counters.unknown_service(1);
+            self.refuse(id, ErrorCode::UnknownService, payload);
             return false;
         };
+        if env.trust.authorizer.check(self.peer.name(), Action::Send(id)).is_err() {
+            self.refuse(id, ErrorCode::Other, payload);
+            return false;
+        }
         state.touched[usize::from(id.0) / 64] |= 1 << (id.0 % 64);
         let mut credit_taken = false;
         let incoming = Incoming {
@@ -325,6 +327,15 @@ impl Reader {
             tracing::error!(service = id.0, "a service panicked on a frame");
         }
         credit_taken
+    }
+
+    /// Notifies the sender that its message was not delivered.
+    #[cold]
+    fn refuse(&self, id: ServiceId, code: ErrorCode, payload: &[u8]) {
+        // Bound the error frames queued for a peer that keeps sending.
+        if self.connection.backlog_and_credit().0 < CONTROL_BACKLOG_BYTES_MAX {
+            self.connection.send_control(Kind::Error, id, &ErrorReport::encode(code, payload));
+        }
     }
 
     fn is_lost(&self, frame: &Frame<'_>, consumed: &mut u64) -> bool {

@@ -84,6 +84,7 @@ use crate::{
     outbox::Urgency,
     payload::PayloadBuf,
     peer::Peer,
+    policy::{Action, Authorizer},
     service::{Incoming, ReturnPath, Service},
     transport::Transport,
 };
@@ -132,6 +133,7 @@ struct RpcInner {
     outgoing: Arc<CallTable<Infallible>>,
     incoming: Arc<IncomingCalls>,
     handlers: Handlers,
+    authorizer: Authorizer,
     stats: Arc<Counts>,
 }
 
@@ -150,6 +152,7 @@ impl Rpc {
             outgoing: CallTable::start(RPC, Arc::clone(&clock), limits.calls_max),
             incoming: Arc::new(IncomingCalls::new(limits.handlers_max, Arc::clone(&stats))),
             handlers: Handlers::default(),
+            authorizer: transport.authorizer().clone(),
             clock,
             stats,
         });
@@ -396,6 +399,13 @@ impl Rpc {
         self.0.incoming.running.load(Ordering::SeqCst)
     }
 
+    /// The member policy that incoming requests must pass. A denied call ends as
+    /// [`CallError::Rejected`].
+    #[must_use]
+    pub fn authorizer(&self) -> &Authorizer {
+        &self.0.authorizer
+    }
+
     /// RPC statistics since startup.
     #[must_use]
     pub fn stats(&self) -> RpcStats {
@@ -549,6 +559,12 @@ impl RpcInner {
             let text = format!("method {:?} has no handler on this node", head.method);
             return send_failure(path, number, FailureCode::NoMethod, &text);
         };
+        if self.authorizer.has_policy() {
+            let name = self.handlers.name_of(head.method);
+            if let Err(denial) = self.authorizer.check(peer.name(), Action::Method(&name)) {
+                return send_failure(path, number, FailureCode::Rejected, &denial.to_string());
+            }
+        }
         let responder = match call {
             None => None,
             Some((call, _)) => {

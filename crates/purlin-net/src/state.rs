@@ -22,11 +22,12 @@ use crate::{
     environment::Environment,
     error::Cause,
     event::PeerEvent,
+    frame::ServiceId,
     handshake::{Refusal, RefusalCode},
     log_once::LogOnce,
     network::BoxFuture,
     peer::{Peer, PeerOwner},
-    service::{Services, no_services},
+    service::{Service, Services, no_services},
     stats::{ChannelStats, Counters, TransportStats},
 };
 
@@ -159,6 +160,14 @@ impl TransportState {
         });
     }
 
+    pub(crate) fn register(&self, id: ServiceId, service: Arc<dyn Service>) {
+        self.services.rcu(|services| {
+            let mut services = Services::clone(services);
+            services[usize::from(id.0)] = Some(Arc::clone(&service));
+            services
+        });
+    }
+
     pub(crate) fn emit(&self, event: PeerEvent) {
         // Ignore the error: there may be no subscribers.
         drop(self.events.send(event));
@@ -199,6 +208,7 @@ impl TransportState {
         if self.is_closed.load(Ordering::Relaxed) {
             return Err(Refusal::new(RefusalCode::Closing, "this node is closing"));
         }
+        self.check_listed(&node.name)?;
         let admission = self.admission.read().clone();
         match admission {
             Some(admission) => {

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::{ChannelName, handshake::RefusalCode};
+use crate::{CertificateFault, ChannelName, handshake::RefusalCode};
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident => $metric:literal,)*) => {
@@ -11,6 +11,7 @@ macro_rules! counters {
         pub(crate) struct Counters {
             $(pub(crate) $name: Count,)*
             pub(crate) refused: [AtomicU64; 16],
+            certificates_refused: [AtomicU64; CertificateFault::ALL.len()],
         }
 
         /// Statistics since the transport was bound. None of the counted errors stops the node.
@@ -21,6 +22,9 @@ macro_rules! counters {
             /// Handshakes refused, by either side, per reason; reasons that never occurred are
             /// left out.
             pub handshakes_refused: Vec<(RefusalCode, u64)>,
+            /// Certificates that this node refused, per fault; faults that never occurred are left
+            /// out.
+            pub certificates_refused: Vec<(CertificateFault, u64)>,
             /// Traffic per channel, in the order of configuration.
             pub channels: Vec<ChannelStats>,
         }
@@ -37,6 +41,11 @@ macro_rules! counters {
                     handshakes_refused: RefusalCode::ALL
                         .into_iter()
                         .map(|code| (code, self.refusals(code)))
+                        .filter(|(_, count)| *count > 0)
+                        .collect(),
+                    certificates_refused: CertificateFault::ALL
+                        .into_iter()
+                        .map(|it| (it, self.certificates_refused[it as usize].load(Ordering::Relaxed)))
                         .filter(|(_, count)| *count > 0)
                         .collect(),
                     channels: Vec::new(),
@@ -92,6 +101,10 @@ counters! {
     datagrams_stale => "purlin_net_datagrams_stale_total",
     /// Datagrams the system would not send, its buffer being full or the address unreachable.
     datagrams_unsent => "purlin_net_datagrams_unsent_total",
+    /// Datagrams from a node that is revoked or that the member policy does not list.
+    datagrams_excluded => "purlin_net_datagrams_excluded_total",
+    /// Revocation lists from peers that are malformed or not signed by a trusted authority.
+    revocation_lists_refused => "purlin_net_revocation_lists_refused_total",
     /// Messages, dials and datagrams dropped by a fault rule.
     faults_lost => "purlin_net_faults_lost_total",
 }
@@ -101,6 +114,12 @@ impl Counters {
         let slot = usize::from(code as u8).min(self.refused.len() - 1);
         self.refused[slot].fetch_add(1, Ordering::Relaxed);
         metrics::counter!("purlin_net_handshakes_refused_total", "reason" => code.as_str())
+            .increment(1);
+    }
+
+    pub(crate) fn certificate_refused(&self, fault: CertificateFault) {
+        self.certificates_refused[fault as usize].fetch_add(1, Ordering::Relaxed);
+        metrics::counter!("purlin_net_certificates_refused_total", "reason" => fault.as_str())
             .increment(1);
     }
 
@@ -177,6 +196,6 @@ impl ChannelStats {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "gauges are floats; 2^53 is enough for display")]
-fn lossy(value: u64) -> f64 {
+pub(crate) fn lossy(value: u64) -> f64 {
     value as f64
 }

@@ -32,7 +32,9 @@ use rustls::{
 use webpki::KeyUsage;
 
 use crate::{
-    certs::{self, CertError, CertificateSummary, IssuedCertificate},
+    certs::{
+        self, CertError, CertificateSummary, IssuedCertificate, RevocationList, crl::CertificateId,
+    },
     expiry::Validity,
     fingerprint::Fingerprint,
 };
@@ -62,6 +64,9 @@ struct LoadedIdentity {
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
     summary: CertificateSummary,
+    /// The node's certificate, followed by its intermediate authorities.
+    chain: Vec<CertificateDer<'static>>,
+    authorities: Vec<CertificateDer<'static>>,
     /// When the issuing authority expires; an error if no trusted authority validates the
     /// certificate.
     issuer: Result<WallTime, webpki::Error>,
@@ -132,9 +137,17 @@ impl TlsIdentity {
     }
 
     /// Like [`TlsIdentity::reload`], but also rejects a certificate that peers would not accept
-    /// from `node` at `now`.
-    pub(crate) fn reload_for(&self, node: &NodeName, now: WallTime) -> Result<(), CertError> {
+    /// from `node` at `now`. `revocation_of` describes the revocation of a chain.
+    pub(crate) fn reload_for(
+        &self,
+        node: &NodeName,
+        now: WallTime,
+        revocation_of: &dyn Fn(&[CertificateDer<'_>]) -> Option<String>,
+    ) -> Result<(), CertError> {
         let (files, loaded) = self.read_from_disk()?;
+        if let Some(why) = revocation_of(&loaded.chain) {
+            return Err(CertError::Malformed { path: files.certificate.clone(), why });
+        }
         let mut faults = loaded.faults(now);
         let names = &loaded.summary.names;
         if !names.iter().any(|name| name == node.as_str()) {
@@ -203,6 +216,25 @@ impl TlsIdentity {
         self.current.load().faults(now)
     }
 
+    /// Whether a trusted authority, or an intermediate authority of this node's own certificate,
+    /// signed `list`.
+    pub(crate) fn has_signed(&self, list: &RevocationList) -> bool {
+        let current = self.current.load();
+        let mut signers = current.authorities.iter().chain(&current.chain[1..]);
+        signers.any(|authority| list.is_signed_by(authority))
+    }
+
+    /// Returns when `list` revoked this node's certificate, if it did and its signature is valid.
+    #[must_use]
+    pub fn revoked_by(&self, list: &RevocationList) -> Option<WallTime> {
+        let revoked = self.chain().iter().find_map(|it| list.revoked_at(&CertificateId::of(it)?));
+        revoked.filter(|_| self.has_signed(list))
+    }
+
+    pub(crate) fn chain(&self) -> Vec<CertificateDer<'static>> {
+        self.current.load().chain.clone()
+    }
+
     pub(crate) fn dial(&self) -> Result<Session, rustls::Error> {
         // The peer's name is checked after the TLS handshake, once the peer has identified itself.
         // This name is only a placeholder and must not reveal which node is being dialled.
@@ -253,7 +285,7 @@ impl Files {
     }
 }
 
-fn ring() -> Arc<CryptoProvider> {
+pub(crate) fn ring() -> Arc<CryptoProvider> {
     #[expect(
         deprecated,
         reason = "aws-lc-rs has post-quantum key exchange, and its C code takes several times as long to build"
@@ -324,7 +356,7 @@ fn load(
         .map_err(malformed(certificate.0))?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_client_auth_cert(chain, key_der)
+        .with_client_auth_cert(chain.clone(), key_der)
         .map_err(malformed(key.0))?;
     client.resumption = Resumption::disabled();
     client.enable_sni = false;
@@ -333,6 +365,8 @@ fn load(
         client: Arc::new(client),
         server: Arc::new(server),
         summary,
+        chain,
+        authorities,
         issuer,
         fingerprint,
     })
@@ -461,6 +495,11 @@ impl Session {
 
     pub(crate) fn is_handshaking(&self) -> bool {
         self.tls.is_handshaking()
+    }
+
+    /// The certificates that the peer presented, its own first.
+    pub(crate) fn peer_chain(&self) -> &[CertificateDer<'static>] {
+        self.tls.peer_certificates().unwrap_or_default()
     }
 
     /// Whether the peer's certificate is for exactly `node`. Node names are case-sensitive, unlike

@@ -11,9 +11,9 @@ use purlin_core::{Clock, ClusterName, Deadline, Instant, NodeId, Rng, watch};
 use tokio::sync::broadcast;
 
 use crate::{
-    certs::CertError,
+    certs::{CertError, RevocationList},
     channel::{ChannelId, ChannelName},
-    credentials::Reloader,
+    credentials::{Reloader, WatchedFiles},
     datagram::Datagrams,
     dial::{self, Contact},
     environment::Environment,
@@ -25,10 +25,13 @@ use crate::{
     handshake::RefusalCode,
     network::{Accept, Listening},
     peer::Peer,
-    service::{Service, Services},
+    policy::Authorizer,
+    revocation::exchange::{self, ExchangeService},
+    service::Service,
     state::TransportState,
-    stats::{Counters, TransportStats},
+    stats::{Counters, TransportStats, lossy},
     tls::TlsIdentity,
+    trust::Trust,
 };
 
 pub use crate::{
@@ -50,7 +53,7 @@ pub struct ContactError {
 /// is dropped.
 ///
 /// The transport does not track membership. It connects to added peers, accepts nodes that dial it,
-/// and reports their reachability. Nothing is kept across a restart.
+/// and reports their reachability. Only revocation lists are kept across a restart.
 #[derive(Clone)]
 pub struct Transport {
     inner: Arc<TransportState>,
@@ -109,6 +112,8 @@ impl Transport {
         if config.tls.is_expired(clock.wall()) {
             return Err(BindError::Expired { node });
         }
+        let files = WatchedFiles::new(&config);
+        let trust = Trust::load(&config)?;
         let addr = config.bind;
         let listening = config.network.listen(addr).await.map_err(|error| match error.kind() {
             io::ErrorKind::AddrInUse => BindError::InUse { addr },
@@ -119,6 +124,7 @@ impl Transport {
             clock,
             faults: Faults::new(rng.fork()),
             counters: Counters::default(),
+            trust,
         });
         let datagrams = Datagrams::new(
             &config.cluster,
@@ -129,15 +135,20 @@ impl Transport {
             &mut rng,
         );
         let (held, listening) = watch::channel(());
-        let reloader = Arc::new(Reloader::new(&config, datagrams.clone(), Arc::clone(&env.clock)));
+        let reloader = Arc::new(Reloader::new(files, &config, datagrams.clone(), Arc::clone(&env)));
         let inner = TransportState::new(config, local, env, rng, listening);
+        inner.register(exchange::SERVICE, Arc::new(ExchangeService(Arc::downgrade(&inner))));
         let accepting = accept_loop(Arc::downgrade(&inner), streams);
         inner.spawn(async move {
             // Dropped after the listener, whatever ends the task.
             let _held = held;
             accepting.await;
         });
-        inner.spawn(tick_loop(Arc::downgrade(&inner), inner.config.keep_alive));
+        inner.spawn(tick_loop(
+            Arc::downgrade(&inner),
+            Arc::clone(&inner.env),
+            inner.config.keep_alive,
+        ));
         tracing::info!(node = %inner.config.node, %local, "transport is listening");
         if reloader.has_files() {
             inner.spawn(Arc::clone(&reloader).watch());
@@ -274,11 +285,7 @@ impl Transport {
 
     /// Registers `service` to receive the messages for `id`, replacing any previous service.
     pub fn register(&self, id: ServiceId, service: Arc<dyn Service>) {
-        self.inner.services.rcu(|services| {
-            let mut services = Services::clone(services);
-            services[usize::from(id.0)] = Some(Arc::clone(&service));
-            services
-        });
+        self.inner.register(id, service);
     }
 
     /// Sets the check that every dialling node must pass. The reason for a refusal is sent to that
@@ -315,8 +322,22 @@ impl Transport {
         &self.inner.config.tls
     }
 
-    /// Reads authorities, certificate, key and gossip keys again from the files they came from, and
-    /// uses them for new connections and datagrams. Established connections keep theirs.
+    /// The member policy of this node.
+    #[inline]
+    #[must_use]
+    pub fn authorizer(&self) -> &Authorizer {
+        &self.inner.env.trust.authorizer
+    }
+
+    /// The revocation lists in force, from files and from peers, newest first.
+    #[must_use]
+    pub fn revocation_lists(&self) -> Vec<Arc<RevocationList>> {
+        self.inner.env.trust.revocations().lists().to_vec()
+    }
+
+    /// Reads authorities, certificate, key, gossip keys, revocation lists and member policy again
+    /// from the files they came from. Established connections keep their certificates, and are
+    /// closed only if their peer is now revoked or has other services in the policy.
     ///
     /// The transport does this automatically within about two seconds after a file changes.
     ///
@@ -381,20 +402,33 @@ async fn accept_loop(inner: Weak<TransportState>, mut streams: Box<dyn Accept>) 
 }
 
 /// Runs each connection's keepalive check several times per interval, and publishes metrics once a
-/// second.
-async fn tick_loop(inner: Weak<TransportState>, keep_alive: KeepAlive) {
+/// second. Also applies changed revocation lists and policies to the connections.
+async fn tick_loop(inner: Weak<TransportState>, env: Arc<Environment>, keep_alive: KeepAlive) {
     let every = (keep_alive.interval / 2).clamp(Duration::from_millis(5), Duration::from_secs(1));
     let mut ticks = tokio::time::interval(every);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut published_at = Instant::ZERO;
     let mut warnings = ExpiryWarnings::default();
+    let (mut policy, mut offered_at) = (env.trust.authorizer.policy(), env.clock.now());
     loop {
-        ticks.tick().await;
+        let has_changed = tokio::select! {
+            biased;
+            () = env.trust.changed.notified() => true,
+            _tick = ticks.tick() => false,
+        };
         let Some(inner) = inner.upgrade() else { return };
+        if has_changed {
+            let before = std::mem::replace(&mut policy, env.trust.authorizer.policy());
+            inner.apply_trust(before.as_deref());
+        }
         let now = inner.now();
         let peers: Vec<_> = inner.peers.read().values().cloned().collect();
         for connection in peers.iter().flat_map(Peer::connections) {
             connection.keep_alive(now, keep_alive.interval, keep_alive.silent_after);
+        }
+        if now - offered_at >= exchange::OFFER_INTERVAL {
+            offered_at = now;
+            peers.iter().for_each(|peer| inner.offer_revocations(peer));
         }
         if now - published_at >= Duration::from_secs(1) {
             published_at = now;
@@ -403,6 +437,8 @@ async fn tick_loop(inner: Weak<TransportState>, keep_alive: KeepAlive) {
             }
             let (wall, validity) = (inner.env.clock.wall(), inner.config.tls.validity());
             validity.publish(wall);
+            let revocations = env.trust.revocations().entries() as u64;
+            metrics::gauge!("purlin_net_revocations").set(lossy(revocations));
             if let Some(warning) = warnings.due(wall, validity) {
                 tracing::warn!(node = %inner.config.node, "{warning}");
             }

@@ -26,7 +26,7 @@ use x509_cert::{
 
 /// A certificate parsed without profile checks, such as the length of the serial number. Every
 /// certificate that rustls accepts must be readable here too.
-type Certificate = CertificateInner<Raw>;
+pub(super) type Certificate = CertificateInner<Raw>;
 
 /// The subject, issuer, DNS names and validity period of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,7 +101,8 @@ impl CertificateSummary {
 #[derive(Debug)]
 pub(super) struct AuthorityName {
     /// Its subject, in DER. Verifiers compare the bytes.
-    subject: Vec<u8>,
+    pub(super) subject: Vec<u8>,
+    pub(super) certificate: CertificateDer<'static>,
     /// Its subject key identifier, if it has one.
     pub(super) key_id: Option<Vec<u8>>,
     pub(super) not_after: WallTime,
@@ -113,7 +114,8 @@ impl AuthorityName {
     pub(super) fn of_pem(pem: &str, key: &rcgen::KeyPair) -> Result<Self, String> {
         let mut found = 0;
         for der in CertificateDer::pem_slice_iter(pem.as_bytes()) {
-            let certificate = parse(&der.map_err(|error| describe_pem_error(&error).to_owned())?)?;
+            let der = der.map_err(|error| describe_pem_error(&error).to_owned())?;
+            let certificate = parse(&der)?;
             let certificate = certificate.tbs_certificate();
             found += 1;
             let public_key = &certificate.subject_public_key_info().subject_public_key;
@@ -123,6 +125,7 @@ impl AuthorityName {
             let key_id = certificate.get_extension::<SubjectKeyIdentifier>().ok().flatten();
             return Ok(Self {
                 subject: certificate.subject().to_der().map_err(|error| error.to_string())?,
+                certificate: der,
                 key_id: key_id.map(|(_, id)| id.0.as_bytes().to_vec()),
                 not_after: wall_time(certificate.validity().not_after),
             });
@@ -207,12 +210,12 @@ pub(crate) fn describe_pem_error(error: &pem::Error) -> &'static str {
     }
 }
 
-fn parse(der: &CertificateDer<'_>) -> Result<Certificate, String> {
+pub(super) fn parse(der: &CertificateDer<'_>) -> Result<Certificate, String> {
     Certificate::from_der(der).map_err(|error| format!("the certificate is malformed: {error}"))
 }
 
 /// The common name, or the whole name in the form of RFC 4514.
-fn title(name: &Name) -> String {
+pub(super) fn title(name: &Name) -> String {
     match name.common_name() {
         Ok(Some(common)) => common.value().into_owned(),
         _ => name.to_string(),
@@ -228,7 +231,7 @@ pub fn date(at: WallTime) -> String {
     }
 }
 
-fn wall_time(time: Time) -> WallTime {
+pub(super) fn wall_time(time: Time) -> WallTime {
     let millis = time.to_unix_duration().as_millis();
     WallTime::from_millis(u64::try_from(millis).expect("a date has at most four digits of year"))
 }

@@ -41,7 +41,7 @@ pub enum CallError {
     /// The peer could not decode the request: the two sides use different types. Nothing ran.
     #[error("request cannot be decoded: {0}")]
     Undecodable(String),
-    /// The handler rejected the request without doing anything.
+    /// The handler or the member policy rejected the request. Nothing was done.
     #[error("rejected: {text}")]
     Rejected {
         /// The handler's reason.

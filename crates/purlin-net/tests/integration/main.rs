@@ -12,3 +12,4 @@ mod fuzz_decoders;
 mod killed;
 mod peers;
 mod rpc;
+mod trust;
