@@ -113,6 +113,9 @@ pub enum CallError {
     /// The guard of the handle or of the method refused the call. Nothing ran. Retry later.
     #[error(transparent)]
     Refused(#[from] Refusal),
+    /// The member policy of the process's node does not grant the call. The text names the grant.
+    #[error("{0}")]
+    Denied(String),
 }
 
 impl CallError {
@@ -134,6 +137,7 @@ impl CallError {
             | Self::TooLarge { .. }
             | Self::Unreachable(_)
             | Self::Refused(_)
+            | Self::Denied(_)
             | Self::Draining => Outcome::NotDone,
             Self::NoReply(_)
             | Self::ExitedDuring(_)
@@ -162,6 +166,7 @@ impl CallError {
             | Self::ReplyUndecodable(_)
             | Self::Disconnected(_) => Advice::SameRequestIdOnly,
             Self::CallsItself
+            | Self::Denied(_)
             | Self::UnknownMessage { .. }
             | Self::Undecodable { .. }
             | Self::Unencodable(_)

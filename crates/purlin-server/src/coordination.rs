@@ -101,6 +101,12 @@ fn command_problem(error: &CommandError) -> Problem {
         CommandError::Stopped { .. } => unavailable("group_stopped", text),
         CommandError::Left { .. } => unavailable("left", text),
         CommandError::Halted { .. } => unavailable("halted", text),
+        CommandError::Denied(_) => Problem::new(
+            StatusCode::FORBIDDEN,
+            "member_denied",
+            "The member policy denies it",
+            text,
+        ),
         CommandError::Unknown => Problem::new(
             StatusCode::GATEWAY_TIMEOUT,
             "unknown",

@@ -203,6 +203,9 @@ pub enum CommandError {
     /// The command was applied, but its reply is no longer kept or cannot be decoded.
     #[error("the command was done, but its reply is lost: {0}")]
     ReplyLost(String),
+    /// The member policy does not grant coordination to this node. The text names the grant.
+    #[error("{0}")]
+    Denied(String),
 }
 
 impl CommandError {
@@ -215,6 +218,7 @@ impl CommandError {
             | Self::Refused(_)
             | Self::Full { .. }
             | Self::NoSpace { .. }
+            | Self::Denied(_)
             | Self::Stopped { .. }
             | Self::Left { .. }
             | Self::Halted { .. }
@@ -234,6 +238,7 @@ impl CommandError {
             Self::Stopped { .. } | Self::Left { .. } => Advice::RetryElsewhere(None),
             Self::Unknown | Self::ReplyLost(_) => Advice::SameRequestIdOnly,
             Self::Refused(_)
+            | Self::Denied(_)
             | Self::Halted { .. }
             | Self::Poisoned { .. }
             | Self::Undecodable(_) => Advice::GiveUp,

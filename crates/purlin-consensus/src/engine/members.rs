@@ -13,6 +13,7 @@ use openraft::{
     raft::{ClientWriteResponse, Precondition},
 };
 use purlin_core::NodeName;
+use purlin_net::policy::{Action, BuiltIn, Denial};
 
 use super::{
     Engine, ProposeError,
@@ -36,6 +37,11 @@ pub(crate) enum ChangeError {
 }
 
 impl Engine {
+    /// Checks that the member policy allows `name` to do `action`.
+    pub(crate) fn authorize(&self, name: &NodeName, action: Action<'_>) -> Result<(), Denial> {
+        self.0.rpc.rpc().authorizer().check(name, action)
+    }
+
     /// Makes `voters` and `learners` the members.
     pub(crate) async fn change(
         &self,
@@ -47,6 +53,15 @@ impl Engine {
             let metrics = self.0.raft.metrics();
             metrics.borrow_watched().membership_config.membership().clone()
         };
+        // Current members are exempt, so that those without a grant can be removed one by one.
+        let (current, refused) =
+            (self.status(), |why: Denial| ChangeError::Refused(why.to_string()));
+        for voter in voters.iter().filter(|name| !current.voters.contains(*name)) {
+            self.authorize(voter, Action::Vote).map_err(refused)?;
+        }
+        for learner in learners.iter().filter(|name| !self.has_member(name)) {
+            self.authorize(learner, Action::Use(BuiltIn::Coordination)).map_err(refused)?;
+        }
         let ids = self.ids_for(&members, voters.union(learners)).await?;
         // New voters first catch up as learners, because a lagging voter would delay commits.
         for (new, id) in ids.iter().filter(|(_, id)| members.get_node(id).is_none()) {

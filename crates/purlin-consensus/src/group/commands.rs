@@ -3,8 +3,9 @@
 use std::{pin::pin, time::Duration};
 
 use bytes::Bytes;
+use purlin_cluster::MemberCallError;
 use purlin_core::{NodeName, Outcome};
-use purlin_net::rpc::Method;
+use purlin_net::{policy::Denial, rpc::Method};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -296,6 +297,9 @@ impl GroupState {
         let reply = self.call(method, to, deadline, request).await;
         let forwarded = match reply {
             Ok(reply) => postcard::from_bytes(&reply),
+            Err(MemberCallError::Call(error)) if let Some(denial) = Denial::of(&error) => {
+                return Err(AttemptError::Final(CommandError::Denied(denial.to_string())));
+            }
             Err(error) => {
                 self.hint.lock().take();
                 return Err(match error.outcome() {

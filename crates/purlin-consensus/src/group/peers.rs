@@ -7,6 +7,7 @@ use purlin_cluster::{Member, MemberCallError, Selector};
 use purlin_core::NodeName;
 use purlin_net::{
     PartitionKey,
+    policy::Action,
     rpc::{CallOptions, Method},
 };
 use purlin_ring::Bucket;
@@ -167,7 +168,10 @@ impl GroupState {
     pub(crate) async fn eligible_nodes(&self, among: &Selector) -> Vec<Bucket<NodeName>> {
         let view = self.rpc.cluster().view();
         let fits = |member: &&Member| {
-            member.is_reachable() && !member.meta.draining && among.matches(member)
+            member.is_reachable()
+                && !member.meta.draining
+                && among.matches(member)
+                && self.rpc.rpc().authorizer().allows(member.name(), Action::Vote)
         };
         let nodes = view.members.iter().filter(fits);
         let probes = nodes.map(async |member| {

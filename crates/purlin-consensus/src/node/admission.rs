@@ -10,6 +10,7 @@ use std::{
 
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use purlin_core::NodeName;
+use purlin_net::policy::Action;
 use purlin_net::rpc::{RawRequest, Rejection};
 use tokio::{task::AbortHandle, time::Instant};
 
@@ -143,6 +144,9 @@ impl Task {
             };
             let mut most = BACKOFF.1;
             match &step {
+                // The authorizer logs the reason. The group starts when the policy is corrected.
+                NextStep::Initialize(logs)
+                    if logs.keys().any(|it| self.engine.authorize(it, Action::Vote).is_err()) => {}
                 // Fails only if the group has stopped. This task then ends with the node.
                 NextStep::Initialize(logs) => drop(self.engine.begin(logs).await),
                 NextStep::Wait(missing) if logged.as_ref() != Some(missing) => {

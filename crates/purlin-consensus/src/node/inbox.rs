@@ -7,11 +7,12 @@ use std::{
 
 use bytes::Bytes;
 use purlin_core::Instant;
+use purlin_net::policy::Action;
 use purlin_net::rpc::{RawHandler, RawRequest, Rejection};
 
 use super::{
     Inner, Raft, admission, ending,
-    management::{ManageRequest, execute},
+    management::{ManageReply, ManageRequest, execute},
 };
 use crate::{
     engine::{ProposeError, wire},
@@ -107,7 +108,13 @@ impl RawHandler for Inbox {
             RequestKind::Manage => match postcard::from_bytes::<ManageRequest>(body) {
                 Ok(operation) => {
                     let within = self.left(&request);
+                    let sender = request.peer.name().clone();
                     engine.serve(request, async move |engine| {
+                        if operation.needs_vote(&sender)
+                            && let Err(denial) = engine.authorize(&sender, Action::Vote)
+                        {
+                            return ManageReply::Refused(denial.to_string());
+                        }
                         execute(&group_state, &engine, &operation, within).await
                     });
                 }

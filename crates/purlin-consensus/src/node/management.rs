@@ -55,6 +55,18 @@ pub(super) enum ManageRequest {
     },
 }
 
+impl ManageRequest {
+    /// Whether the member policy must grant `vote` to `sender`. A learner may readmit or remove
+    /// itself.
+    pub(super) fn needs_vote(&self, sender: &NodeName) -> bool {
+        match self {
+            Self::Members { .. } | Self::Transfer { .. } => true,
+            Self::Readmit { name, .. } | Self::Leave { name } => name != sender,
+            Self::Choose { .. } => false,
+        }
+    }
+}
+
 /// The result of a management request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum ManageReply {

@@ -181,7 +181,8 @@ pub struct Inbound {
 
 impl Inbound {
     /// Sends `error` to the remote caller, if any, and returns it.
-    pub(crate) fn refuse(self, error: CallError) -> CallError {
+    #[allow(clippy::must_use_candidate, reason = "it is called for the reply")]
+    pub fn refuse(self, error: CallError) -> CallError {
         if let Some(reply) = self.reply {
             reply.answer(Response::Failed(&error));
         }

@@ -4,7 +4,7 @@ use std::sync::{Weak, atomic::Ordering};
 
 use purlin_cluster::view::Watch;
 use purlin_core::NodeId;
-use purlin_net::{ChannelId, Incoming, PartitionKey, PeerEvent, Service, Urgency};
+use purlin_net::{ChannelId, Incoming, PartitionKey, PeerEvent, Service, Urgency, policy::Action};
 use tokio::sync::broadcast;
 
 use super::Inner;
@@ -31,6 +31,13 @@ impl Service for ReplicaService {
 }
 
 impl Inner {
+    /// Whether the member policy grants this set to both `node` and this node. The transport
+    /// reconnects a peer when that changes.
+    fn is_shared_with(&self, node: &NodeId) -> bool {
+        let (authorizer, action) = (self.transport.authorizer(), Action::Send(self.config.service));
+        [node, self.transport.node()].iter().all(|node| authorizer.allows(&node.name, action))
+    }
+
     pub(super) fn send(&self, to: &NodeId, message: &Message) {
         let bytes = message.encode();
         let sent = self.transport.peer(to).is_some_and(|peer| {
@@ -47,7 +54,7 @@ impl Inner {
 pub(super) async fn follow_peers(inner: Weak<Inner>, mut events: broadcast::Receiver<PeerEvent>) {
     let add_connected_peers = |inner: &Inner| {
         for peer in inner.transport.peers() {
-            if peer.is_up() {
+            if peer.is_up() && inner.is_shared_with(peer.node()) {
                 inner.step(Input::Up(peer.node().clone()));
             }
         }
@@ -59,7 +66,9 @@ pub(super) async fn follow_peers(inner: Weak<Inner>, mut events: broadcast::Rece
         let event = events.recv().await;
         let Some(inner) = inner.upgrade() else { return };
         match event {
-            Ok(PeerEvent::Up { peer }) => inner.step(Input::Up(peer.node().clone())),
+            Ok(PeerEvent::Up { peer }) if inner.is_shared_with(peer.node()) => {
+                inner.step(Input::Up(peer.node().clone()))
+            }
             Ok(PeerEvent::Down { peer, .. }) => inner.step(Input::Down(peer)),
             Ok(_) => continue,
             // An extra Up is harmless: it costs a comparison.

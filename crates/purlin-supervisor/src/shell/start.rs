@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use purlin_core::{NodeId, NodeName, Outcome};
 use purlin_names::error::check_key;
+use purlin_net::policy::{Action, BuiltIn};
 
 use super::{
     Service, Shell,
@@ -45,6 +46,11 @@ impl Shell {
     ) -> Result<Placement, StartChildError> {
         check_key("child id", id).map_err(StartChildError::Id)?;
         spec.options.wish.check()?;
+        // Other nodes would refuse the record, and it would take effect after a later grant.
+        let authorizer = service.rpc.rpc().authorizer();
+        authorizer
+            .check(&service.me.name, Action::Use(BuiltIn::Programs))
+            .map_err(KindError::refused)?;
         if spec.args.len() > ARGS_BYTES_MAX {
             return Err(StartChildError::ArgsTooLarge { bytes: spec.args.len() });
         }

@@ -7,6 +7,7 @@ use std::{
 };
 
 use purlin_core::{Epoch, Instant, NodeId};
+use purlin_net::policy::{Action, BuiltIn};
 use purlin_replica::ReplicaSet;
 
 use super::Service;
@@ -40,8 +41,10 @@ impl Service {
             }
         }
         let lag = self.records.status().lag;
-        let is_synced =
-            |node: &NodeId| lag.iter().any(|peer| peer.node == *node && peer.caught_up.is_some());
+        let is_synced = |node: &NodeId| {
+            lag.iter().any(|peer| peer.node == *node && peer.caught_up.is_some())
+                || !self.rpc.rpc().authorizer().allows(&node.name, Action::Use(BuiltIn::Programs))
+        };
         let complete = {
             let mut sync_progress = self.sync_progress.lock();
             let present = view.alive().filter(|member| member.id != self.me);
