@@ -12,7 +12,7 @@ use purlin_net::{
 };
 use purlin_process::{CallError, ExitReason, ReplySlot};
 
-use super::wire::Failure;
+use super::wire::{DENIED, Failure};
 
 /// A caller that waits for the reply of a remote process.
 pub(crate) struct Caller {
@@ -27,6 +27,7 @@ impl Caller {
         let error = match postcard::take_from_bytes::<Failure>(failure) {
             Ok((failure @ Failure::Overloaded(..), refusal)) => postcard::from_bytes(refusal)
                 .map_or_else(|_| failure.into_error(self.within), CallError::Refused),
+            Ok((Failure::Undecodable(_, text), [DENIED])) => CallError::Denied(text),
             Ok((failure, _)) => failure.into_error(self.within),
             // A later release may send failure variants that this release cannot decode.
             Err(error) => CallError::ReplyUndecodable(error.to_string()),

@@ -12,6 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use purlin_net::{
     ChannelId, Incoming, PartitionKey, Peer, ReturnPath, SendError, Urgency,
+    policy::Action,
     rpc::{
         self,
         span::CallSpan,
@@ -28,7 +29,7 @@ use super::{
     Inner, SERVICE,
     caller::Caller,
     count,
-    wire::{Failure, Message, RETURN_EVERY},
+    wire::{DENIED, Failure, Message, RETURN_EVERY},
 };
 
 /// The state of one incoming connection: its return path and the processes it sends to.
@@ -102,6 +103,9 @@ impl Route {
             }),
             Response::Failed(error @ CallError::Refused(refusal)) => {
                 self.fail(request, &(Failure::of(error), refusal))
+            }
+            Response::Failed(error @ CallError::Denied(_)) => {
+                self.fail(request, &(Failure::of(error), DENIED))
             }
             Response::Failed(error) => self.fail(request, &Failure::of(error)),
         };
@@ -243,6 +247,14 @@ impl Inner {
             if inbound.reply.is_none() {
                 let window = Arc::clone(&recipient.window) as Arc<dyn ConsumeRoute>;
                 inbound.consumed = Some(Consumed::new(window, 1));
+            }
+            let authorizer = self.transport.authorizer();
+            if authorizer.has_policy() {
+                let (name, kind) = (recipient.process.name(), recipient.process.kind());
+                let sender = &route.path.node().name;
+                if let Err(denial) = authorizer.check(sender, Action::Process { name, kind }) {
+                    return Err(inbound.refuse(CallError::Denied(denial.to_string())));
+                }
             }
             self.processes.deliver_to(&recipient.process, kind, body, inbound)
         });

@@ -4,7 +4,7 @@
 //! call      | 1 | flags | request (8) | process (8) | kind (8) | remaining ms (4) | [trace (25)] | body
 //! cast      | 2 | flags | process (8) | kind (8) | [trace (25)] | body
 //! reply     | 3 | request (8) | body
-//! failure   | 4 | request (8) | failure | [refusal of a guard]
+//! failure   | 4 | request (8) | failure | [refusal of a guard, or a mark for a denial]
 //! consumed  | 5 | process (8) | count (4)
 //! whereis   | 6 | request (8) | name                        answered by a reply: process and kind
 //! monitor   | 7 | monitor (8) | process (8)
@@ -29,6 +29,10 @@ use serde::{Deserialize, Serialize};
 /// At three million casts a second, that is 47,000 notifications of 13 bytes a second. A window
 /// must be larger than this value, because up to this many consumed casts stay unreported.
 pub const RETURN_EVERY: u32 = 64;
+
+/// Follows a [`Failure::Undecodable`] that stands for [`CallError::Denied`]. Earlier releases ignore
+/// it, and report the same outcome, advice and text.
+pub(super) const DENIED: u8 = 1;
 
 const CONSUMED: u8 = 5;
 const WHEREIS: u8 = 6;
@@ -355,6 +359,7 @@ impl Failure {
                 Self::UnknownMessage(kind.0, server.clone())
             }
             CallError::Undecodable { kind, reason } => Self::Undecodable(kind.0, reason.clone()),
+            CallError::Denied(text) => Self::Undecodable(0, text.clone()),
             CallError::Draining => Self::Draining,
             // A callee does not produce these errors. To be safe, report that it may have run.
             other => Self::ReplyUnsendable(other.to_string()),
