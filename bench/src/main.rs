@@ -17,6 +17,7 @@ mod deployment;
 mod detectors;
 mod failure;
 mod guard;
+mod handshake;
 mod harness;
 mod idle;
 mod job_failover;
@@ -101,6 +102,7 @@ fn cases() -> Vec<Case> {
         idle::cases(),
         pure::cases(),
         guard::cases(),
+        handshake::cases(),
         replica::cases(),
         presence::cases(),
         registry::cases(),

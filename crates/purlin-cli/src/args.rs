@@ -698,13 +698,15 @@ Examples:
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         days: Option<u32>,
     },
+    /// Revoke the certificates of a node: crl.pem
+    Revoke(crate::cert::RevokeArgs),
     /// Generate a gossip key
     GossipKey {
         /// File for the key
         #[arg(long, value_name = "FILE", default_value = "gossip.key")]
         out: PathBuf,
     },
-    /// Print a certificate's subject, names and validity period
+    /// Print a certificate's subject, names and validity period, or a revocation list
     Show {
         /// PEM file
         file: PathBuf,

@@ -34,6 +34,8 @@ mod replica;
 #[cfg(feature = "cluster")]
 mod show;
 mod source;
+#[cfg(feature = "cluster")]
+mod trust;
 mod value;
 #[cfg(feature = "work")]
 mod work;
@@ -168,6 +170,8 @@ pub struct ClusterSection {
     pub dns: Vec<String>,
     /// Timing preset for failure detection.
     pub profile: Profile,
+    /// The watched member policy. Without one, every member may do everything.
+    pub policy_file: Option<PathBuf>,
 }
 
 /// A preset for probe intervals and suspicion timeouts, chosen by the latency between members.
@@ -226,6 +230,8 @@ pub struct TlsSection {
     pub key: Option<PathBuf>,
     /// Directory with `ca.pem` and `ca.key`. If set, this node issues certificates to `purlin join`.
     pub ca_dir: Option<PathBuf>,
+    /// The watched file of revocation lists. If unset, the node watches `crl.pem` beside `ca`.
+    pub crl: Option<PathBuf>,
 }
 
 /// The `[gossip]` section: the keys that authenticate datagrams.
@@ -327,6 +333,7 @@ impl Config {
                 seeds: settings.list("cluster.seeds"),
                 seed_file: settings.path("cluster.seed_file"),
                 dns: settings.list("cluster.dns"),
+                policy_file: settings.path("cluster.policy_file"),
                 profile: match settings.text("cluster.profile").as_deref() {
                     Some("wan") => Profile::Wan,
                     _ => Profile::Lan,
@@ -348,6 +355,7 @@ impl Config {
                 cert: settings.path("tls.cert"),
                 key: settings.path("tls.key"),
                 ca_dir: settings.path("tls.ca_dir"),
+                crl: settings.path("tls.crl"),
             },
             gossip: GossipSection { key_file: settings.path("gossip.key_file") },
             limits: LimitsSection {

@@ -26,6 +26,7 @@ mod raft_log;
 mod reference;
 mod replicated;
 mod review_records;
+mod revocation;
 mod rust_client;
 mod status;
 mod stored;

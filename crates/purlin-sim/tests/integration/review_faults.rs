@@ -80,8 +80,9 @@ fn wait_for(world: &mut World, id: &str, what: &str, holds: &dyn Fn(&Finding) ->
 fn five_healthy_nodes_have_no_finding_above_issues() {
     let report = review(&mut cluster(5, 5));
     let problems: Vec<_> = report.problems().map(|it| (&*it.id, it.outcome)).collect();
-    // The cluster is new, and the simulator gives its first nodes too few seeds.
-    let expected = ["BACKUP-001", "MEMBER-003", "CHAOS-001", "BACKUP-002", "UNUSED-001"];
+    // The cluster is new and has no member policy, and the simulator gives its first nodes too few seeds.
+    let expected =
+        ["BACKUP-001", "MEMBER-003", "ACCESS-003", "CHAOS-001", "BACKUP-002", "UNUSED-001"];
     assert_eq!(problems, expected.map(|id| (id, Outcome::Issues)));
 }
 

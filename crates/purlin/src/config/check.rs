@@ -61,7 +61,9 @@ impl Config {
         problems.extend(self.discovery());
         problems.extend(self.metadata_problem());
         let identity = self.identity(SystemClock::new().wall()).map(drop);
-        for error in [self.check_name(), identity].into_iter().filter_map(Result::err) {
+        for error in
+            [self.check_name(), identity, self.check_policy()].into_iter().filter_map(Result::err)
+        {
             problems.extend_from_slice(error.problems());
         }
         #[cfg(feature = "discovery")]
@@ -228,6 +230,7 @@ impl Config {
             problems.push(self.problem("tls.cert", text));
         }
         problems.extend(tls.faults(now).into_iter().map(|why| self.problem("tls.cert", why)));
+        problems.extend(self.revocation_problem(&tls));
         Some(tls)
     }
 }

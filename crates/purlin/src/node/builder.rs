@@ -230,6 +230,7 @@ impl NodeBuilder {
         config.check_name()?;
         #[cfg(feature = "discovery")]
         self.sources.extend(config.discovery_sources()?);
+        config.check_policy()?;
         let environment = self.base.environment.unwrap_or_else(Environment::system);
         #[cfg(feature = "chaos")]
         let (environment, hooks) = super::chaos::hook(&config, environment);
@@ -247,6 +248,7 @@ impl NodeBuilder {
         let mut transport_config =
             transport_config(&config, id.clone(), tls, gossip, self.channels);
         transport_config.network = network;
+        super::credentials::set_store(&mut transport_config, data.as_deref());
         #[cfg(feature = "review")]
         {
             let channels = transport_config.channels.iter();

@@ -8,6 +8,7 @@ mod deferred;
 mod drain;
 mod environment;
 mod jobs;
+mod member_policy;
 mod node;
 mod raft;
 mod rotation;

@@ -110,6 +110,14 @@ pub(super) const KEYS: &[Key] = &[
     },
     Key {
         section: "cluster",
+        name: "policy_file",
+        kind: Kind::Path,
+        default: None,
+        doc: "watched TOML file that grants members their rights and denies all others; if unset, \
+              every member may do everything",
+    },
+    Key {
+        section: "cluster",
         name: "profile",
         kind: Kind::Choice(&["lan", "wan"]),
         default: Some("lan"),
@@ -319,6 +327,14 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::Path,
         default: None,
         doc: "directory with ca.pem and ca.key; if set, this node issues certificates to `purlin join`",
+    },
+    Key {
+        section: "tls",
+        name: "crl",
+        kind: Kind::Path,
+        default: None,
+        doc: "watched PEM file of revocation lists, which this node passes on to all others; if \
+              unset, crl.pem beside tls.ca, which need not exist",
     },
     Key {
         section: "gossip",
