@@ -1,5 +1,7 @@
 //! `purlin cert`: manages the cluster's certificate authority, node certificates and gossip key.
 
+mod revoke;
+
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -15,6 +17,7 @@ use purlin::{
 };
 use serde::Serialize;
 
+pub(crate) use self::revoke::RevokeArgs;
 use crate::{
     args::CertCommand,
     exit::{CommandResult, Failure},
@@ -48,6 +51,7 @@ pub(crate) fn run(command: &CertCommand, output: &mut Output) -> CommandResult {
             renew(ca, name, &file, *days)?;
             print_written(&[&file], output)
         }
+        CertCommand::Revoke(args) => revoke::run(args, output),
         CertCommand::GossipKey { out } => {
             if out.exists() {
                 return Err(Failure::NotDone(format!(
@@ -124,6 +128,7 @@ fn renew(ca: &Path, name: &str, file: &Path, days: Option<u32>) -> CommandResult
             if names.is_empty() { "no node".to_owned() } else { names.join(", ") }
         )));
     }
+    revoke::refuse_renewal(ca, file, &old)?;
     let renewed =
         authority.renew(&old, now(), valid_for(&authority, days)?).map_err(Failure::not_done)?;
     // Write through a symbolic link instead of replacing it.
@@ -153,6 +158,9 @@ struct CertificateReport {
 
 fn show(file: &Path, output: &mut Output) -> CommandResult {
     let text = files::read_text(file).map_err(Failure::NotDone)?;
+    if text.contains("-----BEGIN X509 CRL-----") && !text.contains("-----BEGIN CERTIFICATE-----") {
+        return revoke::show(file, output);
+    }
     let summary = CertificateSummary::of_pem(&text)
         .map_err(|why| Failure::NotDone(format!("{}: {why}", file.display())))?;
     let now = now();

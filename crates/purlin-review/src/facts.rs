@@ -121,6 +121,10 @@ pub struct NodeFacts {
     pub certificate_expires: Option<WallTime>,
     /// When the authority's certificate expires.
     pub authority_expires: Option<WallTime>,
+    /// The number of entries in the node's revocation lists.
+    pub revocations: Option<u64>,
+    /// The digest of the member policy in force. Empty if the node has none.
+    pub member_policy: Option<String>,
     /// The age in seconds of the files of `tls.key`, `gossip.key_file` and `http.token_file`.
     pub secret_ages_s: Option<Vec<(String, u64)>>,
     /// Whether the node has a data directory.

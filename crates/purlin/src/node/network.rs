@@ -23,6 +23,8 @@ pub(super) fn transport_config(
     let mut transport =
         TransportConfig::new(config.cluster.name.clone(), id, config.cluster.bind, tls, gossip);
     transport.advertise = config.cluster.advertise;
+    transport.revocation_file = config.revocation_file();
+    transport.policy_file.clone_from(&config.cluster.policy_file);
     transport.limits = Limits {
         frame_bytes_max: u32::try_from(bounds.frame_bytes_max)
             .expect("the key's maximum is 16 MiB"),

@@ -1,7 +1,7 @@
-//! Tests rotating the CA, certificates and gossip key of a running cluster under load.
+//! Tests rotating the CA, certificates and gossip key of a running cluster, and revoking a node,
+//! under 1,000 calls a second.
 
 use std::{
-    collections::BTreeMap,
     fs,
     path::Path,
     sync::{
@@ -15,12 +15,12 @@ use purlin::{
     Node,
     core::{Clock as _, ClusterName, Deadline, NodeName, SystemClock},
     net::{
-        Authority, Method,
+        Authority, Method, Revoke,
         certs::{NODE_VALID_FOR, write_key},
     },
 };
-use purlin_testkit::TIMEOUT;
-use tokio::task::JoinSet;
+use purlin_testkit::{TIMEOUT, until};
+use tokio::task::{JoinHandle, JoinSet};
 
 const ECHO: Method<u64, u64> = Method::new("test.echo");
 
@@ -94,6 +94,56 @@ impl Phase<'_> {
     }
 }
 
+/// Starts a call every millisecond between each pair of nodes in turn, whether or not earlier calls
+/// have ended.
+struct Load {
+    answered: Arc<AtomicU64>,
+    is_finished: Arc<AtomicBool>,
+    /// Returns the number of calls started, once all have been answered correctly.
+    task: JoinHandle<u64>,
+}
+
+impl Load {
+    fn start(nodes: &[Node]) -> Self {
+        let pairs = nodes.iter().flat_map(|from| {
+            let others = nodes.iter().filter(|to| to.id() != from.id());
+            others.map(|to| (from.rpc().clone(), to.id().name.clone()))
+        });
+        let pairs: Vec<_> = pairs.collect();
+        let (answered, is_finished) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
+        let (count, is_last) = (Arc::clone(&answered), Arc::clone(&is_finished));
+        let task = tokio::spawn(async move {
+            // The interval makes up for missed ticks, so a stall does not lower the rate.
+            let mut ticks = tokio::time::interval(Duration::from_millis(1));
+            let mut calls = JoinSet::new();
+            for (number, (rpc, to)) in (0..).zip(pairs.into_iter().cycle()) {
+                ticks.tick().await;
+                if is_last.load(Ordering::Relaxed) {
+                    break;
+                }
+                let count = Arc::clone(&count);
+                calls.spawn(async move {
+                    assert_eq!(rpc.call(&to, ECHO, &number, TIMEOUT).await, Ok(number));
+                    count.fetch_add(1, Ordering::Relaxed);
+                });
+            }
+            calls.join_all().await.len() as u64
+        });
+        Self { answered, is_finished, task }
+    }
+
+    async fn wait_for_more_calls(&self) {
+        let before = self.answered.load(Ordering::Relaxed);
+        until("calls are answered", || self.answered.load(Ordering::Relaxed) > before + 500).await;
+    }
+
+    async fn finish(self) {
+        self.is_finished.store(true, Ordering::Relaxed);
+        let started = self.task.await.unwrap();
+        assert_eq!(self.answered.load(Ordering::Relaxed), started);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rotating_all_credentials_loses_no_call() {
     let dir = tempfile::tempdir().unwrap();
@@ -111,32 +161,18 @@ async fn rotating_all_credentials_loses_no_call() {
         node.cluster().wait_for_members(3, TIMEOUT).await.unwrap();
     }
 
-    let is_finished = Arc::new(AtomicBool::new(false));
-    let mut counts = BTreeMap::new();
-    let mut callers = JoinSet::new();
-    for from in &nodes {
-        for to in nodes.iter().filter(|to| to.id() != from.id()) {
-            let (rpc, to, is_finished) =
-                (from.rpc().clone(), to.id().name.clone(), Arc::clone(&is_finished));
-            let count = Arc::new(AtomicU64::new(0));
-            counts.insert((from.id().name.clone(), to.clone()), Arc::clone(&count));
-            callers.spawn(async move {
-                while !is_finished.load(Ordering::Relaxed) {
-                    let number = count.load(Ordering::Relaxed);
-                    assert_eq!(rpc.call(&to, ECHO, &number, TIMEOUT).await, Ok(number));
-                    count.fetch_add(1, Ordering::Relaxed);
-                    tokio::time::sleep(Duration::from_millis(1)).await;
-                }
-            });
-        }
-    }
+    let load = Load::start(&nodes);
+    load.wait_for_more_calls().await;
 
     let both = Phase { trusted: &[&old, &new], issuer: &old, gossip: &[old_key, new_key] };
     both.enter(dir, &nodes, "n4").await;
+    load.wait_for_more_calls().await;
     let changed = Phase { trusted: &[&old, &new], issuer: &new, gossip: &[new_key, old_key] };
     changed.enter(dir, &nodes, "n5").await;
+    load.wait_for_more_calls().await;
     let after = Phase { trusted: &[&new], issuer: &new, gossip: &[new_key] };
     after.enter(dir, &nodes, "n6").await;
+    load.wait_for_more_calls().await;
 
     // The cluster no longer trusts the old CA.
     let late = before.start(dir, "n7", &[]).await;
@@ -144,13 +180,17 @@ async fn rotating_all_credentials_loses_no_call() {
     late.transport().contact(nodes[0].cluster_addr(), deadline).await.unwrap_err();
     late.shutdown().await;
 
-    is_finished.store(true, Ordering::Relaxed);
-    while let Some(caller) = callers.join_next().await {
-        caller.unwrap();
-    }
-    for (pair, count) in counts {
-        assert!(count.load(Ordering::Relaxed) > 10, "{pair:?}: {count:?}");
-    }
+    // A node is revoked through a file on one of the others.
+    let revoked = after.start(dir, "n8", &nodes[..1]).await;
+    let is_alive = |node: &Node| node.cluster().view().alive().any(|it| it.id == *revoked.id());
+    until("n8 has joined", || nodes.iter().all(is_alive)).await;
+    let lists =
+        new.revoke(Vec::new(), &[Revoke::Node(&revoked.id().name)], SystemClock::new().wall());
+    put(&dir.join("n1/crl.pem"), &lists.unwrap()[0].to_pem());
+    until("n8 is excluded", || !nodes.iter().any(is_alive)).await;
+    revoked.shutdown().await;
+
+    load.finish().await;
     for node in nodes {
         assert_eq!(node.transport().stats().datagrams_unknown_key, 0, "{node:?}");
         node.shutdown().await;

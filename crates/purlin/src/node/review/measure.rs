@@ -89,6 +89,10 @@ fn network(node: &Node, facts: &mut NodeFacts) {
     let validity = node.certificate_validity();
     facts.certificate_expires = Some(validity.certificate);
     facts.authority_expires = Some(validity.authority);
+    let (lists, policy) =
+        (node.transport().revocation_lists(), node.transport().authorizer().policy());
+    facts.revocations = Some(lists.iter().map(|list| list.entries() as u64).sum());
+    facts.member_policy = Some(policy.map(|policy| policy.digest()).unwrap_or_default());
 
     let (peers, bounds) = (node.transport().peers(), &node.inner.services.options.backlog_limits);
     add_limit(facts, "limits.peers_max", peers.len(), node.config().limits.peers_max);
