@@ -1,7 +1,7 @@
 //! The grant that each of Purlin's own methods and service numbers needs.
 //!
 //! The crates above this one define them. One table keeps the grants reviewable, and a name or
-//! number that is missing here needs the most powerful grant of its area.
+//! number that is missing here needs `vote` for Raft, and otherwise `operations`.
 
 use super::Action;
 use crate::ServiceId;
@@ -18,14 +18,22 @@ pub enum BuiltIn {
     Coordination,
     /// Programs and all other supervised children, which share one set of replicated records.
     Programs,
+    /// The replicated tokens of the HTTP API.
+    Tokens,
     /// Process listings, review records, forgetting a member and other administration.
     Operations,
 }
 
 impl BuiltIn {
     /// All services.
-    pub const ALL: &[Self] =
-        &[Self::Topics, Self::Data, Self::Coordination, Self::Programs, Self::Operations];
+    pub const ALL: &[Self] = &[
+        Self::Topics,
+        Self::Data,
+        Self::Coordination,
+        Self::Programs,
+        Self::Tokens,
+        Self::Operations,
+    ];
 
     /// The service's name in a policy file.
     #[must_use]
@@ -35,6 +43,7 @@ impl BuiltIn {
             Self::Data => "data",
             Self::Coordination => "coordination",
             Self::Programs => "programs",
+            Self::Tokens => "tokens",
             Self::Operations => "operations",
         }
     }
@@ -59,10 +68,11 @@ pub(super) fn of_method(name: &str) -> Option<Action<'static>> {
         ("raft", _) | ("purlin", "mail") => Action::Vote,
         ("supervisor", _) | ("purlin", "exec.log" | "exec.runs") => Action::Use(BuiltIn::Programs),
         ("cache", _) | ("dist", "seen") => Action::Use(BuiltIn::Data),
+        ("purlin", "access.confirm") => Action::Use(BuiltIn::Tokens),
         // Read-only measurements, which detectors, alarms and reviews collect from every member.
         (
             "purlin",
-            "health.row" | "ping" | "echo" | "links" | "alarms" | "groups" | "voters"
+            "health.row" | "activity" | "ping" | "echo" | "links" | "alarms" | "groups" | "voters"
             | "guard.snapshots" | "guard.rates" | "review.facts",
         ) => Action::Join,
         ("purlin", _) | ("cluster", "forget") => Action::Use(BuiltIn::Operations),
@@ -79,6 +89,7 @@ pub(super) fn of_service(id: ServiceId) -> Option<Action<'static>> {
         3 => Action::Use(BuiltIn::Topics),
         8..=12 => Action::Use(BuiltIn::Data),
         13 => Action::Use(BuiltIn::Programs),
+        15 => Action::Use(BuiltIn::Tokens),
         APPLICATION_SERVICE_MIN.. => return None,
         _ => Action::Use(BuiltIn::Operations),
     })
