@@ -27,6 +27,7 @@ mod raft_log;
 mod reference;
 mod replicated;
 mod review_records;
+mod revocation;
 mod rust_client;
 mod service_manager;
 mod status;
