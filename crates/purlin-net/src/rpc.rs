@@ -52,6 +52,8 @@ pub mod codec;
 pub mod span;
 #[doc(hidden)]
 pub mod table;
+#[doc(hidden)]
+pub mod tracer;
 
 use std::{
     convert::Infallible,
@@ -261,6 +263,7 @@ impl Rpc {
         let (label, waiter) = ((method.0, name), Waiter::Polled(None));
         let name = || name.map_or_else(|| handlers.name_of(method), str::to_owned);
         let span = CallSpan::caller(peer.node(), trace.as_ref(), &name);
+        let trace = span.context_or(trace);
         let call = outgoing.send(&path, label, within, waiter, span, |call, payload| {
             wire::request(payload, call.0, within, &Head { method, trace });
             write(payload);
@@ -569,7 +572,7 @@ impl RpcInner {
             method: head.method,
             body,
             deadline: call.map(|(_, deadline)| deadline),
-            trace: head.trace,
+            trace: responder.as_ref().map_or(head.trace, |it| it.span.context_or(head.trace)),
             responder,
             frame,
         });

@@ -172,6 +172,7 @@ impl Inner {
                 }
                 let span =
                     CallSpan::callee(frame.peer().node(), trace.as_ref(), &|| kind.to_string());
+                let trace = span.context_or(trace);
                 if span.is_enabled() {
                     route.spans.get_or_init(Mutex::default).lock().insert(request, span);
                 }

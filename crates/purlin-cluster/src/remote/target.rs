@@ -176,6 +176,7 @@ impl Target {
     ) -> Result<u64, SendFailure> {
         let path = self.path(remote)?;
         let span = CallSpan::caller(&self.pid.node, message.trace, &|| message.kind.to_string());
+        let trace = span.context_or(message.trace.copied());
         let waiter = Waiter::Callback(Caller { slot, within });
         let method = (message.kind.0, None);
         let sent = remote.calls.send(&path, method, within, waiter, span, |call, payload| {
@@ -184,7 +185,7 @@ impl Target {
                 process: self.pid.process,
                 kind: message.kind,
                 remaining: within,
-                trace: message.trace.copied(),
+                trace,
                 body: &[],
             };
             head.write(|part| payload.put(part));

@@ -3,6 +3,8 @@
 use purlin_core::{NodeId, Outcome, TraceContext};
 use tracing::{Span, field, level_filters::LevelFilter, span::EnteredSpan};
 
+use super::tracer;
+
 /// The span of one side of a call. While the debug level is off, creating it is one atomic load.
 #[derive(Debug, Clone, Default)]
 pub struct CallSpan(Option<Box<Span>>);
@@ -35,6 +37,13 @@ impl CallSpan {
         self.0.is_some()
     }
 
+    /// Returns the trace context for the next hop: that of this span if it is exported, else `trace`.
+    #[inline]
+    #[must_use]
+    pub fn context_or(&self, trace: Option<TraceContext>) -> Option<TraceContext> {
+        self.0.as_deref().and_then(tracer::context).or(trace)
+    }
+
     /// Makes the span current until the guard is dropped.
     #[inline]
     pub(crate) fn enter(&self) -> Option<EnteredSpan> {
@@ -55,6 +64,9 @@ impl CallSpan {
         trace: Option<&TraceContext>,
         method: &dyn Fn() -> String,
     ) -> Self {
+        let sampled = tracer::sample(trace, &|| tracer::may_start(&method()));
+        let Some(sampled) = sampled else { return Self(None) };
+        let trace = sampled.parent.as_ref();
         Self::new(tracing::debug_span!(
             target: "purlin::span",
             "call",
@@ -72,6 +84,9 @@ impl CallSpan {
         trace: Option<&TraceContext>,
         method: &dyn Fn() -> String,
     ) -> Self {
+        if tracer::sample(trace, &|| false).is_none() {
+            return Self(None);
+        }
         Self::new(tracing::debug_span!(
             target: "purlin::span",
             parent: None,
