@@ -1,8 +1,14 @@
 //! The Prometheus recorder, and the descriptions of all of Purlin's metrics.
 
-use std::{sync::OnceLock, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use purlin::Node;
+
+use crate::{host::NodeAdapter, shapes::ProcessCost, usage::UsageMeter};
 
 /// Why metrics cannot be collected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -65,6 +71,43 @@ pub fn install_metrics() -> Result<(), MetricsError> {
     RECORDER.get_or_init(install).as_ref().map(|_| ()).map_err(|&error| error)
 }
 
+/// Renders a node's metrics as `GET /metrics` does, for an exporter that sends them elsewhere.
+#[derive(Debug, Clone)]
+pub struct MetricsSource {
+    host: Arc<NodeAdapter>,
+    recorder: &'static PrometheusHandle,
+}
+
+impl MetricsSource {
+    /// Creates the source of the metrics of `node`.
+    ///
+    /// # Errors
+    /// [`MetricsError`] unless [`install_metrics`] has succeeded.
+    pub fn new(node: Node) -> Result<Self, MetricsError> {
+        Ok(Self { recorder: installed_recorder()?, host: Arc::new(NodeAdapter::new(node)) })
+    }
+
+    /// Returns all metrics of the process in the Prometheus text format.
+    pub async fn render(&self) -> String {
+        let process = UsageMeter::default().read(self.host.node().clock().now());
+        scrape(&self.host, &process, self.recorder).await
+    }
+}
+
+/// Updates the metrics that are computed on demand, and renders all metrics.
+pub(crate) async fn scrape(
+    host: &NodeAdapter,
+    process: &ProcessCost,
+    recorder: &PrometheusHandle,
+) -> String {
+    if let Some(work) = host.node().jobs_if_started() {
+        // A scrape must succeed while the job store is down. The queue gauges are then stale.
+        drop(tokio::time::timeout(Duration::from_millis(500), work.publish_metrics()).await);
+    }
+    host.measure(process);
+    recorder.render()
+}
+
 /// Returns the recorder that [`install_metrics`] installed. Never installs one.
 pub(crate) fn installed_recorder() -> Result<&'static PrometheusHandle, MetricsError> {
     RECORDER.get().ok_or(MetricsError::NotInstalled)?.as_ref().map_err(|&error| error)
@@ -78,6 +121,9 @@ fn install() -> Result<PrometheusHandle, MetricsError> {
     let handle = recorder.handle();
     metrics::set_global_recorder(recorder).map_err(|_occupied| MetricsError::AnotherRecorder)?;
     describe();
+    // Prometheus sees no increase in a counter that first appears with the value 1.
+    let counters = metric_descriptions().filter(|it| it.kind == "counter" && it.labels.is_empty());
+    counters.for_each(|counter| metrics::counter!(counter.name).increment(0));
     Ok(handle)
 }
 
