@@ -2,7 +2,7 @@
 
 import { byId } from "./draw.js";
 
-const PAGES = ["overview", "health", "review", "processes", "supervisors", "jobs", "job", "workflows", "queues", "cron", "presence", "state", "consensus", "caches", "flags"];
+const PAGES = ["overview", "charts", "health", "review", "processes", "supervisors", "jobs", "job", "workflows", "queues", "cron", "presence", "state", "consensus", "caches", "flags"];
 // Former page names, which bookmarks may still use.
 const ALIASES = new Map([["agreement", "consensus"]]);
 // Pages that use the element or the navigation link of another page.
