@@ -39,6 +39,7 @@ mod report;
 mod run;
 mod simulator;
 mod stats;
+mod telemetry;
 mod work;
 mod worker;
 
@@ -97,6 +98,7 @@ fn cases() -> Vec<Case> {
     [
         local::cases(),
         remote::cases(),
+        telemetry::cases(),
         pubsub::cases(),
         idle::cases(),
         pure::cases(),
@@ -124,6 +126,7 @@ fn role(name: &str) -> Option<Role> {
     [
         local::ROLES,
         remote::ROLES,
+        telemetry::ROLES,
         pubsub::ROLES,
         presence::ROLES,
         pure::ROLES,

@@ -123,7 +123,7 @@ const NAME: &str = "adder";
 const SERVER: &str = "server";
 
 /// Starts a server node, and a client node with `callers` calling tasks.
-fn calls(harness: &Harness, callers: u64) -> Result<Deployment, Failure> {
+pub(crate) fn calls(harness: &Harness, callers: u64) -> Result<Deployment, Failure> {
     let cluster = harness.new_folder("calls")?;
     let server = harness.role("node-server", &[&cluster])?;
     let caller = harness.role("node-caller", &[&cluster, &callers.to_string(), &server.ready])?;
@@ -139,7 +139,7 @@ fn casts(harness: &Harness) -> Result<Deployment, Failure> {
 }
 
 /// Runs the node that hosts the server process.
-fn server(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn server(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let node = runtime.block_on(nodes::start(arguments.text(0)?, SERVER, &[]))?;
     runtime
@@ -163,7 +163,7 @@ async fn find(node: &Node) -> Result<Address<Adder>, Failure> {
 }
 
 /// Runs the client node of the call benchmarks.
-fn caller(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn caller(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let node = runtime.block_on(nodes::start(arguments.text(0)?, "caller", arguments.rest(2)))?;
     let callers = arguments.number(1)?;

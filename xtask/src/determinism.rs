@@ -43,7 +43,15 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
     ("SystemRandom", &["purlin-net/src/datagram.rs"]),
     ("thread::spawn", &["purlin-programs/src/guard.rs"]),
     ("thread::sleep", &["purlin-programs/src/os.rs"]),
-    ("thread::Builder", &["purlin-store/src/log.rs", "purlin-store/src/shared/maintenance.rs"]),
+    (
+        "thread::Builder",
+        &[
+            "purlin-store/src/log.rs",
+            "purlin-store/src/shared/maintenance.rs",
+            // The span exporter belongs to the process, not to a node.
+            "purlin/src/otel.rs",
+        ],
+    ),
     // For blocking disk I/O. Simulated disks do not block.
     (
         "spawn_blocking",

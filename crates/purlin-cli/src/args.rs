@@ -12,6 +12,7 @@ mod released;
 mod review;
 mod state;
 mod supervisor;
+mod telemetry;
 mod work;
 
 use std::{ffi::OsString, path::PathBuf};
@@ -34,6 +35,7 @@ pub(crate) use self::state::{
     SetCommand, Signature, StateCommand, SwitchCommand, TextCommand,
 };
 pub(crate) use self::supervisor::{SimulateSplitArgs, SupervisorCommand};
+pub(crate) use self::telemetry::{SupportBundleArgs, TopArgs, TopSort};
 pub(crate) use self::work::{
     CronCommand, EnqueueArgs, FilterArgs, JobsCommand, KeyArgs, LimitArgs, ListArgs, QueueCommand,
     SelectionArgs, ShowArgs, WorkflowsCommand,
@@ -209,6 +211,10 @@ Examples:
 Each alarm states its cause and its effect. The exit code is 1 if any alarm is an error, such as
 a lost majority or a full disk.")]
     Status,
+    /// Watch the processor, memory, rates and alarms of all nodes
+    Top(TopArgs),
+    /// Collect the diagnostics of all reachable nodes in one file, without secrets
+    SupportBundle(SupportBundleArgs),
     /// Check whether the cluster is safe to run, with evidence and fixes
     Review(ReviewArgs),
     /// Recommend the lowest level that meets your requirements, with features and configuration

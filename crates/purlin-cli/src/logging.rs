@@ -25,7 +25,8 @@ pub(crate) struct TraceGuard {
 
 /// Starts logging as configured, for the rest of the process. With the feature `otel`, also exports
 /// spans if `OTEL_EXPORTER_OTLP_ENDPOINT` is set.
-pub(crate) fn start(log: &LogSection) -> Result<TraceGuard, Failure> {
+#[cfg_attr(not(feature = "otel"), expect(unused_variables, reason = "only spans name the node"))]
+pub(crate) fn start(log: &LogSection, node: &str) -> Result<TraceGuard, Failure> {
     let filter = filter(log).map_err(|why| Failure::NotDone(format!("log.level {why}")))?;
     let logs = fmt::layer().with_writer(std::io::stderr);
     let logs = match log.format {
@@ -40,6 +41,8 @@ pub(crate) fn start(log: &LogSection) -> Result<TraceGuard, Failure> {
     let layers = logs.with_filter(filter);
     #[cfg(feature = "otel")]
     let exporter = purlin::otel::Exporter::from_env("purlin").map_err(Failure::not_done)?;
+    #[cfg(feature = "otel")]
+    let exporter = exporter.map(|exporter| exporter.instance(node));
     #[cfg(feature = "otel")]
     let layers = match &exporter {
         Some(exporter) => layers.and_then(exporter.layer()).boxed(),

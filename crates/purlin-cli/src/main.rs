@@ -27,6 +27,8 @@ mod logging;
 mod members;
 mod names;
 mod node;
+#[cfg(feature = "otel")]
+mod otel;
 mod output;
 mod ping;
 mod presence;
@@ -40,7 +42,9 @@ mod state;
 mod status;
 mod subscribe;
 mod supervisor;
+mod support_bundle;
 mod terminal;
+mod top;
 mod up;
 mod watching;
 
@@ -116,6 +120,10 @@ fn run(cli: &Cli, output: &mut Output) -> CommandResult {
         Command::Up(args) => on_runtime(up::up(args, cli.global.cluster.as_deref(), output)),
         Command::Chaos(args) => on_runtime(chaos::chaos(&cli.global, args, output)),
         Command::Status => on_runtime(status::status(&Client::new(&cli.global)?, output)),
+        Command::Top(args) => on_runtime(top::top(&Client::new(&cli.global)?, args, output)),
+        Command::SupportBundle(args) => {
+            on_runtime(support_bundle::support_bundle(&Client::new(&cli.global)?, args, output))
+        }
         Command::Review(args) => on_runtime(review::review(&cli.global, args, output)),
         Command::Advise(args) => on_runtime(advise::advise(&cli.global, args, output)),
         Command::Members(args) => {

@@ -29,7 +29,7 @@ pub(crate) fn run(args: &NodeArgs, output: &mut Output) -> CommandResult {
         sources = sources.set("work.file", file.display().to_string(), "--work");
     }
     let config = sources.check(config::extra_checks).map_err(Failure::not_done)?;
-    let _traces = logging::start(&config.log)?;
+    let _traces = logging::start(&config.log, config.node.name.as_str())?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(config.node.worker_threads)
         .thread_name("purlin")
@@ -55,6 +55,8 @@ async fn serve(config: &Config, args: &NodeArgs) -> CommandResult {
     if let Err(error) = purlin_server::install_metrics() {
         tracing::warn!(%error, "/metrics is unavailable");
     }
+    #[cfg(feature = "otel")]
+    let export_metrics = crate::otel::prepare_metrics()?;
     // Bind the HTTP port first: a node that cannot serve must not join the cluster, even briefly.
     let bound = purlin_server::bind(http(config)?).await.map_err(Failure::not_done)?;
     let port = bound.as_fd().try_clone_to_owned().map_err(Failure::not_done)?;
@@ -68,6 +70,8 @@ async fn serve(config: &Config, args: &NodeArgs) -> CommandResult {
     let wants_restart = crate::chaos::accept_process_faults(&node);
     let pid = args.config.data.as_deref().map(PidFile::write).transpose()?;
     let server = bound.loopback(config.http.loopback).serve(node.clone());
+    #[cfg(feature = "otel")]
+    export_metrics(&node);
     tracing::info!(node = %node.id(), cluster = %config.cluster.name, addr = %node.cluster_addr(), http = %server.local_addr(), "node is up");
     if args.stop_with_stdin {
         drain_at_end_of_input(node.clone());

@@ -153,6 +153,7 @@ impl ApiBuilder {
         let local_addr = self.config.bind;
         let app = Arc::new(App::new(node, self.config, local_addr, self.loopback, closing));
         app.host.register_rpcs();
+        crate::activity::register_rpc(&app);
         routes::review::report_listener(app.host.node(), local_addr, closing.clone());
         tasks.spawn(run_background(Arc::clone(&app)));
         routes::router(&app)
@@ -176,6 +177,7 @@ async fn run_background(app: Arc<App>) {
 
 async fn maintain_metrics(app: &App) {
     loop {
+        crate::activity::record(app);
         tokio::time::sleep(telemetry::UPKEEP).await;
         match app.recorder {
             Ok(recorder) => recorder.run_upkeep(),

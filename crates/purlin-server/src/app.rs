@@ -39,6 +39,7 @@ pub(crate) struct App {
     http_guard: purlin::guard::Guard,
     pub(crate) sampler: Sampler,
     pub(crate) cost: UsageMeter,
+    pub(crate) history: crate::activity::History,
     pub(crate) clock: SystemClock,
     pub(crate) closing: CancellationToken,
     pub(crate) recorder: Result<&'static PrometheusHandle, MetricsError>,
@@ -70,6 +71,7 @@ impl App {
             host,
             sampler: Sampler::default(),
             cost: UsageMeter::default(),
+            history: crate::activity::History::default(),
             clock: SystemClock::new(),
             closing: closing.clone(),
             recorder: telemetry::installed_recorder(),
@@ -129,7 +131,8 @@ pub(crate) async fn admit(
     let response = match route.app.gate.check(route.access, &caller) {
         Ok(()) => {
             let RouteState { app, template, access } = &route;
-            shedding::run(&app.http_guard, template, *access, request, |it| next.run(it)).await
+            let run = |it| crate::request_span::run(app, template, it, next);
+            shedding::run(&app.http_guard, template, *access, request, run).await
         }
         Err(problem) => problem.into_response(),
     };

@@ -22,6 +22,8 @@ static ASSETS: &[(&str, &str)] = assets![
     "api.js",
     "author.js",
     "caches.js",
+    "charts.css",
+    "charts.js",
     "consensus.js",
     "console.css",
     "cron.js",

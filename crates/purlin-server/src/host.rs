@@ -320,6 +320,7 @@ impl NodeAdapter {
     /// Updates the gauges that are computed only when metrics are scraped.
     pub(crate) fn measure(&self, process: &ProcessCost) {
         self.node.rpc().rpc().publish_metrics();
+        self.node.remote().publish_metrics();
         self.node.guards().publish_metrics();
         self.node.caches().publish_metrics();
         self.node.dist().publish_metrics();

@@ -13,9 +13,11 @@
 //!
 //! - This crate makes no decisions about the cluster. It calls the node and converts the results.
 //! - Sampling of rates and links starts with the first watching client and stops with the last. The
-//!   permanent tasks only wait for connections and events, and do periodic metrics upkeep.
+//!   permanent tasks only wait for connections and events, do periodic metrics upkeep, and record
+//!   the node's activity every 10 seconds.
 
 mod access;
+mod activity;
 mod alarms;
 mod api;
 mod app;
@@ -38,6 +40,7 @@ mod processes;
 mod protocol_errors;
 mod raft_status;
 mod removal;
+mod request_span;
 mod resume;
 mod routes;
 mod serve;
@@ -56,5 +59,7 @@ pub use api::{Api, ApiBuilder, openapi_json};
 pub use config::HttpConfig;
 pub use problem::{PROBLEM_JSON, ProblemDocument};
 pub use serve::{Bound, ServeError, Server, bind, serve};
-pub use telemetry::{MetricDescription, MetricsError, install_metrics, metric_descriptions};
+pub use telemetry::{
+    MetricDescription, MetricsError, MetricsSource, install_metrics, metric_descriptions,
+};
 pub use work::requests::prepare_job;

@@ -3,6 +3,7 @@
 //! [`TABLE`] lists every route with its required access level. The API description comes from the
 //! handlers' attributes. A test checks that both contain the same paths.
 
+mod activity;
 mod backup;
 mod caches;
 mod chaos;
@@ -91,6 +92,7 @@ const TABLE: &[Route] = &[
     route("/v1/node", Access::Read, || get(cluster::node)),
     route("/v1/members", Access::Read, || get(cluster::members)),
     route("/v1/alarms", Access::Read, || get(cluster::alarms)),
+    route("/v1/activity", Access::Read, || get(activity::activity)),
     route("/v1/detectors", Access::Read, || get(detectors::detectors)),
     route("/v1/links", Access::Read, || get(cluster::links)),
     route("/v1/guards", Access::Read, || get(guards::guards)),
@@ -372,7 +374,7 @@ async fn method_not_allowed(method: Method, uri: Uri) -> Response {
     paths(
         cluster::node, cluster::members, cluster::alarms, cluster::links, cluster::ping, cluster::drain,
         nodes::join, nodes::retire, nodes::forget,
-        detectors::detectors,
+        detectors::detectors, activity::activity,
         chaos::status, chaos::heal, chaos::relay,
         backup::backup, backup::begin_restore, backup::restore_records,
         events::events, events::live, streams::streams,

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+mod activity;
 mod alarms;
 mod coordination;
 mod flags;
@@ -17,6 +18,7 @@ mod state;
 mod supervised;
 mod supervisors;
 
+pub use activity::{ActivityReport, ActivitySample, NodeActivity};
 pub use alarms::{AlarmReport, AlarmsReport, Severity};
 pub use coordination::{
     ClaimReport, ElectionReport, ElectionsReport, GrantReport, KvChange, KvDeleted, KvEntry,

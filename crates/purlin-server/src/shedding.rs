@@ -19,13 +19,14 @@ const LATENCY_TARGET: Duration = Duration::from_secs(1);
 const LIMIT_MIN: u32 = 256;
 
 /// The routes that show the node's health. They are shed last, like administration.
-const MONITORING: [&str; 8] = [
+const MONITORING: [&str; 9] = [
     "/v1/health/live",
     "/v1/health/ready",
     "/metrics",
     "/v1/node",
     "/v1/members",
     "/v1/alarms",
+    "/v1/activity",
     "/v1/detectors",
     "/v1/guards",
 ];

@@ -1,7 +1,6 @@
 //! The resource usage of this process, read from `/proc` on request.
 //!
-//! Nothing is sampled in the background: an idle node stays idle. On systems without `/proc` the
-//! figures are absent rather than zero.
+//! On systems without `/proc` the figures are absent rather than zero.
 
 use std::fs;
 
@@ -25,8 +24,7 @@ impl UsageMeter {
     /// ticks are too coarse for shorter intervals.
     pub(crate) fn read(&self, now: Instant) -> ProcessCost {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let cpu_seconds =
-            fs::read_to_string("/proc/self/stat").ok().and_then(|stat| cpu_seconds(&stat));
+        let cpu_seconds = processor_seconds();
         ProcessCost {
             rss_bytes: purlin::resident_bytes(),
             cpu_seconds,
@@ -53,6 +51,11 @@ impl UsageMeter {
             }
         }
     }
+}
+
+/// The processor time that this process has used.
+pub(crate) fn processor_seconds() -> Option<f64> {
+    cpu_seconds(&fs::read_to_string("/proc/self/stat").ok()?)
 }
 
 /// How many files this process may have open, sockets included.

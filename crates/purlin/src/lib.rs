@@ -55,7 +55,7 @@
 //! | `postgres` | jobs stored in PostgreSQL, and enqueued in its transactions; seeds from a table | `work` |
 //! | `redis` | seeds from Redis | `discovery` |
 //! | `etcd` | `etcd`: the traits of [`services`] on an etcd cluster; seeds from etcd | |
-//! | `otel` | `otel`: span export over OTLP | |
+//! | `otel` | `otel`: export of spans and metrics over OTLP | |
 //!
 //! Build all nodes of a cluster with the features that its members rely on. A node starts every
 //! compiled service, unless [`NodeBuilder::services`] defers some to their first use.

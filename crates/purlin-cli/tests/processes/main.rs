@@ -18,9 +18,12 @@ mod experiments;
 mod failure;
 mod job_commands;
 mod join;
+mod monitoring;
 mod names;
 mod node;
 mod operations;
+#[cfg(feature = "otel")]
+mod otlp;
 mod programs;
 mod raft_log;
 mod reference;

@@ -41,13 +41,15 @@ pub(crate) struct Member {
 /// One test's temporary directory, for node data and per-user state.
 pub(crate) struct Sandbox {
     pub(crate) dir: tempfile::TempDir,
+    /// Variables for every command, and for the nodes of `up`.
+    pub(crate) env: Vec<(&'static str, String)>,
     state_home: PathBuf,
 }
 
 impl Sandbox {
     pub(crate) fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        Self { state_home: dir.path().join("state"), dir }
+        Self { state_home: dir.path().join("state"), dir, env: Vec::new() }
     }
 
     /// Creates another directory whose commands see the same contexts.
@@ -71,6 +73,7 @@ impl Sandbox {
             .args(args)
             .env("XDG_STATE_HOME", &self.state_home)
             .env("XDG_DATA_HOME", self.path("share"))
+            .envs(self.env.iter().cloned())
             .current_dir(self.dir.path())
             .stdin(Stdio::null());
         command

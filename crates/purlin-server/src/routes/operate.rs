@@ -1,6 +1,6 @@
 //! Routes for operators: health checks, metrics, the API description and the console's files.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use axum::{
     Json,
@@ -72,12 +72,8 @@ pub(super) async fn metrics(State(app): State<Arc<App>>) -> Result<Response, Pro
             error.to_string(),
         )
     })?;
-    if let Some(work) = app.host.node().jobs_if_started() {
-        // A scrape must succeed while the job store is down. The queue gauges are then stale.
-        drop(tokio::time::timeout(Duration::from_millis(500), work.publish_metrics()).await);
-    }
-    app.host.measure(&app.resource_usage());
-    let mut response = recorder.render().into_response();
+    let text = crate::telemetry::scrape(&app.host, &app.resource_usage(), recorder).await;
+    let mut response = text.into_response();
     let media = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     response.headers_mut().insert(header::CONTENT_TYPE, media);
     Ok(response)

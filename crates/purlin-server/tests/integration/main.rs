@@ -6,6 +6,7 @@ mod backup;
 mod caches;
 mod cluster;
 mod console;
+mod console_charts;
 mod console_review;
 mod console_work;
 mod coordination;
