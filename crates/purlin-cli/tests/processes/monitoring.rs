@@ -65,7 +65,8 @@ fn without_a_terminal_top_prints_one_frame_with_every_member() {
         let row = |start| frame.lines().find(|line| line.starts_with(start));
         let has_figures = |row: &str| row.contains(" MB ") && !row.contains(" - ");
         let rows = [row("n1 ")?, row("n2 ")?];
-        let has_leader = rows.iter().any(|row| row.ends_with("main"));
+        // Only the names of led groups follow the uptime.
+        let has_leader = rows.iter().any(|row| !row.ends_with(" s") && !row.ends_with(" min"));
         (rows.into_iter().all(has_figures) && has_leader && row("n3 ")?.contains("down"))
             .then(|| assert!(!frame.contains('\x1b'), "{frame:?}"))
     };
