@@ -40,6 +40,7 @@ mod report;
 mod run;
 mod simulator;
 mod stats;
+mod telemetry;
 mod work;
 mod worker;
 
@@ -98,6 +99,7 @@ fn cases() -> Vec<Case> {
     [
         local::cases(),
         remote::cases(),
+        telemetry::cases(),
         pubsub::cases(),
         idle::cases(),
         pure::cases(),
@@ -126,6 +128,7 @@ fn role(name: &str) -> Option<Role> {
     [
         local::ROLES,
         remote::ROLES,
+        telemetry::ROLES,
         pubsub::ROLES,
         presence::ROLES,
         pure::ROLES,
