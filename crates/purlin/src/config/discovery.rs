@@ -7,7 +7,9 @@ use super::{Config, ConfigError, Key, Problem, source::Settings};
 const KUBERNETES: &str = "discovery.kubernetes_service";
 const CONSUL: &str = "discovery.consul_url";
 const ETCD: &str = "discovery.etcd_endpoints";
+#[cfg(feature = "postgres")]
 const POSTGRES: &str = "discovery.postgres_url_file";
+#[cfg(feature = "redis")]
 const REDIS: &str = "discovery.redis_url_file";
 const MULTICAST: &str = "discovery.multicast";
 
@@ -16,12 +18,10 @@ const CERT: &str = "discovery.cert_file";
 const KEY: &str = "discovery.key_file";
 
 /// Key prefixes, and the keys of which one must be set for them to have an effect.
-const REQUIREMENTS: [(&str, &[&str]); 7] = [
+const REQUIREMENTS: [(&str, &[&str]); 5] = [
     ("discovery.kubernetes_", &[KUBERNETES]),
     ("discovery.consul_", &[CONSUL]),
     ("discovery.etcd_", &[ETCD]),
-    (CA, &[CONSUL, ETCD]),
-    (CERT, &[CONSUL, ETCD]),
     (CERT, &[KEY]),
     (KEY, &[CERT]),
 ];
@@ -36,7 +36,11 @@ fn ignored_keys(config: &Config) -> Vec<Problem> {
         let (_, missing) = requirements.find(|(_, any)| !any.iter().any(is_set))?;
         Some(config.problem(&key, format!("has no effect without {}", missing.join(" or "))))
     });
-    ignored.collect()
+    let mut urls = config.settings.list(ETCD).into_iter().chain(config.settings.text(CONSUL));
+    let has_tls = urls.any(|url| url.to_ascii_lowercase().starts_with("https:"));
+    let text = format!("has no effect without an https:// URL in {CONSUL} or {ETCD}");
+    let unused = [CA, CERT].into_iter().filter(|key| !has_tls && is_set(key));
+    ignored.chain(unused.map(|key| config.problem(key, &text))).collect()
 }
 
 fn is_set(settings: &Settings, key: &str) -> bool {
@@ -59,6 +63,11 @@ const SOURCES: &[(&str, Build)] = &[
 ];
 
 impl Config {
+    #[cfg(feature = "work")]
+    pub(crate) fn has_discovery_source(&self) -> bool {
+        SOURCES.iter().any(|(key, _)| is_set(&self.settings, key))
+    }
+
     /// Prepares the configured sources and reads their files. Sends nothing.
     pub(crate) fn discovery_sources(&self) -> Result<Vec<Source>, ConfigError> {
         let (settings, mut sources, mut problems) =
@@ -105,8 +114,7 @@ fn etcd(Config { settings, .. }: &Config) -> Result<Source, String> {
     use purlin_etcd::{EtcdConfig, EtcdTls, EtcdUser};
     let mut config = EtcdConfig::at(settings.list(ETCD));
     // With plain endpoints, the certificates may be meant for Consul.
-    let is_plain = config.endpoints.iter().all(|url| url.starts_with("http:"));
-    if !(is_plain && is_set(settings, CONSUL)) {
+    if config.endpoints.iter().any(|url| url.to_ascii_lowercase().starts_with("https:")) {
         let identity = read(settings, CERT)?.zip(read(settings, KEY)?);
         let tls = |authorities| EtcdTls { authorities, identity, server_name: None };
         config.tls = read(settings, CA)?.map(tls);
@@ -164,6 +172,7 @@ mod tests {
             ("consul_url = 'consul:8500'", "consul_url cannot be used: the URL must be http://"),
             ("consul_url = 'http://c'\ncert_file = 'a'", "without discovery.key_file"),
             ("consul_url = 'http://c'\nconsul_token_file = 'none'", "must name a readable file"),
+            ("consul_url = 'http://c'\nca_file = 'a'", "has no effect without an https:// URL"),
             ("kubernetes_service = 'a/b'", "service \"a/b\" may have only letters"),
             ("multicast = '10.0.0.1:7399'", "is not an IPv4 multicast group"),
         ] {
