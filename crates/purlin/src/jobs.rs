@@ -50,6 +50,8 @@ pub(crate) fn load(config: &Config, data: Option<&DataDir>) -> Result<Box<Loaded
     if config.work.outbox_url_file.is_some() && config.work.store == WorkStore::Embedded {
         let cluster = &config.cluster;
         let has_seeds = cluster.seeds.len() + cluster.dns.len() > 0 || cluster.seed_file.is_some();
+        #[cfg(feature = "discovery")]
+        let has_seeds = has_seeds || config.has_discovery_source();
         if has_seeds || data.is_none() {
             let text = "must feed one durable store, or jobs would be lost or doubled: set \
                         raft.voters or work.postgres_url_file, or use one node with a data dir";
