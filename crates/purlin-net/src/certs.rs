@@ -113,7 +113,7 @@ impl Authority {
     /// # Errors
     /// [`CertError::Issue`] if the system's random number generator fails.
     pub fn generate(cluster: &ClusterName, now: WallTime) -> Result<Self, CertError> {
-        Self::with_key(cluster, now, AUTHORITY_VALID_FOR, KeyPair::generate().map_err(issue)?)
+        Self::with_key(cluster, now, AUTHORITY_VALID_FOR, default_key().map_err(issue)?)
     }
 
     /// Creates an authority for simulations, with the validity period [`TIMELESS`]. Use the same
@@ -191,7 +191,7 @@ impl Authority {
         // The authority may have an RSA key, which cannot be generated here. Node keys need not use
         // the same algorithm, so fall back to the default.
         let key = KeyPair::generate_for(self.key.algorithm())
-            .or_else(|_| KeyPair::generate())
+            .or_else(|_| default_key())
             .map_err(issue)?;
         let mut params = CertificateParams::new(vec![node.as_str().to_owned()]).map_err(issue)?;
         params.distinguished_name.remove(DnType::CommonName);
@@ -249,6 +249,12 @@ impl IssuedCertificate {
         write_key(key, &self.key_pem)?;
         write(certificate, &self.certificate_pem)
     }
+}
+
+/// Generates a P-256 key, which is as strong as the key exchange (X25519). rcgen's default, P-384,
+/// makes a handshake several times as expensive.
+fn default_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 /// Reads an authority's private key.
