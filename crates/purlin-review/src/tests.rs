@@ -124,6 +124,15 @@ fn the_order_of_configured_voters_is_not_a_difference() {
 }
 
 #[test]
+fn a_node_that_lacks_a_revocation_fails() {
+    let outcome = |of_n2: u64| {
+        let facts = cluster(3, |n| json!({"revocations": if n == 2 { of_n2 } else { 2 }}));
+        finding(&facts, "CERT-003").outcome
+    };
+    assert_eq!([outcome(1), outcome(2)], [Fail, Pass]);
+}
+
+#[test]
 fn a_slow_reply_is_not_a_clock_offset() {
     let mut facts = cluster(2, |number| json!({"wall": number * 900}));
     assert_eq!(finding(&facts, "CLOCK-002").evidence, ["n2 is at least 900 ms ahead of n1"]);
