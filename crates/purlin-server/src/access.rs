@@ -1,118 +1,57 @@
-//! Access control, based on the bearer token, the peer address and the Host and Origin headers.
+//! Access control: who sent a request, what the sender may do, and the record of it.
+//!
+//! In reading order:
+//! - `admission`: the steps of every request
+//! - `identity`: checks a token against `admin` (the token file), `store` (issued tokens) and `oidc`
+//! - `rules`: the role and the grant that each route needs
+//! - `audit`: the log of administrative requests
+//!
+//! This file has the [`Gate`], which decides on requests without a token.
 //!
 //! Listening on loopback does not limit access to the local user. Any web page that the user visits
 //! can make the browser send requests to `127.0.0.1`. With a name that resolves to loopback (DNS
 //! rebinding), the page can also read the responses. A request without the token must therefore
 //! name this node in its Host header, and a write must not come from a foreign origin.
 //!
-//! | class | token | loopback without token | from elsewhere without token |
-//! |---|---|---|---|
-//! | [`Access::Open`] | served | served | served |
-//! | [`Access::Read`] | served | served if Host is a loopback name or one of this node's | refused |
-//! | [`Access::Write`] | served | served if Host *and* Origin (if any) are this node's own | refused |
-//! | [`Access::Admin`] | served | refused | refused |
+//! | class | loopback without token | from elsewhere without token |
+//! |---|---|---|
+//! | [`Access::Open`] | served | served |
+//! | [`Access::Read`] | served if Host is a loopback name or one of this node's | refused |
+//! | [`Access::Write`] | served if Host *and* Origin (if any) are this node's own | refused |
+//! | [`Access::Admin`] | refused | refused |
 //!
 //! A request that a proxy marked as forwarded is never treated as loopback, because its client may
 //! be anywhere. Proxies need not add such a mark, and nginx does not by default. [`Loopback`]
 //! therefore controls whether loopback requests without a token are served at all. By default they
 //! are served until the cluster has a node on a non-loopback address.
 
+mod admin;
+mod admission;
+mod audit;
+mod identity;
+mod oidc;
+mod reloader;
+mod rules;
+mod store;
+
 use std::{
     net::{IpAddr, SocketAddr},
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
+use percent_encoding::percent_decode_str;
 use purlin::config::Loopback;
 use purlin_core::{Advice, Outcome};
-use ring::{
-    hkdf, hmac,
-    rand::{SecureRandom, SystemRandom},
+
+pub use self::admin::{TOKEN_CHARS_MAX, TOKEN_CHARS_MIN, Token, TokenError};
+pub(crate) use self::{
+    admission::serve,
+    audit::{AuditDetail, AuditLog},
+    identity::{Authenticator, Identity},
+    store::{StoredToken, TokenState},
 };
-
 use crate::problem::{Problem, TOKEN_WRONG};
-
-/// The minimum length of a token: 128 bits in base64. Shorter tokens are too easy to guess.
-pub const TOKEN_CHARS_MIN: usize = 22;
-
-/// The maximum length of a token. It keeps the header within the size limit of a request head.
-pub const TOKEN_CHARS_MAX: usize = 1024;
-
-/// The secret that administrators present as `Authorization: Bearer ...`.
-///
-/// Kept only as keyed digests: neither `Debug` nor a core dump of this value shows the text.
-#[derive(Clone)]
-pub struct Token {
-    key: hmac::Key,
-    tag: hmac::Tag,
-    join_key: hmac::Key,
-}
-
-impl std::fmt::Debug for Token {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Token(..)")
-    }
-}
-
-/// Why a token is invalid. The error never contains the token.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum TokenError {
-    /// Shorter than [`TOKEN_CHARS_MIN`] or longer than [`TOKEN_CHARS_MAX`].
-    #[error(
-        "a token of {chars} characters is outside the bounds {TOKEN_CHARS_MIN} to {TOKEN_CHARS_MAX}"
-    )]
-    Length {
-        /// The length of the rejected token.
-        chars: usize,
-    },
-    /// Contains a space, a control character or a non-ASCII character, none of which a bearer
-    /// header can carry.
-    #[error("a token may hold only printable ASCII without spaces")]
-    Character,
-    /// The operating system gave no random bytes.
-    #[error("the operating system gave no random bytes for the token's digest key")]
-    NoRandomness,
-}
-
-impl Token {
-    /// Creates a token from `text`, trimming a byte-order mark and surrounding white space.
-    ///
-    /// # Errors
-    /// [`TokenError`] if the text is too short to be a secret or cannot be sent in a header.
-    pub fn new(text: &str) -> Result<Self, TokenError> {
-        // Windows editors may save files with a byte-order mark.
-        let text = text.trim_start_matches('\u{feff}').trim();
-        if !(TOKEN_CHARS_MIN..=TOKEN_CHARS_MAX).contains(&text.len()) {
-            return Err(TokenError::Length { chars: text.chars().count() });
-        }
-        if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(TokenError::Character);
-        }
-        let mut secret = [0_u8; 32];
-        SystemRandom::new().fill(&mut secret).map_err(|_unspecified| TokenError::NoRandomness)?;
-        let key = hmac::Key::new(hmac::HMAC_SHA256, &secret);
-        let tag = hmac::sign(&key, text.as_bytes());
-        let join_key = hkdf::Salt::new(hkdf::HKDF_SHA256, b"purlin join 1")
-            .extract(text.as_bytes())
-            .expand(&[], hmac::HMAC_SHA256)
-            .expect("HKDF can produce 32 bytes")
-            .into();
-        Ok(Self { key, tag, join_key })
-    }
-
-    /// Returns the key that authenticates both sides of a [join](crate::join).
-    pub(crate) fn join_key(&self) -> &hmac::Key {
-        &self.join_key
-    }
-
-    /// Whether `presented` is the token. The time taken does not depend on the content of either.
-    #[must_use]
-    pub fn is(&self, presented: &[u8]) -> bool {
-        // Comparing HMAC tags under a secret key hides the position at which the inputs differ.
-        hmac::verify(&self.key, presented, self.tag.as_ref()).is_ok()
-    }
-}
 
 /// The access level that a route requires. Every route has one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -135,10 +74,10 @@ pub(crate) struct Caller<'a> {
     pub(crate) headers: &'a HeaderMap,
 }
 
-/// Checks requests against this node's token, addresses and loopback policy.
+/// Checks requests without a token against this node's addresses and loopback policy.
 #[derive(Debug)]
 pub(crate) struct Gate {
-    token: Option<Token>,
+    has_token: bool,
     port: u16,
     /// This node's host names, in lower case and without a port. Loopback names need not be listed.
     own_hosts: Vec<String>,
@@ -154,7 +93,7 @@ const FORWARDED: [&str; 5] =
 impl Gate {
     /// Creates a gate for a node bound to `bound`. `advertised` lists its other names, as `host` or
     /// `host:port`.
-    pub(crate) fn new(token: Option<Token>, bound: SocketAddr, advertised: &[String]) -> Self {
+    pub(crate) fn new(has_token: bool, bound: SocketAddr, advertised: &[String]) -> Self {
         let mut own_hosts: Vec<String> =
             advertised.iter().map(|name| split_port(name).0.to_ascii_lowercase()).collect();
         if !bound.ip().is_unspecified() {
@@ -162,7 +101,7 @@ impl Gate {
         }
         let port = bound.port();
         let has_left_loopback = AtomicBool::new(false);
-        Self { token, port, own_hosts, loopback: Loopback::Auto, has_left_loopback }
+        Self { has_token, port, own_hosts, loopback: Loopback::Auto, has_left_loopback }
     }
 
     /// Sets the policy for loopback clients without a token.
@@ -174,7 +113,7 @@ impl Gate {
     /// Records that a node of the cluster has a non-loopback address.
     pub(crate) fn leave_loopback(&self) {
         let is_first = !self.has_left_loopback.swap(true, Ordering::Relaxed);
-        if is_first && self.token.is_none() && self.loopback == Loopback::Auto {
+        if is_first && !self.has_token && self.loopback == Loopback::Auto {
             tracing::warn!(
                 "the cluster has nodes on other machines and this node has no token, so the HTTP API serves only health checks: \
                  set http.token_file, or http.loopback = \"open\" if no proxy forwards requests to this node"
@@ -195,28 +134,6 @@ impl Gate {
         if access == Access::Open {
             return Ok(());
         }
-        // A node without a token cannot verify one, so it ignores any token that the client sends.
-        match (&self.token, bearer(caller.headers)) {
-            (Some(token), Some(presented)) if token.is(presented) => Ok(()),
-            (Some(_), Some(_)) => Err(refused(
-                StatusCode::UNAUTHORIZED,
-                TOKEN_WRONG,
-                "the bearer token is not this node's; `purlin up` keeps it in DIR/admin.token",
-            )),
-            (Some(_), None) | (None, _) => self.check_without_token(access, caller),
-        }
-    }
-
-    /// Checks that the request carries this node's token. The error is a hint on how to get access.
-    pub(crate) fn check_token(&self, headers: &HeaderMap) -> Result<(), String> {
-        match (&self.token, bearer(headers)) {
-            (Some(token), Some(presented)) if token.is(presented) => Ok(()),
-            (Some(_), _) => Err("send `Authorization: Bearer TOKEN`".to_owned()),
-            (None, _) => Err("this node has no token: set `http.token_file`".to_owned()),
-        }
-    }
-
-    fn check_without_token(&self, access: Access, caller: &Caller<'_>) -> Result<(), Problem> {
         if access == Access::Admin {
             return Err(
                 self.token_required("an administrative request always needs the bearer token")
@@ -244,13 +161,16 @@ impl Gate {
     }
 
     fn check_write(&self, host: &str, headers: &HeaderMap) -> Result<(), Problem> {
-        if !self.is_own_authority(host) {
+        if !self.is_own_authority(host, "80") && !self.is_own_authority(host, "443") {
             return Err(foreign("host", host, "this node's own host and port"));
         }
         if let Some(origin) = headers.get(header::ORIGIN) {
             let origin = origin.to_str().unwrap_or("(not text)");
-            // Only `http://` is accepted: TLS implies a proxy, and proxied requests need the token.
-            let own = origin.strip_prefix("http://").is_some_and(|it| self.is_own_authority(it));
+            let own = match origin.split_once("://") {
+                Some(("http", authority)) => self.is_own_authority(authority, "80"),
+                Some(("https", authority)) => self.is_own_authority(authority, "443"),
+                _ => false,
+            };
             if !own {
                 return Err(foreign("origin", origin, "this node's own origin, or none"));
             }
@@ -269,15 +189,15 @@ impl Gate {
         is_loopback_name(&name) || self.own_hosts.contains(&name)
     }
 
-    fn is_own_authority(&self, authority: &str) -> bool {
-        let port = split_port(authority).1.unwrap_or("80");
+    fn is_own_authority(&self, authority: &str, default_port: &str) -> bool {
+        let port = split_port(authority).1.unwrap_or(default_port);
         self.is_own_host(authority) && port.parse() == Ok(self.port)
     }
 
     fn token_required(&self, why: &str) -> Problem {
-        let detail = match self.token {
-            Some(_) => format!("{why}: send `Authorization: Bearer TOKEN`"),
-            None => format!("{why}, and this node has none configured: set `http.token_file`"),
+        let detail = match self.has_token {
+            true => format!("{why}: send `Authorization: Bearer TOKEN`"),
+            false => format!("{why}, and this node has none configured: set `http.token_file`"),
         };
         refused(StatusCode::UNAUTHORIZED, "token_required", &detail)
     }
@@ -291,6 +211,11 @@ pub(crate) fn refused(status: StatusCode, code: &str, detail: &str) -> Problem {
         .with_outcome(Outcome::NotDone, &Advice::GiveUp)
 }
 
+/// 401: the token is not valid, for `reason`.
+pub(crate) fn wrong_token(reason: &str) -> Problem {
+    refused(StatusCode::UNAUTHORIZED, TOKEN_WRONG, reason)
+}
+
 fn foreign(field: &str, value: &str, bound: &str) -> Problem {
     refused(
         StatusCode::FORBIDDEN,
@@ -302,10 +227,14 @@ fn foreign(field: &str, value: &str, bound: &str) -> Problem {
     .with_field(field, value, bound)
 }
 
-fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
-    let value = headers.get(header::AUTHORIZATION)?.as_bytes();
-    let (scheme, rest) = value.split_at_checked(7)?;
-    scheme.eq_ignore_ascii_case(b"bearer ").then(|| rest.trim_ascii())
+/// Decodes the names and values of the query, as the handlers do for valid UTF-8.
+fn query_pairs(uri: &Uri) -> impl Iterator<Item = (String, String)> {
+    let decode =
+        |text: &str| percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into();
+    let pairs = uri.query().into_iter().flat_map(|query| query.split('&'));
+    pairs
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+        .map(move |(name, value)| (decode(name), decode(value)))
 }
 
 fn header_text<'a>(headers: &'a HeaderMap, name: &header::HeaderName) -> Option<&'a str> {
@@ -340,13 +269,11 @@ fn host_text(ip: IpAddr) -> String {
 mod tests {
     use super::*;
 
-    const SECRET: &str = "correct-horse-battery-staple";
     const LOCAL: &str = "127.0.0.1:55555";
     const REMOTE: &str = "192.0.2.7:55555";
 
     fn gate() -> Gate {
-        let token = Token::new(SECRET).unwrap();
-        Gate::new(Some(token), "127.0.0.1:4900".parse().unwrap(), &["node.example:4900".to_owned()])
+        Gate::new(true, "127.0.0.1:4900".parse().unwrap(), &["node.example:4900".to_owned()])
     }
 
     fn verdict(access: Access, peer: &str, headers: &[(&str, &str)]) -> Result<(), String> {
@@ -363,29 +290,6 @@ mod tests {
 
     fn refusal(code: &str) -> Result<(), String> {
         Err(code.to_owned())
-    }
-
-    #[test]
-    fn the_token_grants_every_access_level_from_any_address() {
-        let bearer = format!("bEaReR {SECRET}");
-        let headers = [
-            ("authorization", bearer.as_str()),
-            ("host", "evil.example"),
-            ("origin", "http://evil.example"),
-        ];
-        for access in [Access::Open, Access::Read, Access::Write, Access::Admin] {
-            for peer in [LOCAL, REMOTE] {
-                assert_eq!(verdict(access, peer, &headers), Ok(()), "{access:?} from {peer}");
-            }
-        }
-    }
-
-    #[test]
-    fn a_wrong_token_is_refused_even_where_none_is_needed() {
-        for wrong in ["Bearer nope", "Bearer ", "Bearer correct-horse-battery-stapl"] {
-            let headers = [("authorization", wrong), ("host", "localhost:4900")];
-            assert_eq!(verdict(Access::Read, LOCAL, &headers), refusal("token_wrong"), "{wrong}");
-        }
     }
 
     #[test]
@@ -435,7 +339,8 @@ mod tests {
         for origin in [
             "http://evil.example",
             "null",
-            "https://localhost:4900",
+            "https://localhost",
+            "ftp://localhost:4900",
             "http://localhost:3000",
             "http://localhost:4900.evil.example",
             "http://localhost:4900@evil.example",
@@ -447,8 +352,10 @@ mod tests {
                 "{origin}"
             );
         }
-        let own = [("host", "localhost:4900"), ("origin", "http://127.0.0.1:4900")];
-        assert_eq!(verdict(Access::Write, LOCAL, &own), Ok(()));
+        for origin in ["http://127.0.0.1:4900", "https://localhost:4900"] {
+            let own = [("host", "localhost:4900"), ("origin", origin)];
+            assert_eq!(verdict(Access::Write, LOCAL, &own), Ok(()), "{origin}");
+        }
         let no_origin = [("host", "localhost:4900"), ("sec-fetch-site", "cross-site")];
         assert_eq!(verdict(Access::Write, LOCAL, &no_origin), refusal("foreign_request"));
     }
@@ -487,18 +394,5 @@ mod tests {
             }
             assert!(gate.check(Access::Open, &caller).is_ok());
         }
-    }
-
-    #[test]
-    fn an_invalid_token_is_refused() {
-        assert_eq!(Token::new("short").unwrap_err(), TokenError::Length { chars: 5 });
-        assert_eq!(Token::new("with a space in the middle").unwrap_err(), TokenError::Character);
-    }
-
-    #[test]
-    fn a_token_is_never_printed() {
-        let token = Token::new(&format!("\u{feff}{SECRET}\n")).unwrap();
-        assert!(token.is(SECRET.as_bytes()));
-        assert!(!format!("{token:?}").contains(SECRET));
     }
 }

@@ -53,7 +53,7 @@ use crate::{
 /// ```
 ///
 /// # Access
-/// Every request needs the token, except for health checks and the console's static files. If you
+/// Every request needs a token, except for health checks and the console's static files. If you
 /// serve with `into_make_service_with_connect_info::<SocketAddr>()`, the client's address is known
 /// and [`ApiBuilder::loopback`] applies.
 ///
@@ -170,6 +170,7 @@ async fn run_background(app: Arc<App>) {
         biased;
         () = app.closing.cancelled() => {}
         () = app.host.track_members(|| app.gate.leave_loopback()) => {}
+        () = app.authenticator.follow() => {}
         () = maintain_metrics(&app) => {}
     }
 }

@@ -15,11 +15,10 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    access::{Access, Caller, Gate},
+    access::{self, Access, AuditLog, Authenticator, Gate},
     config::HttpConfig,
     console::CONTENT_POLICY,
     host::NodeAdapter,
-    listen::PeerAddr,
     live::Sampler,
     problem::Problem,
     shapes::ProcessCost,
@@ -36,7 +35,9 @@ pub(crate) struct App {
     pub(crate) config: HttpConfig,
     pub(crate) message_bytes_max: usize,
     pub(crate) gate: Gate,
-    http_guard: purlin::guard::Guard,
+    pub(crate) authenticator: Authenticator,
+    pub(crate) audit: AuditLog,
+    pub(crate) http_guard: purlin::guard::Guard,
     pub(crate) sampler: Sampler,
     pub(crate) cost: UsageMeter,
     pub(crate) clock: SystemClock,
@@ -57,7 +58,7 @@ impl App {
         let host = NodeAdapter::new(node);
         let mut own_names = config.own_names.clone();
         own_names.extend(host.http_addr());
-        let gate = Gate::new(config.token.clone(), local_addr, &own_names).trusting(loopback);
+        let gate = Gate::new(config.token.is_some(), local_addr, &own_names).trusting(loopback);
         if host.has_remote_config() {
             gate.leave_loopback();
         }
@@ -67,6 +68,8 @@ impl App {
             message_bytes_max: message_limit.get(),
             http_guard: shedding::http_guard(host.node().guards(), config.connections_max),
             gate,
+            authenticator: Authenticator::start(host.node(), config.token.clone()),
+            audit: AuditLog::new(host.node()),
             host,
             sampler: Sampler::default(),
             cost: UsageMeter::default(),
@@ -120,19 +123,7 @@ pub(crate) async fn admit(
 ) -> Response {
     let started = route.app.clock.now();
     let method = method_label(request.method());
-    let peer = request
-        .extensions()
-        .get::<PeerAddr>()
-        .expect("the listener sets the peer of every request")
-        .0;
-    let caller = Caller { peer, headers: request.headers() };
-    let response = match route.app.gate.check(route.access, &caller) {
-        Ok(()) => {
-            let RouteState { app, template, access } = &route;
-            shedding::run(&app.http_guard, template, *access, request, |it| next.run(it)).await
-        }
-        Err(problem) => problem.into_response(),
-    };
+    let response = access::serve(&route, request, next).await.into_response();
     let elapsed = route.app.clock.now().saturating_since(started);
     let route = route.template;
     metrics::histogram!("purlin_server_request_seconds", "method" => method, "route" => route)

@@ -1,6 +1,7 @@
 //! The exchange by which a new node gets its credentials over plain HTTP.
 //!
-//! Both sides know the admin token, and neither sends it.
+//! Both sides know a token, and neither sends it. It is the admin token, or a join token that admits
+//! one node once.
 //!
 //! 1. The new node sends a fresh X25519 public key and the name that it wants, authenticated by an
 //!    HMAC-SHA256 under a key derived from the token.
@@ -11,6 +12,7 @@
 //! unreadable without the original private key. A token that leaks later does not reveal a recorded
 //! exchange. A recording does allow offline guessing, so the token must be random.
 
+pub(crate) mod credential;
 mod exchange;
 pub(crate) mod issuer;
 

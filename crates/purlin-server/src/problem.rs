@@ -78,6 +78,13 @@ pub(crate) struct Problem {
     document: Box<ProblemDocument>,
 }
 
+/// A response extension that gives the audit log the result of a failed request.
+#[derive(Debug, Clone)]
+pub(crate) struct ProblemSummary {
+    pub(crate) code: String,
+    pub(crate) is_unknown: bool,
+}
+
 /// The error code for a wrong bearer token.
 pub(crate) const TOKEN_WRONG: &str = "token_wrong";
 
@@ -184,7 +191,6 @@ impl Problem {
             .expect("a problem document holds only strings and numbers")
     }
 
-    #[cfg(test)]
     pub(crate) fn document(&self) -> &ProblemDocument {
         &self.document
     }
@@ -205,6 +211,14 @@ macro_rules! error_responses {
 }
 
 error_responses! {
+    /// Requests for tokens and the audit log.
+    AccessErrors: [
+        ("404", "This node has no such token"),
+        ("409", "This node has no data dir, or cannot issue certificates"),
+        ("500", "Applied in memory, but not confirmed on disk: outcome `unknown`"),
+        ("503", "This node is draining, or cannot read its tokens or its audit log"),
+        ("507", "The limit of active tokens is reached"),
+    ];
     /// Reads from this node.
     ReadErrors: [
         ("404", "Not found"),
@@ -225,7 +239,6 @@ error_responses! {
     ];
     /// Writes to replicated state.
     WriteErrors: [
-        ("403", "A request without a token has a foreign Host or Origin"),
         ("404", "Not found"),
         ("408", "The body did not arrive"),
         ("409", "The name holds another kind of value, or the version does not match"),
@@ -241,7 +254,6 @@ error_responses! {
     ];
     /// Writes to keys, leases, locks and elections.
     CoordinationWriteErrors: [
-        ("403", "A request without a token has a foreign Host or Origin"),
         ("408", "The body did not arrive"),
         ("409", "The version does not match, or another client is the holder"),
         ("413", "The body is too large"),
@@ -252,7 +264,6 @@ error_responses! {
     ];
     /// Changes to presences.
     PresenceWriteErrors: [
-        ("403", "A request without a token has a foreign Host or Origin"),
         ("408", "The body did not arrive"),
         ("413", "The body is too large"),
         ("503", "This node is temporarily unable to write"),
@@ -286,7 +297,6 @@ error_responses! {
     ];
     /// Management of Raft groups.
     GroupErrors: [
-        ("403", "A request without a token has a foreign Host or Origin"),
         ("404", "This node is not a member of the group"),
         ("408", "The body did not arrive"),
         ("409", "The group refuses the operation, or Raft is disabled on this node"),
@@ -303,7 +313,12 @@ fn described(statuses: &[(&str, &str)]) -> BTreeMap<String, RefOr<utoipa::openap
     let response = |what: &str| {
         ResponseBuilder::new().description(what).content(PROBLEM_JSON, content.clone()).build()
     };
-    let common = [("401", "The token is missing or wrong"), ("422", "Invalid input")];
+    let common = [
+        ("401", "The token is missing or wrong"),
+        ("403", "The token lacks the role or a grant, or a request without a token is foreign"),
+        ("422", "Invalid input"),
+        ("429", "The token exceeds its rate limit"),
+    ];
     common
         .iter()
         .chain(statuses)
@@ -314,7 +329,10 @@ fn described(statuses: &[(&str, &str)]) -> BTreeMap<String, RefOr<utoipa::openap
 impl IntoResponse for Problem {
     fn into_response(self) -> Response<Body> {
         let (status, has_wrong_token) = (self.status, self.document.code == TOKEN_WRONG);
+        let is_unknown = self.document.outcome == Outcome::Unknown.as_str();
+        let summary = ProblemSummary { code: self.document.code.clone(), is_unknown };
         let mut response = Response::new(Body::from(self.into_json()));
+        response.extensions_mut().insert(summary);
         *response.status_mut() = status;
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));
@@ -327,7 +345,7 @@ impl IntoResponse for Problem {
             };
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
         }
-        if status == StatusCode::SERVICE_UNAVAILABLE {
+        if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         }
         response

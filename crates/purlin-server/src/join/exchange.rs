@@ -21,9 +21,12 @@ pub struct JoinRequest {
     /// The name of the new node. Default: the next unused name of n1, n2, ...
     #[serde(default)]
     pub(crate) name: Option<String>,
+    /// The id of the join token. Omitted with the admin token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) token_id: Option<String>,
     /// A fresh X25519 public key, in base64.
     public_key: String,
-    /// An HMAC of the other fields that proves knowledge of the token, in base64.
+    /// An HMAC of the name and the key that proves knowledge of the token, in base64.
     proof: String,
 }
 
@@ -56,6 +59,9 @@ pub struct JoinGrant {
     pub http_addrs: Vec<SocketAddr>,
     /// The cluster-wide configuration keys, with values in TOML.
     pub settings: BTreeMap<String, String>,
+    /// With a join token: a token file that holds only the hashes of the member's admin tokens.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token_file: Option<String>,
 }
 
 impl fmt::Debug for JoinGrant {
@@ -91,7 +97,8 @@ impl JoinAttempt {
     /// [`JoinError::NoRandomness`].
     pub fn new(token: Token, name: Option<String>) -> Result<Self, JoinError> {
         let (private_key, public_key) = key_pair()?;
-        let mut request = JoinRequest { name, public_key, proof: String::new() };
+        let token_id = token.join_id().map(str::to_owned);
+        let mut request = JoinRequest { name, token_id, public_key, proof: String::new() };
         request.proof = BASE64.encode(hmac::sign(token.join_key(), &request.transcript(None)));
         Ok(Self { token, private_key, request })
     }

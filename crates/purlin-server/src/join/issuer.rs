@@ -12,7 +12,7 @@ use super::exchange::JoinGrant;
 use crate::problem::Problem;
 
 /// The configuration sections and keys that a new node copies from the issuing member.
-const INHERITED: [&str; 14] = [
+const INHERITED: &[&str] = &[
     "cluster.name",
     "cluster.profile",
     "cluster.dns",
@@ -27,7 +27,16 @@ const INHERITED: [&str; 14] = [
     "work.lease",
     "work.retention",
     "work.publish_endings",
+    "oidc.issuer",
+    "oidc.audience",
+    "oidc.keys_url",
+    "oidc.roles_claim",
+    "oidc.read",
+    "oidc.operate",
+    "oidc.administer",
 ];
+
+const SET_CA_DIR: &str = "set its tls.ca_dir to the directory of ca.pem and ca.key";
 
 /// Issues credentials to new nodes. Clones share their state.
 #[derive(Debug, Clone, Default)]
@@ -43,7 +52,7 @@ impl Issuer {
         let (Some(ca_dir), Some(ca), Some(gossip)) =
             (&config.tls.ca_dir, &config.tls.ca, &config.gossip.key_file)
         else {
-            return Err(cannot_issue("set its tls.ca_dir to the directory of ca.pem and ca.key"));
+            return Err(cannot_issue(SET_CA_DIR));
         };
         let authority = Authority::load(ca_dir).map_err(cannot_issue)?;
         let now = node.clock().wall();
@@ -83,6 +92,7 @@ impl Issuer {
             seeds: members.iter().map(|member| member.addr()).collect(),
             http_addrs: members.iter().filter_map(|member| member.meta.http_addr).collect(),
             settings: inherited_settings(config),
+            token_file: None,
         })
     }
 
@@ -95,6 +105,18 @@ impl Issuer {
         *last = numbers.map(u64::from).fold(*last, u64::max) + 1;
         NodeName::parse(&format!("n{last}")).expect("a letter and digits are a valid name")
     }
+}
+
+/// Derives the text of the join token `id` from the authority's key.
+pub(crate) async fn join_text(node: &Node, id: &str) -> Result<String, Problem> {
+    let ca_dir = node.config().tls.ca_dir.as_ref().ok_or_else(|| cannot_issue(SET_CA_DIR))?;
+    let path = ca_dir.join("ca.key");
+    let key =
+        tokio::task::spawn_blocking(move || read_text(&path)).await.map_err(cannot_issue)??;
+    if !key.contains("PRIVATE KEY-----") {
+        return Err(cannot_issue("ca.key holds no private key"));
+    }
+    Ok(purlin_access::token::join_text(id, key.as_bytes()))
 }
 
 fn inherited_settings(config: &Config) -> BTreeMap<String, String> {

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use axum::{
-    Json,
+    Extension, Json,
     extract::State,
     http::{HeaderMap, StatusCode, Uri},
     response::{IntoResponse, Response},
@@ -18,6 +18,7 @@ use serde_json::Value;
 
 use super::state::{path_suffix, written_response};
 use crate::{
+    access::Identity,
     app::App,
     input::{Params, decode_path},
     json::JsonObject,
@@ -69,8 +70,8 @@ pub(super) async fn list(
 )]
 pub(super) async fn get(
     State(app): State<Arc<App>>,
+    Extension(identity): Extension<Identity>,
     uri: Uri,
-    headers: HeaderMap,
 ) -> Result<Json<FlagReport>, Problem> {
     Params::read(&uri, &[])?;
     let name = path_suffix(&uri, PREFIX)?;
@@ -78,9 +79,14 @@ pub(super) async fn get(
     let flag = flags.get(&name).ok_or_else(|| absent("flag", &name))?;
     let audit: Vec<AuditReport> = flags.audit(&name).iter().map(audit_report).collect();
     let mut report = flag_report(&flag, audit.first().cloned());
-    match app.gate.check_token(&headers) {
-        Ok(()) => report.audit = Some(audit),
-        Err(how) => report.audit_note = Some(format!("the audit trail needs the token: {how}")),
+    if matches!(identity, Identity::Anonymous) {
+        let how = match app.config.token {
+            Some(_) => "send `Authorization: Bearer TOKEN`",
+            None => "this node has no token: set `http.token_file`",
+        };
+        report.audit_note = Some(format!("the audit trail needs the token: {how}"));
+    } else {
+        report.audit = Some(audit);
     }
     Ok(Json(report))
 }

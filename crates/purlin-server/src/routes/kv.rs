@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::{
-    Json,
+    Extension, Json,
     body::Body,
     extract::State,
     http::{HeaderMap, HeaderValue, Uri, header},
@@ -18,9 +18,11 @@ use purlin::{
         machine::{Change, Condition, Kind, Operation, Outcome, Relation, Resource, Txn, limits},
     },
 };
+use purlin_access::Service;
 
 use super::state::{path_suffix, value};
 use crate::{
+    access::Identity,
     app::App,
     coordination::{entry, kv_problem, lease_ended, request_problem},
     input::{Params, Path},
@@ -187,26 +189,38 @@ pub(super) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<K
 )]
 pub(super) async fn txn(
     State(app): State<Arc<App>>,
+    Extension(identity): Extension<Identity>,
     uri: Uri,
     body: JsonObject,
 ) -> Result<Json<TxnReport>, Problem> {
     Params::read(&uri, &[])?;
     let request: TxnRequest = body.read("an object with if, then and else")?;
+    check_conditions(&identity, &request.conditions)?;
     let txn = Txn {
         conditions: request.conditions.into_iter().map(condition).collect::<Result<_, _>>()?,
         then: request.then.into_iter().map(operation).collect::<Result<_, _>>()?,
         otherwise: request.otherwise.into_iter().map(operation).collect::<Result<_, _>>()?,
     };
-    let coordinator = app.host.coordinator()?;
     // Outcomes carry no keys. They are matched by position to the operations of the branch that
     // ran.
     let (then, otherwise) = (keys_of(&txn.then), keys_of(&txn.otherwise));
+    then.iter().chain(&otherwise).try_for_each(|key| identity.require(Service::Kv, key))?;
+    let coordinator = app.host.coordinator()?;
     let done = coordinator.kv().txn(txn).await.map_err(|error| kv_problem(&error))?;
     let (succeeded, outcomes, revision) = done;
     let keys = if succeeded { then } else { otherwise };
     let now = coordinator.time();
     let results = keys.iter().zip(outcomes).map(|(key, outcome)| result(key, outcome, now));
     Ok(Json(TxnReport { succeeded, results: results.collect(), revision }))
+}
+
+/// Checks the grants for the names in `conditions`. A condition reveals the value that it tests.
+fn check_conditions(identity: &Identity, conditions: &[TxnCondition]) -> Result<(), Problem> {
+    let names = conditions.iter().flat_map(|it| {
+        [(Service::Kv, &it.key), (Service::Locks, &it.lock), (Service::Elections, &it.election)]
+    });
+    let mut names = names.filter_map(|(service, name)| Some((service, name.as_ref()?)));
+    names.try_for_each(|(service, name)| identity.require(service, name))
 }
 
 fn keys_of(operations: &[Operation]) -> Vec<String> {

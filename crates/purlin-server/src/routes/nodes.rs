@@ -7,20 +7,22 @@ use axum::{
     body::Body,
     extract::{FromRequest, Request, State},
     http::{StatusCode, Uri},
+    response::{IntoResponse as _, Response},
 };
 use purlin_cluster::ForgetError;
 
 use super::raft::{manage_problem, node_name};
 use crate::{
-    access,
+    access::AuditDetail,
     app::App,
     input::{Params, Path, read_body},
     join::{
         JoinReply, JoinRequest,
+        credential::Credential,
         issuer::{Issuer, cannot_issue},
     },
     json::JsonObject,
-    problem::{GroupErrors, Problem, ProblemDocument, TOKEN_WRONG},
+    problem::{GroupErrors, Problem, ProblemDocument},
     removal,
     shapes::{ForgottenReport, RetireReport},
 };
@@ -32,14 +34,14 @@ const JOIN_BYTES_MAX: usize = 4096;
 
 /// Issues a certificate, the gossip keys, seeds and settings to a new node. `purlin join` calls it.
 ///
-/// The body proves knowledge of the token without revealing it, so send no `Authorization` header.
+/// The body proves knowledge of the admin token or a join token, so send no `Authorization` header.
 /// Only the sender can decrypt the response. This node needs `tls.ca_dir`.
 #[utoipa::path(
     post, path = "/v1/join", tag = "cluster",
     request_body = JoinRequest,
     responses(
         (status = 200, body = JoinReply),
-        (status = 401, description = "The proof was not made with this node's token", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 401, description = "The token is wrong, or the join token has ended or is for another node", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 409, description = "`name_taken` or `cannot_issue`", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 413, description = "The body exceeds 4 KiB", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 422, description = "The request is invalid", body = ProblemDocument, content_type = "application/problem+json"),
@@ -50,23 +52,42 @@ pub(super) async fn join(
     Extension(issuer): Extension<Issuer>,
     uri: Uri,
     request: Request,
-) -> Result<Json<JoinReply>, Problem> {
+) -> Result<Response, Problem> {
     let (head, body) = request.into_parts();
     let body = read_body("the request", body, JOIN_BYTES_MAX, app.config.body_within).await?;
-    let request = Request::from_parts(head, Body::from(body));
+    let request = Request::from_parts(head.clone(), Body::from(body));
     let body = <JsonObject as FromRequest<Arc<App>>>::from_request(request, &app).await?;
     Params::read(&uri, &[])?;
     let request: JoinRequest = body.read("name, public_key and proof")?;
-    let Some(token) = app.config.token.as_ref().filter(|token| request.is_authentic(token)) else {
-        let detail = "the token does not match http.token_file of the contacted node";
-        return Err(access::refused(StatusCode::UNAUTHORIZED, TOKEN_WRONG, detail));
-    };
-    let name = request.name.as_deref().map(|name| node_name("name", name)).transpose()?;
+    let credential = Credential::of(&app, &request).await?;
+    let act = Some(app.audit.act(credential.who(), &head));
+    if let Err(problem) = credential.check(&request) {
+        app.audit.record_refusal(act, &problem).await;
+        return Err(problem);
+    }
+    let admitting = async { admit(&app, issuer, &request, &credential).await.into_response() };
+    Ok(app.audit.record(act, Box::pin(admitting)).await)
+}
+
+async fn admit(
+    app: &App,
+    issuer: Issuer,
+    request: &JoinRequest,
+    credential: &Credential,
+) -> Result<(Extension<AuditDetail>, Json<JoinReply>), Problem> {
+    let name = credential.node_name().or(request.name.as_deref());
+    let name = name.map(|name| node_name("name", name)).transpose()?;
     let node = app.host.node().clone();
     let grant = tokio::task::spawn_blocking(move || issuer.grant(&node, name));
-    let grant = grant.await.map_err(cannot_issue)??;
+    let mut grant = grant.await.map_err(cannot_issue)??;
+    if credential.token.is_join_token() {
+        grant.token_file = app.authenticator.admin.as_ref().map(|it| it.current().hashed_file());
+    }
+    let reply = request.seal(&credential.token, &grant).map_err(cannot_issue)?;
+    // This comes last, so that a refused request does not use up its token.
+    credential.consume(app).await?;
     tracing::info!(node = grant.name, "issued a certificate to a joining node");
-    request.seal(token, &grant).map(Json).map_err(cannot_issue)
+    Ok((Extension(AuditDetail(format!("issued a certificate for {}", grant.name))), Json(reply)))
 }
 
 /// Removes a member from its Raft groups. Other nodes take over its votes where possible.

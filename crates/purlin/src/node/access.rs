@@ -1,0 +1,84 @@
+//! Feature `data`: the replica set in which the HTTP server keeps its issued tokens.
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use purlin_cluster::{MemberCallError, swim::State, view::Selector};
+use purlin_core::NodeName;
+use purlin_net::{
+    ServiceId,
+    rpc::{CallError, Method},
+};
+use purlin_replica::{LateWrites, ReplicaConfig, ReplicaSet};
+
+use super::{Inner, Node, replicas};
+use crate::StartError;
+
+const SERVICE: ServiceId = ServiceId(15);
+
+/// Waits until a field of a key is on the member's disk. The reply says whether it is.
+const CONFIRM: Method<(String, String), bool> = Method::new("purlin.access.confirm");
+const CONFIRM_WITHIN: Duration = Duration::from_secs(3);
+const POLL_EVERY: Duration = Duration::from_millis(5);
+
+impl Node {
+    /// Returns the set of issued tokens, and starts it on the first call. For `purlin-server` only.
+    ///
+    /// # Errors
+    /// The reason why the set's directory cannot be read.
+    #[doc(hidden)]
+    pub fn access_records(&self) -> Result<&ReplicaSet, &str> {
+        let started = self.inner.services.access.get_or_init(|| {
+            let _runtime = self.inner.runtime.enter();
+            start(self).map_err(|error| error.to_string())
+        });
+        started.as_ref().map_err(String::as_str)
+    }
+
+    /// Waits up to 3 s until the other members have `field` of `key` in [`Node::access_records`].
+    /// Returns those that did not confirm it. For `purlin-server` only.
+    #[doc(hidden)]
+    pub async fn confirm_access_record(&self, key: &str, field: &str) -> Vec<NodeName> {
+        let request = (key.to_owned(), field.to_owned());
+        let replies =
+            self.rpc().multi_call(&Selector::all(), CONFIRM, &request, CONFIRM_WITHIN).await;
+        let view = self.cluster().view();
+        let others = view.members.iter().filter(|it| it.id != view.me && it.state != State::Left);
+        let unconfirmed = others.filter(|member| {
+            match replies.iter().find(|(id, _)| *id == member.id).map(|(_, reply)| reply) {
+                Some(Ok(has_field)) => !has_field,
+                // The member serves no API, or runs an earlier release.
+                Some(Err(MemberCallError::Call(CallError::NoMethod(_)))) => {
+                    member.meta.http_addr.is_some()
+                }
+                Some(Err(_)) | None => true,
+            }
+        });
+        unconfirmed.map(|member| member.name().clone()).collect()
+    }
+}
+
+fn start(node: &Node) -> Result<ReplicaSet, StartError> {
+    let config = replicas::durable(node, ReplicaConfig::new(SERVICE, "access"));
+    let set = replicas::start(node, config, LateWrites::Refused)?;
+    set.follow(node.cluster());
+    // The node owns the handler, so a strong reference would be a cycle.
+    let inner = Arc::downgrade(&node.inner);
+    let served = node.rpc().serve(CONFIRM, move |_, (key, field)| {
+        let stored =
+            tokio::time::timeout(CONFIRM_WITHIN, wait_until_stored(inner.clone(), key, field));
+        async move { Ok(matches!(stored.await, Ok(Some(())))) }
+    });
+    served.expect("the method's name is reserved, and the set starts once");
+    Ok(set)
+}
+
+async fn wait_until_stored(inner: Weak<Inner>, key: String, field: String) -> Option<()> {
+    let set = inner.upgrade()?.services.access.get()?.clone().ok()?;
+    while set.read(&key).is_none_or(|cell| cell.field(field.as_bytes()).is_none()) {
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+    set.persisted().await.ok()
+}
