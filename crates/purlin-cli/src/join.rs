@@ -8,6 +8,7 @@ use std::{
 };
 
 use purlin::{Sources, config::Origin, core::NodeName};
+use purlin_access::token::{bearer_id, join_id};
 use purlin_server::{
     Token,
     join::{JoinAttempt, JoinGrant},
@@ -54,7 +55,19 @@ pub(crate) async fn prepare(
             let (grant, token) = fetch_grant(global, args).await?;
             let name = parse_name(&grant.name)?;
             let dir = dir.unwrap_or_else(|| name.as_str().into());
-            write_directory(&dir, &grant, &token, &configuration(&grant, args)?)?;
+            let is_join_token = join_id(token.reveal().trim()).is_some();
+            let token_file = match (&grant.token_file, is_join_token) {
+                (Some(hashes), true) => Secret::new(hashes),
+                // The member has no admin token, and a join token must not become one.
+                (None, true) => Secret::new(files::random_hex::<32>()),
+                (_, false) => token,
+            };
+            configuration(&grant, args)
+                .and_then(|config| write_directory(&dir, &grant, &token_file, &config))
+                .map_err(|failure| match failure.text().filter(|_| is_join_token) {
+                    Some(text) => Failure::NotDone(format!("{text}; the join token is now used")),
+                    None => failure,
+                })?;
             dir
         }
     };
@@ -88,8 +101,15 @@ async fn fetch_grant(global: &Global, args: &JoinArgs) -> Result<(JoinGrant, Sec
     let member = Client::new(&Global { node: Some(args.url.clone()), ..global.clone() })?;
     let Endpoint { url, token, tls } = member.endpoints()[0].clone();
     let secret = args.token.clone().or(token).ok_or_else(|| {
-        Failure::Usage("joining needs the admin token: pass --token-file or --token".to_owned())
+        Failure::Usage(
+            "joining needs a join token or the admin token: pass --token-file or --token"
+                .to_owned(),
+        )
     })?;
+    if bearer_id(secret.reveal().trim()).is_some() {
+        let text = "this token cannot join: create one with `purlin token create NODE --join`";
+        return Err(Failure::Usage(text.to_owned()));
+    }
     let token = Token::new(secret.reveal()).map_err(|error| Failure::Usage(error.to_string()))?;
     let attempt = JoinAttempt::new(token, args.name.clone()).map_err(Failure::not_done)?;
     let body = serde_json::to_vec(attempt.request()).expect("a request is plain data");

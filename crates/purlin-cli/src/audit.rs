@@ -1,0 +1,258 @@
+//! `purlin audit`: lists and verifies the members' audit logs.
+//!
+//! The chain is checked here, so the result does not depend on a node's own report of it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::Path,
+};
+
+use futures_util::{StreamExt as _, stream};
+use purlin_access::audit::{self, Entry, Head, Outcome, Verification};
+use purlin_server::shapes::AuditLogPage;
+use serde_json::json;
+
+use crate::{
+    args::{AuditCommand, AuditSource, Global, node_head},
+    client::{Client, segment},
+    exit::{CommandResult, Failure},
+    files::{self, Access},
+    members::Members,
+    output::{Output, Tone, date_time, table},
+};
+
+/// How many members are read at once.
+const READS_AT_ONCE: usize = 8;
+
+/// The lines of each node's log, the oldest first, or why they could not be read.
+type Logs = BTreeMap<String, Result<Vec<String>, String>>;
+
+/// Says whether the newest lines that were read so far are enough.
+type IsEnough<'a> = &'a dyn Fn(&[String]) -> bool;
+
+pub(crate) async fn audit(
+    global: &Global,
+    command: &AuditCommand,
+    output: &mut Output,
+) -> CommandResult {
+    match command {
+        AuditCommand::Ls { limit, who, source } => {
+            let (limit, who) = (*limit as usize, who.as_deref().unwrap_or_default());
+            let logs = read(global, source, &|lines| requests(lines, who).len() >= limit).await?;
+            list(&logs, who, limit, output)
+        }
+        AuditCommand::Verify { head, heads, source } => {
+            let saved = heads.as_deref().map(|file| read_heads(file, output)).transpose()?;
+            let logs = read(global, source, &|_| false).await?;
+            verify(logs, head, heads.as_deref().zip(saved), output)
+        }
+    }
+}
+
+async fn read(
+    global: &Global,
+    source: &AuditSource,
+    is_enough: IsEnough<'_>,
+) -> Result<Logs, Failure> {
+    if let Some(dir) = &source.dir {
+        let lines = read_dir(dir)
+            .map_err(|error| Failure::NotDone(format!("cannot read {}: {error}", dir.display())))?;
+        let node = lines.iter().rev().find_map(|line| audit::parse(line)).map(|it| it.0.act.node);
+        return Ok([(node.unwrap_or_else(|| "-".to_owned()), Ok(lines))].into());
+    }
+    let client = Client::new(global)?.pinned().await?;
+    let (first, lines) = read_node(&client, is_enough).await?;
+    let mut logs = Logs::from([(first.clone(), Ok(lines))]);
+    if source.local {
+        return Ok(logs);
+    }
+    let members = Members::of(&client).await?;
+    let serving = members.members.iter().filter(|it| it.http_addr.is_some() && it.name != first);
+    let names: BTreeSet<_> = serving.filter(|it| it.state != "left").map(|it| &it.name).collect();
+    let reads = stream::iter(names).map(async |name| {
+        let lines = match members.find(name).and_then(|member| member.client(&client)) {
+            None => Err("it is down".to_owned()),
+            Some(member) => match read_node(&member, is_enough).await {
+                Ok((node, lines)) if node == *name => Ok(lines),
+                Ok((node, _)) => Err(format!("its address reaches {node}")),
+                Err(failure) => Err(failure.text().unwrap_or_default().to_owned()),
+            },
+        };
+        (name.clone(), lines)
+    });
+    logs.extend(reads.buffer_unordered(READS_AT_ONCE).collect::<Vec<_>>().await);
+    Ok(logs)
+}
+
+/// Reads pages from the newest to the oldest. Returns the node's name and the lines.
+async fn read_node(
+    client: &Client,
+    is_enough: IsEnough<'_>,
+) -> Result<(String, Vec<String>), Failure> {
+    let (mut path, mut lines) = ("/v1/audit".to_owned(), Vec::new());
+    loop {
+        let page: AuditLogPage = client.get(&path).await?;
+        lines.splice(..0, page.lines);
+        match page.next.filter(|_| !is_enough(&lines)) {
+            Some(next) => path = format!("/v1/audit?after={}", segment(&next)),
+            None => return Ok((page.node, lines)),
+        }
+    }
+}
+
+fn read_dir(dir: &Path) -> io::Result<Vec<String>> {
+    let mut paths =
+        std::fs::read_dir(dir)?.map(|it| Ok(it?.path())).collect::<io::Result<Vec<_>>>()?;
+    paths.retain(|path| path.extension().is_some_and(|it| it == "jsonl"));
+    paths.sort();
+    if paths.is_empty() {
+        return Err(io::Error::other(
+            "it has no .jsonl files: name the folder `audit` of a data dir",
+        ));
+    }
+    let mut lines = Vec::new();
+    for path in paths {
+        lines.extend(audit::lines(&std::fs::read(path)?));
+    }
+    Ok(lines)
+}
+
+/// Returns one entry per request of `who`. A start without an outcome becomes `unknown`.
+fn requests(lines: &[String], who: &str) -> Vec<Entry> {
+    let mut entries: Vec<_> = lines.iter().filter_map(|line| Some(audit::parse(line)?.0)).collect();
+    let finished: BTreeSet<_> = entries.iter().filter_map(|entry| entry.act.started).collect();
+    entries.retain(|entry| entry.act.who.contains(who) && !finished.contains(&entry.seq));
+    for entry in entries.iter_mut().filter(|entry| entry.act.outcome == Outcome::Started) {
+        entry.act.outcome = Outcome::Unknown;
+        entry.act.detail = Some("started; no outcome is recorded".to_owned());
+    }
+    entries
+}
+
+fn list(logs: &Logs, who: &str, limit: usize, output: &mut Output) -> CommandResult {
+    let (mut entries, mut unread) = (Vec::new(), Vec::new());
+    for (node, log) in logs {
+        match log {
+            Ok(lines) if lines.iter().any(|line| audit::parse(line).is_none()) => {
+                output.note(&format!(
+                    "the log of {node} has invalid lines: run `purlin audit verify`"
+                ));
+            }
+            Ok(_) => {}
+            Err(reason) => {
+                output.note(&format!("the log of {node} is not included: {reason}"));
+                unread.push(node);
+            }
+        }
+        entries.extend(log.iter().flat_map(|lines| requests(lines, who)));
+    }
+    entries.sort_by_key(|entry| entry.act.at_ms);
+    let entries = &entries[entries.len().saturating_sub(limit)..];
+    if output.is_json() {
+        return output.json(&json!({ "entries": entries, "unread": unread }));
+    }
+    let row = |Entry { act, .. }: &Entry| {
+        let detail = act.detail.as_ref().map(|it| format!(" ({it})")).unwrap_or_default();
+        let tone = if act.outcome == Outcome::Done { Tone::Good } else { Tone::Warning };
+        vec![
+            (Tone::Quiet, date_time(act.at_ms)),
+            (Tone::Quiet, act.node.clone()),
+            (Tone::Strong, one_line(&act.who)),
+            (Tone::Quiet, act.from.clone()),
+            (tone, act.outcome.as_str().to_owned()),
+            (Tone::Strong, one_line(&format!("{}{detail}", act.what))),
+        ]
+    };
+    let rows: Vec<_> = entries.iter().map(row).collect();
+    table(&["TIME", "NODE", "WHO", "FROM", "OUTCOME", "REQUEST"], &rows, output)
+}
+
+/// Keeps a caller's text from adding a row, also where the output is not a terminal.
+fn one_line(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+fn verify(
+    mut logs: Logs,
+    given: &[(String, Head)],
+    mut file: Option<(&Path, BTreeMap<String, Head>)>,
+    output: &mut Output,
+) -> CommandResult {
+    for (node, _) in given {
+        logs.entry(node.clone()).or_insert_with(|| Err("it is not among the read logs".to_owned()));
+    }
+    for node in file.iter().flat_map(|it| it.1.keys()).filter(|node| !logs.contains_key(*node)) {
+        output.note(&format!("the head of {node} was not checked: its log was not read"));
+    }
+    let (mut failed, mut reports) = (Vec::new(), Vec::new());
+    for (node, log) in logs {
+        let saved = file.as_ref().and_then(|(_, heads)| heads.get(&node).copied());
+        let kept: Vec<_> =
+            given.iter().filter(|it| it.0 == node).map(|it| it.1).chain(saved).collect();
+        let (found, problems) = match log.map(|lines| audit::verify(&lines, &kept)) {
+            Ok(found) => (found.clone(), found.defects.iter().map(ToString::to_string).collect()),
+            Err(reason) => (Verification::default(), vec![format!("not checked: {reason}")]),
+        };
+        if !problems.is_empty() {
+            failed.push(node.clone());
+        } else if let (Some((_, heads)), Some(head)) = (&mut file, found.head) {
+            heads.insert(node.clone(), head);
+        }
+        let head = found.head.map(|head| format!("{node}:{head}"));
+        if !output.is_json() {
+            print_verification(&node, &found, &problems, output)?;
+        }
+        reports.push(json!({
+            "node": node, "first": found.first, "head": head, "lost": found.lost, "problems": problems,
+        }));
+    }
+    if output.is_json() {
+        output.json(&json!({ "ok": failed.is_empty(), "nodes": reports }))?;
+    }
+    file.map_or(Ok(()), |(path, heads)| write_heads(path, &heads))?;
+    match failed.is_empty() {
+        true => Ok(()),
+        false => {
+            Err(Failure::NotDone(format!("the audit log of {} is not verified", failed.join(", "))))
+        }
+    }
+}
+
+fn print_verification(
+    node: &str,
+    found: &Verification,
+    problems: &[String],
+    output: &mut Output,
+) -> CommandResult {
+    if found.lost > 0 {
+        output.line(&format!("{node}: the node failed to write {} entries", found.lost))?;
+    }
+    match (found.first.zip(found.head), problems) {
+        (None, []) => output.line(&format!("{node}: no entries")),
+        (Some((first, head)), []) => output.line(&format!(
+            "{node}: entries {first} to {} are intact; head {node}:{head}",
+            head.seq
+        )),
+        _ => problems.iter().try_for_each(|problem| output.line(&format!("{node}: {problem}"))),
+    }
+}
+
+fn read_heads(path: &Path, output: &mut Output) -> Result<BTreeMap<String, Head>, Failure> {
+    if !path.exists() {
+        output.note(&format!("{} does not exist yet, so no head is compared", path.display()));
+        return Ok(BTreeMap::new());
+    }
+    let text = files::read_text(path).map_err(Failure::NotDone)?;
+    let parse = |(at, line): (usize, &str)| {
+        node_head(line)
+            .map_err(|why| Failure::NotDone(format!("{}:{}: {why}", path.display(), at + 1)))
+    };
+    text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()).map(parse).collect()
+}
+
+fn write_heads(path: &Path, heads: &BTreeMap<String, Head>) -> CommandResult {
+    let text: String = heads.iter().map(|(node, head)| format!("{node}:{head}\n")).collect();
+    files::write(path, text.as_bytes(), Access::Public)
+        .map_err(|error| Failure::NotDone(format!("cannot write {}: {error}", path.display())))
+}
