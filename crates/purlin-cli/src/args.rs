@@ -1,5 +1,6 @@
 //! The command-line arguments and their help texts, with examples.
 
+mod access;
 mod advise;
 mod chaos;
 mod coordination;
@@ -21,6 +22,9 @@ use clap::{
     parser::ValueSource,
 };
 
+pub(crate) use self::access::{
+    AuditCommand, AuditSource, CreateTokenArgs, Lifetime, TokenCommand, node_head,
+};
 pub(crate) use self::advise::AdviseArgs;
 pub(crate) use self::chaos::{ChaosArgs, ChaosCommand};
 pub(crate) use self::coordination::{ElectArgs, HoldingArgs, KvCommand, LockArgs};
@@ -242,6 +246,12 @@ Waits until the node has left. Needs the token.")]
     Backup(BackupArgs),
     /// Load a backup into a running cluster
     Restore(RestoreArgs),
+    /// Create, list and revoke the tokens of the HTTP API, and join tokens
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// List and verify the record of administrative requests
+    #[command(subcommand)]
+    Audit(AuditCommand),
     /// Name clusters and select the default for commands
     #[command(subcommand)]
     Context(ContextCommand),

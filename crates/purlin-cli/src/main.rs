@@ -2,6 +2,7 @@
 
 mod advise;
 mod args;
+mod audit;
 mod backup;
 mod cache;
 mod catalogue;
@@ -44,6 +45,7 @@ mod status;
 mod subscribe;
 mod supervisor;
 mod terminal;
+mod token;
 mod up;
 mod watching;
 
@@ -137,6 +139,10 @@ fn run(cli: &Cli, output: &mut Output) -> CommandResult {
         Command::Backup(args) => {
             on_runtime(backup::backup(&Client::new(&cli.global)?, args, output))
         }
+        Command::Token(command) => {
+            on_runtime(token::token(&Client::new(&cli.global)?, command, output))
+        }
+        Command::Audit(command) => on_runtime(audit::audit(&cli.global, command, output)),
         Command::Restore(args) => on_runtime(backup::restore(&cli.global, args, output)),
         Command::Events(args) => {
             on_runtime(events::events(&Client::new(&cli.global)?, args, output))

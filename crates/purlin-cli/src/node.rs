@@ -111,9 +111,7 @@ fn http(config: &Config) -> Result<HttpConfig, Failure> {
 /// Describes the problem with the file, without quoting its content.
 pub(crate) fn token(config: &Config) -> Result<Option<Token>, String> {
     let Some(path) = &config.http.token_file else { return Ok(None) };
-    let text = files::read_token(path)?;
-    let refused = |error| format!("{} is not usable: {error}", path.display());
-    Token::new(text.reveal()).map(Some).map_err(refused)
+    Token::from_file(path).map(Some).map_err(|error| error.to_string())
 }
 
 /// Drains the node when standard input closes. `purlin up` holds the other end of the pipe, so its

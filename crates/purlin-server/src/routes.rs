@@ -3,6 +3,7 @@
 //! [`TABLE`] lists every route with its required access level. The API description comes from the
 //! handlers' attributes. A test checks that both contain the same paths.
 
+mod access;
 mod backup;
 mod caches;
 mod chaos;
@@ -100,6 +101,9 @@ const TABLE: &[Route] = &[
     route("/v1/join", Access::Open, || post(nodes::join).with_extension(Issuer::default())),
     route("/v1/members/{node}/retire", Access::Admin, || post(nodes::retire)),
     route("/v1/members/{node}/forget", Access::Admin, || post(nodes::forget)),
+    route("/v1/tokens", Access::Admin, || get(access::list).post(access::create)),
+    route("/v1/tokens/{id}", Access::Admin, || delete(access::revoke)),
+    route("/v1/audit", Access::Admin, || get(access::audit)),
     route("/v1/chaos", Access::Read, || get(chaos::status)),
     route("/v1/chaos/heal", Access::Admin, || post(chaos::heal)),
     route("/v1/chaos/relay", Access::Admin, || post(chaos::relay)),
@@ -372,6 +376,7 @@ async fn method_not_allowed(method: Method, uri: Uri) -> Response {
     paths(
         cluster::node, cluster::members, cluster::alarms, cluster::links, cluster::ping, cluster::drain,
         nodes::join, nodes::retire, nodes::forget,
+        access::list, access::create, access::revoke, access::audit,
         detectors::detectors,
         chaos::status, chaos::heal, chaos::relay,
         backup::backup, backup::begin_restore, backup::restore_records,
@@ -449,7 +454,9 @@ impl utoipa::Modify for BearerToken {
         use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
         let scheme = HttpBuilder::new()
             .scheme(HttpAuthScheme::Bearer)
-            .description(Some("The node's token; `purlin up` keeps it in DIR/admin.token"))
+            .description(Some(
+                "The admin token, a token of `purlin token create`, or a JWT of the OIDC provider",
+            ))
             .build();
         openapi
             .components

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+mod access;
 mod alarms;
 mod coordination;
 mod flags;
@@ -17,6 +18,9 @@ mod state;
 mod supervised;
 mod supervisors;
 
+pub use access::{
+    AuditLogPage, TokenCreated, TokenReport, TokenRequest, TokenRevoked, TokensReport,
+};
 pub use alarms::{AlarmReport, AlarmsReport, Severity};
 pub use coordination::{
     ClaimReport, ElectionReport, ElectionsReport, GrantReport, KvChange, KvDeleted, KvEntry,
@@ -502,7 +506,7 @@ pub struct HealthReport {
 pub struct End {
     /// `shutdown`: the node is stopping; connect to another. `finished`: there are no more events.
     /// `slow`: the client was too slow for its chosen policy. `closed`: the event source is
-    /// unavailable; reconnect later.
+    /// unavailable; reconnect later. `unauthorized`: the token has expired or was revoked.
     #[schema(example = "shutdown")]
     pub reason: String,
     /// A human-readable explanation.

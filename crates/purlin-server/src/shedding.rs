@@ -31,7 +31,7 @@ const MONITORING: [&str; 8] = [
 ];
 
 /// The routes that need the token but carry application traffic. They are shed like other writes.
-const JOB_TRAFFIC: [&str; 2] = ["/v1/jobs", "/v1/workflows/{id}/signals/{name}"];
+pub(crate) const JOB_TRAFFIC: [&str; 2] = ["/v1/jobs", "/v1/workflows/{id}/signals/{name}"];
 
 /// Returns the guard of the HTTP API. A service can register its own under this name first.
 pub(crate) fn http_guard(guards: &Guards, connections_max: usize) -> Guard {

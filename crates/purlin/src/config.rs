@@ -25,6 +25,7 @@ mod exec;
 mod file;
 mod key;
 mod log_filter;
+mod oidc;
 #[cfg(feature = "coordination")]
 mod raft;
 #[cfg(test)]
@@ -65,6 +66,7 @@ pub use self::{
     error::{ConfigError, Problem},
     key::{Key, Kind},
     log_filter::{LOG_LEVELS, expand_log_filter, parse_log_filter},
+    oidc::OidcSection,
     source::{Origin, Sources},
 };
 #[cfg(feature = "cluster")]
@@ -95,6 +97,8 @@ pub struct Config {
     pub cluster: ClusterSection,
     /// `[http]`: the API and console of the `purlin` binary.
     pub http: HttpSection,
+    /// `[oidc]`: the provider whose tokens the API accepts, if there is one.
+    pub oidc: Option<OidcSection>,
     /// `[tls]`: certificates for mutual TLS between nodes.
     pub tls: TlsSection,
     /// `[gossip]`: the key that authenticates datagrams.
@@ -343,6 +347,7 @@ impl Config {
                 connections_max: settings.count("http.connections_max"),
                 streams_max: settings.count("http.streams_max"),
             },
+            oidc: oidc::read(&settings, problems),
             tls: TlsSection {
                 ca: settings.path("tls.ca"),
                 cert: settings.path("tls.cert"),

@@ -11,6 +11,8 @@ mod notify;
 mod services;
 mod signals;
 
+#[cfg(feature = "data")]
+mod access;
 #[cfg(feature = "cache")]
 mod cache;
 #[cfg(feature = "chaos")]

@@ -67,6 +67,7 @@ pub(crate) struct RestoreArgs {
 Examples:
   purlin join http://127.0.0.1:4900              a fourth node for `purlin up`
   purlin join http://10.0.0.1:4900 --token-file admin.token --name n4 --data /var/lib/purlin
+  purlin join http://10.0.0.1:4900 --token-file n4.token    from `purlin token create n4 --join`
 
 Fetches a certificate, the gossip key, seeds and the cluster-wide settings, writes them to DIR,
 and runs the node in the foreground. The token is not sent, and the reply is encrypted.
@@ -75,7 +76,7 @@ The new node is not a voter. Restart it with `purlin node --data DIR`.")]
 pub(crate) struct JoinArgs {
     /// HTTP address of a member
     pub(crate) url: String,
-    /// The admin token. Prefer --token-file: other users can read a command line
+    /// A join token or the admin token. Prefer --token-file: other users can read a command line
     #[arg(long, allow_hyphen_values = true, value_parser = |text: &str| Ok::<_, String>(Secret::new(text)))]
     pub(crate) token: Option<Secret>,
     /// Name of the new node [default: the next unused name of n1, n2, ...]

@@ -115,7 +115,7 @@ pub(crate) struct StopArgs {
 }
 
 /// Parses a size such as `4096`, `64KiB`, `512MiB` or `1GiB`.
-fn bytes(text: &str) -> Result<u64, String> {
+pub(super) fn bytes(text: &str) -> Result<u64, String> {
     let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
     let factor = match text[digits.len()..].trim() {
         "" | "B" => 1,

@@ -6,6 +6,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed setup should fail the test")]
 
+mod access;
 mod advise;
 mod agreement;
 mod backup;

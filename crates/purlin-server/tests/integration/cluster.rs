@@ -65,7 +65,7 @@ pub(crate) struct SseReader {
 }
 
 impl SseReader {
-    fn new(response: reqwest::Response) -> Self {
+    pub(crate) fn new(response: reqwest::Response) -> Self {
         Self { chunks: Box::pin(response.bytes_stream()), text: Vec::new(), at: 0, first_id: None }
     }
 

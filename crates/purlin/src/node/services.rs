@@ -68,6 +68,8 @@ pub(super) struct Services {
     pub(super) replica_sets: super::replicas::StartedSets,
     #[cfg(feature = "data")]
     pub(super) data: OnceLock<super::data::DataSets>,
+    #[cfg(feature = "data")]
+    pub(super) access: OnceLock<Result<purlin_replica::ReplicaSet, String>>,
     #[cfg(feature = "flags")]
     pub(super) flags: OnceLock<purlin_replica::Flags>,
     #[cfg(feature = "cache")]

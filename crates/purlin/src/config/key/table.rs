@@ -265,8 +265,8 @@ pub(super) const KEYS: &[Key] = &[
         name: "token_file",
         kind: Kind::Path,
         default: None,
-        doc: "file whose first line is the bearer token; required unless http.bind is a loopback \
-              address",
+        doc: "file whose first line is the admin token, reloaded on change; required unless \
+              http.bind is a loopback address",
     },
     Key {
         section: "http",
@@ -291,6 +291,62 @@ pub(super) const KEYS: &[Key] = &[
         default: Some("256"),
         doc: "maximum open event streams; keep it below http.connections_max (default is an \
               estimate)",
+    },
+    Key {
+        section: "oidc",
+        name: "issuer",
+        kind: Kind::Text,
+        default: None,
+        doc: "URL of the OpenID Connect provider whose JWTs the HTTP API accepts; must equal iss",
+    },
+    Key {
+        section: "oidc",
+        name: "audience",
+        kind: Kind::Text,
+        default: None,
+        doc: "value that the claim aud must have; required with oidc.issuer",
+    },
+    Key {
+        section: "oidc",
+        name: "keys_url",
+        kind: Kind::Text,
+        default: None,
+        doc: "URL of the provider's key set; by default, jwks_uri of its discovery document",
+    },
+    Key {
+        section: "oidc",
+        name: "ca_file",
+        kind: Kind::Path,
+        default: None,
+        doc: "PEM certificates that the provider's HTTPS must chain to; by default, the system's",
+    },
+    Key {
+        section: "oidc",
+        name: "roles_claim",
+        kind: Kind::Text,
+        default: Some("roles"),
+        doc: "claim that selects the role: a name, or a path such as realm_access.roles",
+    },
+    Key {
+        section: "oidc",
+        name: "read",
+        kind: Kind::List,
+        default: None,
+        doc: "values of oidc.roles_claim that give the role read",
+    },
+    Key {
+        section: "oidc",
+        name: "operate",
+        kind: Kind::List,
+        default: None,
+        doc: "values of oidc.roles_claim that give the role operate",
+    },
+    Key {
+        section: "oidc",
+        name: "administer",
+        kind: Kind::List,
+        default: None,
+        doc: "values of oidc.roles_claim that give the role administer",
     },
     Key {
         section: "tls",
