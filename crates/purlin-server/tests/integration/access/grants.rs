@@ -84,7 +84,7 @@ async fn a_name_is_checked_as_its_handler_reads_it() {
         ("PUT /v1/registers/own/a", true),
         ("PUT /v1/registers/%6Fwn%2Fa", true),
         ("PUT /v1/registers/own%252Fa", false),
-        ("PUT /v1/maps/own%2Fa/field", true),
+        ("PUT /v1/maps/own%2Fm/field", true),
         // These address the map, cache, topic and flag `own`.
         ("PUT /v1/maps/own/field", false),
         ("PUT /v1/caches/own/key", false),
