@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use purlin_access::token;
+use purlin_client::Method;
 use purlin_server::shapes::{TokenCreated, TokenReport, TokenRequest, TokenRevoked, TokensReport};
-use reqwest::Method;
 
 use crate::{
     args::{CreateTokenArgs, Lifetime, TokenCommand},

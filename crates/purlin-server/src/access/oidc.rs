@@ -64,15 +64,15 @@ impl Provider {
             let keys = Arc::clone(&self.keys.read().set);
             self.policy.verify(token, &keys, self.clock.wall())
         };
-        let mut result = verify();
+        let (mut result, mut has_fetched) = (verify(), false);
         if result == Err(JwtError::UnknownKey) {
-            self.reloader.reload(FETCH_GAP + FETCH_WITHIN).await;
+            has_fetched = self.reloader.reload(FETCH_GAP + FETCH_WITHIN).await;
             result = verify();
         }
         match result {
             Ok(subject) => Ok(Some(subject)),
             Err(JwtError::Malformed) => Ok(None),
-            Err(JwtError::UnknownKey) if !self.keys.read().are_current => {
+            Err(JwtError::UnknownKey) if !has_fetched || !self.keys.read().are_current => {
                 let detail =
                     "cannot fetch the keys of the OIDC provider: the node's log has the cause";
                 Err(refused(StatusCode::SERVICE_UNAVAILABLE, "provider_unavailable", detail)

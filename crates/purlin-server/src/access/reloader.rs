@@ -17,12 +17,13 @@ pub(super) struct Reloader {
 }
 
 impl Reloader {
-    /// Waits up to `within` for the end of a reload that begins after this call. Cancel safe.
-    pub(super) async fn reload(&self, within: Duration) {
+    /// Waits up to `within` for the end of a reload that begins after this call. Returns `false` on
+    /// a timeout. Cancel safe.
+    pub(super) async fn reload(&self, within: Duration) -> bool {
         let round = self.started.load(Ordering::SeqCst) + 1;
         let mut finished = self.finished.subscribe();
         self.wanted.notify_one();
-        drop(tokio::time::timeout(within, finished.wait_for(|it| *it >= round)).await);
+        tokio::time::timeout(within, finished.wait_for(|it| *it >= round)).await.is_ok()
     }
 
     /// Starts a reload and returns its number.
