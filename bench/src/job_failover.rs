@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use purlin::work::engine::{Answer, JobFilter, Query};
+use purlin::work::engine::{JobFilter, Query, QueryResult};
 use purlin::work::store::ReplicatedStore;
 use purlin::work::{Job, JobError, Kind, Work};
 use purlin::{DevAuthority, Node};
@@ -324,7 +324,7 @@ impl Member {
         loop {
             let query = Query::List { filter: JobFilter::default(), cursor, limit: 1_000 };
             let answer = self.work.query(query).await.map_err(Failure::role("listing jobs"))?;
-            let Answer::List(page) = answer else { unreachable!("a list query") };
+            let QueryResult::List(page) = answer else { unreachable!("a list query") };
             jobs.extend(page.jobs);
             cursor = page.next;
             if cursor.is_none() {

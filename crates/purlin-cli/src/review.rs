@@ -8,7 +8,7 @@ use std::path::Path;
 
 use purlin::core::{Clock as _, SystemClock, WallTime};
 use purlin::review::{
-    AcceptedRisks, Answer, Check, Finding, InputError, Outcome, Report, Severity, Snapshot,
+    AcceptedRisks, Check, Finding, InputError, OperatorAnswer, Outcome, Report, Severity, Snapshot,
     parse_date,
 };
 use purlin_client::Method;
@@ -91,8 +91,8 @@ async fn subcommand(
         }
         ReviewCommand::Answer { id, answer, note, who, days } => {
             let (yes, note) = (answer.eq_ignore_ascii_case("yes"), note.as_deref().unwrap_or(""));
-            let Answer { id, expires, .. } =
-                Answer::new(id, yes, note, who, now(), *days).map_err(usage)?;
+            let OperatorAnswer { id, expires, .. } =
+                OperatorAnswer::new(id, yes, note, who, now(), *days).map_err(usage)?;
             (
                 Method::PUT,
                 format!("/v1/review/answers/{id}"),

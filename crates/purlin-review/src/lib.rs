@@ -13,6 +13,7 @@
 
 mod accepted;
 mod catalogue;
+mod deprecated;
 mod evaluation;
 mod facts;
 mod formats;
@@ -32,11 +33,13 @@ pub use self::{
         ClusterFacts, GroupFacts, MemberFacts, NodeFacts, ReplicaFacts, Reply, Timeouts, Usage,
         VerdictFacts, WorkFacts,
     },
-    records::{Answer, Change, Drill, HISTORY_MAX, Records, Snapshot},
+    records::{Change, Drill, HISTORY_MAX, OperatorAnswer, Records, Snapshot},
     report::{Finding, Outcome, Report, Severity, Unanswered},
     text::parse_date,
     topology::{Danger, Member, Quorum, Topology},
 };
+#[doc(hidden)]
+pub use deprecated::Answer;
 
 /// An invalid check id, answer or file. Nothing was changed. The text names the remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

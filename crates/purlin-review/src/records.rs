@@ -24,7 +24,7 @@ const ANSWER_DAYS_MAX: u32 = 730;
 #[non_exhaustive]
 pub struct Records {
     /// The newest answer to each asked check.
-    pub answers: Vec<Answer>,
+    pub answers: Vec<OperatorAnswer>,
     /// The last chaos experiment.
     pub chaos: Option<Drill>,
     /// The last backup.
@@ -38,7 +38,7 @@ pub struct Records {
 /// An operator's answer to a check that cannot be measured.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Answer {
+pub struct OperatorAnswer {
     /// The id of the check.
     pub id: String,
     /// Whether the answer is yes.
@@ -53,7 +53,7 @@ pub struct Answer {
     pub expires: WallTime,
 }
 
-impl Answer {
+impl OperatorAnswer {
     /// Creates an answer that is valid for `days` from `at`, or for 180 days.
     ///
     /// # Errors

@@ -223,7 +223,7 @@ fn the_loss_of_the_last_replica_is_not_survived() {
 fn only_a_current_yes_passes_an_asked_check() {
     for (yes, today, expected) in [(true, 29, Pass), (true, 30, Issues), (false, 1, Issues)] {
         let mut facts = ClusterFacts { at: day(today), ..cluster(1, |_| json!({})) };
-        let answer = Answer::new("ops-1", yes, "", "ada", day(0), Some(30)).unwrap();
+        let answer = OperatorAnswer::new("ops-1", yes, "", "ada", day(0), Some(30)).unwrap();
         facts.records.as_mut().unwrap().answers.push(answer);
         assert_eq!(finding(&facts, "OPS-001").outcome, expected);
     }
@@ -231,7 +231,7 @@ fn only_a_current_yes_passes_an_asked_check() {
 
 #[test]
 fn an_answer_cannot_contradict_a_measurement() {
-    let refused = Answer::new("QUORUM-001", true, "", "ada", day(0), None).unwrap_err();
+    let refused = OperatorAnswer::new("QUORUM-001", true, "", "ada", day(0), None).unwrap_err();
     assert!(refused.0.contains("is measured"));
 }
 

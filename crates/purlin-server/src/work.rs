@@ -16,7 +16,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use futures_util::future::BoxFuture;
 use purlin::work::{Work, WorkError, store::StoreError};
 use purlin_core::Outcome;
-use purlin_work_engine::{Answer, Engine, JobId, JobRef, Now, Query, RefusalKind};
+use purlin_work_engine::{Engine, JobId, JobRef, Now, Query, QueryResult, RefusalKind};
 use ring::digest;
 
 use crate::{
@@ -84,7 +84,7 @@ pub(crate) fn service_if_used(app: &App) -> BoxFuture<'_, Option<&Work>> {
 }
 
 /// Answers `query`. The future is boxed, so that it is not compiled into each handler.
-pub(crate) fn query(app: &App, query: Query) -> BoxFuture<'_, Result<Answer, Problem>> {
+pub(crate) fn query(app: &App, query: Query) -> BoxFuture<'_, Result<QueryResult, Problem>> {
     Box::pin(async move {
         let answer = match service_if_used(app).await {
             Some(work) => work.query(query).await?,
@@ -99,7 +99,9 @@ pub(crate) async fn locate<'a>(app: &'a App, job: &str) -> Result<(&'a Work, Job
     let id = match job.split_once(':') {
         Some((kind, key)) => {
             let job = JobRef::Key { kind: kind.to_owned(), key: key.to_owned() };
-            let Answer::Job(it) = query(app, Query::Job(job)).await? else { return unexpected() };
+            let QueryResult::Job(it) = query(app, Query::Job(job)).await? else {
+                return unexpected();
+            };
             it.job.id
         }
         None => job.parse().map_err(|_not_a_number| {

@@ -47,7 +47,7 @@ use self::{
     tenants::Tenants,
 };
 use crate::{
-    Answer, Capacity, Command, JobId, KindSpec, Now, Query, Refusal, Reply, Retention,
+    Capacity, Command, JobId, KindSpec, Now, Query, QueryResult, Refusal, Reply, Retention,
     limits::DUE_PER_COMMAND_MAX,
 };
 
@@ -58,13 +58,13 @@ type Result<T, E = Refusal> = std::result::Result<T, E>;
 /// The same commands with the same times produce the same state and replies on every node.
 ///
 /// ```
-/// use purlin_work_engine::{Answer, Command, Engine, NewJob, Now, Query};
+/// use purlin_work_engine::{QueryResult, Command, Engine, NewJob, Now, Query};
 ///
 /// let (mut engine, now) = (Engine::default(), Now::default());
 /// let jobs = vec![NewJob::new("receipt", r#"{"order":7}"#)];
 /// engine.apply(now, Command::Enqueue { request: "order-7".into(), jobs });
 ///
-/// let Answer::Why(why) = engine.query(now, &Query::Why(1)) else { panic!("job 1 exists") };
+/// let QueryResult::Why(why) = engine.query(now, &Query::Why(1)) else { panic!("job 1 exists") };
 /// assert!(why.text.contains("no node has a handler"));
 /// ```
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -131,8 +131,8 @@ impl Engine {
 
     /// Answers `query` from the state after the latest command.
     #[must_use]
-    pub fn query(&self, now: Now, query: &Query) -> Answer {
-        self.answer(self.clamp(now), query).unwrap_or_else(Answer::Refused)
+    pub fn query(&self, now: Now, query: &Query) -> QueryResult {
+        self.answer(self.clamp(now), query).unwrap_or_else(QueryResult::Refused)
     }
 
     /// Returns the time of the latest command.
@@ -197,24 +197,24 @@ impl Engine {
         }
     }
 
-    fn answer(&self, now: Now, query: &Query) -> Result<Answer> {
+    fn answer(&self, now: Now, query: &Query) -> Result<QueryResult> {
         Ok(match query {
-            Query::Job(job) => Answer::Job(Box::new(self.detail(self.find(job)?))),
+            Query::Job(job) => QueryResult::Job(Box::new(self.detail(self.find(job)?))),
             Query::List { filter, cursor, limit } => self.list(filter, *cursor, *limit),
             Query::Details { filter, cursor, limit } => self.list_details(filter, *cursor, *limit),
-            Query::Why(id) => Answer::Why(self.why(now, self.job(*id)?)),
+            Query::Why(id) => QueryResult::Why(self.why(now, self.job(*id)?)),
             Query::Ended(ids) => self.list_ended(ids),
-            Query::Queues => Answer::Queues(self.queue_views()),
-            Query::Kinds => Answer::Kinds(self.kind_views()),
-            Query::Cron => Answer::Cron(self.cron_views()),
-            Query::Events { after, limit } => Answer::Events(self.list_events(*after, *limit)),
-            Query::Duties { runner, cancelling, timers, archives } => {
-                Answer::Duties(self.duties(now, runner.as_ref(), cancelling, *timers, *archives))
-            }
+            Query::Queues => QueryResult::Queues(self.queue_views()),
+            Query::Kinds => QueryResult::Kinds(self.kind_views()),
+            Query::Cron => QueryResult::Cron(self.cron_views()),
+            Query::Events { after, limit } => QueryResult::Events(self.list_events(*after, *limit)),
+            Query::Duties { runner, cancelling, timers, archives } => QueryResult::Duties(
+                self.duties(now, runner.as_ref(), cancelling, *timers, *archives),
+            ),
             Query::Expired => self.list_expired(now),
-            Query::Status => Answer::Status(self.status()),
-            Query::Workflows => Answer::Workflows(self.workflow_groups()),
-            Query::Violations => Answer::Violations(self.check_invariants()),
+            Query::Status => QueryResult::Status(self.status()),
+            Query::Workflows => QueryResult::Workflows(self.workflow_groups()),
+            Query::Violations => QueryResult::Violations(self.check_invariants()),
             Query::Backup { cursor } => self.backup(*cursor),
         })
     }

@@ -13,12 +13,15 @@
 //! [`Capacity`] and [`Retention`] hold the configurable bounds.
 
 pub mod cron;
+mod deprecated;
 mod engine;
 pub mod limits;
 mod model;
 #[doc(hidden)]
 pub mod sabotage;
 
+#[doc(hidden)]
+pub use deprecated::Answer;
 pub use engine::{Engine, Restore, RestoreError};
 pub use model::*;
 

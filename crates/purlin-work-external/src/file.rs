@@ -6,7 +6,7 @@ use futures_util::future::{BoxFuture, join_all};
 use purlin_core::Advice;
 use purlin_work::{
     Cron, Job, Kind, Missed, Unique, Work, WorkError, Worker,
-    engine::{Answer, Command, Query, QueueChange, StartRate, cron::Schedule},
+    engine::{Command, Query, QueryResult, QueueChange, StartRate, cron::Schedule},
     workflow::Workflow,
 };
 use serde_json::Value;
@@ -181,7 +181,7 @@ impl WorkFile {
 
     /// Keeps the entries for other kinds, because other nodes may have other files.
     async fn remove_stale_cron(&self, work: &Work) -> Result<(), WorkError> {
-        let Answer::Cron(stored) = work.query(Query::Cron).await? else { return Ok(()) };
+        let QueryResult::Cron(stored) = work.query(Query::Cron).await? else { return Ok(()) };
         for entry in stored {
             if entry.name.starts_with(CRON_PREFIX)
                 && self.kinds().contains(&entry.kind.as_str())

@@ -7,7 +7,7 @@ use purlin_core::{Advice, Fnv1a};
 use purlin_pubsub::{Delivery, Message, PubSub, Publication, SubscribeError, SubscribeOptions};
 use purlin_work::{
     Work, WorkError,
-    engine::{Answer, Command, JobEvent, JobRef, JobView, Query},
+    engine::{Command, JobEvent, JobRef, JobView, Query, QueryResult},
     workflow::keyed,
 };
 use serde_json::{Value, json};
@@ -185,7 +185,7 @@ async fn next_endings(
     since_ms: u64,
 ) -> Result<(u64, Vec<(JobEvent, Option<JobView>)>), WorkError> {
     let query = Query::Events { after: Some(after), limit: BATCH_MAX.into() };
-    let Answer::Events(page) = work.poll(query, POLL_WITHIN).await? else {
+    let QueryResult::Events(page) = work.poll(query, POLL_WITHIN).await? else {
         return Ok((after, Vec::new()));
     };
     if page.latest < after {
@@ -193,7 +193,7 @@ async fn next_endings(
         sleep(RETRY_DELAY).await;
         let latest = work.query(Query::Events { after: None, limit: 1 }).await?;
         return Ok((
-            if let Answer::Events(it) = latest { it.latest.min(after) } else { after },
+            if let QueryResult::Events(it) = latest { it.latest.min(after) } else { after },
             vec![],
         ));
     } else if page.gap && after > 0 {
@@ -204,7 +204,7 @@ async fn next_endings(
     let mut endings: Vec<_> = events.map(|event| (event, None)).collect();
     let mut ids: Vec<_> = endings.iter().map(|(event, _)| event.id).collect();
     while !ids.is_empty()
-        && let Answer::Ended { jobs, .. } = work.query(Query::Ended(ids.clone())).await?
+        && let QueryResult::Ended { jobs, .. } = work.query(Query::Ended(ids.clone())).await?
         && !jobs.is_empty()
     {
         for job in jobs {

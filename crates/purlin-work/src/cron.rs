@@ -1,6 +1,6 @@
 //! Cron entries, and the choice of the ticks to enqueue.
 
-use purlin_work_engine::{Answer, Command, CronSpec, CronView, Query, cron::Schedule};
+use purlin_work_engine::{Command, CronSpec, CronView, Query, QueryResult, cron::Schedule};
 use serde::Serialize;
 
 use crate::{Missed, Work, WorkError, enqueue::Draft};
@@ -88,7 +88,7 @@ impl Work {
     /// Reads all cron entries with their next ticks, in order of name.
     pub async fn cron_entries(&self) -> Result<Vec<CronView>, WorkError> {
         match self.query(Query::Cron).await? {
-            Answer::Cron(entries) => Ok(entries),
+            QueryResult::Cron(entries) => Ok(entries),
             _ => Err(WorkError::unexpected()),
         }
     }

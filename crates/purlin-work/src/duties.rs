@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use purlin_core::watch;
-use purlin_work_engine::{Action, Answer, Command, Duties, Query, RunnerId, Selection, Timers};
+use purlin_work_engine::{
+    Action, Command, Duties, Query, QueryResult, RunnerId, Selection, Timers,
+};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -34,7 +36,7 @@ impl Work {
     pub(crate) async fn duties(&self, runner: Option<RunnerId>) -> Result<Duties, WorkError> {
         let (cancelling, timers) = (Vec::new(), Timers::default());
         match self.query(Query::Duties { runner, cancelling, timers, archives: false }).await? {
-            Answer::Duties(duties) => Ok(duties),
+            QueryResult::Duties(duties) => Ok(duties),
             _ => Err(WorkError::unexpected()),
         }
     }
@@ -56,7 +58,7 @@ async fn follow(work: &Work, archiver_idle: &watch::Sender<bool>) {
             _ = status.changed() => continue,
             _ = idle.changed() => continue,
         };
-        let Ok(Answer::Duties(duties)) = answer else {
+        let Ok(QueryResult::Duties(duties)) = answer else {
             failures.check(Err(answer.err().unwrap_or_else(WorkError::unexpected))).await;
             continue;
         };
@@ -116,7 +118,7 @@ async fn configure(work: &Work) -> Result<(), WorkError> {
     if keep.is_none() && !archive && work.store().name() != "embedded" {
         return Ok(());
     }
-    let Answer::Status(status) = work.query(Query::Status).await? else {
+    let QueryResult::Status(status) = work.query(Query::Status).await? else {
         return Err(WorkError::unexpected());
     };
     let mut retention = status.retention;
@@ -132,7 +134,7 @@ async fn configure(work: &Work) -> Result<(), WorkError> {
 
 async fn archive_expired(work: &Work, archive: &Archive) -> Result<(), WorkError> {
     loop {
-        let Answer::Details { jobs, .. } = work.query(Query::Expired).await? else {
+        let QueryResult::Details { jobs, .. } = work.query(Query::Expired).await? else {
             return Err(WorkError::unexpected());
         };
         if jobs.is_empty() {

@@ -4,7 +4,9 @@ use std::{fmt, marker::PhantomData, mem, time::Duration};
 
 use futures_util::future::BoxFuture;
 use purlin_core::WallTime;
-use purlin_work_engine::{Answer, Command, Enqueued, JobId, Json, NewJob, Query, Reply, RunIf};
+use purlin_work_engine::{
+    Command, Enqueued, JobId, Json, NewJob, Query, QueryResult, Reply, RunIf,
+};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -286,7 +288,7 @@ impl Work {
         if let Some((kind, _)) = self.inner.worker.lock().find(name) {
             return Ok(kind.clone());
         }
-        let Answer::Kinds(kinds) = self.query(Query::Kinds).await? else {
+        let QueryResult::Kinds(kinds) = self.query(Query::Kinds).await? else {
             return Err(WorkError::unexpected());
         };
         let spec = kinds.into_iter().find(|kind| kind.name == name).and_then(|kind| kind.spec);

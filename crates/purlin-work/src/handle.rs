@@ -3,8 +3,8 @@
 use std::{fmt, marker::PhantomData, time::Duration};
 
 use purlin_work_engine::{
-    Action, Answer, Command, Enqueued, JobDetail, JobFilter, JobId, JobPage, JobState, JobView,
-    Json, Query, Reply, Selection, Why,
+    Action, Command, Enqueued, JobDetail, JobFilter, JobId, JobPage, JobState, JobView, Json,
+    Query, QueryResult, Reply, Selection, Why,
 };
 use serde::de::DeserializeOwned;
 
@@ -71,7 +71,7 @@ impl<R> JobHandle<R> {
     /// Reads the job with its earlier errors and its journal.
     pub async fn detail(&self) -> Result<JobDetail, WorkError> {
         match self.work.query(Query::Job(self.id().into())).await? {
-            Answer::Job(detail) => Ok(*detail),
+            QueryResult::Job(detail) => Ok(*detail),
             _ => Err(WorkError::unexpected()),
         }
     }
@@ -79,7 +79,7 @@ impl<R> JobHandle<R> {
     /// Explains what the job waits for: the limit, the key and its place in line.
     pub async fn why(&self) -> Result<Why, WorkError> {
         match self.work.query(Query::Why(self.id())).await? {
-            Answer::Why(why) => Ok(why),
+            QueryResult::Why(why) => Ok(why),
             _ => Err(WorkError::unexpected()),
         }
     }
@@ -130,7 +130,7 @@ impl Work {
         cursor: Option<JobId>,
     ) -> Result<JobPage, WorkError> {
         match self.query(Query::List { filter, cursor, limit: 100 }).await? {
-            Answer::List(page) => Ok(page),
+            QueryResult::List(page) => Ok(page),
             _ => Err(WorkError::unexpected()),
         }
     }

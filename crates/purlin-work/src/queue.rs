@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use purlin_work_engine::{Answer, Command, Query, QueueChange, QueueView, StartRate, TenantWeight};
+use purlin_work_engine::{
+    Command, Query, QueryResult, QueueChange, QueueView, StartRate, TenantWeight,
+};
 
 use crate::{JobState, Work, WorkError, backoff::millis};
 
@@ -25,7 +27,7 @@ impl Work {
     /// Reads all queues, in order of name.
     pub async fn queues(&self) -> Result<Vec<QueueView>, WorkError> {
         match self.query(Query::Queues).await? {
-            Answer::Queues(queues) => Ok(queues),
+            QueryResult::Queues(queues) => Ok(queues),
             _ => Err(WorkError::unexpected()),
         }
     }

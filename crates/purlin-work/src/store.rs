@@ -25,7 +25,7 @@ use std::{fmt, time::Duration};
 
 use futures_util::future::BoxFuture;
 use purlin_core::{Advice, Outcome};
-use purlin_work_engine::{Answer, Command, Query, Reply};
+use purlin_work_engine::{Command, Query, QueryResult, Reply};
 
 #[cfg(feature = "postgres")]
 pub use self::database::postgres_options;
@@ -64,7 +64,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// The store is unreachable or closed.
-    fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, Answer>;
+    fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, QueryResult>;
 
     /// Repeats `query` after each batch until its answer is news. After `within` it returns the
     /// current answer, even if that is not news.
@@ -74,7 +74,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// The store is unreachable or closed.
-    fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, Answer>;
+    fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, QueryResult>;
 
     /// Ends waiting polls, refuses further requests, and releases files and connections.
     fn close(&self) -> BoxFuture<'_, ()>;

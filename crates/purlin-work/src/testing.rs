@@ -13,7 +13,7 @@ use std::{
 };
 
 use purlin_core::{Clock, Incarnation, Instant, NodeId, Rng, WallTime};
-use purlin_work_engine::{Answer, Command, JobEvents, JobFilter, JobState, JobView, Query};
+use purlin_work_engine::{Command, JobEvents, JobFilter, JobState, JobView, Query, QueryResult};
 
 use crate::{
     Keys, Settings, Work, WorkError, backoff::millis, driver::Message, runner::Input,
@@ -162,7 +162,7 @@ async fn events(work: &Work, after: Option<u64>, within: Duration) -> Result<Job
     let query = Query::Events { after, limit: 1 };
     match if within.is_zero() { work.query(query).await? } else { work.poll(query, within).await? }
     {
-        Answer::Events(events) => Ok(events),
+        QueryResult::Events(events) => Ok(events),
         _ => Err(WorkError::unexpected()),
     }
 }

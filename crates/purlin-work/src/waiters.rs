@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use purlin_core::Advice;
-use purlin_work_engine::{Answer, JobId, JobView, Query, RefusalKind};
+use purlin_work_engine::{JobId, JobView, Query, QueryResult, RefusalKind};
 use tokio::{
     sync::{Notify, oneshot},
     time::sleep,
@@ -77,11 +77,16 @@ impl Waiters {
 
     /// Answers the first `asked` waits. A later wait may follow a retry that the answer predates.
     /// Returns whether the answer was conclusive.
-    fn deliver(&self, asked: usize, answer: Result<Answer, WorkError>, linearizable: bool) -> bool {
+    fn deliver(
+        &self,
+        asked: usize,
+        answer: Result<QueryResult, WorkError>,
+        linearizable: bool,
+    ) -> bool {
         let mut waiting = self.waiting.lock();
         let mut results = std::collections::BTreeMap::new();
         let conclusive = match answer {
-            Ok(Answer::Ended { jobs, missing }) => {
+            Ok(QueryResult::Ended { jobs, missing }) => {
                 results.extend(jobs.into_iter().map(|job| (job.id, Ok(Box::new(job)))));
                 for &id in missing.iter().filter(|_| linearizable) {
                     let text = format!("job {id} does not exist: retention may have removed it");

@@ -15,7 +15,7 @@ use std::{
 use parking_lot::Mutex;
 use purlin_core::{Clock, NodeId, Rng, watch};
 use purlin_services::keeper::safety_margin;
-use purlin_work_engine::{Answer, Command, Query, Reply, RequestKey, RunnerId, RunnerSpec};
+use purlin_work_engine::{Command, Query, QueryResult, Reply, RequestKey, RunnerId, RunnerSpec};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{sleep, timeout},
@@ -221,16 +221,16 @@ impl Work {
     ///
     /// # Errors
     /// The query was refused, or the store was unreachable until [`Settings::request_timeout`].
-    pub async fn query(&self, query: Query) -> Result<Answer, WorkError> {
+    pub async fn query(&self, query: Query) -> Result<QueryResult, WorkError> {
         Box::pin(self.read(&query, None)).await
     }
 
-    /// Waits up to `within` until the answer to `query` [is news](Answer::is_news), and returns the
+    /// Waits up to `within` until the answer to `query` [is news](QueryResult::is_news), and returns the
     /// answer. It may lack recent commands of other nodes.
     ///
     /// # Errors
     /// As for [`Work::query`].
-    pub async fn poll(&self, query: Query, within: Duration) -> Result<Answer, WorkError> {
+    pub async fn poll(&self, query: Query, within: Duration) -> Result<QueryResult, WorkError> {
         Box::pin(self.read(&query, Some(within))).await
     }
 
@@ -315,7 +315,11 @@ impl Work {
         self.inner.stopped.run_until_cancelled(request).await.unwrap_or(Err(WorkError::Stopped))
     }
 
-    async fn read(&self, query: &Query, within: Option<Duration>) -> Result<Answer, WorkError> {
+    async fn read(
+        &self,
+        query: &Query,
+        within: Option<Duration>,
+    ) -> Result<QueryResult, WorkError> {
         self.activate();
         let (store, mut last_error) = (self.store(), WorkError::TimedOut);
         let until = within.map(|within| self.clock().now() + within);

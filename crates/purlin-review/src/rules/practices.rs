@@ -2,7 +2,7 @@
 
 use super::{Evaluation, Rule};
 use crate::{
-    Answer, Drill, Outcome, Records,
+    Drill, OperatorAnswer, Outcome, Records,
     text::{self, DAY_MS},
 };
 
@@ -39,7 +39,9 @@ fn drill(run: &mut Evaluation<'_>, kind: &str, days: u64, read: fn(&Records) -> 
 pub(super) fn answer(run: &mut Evaluation<'_>) {
     let Some(records) = &run.facts.records else { return run.skip(NO_RECORDS) };
     let answers = records.answers.iter().filter(|answer| answer.id == run.check.id);
-    let Some(Answer { yes, note, author, at, expires, .. }) = answers.max_by_key(|it| it.at) else {
+    let Some(OperatorAnswer { yes, note, author, at, expires, .. }) =
+        answers.max_by_key(|it| it.at)
+    else {
         return run.skip("not answered; see `purlin review answer --help`");
     };
     let is_valid = run.facts.at < *expires;

@@ -10,7 +10,7 @@ use purlin::{
     programs::{ExecRestart, programs::StoredSpec},
     work::{
         Work, WorkError,
-        engine::{Answer, Query},
+        engine::{Query, QueryResult},
         store::ReplicatedStore,
     },
 };
@@ -130,9 +130,10 @@ impl Snapshot {
 }
 
 async fn read_jobs(work: &Work) -> Result<Vec<Record>, WorkError> {
-    let total = if let Answer::Status(it) = work.query(Query::Status).await? { it.jobs } else { 0 };
+    let total =
+        if let QueryResult::Status(it) = work.query(Query::Status).await? { it.jobs } else { 0 };
     let (mut records, mut cursor) = (Vec::new(), None);
-    while let Answer::Backup { page, next } = work.query(Query::Backup { cursor }).await? {
+    while let QueryResult::Backup { page, next } = work.query(Query::Backup { cursor }).await? {
         let count = if next.is_some() { 0 } else { total };
         records.push(Record::Jobs { page: Vec::from(page).into(), count });
         cursor = next;

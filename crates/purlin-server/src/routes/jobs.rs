@@ -11,8 +11,8 @@ use axum::{
 use purlin::work::{
     Work, WorkError,
     engine::{
-        Action, Answer, Command, Enqueued, JobDetail, JobEvent, JobFilter, JobPage, KindView,
-        NewJob, Query, Reply, Selection, Why,
+        Action, Command, Enqueued, JobDetail, JobEvent, JobFilter, JobPage, KindView, NewJob,
+        Query, QueryResult, Reply, Selection, Why,
     },
     store::StoreError,
 };
@@ -77,7 +77,7 @@ pub(super) async fn enqueue(
     Params::read(&uri, &[])?;
     let EnqueueRequest { jobs, callbacks } = EnqueueRequest::parse(&body.text).map_err(invalid)?;
     let work = app.host.node().jobs();
-    let Answer::Kinds(kinds) = query(&app, Query::Kinds).await? else { return unexpected() };
+    let QueryResult::Kinds(kinds) = query(&app, Query::Kinds).await? else { return unexpected() };
     let warnings = unknown_kinds(&kinds, &jobs, callbacks.as_deref().unwrap_or_default());
     let (request, jobs) = (body.request_key(work), build(work, &kinds, jobs).await?);
     let command = match callbacks {
@@ -160,7 +160,7 @@ pub(super) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<J
     let cursor = params.number("after", &(0..=u64::MAX))?;
     let limit = params.number("limit", &(1..=1_000))?.unwrap_or(100);
     match query(&app, Query::List { filter, cursor, limit }).await? {
-        Answer::List(page) => Ok(Json(page)),
+        QueryResult::List(page) => Ok(Json(page)),
         _ => unexpected(),
     }
 }
@@ -187,7 +187,7 @@ pub(super) async fn get(
         drop(app.closing.run_until_cancelled(job.wait(Duration::from_millis(ms))).await);
     }
     match query(&app, Query::Job(id.into())).await? {
-        Answer::Job(detail) => Ok(Json(*detail)),
+        QueryResult::Job(detail) => Ok(Json(*detail)),
         _ => unexpected(),
     }
 }
@@ -205,7 +205,7 @@ pub(super) async fn why(
 ) -> Result<Json<Why>, Problem> {
     Params::read(&uri, &[])?;
     match query(&app, Query::Why(locate(&app, &job).await?.1)).await? {
-        Answer::Why(why) => Ok(Json(why)),
+        QueryResult::Why(why) => Ok(Json(why)),
         _ => unexpected(),
     }
 }
@@ -295,7 +295,8 @@ pub(super) async fn watch(
     let from = Params::read(&uri, &["from"])?.number("from", &(0..=u64::MAX))?;
     let from = last_event_id(&headers, "an event number", |id| id.parse().ok())?.or(from);
     let mut stream = app.open_stream()?;
-    let Answer::Events(page) = query(&app, Query::Events { after: None, limit: 1 }).await? else {
+    let QueryResult::Events(page) = query(&app, Query::Events { after: None, limit: 1 }).await?
+    else {
         return unexpected();
     };
     if from > Some(page.latest) {
@@ -320,7 +321,7 @@ impl Source for JobEventSource {
             };
             let events = Query::Events { after: Some(self.after), limit: 1_000 };
             let page = match work.poll(events, POLL_WITHIN).await {
-                Ok(Answer::Events(page)) => page,
+                Ok(QueryResult::Events(page)) => page,
                 Ok(_) => return Next::Ended(End::new("closed", "the job store sent no events")),
                 Err(error) => return Next::Ended(End::new("closed", error.to_string())),
             };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::{Json, extract::State, http::Uri};
 use purlin::work::engine::{
-    Answer, Command, CronView, KindView, Query, QueueChange, QueueView, limits::DEFAULT_QUEUE,
+    Command, CronView, KindView, Query, QueryResult, QueueChange, QueueView, limits::DEFAULT_QUEUE,
 };
 use purlin_core::{Advice, Outcome};
 use serde::Serialize;
@@ -109,7 +109,7 @@ pub(super) async fn kinds(
     uri: Uri,
 ) -> Result<Json<KindsReport>, Problem> {
     Params::read(&uri, &[])?;
-    let Answer::Kinds(kinds) = query(&app, Query::Kinds).await? else { return unexpected() };
+    let QueryResult::Kinds(kinds) = query(&app, Query::Kinds).await? else { return unexpected() };
     Ok(Json(KindsReport { kinds }))
 }
 
@@ -123,18 +123,18 @@ pub(super) async fn cron(
     uri: Uri,
 ) -> Result<Json<CronReport>, Problem> {
     Params::read(&uri, &[])?;
-    let Answer::Cron(cron) = query(&app, Query::Cron).await? else { return unexpected() };
+    let QueryResult::Cron(cron) = query(&app, Query::Cron).await? else { return unexpected() };
     Ok(Json(CronReport { cron }))
 }
 
 async fn queues(app: &App) -> Result<Vec<QueueView>, Problem> {
-    let Answer::Queues(queues) = query(app, Query::Queues).await? else { return unexpected() };
+    let QueryResult::Queues(queues) = query(app, Query::Queues).await? else { return unexpected() };
     Ok(queues)
 }
 
 /// Whether a registered kind names the queue. The engine may not list it before its first job.
 async fn is_queue_of_a_kind(app: &App, name: &str) -> Result<bool, Problem> {
-    let Answer::Kinds(kinds) = query(app, Query::Kinds).await? else { return unexpected() };
+    let QueryResult::Kinds(kinds) = query(app, Query::Kinds).await? else { return unexpected() };
     let mut specs = kinds.iter().filter_map(|kind| kind.spec.as_ref());
     Ok(specs.any(|spec| spec.queue.as_deref().unwrap_or(DEFAULT_QUEUE) == name))
 }

@@ -10,7 +10,7 @@ use axum::{
 };
 use purlin::{
     DrillKind, Node, RecordError,
-    review::{Answer, Check, Drill},
+    review::{Check, Drill, OperatorAnswer},
 };
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
@@ -140,12 +140,13 @@ pub(super) async fn put_answer(
     Path(id): Path<String>,
     uri: Uri,
     body: JsonObject,
-) -> Result<Json<Answer>, Problem> {
+) -> Result<Json<OperatorAnswer>, Problem> {
     const FIELDS: &str = "yes, author, and optionally note and days";
     Params::read(&uri, &[])?;
     let AnswerRequest { yes, author, note, days } = body.read(FIELDS)?;
-    let answer = Answer::new(find_check(&id)?.id, yes, &note, &author, app.host.wall(), days)
-        .map_err(|error| Problem::bad_input("body", "", FIELDS, error.to_string()))?;
+    let answer =
+        OperatorAnswer::new(find_check(&id)?.id, yes, &note, &author, app.host.wall(), days)
+            .map_err(|error| Problem::bad_input("body", "", FIELDS, error.to_string()))?;
     app.host.node().review().answer(answer.clone()).await?;
     Ok(Json(answer))
 }

@@ -10,7 +10,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use purlin::work::{
-    engine::{self, Answer, Command, Query, Reply},
+    engine::{self, Command, Query, QueryResult, Reply},
     workflow::{Rehearsal, Resolution, rehearse},
 };
 use serde::Serialize;
@@ -198,7 +198,9 @@ pub(super) async fn check_export(
 async fn known_kind(app: &App, uri: &Uri) -> Result<Option<String>, Problem> {
     let params = Params::read(uri, &["kind"])?;
     let Some(kind) = params.get("kind") else { return Ok(None) };
-    let Answer::Kinds(kinds) = work::query(app, Query::Kinds).await? else { return unexpected() };
+    let QueryResult::Kinds(kinds) = work::query(app, Query::Kinds).await? else {
+        return unexpected();
+    };
     let names: Vec<&str> = kinds.iter().map(|kind| &*kind.name).collect();
     if !names.contains(&kind) {
         return Err(not_found(format!("unknown kind {kind:?}{}", suggestion(kind, &names))));

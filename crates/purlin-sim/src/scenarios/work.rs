@@ -11,7 +11,7 @@ use purlin::{
     consensus::{GroupStatus, Role},
     work::{
         Work, WorkError,
-        engine::{Answer, JobFilter, JobView, Query},
+        engine::{JobFilter, JobView, Query, QueryResult},
         store::ReplicatedStore,
     },
 };
@@ -229,7 +229,7 @@ impl WorkRun<'_> {
             self.world.tally(what, count as u64);
         }
         let queues = self.world.on("n1", async |node| node.jobs().query(Query::Queues).await)?;
-        if let Ok(Answer::Queues(queues)) = queues {
+        if let Ok(QueryResult::Queues(queues)) = queues {
             self.world.tally("rescued jobs", queues.iter().map(|it| it.totals.rescued).sum());
         }
         self.world.until(("the replicas to have equal states", equal_replicas), secs(20)).map(drop)
@@ -251,7 +251,9 @@ async fn list(work: &Work) -> Result<Vec<JobView>, WorkError> {
     let (mut jobs, mut cursor) = (Vec::new(), None);
     loop {
         let query = Query::List { filter: JobFilter::default(), cursor, limit: 1_000 };
-        let Answer::List(page) = work.query(query).await? else { unreachable!("a list query") };
+        let QueryResult::List(page) = work.query(query).await? else {
+            unreachable!("a list query")
+        };
         jobs.extend(page.jobs);
         cursor = page.next;
         if cursor.is_none() {

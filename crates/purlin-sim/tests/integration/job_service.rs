@@ -5,7 +5,7 @@ use purlin::{
     review::Outcome,
     work::{
         Job, JobError, Kind, Worker,
-        engine::{Answer, JobCounts, Query},
+        engine::{JobCounts, Query, QueryResult},
         store::ReplicatedStore,
         workflow::{Flow, Workflow},
     },
@@ -38,7 +38,7 @@ fn enqueue(world: &mut World, name: &str, kind: &'static str) {
 fn counts(world: &mut World, name: &str) -> JobCounts {
     let query = async |node: Node| node.jobs_if_used().await.unwrap().query(Query::Status).await;
     match world.on(name, query).unwrap() {
-        Ok(Answer::Status(status)) => status.counts,
+        Ok(QueryResult::Status(status)) => status.counts,
         other => panic!("{other:?}"),
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use purlin::{
     DrillKind, Node, RecordError, Service,
-    review::{Answer, Check, Outcome, Records, Report},
+    review::{Check, OperatorAnswer, Outcome, Records, Report},
 };
 use purlin_net::Method;
 use purlin_sim::{
@@ -63,7 +63,7 @@ fn records(world: &mut World, name: &str) -> Result<Records, Failure> {
 /// Answers a check on the node `name`, which is also the author.
 fn try_answer(world: &mut World, name: &'static str) -> Result<Result<(), RecordError>, Failure> {
     world.on(name, async move |node| {
-        let answer = Answer::new(ASKED, true, "", name, node.clock().wall(), None);
+        let answer = OperatorAnswer::new(ASKED, true, "", name, node.clock().wall(), None);
         node.review().answer(answer.expect("the check is asked")).await
     })
 }

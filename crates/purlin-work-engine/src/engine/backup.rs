@@ -12,7 +12,7 @@ use super::{
     validate,
 };
 use crate::{
-    Answer, JobId, JobState, QueueSettings,
+    JobId, JobState, QueryResult, QueueSettings,
     RefusalKind::{Conflict, Invalid},
     Reply,
     limits::TABLE_MAX,
@@ -56,7 +56,7 @@ struct SavedJob {
 }
 
 impl Engine {
-    pub(super) fn backup(&self, cursor: Option<JobId>) -> Answer {
+    pub(super) fn backup(&self, cursor: Option<JobId>) -> QueryResult {
         let mut page =
             Page { header: self.header.clone(), is_first: cursor.is_none(), ..Page::default() };
         let mut rest = self.jobs.range(cursor.unwrap_or(0)..).map(|(_, job)| &**job).peekable();
@@ -83,7 +83,7 @@ impl Engine {
         let mut bytes = Vec::new();
         encode(&FORMAT, &mut bytes);
         encode(&page, &mut bytes);
-        Answer::Backup { page: bytes.into(), next }
+        QueryResult::Backup { page: bytes.into(), next }
     }
 
     pub(super) fn load_backup(&mut self, bytes: &[u8]) -> Result<Reply> {

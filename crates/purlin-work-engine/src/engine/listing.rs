@@ -4,14 +4,22 @@ use std::collections::BTreeSet;
 
 use super::{Engine, record::Job};
 use crate::{
-    Answer, JobEvent, JobEvents, JobFilter, JobId, JobPage, JobState, Now,
+    JobEvent, JobEvents, JobFilter, JobId, JobPage, JobState, Now, QueryResult,
     limits::{PAGE_BYTES_MAX, PAGE_MAX, SCAN_MAX},
 };
 
 impl Engine {
-    pub(super) fn list(&self, filter: &JobFilter, cursor: Option<JobId>, limit: u32) -> Answer {
+    pub(super) fn list(
+        &self,
+        filter: &JobFilter,
+        cursor: Option<JobId>,
+        limit: u32,
+    ) -> QueryResult {
         let (jobs, next) = self.select(filter, cursor, limit, Job::view_bytes);
-        Answer::List(JobPage { jobs: jobs.into_iter().map(|job| self.view(job)).collect(), next })
+        QueryResult::List(JobPage {
+            jobs: jobs.into_iter().map(|job| self.view(job)).collect(),
+            next,
+        })
     }
 
     pub(super) fn list_details(
@@ -19,12 +27,12 @@ impl Engine {
         filter: &JobFilter,
         cursor: Option<JobId>,
         limit: u32,
-    ) -> Answer {
+    ) -> QueryResult {
         let (jobs, next) = self.select(filter, cursor, limit, Job::bytes);
-        Answer::Details { jobs: jobs.into_iter().map(|job| self.detail(job)).collect(), next }
+        QueryResult::Details { jobs: jobs.into_iter().map(|job| self.detail(job)).collect(), next }
     }
 
-    pub(super) fn list_ended(&self, ids: &[JobId]) -> Answer {
+    pub(super) fn list_ended(&self, ids: &[JobId]) -> QueryResult {
         let (mut ended, mut missing) = (Vec::new(), Vec::new());
         for id in ids {
             match self.jobs.get(id) {
@@ -34,12 +42,12 @@ impl Engine {
             }
         }
         let page = ended.into_iter().take_while(fits_page(Job::view_bytes));
-        Answer::Ended { jobs: page.map(|job| self.view(job)).collect(), missing }
+        QueryResult::Ended { jobs: page.map(|job| self.view(job)).collect(), missing }
     }
 
-    pub(super) fn list_expired(&self, now: Now) -> Answer {
+    pub(super) fn list_expired(&self, now: Now) -> QueryResult {
         let page = self.expired(now.wall_ms).take_while(fits_page(Job::bytes));
-        Answer::Details { jobs: page.map(|job| self.detail(job)).collect(), next: None }
+        QueryResult::Details { jobs: page.map(|job| self.detail(job)).collect(), next: None }
     }
 
     pub(super) fn list_events(&self, after: Option<u64>, limit: u32) -> JobEvents {

@@ -94,7 +94,7 @@ impl Driver {
         self.ok(Command::ChangeQueue { queue: DEFAULT_QUEUE.into(), changes: vec![change] });
     }
 
-    fn query(&self, query: Query) -> Answer {
+    fn query(&self, query: Query) -> QueryResult {
         self.engine.query(self.now, &query)
     }
 
@@ -181,7 +181,9 @@ fn restore(records: &[Vec<u8>]) -> Result<Engine, RestoreError> {
 fn backup(engine: &Engine) -> Vec<Command> {
     let (mut pages, mut cursor) = (Vec::new(), None);
     while pages.is_empty() || cursor.is_some() {
-        let Answer::Backup { page, next } = engine.backup(cursor) else { panic!("wrong answer") };
+        let QueryResult::Backup { page, next } = engine.backup(cursor) else {
+            panic!("wrong answer")
+        };
         pages.push(Command::LoadBackup { page });
         cursor = next;
     }

@@ -7,7 +7,7 @@ use crate::{
     KindView, Now, QueueView, Refusal, RunnerId, Why, WorkflowGroup,
 };
 
-/// A read of the engine's state. The [`Answer`] has the same name, unless noted otherwise.
+/// A read of the engine's state. The [`QueryResult`] has the same name, unless noted otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[non_exhaustive]
 pub enum Query {
@@ -81,7 +81,7 @@ pub enum Query {
         #[n(3)]
         archives: bool,
     },
-    /// Reads a page of the jobs to archive and then delete. Answers [`Answer::Details`].
+    /// Reads a page of the jobs to archive and then delete. Answers [`QueryResult::Details`].
     #[n(10)]
     Expired,
     /// Reads totals and settings.
@@ -106,7 +106,7 @@ pub enum Query {
 /// The result of a [`Query`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[non_exhaustive]
-pub enum Answer {
+pub enum QueryResult {
     /// The query cannot be answered.
     #[n(0)]
     Refused(#[n(0)] Refusal),
@@ -175,7 +175,7 @@ pub enum Answer {
     },
 }
 
-impl Answer {
+impl QueryResult {
     /// Returns whether this answer ends a long poll.
     #[must_use]
     pub fn is_news(&self) -> bool {
@@ -190,7 +190,7 @@ impl Answer {
     /// Separates a refusal from the other answers.
     ///
     /// # Errors
-    /// The content of [`Answer::Refused`].
+    /// The content of [`QueryResult::Refused`].
     pub fn into_result(self) -> Result<Self, Refusal> {
         match self {
             Self::Refused(refusal) => Err(refusal),

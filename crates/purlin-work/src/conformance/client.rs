@@ -9,8 +9,8 @@ use std::{
 };
 
 use purlin_work_engine::{
-    Action, Answer, Command, Duties, Ending, JobDetail, JobFilter, JobId, JobView, KindSpec,
-    NewJob, Query, RefusalKind, Reply, RunnerId, RunnerSpec, Selection, Timers,
+    Action, Command, Duties, Ending, JobDetail, JobFilter, JobId, JobView, KindSpec, NewJob, Query,
+    QueryResult, RefusalKind, Reply, RunnerId, RunnerSpec, Selection, Timers,
 };
 
 use crate::store::{Store, StoreError, StoreFuture};
@@ -47,11 +47,11 @@ impl Client {
         self.send(command).await.into_result().expect_err("the command is refused").kind
     }
 
-    pub(super) async fn query(&self, query: Query) -> Answer {
+    pub(super) async fn query(&self, query: Query) -> QueryResult {
         retry(|| self.store.query(&query)).await
     }
 
-    pub(super) async fn poll(&self, query: Query, within_ms: u64) -> Answer {
+    pub(super) async fn poll(&self, query: Query, within_ms: u64) -> QueryResult {
         retry(|| self.store.poll(&query, Duration::from_millis(within_ms))).await
     }
 
@@ -101,7 +101,7 @@ impl Client {
 
     pub(super) async fn job(&self, id: JobId) -> JobView {
         match self.query(Query::Job(id.into())).await {
-            Answer::Job(detail) => detail.job,
+            QueryResult::Job(detail) => detail.job,
             other => panic!("expected job {id}: {other:?}"),
         }
     }
@@ -115,7 +115,9 @@ impl Client {
         let (mut all, mut cursor) = (Vec::new(), None);
         loop {
             let page = Query::Details { filter: filter.clone(), cursor, limit: 50 };
-            let Answer::Details { jobs, next } = self.query(page).await else { panic!("no page") };
+            let QueryResult::Details { jobs, next } = self.query(page).await else {
+                panic!("no page")
+            };
             all.extend(jobs);
             cursor = next;
             if cursor.is_none() {
@@ -137,7 +139,7 @@ impl Client {
         let (cancelling, timers) = (Vec::new(), Timers::default());
         match self.query(Query::Duties { runner: None, cancelling, timers, archives: false }).await
         {
-            Answer::Duties(duties) => duties,
+            QueryResult::Duties(duties) => duties,
             other => panic!("expected duties: {other:?}"),
         }
     }
@@ -145,7 +147,7 @@ impl Client {
     /// Ends a case, so that its lease does not affect the next.
     pub(super) async fn leave(&self) {
         self.send(Command::Leave { runner: self.runner.clone() }).await;
-        assert_eq!(self.query(Query::Violations).await, Answer::Violations(Vec::new()));
+        assert_eq!(self.query(Query::Violations).await, QueryResult::Violations(Vec::new()));
     }
 }
 

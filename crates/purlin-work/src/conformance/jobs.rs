@@ -2,7 +2,7 @@
 
 use futures_util::future::{join, join_all};
 use purlin_work_engine::{
-    Action, Answer, Command, Ending, JobFilter, JobState, JobView, KindSpec, NewJob, Query,
+    Action, Command, Ending, JobFilter, JobState, JobView, KindSpec, NewJob, Query, QueryResult,
     RefusalKind, Reply, RunnerSpec, UniqueKey,
 };
 
@@ -143,7 +143,9 @@ pub(super) async fn progress_and_counts_are_visible_on_another_handle(a: &Client
     a.batch(&[Command::Progress { id, token, percent: 40, note }, a.heartbeat(&job)]).await;
     let running = b.list(JobFilter { states: vec![JobState::Running], ..a.filter() }).await;
     assert_eq!(running[0].job.progress.as_ref().map(|progress| progress.percent), Some(40));
-    let Answer::Queues(queues) = b.query(Query::Queues).await else { panic!("expected queues") };
+    let QueryResult::Queues(queues) = b.query(Query::Queues).await else {
+        panic!("expected queues")
+    };
     let queue = queues.iter().find(|queue| queue.name == a.case).expect("the queue is listed");
     assert_eq!((queue.counts.available, queue.counts.running, queue.totals.enqueued), (2, 1, 3));
 }

@@ -1,4 +1,4 @@
-use purlin_work_engine::{Answer, Engine, JobState, NewJob, Now, Query};
+use purlin_work_engine::{Engine, JobState, NewJob, Now, Query, QueryResult};
 
 use super::*;
 
@@ -153,5 +153,5 @@ fn a_refused_ending_parks_the_job() {
     let Some(Output::Queue(park)) = scenario.step(1, refused).pop() else { panic!("no command") };
     scenario.exchange(1, 1, vec![park]);
     let answer = scenario.engine.query(Now::default(), &Query::Job(1.into()));
-    assert!(matches!(answer, Answer::Job(detail) if detail.job.state == JobState::Parked));
+    assert!(matches!(answer, QueryResult::Job(detail) if detail.job.state == JobState::Parked));
 }

@@ -14,7 +14,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use purlin_core::{Clock, Outcome};
 use purlin_store::{AppendError, Disk, DiskLock, Log, LogConfig, Lsn, Pace, record};
-use purlin_work_engine::{Answer, Command, Engine, Now, Query, Reply, sabotage::Sabotage};
+use purlin_work_engine::{Command, Engine, Now, Query, QueryResult, Reply, sabotage::Sabotage};
 use tokio::{sync::Mutex, task::JoinHandle};
 
 use super::{
@@ -115,11 +115,11 @@ impl Store for EmbeddedStore {
         })
     }
 
-    fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, Answer> {
+    fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, QueryResult> {
         Box::pin(self.replica.query(query))
     }
 
-    fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, Answer> {
+    fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, QueryResult> {
         Box::pin(self.replica.poll(query, within))
     }
 

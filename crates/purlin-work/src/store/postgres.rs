@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures_util::future::{BoxFuture, join};
-use purlin_work_engine::{Answer, Command, Engine, Now, Query, Reply};
+use purlin_work_engine::{Command, Engine, Now, Query, QueryResult, Reply};
 use sqlx::{
     Row as _,
     postgres::{PgDatabaseError, PgRow, PgSeverity},
@@ -138,14 +138,14 @@ impl Store for PostgresStore {
         })
     }
 
-    fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, Answer> {
+    fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, QueryResult> {
         Box::pin(async move {
             self.inner.refresh(i64::MAX).await?;
             self.inner.replica.query(query).await
         })
     }
 
-    fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, Answer> {
+    fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, QueryResult> {
         Box::pin(self.inner.replica.poll(query, within))
     }
 

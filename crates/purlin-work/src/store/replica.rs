@@ -8,7 +8,7 @@ use std::{
 };
 
 use purlin_core::watch;
-use purlin_work_engine::{Answer, Engine, Now, Query, Reply};
+use purlin_work_engine::{Engine, Now, Query, QueryResult, Reply};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
 use super::{StoreError, format};
@@ -74,11 +74,15 @@ impl Replica {
         self.check().map(|()| engine)
     }
 
-    pub(super) async fn query(&self, query: &Query) -> Result<Answer, StoreError> {
+    pub(super) async fn query(&self, query: &Query) -> Result<QueryResult, StoreError> {
         Ok(self.read().await?.query(self.now(), query))
     }
 
-    pub(super) async fn poll(&self, query: &Query, within: Duration) -> Result<Answer, StoreError> {
+    pub(super) async fn poll(
+        &self,
+        query: &Query,
+        within: Duration,
+    ) -> Result<QueryResult, StoreError> {
         let mut changes = self.stopped.subscribe();
         let mut timeout = pin!(tokio::time::sleep(within));
         loop {

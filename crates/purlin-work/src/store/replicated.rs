@@ -14,7 +14,7 @@ use purlin_consensus::{
     snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
 };
 use purlin_core::{Advice, Outcome};
-use purlin_work_engine::{Answer, Command, Engine, Now, Query, Reply, Restore, VERSION};
+use purlin_work_engine::{Command, Engine, Now, Query, QueryResult, Reply, Restore, VERSION};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -51,7 +51,7 @@ impl ReplicatedStore {
         self.group.clock().wall().as_millis()
     }
 
-    async fn read(&self, query: &Query, mode: ReadMode) -> Result<Answer, StoreError> {
+    async fn read(&self, query: &Query, mode: ReadMode) -> Result<QueryResult, StoreError> {
         let query = minicbor::to_vec((self.wall_ms(), mode == ReadMode::News, query))
             .expect("encoding to memory cannot fail");
         let read = Box::pin(async {
@@ -101,11 +101,11 @@ impl Store for ReplicatedStore {
         })
     }
 
-    fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, Answer> {
+    fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, QueryResult> {
         Box::pin(self.read(query, ReadMode::Linearizable))
     }
 
-    fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, Answer> {
+    fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, QueryResult> {
         Box::pin(async move {
             let news = async {
                 loop {

@@ -3,8 +3,8 @@
 use std::{fmt, ops::Deref};
 
 use purlin_work_engine::{
-    Answer, Command, EntryKind, EntryState, JobDetail, JobId, JobRef, JobState, JournalEntry, Json,
-    Query, RefusalKind, limits::ABANDONED,
+    Command, EntryKind, EntryState, JobDetail, JobId, JobRef, JobState, JournalEntry, Json, Query,
+    QueryResult, RefusalKind, limits::ABANDONED,
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -161,7 +161,7 @@ impl Work {
 
     pub(super) async fn workflow_detail(&self, job: JobRef) -> Result<Box<JobDetail>, WorkError> {
         match self.query(Query::Job(job)).await? {
-            Answer::Job(detail) => Ok(detail),
+            QueryResult::Job(detail) => Ok(detail),
             _ => Err(WorkError::unexpected()),
         }
     }

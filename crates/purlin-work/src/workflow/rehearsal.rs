@@ -3,8 +3,8 @@
 use std::{fmt, sync::Arc};
 
 use purlin_work_engine::{
-    Answer, Command, Ending, EntryKind, EntryState, JobDetail, JobFilter, JobId, JobState,
-    JournalEntry, Query, RefusalKind,
+    Command, Ending, EntryKind, EntryState, JobDetail, JobFilter, JobId, JobState, JournalEntry,
+    Query, QueryResult, RefusalKind,
 };
 use serde::{Deserialize, Serialize};
 
@@ -177,7 +177,9 @@ impl Pages {
         tokio::task::yield_now().await;
         let (filter, cursor) = (self.filter.clone(), self.cursor);
         let answer = work.query(Query::Details { filter, cursor, limit: PAGE_LIMIT }).await?;
-        let Answer::Details { jobs, next } = answer else { return Err(WorkError::unexpected()) };
+        let QueryResult::Details { jobs, next } = answer else {
+            return Err(WorkError::unexpected());
+        };
         (self.cursor, self.is_done) = (next, next.is_none());
         Ok(Some(jobs))
     }

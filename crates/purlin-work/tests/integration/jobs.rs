@@ -19,7 +19,7 @@ use purlin_core::{Incarnation, NodeId, Rng};
 use purlin_work::{
     Job, JobError, JobHandle, JobState, Kind, Settings, Store, StoreError, WaitError, Work,
     WorkError, Worker,
-    engine::{Answer, Command, Query, Reply},
+    engine::{Command, Query, QueryResult, Reply},
     store::{EmbeddedStore, StoreFuture},
     testing::{TestClock, TestWork},
 };
@@ -96,11 +96,11 @@ impl Store for Link {
         })))
     }
 
-    fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, Answer> {
+    fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, QueryResult> {
         Box::pin(self.call(self.store.query(query)))
     }
 
-    fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, Answer> {
+    fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, QueryResult> {
         Box::pin(self.call(self.store.poll(query, within)))
     }
 

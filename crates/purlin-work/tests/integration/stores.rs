@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use purlin_work::{
-    engine::{Answer, Command, JobFilter, NewJob, Query, Reply},
+    engine::{Command, JobFilter, NewJob, Query, QueryResult, Reply},
     store::{EmbeddedStore, Store, StoreError, StoreFuture},
     testing::TestClock,
 };
@@ -36,7 +36,7 @@ async fn numbers(store: &dyn Store) -> Vec<u64> {
         let query = Query::List { filter: filter.clone(), cursor, limit: 1_000 };
         let page = purlin_testkit::eventually("the store answers", async || {
             match store.query(&query).await {
-                Ok(Answer::List(page)) => Some(page),
+                Ok(QueryResult::List(page)) => Some(page),
                 Err(StoreError::Unavailable(_)) => None,
                 other => panic!("{other:?}"),
             }
@@ -67,7 +67,7 @@ impl Store for Intercepted {
         self.1(&*self.0, commands)
     }
 
-    fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, Answer> {
+    fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, QueryResult> {
         self.0.query(query)
     }
 
@@ -75,7 +75,7 @@ impl Store for Intercepted {
         &'a self,
         query: &'a Query,
         within: std::time::Duration,
-    ) -> StoreFuture<'a, Answer> {
+    ) -> StoreFuture<'a, QueryResult> {
         self.0.poll(query, within)
     }
 

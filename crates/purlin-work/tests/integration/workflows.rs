@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use purlin_core::{Clock, Incarnation, NodeId, NodeName, Rng};
 use purlin_work::{
     JobError, Keys, Settings, Work,
-    engine::{Answer, JobState, Query},
+    engine::{JobState, Query, QueryResult},
     store::{EmbeddedStore, Store},
     testing::TestClock,
     workflow::{Call, Flow, FlowError, Step, StepOptions, Workflow, WorkflowHandle},
@@ -161,7 +161,7 @@ async fn reaches<R>(workflow: &WorkflowHandle<R>, state: JobState) -> String {
         let job = workflow.status().await.unwrap();
         if job.state == state {
             let violations = workflow.work().query(Query::Violations).await.unwrap();
-            assert_eq!(violations, Answer::Violations(Vec::new()));
+            assert_eq!(violations, QueryResult::Violations(Vec::new()));
             return job.result.map(|json| json.to_string()).or(job.error).unwrap_or_default();
         }
     }

@@ -8,7 +8,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use purlin_core::{Advice, watch};
 use purlin_work::{
-    engine::{Answer, Command, Query, Reply},
+    engine::{Command, Query, QueryResult, Reply},
     store::{Store, StoreError, StoreFuture},
 };
 
@@ -70,11 +70,11 @@ impl Store for DeferredStore {
         self.forward(|store| store.execute(commands))
     }
 
-    fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, Answer> {
+    fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, QueryResult> {
         self.forward(|store| store.query(query))
     }
 
-    fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, Answer> {
+    fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, QueryResult> {
         self.forward(move |store| store.poll(query, within))
     }
 

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::BoxFuture;
 use purlin_work::{
     Work, WorkError,
-    engine::{Answer, Command, Query},
+    engine::{Command, Query, QueryResult},
     store::{EmbeddedConfig, EmbeddedStore, Store, StoreError},
 };
 use tokio::time::sleep;
@@ -134,7 +134,7 @@ async fn wait_after(what: &str, error: StoreError, previous: &mut Option<StoreEr
 
 async fn set_capacity(work: &Work, section: &WorkSection) -> Result<(), WorkError> {
     if section.jobs_max.or(section.bytes_max).is_some()
-        && let Answer::Status(status) = work.query(Query::Status).await?
+        && let QueryResult::Status(status) = work.query(Query::Status).await?
     {
         let mut capacity = status.capacity;
         capacity.jobs_max = section.jobs_max.unwrap_or(capacity.jobs_max);

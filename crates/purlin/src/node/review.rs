@@ -20,7 +20,9 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use purlin_core::{Advice, Outcome};
-use purlin_review::{Answer, Check, ClusterFacts, Drill, NodeFacts, Records, Report, Snapshot};
+use purlin_review::{
+    Check, ClusterFacts, Drill, NodeFacts, OperatorAnswer, Records, Report, Snapshot,
+};
 use tokio::{
     sync::OnceCell,
     time::{Instant, sleep_until},
@@ -158,7 +160,7 @@ impl<'a> Review<'a> {
     ///
     /// # Guarantees
     /// On success, the record is on this node's disk and was sent to all alive members.
-    pub async fn answer(self, answer: Answer) -> Result<(), RecordError> {
+    pub async fn answer(self, answer: OperatorAnswer) -> Result<(), RecordError> {
         self.write(answer.id.clone(), Record::Answer(answer)).await
     }
 

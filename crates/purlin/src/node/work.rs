@@ -7,7 +7,7 @@ use purlin_cluster::{DrainHook, Stage};
 use purlin_core::{Clock, Deadline};
 use purlin_work::{
     Work, WorkError,
-    engine::{Answer, Query, WorkflowGroup},
+    engine::{Query, QueryResult, WorkflowGroup},
 };
 
 use super::Node;
@@ -59,7 +59,7 @@ impl Node {
     pub async fn workflows_only_here(&self) -> Result<Vec<WorkflowGroup>, WorkError> {
         let work = self.jobs_if_started().filter(|work| !work.kinds().is_empty());
         let Some(work) = work else { return Ok(Vec::new()) };
-        let Answer::Workflows(mut groups) = work.query(Query::Workflows).await? else {
+        let QueryResult::Workflows(mut groups) = work.query(Query::Workflows).await? else {
             return Ok(Vec::new());
         };
         let view = self.cluster().view();

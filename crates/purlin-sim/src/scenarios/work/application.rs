@@ -4,7 +4,7 @@ use purlin::{
     Node,
     work::{
         Backoff, Cron, Job, JobError, Kind, Missed, Work, WorkError, Worker,
-        engine::{Answer, Command, Ending, Query, QueueChange},
+        engine::{Command, Ending, Query, QueryResult, QueueChange},
         workflow::{Flow, FlowError, Step, StepOptions, Workflow},
     },
 };
@@ -74,7 +74,7 @@ impl Application {
         loop {
             // Unlike a query, a poll reads this node's replica, also during a partition.
             let answer = self.work.poll(Query::Violations, secs(1)).await;
-            if let Ok(Answer::Violations(found)) = answer
+            if let Ok(QueryResult::Violations(found)) = answer
                 && !found.is_empty()
             {
                 self.history.lock().violations = found;

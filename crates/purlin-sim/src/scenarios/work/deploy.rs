@@ -13,7 +13,7 @@ use std::{
 use parking_lot::Mutex;
 use purlin::work::{
     JobError, Work, WorkError,
-    engine::{Answer, Command, JobCounts, JobId, JobState, JobView, Query},
+    engine::{Command, JobCounts, JobId, JobState, JobView, Query, QueryResult},
     workflow::{Flow, FlowError, Step, StepOptions, Workflow},
 };
 use serde_json::{Value, json};
@@ -189,7 +189,7 @@ impl Deploy<'_> {
             let answers = self.on("n3", async |work| {
                 Ok((work.query(Query::Status).await?, work.query(Query::Violations).await?))
             })?;
-            let (Answer::Status(status), Answer::Violations(violations)) = answers else {
+            let (QueryResult::Status(status), QueryResult::Violations(violations)) = answers else {
                 unreachable!("each answer has the name of its query")
             };
             if !violations.is_empty() || self.world.now() >= deadline {

@@ -201,7 +201,7 @@ fn an_expired_job_is_removed_unless_it_awaits_the_archive() {
         assert_eq!(d.duties("n1").timers.wait_ms(d.now), Some(100));
         d.advance(100);
         assert_eq!((d.duties("n1").archive, d.ids().len()), (archive, jobs.len()));
-        assert_eq!(d.query(Query::Expired), Answer::Details { jobs, next: None });
+        assert_eq!(d.query(Query::Expired), QueryResult::Details { jobs, next: None });
     }
 }
 

@@ -61,7 +61,7 @@ fn an_idle_runner_has_no_duty_and_no_timer() {
     let mut d = Driver::new();
     d.add(NewJob::new("unknown", "1"));
     d.advance(100 * LEASE_MS);
-    assert!(!Answer::Duties(d.duties("n1")).is_news());
+    assert!(!QueryResult::Duties(d.duties("n1")).is_news());
 }
 
 #[test]

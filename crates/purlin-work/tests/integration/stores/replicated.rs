@@ -14,7 +14,7 @@ use purlin_store::{FaultyDisk, disk::CrashStyle};
 use purlin_testkit::{TIMEOUT, TestMember};
 use purlin_work::{
     conformance,
-    engine::{Answer, Query},
+    engine::{Query, QueryResult},
     store::{ReplicatedStore, Store, WorkMachine},
 };
 
@@ -102,5 +102,5 @@ fn a_snapshot_of_format_1_is_restored() {
     reader.finish().unwrap();
     let reply = machine.query(&minicbor::to_vec((0, false, Query::Job(8.into()))).unwrap());
     let answer = minicbor::decode(&reply.unwrap().answer).unwrap();
-    assert!(matches!(answer, Answer::Job(detail) if &*detail.job.args == "7"));
+    assert!(matches!(answer, QueryResult::Job(detail) if &*detail.job.args == "7"));
 }

@@ -52,7 +52,7 @@ would stop: flow 1: strict step strict is called with a different input
   signal go (started)
 "
     );
-    let Ok(Answer::Workflows(groups)) = new.query(Query::Workflows).await else { panic!() };
+    let Ok(QueryResult::Workflows(groups)) = new.query(Query::Workflows).await else { panic!() };
     assert_eq!(groups[0].nodes, ["n1"]);
     run.signal_named("go", &()).await.unwrap();
     reaches(&run, Completed).await;

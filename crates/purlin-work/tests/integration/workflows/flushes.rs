@@ -25,11 +25,11 @@ impl Store for SlowStore {
         })
     }
 
-    fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, Answer> {
+    fn query<'a>(&'a self, query: &'a Query) -> StoreFuture<'a, QueryResult> {
         self.0.query(query)
     }
 
-    fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, Answer> {
+    fn poll<'a>(&'a self, query: &'a Query, within: Duration) -> StoreFuture<'a, QueryResult> {
         self.0.poll(query, within)
     }
 

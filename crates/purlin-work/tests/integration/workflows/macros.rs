@@ -58,7 +58,7 @@ async fn a_worker_runs_its_methods_with_their_options() {
     let job = renamed.status().await.unwrap();
     assert_eq!((&*job.kind, &*job.queue, job.priority, job.tags.len()), ("old.name", "slow", 3, 2));
 
-    let Ok(Answer::Cron(cron)) = work.query(Query::Cron).await else { panic!() };
+    let Ok(QueryResult::Cron(cron)) = work.query(Query::Cron).await else { panic!() };
     assert_eq!((&*cron[0].zone, cron[0].missed), ("Europe/Berlin", MissedTicks::All));
     mail.digest().enqueue().await.unwrap().wait(MINUTE).await.unwrap();
 }

@@ -4,7 +4,7 @@
 //! changes a few times a day.
 
 use purlin_core::WallTime;
-use purlin_review::{Answer, Drill, Records, Snapshot};
+use purlin_review::{Drill, OperatorAnswer, Records, Snapshot};
 use serde::{Deserialize, Serialize};
 
 use super::DrillKind;
@@ -39,7 +39,7 @@ struct Entry {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Record {
-    Answer(Answer),
+    Answer(OperatorAnswer),
     Drill(Drill),
     /// Replaces an answer, so that a stale copy cannot bring it back.
     Withdrawn,

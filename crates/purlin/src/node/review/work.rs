@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use purlin_review::{NodeFacts, Usage, WorkFacts};
-use purlin_work::engine::{Answer, KindView, Query, limits::BATCH_KIND};
+use purlin_work::engine::{KindView, Query, QueryResult, limits::BATCH_KIND};
 
 use super::measure::{ITEMS_MAX, keep_worst, shortened};
 use crate::{Node, config::WorkStore};
@@ -42,9 +42,9 @@ pub(super) async fn measure(node: &Node, facts: &mut NodeFacts, is_collector: bo
     facts.work = Some(found);
 }
 
-fn add(node: &Node, answer: Answer, found: &mut WorkFacts, facts: &mut NodeFacts) {
+fn add(node: &Node, answer: QueryResult, found: &mut WorkFacts, facts: &mut NodeFacts) {
     match answer {
-        Answer::Status(status) => {
+        QueryResult::Status(status) => {
             let usage = |name: &str, used, of| Usage { name: name.to_owned(), used, of };
             facts.limits.get_or_insert_default().extend([
                 usage("work.jobs_max", status.jobs, status.capacity.jobs_max),
@@ -52,7 +52,7 @@ fn add(node: &Node, answer: Answer, found: &mut WorkFacts, facts: &mut NodeFacts
             ]);
             found.long_journals = status.long_journals.iter().copied().take(ITEMS_MAX).collect();
         }
-        Answer::Kinds(kinds) => {
+        QueryResult::Kinds(kinds) => {
             for kind in kinds.into_iter().filter(|kind| kind.name != BATCH_KIND) {
                 if !has_runner(node, &kind) {
                     let item = (kind.name.clone(), kind.counts.unfinished());
@@ -61,14 +61,14 @@ fn add(node: &Node, answer: Answer, found: &mut WorkFacts, facts: &mut NodeFacts
                 keep_worst(&mut found.parked, (kind.name, kind.counts.parked), |item| item.1);
             }
         }
-        Answer::Queues(queues) => {
+        QueryResult::Queues(queues) => {
             let now_ms = node.clock().wall().as_millis();
             for queue in queues {
                 let paused_ms = queue.settings.paused_at.map_or(0, |at| now_ms.saturating_sub(at));
                 keep_worst(&mut found.paused_ms, (queue.name, paused_ms), |item| item.1);
             }
         }
-        Answer::Violations(all) => {
+        QueryResult::Violations(all) => {
             found.violations = all.iter().take(ITEMS_MAX).map(|text| shortened(text)).collect();
         }
         _ => {}
