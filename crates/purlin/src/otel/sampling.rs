@@ -1,7 +1,7 @@
 //! Decides which traces are recorded, before their spans are built.
 //!
 //! The SDK samples a span only after its fields are formatted and stored, so the decision is made
-//! here. For a call that is not recorded, it reads two thread-local values and one atomic.
+//! here. For a call that is not recorded, it reads two thread-local values and a few atomics.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 
@@ -121,8 +121,10 @@ impl Sampling {
 
     /// Whether a new trace is recorded. If so, takes it from the budget.
     fn starts(&self, may_start: &dyn Fn() -> bool) -> bool {
+        // A node that only answers calls never uses its budget, so this runs for each of them.
+        let is_drawn = || self.admits(RandomIdGenerator::default().new_trace_id().to_bytes());
         self.budget.load(Relaxed) > 0
-            && self.admits(RandomIdGenerator::default().new_trace_id().to_bytes())
+            && (self.threshold.load(Relaxed) == ALL || is_drawn())
             && may_start()
             && self.budget.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
     }
