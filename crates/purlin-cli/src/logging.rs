@@ -1,11 +1,17 @@
 //! Structured logs on standard error.
 
-use std::io::IsTerminal as _;
+use std::{io::IsTerminal as _, sync::OnceLock};
 
-use purlin::config::{LogFormat, LogSection, expand_log_filter};
-use tracing_subscriber::{EnvFilter, fmt, prelude::*};
+use purlin::{
+    config::{LogFormat, LogSection, expand_log_filter},
+    settings::LiveSettings,
+};
+use tracing_subscriber::{EnvFilter, Registry, fmt, prelude::*, reload};
 
 use crate::exit::Failure;
+
+/// Replaces the filter of this process's logs.
+static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
 /// Builds the log filter from `log.level`.
 pub(crate) fn filter(log: &LogSection) -> Result<EnvFilter, String> {
@@ -14,6 +20,20 @@ pub(crate) fn filter(log: &LogSection) -> Result<EnvFilter, String> {
     // perhaps misspelt, still logs errors.
     EnvFilter::try_new(format!("error,openraft=error,{}", expand_log_filter(&log.level)))
         .map_err(|error| format!("{:?} is not a level or filter: {error}", log.level))
+}
+
+/// Makes `log.level` live.
+pub(crate) fn follow(settings: &LiveSettings) {
+    settings.validate_with(|config| {
+        Vec::from_iter(filter(&config.log).err().map(|why| config.problem("log.level", why)))
+    });
+    settings.follow(&["log.level"], |config| {
+        let handle = FILTER.get().expect("logging starts before the node");
+        let reload = |filter| handle.reload(filter).map_err(|error| error.to_string());
+        if let Err(error) = filter(&config.log).and_then(reload) {
+            tracing::error!(error, "the previous log level stays in use");
+        }
+    });
 }
 
 /// Sends the remaining spans when it is dropped.
@@ -37,6 +57,8 @@ pub(crate) fn start(log: &LogSection, node: &str) -> Result<TraceGuard, Failure>
             logs.with_ansi(colour).boxed()
         }
     };
+    let (filter, handle) = reload::Layer::new(filter);
+    FILTER.get_or_init(|| handle);
     // The filter applies to the logs only, so that it does not disable exported spans.
     let layers = logs.with_filter(filter);
     #[cfg(feature = "otel")]

@@ -8,6 +8,8 @@ use crate::access::Token;
 ///
 /// Connections and streams above their limits get 503, and an oversized message gets 413. A
 /// connection whose request head times out is closed. Health checks are always answered.
+///
+/// For HTTPS and HTTP/2, see [`Bound::tls`](crate::Bound::tls).
 #[derive(Debug, Clone)]
 pub struct HttpConfig {
     /// Where to listen. Without [`HttpConfig::token`] only a loopback address is accepted.
@@ -21,7 +23,8 @@ pub struct HttpConfig {
     /// own message limit. A lower value restricts HTTP clients only; a higher one has no effect.
     pub message_bytes_max: Option<NonZeroUsize>,
     /// The maximum number of open connections. An idle one uses about 10 KiB. Default 1024 (a
-    /// guess). It is capped at half of the process's open file limit.
+    /// guess). It is capped at half of the process's open file limit. Over HTTP/2, each concurrent
+    /// request counts as one connection.
     pub connections_max: usize,
     /// The maximum number of open event streams, which hold subscriptions. Default 256 (a guess).
     /// Keep it below [`HttpConfig::connections_max`], so that streams cannot use up all

@@ -18,7 +18,7 @@ use std::{
 use axum::{
     Router,
     extract::Request,
-    http::{StatusCode, Uri, header},
+    http::{StatusCode, Uri, Version, header},
     response::{IntoResponse as _, Response},
 };
 use bytes::Bytes;
@@ -104,13 +104,16 @@ struct DrainOnDrop {
     body: Option<Incoming>,
     /// Whether the client is still waiting for `100 Continue` before it sends the body.
     awaits_continue: bool,
+    /// HTTP/2 stops an unread body without resetting the connection.
+    is_http2: bool,
     closing: CancellationToken,
 }
 
 impl DrainOnDrop {
     fn of(request: Request<Incoming>, closing: CancellationToken) -> Request<Self> {
         let awaits_continue = request.headers().contains_key(header::EXPECT);
-        request.map(|body| Self { body: Some(body), awaits_continue, closing })
+        let is_http2 = request.version() == Version::HTTP_2;
+        request.map(|body| Self { body: Some(body), awaits_continue, is_http2, closing })
     }
 }
 
@@ -142,7 +145,7 @@ impl HttpBody for DrainOnDrop {
 
 impl Drop for DrainOnDrop {
     fn drop(&mut self) {
-        let Some(body) = self.body.take() else { return };
+        let Some(body) = self.body.take().filter(|_| !self.is_http2) else { return };
         // The runtime may already have shut down when the process exits.
         if !self.awaits_continue
             && !body.is_end_stream()
@@ -163,24 +166,27 @@ async fn discard_body(mut body: Incoming, closing: CancellationToken) {
     }
 }
 
-/// Responds with 503 to a request on a connection above the connection limit.
-pub(crate) fn refuse_over_limit(
+/// Responds with `problem`, without passing `request` to the router.
+pub(crate) fn refuse(
     request: Request<Incoming>,
-    connections_max: usize,
+    problem: Problem,
     closing: CancellationToken,
 ) -> Response {
     drop(DrainOnDrop::of(request, closing));
+    let mut response = problem.into_response();
+    harden_headers(response.headers_mut());
+    response
+}
+
+/// Counts a request above the connection limit, and returns its 503.
+pub(crate) fn too_many_connections(connections_max: usize) -> Problem {
     metrics::counter!("purlin_server_connections_refused_total").increment(1);
     let detail = format!(
         "all {connections_max} HTTP connections of this node are in use (http.connections_max)"
     );
     let title = "Too many connections";
-    let mut response =
-        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", title, detail)
-            .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None))
-            .into_response();
-    harden_headers(response.headers_mut());
-    response
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", title, detail)
+        .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None))
 }
 
 #[cfg(test)]

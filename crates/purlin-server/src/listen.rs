@@ -2,46 +2,47 @@
 //!
 //! It uses hyper directly to enforce three bounds that a plain accept loop lacks: the number of
 //! connections, the time to send a request head (including idle time), and the time to shut down. A
-//! connection above the limit gets one response: 503, or the result of a health check if it
-//! requested one.
+//! connection above the limit gets one response, which is 503 unless the route is [`ALWAYS_SERVED`].
+//!
+//! A port with [`tls`] serves [`http1`] or [`http2`], as the client chooses in the handshake.
+
+mod http1;
+mod http2;
+pub(crate) mod tls;
 
 use std::{
-    collections::VecDeque, convert::Infallible, net::SocketAddr, panic::AssertUnwindSafe, pin::pin,
-    sync::Arc, time::Duration,
+    collections::VecDeque, net::SocketAddr, panic::AssertUnwindSafe, sync::Arc, time::Duration,
 };
 
 use axum::{Router, extract::Request, response::Response};
 use futures_util::FutureExt as _;
-use hyper::{body::Incoming, server::conn::http1, service::service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper::body::Incoming;
 use tokio::{
+    io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
-    sync::Semaphore,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::{
-    edge,
-    protocol_errors::{ConnectionPhase, ErrorRewriter, TrackedBody},
-};
+use self::tls::{Accepted, Acceptor};
+use crate::{edge, limits::Limits, protocol_errors::Rejection};
 
 /// The client's address, stored in every request's extensions.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PeerAddr(pub(crate) SocketAddr);
-
-/// The bounds of a listener.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct ListenerLimits {
-    pub(crate) connections_max: usize,
-    pub(crate) head_within: Duration,
-    pub(crate) head_bytes_max: usize,
-}
 
 /// The two stages of a shutdown: `closing` lets open requests finish, and `abort` aborts the rest.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Shutdown {
     pub(crate) closing: CancellationToken,
     pub(crate) abort: CancellationToken,
+}
+
+/// What all connections of a port share.
+pub(crate) struct Port {
+    pub(crate) router: Router,
+    pub(crate) limits: Arc<Limits>,
+    pub(crate) tls: Option<Acceptor>,
+    pub(crate) shutdown: Shutdown,
 }
 
 /// The request head timeout for connections above the connection limit.
@@ -51,16 +52,14 @@ const OVER_LIMIT_HEAD_WITHIN: Duration = Duration::from_secs(2);
 /// oldest, which has most likely sent nothing.
 const OVER_LIMIT_MAX: usize = 128;
 
+/// The path prefixes that are served above the connection limit. Idle clients must not make the
+/// node appear down, or prevent an operator from seeing the problem and changing the limit.
+const ALWAYS_SERVED: [&str; 3] = ["/v1/health/", "/metrics", "/v1/settings"];
+
 /// Accepts connections until shutdown, and spawns a task in `open` for each.
-pub(crate) async fn run(
-    listener: TcpListener,
-    router: Router,
-    limits: ListenerLimits,
-    shutdown: Shutdown,
-    open: TaskTracker,
-) {
-    let Shutdown { closing, abort } = shutdown;
-    let permits = Arc::new(Semaphore::new(limits.connections_max));
+pub(crate) async fn run(listener: TcpListener, port: Port, open: TaskTracker) {
+    let port = Arc::new(port);
+    let Shutdown { closing, abort } = &port.shutdown;
     let mut over_limit: VecDeque<CancellationToken> = VecDeque::new();
     loop {
         let accepted = tokio::select! {
@@ -77,56 +76,41 @@ pub(crate) async fn run(
                 continue;
             }
         };
-        let permit = Arc::clone(&permits).try_acquire_owned().ok();
-        let abort = match &permit {
-            Some(_) => abort.clone(),
-            // Still answer health checks, or idle clients could make the node appear down.
-            None => {
-                if over_limit.len() == OVER_LIMIT_MAX {
-                    over_limit.pop_front().inspect(CancellationToken::cancel);
-                }
-                let abort = abort.child_token();
-                over_limit.push_back(abort.clone());
-                abort
+        let slot = port.limits.connections.take();
+        let abort = abort.child_token();
+        if slot.is_none() {
+            if over_limit.len() == OVER_LIMIT_MAX {
+                over_limit.pop_front().inspect(CancellationToken::cancel);
             }
-        };
+            over_limit.push_back(abort.clone());
+        }
         let connection = Connection {
             peer,
-            router: router.clone(),
-            limits,
-            closing: closing.clone(),
-            is_over_limit: permit.is_none(),
-            phase: Arc::default(),
+            port: Arc::clone(&port),
+            closing: closing.child_token(),
+            is_over_limit: slot.is_none(),
         };
         open.spawn(async move {
-            metrics::gauge!("purlin_server_connections").increment(1.0);
-            tokio::select! {
-                biased;
-                ended = AssertUnwindSafe(connection.serve(stream)).catch_unwind() => {
-                    if ended.is_err() {
-                        metrics::counter!("purlin_server_panics_total").increment(1);
-                        tracing::error!(%peer, "an HTTP connection ended in a panic");
-                    }
-                }
-                () = abort.cancelled() => tracing::debug!(%peer, "an HTTP connection was aborted"),
-            }
-            metrics::gauge!("purlin_server_connections").decrement(1.0);
-            drop(permit);
+            connection.run(stream, &abort).await;
+            drop(slot);
         });
     }
 }
+
+/// A plain or an encrypted stream. hyper's code is compiled once for both.
+trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Socket for S {}
 
 /// One client's connection.
 #[derive(Clone)]
 struct Connection {
     peer: SocketAddr,
-    router: Router,
-    limits: ListenerLimits,
+    port: Arc<Port>,
+    /// A child of the server's token. Polling a token takes its lock, so connections share none.
     closing: CancellationToken,
-    /// Whether the connection is above the limit. It then gets one request, and only health checks
-    /// succeed.
+    /// Whether the connection is above the limit. It then gets one request.
     is_over_limit: bool,
-    phase: Arc<ConnectionPhase>,
 }
 
 /// Sets the socket options for event streams.
@@ -140,48 +124,61 @@ fn set_socket_options(stream: &TcpStream) -> std::io::Result<()> {
 }
 
 impl Connection {
-    async fn serve(self, stream: TcpStream) {
-        let (peer, limits, closing) = (self.peer, self.limits, self.closing.clone());
-        if let Err(error) = set_socket_options(&stream) {
-            tracing::debug!(%error, %peer, "cannot set socket options");
-        }
-        let stream = ErrorRewriter::new(stream, Arc::clone(&self.phase), limits.head_bytes_max);
-        let head_within = match self.is_over_limit {
-            true => limits.head_within.min(OVER_LIMIT_HEAD_WITHIN),
-            false => limits.head_within,
-        };
-        let mut http = http1::Builder::new();
-        http.timer(TokioTimer::new())
-            .header_read_timeout(head_within)
-            .keep_alive(!self.is_over_limit)
-            .max_buf_size(limits.head_bytes_max);
-        let service = service_fn(move |request| {
-            let this = self.clone();
-            async move { Ok::<_, Infallible>(this.respond(request).await) }
-        });
-        let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
-        let ended = tokio::select! {
+    async fn run(self, stream: TcpStream, abort: &CancellationToken) {
+        let peer = self.peer;
+        metrics::gauge!("purlin_server_connections").increment(1.0);
+        tokio::select! {
             biased;
-            ended = connection.as_mut() => ended,
-            () = closing.cancelled() => {
-                connection.as_mut().graceful_shutdown();
-                connection.await
-            }
+            ended = AssertUnwindSafe(self.serve(stream)).catch_unwind() => match ended {
+                Ok(Ok(())) => {}
+                Ok(Err(rejection)) => rejection.count(peer),
+                Err(_panic) => {
+                    metrics::counter!("purlin_server_panics_total").increment(1);
+                    tracing::error!(%peer, "an HTTP connection ended in a panic");
+                }
+            },
+            () = abort.cancelled() => match self.closing.is_cancelled() {
+                true => tracing::debug!(%peer, "an HTTP connection was aborted"),
+                false => Rejection::Displaced.count(peer),
+            },
+        }
+        metrics::gauge!("purlin_server_connections").decrement(1.0);
+    }
+
+    async fn serve(&self, stream: TcpStream) -> Result<(), Rejection> {
+        if let Err(error) = set_socket_options(&stream) {
+            tracing::debug!(%error, peer = %self.peer, "cannot set socket options");
+        }
+        let Some(acceptor) = &self.port.tls else {
+            return http1::serve(self, Box::new(stream), true).await;
         };
-        if let Err(error) = ended {
-            tracing::debug!(%error, %peer, "an HTTP connection ended early");
+        // The futures are boxed so that a plain connection's task does not have their size.
+        let accepted = tokio::select! {
+            biased;
+            () = self.closing.cancelled() => return Ok(()),
+            accepted = Box::pin(acceptor.accept(stream, self.head_within())) => accepted?,
+        };
+        match accepted {
+            Accepted::Http1(socket) => http1::serve(self, socket, true).await,
+            Accepted::Http2(socket) => Box::pin(http2::serve(self, socket)).await,
+            Accepted::Plain(socket) => http1::serve(self, socket, false).await,
+            Accepted::Closed => Ok(()),
         }
     }
 
-    async fn respond(self, mut request: Request<Incoming>) -> Response<TrackedBody> {
-        self.phase.begin();
+    fn head_within(&self) -> Duration {
+        let within = self.port.limits.head_within();
+        if self.is_over_limit { within.min(OVER_LIMIT_HEAD_WITHIN) } else { within }
+    }
+
+    async fn respond(self, mut request: Request<Incoming>) -> Response {
+        let path = request.uri().path();
+        if self.is_over_limit && !ALWAYS_SERVED.iter().any(|prefix| path.starts_with(prefix)) {
+            let problem = edge::too_many_connections(self.port.limits.connections.max());
+            return edge::refuse(request, problem, self.closing);
+        }
         request.extensions_mut().insert(PeerAddr(self.peer));
-        let response = if self.is_over_limit && !request.uri().path().starts_with("/v1/health/") {
-            edge::refuse_over_limit(request, self.limits.connections_max, self.closing)
-        } else {
-            edge::respond(self.router, request, self.closing).await
-        };
-        response.map(|body| TrackedBody::new(body, self.phase))
+        edge::respond(self.port.router.clone(), request, self.closing).await
     }
 }
 

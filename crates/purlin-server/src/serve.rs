@@ -3,14 +3,14 @@
 use std::{io, net::SocketAddr};
 
 use purlin::{Node, config::Loopback};
+use purlin_net::ServerCertificate;
 use tokio::net::TcpListener;
 use tokio_util::task::TaskTracker;
 
 use crate::{
     api::{Api, ApiBuilder},
     config::HttpConfig,
-    listen::{self, ListenerLimits, Shutdown},
-    usage::open_files_max,
+    listen::{self, Port, Shutdown, tls},
 };
 
 /// Why HTTP cannot be served. Nothing was started.
@@ -44,6 +44,7 @@ pub struct Bound {
     listener: TcpListener,
     local_addr: SocketAddr,
     api: ApiBuilder,
+    certificate: Option<ServerCertificate>,
 }
 
 /// Binds the address in `config`. Clients that connect wait until serving starts.
@@ -59,7 +60,8 @@ pub async fn bind(config: HttpConfig) -> Result<Bound, ServeError> {
     let listener =
         TcpListener::bind(bind).await.map_err(|source| ServeError::Bind { bind, source })?;
     let local_addr = listener.local_addr().map_err(|source| ServeError::Bind { bind, source })?;
-    Ok(Bound { listener, local_addr, api: Api::builder(HttpConfig { bind: local_addr, ..config }) })
+    let api = Api::builder(HttpConfig { bind: local_addr, ..config });
+    Ok(Bound { listener, local_addr, api, certificate: None })
 }
 
 /// A clone of the descriptor keeps the port bound after [`Server::shutdown`].
@@ -93,42 +95,42 @@ impl Bound {
         self
     }
 
+    /// Serves HTTPS with `certificate` instead of plain HTTP. Clients choose HTTP/2 or HTTP/1.1.
+    ///
+    /// Renewed files take effect for new connections within about two seconds. Also set `http.tls`
+    /// or `http.url` on the node, so that it announces an `https` URL.
+    #[must_use]
+    pub fn tls(mut self, certificate: ServerCertificate) -> Self {
+        self.api.has_tls = true;
+        self.certificate = Some(certificate);
+        self
+    }
+
+    /// Takes the limits, rates and timeouts from the node's `[http]` keys instead of
+    /// [`HttpConfig`], and makes these keys [live](purlin::settings).
+    #[must_use]
+    pub fn follow_settings(mut self) -> Self {
+        self.api.follows_settings = true;
+        self
+    }
+
     /// Serves `node` until [`Server::shutdown`], which does not stop the node.
     #[must_use]
     pub fn serve(self, node: Node) -> Server {
-        let shutdown = Shutdown::default();
-        let tasks = TaskTracker::new();
-        let connections_max = within_open_files(self.api.config.connections_max);
-        let limits = ListenerLimits {
-            connections_max,
-            head_within: self.api.config.head_within,
-            head_bytes_max: HEAD_BYTES_MAX,
-        };
+        let (shutdown, tasks) = (Shutdown::default(), TaskTracker::new());
         let shutdown_within = self.api.config.shutdown_within;
-        let router = self.api.spawn(node, &shutdown.closing, &tasks);
-        tasks.spawn(listen::run(self.listener, router, limits, shutdown.clone(), tasks.clone()));
-        tracing::info!(addr = %self.local_addr, "serving HTTP");
+        let (router, limits) = self.api.spawn(node, &shutdown.closing, &tasks);
+        limits.set_connections_max(limits.connections.max());
+        let tls = self.certificate.map(|certificate| {
+            tasks.spawn(tls::renew(certificate.clone(), shutdown.closing.clone()));
+            tls::Acceptor::new(&certificate)
+        });
+        tracing::info!(addr = %self.local_addr, "serving {}", if tls.is_some() { "HTTPS" } else { "HTTP" });
+        let port = Port { router, limits, tls, shutdown: shutdown.clone() };
+        tasks.spawn(listen::run(self.listener, port, tasks.clone()));
         Server { local_addr: self.local_addr, shutdown, tasks, shutdown_within }
     }
 }
-
-/// Caps `connections_max` at half of the open file limit, leaving the other half to the node.
-fn within_open_files(connections_max: usize) -> usize {
-    let Some(files_max) = open_files_max() else { return connections_max };
-    let fits = connections_max.min((files_max / 2).max(1));
-    if fits < connections_max {
-        tracing::info!(
-            connections_max,
-            fits,
-            files_max,
-            "the open file limit is too low for http.connections_max: raise it (ulimit -n)"
-        );
-    }
-    fits
-}
-
-/// The largest request head; a longer one is answered 431 by hyper.
-const HEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// Serves the API and console of `node` on a port of their own.
 ///

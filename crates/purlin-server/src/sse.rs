@@ -4,27 +4,37 @@
 //! therefore ends with an `end` event that gives the reason. An idle stream sends a comment every
 //! [`KEEP_ALIVE`], so both ends can detect a broken connection. Events that are ready together are
 //! batched, so one write can carry hundreds of small events.
+//!
+//! A write costs far more than an event. When all streams together exceed
+//! `http.stream_writes_per_second`, each waits for its turn, and its events accumulate meanwhile.
 
 use std::{
     convert::Infallible,
     fmt::Write as _,
     future::Future,
     pin::{Pin, pin},
+    sync::Arc,
     time::Duration,
 };
 
 use axum::{
     body::Body,
-    http::{HeaderValue, header},
+    http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
 use futures_util::stream;
+use purlin_core::{Advice, Outcome};
 use serde::Serialize;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use crate::shapes::{End, GapReport};
+use crate::{
+    limits::{Limits, Slot},
+    pacer::Pacer,
+    problem::Problem,
+    shapes::{End, GapReport},
+};
 
 /// The media type of Server-Sent Events.
 pub(crate) const MEDIA_TYPE: &str = "text/event-stream";
@@ -91,6 +101,15 @@ impl Frames {
         }
     }
 
+    /// Appends whole events that are already encoded.
+    pub(crate) fn extend(&mut self, events: &[u8]) {
+        self.text.extend_from_slice(events);
+    }
+
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        &self.text
+    }
+
     pub(crate) fn is_full(&self) -> bool {
         self.text.len() >= CHUNK_BYTES
     }
@@ -134,15 +153,9 @@ pub(crate) trait Source: Send + 'static {
 
 /// A permit for one open event stream. Dropping it releases the permit.
 #[derive(Debug)]
-pub(crate) struct StreamPermit {
-    _permit: OwnedSemaphorePermit,
-}
-
-impl StreamPermit {
-    pub(crate) fn new(permit: OwnedSemaphorePermit) -> Self {
-        metrics::gauge!("purlin_server_streams").increment(1.0);
-        Self { _permit: permit }
-    }
+struct StreamPermit {
+    _slot: Slot,
+    writes: Arc<Pacer>,
 }
 
 impl Drop for StreamPermit {
@@ -158,13 +171,24 @@ pub(crate) struct EventStream {
     pub(crate) frames: Frames,
     closing: CancellationToken,
     ended: bool,
-    _permit: Option<StreamPermit>,
+    permit: Option<StreamPermit>,
+    /// The earliest time of the next write, if the node's streams exceed their rate of writes.
+    next_turn: Option<Instant>,
 }
 
 impl EventStream {
-    /// Creates a stream that holds `permit` until it ends.
-    pub(crate) fn new(closing: CancellationToken, permit: Option<StreamPermit>) -> Self {
-        Self { frames: Frames::default(), closing, ended: false, _permit: permit }
+    /// Opens a stream that counts towards `limits` until it ends, or returns 503.
+    pub(crate) fn open(limits: &Limits, closing: &CancellationToken) -> Result<Self, Problem> {
+        let slot = limits.streams.take().ok_or_else(|| too_many_streams(limits.streams.max()))?;
+        metrics::gauge!("purlin_server_streams").increment(1.0);
+        let permit = Some(StreamPermit { _slot: slot, writes: Arc::clone(&limits.stream_writes) });
+        // Polling a token takes its lock, so each stream has its own.
+        Ok(Self { permit, ..Self::unlimited(closing.child_token()) })
+    }
+
+    /// Creates a stream that only forwards other streams, so that no limit applies to it.
+    pub(crate) fn unlimited(closing: CancellationToken) -> Self {
+        Self { frames: Frames::default(), closing, ended: false, permit: None, next_turn: None }
     }
 
     /// Streams the events of `source` until it ends, the client disconnects or the server stops.
@@ -184,6 +208,9 @@ impl EventStream {
         if self.ended {
             return None;
         }
+        if let Some(turn) = self.next_turn.take() {
+            sleep_until(turn).await;
+        }
         if self.frames.is_empty() {
             let next = {
                 let fill = pin!(source.fill(&mut self.frames));
@@ -198,8 +225,19 @@ impl EventStream {
                 None => self.frames.comment("keep-alive"),
             }
         }
+        // A full chunk cannot grow by waiting.
+        if let Some(permit) = self.permit.as_ref().filter(|_| !self.frames.is_full()) {
+            self.next_turn = permit.writes.book(Instant::now());
+        }
         Some(self.frames.take())
     }
+}
+
+fn too_many_streams(max: usize) -> Problem {
+    let detail = format!("all {max} event streams of this node are in use (http.streams_max)");
+    let status = StatusCode::SERVICE_UNAVAILABLE;
+    Problem::new(status, "too_many_streams", "Too many event streams", detail)
+        .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None))
 }
 
 /// Waits for `fill` or for shutdown. Returns `None` after [`KEEP_ALIVE`].
@@ -251,7 +289,7 @@ mod tests {
     }
 
     fn respond(source: Counting, closing: CancellationToken) -> Response {
-        EventStream::new(closing, None).respond(source)
+        EventStream::unlimited(closing).respond(source)
     }
 
     async fn text_of(response: Response) -> String {
@@ -286,6 +324,17 @@ mod tests {
         closing.cancel();
         let text = text_of(response).await;
         assert!(text.contains("event: end\ndata: {\"reason\":\"shutdown\""), "{text}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn streams_share_one_rate_of_writes() {
+        let limits = Limits::new(&crate::HttpConfig::new(([127, 0, 0, 1], 0).into()));
+        limits.stream_writes.set_rate(100);
+        let (closing, started) = (CancellationToken::new(), Instant::now());
+        let open = |_| text_of(EventStream::open(&limits, &closing).unwrap().respond(Counting(0)));
+        futures_util::future::join_all((0..10).map(open)).await;
+        // Each stream waits after its opening comment and after each of its three events.
+        assert_eq!(started.elapsed().as_millis().div_ceil(100), 4);
     }
 
     #[tokio::test(start_paused = true)]
