@@ -39,7 +39,7 @@ fn read(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
         &free_port()?.to_string(),
     ]);
     let _cluster = Daemon::start("purlin up", command)?;
-    let nodes = pids(&data)?;
+    let nodes = pids(&data, NODES)?;
     std::thread::sleep(Duration::from_secs(settle));
     let memory = nodes.iter().map(|&pid| resident_megabytes(pid)).collect::<Result<_, _>>()?;
     let started = Instant::now();
@@ -56,20 +56,20 @@ fn read(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
 }
 
 /// Waits until all nodes have written their pid files, and returns the pids.
-fn pids(data: &Path) -> Result<Vec<u32>, Failure> {
+pub(crate) fn pids(data: &Path, nodes: usize) -> Result<Vec<u32>, Failure> {
     let until = Instant::now() + Duration::from_secs(15);
     loop {
-        let found: Vec<u32> = (1..=NODES)
+        let found: Vec<u32> = (1..=nodes)
             .filter_map(|node| fs::read_to_string(data.join(format!("n{node}")).join("pid")).ok())
             .filter_map(|text| text.trim().parse().ok())
             .collect();
-        if found.len() == NODES {
+        if found.len() == nodes {
             return Ok(found);
         }
         if Instant::now() > until {
             return Err(Failure::Process {
                 label: "purlin up".to_owned(),
-                what: format!("{} of {NODES} nodes had started after 15 s", found.len()),
+                what: format!("{} of {nodes} nodes had started after 15 s", found.len()),
             });
         }
         std::thread::sleep(Duration::from_millis(50));

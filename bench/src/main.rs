@@ -40,6 +40,7 @@ mod report;
 mod run;
 mod simulator;
 mod stats;
+mod streams;
 mod telemetry;
 mod work;
 mod worker;
@@ -102,6 +103,7 @@ fn cases() -> Vec<Case> {
         telemetry::cases(),
         pubsub::cases(),
         idle::cases(),
+        streams::cases(),
         pure::cases(),
         guard::cases(),
         handshake::cases(),

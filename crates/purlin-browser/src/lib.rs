@@ -240,6 +240,11 @@ impl Page {
         self.pipe.call(Some(&self.session), method, params)
     }
 
+    /// Makes this page accept any server certificate, such as one from a test's own authority.
+    pub fn accept_any_certificate(&self) {
+        self.call("Security.setIgnoreCertificateErrors", &json!({"ignore": true}));
+    }
+
     /// Navigates to `url` and waits until it is loaded.
     ///
     /// # Panics

@@ -11,6 +11,7 @@ mod raft;
 #[cfg(test)]
 mod released;
 mod review;
+mod settings;
 mod state;
 mod supervisor;
 mod telemetry;
@@ -34,6 +35,7 @@ pub(crate) use self::operations::{BackupArgs, ContextCommand, ForgetArgs, JoinAr
 pub(crate) use self::programs::{LogsArgs, PsArgs, RunArgs, StopArgs};
 pub(crate) use self::raft::{RaftCommand, RaftLogCommand};
 pub(crate) use self::review::{FailOn, ReviewArgs, ReviewCommand};
+pub(crate) use self::settings::{ChangeArgs, SettingsCommand};
 pub(crate) use self::state::{
     CacheCommand, CounterCommand, EphemeralCommand, FlagCommand, MapCommand, RegisterCommand,
     SetCommand, Signature, StateCommand, SwitchCommand, TextCommand,
@@ -453,6 +455,9 @@ A line of the history: {\"client\": 3, \"op\": \"cas\", \"key\": ..., \"expected
 lock or fenced_write; outcome is done, not_done or unknown.
 Exit code 0: the history is linearizable. 1: it is not, or a node does not recover. 3: the checker could not decide.")]
     Chaos(ChaosArgs),
+    /// Change the log level, limits, rates and timeouts of running nodes
+    #[command(subcommand)]
+    Settings(SettingsCommand),
     /// Show and validate configuration without starting a node
     #[command(subcommand)]
     Config(ConfigCommand),

@@ -113,7 +113,7 @@ async fn remove<'a>(
     }
     if !args.force {
         // Check before the votes move. An older release refuses the parameter, and has no jobs.
-        let node = client.at_member(name, address);
+        let node = client.at_member(name, &target.url(address));
         let checked = node.post::<serde_json::Value>("/v1/drain?dry_run=true", Vec::new()).await;
         checked.err().filter(|failure| failure.word() == LAST_RUNNER).map_or(Ok(()), Err)?;
     }
@@ -139,7 +139,7 @@ async fn drain_member<'a>(
         None => "/v1/drain".to_owned(),
     };
     let started = Instant::now();
-    let node = client.at_member(name, address);
+    let node = client.at_member(name, &target.url(address));
     let _: serde_json::Value = match node.post(&path, Vec::new()).await {
         // The first request omits the parameter, because an older release would refuse it.
         Err(failure) if args.force && failure.word() == LAST_RUNNER => {

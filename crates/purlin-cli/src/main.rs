@@ -41,6 +41,7 @@ mod publish;
 mod raft;
 mod replicated;
 mod review;
+mod settings;
 mod signals;
 mod state;
 mod status;
@@ -138,6 +139,9 @@ fn run(cli: &Cli, output: &mut Output) -> CommandResult {
         Command::Advise(args) => on_runtime(advise::advise(&cli.global, args, output)),
         Command::Members(args) => {
             on_runtime(members::members(&Client::new(&cli.global)?, args, output))
+        }
+        Command::Settings(command) => {
+            on_runtime(settings::settings(&Client::new(&cli.global)?, command, output))
         }
         Command::Ping(args) => on_runtime(ping::ping(&Client::new(&cli.global)?, args, output)),
         Command::Drain(args) => on_runtime(drain::drain(&Client::new(&cli.global)?, args, output)),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use purlin::config::HTTP_URL_LABEL;
 use serde::Deserialize;
 
 use crate::{
@@ -36,6 +37,8 @@ pub(crate) struct Member {
     pub(crate) zone: Option<String>,
     #[serde(default)]
     pub(crate) roles: Vec<String>,
+    #[serde(default)]
+    pub(crate) labels: std::collections::BTreeMap<String, String>,
     #[serde(default)]
     pub(crate) rtt_us: Option<u64>,
     #[serde(default)]
@@ -77,7 +80,12 @@ impl Member {
     /// Returns a client with the token of `cluster`, if the member is reachable and serves HTTP.
     pub(crate) fn client(&self, cluster: &Client) -> Option<Client> {
         let address = self.http_addr.as_ref().filter(|_| self.is_reachable())?;
-        Some(cluster.at_member(&self.name, address))
+        Some(cluster.at_member(&self.name, &self.url(address)))
+    }
+
+    /// Returns the URL of the member, whose HTTP address is `address`.
+    pub(crate) fn url(&self, address: &str) -> String {
+        self.labels.get(HTTP_URL_LABEL).cloned().unwrap_or_else(|| format!("http://{address}"))
     }
 
     /// Returns the state to display. An alive member that is draining is shown as `draining`.
@@ -179,7 +187,14 @@ fn print(members: &Members, output: &mut Output) -> CommandResult {
                 (Tone::of_state(member.display_state()), member.display_state().to_owned()),
                 (Tone::Quiet, member.incarnation.to_string()),
                 (Tone::Quiet, member.cluster_addr.clone().unwrap_or_else(dash)),
-                (Tone::Quiet, member.http_addr.clone().unwrap_or_else(dash)),
+                (
+                    Tone::Quiet,
+                    member
+                        .labels
+                        .get(HTTP_URL_LABEL)
+                        .or(member.http_addr.as_ref())
+                        .map_or_else(dash, Clone::clone),
+                ),
                 (Tone::Quiet, member.zone.clone().unwrap_or_else(dash)),
                 (Tone::Quiet, member.rtt_us.map_or_else(dash, human_micros)),
                 (Tone::Warning, suspected_by),

@@ -7,7 +7,11 @@ use std::{
     sync::OnceLock,
 };
 
-use purlin::{Config, Node, Stop};
+use purlin::{
+    Config, Node, Sources, Stop,
+    core::{Clock as _, SystemClock},
+    net::ServerCertificate,
+};
 use purlin_server::{HttpConfig, Token};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -28,7 +32,7 @@ pub(crate) fn run(args: &NodeArgs, output: &mut Output) -> CommandResult {
     if let Some(file) = &args.work {
         sources = sources.set("work.file", file.display().to_string(), "--work");
     }
-    let config = sources.check(config::extra_checks).map_err(Failure::not_done)?;
+    let config = sources.clone().check(config::extra_checks).map_err(Failure::not_done)?;
     let _traces = logging::start(&config.log, config.node.name.as_str())?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(config.node.worker_threads)
@@ -41,14 +45,14 @@ pub(crate) fn run(args: &NodeArgs, output: &mut Output) -> CommandResult {
                 config.node.worker_threads
             ))
         })?;
-    let done = runtime.block_on(serve(&config, args));
+    let done = runtime.block_on(serve(&config, sources, args));
     // Do not wait for tasks that are still running after the drain.
     runtime.shutdown_background();
     output.flush()?;
     done
 }
 
-async fn serve(config: &Config, args: &NodeArgs) -> CommandResult {
+async fn serve(config: &Config, sources: Sources, args: &NodeArgs) -> CommandResult {
     // Handle SIGHUP now, so that a reload request does not terminate a node that is still starting.
     let _starting = signal(SignalKind::hangup())
         .map_err(|error| Failure::NotDone(format!("cannot listen for signals: {error}")))?;
@@ -58,7 +62,11 @@ async fn serve(config: &Config, args: &NodeArgs) -> CommandResult {
     #[cfg(feature = "otel")]
     let export_metrics = crate::otel::prepare_metrics()?;
     // Bind the HTTP port first: a node that cannot serve must not join the cluster, even briefly.
-    let bound = purlin_server::bind(http(config)?).await.map_err(Failure::not_done)?;
+    let mut bound = purlin_server::bind(http(config)?).await.map_err(Failure::not_done)?;
+    if let Some((cert, key)) = config.https_files() {
+        let certificate = ServerCertificate::from_pem_files(cert, key, SystemClock::new().wall());
+        bound = bound.tls(certificate.map_err(Failure::not_done)?);
+    }
     let port = bound.as_fd().try_clone_to_owned().map_err(Failure::not_done)?;
     HTTP_PORT.get_or_init(|| port);
     let node = Node::builder()
@@ -67,9 +75,11 @@ async fn serve(config: &Config, args: &NodeArgs) -> CommandResult {
         .start()
         .await
         .map_err(Failure::not_done)?;
+    logging::follow(node.settings());
+    node.settings().reload_with(move || sources.clone().check(config::extra_checks));
     let wants_restart = crate::chaos::accept_process_faults(&node);
     let pid = args.config.data.as_deref().map(PidFile::write).transpose()?;
-    let server = bound.loopback(config.http.loopback).serve(node.clone());
+    let server = bound.loopback(config.http.loopback).follow_settings().serve(node.clone());
     #[cfg(feature = "otel")]
     export_metrics(&node);
     tracing::info!(node = %node.id(), cluster = %config.cluster.name, addr = %node.cluster_addr(), http = %server.local_addr(), "node is up");

@@ -74,6 +74,11 @@ impl Health {
         Ok(Self(shared))
     }
 
+    /// Replaces the thresholds. `config.enabled` has no effect after the start.
+    pub fn set_thresholds(&self, config: DetectorConfig) {
+        self.0.monitor.lock().set_config(config);
+    }
+
     /// Whether the detectors run on this node. If not, it has no verdicts and no links.
     #[must_use]
     pub fn is_enabled(&self) -> bool {

@@ -66,6 +66,10 @@ impl Monitor {
         }
     }
 
+    pub(crate) fn set_config(&mut self, config: DetectorConfig) {
+        self.config = config;
+    }
+
     /// Returns the attachment, of at most `bytes_max` bytes, for a membership datagram to `to`.
     pub fn outgoing(
         &mut self,

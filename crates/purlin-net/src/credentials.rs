@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Files that belong together and are read again when they have changed.
 #[derive(Debug)]
-struct ChangeDetector {
+pub(crate) struct ChangeDetector {
     /// The fingerprint at the last load, successful or not.
     taken: Fingerprint,
     /// The fingerprint at the last poll.
@@ -33,14 +33,14 @@ struct ChangeDetector {
 }
 
 impl ChangeDetector {
-    fn new(taken: Fingerprint) -> Self {
+    pub(crate) fn new(taken: Fingerprint) -> Self {
         Self { taken, seen: taken }
     }
 
     /// Whether to reload: the files changed since the last load and were the same in two
     /// consecutive polls. The wait is needed because a certificate and its key are not written
     /// atomically.
-    fn should_reload(&mut self, found: Fingerprint) -> bool {
+    pub(crate) fn should_reload(&mut self, found: Fingerprint) -> bool {
         let has_settled = found == self.seen;
         self.seen = found;
         let is_due = has_settled && found != self.taken;

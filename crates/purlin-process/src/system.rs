@@ -48,7 +48,7 @@ pub(crate) struct System {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) deadlines: Deadlines,
     pub(crate) registry: Registry,
-    limits: ProcessLimits,
+    processes_max: AtomicUsize,
     table: [Mutex<BTreeMap<ProcessId, Arc<dyn Control>>>; SHARDS],
     live: AtomicUsize,
     spawned: AtomicU64,
@@ -123,8 +123,9 @@ impl System {
         if self.shutting_down.load(Ordering::Acquire) {
             return Err(SpawnError::ShuttingDown);
         }
-        if live >= self.limits.processes_max {
-            return Err(SpawnError::TooMany { live, processes_max: self.limits.processes_max });
+        let processes_max = self.processes_max.load(Ordering::Relaxed);
+        if live >= processes_max {
+            return Err(SpawnError::TooMany { live, processes_max });
         }
         Ok(reservation)
     }
@@ -215,7 +216,7 @@ impl Processes {
             deadlines: Deadlines::new(Arc::clone(&clock)),
             clock,
             registry: Registry::default(),
-            limits,
+            processes_max: AtomicUsize::new(limits.processes_max),
             table: Default::default(),
             live: AtomicUsize::new(0),
             spawned: AtomicU64::new(0),
@@ -225,6 +226,11 @@ impl Processes {
             refusing_inbound: AtomicBool::new(false),
             inbound: InboundCounters::default(),
         }))
+    }
+
+    /// Changes the limit on live processes. Lowering it stops no process.
+    pub fn set_processes_max(&self, processes_max: usize) {
+        self.0.processes_max.store(processes_max, Ordering::Relaxed);
     }
 
     /// A process system for tests and examples: node `test@1` on the system clock.

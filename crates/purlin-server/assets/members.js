@@ -8,7 +8,7 @@ const before = new Map();
 export const urlOf = (member) => {
   if (!member.http_addr) return null;
   try {
-    const url = new URL(member.http_addr.includes("://") ? member.http_addr : `http://${member.http_addr}`);
+    const url = new URL(member.labels?.["purlin.http_url"] ?? `http://${member.http_addr}`);
     return url.protocol === "http:" || url.protocol === "https:" ? url.origin : null;
   } catch { return null; }
 };

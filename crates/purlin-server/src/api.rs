@@ -22,6 +22,7 @@ use crate::{
     app::{App, harden_headers},
     config::HttpConfig,
     console, edge,
+    limits::Limits,
     listen::PeerAddr,
     routes, telemetry,
 };
@@ -83,7 +84,13 @@ impl Api {
 
     /// Returns a builder with the defaults of [`Api::new`].
     pub fn builder(config: HttpConfig) -> ApiBuilder {
-        ApiBuilder { config, loopback: Loopback::Auto, installs_recorder: true }
+        ApiBuilder {
+            config,
+            loopback: Loopback::Auto,
+            installs_recorder: true,
+            follows_settings: false,
+            has_tls: false,
+        }
     }
 
     /// Returns the router. Mount it with `nest_service` or `fallback_service`.
@@ -107,6 +114,8 @@ pub struct ApiBuilder {
     pub(crate) config: HttpConfig,
     loopback: Loopback,
     installs_recorder: bool,
+    pub(crate) follows_settings: bool,
+    pub(crate) has_tls: bool,
 }
 
 impl ApiBuilder {
@@ -133,7 +142,7 @@ impl ApiBuilder {
     #[must_use]
     pub fn start(self, node: Node) -> Api {
         let closing = CancellationToken::new();
-        let routes = self.spawn(node, &closing, &TaskTracker::new());
+        let (routes, _) = self.spawn(node, &closing, &TaskTracker::new());
         Api { routes, _close_on_drop: Arc::new(closing.clone().drop_guard()), closing }
     }
 
@@ -143,7 +152,7 @@ impl ApiBuilder {
         node: Node,
         closing: &CancellationToken,
         tasks: &TaskTracker,
-    ) -> Router {
+    ) -> (Router, Arc<Limits>) {
         if self.installs_recorder
             && let Err(error) = telemetry::install_metrics()
         {
@@ -154,9 +163,14 @@ impl ApiBuilder {
         let app = Arc::new(App::new(node, self.config, local_addr, self.loopback, closing));
         app.host.register_rpcs();
         crate::activity::register_rpc(&app);
-        routes::review::report_listener(app.host.node(), local_addr, closing.clone());
+        if !self.has_tls {
+            routes::review::report_listener(app.host.node(), local_addr, closing.clone());
+        }
         tasks.spawn(run_background(Arc::clone(&app)));
-        routes::router(&app)
+        if self.follows_settings {
+            app.limits.follow(app.host.node().settings());
+        }
+        (routes::router(&app), Arc::clone(&app.limits))
     }
 }
 

@@ -4,14 +4,13 @@ use std::{net::SocketAddr, sync::Arc};
 
 use axum::{
     extract::{Request, State},
-    http::{HeaderMap, HeaderValue, Method, StatusCode, header},
+    http::{HeaderMap, HeaderValue, Method, header},
     middleware::Next,
     response::{IntoResponse as _, Response},
 };
 use metrics_exporter_prometheus::PrometheusHandle;
 use purlin::{Node, config::Loopback};
-use purlin_core::{Advice, Clock, Outcome, SystemClock};
-use tokio::sync::Semaphore;
+use purlin_core::{Clock, SystemClock};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -19,11 +18,12 @@ use crate::{
     config::HttpConfig,
     console::CONTENT_POLICY,
     host::NodeAdapter,
+    limits::Limits,
     live::Sampler,
     problem::Problem,
     shapes::ProcessCost,
     shedding,
-    sse::{EventStream, StreamPermit},
+    sse::EventStream,
     telemetry::{self, MetricsError},
     usage::UsageMeter,
 };
@@ -44,7 +44,7 @@ pub(crate) struct App {
     pub(crate) clock: SystemClock,
     pub(crate) closing: CancellationToken,
     pub(crate) recorder: Result<&'static PrometheusHandle, MetricsError>,
-    pub(crate) streams: Arc<Semaphore>,
+    pub(crate) limits: Arc<Limits>,
 }
 
 impl App {
@@ -78,7 +78,7 @@ impl App {
             clock: SystemClock::new(),
             closing: closing.clone(),
             recorder: telemetry::installed_recorder(),
-            streams: Arc::new(Semaphore::new(config.streams_max)),
+            limits: Arc::new(Limits::new(&config)),
             config,
         }
     }
@@ -90,21 +90,7 @@ impl App {
 
     /// Opens an event stream, or returns 503 at the limit.
     pub(crate) fn open_stream(&self) -> Result<EventStream, Problem> {
-        match Arc::clone(&self.streams).try_acquire_owned() {
-            Ok(permit) => {
-                Ok(EventStream::new(self.closing.clone(), Some(StreamPermit::new(permit))))
-            }
-            Err(_full) => Err(Problem::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "too_many_streams",
-                "Too many event streams",
-                format!(
-                    "all {} event streams of this node are in use (http.streams_max)",
-                    self.config.streams_max
-                ),
-            )
-            .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None))),
-        }
+        EventStream::open(&self.limits, &self.closing)
     }
 }
 

@@ -156,7 +156,7 @@ impl NodeAdapter {
     /// Starts a drain, or shortens the deadline of one in progress. Once this returns, the node is
     /// not ready.
     pub(crate) async fn begin_drain(&self, deadline: Option<Duration>) -> DrainReport {
-        let within = deadline.unwrap_or_else(|| self.node.config().node.drain_deadline);
+        let within = deadline.unwrap_or_else(|| self.node.settings().current().node.drain_deadline);
         let node = self.node.clone();
         // The drain runs in its own task. The client sees its completion in the member list.
         tokio::spawn(async move { node.drain(Some(within)).await });
@@ -204,7 +204,14 @@ impl NodeAdapter {
             origin: shown.origin.to_string(),
         };
         ConfigReport {
-            keys: self.node.config().effective_settings().into_iter().map(key).collect(),
+            keys: self
+                .node
+                .settings()
+                .current()
+                .effective_settings()
+                .into_iter()
+                .map(key)
+                .collect(),
         }
     }
 

@@ -63,7 +63,7 @@ impl OptionalFromRequest<Arc<App>> for JsonObject {
 
 async fn receive(request: Request, app: &App) -> Result<Option<JsonObject>, Problem> {
     check_media(request.headers())?;
-    let (body, within) = (request.into_body(), app.config.body_within);
+    let (body, within) = (request.into_body(), app.limits.body_within());
     JsonObject::parse(&read_body("the request", body, BODY_BYTES_MAX, within).await?)
 }
 

@@ -28,6 +28,7 @@ mod raft;
 #[cfg(test)]
 mod released;
 pub(crate) mod review;
+mod settings;
 mod state;
 mod streams;
 mod supervised;
@@ -305,6 +306,11 @@ const TABLE: &[Route] = &[
     route("/v1/review/drills/{kind}", Access::Admin, || put(review::put_drill)),
     route("/v1/processes", Access::Read, || get(inspect::processes)),
     route("/v1/config", Access::Read, || get(inspect::config)),
+    route("/v1/settings", Access::Read, || get(settings::list)),
+    route("/v1/settings", Access::Admin, || post(settings::change)),
+    route("/v1/settings/history", Access::Read, || get(settings::history)),
+    route("/v1/settings/rollback", Access::Admin, || post(settings::rollback)),
+    route("/v1/settings/reload", Access::Admin, || post(settings::reload)),
     route("/v1/health/live", Access::Open, || get(operate::live)),
     route("/v1/health/ready", Access::Open, || get(operate::ready)),
     route("/metrics", Access::Read, || get(operate::metrics)),
@@ -418,6 +424,7 @@ async fn method_not_allowed(method: Method, uri: Uri) -> Response {
         review::review, review::facts, review::checks, review::answers, review::history,
         review::put_answer, review::withdraw_answer, review::put_drill,
         inspect::processes, inspect::config, guards::guards,
+        settings::list, settings::change, settings::history, settings::rollback, settings::reload,
         operate::live, operate::ready, operate::metrics, operate::openapi, operate::console, operate::asset,
     ),
     components(schemas(

@@ -15,6 +15,7 @@ mod flags;
 mod names;
 mod nodes;
 mod raft;
+mod settings;
 mod state;
 mod supervised;
 mod supervisors;
@@ -44,6 +45,11 @@ pub use raft::{
     RaftEndRequest, RaftFollowerReport, RaftGroupReport, RaftGroupsReport, RaftLeaveRequest,
     RaftMembersReport, RaftMembersRequest, RaftNodeReport, RaftRecoverRequest, RaftRecoveryReport,
     RaftResumeRequest, RaftTransferRequest,
+};
+pub(crate) use settings::SettingsRequest;
+pub use settings::{
+    SettingDifference, SettingReport, SettingsChangeReport, SettingsHistory, SettingsReport,
+    SettingsRevision,
 };
 pub use state::{
     CatalogueReport, CounterReport, CounterRequest, ElementReport, EntryReport, EphemeralChange,

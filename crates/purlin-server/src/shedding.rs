@@ -29,6 +29,7 @@ const MONITORING: [&str; 9] = [
     "/v1/activity",
     "/v1/detectors",
     "/v1/guards",
+    "/v1/settings",
 ];
 
 /// The routes that need the token but carry application traffic. They are shed like other writes.
@@ -71,11 +72,7 @@ fn admit(
     access: Access,
     request: &Request,
 ) -> Result<Option<Permit>, Refusal> {
-    // A shed renewal would cost the client its lease.
-    if (matches!(access, Access::Admin) && !JOB_TRAFFIC.contains(&template))
-        || MONITORING.contains(&template)
-        || template.ends_with("/renew")
-    {
+    if is_critical(template, access) {
         return guard.priority(Priority::Critical).check_limits().map(|()| None);
     }
     let mut params = request.uri().query().unwrap_or_default().split('&');
@@ -85,6 +82,14 @@ fn admit(
         return guard.check_limits().map(|()| None);
     }
     guard.admit().map(Some)
+}
+
+/// Whether the route is refused last, and is exempt from the request rate.
+pub(crate) fn is_critical(template: &str, access: Access) -> bool {
+    // A shed renewal would cost the client its lease.
+    (matches!(access, Access::Admin) && !JOB_TRAFFIC.contains(&template))
+        || MONITORING.contains(&template)
+        || template.ends_with("/renew")
 }
 
 fn overloaded(refusal: &Refusal) -> Problem {

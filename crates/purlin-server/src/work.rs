@@ -43,7 +43,7 @@ impl FromRequest<Arc<App>> for WriteBody {
     async fn from_request(request: Request, app: &Arc<App>) -> Result<Self, Problem> {
         let (head, body) = request.into_parts();
         check_media(&head.headers)?;
-        let body = read_body("the request", body, BODY_BYTES_MAX, app.config.body_within).await?;
+        let body = read_body("the request", body, BODY_BYTES_MAX, app.limits.body_within()).await?;
         let key = match head.headers.get(IDEMPOTENCY_KEY) {
             Some(key) if key.is_empty() => {
                 let detail = "idempotency-key is empty: give a unique text, or omit the header";

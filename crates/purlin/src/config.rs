@@ -23,7 +23,10 @@ mod error;
 mod exec;
 #[cfg(feature = "cluster")]
 mod file;
+mod https;
 mod key;
+#[cfg(feature = "cluster")]
+mod live;
 mod log_filter;
 mod oidc;
 #[cfg(feature = "coordination")]
@@ -66,6 +69,7 @@ pub(crate) use self::work::WorkFiles;
 pub use self::work::{WorkSection, WorkStore};
 pub use self::{
     error::{ConfigError, Problem},
+    https::HTTP_URL_LABEL,
     key::{Key, Kind},
     log_filter::{LOG_LEVELS, expand_log_filter, parse_log_filter},
     oidc::OidcSection,
@@ -203,6 +207,22 @@ pub struct HttpSection {
     pub connections_max: usize,
     /// Maximum number of open event streams.
     pub streams_max: usize,
+    /// The timeout for a request head, and for an idle connection.
+    pub head_timeout: Duration,
+    /// The timeout for a request body that is not streamed line by line.
+    pub body_timeout: Duration,
+    /// The rate of requests above which clients get 503; 0 for no limit.
+    pub requests_per_second: u32,
+    /// The rate of writes to event streams above which events are sent in batches.
+    pub stream_writes_per_second: u32,
+    /// Whether the port serves HTTPS instead of plain HTTP.
+    pub tls: bool,
+    /// The certificate for HTTPS, if it is not the node's own.
+    pub tls_cert: Option<PathBuf>,
+    /// The private key of `tls_cert`.
+    pub tls_key: Option<PathBuf>,
+    /// The URL that this node announces, if clients do not use its IP address.
+    pub url: Option<String>,
 }
 
 /// Whether requests that arrive on a loopback address need the bearer token.
@@ -315,6 +335,9 @@ impl Config {
     /// `problems` is empty.
     fn assemble(settings: Settings, problems: &mut Vec<Problem>) -> Self {
         conflicts::check(&settings, problems);
+        https::check(&settings, problems);
+        let rate =
+            |key| u32::try_from(settings.count(key)).expect("the key's maximum is 10 million");
         Self {
             #[cfg(feature = "data")]
             replica: replica::read(&settings, problems),
@@ -353,6 +376,14 @@ impl Config {
                 },
                 connections_max: settings.count("http.connections_max"),
                 streams_max: settings.count("http.streams_max"),
+                head_timeout: settings.duration("http.head_timeout"),
+                body_timeout: settings.duration("http.body_timeout"),
+                requests_per_second: rate("http.requests_per_second"),
+                stream_writes_per_second: rate("http.stream_writes_per_second"),
+                tls: settings.switch("http.tls"),
+                tls_cert: settings.path("http.tls_cert"),
+                tls_key: settings.path("http.tls_key"),
+                url: settings.text("http.url"),
             },
             oidc: oidc::read(&settings, problems),
             tls: TlsSection {

@@ -178,7 +178,7 @@ impl DataDir {
     }
 
     /// Returns the disk, which is usable until the directory is closed.
-    #[cfg(any(feature = "data", feature = "coordination", feature = "review", feature = "work"))]
+    #[cfg(any(feature = "cluster", feature = "work"))]
     pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }

@@ -135,6 +135,8 @@ mod memory;
 mod node;
 #[cfg(feature = "otel")]
 pub mod otel;
+#[cfg(feature = "cluster")]
+pub mod settings;
 
 #[doc(inline)]
 pub use config::{Config, ConfigError, Sources};

@@ -9,6 +9,7 @@ mod lifecycle;
 mod network;
 mod notify;
 mod services;
+mod settings;
 mod signals;
 
 #[cfg(feature = "data")]
@@ -86,6 +87,7 @@ pub struct Node {
 
 struct Inner {
     config: Config,
+    settings: crate::settings::LiveSettings,
     clock: Arc<dyn Clock>,
     transport: Transport,
     rpc: MembersRpc,

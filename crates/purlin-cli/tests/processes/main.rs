@@ -34,6 +34,7 @@ mod review_records;
 mod revocation;
 mod rust_client;
 mod service_manager;
+mod settings;
 mod status;
 mod stored;
 mod support;

@@ -17,14 +17,20 @@ fn the_configuration_reference_is_current() {
     let mut page = String::from(
         "# Configuration\n\nA node reads `purlin.toml`. A variable `PURLIN_SECTION__KEY` overrides \
          the file, and a flag of `purlin node` overrides both. An unknown key is an error. \
-         `purlin config show` prints each value with its source.\n",
+         `purlin config show` prints each value with its source. A live key can \
+         [change without a restart](../operations/settings.md).\n",
     );
     for keys in Key::all().chunk_by(|a, b| a.section == b.section) {
         page += &format!("\n## [{}]\n\n", keys[0].section);
-        page += "| key | value | default | meaning |\n|---|---|---|---|\n";
-        for Key { name, kind, default, doc, .. } in keys {
+        page += "| key | value | default | live | meaning |\n|---|---|---|---|---|\n";
+        for key @ Key { name, kind, default, doc, .. } in keys {
             let default = default.map_or_else(|| "unset".to_owned(), |it| format!("`{it}`"));
-            page += &format!("| `{name}` | {} | {default} | {} |\n", accepted(*kind), cell(doc));
+            let live = if key.is_live() { "yes" } else { "" };
+            page += &format!(
+                "| `{name}` | {} | {default} | {live} | {} |\n",
+                accepted(*kind),
+                cell(doc)
+            );
         }
     }
     check("configuration.md", &page);

@@ -116,7 +116,7 @@ async fn apply_limits(app: &App, identity: &Identity, body: Body) -> Result<Body
     let Some(bytes_max) = token.body_bytes_max else { return Ok(body) };
     // Reading the body here keeps a handler from using the first part of an oversized one.
     let what = "the body of a request with this token";
-    Ok(read_body(what, body, bytes_max as usize, app.config.body_within).await?.into())
+    Ok(read_body(what, body, bytes_max as usize, app.limits.body_within()).await?.into())
 }
 
 /// Completes when a long poll or an upload has outlived its token.

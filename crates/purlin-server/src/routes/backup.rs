@@ -94,7 +94,7 @@ pub(super) async fn restore_records(
 ) -> Result<Json<RestoreReport>, Problem> {
     let gap = Params::read(&uri, &["sequence_gap"])?.number("sequence_gap", &(0..=u32::MAX))?;
     refuse_encoded(&headers)?;
-    let batch = read_body("the batch", body, BATCH_BYTES_MAX, app.config.body_within).await?;
+    let batch = read_body("the batch", body, BATCH_BYTES_MAX, app.limits.body_within()).await?;
     let invalid = |detail| Problem::bad_input("body", "", "frames of a backup", detail);
     let records = decode_records(batch).map_err(|error| invalid(error.to_string()))?;
     if records.is_empty() {

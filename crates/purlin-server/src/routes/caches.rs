@@ -158,7 +158,7 @@ pub(super) async fn put(
     let kind = params.get("kind").map(kind).transpose()?;
     let cache = open(&app, &name, kind)?;
     refuse_encoded(&headers)?;
-    let within = app.config.body_within;
+    let within = app.limits.body_within();
     let value = read_body("the value", body, VALUE_BYTES_LIMIT, within).await?;
     let written = if if_absent {
         cache.put_new(&key, value, ttl).await

@@ -67,7 +67,7 @@ pub(super) async fn relay(
     uri: Uri,
     body: Body,
 ) -> Result<Response, Problem> {
-    let body = read_body("the request", body, REQUEST_BYTES_MAX, app.config.body_within).await?;
+    let body = read_body("the request", body, REQUEST_BYTES_MAX, app.limits.body_within()).await?;
     Params::read(&uri, &[])?;
     let request = Request::from_json(&body).map_err(|error| {
         let detail =

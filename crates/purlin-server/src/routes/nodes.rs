@@ -54,7 +54,7 @@ pub(super) async fn join(
     request: Request,
 ) -> Result<Response, Problem> {
     let (head, body) = request.into_parts();
-    let body = read_body("the request", body, JOIN_BYTES_MAX, app.config.body_within).await?;
+    let body = read_body("the request", body, JOIN_BYTES_MAX, app.limits.body_within()).await?;
     let request = Request::from_parts(head.clone(), Body::from(body));
     let body = <JsonObject as FromRequest<Arc<App>>>::from_request(request, &app).await?;
     Params::read(&uri, &[])?;

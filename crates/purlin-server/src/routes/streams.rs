@@ -68,7 +68,7 @@ pub(super) async fn streams(
         opened.push(Box::pin(chunks.map(move |chunk| (at, chunk))) as Chunks);
     }
     // Only the inner streams count towards the stream limit.
-    Ok(EventStream::new(app.closing.clone(), None).respond(Multiplexer { opened }))
+    Ok(EventStream::unlimited(app.closing.clone()).respond(Multiplexer { opened }))
 }
 
 /// Builds the request for one inner stream, with the client's address and credentials.

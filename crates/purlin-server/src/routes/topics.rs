@@ -138,7 +138,7 @@ pub(super) async fn publish(
         return publish_lines(&app, &topic, &stamp, body).await.map(Json);
     }
     let payload =
-        read_body("the message", body, app.message_bytes_max, app.config.body_within).await?;
+        read_body("the message", body, app.message_bytes_max, app.limits.body_within()).await?;
     let mut counts = PublishCounts::default();
     counts.publish(&topic, stamp.on(payload), MESSAGE_WITHIN).await?;
     Ok(Json(counts.report(&topic)))
@@ -465,6 +465,10 @@ fn write_message(frames: &mut Frames, delivery: &Delivery) {
     if delivery.missed() > 0 {
         frames.json("lag", None, &LagReport { missed: delivery.missed() });
     }
+    crate::encoded::append(frames, delivery, encode_message);
+}
+
+fn encode_message(frames: &mut Frames, delivery: &purlin_pubsub::Message) {
     let payload = std::str::from_utf8(delivery.payload()).ok();
     let line = MessageLine {
         topic: delivery.topic().as_str(),

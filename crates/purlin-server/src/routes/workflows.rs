@@ -186,7 +186,7 @@ pub(super) async fn check_export(
     body: Body,
 ) -> Result<Json<Rehearsal>, Problem> {
     Params::read(&uri, &[])?;
-    let within = app.config.body_within;
+    let within = app.limits.body_within();
     let lines = decode(&read_body("the export", body, EXPORT_BYTES_MAX, within).await?)?;
     Ok(Json(match app.host.node().jobs_if_started() {
         Some(work) => work.check_exported(&lines).await?,

@@ -13,6 +13,7 @@ mod console_work;
 mod coordination;
 mod embedding;
 mod http;
+mod https;
 mod jobs;
 mod names;
 mod programs;

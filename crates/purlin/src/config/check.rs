@@ -60,6 +60,7 @@ impl Config {
         let mut problems = self.addresses();
         problems.extend(self.discovery());
         problems.extend(self.metadata_problem());
+        problems.extend(self.https_problem(SystemClock::new().wall()));
         let identity = self.identity(SystemClock::new().wall()).map(drop);
         for error in
             [self.check_name(), identity, self.check_policy()].into_iter().filter_map(Result::err)
@@ -161,6 +162,9 @@ impl Config {
         meta.region.clone_from(&self.node.region);
         meta.roles = self.node.roles.iter().cloned().collect();
         meta.labels = self.node.labels.clone();
+        if let Some(addr) = meta.http_addr.filter(|_| self.http.tls || self.http.url.is_some()) {
+            meta.labels.insert(super::HTTP_URL_LABEL.to_owned(), self.http_url(addr));
+        }
         meta
     }
 

@@ -34,7 +34,7 @@ impl Config {
     }
 }
 
-fn to_toml(value: &Value) -> String {
+pub(super) fn to_toml(value: &Value) -> String {
     match value {
         Value::NodeName(name) => quoted(name.as_str()),
         Value::ClusterName(name) => quoted(name.as_str()),

@@ -197,7 +197,8 @@ impl Loader {
             return;
         };
         if let Raw::Text(text) | Raw::Word(text) = raw
-            && (path.starts_with("tls.") || matches!(path, "http.token_file" | "gossip.key_file"))
+            && (path.starts_with("tls.")
+                || matches!(path, "http.token_file" | "http.tls_key" | "gossip.key_file"))
             && text::looks_secret(text)
             && !base.join(text).exists()
         {
@@ -216,7 +217,7 @@ impl Loader {
 /// The effective value and origin of every key that is set.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Settings {
-    values: BTreeMap<String, (Value, Origin)>,
+    pub(super) values: BTreeMap<String, (Value, Origin)>,
 }
 
 impl Settings {
@@ -277,13 +278,6 @@ impl Settings {
         }
     }
 
-    #[cfg(any(
-        feature = "programs",
-        feature = "health",
-        feature = "chaos",
-        feature = "work",
-        feature = "discovery"
-    ))]
     pub(super) fn switch(&self, path: &str) -> bool {
         match self.get(path) {
             Some(Value::Switch(is_on)) => *is_on,

@@ -244,6 +244,8 @@ impl NodeBuilder {
         let jobs = crate::jobs::load(&config, data.as_ref())?;
         let data = data.map(Arc::new);
         let Environment { clock, mut rng, network, .. } = environment;
+        let settings =
+            crate::settings::LiveSettings::open(&config, data.clone(), Arc::clone(&clock))?;
         let hlc = high_water::clock(&id, data.as_ref(), &clock)?;
         let mut transport_config =
             transport_config(&config, id.clone(), tls, gossip, self.channels);
@@ -288,6 +290,7 @@ impl NodeBuilder {
             drain_result: OnceLock::new(),
             stage: watch::Sender::new(Stage::Running),
             config,
+            settings,
             clock,
             transport,
             processes,
@@ -300,6 +303,7 @@ impl NodeBuilder {
         let node = Node { inner: Arc::new(inner) };
         super::guards::start(&node);
         node.start_services().await?;
+        super::settings::start(&node);
         #[cfg(feature = "work")]
         super::work::start(&node, *jobs)?;
         #[cfg(feature = "chaos")]

@@ -35,7 +35,7 @@ impl Node {
     /// # Cancel safety
     /// Dropping the future does not stop the drain.
     pub async fn drain(&self, within: Option<Duration>) -> DrainProgress {
-        let within = within.unwrap_or_else(|| self.config().node.drain_deadline);
+        let within = within.unwrap_or_else(|| self.settings().current().node.drain_deadline);
         self.advance_to(Stage::Stopping);
         let mut first = None;
         let mut drain_result = self

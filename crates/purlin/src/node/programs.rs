@@ -79,15 +79,15 @@ fn host(node: &Node, fencing: Option<Fencing>) -> Result<Arc<ExecHost>, StartErr
         guard,
         logs: Logs::new(limits, dir, Arc::clone(node.clock())),
         cgroup: exec.cgroup.clone(),
-        url: node.inner.services.options.http_addr.map(url),
+        url: node.inner.services.options.http_addr.map(|addr| url(node, addr)),
         turns: fencing.map(SingletonLeases::new),
     }))
 }
 
 /// Returns the URL at which a program reaches its node's HTTP API, which listens at `addr`.
-pub(super) fn url(mut addr: SocketAddr) -> String {
+pub(super) fn url(node: &Node, mut addr: SocketAddr) -> String {
     if addr.ip().is_unspecified() {
         addr.set_ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
     }
-    format!("http://{addr}")
+    node.config().http_url(addr)
 }

@@ -31,7 +31,8 @@ impl Node {
     /// returns when another caller has drained the node, or when a newer incarnation has taken its
     /// name.
     ///
-    /// SIGHUP reloads the certificates and gossip keys, like [`Node::reload_credentials`]. If the
+    /// SIGHUP reloads the certificates and gossip keys, like [`Node::reload_credentials`], and the
+    /// [configuration](crate::settings::LiveSettings::reload_with). If the
     /// terminal of the process was closed, SIGHUP starts a drain instead.
     ///
     /// If `NOTIFY_SOCKET` is set, as under systemd with `Type=notify`, this reports that the node
@@ -98,7 +99,7 @@ impl Node {
             () = &mut server => false,
         };
         self.request_stop();
-        let (started, deadline) = (Instant::now(), self.config().node.drain_deadline);
+        let (started, deadline) = (Instant::now(), self.settings().current().node.drain_deadline);
         let stopped = async {
             if timeout(deadline / 2, &mut server).await.is_err() {
                 tracing::warn!("the server still has open requests; draining anyway");
@@ -171,6 +172,7 @@ impl Signals {
                 self.has_terminal = false;
                 return;
             }
+            node.settings().reload_on_signal();
             tracing::info!("SIGHUP: reading certificates and gossip keys again");
             if let Err(error) = node.reload_credentials() {
                 tracing::warn!(%error, "the previous certificates and keys stay in use");

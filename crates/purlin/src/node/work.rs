@@ -87,7 +87,7 @@ pub(super) fn start(node: &Node, loaded: Loaded) -> Result<(), StartError> {
         #[cfg(feature = "work-external")]
         pubsub: node.pubsub().clone(),
         #[cfg(feature = "work-external")]
-        url: node.inner.services.options.http_addr.map(super::programs::url),
+        url: node.inner.services.options.http_addr.map(|addr| super::programs::url(node, addr)),
     };
     let service = JobService::new(node.config(), loaded, dependencies)?;
     let hook = FinishJobs { service: Arc::downgrade(&service), clock: Arc::clone(node.clock()) };

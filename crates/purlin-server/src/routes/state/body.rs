@@ -30,7 +30,7 @@ pub(in crate::routes) async fn value(
     body: Body,
 ) -> Result<Bytes, Problem> {
     refuse_encoded(headers)?;
-    read_body("the value", body, VALUE_BYTES_MAX, app.config.body_within).await
+    read_body("the value", body, VALUE_BYTES_MAX, app.limits.body_within()).await
 }
 
 /// Builds a response with the raw value, and its version, writer and expiry in headers.

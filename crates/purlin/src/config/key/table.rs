@@ -301,6 +301,66 @@ pub(super) const KEYS: &[Key] = &[
               estimate)",
     },
     Key {
+        section: "http",
+        name: "head_timeout",
+        kind: Kind::Duration { min: Duration::from_millis(100), max: Duration::from_secs(3600) },
+        default: Some("60s"),
+        doc: "time to send the headers of a request; an idle connection is closed after it",
+    },
+    Key {
+        section: "http",
+        name: "body_timeout",
+        kind: Kind::Duration { min: Duration::from_millis(100), max: Duration::from_secs(3600) },
+        default: Some("30s"),
+        doc: "time to send a request body that is not streamed line by line",
+    },
+    Key {
+        section: "http",
+        name: "requests_per_second",
+        kind: Kind::Count { min: 0, max: 10_000_000 },
+        default: Some("0"),
+        doc: "rate of requests above which clients get 503, except for monitoring and \
+              administration; 0 for no limit",
+    },
+    Key {
+        section: "http",
+        name: "stream_writes_per_second",
+        kind: Kind::Count { min: 100, max: 10_000_000 },
+        default: Some("30000"),
+        doc: "rate of writes to all event streams above which events are sent in batches; a lower \
+              rate saves processor time and adds delay",
+    },
+    Key {
+        section: "http",
+        name: "tls",
+        kind: Kind::Switch,
+        default: Some("false"),
+        doc: "whether the API and console use HTTPS, with HTTP/2; the certificate is tls.cert unless \
+              http.tls_cert is set",
+    },
+    Key {
+        section: "http",
+        name: "tls_cert",
+        kind: Kind::Path,
+        default: None,
+        doc: "PEM certificate for HTTPS, with its intermediate certificates; reloaded when it changes",
+    },
+    Key {
+        section: "http",
+        name: "tls_key",
+        kind: Kind::Path,
+        default: None,
+        doc: "PEM private key of http.tls_cert",
+    },
+    Key {
+        section: "http",
+        name: "url",
+        kind: Kind::Text,
+        default: None,
+        doc: "URL at which clients reach this node, announced to all members; set it to a name in \
+              the HTTPS certificate; the IP address and port if unset",
+    },
+    Key {
         section: "oidc",
         name: "issuer",
         kind: Kind::Text,

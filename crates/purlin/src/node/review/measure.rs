@@ -110,7 +110,12 @@ fn network(node: &Node, facts: &mut NodeFacts) {
 
 async fn processes(node: &Node, facts: &mut NodeFacts) {
     let all = node.processes().all();
-    add_limit(facts, "limits.processes_max", all.len(), node.config().limits.processes_max);
+    add_limit(
+        facts,
+        "limits.processes_max",
+        all.len(),
+        node.settings().current().limits.processes_max,
+    );
     let mailboxes = facts.mailboxes.insert(Vec::new());
     let restarts = facts.restarts.insert(Vec::new());
     let busiest = facts.busiest_process.insert(Usage::default());
