@@ -30,7 +30,9 @@ use purlin_process::with_trace;
 use tokio_util::sync::CancellationToken;
 use tower::Service as _;
 
-use crate::{app::harden_headers, problem::Problem, trace_headers::TraceHeaders};
+use crate::{
+    app::harden_headers, listen::RequestSlot, problem::Problem, trace_headers::TraceHeaders,
+};
 
 /// How long the rest of a body is read after an early response.
 const DISCARD_BODY_FOR: Duration = Duration::from_secs(10);
@@ -104,16 +106,18 @@ struct DrainOnDrop {
     body: Option<Incoming>,
     /// Whether the client is still waiting for `100 Continue` before it sends the body.
     awaits_continue: bool,
-    /// HTTP/2 stops an unread body without resetting the connection.
-    is_http2: bool,
+    /// False for an HTTP/2 request above the connection limit. Only its own stream is then reset.
+    may_drain: bool,
+    slot: Option<RequestSlot>,
     closing: CancellationToken,
 }
 
 impl DrainOnDrop {
-    fn of(request: Request<Incoming>, closing: CancellationToken) -> Request<Self> {
+    fn of(mut request: Request<Incoming>, closing: CancellationToken) -> Request<Self> {
         let awaits_continue = request.headers().contains_key(header::EXPECT);
-        let is_http2 = request.version() == Version::HTTP_2;
-        request.map(|body| Self { body: Some(body), awaits_continue, is_http2, closing })
+        let slot = request.extensions_mut().remove::<RequestSlot>();
+        let may_drain = slot.is_some() || request.version() != Version::HTTP_2;
+        request.map(|body| Self { body: Some(body), awaits_continue, may_drain, slot, closing })
     }
 }
 
@@ -145,13 +149,14 @@ impl HttpBody for DrainOnDrop {
 
 impl Drop for DrainOnDrop {
     fn drop(&mut self) {
-        let Some(body) = self.body.take().filter(|_| !self.is_http2) else { return };
+        let Some(body) = self.body.take().filter(|_| self.may_drain) else { return };
         // The runtime may already have shut down when the process exits.
         if !self.awaits_continue
             && !body.is_end_stream()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            runtime.spawn(discard_body(body, self.closing.clone()));
+            let slot = self.slot.take();
+            runtime.spawn(discard_body(body, self.closing.clone()).map(|()| drop(slot)));
         }
     }
 }

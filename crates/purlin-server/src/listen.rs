@@ -23,6 +23,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+pub(crate) use self::http2::RequestSlot;
 use self::tls::{Accepted, Acceptor};
 use crate::{edge, limits::Limits, protocol_errors::Rejection};
 

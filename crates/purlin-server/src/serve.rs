@@ -47,6 +47,10 @@ pub struct Bound {
     certificate: Option<ServerCertificate>,
 }
 
+/// The connections that wait in the kernel. With the default of 128, a burst of clients delays
+/// others, health checks included, by the second that TCP waits before it retries.
+const BACKLOG: i32 = 4096;
+
 /// Binds the address in `config`. Clients that connect wait until serving starts.
 ///
 /// # Errors
@@ -59,6 +63,9 @@ pub async fn bind(config: HttpConfig) -> Result<Bound, ServeError> {
     }
     let listener =
         TcpListener::bind(bind).await.map_err(|source| ServeError::Bind { bind, source })?;
+    if let Err(error) = socket2::SockRef::from(&listener).listen(BACKLOG) {
+        tracing::debug!(%error, "the default backlog of the HTTP port stays in use");
+    }
     let local_addr = listener.local_addr().map_err(|source| ServeError::Bind { bind, source })?;
     let api = Api::builder(HttpConfig { bind: local_addr, ..config });
     Ok(Bound { listener, local_addr, api, certificate: None })

@@ -3,7 +3,7 @@
 //! Each request that overlaps another on its connection counts as one more connection. The memory
 //! of open requests is therefore bounded by `http.connections_max` with either protocol.
 
-use std::{convert::Infallible, error::Error as _, pin::pin, time::Duration};
+use std::{convert::Infallible, error::Error as _, pin::pin, sync::Arc, time::Duration};
 
 use axum::{
     extract::Request,
@@ -56,8 +56,11 @@ pub(super) async fn serve(
         .keep_alive_timeout(head_within);
     let (open, mut count) = watch::channel(0);
     let (owned, mut first) = (connection.clone(), count.clone());
-    let service = service_fn(move |request| {
+    let service = service_fn(move |mut request: Request<Incoming>| {
         let (open, has_slot) = OpenRequest::begin(&open, &owned);
+        if has_slot {
+            request.extensions_mut().insert(open.clone());
+        }
         let connection = Connection { is_over_limit: !has_slot, ..owned.clone() };
         async move {
             let response = respond(connection, request).await;
@@ -120,7 +123,12 @@ fn is_head_too_large(request: &Request<Incoming>) -> bool {
     target + bytes > HEAD_BYTES_MAX || headers.len() - cookies > HEADERS_MAX
 }
 
-/// Counts a request as open until its response is sent.
+/// Counts a request as open until its body is read and its response is sent.
+#[derive(Clone)]
+pub(crate) struct RequestSlot {
+    _open: Arc<OpenRequest>,
+}
+
 struct OpenRequest {
     count: watch::Sender<usize>,
     _slot: Option<Slot>,
@@ -128,7 +136,7 @@ struct OpenRequest {
 
 impl OpenRequest {
     /// Also returns whether the request is within the connection limit.
-    fn begin(count: &watch::Sender<usize>, connection: &Connection) -> (Self, bool) {
+    fn begin(count: &watch::Sender<usize>, connection: &Connection) -> (RequestSlot, bool) {
         let mut overlaps = false;
         count.send_modify(|count| {
             overlaps = *count > 0;
@@ -136,7 +144,7 @@ impl OpenRequest {
         });
         let slot = overlaps.then(|| connection.port.limits.connections.take()).flatten();
         let has_slot = !connection.is_over_limit && (!overlaps || slot.is_some());
-        (Self { count: count.clone(), _slot: slot }, has_slot)
+        (RequestSlot { _open: Arc::new(Self { count: count.clone(), _slot: slot }) }, has_slot)
     }
 }
 

@@ -304,7 +304,23 @@ async fn a_request_with_too_many_headers_is_refused() {
 async fn deeply_nested_json_is_refused() {
     let site = Site::start().await;
     let deep = format!("{{\"values\":{}{}}}", "[".repeat(100_000), "]".repeat(100_000));
-    assert_reply(site.http2().await.post("/v1/settings", &deep).await, 422, "recursion limit");
+    let client = site.http2().await;
+    assert_reply(client.post("/v1/settings", &deep).await, 422, "recursion limit");
+    assert_reply(client.post("/v1/jobs", &deep).await, 422, "128 levels");
+}
+
+/// curl discards a response if the server resets the stream during the upload.
+#[tokio::test]
+async fn a_refused_http2_upload_is_not_reset() {
+    let site = Site::start().await;
+    let mut client = site.http2().await;
+    let request = client.request("POST", "/v1/nowhere").body(()).unwrap();
+    let (response, mut upload) = client.sender.send_request(request, false).unwrap();
+    let mut response = response.await.unwrap();
+    assert!(read_until(response.body_mut(), None).await.contains("no_such_route"));
+    // A reset would arrive before this response.
+    assert_eq!(client.get("/v1/node").await.0, 200);
+    upload.send_data(Bytes::from_static(b"late"), true).unwrap();
 }
 
 #[tokio::test]
