@@ -73,7 +73,7 @@ pub(crate) async fn prepare(
     };
     let config = Sources::new().file(dir.join(CONFIG_FILE)).load().map_err(Failure::not_done)?;
     let (name, cluster) = (config.node.name.as_str(), config.cluster.name.as_str());
-    let (path, url) = (dir.display().to_string(), format!("http://{}", config.http.bind));
+    let (path, url) = (dir.display().to_string(), config.http_url(config.http.bind));
     if args.name.as_ref().is_some_and(|wanted| !wanted.eq_ignore_ascii_case(name)) {
         return Err(Failure::NotDone(format!("{path} belongs to {name}: choose another --data")));
     }

@@ -36,6 +36,7 @@ mod lines;
 mod links;
 mod listen;
 mod live;
+mod nesting;
 mod origins;
 mod pacer;
 mod problem;

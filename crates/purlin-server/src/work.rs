@@ -44,6 +44,7 @@ impl FromRequest<Arc<App>> for WriteBody {
         let (head, body) = request.into_parts();
         check_media(&head.headers)?;
         let body = read_body("the request", body, BODY_BYTES_MAX, app.limits.body_within()).await?;
+        crate::nesting::check(&body)?;
         let key = match head.headers.get(IDEMPOTENCY_KEY) {
             Some(key) if key.is_empty() => {
                 let detail = "idempotency-key is empty: give a unique text, or omit the header";

@@ -64,7 +64,7 @@ fn configuration(node: &Node, facts: &mut NodeFacts) {
     );
     let swim = cluster_config(config, node.transport(), None).swim;
     facts.timeouts.probe_interval_ms = Some(millis(swim.settings().probe_interval));
-    facts.timeouts.drain_ms = Some(millis(config.node.drain_deadline));
+    facts.timeouts.drain_ms = Some(millis(node.settings().current().node.drain_deadline));
 }
 
 fn network(node: &Node, facts: &mut NodeFacts) {
