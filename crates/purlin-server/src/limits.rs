@@ -101,12 +101,12 @@ impl Limits {
         *self.body_within.lock()
     }
 
-    /// Counts a request against `http.requests_per_second`. The console's files, monitoring and
-    /// administration are exempt.
+    /// Counts a request against `http.requests_per_second`. Monitoring and administration are
+    /// exempt.
     pub(crate) fn check_rate(&self, template: &str, access: Access) -> Result<(), Problem> {
         let requests = self.requests.lock();
         let Some((rate, guard)) = &*requests else { return Ok(()) };
-        if access == Access::Open || shedding::is_critical(template, access) {
+        if shedding::is_critical(template, access) {
             return Ok(());
         }
         guard.admit().map(|permit| permit.finish(Completion::Success)).map_err(|_refusal| {

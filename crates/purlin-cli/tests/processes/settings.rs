@@ -99,3 +99,15 @@ fn sighup_applies_a_valid_file_only() {
     assert_eq!(value(&cluster, 1, "limits.processes_max").unwrap(), "5000");
     expect(&cluster, 1, "ls", 0, "limits.peers_max 1024 -> 9 needs a restart");
 }
+
+#[test]
+fn changes_and_reloads_are_in_the_audit_log() {
+    let cluster = Cluster::start(1);
+    expect(&cluster, 1, "set http.streams_max=9", 0, "revision 1");
+    cluster.signal(1, Signal::SIGHUP);
+    let token = cluster.dir().join("admin.token");
+    let list = || cluster.run_ok(1, &["audit", "ls", "--token-file", token.to_str().unwrap()]);
+    let poll = || Some(list()).filter(|log| log.contains("reload the configuration"));
+    let log = wait_until_or("the reload is recorded", TIMEOUT, poll, list);
+    assert!(log.contains("revision 1: http.streams_max 256 -> 9"), "{log}");
+}

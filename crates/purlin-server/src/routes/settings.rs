@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::{
-    Json,
+    Extension, Json,
     extract::State,
     http::{StatusCode, Uri},
 };
@@ -14,10 +14,12 @@ use purlin::{
 use serde_json::Value;
 
 use crate::{
+    access::{AuditDetail, Identity},
     app::App,
     input::Params,
     json::JsonObject,
     problem::{Problem, ProblemDocument, ReadErrors},
+    settings_audit::describe,
     shapes::{
         SettingDifference, SettingReport, SettingsChangeReport, SettingsHistory, SettingsReport,
         SettingsRequest,
@@ -35,6 +37,8 @@ struct ChangeOptions {
     /// The reason, for the history
     why: Option<String>,
 }
+
+type Changed = (Extension<AuditDetail>, Json<SettingsChangeReport>);
 
 const OPTIONS: [&str; 3] = ["preview", "if_revision", "why"];
 
@@ -97,9 +101,10 @@ pub(super) async fn history(
 )]
 pub(super) async fn change(
     State(app): State<Arc<App>>,
+    Extension(caller): Extension<Identity>,
     uri: Uri,
     body: JsonObject,
-) -> Result<Json<SettingsChangeReport>, Problem> {
+) -> Result<Changed, Problem> {
     let params = Params::read(&uri, &OPTIONS)?;
     let request: SettingsRequest = body.read("{\"values\": {KEY: VALUE or null}}")?;
     let values = request.values.into_iter().map(|(key, value)| match value {
@@ -107,7 +112,7 @@ pub(super) async fn change(
         Value::String(text) => (key, Some(text)),
         other => (key, Some(other.to_string())),
     });
-    apply(&app, &params, Change::edit(values)).await
+    apply(&app, &caller, &params, Change::edit(values)).await
 }
 
 /// Restores the values that this node had at an earlier revision.
@@ -124,10 +129,11 @@ pub(super) async fn change(
 )]
 pub(super) async fn rollback(
     State(app): State<Arc<App>>,
+    Extension(caller): Extension<Identity>,
     uri: Uri,
-) -> Result<Json<SettingsChangeReport>, Problem> {
+) -> Result<Changed, Problem> {
     let params = Params::read(&uri, &[&OPTIONS[..], &["to"]].concat())?;
-    apply(&app, &params, Change::rollback(params.number("to", &(0..=u64::MAX))?)).await
+    apply(&app, &caller, &params, Change::rollback(params.number("to", &(0..=u64::MAX))?)).await
 }
 
 /// Reads this node's configuration file again, as SIGHUP does, and applies its live keys.
@@ -144,23 +150,25 @@ pub(super) async fn rollback(
 )]
 pub(super) async fn reload(
     State(app): State<Arc<App>>,
+    Extension(caller): Extension<Identity>,
     uri: Uri,
-) -> Result<Json<SettingsChangeReport>, Problem> {
-    apply(&app, &Params::read(&uri, &OPTIONS)?, Change::reload()).await
+) -> Result<Changed, Problem> {
+    apply(&app, &caller, &Params::read(&uri, &OPTIONS)?, Change::reload()).await
 }
 
 async fn apply(
     app: &App,
+    caller: &Identity,
     params: &Params,
     change: Change,
-) -> Result<Json<SettingsChangeReport>, Problem> {
+) -> Result<Changed, Problem> {
     let options = ChangeOptions {
         preview: params.flag("preview")?,
         if_revision: params.number("if_revision", &(0..=u64::MAX))?,
         why: params.get("why").map(str::to_owned),
     };
     let is_preview = options.preview == Some(true);
-    let mut change = change.by("admin").because(options.why.unwrap_or_default());
+    let mut change = change.by(caller.who()).because(options.why.unwrap_or_default());
     if let Some(revision) = options.if_revision {
         change = change.if_revision(revision);
     }
@@ -168,14 +176,16 @@ async fn apply(
         change = change.preview();
     }
     let report = app.host.node().settings().change(change).await.map_err(|it| refused(&it))?;
-    Ok(Json(SettingsChangeReport {
+    let detail = if is_preview { "preview".to_owned() } else { describe(&report) };
+    let report = SettingsChangeReport {
         node: app.host.id().name.to_string(),
         revision: report.revision,
         is_preview,
         changes: SettingDifference::all(&report.changes),
         needs_restart: SettingDifference::all(&report.needs_restart),
         overridden: SettingDifference::all(&report.overridden),
-    }))
+    };
+    Ok((Extension(AuditDetail(detail)), Json(report)))
 }
 
 fn refused(error: &SettingsError) -> Problem {
