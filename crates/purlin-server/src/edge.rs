@@ -18,7 +18,7 @@ use std::{
 use axum::{
     Router,
     extract::Request,
-    http::{StatusCode, Uri, header},
+    http::{StatusCode, Uri, Version, header},
     response::{IntoResponse as _, Response},
 };
 use bytes::Bytes;
@@ -30,7 +30,9 @@ use purlin_process::with_trace;
 use tokio_util::sync::CancellationToken;
 use tower::Service as _;
 
-use crate::{app::harden_headers, problem::Problem, trace_headers::TraceHeaders};
+use crate::{
+    app::harden_headers, listen::RequestSlot, problem::Problem, trace_headers::TraceHeaders,
+};
 
 /// How long the rest of a body is read after an early response.
 const DISCARD_BODY_FOR: Duration = Duration::from_secs(10);
@@ -104,13 +106,18 @@ struct DrainOnDrop {
     body: Option<Incoming>,
     /// Whether the client is still waiting for `100 Continue` before it sends the body.
     awaits_continue: bool,
+    /// False for an HTTP/2 request above the connection limit. Only its own stream is then reset.
+    may_drain: bool,
+    slot: Option<RequestSlot>,
     closing: CancellationToken,
 }
 
 impl DrainOnDrop {
-    fn of(request: Request<Incoming>, closing: CancellationToken) -> Request<Self> {
+    fn of(mut request: Request<Incoming>, closing: CancellationToken) -> Request<Self> {
         let awaits_continue = request.headers().contains_key(header::EXPECT);
-        request.map(|body| Self { body: Some(body), awaits_continue, closing })
+        let slot = request.extensions_mut().remove::<RequestSlot>();
+        let may_drain = slot.is_some() || request.version() != Version::HTTP_2;
+        request.map(|body| Self { body: Some(body), awaits_continue, may_drain, slot, closing })
     }
 }
 
@@ -142,13 +149,14 @@ impl HttpBody for DrainOnDrop {
 
 impl Drop for DrainOnDrop {
     fn drop(&mut self) {
-        let Some(body) = self.body.take() else { return };
+        let Some(body) = self.body.take().filter(|_| self.may_drain) else { return };
         // The runtime may already have shut down when the process exits.
         if !self.awaits_continue
             && !body.is_end_stream()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            runtime.spawn(discard_body(body, self.closing.clone()));
+            let slot = self.slot.take();
+            runtime.spawn(discard_body(body, self.closing.clone()).map(|()| drop(slot)));
         }
     }
 }
@@ -163,24 +171,27 @@ async fn discard_body(mut body: Incoming, closing: CancellationToken) {
     }
 }
 
-/// Responds with 503 to a request on a connection above the connection limit.
-pub(crate) fn refuse_over_limit(
+/// Responds with `problem`, without passing `request` to the router.
+pub(crate) fn refuse(
     request: Request<Incoming>,
-    connections_max: usize,
+    problem: Problem,
     closing: CancellationToken,
 ) -> Response {
     drop(DrainOnDrop::of(request, closing));
+    let mut response = problem.into_response();
+    harden_headers(response.headers_mut());
+    response
+}
+
+/// Counts a request above the connection limit, and returns its 503.
+pub(crate) fn too_many_connections(connections_max: usize) -> Problem {
     metrics::counter!("purlin_server_connections_refused_total").increment(1);
     let detail = format!(
         "all {connections_max} HTTP connections of this node are in use (http.connections_max)"
     );
     let title = "Too many connections";
-    let mut response =
-        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", title, detail)
-            .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None))
-            .into_response();
-    harden_headers(response.headers_mut());
-    response
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", title, detail)
+        .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None))
 }
 
 #[cfg(test)]

@@ -64,7 +64,7 @@ fn configuration(node: &Node, facts: &mut NodeFacts) {
     );
     let swim = cluster_config(config, node.transport(), None).swim;
     facts.timeouts.probe_interval_ms = Some(millis(swim.settings().probe_interval));
-    facts.timeouts.drain_ms = Some(millis(config.node.drain_deadline));
+    facts.timeouts.drain_ms = Some(millis(node.settings().current().node.drain_deadline));
 }
 
 fn network(node: &Node, facts: &mut NodeFacts) {
@@ -110,7 +110,12 @@ fn network(node: &Node, facts: &mut NodeFacts) {
 
 async fn processes(node: &Node, facts: &mut NodeFacts) {
     let all = node.processes().all();
-    add_limit(facts, "limits.processes_max", all.len(), node.config().limits.processes_max);
+    add_limit(
+        facts,
+        "limits.processes_max",
+        all.len(),
+        node.settings().current().limits.processes_max,
+    );
     let mailboxes = facts.mailboxes.insert(Vec::new());
     let restarts = facts.restarts.insert(Vec::new());
     let busiest = facts.busiest_process.insert(Usage::default());
