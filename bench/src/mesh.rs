@@ -10,7 +10,8 @@ use crate::case::{Case, LimitRow, Measurement, Readings};
 use crate::failure::Failure;
 use crate::harness::Harness;
 
-const NODES: usize = 50;
+/// An unoptimised build only tests correctness.
+const NODES: usize = if cfg!(debug_assertions) { 20 } else { 50 };
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn cases() -> Vec<Case> {
@@ -40,8 +41,11 @@ async fn form() -> Result<Duration, Failure> {
     }
     while !nodes.iter().all(is_meshed) {
         if started.elapsed() > TIMEOUT {
-            let hint = "it needs about 10,000 open files: check `ulimit -n`";
-            return Err(Failure::Role(format!("no mesh after {TIMEOUT:?}; {hint}")));
+            let meshed = nodes.iter().filter(|node| is_meshed(node)).count();
+            let hint = "the mesh needs about 10,000 open files: check `ulimit -n`";
+            return Err(Failure::Role(format!(
+                "{meshed} nodes are complete after {TIMEOUT:?}; {hint}"
+            )));
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
