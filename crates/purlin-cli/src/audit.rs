@@ -39,12 +39,13 @@ pub(crate) async fn audit(
     match command {
         AuditCommand::Ls { limit, who, source } => {
             let (limit, who) = (*limit as usize, who.as_deref().unwrap_or_default());
-            let logs = read(global, source, &|lines| requests(lines, who).len() >= limit).await?;
+            let is_enough = |lines: &[String]| requests(lines, who).len() >= limit;
+            let logs = read(global, source, &is_enough, output).await?;
             list(&logs, who, limit, output)
         }
         AuditCommand::Verify { head, heads, source } => {
             let saved = heads.as_deref().map(|file| read_heads(file, output)).transpose()?;
-            let logs = read(global, source, &|_| false).await?;
+            let logs = read(global, source, &|_| false, output).await?;
             verify(logs, head, heads.as_deref().zip(saved), output)
         }
     }
@@ -54,6 +55,7 @@ async fn read(
     global: &Global,
     source: &AuditSource,
     is_enough: IsEnough<'_>,
+    output: &mut Output,
 ) -> Result<Logs, Failure> {
     if let Some(dir) = &source.dir {
         let lines = read_dir(dir)
@@ -69,7 +71,14 @@ async fn read(
     }
     let members = Members::of(&client).await?;
     let serving = members.members.iter().filter(|it| it.http_addr.is_some() && it.name != first);
-    let names: BTreeSet<_> = serving.filter(|it| it.state != "left").map(|it| &it.name).collect();
+    let mut names: BTreeSet<_> = serving.map(|it| &it.name).collect();
+    names.retain(|name| {
+        let has_left = members.find(name).is_some_and(|member| member.state == "left");
+        if has_left {
+            output.note(&format!("{name} has left: read its log from its data dir with --dir"));
+        }
+        !has_left
+    });
     let reads = stream::iter(names).map(async |name| {
         let lines = match members.find(name).and_then(|member| member.client(&client)) {
             None => Err("it is down".to_owned()),

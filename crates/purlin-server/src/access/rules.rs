@@ -161,12 +161,13 @@ fn check_name(
         Location::Segment => rest(uri).split('/').next().unwrap_or_default(),
         Location::RestBeforeAction => rest(uri).rsplit_once('/').unwrap_or_default().0,
         Location::Query(name) => {
-            let mut values = query_pairs(uri).filter(|it| it.0 == name).map(|it| it.1).peekable();
-            if values.peek().is_none() && !permissions.covers(service, "") {
-                let needed = format!("?{name}= within a grant of {}", service.as_str());
+            let values = query_pairs(uri).filter(|it| it.0 == name).map(|it| it.1);
+            let values: Vec<_> = values.collect();
+            if values.iter().all(String::is_empty) && !permissions.covers(service, "") {
+                let needed = format!("a {name} within a grant of {}", service.as_str());
                 return Err(outside(permissions, &needed));
             }
-            return values.try_for_each(|value| require(permissions, service, &value));
+            return values.iter().try_for_each(|value| require(permissions, service, value));
         }
     };
     require(permissions, service, &decode_path("name", encoded)?)
@@ -185,15 +186,15 @@ impl Identity {
 }
 
 fn require(permissions: &Permissions, service: Service, name: &str) -> Result<(), Problem> {
-    match (permissions.covers(service, name), service.as_str()) {
-        (true, _) => Ok(()),
-        (false, service) if name.is_empty() => {
-            Err(outside(permissions, &format!("the grant {service}, without a prefix")))
-        }
-        (false, service) => {
-            Err(outside(permissions, &format!("a grant for {service}:{name:.120}")))
-        }
+    if permissions.covers(service, name) {
+        return Ok(());
     }
+    let needed = match (name, service.as_str()) {
+        ("", grant) if service.takes_prefix() => format!("the grant {grant}, without a prefix"),
+        ("", grant) => format!("the grant {grant}"),
+        (_, grant) => format!("a grant for {grant}:{name:.120}"),
+    };
+    Err(outside(permissions, &needed))
 }
 
 fn outside(permissions: &Permissions, needed: &str) -> Problem {
