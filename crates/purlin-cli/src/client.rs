@@ -246,7 +246,9 @@ impl Client {
                 Failure::Unreachable(format!("{text}; {advice}"))
             }
             Error::Refused(mut problem) => {
-                if matches!(problem.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+                if problem.status == StatusCode::UNAUTHORIZED
+                    || problem.code.as_deref() == Some("foreign_request")
+                {
                     problem.detail += "; give the token with --token-file or PURLIN_TOKEN_FILE";
                 }
                 let text = problem.to_string();
