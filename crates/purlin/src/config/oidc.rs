@@ -51,9 +51,15 @@ pub(super) fn read(settings: &Settings, problems: &mut Vec<Problem>) -> Option<O
         problems.push(Problem { origin, key, text: text.to_owned() });
     };
     let Some(issuer) = settings.text("oidc.issuer") else {
-        let keys = Key::all().iter().filter(|key| key.section == "oidc").map(Key::path);
-        let given = keys.filter(|key| settings.origin(key) != Origin::Default);
-        given.for_each(|key| refuse(&key, "has no effect without oidc.issuer"));
+        let keys = Key::all().iter().filter(|key| key.section == "oidc");
+        // The output of `purlin config show` lists defaults, and must be a valid configuration.
+        let is_changed = |key: &&Key| match key.default {
+            Some(default) => settings.text(&key.path()).is_some_and(|text| text != default),
+            None => settings.origin(&key.path()) != Origin::Default,
+        };
+        for key in keys.filter(is_changed) {
+            refuse(&key.path(), "has no effect without oidc.issuer");
+        }
         return None;
     };
     let section = OidcSection {
