@@ -150,6 +150,7 @@ fn every_key_can_come_from_its_variable() {
             "discovery.redis_url_file" if !cfg!(feature = "redis") => continue,
             path if path.starts_with("discovery.etcd_") && !cfg!(feature = "etcd") => continue,
             "node.labels" => "disk=ssd,rack=7",
+            "oidc.issuer" | "oidc.keys_url" => "https://id.example",
             "work.retention" => "7d",
             "work.jobs_max" | "work.bytes_max" => "5000000",
             "work.postgres_url_file" | "work.outbox_url_file" if !cfg!(feature = "postgres") => {
@@ -160,8 +161,9 @@ fn every_key_can_come_from_its_variable() {
                 _ => key.default.unwrap_or("file"),
             },
         };
-        let config =
-            Sources::new().text(NAMED).env([(key.env(), value.to_owned())]).load().unwrap();
+        let oidc = "[oidc]\nissuer = \"https://a.example\"\naudience = \"a\"\nread = [\"a\"]\n";
+        let text = format!("{NAMED}{}", if key.section == "oidc" { oidc } else { "" });
+        let config = Sources::new().text(text).env([(key.env(), value.to_owned())]).load().unwrap();
         let setting =
             config.effective_settings().into_iter().find(|setting| setting.key == key).unwrap();
         assert_eq!(setting.origin, Origin::Env(key.env()), "{}", key.path());
