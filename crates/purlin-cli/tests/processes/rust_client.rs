@@ -1,11 +1,13 @@
 //! Runs the typed methods of `purlin-client` against real nodes.
 
+mod guide;
+
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use nix::sys::signal::Signal;
 use purlin_client::{
-    Advice, Client, Error, Outcome,
+    Advice, Client, Outcome,
     flags::{Actor, Rollout},
     jobs::{JobState, NewJob},
     keys::{PutOptions, Txn},
@@ -16,14 +18,15 @@ use tokio::time::timeout;
 
 use crate::support::{Cluster, Sandbox, TIMEOUT};
 
+pub(crate) const WORK_FILE: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../purlin-work-external/work.toml");
 /// Names that a careless client would send to another route or object.
 const ODD_NAMES: [&str; 5] = ["a/b/../c", "..", "50% + 1?x=#", "grün 日本", "a%2Fb"];
 const NOT_UTF8: &[u8] = b"\xff\x00\n";
 
 /// Starts a cluster that has the job kinds of the example work file.
-pub(crate) fn cluster_with_work(nodes: u16) -> Cluster {
-    let work = concat!(env!("CARGO_MANIFEST_DIR"), "/../purlin-work-external/work.toml");
-    Cluster::start_with(Sandbox::new(), nodes, &["--work", work])
+fn cluster_with_work(nodes: u16) -> Cluster {
+    Cluster::start_with(Sandbox::new(), nodes, &["--work", WORK_FILE])
 }
 
 fn client_of(cluster: &Cluster) -> Client {
@@ -48,6 +51,8 @@ async fn every_typed_method_works_against_a_node() {
     Box::pin(data(&client)).await;
     Box::pin(topics_flags_and_members(&client)).await;
     Box::pin(jobs(&client)).await;
+    Box::pin(guide::tour(&cluster.url(1), &cluster.dir().join("admin.token"))).await.unwrap();
+    assert_eq!(client.keys().get("shop/books").await.unwrap().unwrap().value, "closed");
 }
 
 async fn keys(client: &Client) {
@@ -186,15 +191,19 @@ async fn a_member_watch_reports_the_other_node() {
 #[tokio::test]
 async fn a_lock_is_lost_when_no_node_can_renew_it() {
     let cluster = Cluster::start(1);
-    let request = client_of(&cluster).lock("books").ttl(Duration::from_secs(2)).wait(TIMEOUT);
-    let lock = loop {
-        match request.acquire().await {
-            // A busy machine can delay the grant beyond the short lease.
-            Err(Error::Unknown(_)) => {}
-            Err(error) if error.code() == Some("lease_over") => {}
-            result => break result.unwrap(),
+    let ttl = Duration::from_secs(2);
+    let request = client_of(&cluster).lock("books").ttl(ttl).wait(TIMEOUT);
+    // A busy machine can lose so short a lease, so try until one has outlasted its time to live.
+    let renewed = async {
+        loop {
+            if let Ok(lock) = request.acquire().await
+                && timeout(ttl, lock.lost()).await.is_err()
+            {
+                return lock;
+            }
         }
     };
+    let lock = timeout(TIMEOUT, renewed).await.unwrap();
     cluster.signal(1, Signal::SIGSTOP);
     timeout(TIMEOUT, lock.lost()).await.unwrap();
     assert!(!lock.is_held());

@@ -1,0 +1,27 @@
+// JSON with exact 64-bit integers. `JSON.parse` would round them, and `JSON.stringify` refuses a bigint.
+
+const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
+
+/** Parses JSON. An integer that a `number` cannot hold exactly becomes a `bigint`. */
+export function parse(text: string): any {
+  if (!/\d{16}/.test(text)) return JSON.parse(text);
+  const marker = newMarker();
+  const marked = text.replace(STRING_OR_NUMBER, (token) =>
+    /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${marker}${token}"` : token,
+  );
+  return JSON.parse(marked, (_, value) =>
+    typeof value === "string" && value.startsWith(marker) ? BigInt(value.slice(marker.length)) : value,
+  );
+}
+
+/** Serializes JSON, and writes a `bigint` as a number. */
+export function stringify(value: unknown): string {
+  const marker = newMarker();
+  const marked = JSON.stringify(value, (_, it) => (typeof it === "bigint" ? `${marker}${it}` : it));
+  return marked.includes(marker) ? marked.replace(new RegExp(`"${marker}(-?\\d+)"`, "g"), "$1") : marked;
+}
+
+/** Returns a new random prefix, so that no string of the document is mistaken for an integer. */
+function newMarker(): string {
+  return `int${Math.random().toString(36).slice(2)}${Math.random().toString(36).slice(2)}:`;
+}

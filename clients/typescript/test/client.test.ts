@@ -1,0 +1,151 @@
+// Needs a node with the job kinds of crates/purlin-work-external/work.toml, which serves HTTPS.
+// `cargo xtask test` starts it, and sets PURLIN_NODE, PURLIN_TOKEN_FILE and PURLIN_CA_FILE.
+
+import assert from "node:assert/strict";
+import { createServer } from "node:net";
+import { env } from "node:process";
+import { test } from "node:test";
+
+import { Client, NotDone, OutcomeUnknown, type Stream } from "purlin-client";
+
+const patient = { connectTimeoutMs: 120_000, readTimeoutMs: 120_000 };
+const options = { ...patient, tokenFile: env.PURLIN_TOKEN_FILE, caFile: env.PURLIN_CA_FILE };
+const client = new Client(env.PURLIN_NODE, options);
+const ODD_NAMES = ["a/b/../c", "..", "50% + 1?x=#", "grün 日本", "a%2Fb"];
+
+async function data<T>(stream: Stream<T>): Promise<T> {
+  const { value } = await stream.next();
+  assert.equal(value.gap, false);
+  return value.data;
+}
+
+function response(status: string, body: string): string {
+  return `HTTP/1.1 ${status}\r\nconnection: close\r\ncontent-length: ${body.length}\r\n\r\n${body}`;
+}
+
+/** Starts a server that sends each response to one connection, and records the heads of the requests. */
+async function mock(...responses: string[]) {
+  const heads: string[] = [];
+  const server = createServer((socket: any) =>
+    socket.once("data", (head: unknown) => socket.end(responses[heads.push(String(head)) - 1] ?? "")),
+  );
+  await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve).unref());
+  return { url: `127.0.0.1:${server.address().port}`, heads };
+}
+
+test("odd names and bytes arrive unchanged", async () => {
+  for (const name of ODD_NAMES) {
+    await client.maps.putField("ts", name, new Uint8Array([255, 0, 10]));
+    assert.deepEqual([...(await client.maps.field("ts", name))!.data], [255, 0, 10]);
+    assert.deepEqual((await client.maps.get("ts")).entries.map((entry) => entry.key), [name]);
+    await client.maps.removeField("ts", name);
+    assert.equal(await client.maps.field("ts", name), null);
+  }
+});
+
+test("a query value is encoded", async () => {
+  await client.kv.put("ts/a +&=b", "1");
+  assert.equal((await client.kv.list({ prefix: "ts/a +&=" })).entries.length, 1);
+});
+
+test("a failed condition is not done", async () => {
+  await client.kv.put("ts/stock", "9", { if_version: 0 });
+  const expected = { name: "NotDone", outcome: "not_done", code: "version_mismatch", advice: "give_up" };
+  await assert.rejects(client.kv.put("ts/stock", "8", { if_version: 0 }), expected);
+});
+
+test("a transaction checks a fencing token", async () => {
+  const { token, lease } = await client.locks.acquire("ts/books", { ttl_ms: 600_000 });
+  assert.equal((await client.kv.txn({ if: [{ lock: "ts/books", token }] })).succeeded, true);
+  await client.locks.release("ts/books", { lease });
+  assert.equal((await client.kv.txn({ if: [{ lock: "ts/books", token }] })).succeeded, false);
+});
+
+test("only integers beyond 2^53 become bigints", async () => {
+  const name = 'ts/"9007199254740993';
+  assert.equal((await client.counters.add(name, { by: 2 ** 53 - 1 })).value, 2 ** 53 - 1);
+  assert.deepEqual(await client.counters.add(name, { by: 2 }), { name, kind: "counter", value: 2n ** 53n + 1n });
+  assert.equal((await client.counters.add(name, { by: -(2n ** 62n) - 3n })).value, 2n ** 53n - 2n ** 62n - 2n);
+});
+
+test("a watch starts after a revision", async () => {
+  const { revision } = await client.kv.put("ts/w/1", "old");
+  await client.kv.put("ts/w/2", "new");
+  for await (const event of await client.kv.watch({ prefix: "ts/w/", from: revision })) {
+    assert.equal(!event.gap && event.data.value, "new");
+    break;
+  }
+});
+
+test("closing a stream ends a waiting read", async () => {
+  const messages = await client.topics.stream("ts/*");
+  await client.topics.publish("ts/eu", "line 1\nline 2");
+  assert.equal((await data(messages)).payload, "line 1\nline 2");
+  setTimeout(() => messages.close(), 50);
+  assert.equal((await messages.next()).done, true);
+});
+
+test("a finished stream ends", async () => {
+  for await (const event of await client.cluster.events({ follow: false })) assert.equal(event.gap, false);
+});
+
+test("an idempotency key enqueues once", async () => {
+  const enqueue = () => client.jobs.enqueue({ jobs: [{ kind: "hello", args: { name: "TS" } }] }, { idempotency_key: "ts" });
+  const { jobs } = await enqueue();
+  assert.deepEqual((await enqueue()).jobs, jobs);
+  assert.equal((await client.jobs.get(jobs[0].id, { wait_ms: 120_000 })).job.result, "Hello, TS");
+});
+
+test("a response without a body is null", async () => {
+  assert.equal(await client.cluster.drain(undefined, { dry_run: true }), null);
+});
+
+test("a wrong token is refused", async () => {
+  const stranger = new Client(env.PURLIN_NODE, { ...options, token: "wrong".repeat(8) });
+  await assert.rejects(stranger.cluster.members(), { code: "token_wrong" });
+});
+
+test("a certificate needs the right name and authority", async () => {
+  await assert.rejects(new Client(env.PURLIN_NODE.replace("n1@", "n2@"), options).cluster.members(), /NAME@HOST/);
+  await assert.rejects(new Client(env.PURLIN_NODE, patient).cluster.members(), /caFile/);
+});
+
+test("a write that fails its handshake is not done", async () => {
+  await assert.rejects(new Client(env.PURLIN_NODE, patient).kv.put("ts/never", "1"), NotDone);
+});
+
+test("a lost write is unknown and is not sent again", async () => {
+  for (const reply of ["", "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\n{}", response("504 Timeout", "<html>")]) {
+    const [broken, other] = [await mock(reply), await mock(response("200 OK", "{}"))];
+    await assert.rejects(new Client([broken.url, other.url], patient).kv.remove("a"), OutcomeUnknown);
+    assert.deepEqual(other.heads, []);
+  }
+});
+
+test("a lost read goes to the next node", async () => {
+  const urls = [(await mock("")).url, (await mock(response("200 OK", "7"))).url];
+  assert.equal((await new Client(urls, patient).send({ method: "GET", path: "/v1/x" })).json(), 7);
+});
+
+test("a write skips a draining node", async () => {
+  const problem = '{"code": "draining", "detail": "", "outcome": "not_done", "advice": "retry_elsewhere"}';
+  const urls = [(await mock(response("503 Unavailable", problem))).url, (await mock(response("200 OK", "7"))).url];
+  assert.equal((await new Client(urls, patient).send({ method: "POST", path: "/v1/x" })).json(), 7);
+});
+
+test("a key watch resumes on another node", async () => {
+  const first = await mock(response("200 OK", "id: 7\ndata: 1\n\nid: 8\ndata: 2"));
+  const second = await mock(response("200 OK", "id: 8\ndata: 2\n\n"));
+  const changes = await new Client([first.url, second.url], patient).kv.watch();
+  assert.deepEqual([await data(changes), await data(changes)], [1, 2]);
+  changes.close();
+  assert.match(second.heads[0], /last-event-id: 7/);
+});
+
+test("a topic reports a gap after reconnecting", async () => {
+  const node = await mock(response("200 OK", "data: 1\n\n"), response("200 OK", "data: 2\n\n"));
+  const messages = await new Client(node.url, patient).topics.stream("a");
+  const events = [await messages.next(), await messages.next(), await messages.next()];
+  messages.close();
+  assert.deepEqual(events.map(({ value }) => value.gap), [false, true, false]);
+});
