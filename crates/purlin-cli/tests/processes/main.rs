@@ -11,6 +11,8 @@ mod advise;
 mod agreement;
 mod backup;
 mod chart;
+mod client_reference;
+mod clients;
 mod commands;
 mod contexts;
 mod discovery;
