@@ -16,6 +16,7 @@ const INHERITED: &[&str] = &[
     "cluster.name",
     "cluster.profile",
     "cluster.dns",
+    "http.tls",
     "limits",
     "dist",
     "raft",
