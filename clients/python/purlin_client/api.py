@@ -95,6 +95,10 @@ class Client(BaseClient):
         return Sets(self)
 
     @property
+    def settings(self) -> Settings:
+        return Settings(self)
+
+    @property
     def state(self) -> State:
         return State(self)
 
@@ -165,7 +169,7 @@ class Caches(Group):
         POST /v1/caches/{cache}/{key}
 
         :param cache: 1 to 64 letters, digits, '.', '_' or '-'; opened with the default limits if necessary
-        :param key: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param key: 1 to 1,024 bytes
         :param op: `increment`: adds `by` to a decimal value, where a missing key counts as 0; `take`: removes and returns the value; `touch`: restarts the time to live
         :param by: For `increment`; default 1
         :param ttl_ms: Time to live in milliseconds for `touch` or a newly created number, from 1 ms to a year; default: the cache's setting
@@ -191,7 +195,6 @@ class Caches(Group):
         GET /v1/caches/{cache}/{key}
 
         :param cache: The name
-        :param key: Slashes may be literal or %2F
         """
         request = Request("GET", f"/v1/caches/{segment(cache)}/{segment(key)}")
         return self._client.find(request)
@@ -212,7 +215,7 @@ class Caches(Group):
         PUT /v1/caches/{cache}/{key}
 
         :param cache: 1 to 64 letters, digits, '.', '_' or '-'
-        :param key: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param key: 1 to 1,024 bytes
         :param body: At most 1 MiB
         :param ttl_ms: Time to live in milliseconds, from 1 ms to a year; default: the cache's setting
         :param if_absent: `true`: only if there is no value
@@ -228,7 +231,6 @@ class Caches(Group):
         DELETE /v1/caches/{cache}/{key}
 
         :param cache: The name
-        :param key: Slashes may be literal or %2F
         """
         request = Request("DELETE", f"/v1/caches/{segment(cache)}/{segment(key)}")
         return self._client.send(request).json()
@@ -408,7 +410,7 @@ class Counters(Group):
 
         POST /v1/counters/{name}
 
-        :param name: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param name: 1 to 1,024 bytes
         :param type: `counter`, `grow_counter` or `resettable_counter`; default: the existing type, else `counter`
         """
         request = Request("POST", f"/v1/counters/{segment(name)}", query={"type": type}, json=body)
@@ -420,7 +422,7 @@ class Counters(Group):
 
         GET /v1/counters/{name}
 
-        :param name: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param name: 1 to 1,024 bytes
         :param type: `counter`, `grow_counter` or `resettable_counter`; default: the existing type, else `counter`
         """
         request = Request("GET", f"/v1/counters/{segment(name)}", query={"type": type})
@@ -431,7 +433,7 @@ class Counters(Group):
 
         DELETE /v1/counters/{name}
 
-        :param name: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param name: 1 to 1,024 bytes
         :param type: `counter`, `grow_counter` or `resettable_counter`; default: the existing type, else `counter`
         """
         request = Request("DELETE", f"/v1/counters/{segment(name)}", query={"type": type})
@@ -509,8 +511,6 @@ class Ephemeral(Group):
         `Purlin-Expires-In-Ms`.
 
         GET /v1/ephemeral/{key}
-
-        :param key: Slashes may be literal or %2F
         """
         request = Request("GET", f"/v1/ephemeral/{segment(key)}")
         return self._client.find(request)
@@ -533,7 +533,7 @@ class Ephemeral(Group):
 
         PUT /v1/ephemeral/{key}
 
-        :param key: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param key: 1 to 1,024 bytes
         :param body: At most 1 MiB
         :param ttl_ms: Time to live in milliseconds, from 1 ms to a year; default: no expiry
         :param if_version: Only if the key currently has this version
@@ -813,7 +813,6 @@ class Kv(Group):
 
         GET /v1/kv/{key}
 
-        :param key: Slashes may be literal or %2F
         :param read: `linearizable` (default), `lease` or `stale`
         """
         request = Request("GET", f"/v1/kv/{segment(key)}", query={"read": read})
@@ -850,7 +849,7 @@ class Kv(Group):
 
         PUT /v1/kv/{key}
 
-        :param key: 1 to 512 bytes; slashes may be literal or %2F
+        :param key: 1 to 512 bytes
         :param body: At most 1 MiB
         :param if_version: Only if the key currently has this version; 0: only if it is absent
         :param ttl_ms: Time to live in milliseconds, from 100 ms to 30 days
@@ -864,7 +863,6 @@ class Kv(Group):
 
         DELETE /v1/kv/{key}
 
-        :param key: Slashes may be literal or %2F
         :param if_version: Only if the key currently has this version
         """
         request = Request("DELETE", f"/v1/kv/{segment(key)}", query={"if_version": if_version})
@@ -988,8 +986,7 @@ class Maps(Group):
 
         GET /v1/maps/{name}/{key}
 
-        :param name: One path segment; write slashes as %2F
-        :param key: Slashes may be literal or %2F; with the name at most 1,022 bytes. In a `nested_map` a slash separates keys, and %2F is a slash inside a key
+        :param name: One path segment
         :param type: `map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map`
         """
         request = Request("GET", f"/v1/maps/{segment(name)}/{segment(key)}", query={"type": type})
@@ -1001,7 +998,7 @@ class Maps(Group):
 
         GET /v1/maps/{name}
 
-        :param name: One path segment; write slashes as %2F
+        :param name: One path segment
         :param type: `map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map`
         :param after: Cursor: the `next` value of the previous page
         :param limit: 1 to 10,000, default 1,000; a page also ends at 4 MiB
@@ -1016,8 +1013,7 @@ class Maps(Group):
 
         PUT /v1/maps/{name}/{key}
 
-        :param name: One path segment; write slashes as %2F
-        :param key: Slashes may be literal or %2F; with the name at most 1,022 bytes. In a `nested_map` a slash separates keys, and %2F is a slash inside a key
+        :param name: One path segment
         :param body: At most 1 MiB
         :param type: `map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map`
         """
@@ -1029,7 +1025,7 @@ class Maps(Group):
 
         DELETE /v1/maps/{name}
 
-        :param name: One path segment; write slashes as %2F
+        :param name: One path segment
         :param type: `map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map`
         """
         request = Request("DELETE", f"/v1/maps/{segment(name)}", query={"type": type})
@@ -1041,8 +1037,7 @@ class Maps(Group):
 
         DELETE /v1/maps/{name}/{key}
 
-        :param name: One path segment; write slashes as %2F
-        :param key: Slashes may be literal or %2F; with the name at most 1,022 bytes. In a `nested_map` a slash separates keys, and %2F is a slash inside a key
+        :param name: One path segment
         :param type: `map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map`
         """
         request = Request("DELETE", f"/v1/maps/{segment(name)}/{segment(key)}", query={"type": type})
@@ -1055,7 +1050,6 @@ class Names(Group):
 
         GET /v1/registry/{name}
 
-        :param name: Slashes may be literal or %2F
         :param scope: A name of this scope; default `default`
         """
         request = Request("GET", f"/v1/registry/{segment(name)}", query={"scope": scope})
@@ -1079,7 +1073,6 @@ class Names(Group):
 
         GET /v1/groups/{group}
 
-        :param group: Slashes may be literal or %2F
         :param scope: A group of this scope; default `default`
         :param after: Cursor: the `next` value of the previous page
         :param limit: 1 to 10,000, default 1,000
@@ -1207,9 +1200,6 @@ class Presence(Group):
         """Lists the presences of one key in a topic.
 
         GET /v1/presence/{topic}/{key}
-
-        :param topic: Slashes as %2F
-        :param key: Slashes may be literal or %2F
         """
         request = Request("GET", f"/v1/presence/{segment(topic)}/{segment(key)}")
         return self._client.send(request).json()
@@ -1219,7 +1209,6 @@ class Presence(Group):
 
         GET /v1/presence/{topic}
 
-        :param topic: Slashes as %2F
         :param after: Cursor: the `next` value of the previous page
         :param limit: 1 to 10,000, default 1,000
         """
@@ -1235,8 +1224,8 @@ class Presence(Group):
 
         PUT /v1/presence/{topic}/{key}
 
-        :param topic: 1 to 255 bytes; slashes as %2F
-        :param key: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param topic: 1 to 255 bytes
+        :param key: 1 to 1,024 bytes
         :param body: At most 4 KiB of names and values
         :param session: Distinguishes presences of one key; at most 255 bytes, default empty
         :param ttl_ms: 100 to 86,400,000, default 30,000
@@ -1249,8 +1238,6 @@ class Presence(Group):
 
         DELETE /v1/presence/{topic}/{key}
 
-        :param topic: Slashes as %2F
-        :param key: Slashes may be literal or %2F
         :param session: The session given when the presence was tracked; default empty
         """
         request = Request("DELETE", f"/v1/presence/{segment(topic)}/{segment(key)}", query={"session": session})
@@ -1443,7 +1430,7 @@ class Registers(Group):
 
         GET /v1/registers/{name}
 
-        :param name: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param name: 1 to 1,024 bytes
         :param type: Always `register`
         """
         request = Request("GET", f"/v1/registers/{segment(name)}", query={"type": type})
@@ -1455,7 +1442,7 @@ class Registers(Group):
 
         PUT /v1/registers/{name}
 
-        :param name: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param name: 1 to 1,024 bytes
         :param body: At most 1 MiB
         :param type: Always `register`
         """
@@ -1467,7 +1454,7 @@ class Registers(Group):
 
         DELETE /v1/registers/{name}
 
-        :param name: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param name: 1 to 1,024 bytes
         :param type: Always `register`
         """
         request = Request("DELETE", f"/v1/registers/{segment(name)}", query={"type": type})
@@ -1554,8 +1541,8 @@ class Sets(Group):
 
         GET /v1/sets/{name}/{element}
 
-        :param name: One path segment; write slashes as %2F
-        :param element: Slashes may be literal or %2F; with the name at most 1,022 bytes
+        :param name: One path segment
+        :param element: with the name at most 1,022 bytes
         :param type: `set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`
         """
         request = Request("GET", f"/v1/sets/{segment(name)}/{segment(element)}", query={"type": type})
@@ -1566,7 +1553,7 @@ class Sets(Group):
 
         GET /v1/sets/{name}
 
-        :param name: One path segment; write slashes as %2F
+        :param name: One path segment
         :param type: `set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`
         :param after: Cursor: the `next` value of the previous page
         :param limit: 1 to 10,000, default 1,000; a page also ends at 4 MiB
@@ -1580,8 +1567,8 @@ class Sets(Group):
 
         PUT /v1/sets/{name}/{element}
 
-        :param name: One path segment; write slashes as %2F
-        :param element: Slashes may be literal or %2F; with the name at most 1,022 bytes
+        :param name: One path segment
+        :param element: with the name at most 1,022 bytes
         :param type: `set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`
         """
         request = Request("PUT", f"/v1/sets/{segment(name)}/{segment(element)}", query={"type": type})
@@ -1593,7 +1580,7 @@ class Sets(Group):
 
         DELETE /v1/sets/{name}
 
-        :param name: One path segment; write slashes as %2F
+        :param name: One path segment
         :param type: `set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`
         """
         request = Request("DELETE", f"/v1/sets/{segment(name)}", query={"type": type})
@@ -1605,11 +1592,73 @@ class Sets(Group):
 
         DELETE /v1/sets/{name}/{element}
 
-        :param name: One path segment; write slashes as %2F
-        :param element: Slashes may be literal or %2F; with the name at most 1,022 bytes
+        :param name: One path segment
+        :param element: with the name at most 1,022 bytes
         :param type: `set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`
         """
         request = Request("DELETE", f"/v1/sets/{segment(name)}/{segment(element)}", query={"type": type})
+        return self._client.send(request).json()
+
+
+class Settings(Group):
+    def change(self, body: models.SettingsRequest, *, preview: bool | None = None, if_revision: int | None = None, why: str | None = None) -> models.SettingsChangeReport:
+        """Sets or removes overrides on this node, all or none.
+
+        An override takes precedence over the file, the environment and the flags, and survives a
+        restart. Other nodes are not affected.
+
+        POST /v1/settings
+
+        :param preview: `true`: validate the change and report its effect, but do not apply it
+        :param if_revision: Refuse the change unless the node is at this revision
+        :param why: The reason, for the history
+        """
+        request = Request("POST", "/v1/settings", query={"preview": preview, "if_revision": if_revision, "why": why}, json=body)
+        return self._client.send(request).json()
+
+    def history(self) -> models.SettingsHistory:
+        """Lists the latest changes of this node's settings, oldest first.
+
+        GET /v1/settings/history
+        """
+        request = Request("GET", "/v1/settings/history")
+        return self._client.send(request).json()
+
+    def list(self) -> models.SettingsReport:
+        """Lists the settings that can change while this node runs. `/v1/config` lists all keys.
+
+        GET /v1/settings
+        """
+        request = Request("GET", "/v1/settings")
+        return self._client.send(request).json()
+
+    def reload(self, *, preview: bool | None = None, if_revision: int | None = None, why: str | None = None) -> models.SettingsChangeReport:
+        """Reads this node's configuration file again, as SIGHUP does, and applies its live keys.
+
+        An invalid file changes nothing.
+
+        POST /v1/settings/reload
+
+        :param preview: `true`: validate the change and report its effect, but do not apply it
+        :param if_revision: Refuse the change unless the node is at this revision
+        :param why: The reason, for the history
+        """
+        request = Request("POST", "/v1/settings/reload", query={"preview": preview, "if_revision": if_revision, "why": why})
+        return self._client.send(request).json()
+
+    def rollback(self, *, to: int | None = None, preview: bool | None = None, if_revision: int | None = None, why: str | None = None) -> models.SettingsChangeReport:
+        """Restores the values that this node had at an earlier revision.
+
+        The rollback is a new revision. A value that a reload has changed is restored as an override.
+
+        POST /v1/settings/rollback
+
+        :param to: The revision to restore; by default the latest change is undone
+        :param preview: `true`: validate the change and report its effect, but do not apply it
+        :param if_revision: Refuse the change unless the node is at this revision
+        :param why: The reason, for the history
+        """
+        request = Request("POST", "/v1/settings/rollback", query={"to": to, "preview": preview, "if_revision": if_revision, "why": why})
         return self._client.send(request).json()
 
 
@@ -1698,7 +1747,6 @@ class Supervisors(Group):
         POST /v1/supervisors/{name}/children/{id}/move
 
         :param name: The supervisor
-        :param id: The child's id, with slashes as %2F
         :param to: The destination node
         """
         request = Request("POST", f"/v1/supervisors/{segment(name)}/children/{segment(id)}/move", query={"to": to})
@@ -1742,7 +1790,6 @@ class Supervisors(Group):
         POST /v1/supervisors/{name}/children/{id}/release
 
         :param name: The supervisor
-        :param id: The child's id, with slashes as %2F
         """
         request = Request("POST", f"/v1/supervisors/{segment(name)}/children/{segment(id)}/release")
         return self._client.send(request).json()
@@ -1763,7 +1810,6 @@ class Supervisors(Group):
         DELETE /v1/supervisors/{name}/children/{id}
 
         :param name: The supervisor
-        :param id: The child's id, with slashes as %2F
         """
         request = Request("DELETE", f"/v1/supervisors/{segment(name)}/children/{segment(id)}")
         return self._client.send(request).json()
@@ -1775,7 +1821,7 @@ class Switches(Group):
 
         GET /v1/switches/{name}
 
-        :param name: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param name: 1 to 1,024 bytes
         :param type: `enable_wins` or `disable_wins`: which of two concurrent changes wins; default: the existing type, else `enable_wins`
         """
         request = Request("GET", f"/v1/switches/{segment(name)}", query={"type": type})
@@ -1786,7 +1832,7 @@ class Switches(Group):
 
         PUT /v1/switches/{name}
 
-        :param name: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param name: 1 to 1,024 bytes
         :param type: `enable_wins` or `disable_wins`: which of two concurrent changes wins; default: the existing type, else `enable_wins`
         """
         request = Request("PUT", f"/v1/switches/{segment(name)}", query={"type": type}, json=body)
@@ -1798,7 +1844,7 @@ class Switches(Group):
 
         DELETE /v1/switches/{name}
 
-        :param name: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param name: 1 to 1,024 bytes
         :param type: `enable_wins` or `disable_wins`: which of two concurrent changes wins; default: the existing type, else `enable_wins`
         """
         request = Request("DELETE", f"/v1/switches/{segment(name)}", query={"type": type})
@@ -1812,7 +1858,7 @@ class Texts(Group):
 
         GET /v1/texts/{name}
 
-        :param name: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param name: 1 to 1,024 bytes
         :param type: Always `text`
         """
         request = Request("GET", f"/v1/texts/{segment(name)}", query={"type": type})
@@ -1824,7 +1870,7 @@ class Texts(Group):
 
         PUT /v1/texts/{name}
 
-        :param name: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param name: 1 to 1,024 bytes
         :param type: Always `text`
         """
         request = Request("PUT", f"/v1/texts/{segment(name)}", query={"type": type}, data=body)
@@ -1835,7 +1881,7 @@ class Texts(Group):
 
         DELETE /v1/texts/{name}
 
-        :param name: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param name: 1 to 1,024 bytes
         :param type: Always `text`
         """
         request = Request("DELETE", f"/v1/texts/{segment(name)}", query={"type": type})
@@ -1849,7 +1895,7 @@ class Texts(Group):
 
         POST /v1/texts/{name}
 
-        :param name: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param name: 1 to 1,024 bytes
         :param type: Always `text`
         """
         request = Request("POST", f"/v1/texts/{segment(name)}", query={"type": type}, json=body)
@@ -1877,7 +1923,6 @@ class Topics(Group):
 
         POST /v1/topics/{topic}
 
-        :param topic: Slashes may be literal or %2F
         :param body: The payload, or lines
         :param split: `lines`: one message per line
         :param key: For subscribers that conflate: only the newest message of a key is kept
@@ -1896,7 +1941,6 @@ class Topics(Group):
 
         GET /v1/topics/{pattern}/stream
 
-        :param pattern: Slashes may be literal or %2F
         :param policy: `push-back` (default), `drop-oldest`, `conflate` or `disconnect`
         :param buffer: Buffer size in messages: 1 to 65536, default 1024
         """
@@ -1911,7 +1955,7 @@ class Values(Group):
 
         GET /v1/values/{name}
 
-        :param name: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param name: 1 to 1,024 bytes
         :param type: Always `multi_value`
         """
         request = Request("GET", f"/v1/values/{segment(name)}", query={"type": type})
@@ -1923,7 +1967,7 @@ class Values(Group):
 
         PUT /v1/values/{name}
 
-        :param name: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param name: 1 to 1,024 bytes
         :param body: At most 1 MiB
         :param type: Always `multi_value`
         """
@@ -1935,7 +1979,7 @@ class Values(Group):
 
         DELETE /v1/values/{name}
 
-        :param name: 1 to 1,024 bytes; slashes may be literal or %2F
+        :param name: 1 to 1,024 bytes
         :param type: Always `multi_value`
         """
         request = Request("DELETE", f"/v1/values/{segment(name)}", query={"type": type})

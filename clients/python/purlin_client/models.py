@@ -2394,6 +2394,91 @@ class SetReport(TypedDict):
     next: NotRequired[str | None]
 
 
+#: The old and the new value of a key.
+SettingDifference = TypedDict("SettingDifference", {
+    #: The old value, if the key was set.
+    "from": 'NotRequired[str | None]',
+    #: Whether the new value is an override.
+    "is_override": 'bool',
+    #: The key, as `section.name`.
+    "key": 'str',
+    #: The new value, if the key is set.
+    "to": 'NotRequired[str | None]',
+})
+
+
+class SettingReport(TypedDict):
+    """A key that can change while the node runs."""
+    #: If the key has an override: the value without it.
+    configured: NotRequired[str | None]
+    #: What the key does.
+    doc: str
+    #: The key, as `section.name`.
+    key: str
+    #: `override`, `default`, a line of the file, a variable or a flag.
+    origin: str
+    #: The value in effect.
+    value: NotRequired[str | None]
+
+
+class SettingsChangeReport(TypedDict):
+    """The effect of a change on one node."""
+    #: The keys whose value changes, or that gain or lose an override.
+    changes: List[SettingDifference]
+    #: Whether this is a preview, so that nothing has changed.
+    is_preview: bool
+    #: After a reload: the changed keys that take effect only after a restart.
+    needs_restart: List[SettingDifference]
+    #: The node's name. No other node is affected.
+    node: str
+    #: After a reload: the changed keys that keep their override.
+    overridden: List[SettingDifference]
+    #: The node's revision now.
+    revision: int
+
+
+class SettingsHistory(TypedDict):
+    """The latest changes of one node's settings."""
+    #: The node's name.
+    node: str
+    #: At most 100 changes, oldest first.
+    revisions: List[SettingsRevision]
+
+
+class SettingsReport(TypedDict):
+    """The settings of one node."""
+    #: The changes that the last reload found and that need a restart.
+    needs_restart: List[SettingDifference]
+    #: The node's name.
+    node: str
+    #: The number of this node's latest change, or 0 before the first.
+    revision: int
+    #: The keys that can change while the node runs.
+    settings: List[SettingReport]
+
+
+class SettingsRequest(TypedDict):
+    """A request to set or remove overrides."""
+    #: The new value of each key, as a string, a number or a boolean. `null` removes the override.
+    values: Dict[str, Any]
+
+
+class SettingsRevision(TypedDict):
+    """One change in the history."""
+    #: `set`, `unset`, `reload` or `rollback to N`.
+    action: str
+    #: The time of the change, in Unix milliseconds.
+    at_ms: int
+    #: The keys that changed.
+    changes: List[SettingDifference]
+    #: Counts this node's changes, from 1.
+    revision: int
+    #: The name of the caller, or `SIGHUP`.
+    who: str
+    #: The reason, or an empty string.
+    why: str
+
+
 #: The severity of an alarm.
 Severity: TypeAlias = 'Literal["error", "warning"]'
 

@@ -25,6 +25,7 @@ export class Client extends BaseClient {
   readonly registers = new Registers(this);
   readonly review = new Review(this);
   readonly sets = new Sets(this);
+  readonly settings = new Settings(this);
   readonly state = new State(this);
   readonly supervisors = new Supervisors(this);
   readonly switches = new Switches(this);
@@ -79,7 +80,7 @@ export class Caches extends Group {
    *
    * `POST /v1/caches/{cache}/{key}`
    * @param cache 1 to 64 letters, digits, '.', '_' or '-'; opened with the default limits if necessary
-   * @param key 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param key 1 to 1,024 bytes
    */
   async change(cache: string, key: string, options: {
     /** `increment`: adds `by` to a decimal value, where a missing key counts as 0; `take`: removes and returns the value; `touch`: restarts the time to live */
@@ -109,7 +110,6 @@ export class Caches extends Group {
    *
    * `GET /v1/caches/{cache}/{key}`
    * @param cache The name
-   * @param key Slashes may be literal or %2F
    */
   async get(cache: string, key: string): Promise<Value | null> {
     return this.client.find({ method: "GET", path: `/v1/caches/${segment(cache)}/${segment(key)}` });
@@ -132,7 +132,7 @@ export class Caches extends Group {
    *
    * `PUT /v1/caches/{cache}/{key}`
    * @param cache 1 to 64 letters, digits, '.', '_' or '-'
-   * @param key 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param key 1 to 1,024 bytes
    * @param body At most 1 MiB
    */
   async put(cache: string, key: string, body: Uint8Array | string, options: {
@@ -153,7 +153,6 @@ export class Caches extends Group {
    *
    * `DELETE /v1/caches/{cache}/{key}`
    * @param cache The name
-   * @param key Slashes may be literal or %2F
    */
   async remove(cache: string, key: string): Promise<models.CacheWritten> {
     return (await this.client.send({ method: "DELETE", path: `/v1/caches/${segment(cache)}/${segment(key)}` })).json();
@@ -350,7 +349,7 @@ export class Counters extends Group {
    * Adding is not idempotent: when the outcome is `unknown`, read the counter before repeating.
    *
    * `POST /v1/counters/{name}`
-   * @param name 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param name 1 to 1,024 bytes
    */
   async add(name: string, body: models.CounterRequest, options: {
     /** `counter`, `grow_counter` or `resettable_counter`; default: the existing type, else `counter` */
@@ -364,7 +363,7 @@ export class Counters extends Group {
    * counter is 0.
    *
    * `GET /v1/counters/{name}`
-   * @param name 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param name 1 to 1,024 bytes
    */
   async get(name: string, options: {
     /** `counter`, `grow_counter` or `resettable_counter`; default: the existing type, else `counter` */
@@ -377,7 +376,7 @@ export class Counters extends Group {
    * Removes a counter. Increments that this node has not yet received survive.
    *
    * `DELETE /v1/counters/{name}`
-   * @param name 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param name 1 to 1,024 bytes
    */
   async remove(name: string, options: {
     /** `counter`, `grow_counter` or `resettable_counter`; default: the existing type, else `counter` */
@@ -469,7 +468,6 @@ export class Ephemeral extends Group {
    * `Purlin-Expires-In-Ms`.
    *
    * `GET /v1/ephemeral/{key}`
-   * @param key Slashes may be literal or %2F
    */
   async get(key: string): Promise<Value | null> {
     return this.client.find({ method: "GET", path: `/v1/ephemeral/${segment(key)}` });
@@ -496,7 +494,7 @@ export class Ephemeral extends Group {
    * Writes on both sides of a partition may succeed, and the later one wins.
    *
    * `PUT /v1/ephemeral/{key}`
-   * @param key 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param key 1 to 1,024 bytes
    * @param body At most 1 MiB
    */
   async put(key: string, body: Uint8Array | string, options: {
@@ -825,7 +823,6 @@ export class Kv extends Group {
    * reads this node's copy, and is the only mode available on the minority side of a partition.
    *
    * `GET /v1/kv/{key}`
-   * @param key Slashes may be literal or %2F
    */
   async get(key: string, options: {
     /** `linearizable` (default), `lease` or `stale` */
@@ -872,7 +869,7 @@ export class Kv extends Group {
    * Stores the body as the value of a key.
    *
    * `PUT /v1/kv/{key}`
-   * @param key 1 to 512 bytes; slashes may be literal or %2F
+   * @param key 1 to 512 bytes
    * @param body At most 1 MiB
    */
   async put(key: string, body: Uint8Array | string, options: {
@@ -890,7 +887,6 @@ export class Kv extends Group {
    * Removes a key.
    *
    * `DELETE /v1/kv/{key}`
-   * @param key Slashes may be literal or %2F
    */
   async remove(key: string, options: {
     /** Only if the key currently has this version */
@@ -1032,8 +1028,7 @@ export class Maps extends Group {
    * Returns the raw value of a map key, with the headers `Purlin-Version` and `Purlin-Origin`.
    *
    * `GET /v1/maps/{name}/{key}`
-   * @param name One path segment; write slashes as %2F
-   * @param key Slashes may be literal or %2F; with the name at most 1,022 bytes. In a `nested_map` a slash separates keys, and %2F is a slash inside a key
+   * @param name One path segment
    */
   async field(name: string, key: string, options: {
     /** `map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map` */
@@ -1047,7 +1042,7 @@ export class Maps extends Group {
    * is empty.
    *
    * `GET /v1/maps/{name}`
-   * @param name One path segment; write slashes as %2F
+   * @param name One path segment
    */
   async get(name: string, options: {
     /** `map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map` */
@@ -1066,8 +1061,7 @@ export class Maps extends Group {
    * value or submap that this node has at that path.
    *
    * `PUT /v1/maps/{name}/{key}`
-   * @param name One path segment; write slashes as %2F
-   * @param key Slashes may be literal or %2F; with the name at most 1,022 bytes. In a `nested_map` a slash separates keys, and %2F is a slash inside a key
+   * @param name One path segment
    * @param body At most 1 MiB
    */
   async putField(name: string, key: string, body: Uint8Array | string, options: {
@@ -1081,7 +1075,7 @@ export class Maps extends Group {
    * Removes all entries of a map. Writes that this node has not yet received survive.
    *
    * `DELETE /v1/maps/{name}`
-   * @param name One path segment; write slashes as %2F
+   * @param name One path segment
    */
   async remove(name: string, options: {
     /** `map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map` */
@@ -1095,8 +1089,7 @@ export class Maps extends Group {
    * yet received survive.
    *
    * `DELETE /v1/maps/{name}/{key}`
-   * @param name One path segment; write slashes as %2F
-   * @param key Slashes may be literal or %2F; with the name at most 1,022 bytes. In a `nested_map` a slash separates keys, and %2F is a slash inside a key
+   * @param name One path segment
    */
   async removeField(name: string, key: string, options: {
     /** `map` (any size) or `nested_map` (at most 1 MiB); default: the existing type, else `map` */
@@ -1111,7 +1104,6 @@ export class Names extends Group {
    * Looks up the process registered under a name, in this node's view.
    *
    * `GET /v1/registry/{name}`
-   * @param name Slashes may be literal or %2F
    */
   async get(name: string, options: {
     /** A name of this scope; default `default` */
@@ -1142,7 +1134,6 @@ export class Names extends Group {
    * Lists the members of a process group, in this node's view. An unknown group is empty.
    *
    * `GET /v1/groups/{group}`
-   * @param group Slashes may be literal or %2F
    */
   async members(group: string, options: {
     /** A group of this scope; default `default` */
@@ -1303,8 +1294,6 @@ export class Presence extends Group {
    * Lists the presences of one key in a topic.
    *
    * `GET /v1/presence/{topic}/{key}`
-   * @param topic Slashes as %2F
-   * @param key Slashes may be literal or %2F
    */
   async get(topic: string, key: string): Promise<models.PresenceReport> {
     return (await this.client.send({ method: "GET", path: `/v1/presence/${segment(topic)}/${segment(key)}` })).json();
@@ -1314,7 +1303,6 @@ export class Presence extends Group {
    * Lists the presences in a topic, in this node's view. An unknown topic is empty.
    *
    * `GET /v1/presence/{topic}`
-   * @param topic Slashes as %2F
    */
   async list(topic: string, options: {
     /** Cursor: the `next` value of the previous page */
@@ -1333,8 +1321,8 @@ export class Presence extends Group {
    * user's devices.
    *
    * `PUT /v1/presence/{topic}/{key}`
-   * @param topic 1 to 255 bytes; slashes as %2F
-   * @param key 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param topic 1 to 255 bytes
+   * @param key 1 to 1,024 bytes
    * @param body At most 4 KiB of names and values
    */
   async put(topic: string, key: string, body?: Record<string, string>, options: {
@@ -1350,8 +1338,6 @@ export class Presence extends Group {
    * Removes the presence of a key and session from a topic, if this node owns it.
    *
    * `DELETE /v1/presence/{topic}/{key}`
-   * @param topic Slashes as %2F
-   * @param key Slashes may be literal or %2F
    */
   async remove(topic: string, key: string, options: {
     /** The session given when the presence was tracked; default empty */
@@ -1574,7 +1560,7 @@ export class Registers extends Group {
    * Returns a register's raw value, with the headers `Purlin-Version` and `Purlin-Origin`.
    *
    * `GET /v1/registers/{name}`
-   * @param name 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param name 1 to 1,024 bytes
    */
   async get(name: string, options: {
     /** Always `register` */
@@ -1588,7 +1574,7 @@ export class Registers extends Group {
    * wins.
    *
    * `PUT /v1/registers/{name}`
-   * @param name 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param name 1 to 1,024 bytes
    * @param body At most 1 MiB
    */
   async put(name: string, body: Uint8Array | string, options: {
@@ -1602,7 +1588,7 @@ export class Registers extends Group {
    * Removes a register's value. Writes that this node has not yet received survive.
    *
    * `DELETE /v1/registers/{name}`
-   * @param name 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param name 1 to 1,024 bytes
    */
   async remove(name: string, options: {
     /** Always `register` */
@@ -1696,8 +1682,8 @@ export class Sets extends Group {
    * Checks whether a set contains an element. Responds with 404 if it does not.
    *
    * `GET /v1/sets/{name}/{element}`
-   * @param name One path segment; write slashes as %2F
-   * @param element Slashes may be literal or %2F; with the name at most 1,022 bytes
+   * @param name One path segment
+   * @param element with the name at most 1,022 bytes
    */
   async element(name: string, element: string, options: {
     /** `set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set` */
@@ -1710,7 +1696,7 @@ export class Sets extends Group {
    * Lists a page of a set's elements, in order. An unknown set is empty.
    *
    * `GET /v1/sets/{name}`
-   * @param name One path segment; write slashes as %2F
+   * @param name One path segment
    */
   async get(name: string, options: {
     /** `set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set` */
@@ -1728,8 +1714,8 @@ export class Sets extends Group {
    * the removal wins in a `remove_wins_set`.
    *
    * `PUT /v1/sets/{name}/{element}`
-   * @param name One path segment; write slashes as %2F
-   * @param element Slashes may be literal or %2F; with the name at most 1,022 bytes
+   * @param name One path segment
+   * @param element with the name at most 1,022 bytes
    */
   async insert(name: string, element: string, options: {
     /** `set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set` */
@@ -1743,7 +1729,7 @@ export class Sets extends Group {
    * survive. A `grow_set` refuses removals.
    *
    * `DELETE /v1/sets/{name}`
-   * @param name One path segment; write slashes as %2F
+   * @param name One path segment
    */
   async remove(name: string, options: {
     /** `set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set` */
@@ -1757,14 +1743,91 @@ export class Sets extends Group {
    * `remove_wins_set`.
    *
    * `DELETE /v1/sets/{name}/{element}`
-   * @param name One path segment; write slashes as %2F
-   * @param element Slashes may be literal or %2F; with the name at most 1,022 bytes
+   * @param name One path segment
+   * @param element with the name at most 1,022 bytes
    */
   async removeElement(name: string, element: string, options: {
     /** `set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set` */
     type?: string;
   } = {}): Promise<models.RemovedReport> {
     return (await this.client.send({ method: "DELETE", path: `/v1/sets/${segment(name)}/${segment(element)}`, query: { type: options.type } })).json();
+  }
+}
+
+export class Settings extends Group {
+  /**
+   * Sets or removes overrides on this node, all or none.
+   *
+   * An override takes precedence over the file, the environment and the flags, and survives a
+   * restart. Other nodes are not affected.
+   *
+   * `POST /v1/settings`
+   */
+  async change(body: models.SettingsRequest, options: {
+    /** `true`: validate the change and report its effect, but do not apply it */
+    preview?: boolean;
+    /** Refuse the change unless the node is at this revision */
+    if_revision?: models.Int64;
+    /** The reason, for the history */
+    why?: string;
+  } = {}): Promise<models.SettingsChangeReport> {
+    return (await this.client.send({ method: "POST", path: `/v1/settings`, query: { preview: options.preview, if_revision: options.if_revision, why: options.why }, json: body })).json();
+  }
+
+  /**
+   * Lists the latest changes of this node's settings, oldest first.
+   *
+   * `GET /v1/settings/history`
+   */
+  async history(): Promise<models.SettingsHistory> {
+    return (await this.client.send({ method: "GET", path: `/v1/settings/history` })).json();
+  }
+
+  /**
+   * Lists the settings that can change while this node runs. `/v1/config` lists all keys.
+   *
+   * `GET /v1/settings`
+   */
+  async list(): Promise<models.SettingsReport> {
+    return (await this.client.send({ method: "GET", path: `/v1/settings` })).json();
+  }
+
+  /**
+   * Reads this node's configuration file again, as SIGHUP does, and applies its live keys.
+   *
+   * An invalid file changes nothing.
+   *
+   * `POST /v1/settings/reload`
+   */
+  async reload(options: {
+    /** `true`: validate the change and report its effect, but do not apply it */
+    preview?: boolean;
+    /** Refuse the change unless the node is at this revision */
+    if_revision?: models.Int64;
+    /** The reason, for the history */
+    why?: string;
+  } = {}): Promise<models.SettingsChangeReport> {
+    return (await this.client.send({ method: "POST", path: `/v1/settings/reload`, query: { preview: options.preview, if_revision: options.if_revision, why: options.why } })).json();
+  }
+
+  /**
+   * Restores the values that this node had at an earlier revision.
+   *
+   * The rollback is a new revision. A value that a reload has changed is restored as an override.
+   *
+   * `POST /v1/settings/rollback`
+   */
+  async rollback(options: {
+    /** The revision to restore; by default the latest change is undone */
+    to?: models.Int64;
+    /** `true`: validate the change and report its effect, but do not apply it */
+    preview?: boolean;
+    /** Refuse the change unless the node is at this revision */
+    if_revision?: models.Int64;
+    /** The reason, for the history */
+    why?: string;
+  } = {}): Promise<models.SettingsChangeReport> {
+    return (await this.client.send({ method: "POST", path: `/v1/settings/rollback`, query: { to: options.to, preview: options.preview, if_revision: options.if_revision, why: options.why } })).json();
   }
 }
 
@@ -1867,7 +1930,6 @@ export class Supervisors extends Group {
    *
    * `POST /v1/supervisors/{name}/children/{id}/move`
    * @param name The supervisor
-   * @param id The child's id, with slashes as %2F
    */
   async moveChild(name: string, id: string | models.Int64, options: {
     /** The destination node */
@@ -1915,7 +1977,6 @@ export class Supervisors extends Group {
    *
    * `POST /v1/supervisors/{name}/children/{id}/release`
    * @param name The supervisor
-   * @param id The child's id, with slashes as %2F
    */
   async release(name: string, id: string | models.Int64): Promise<models.ChildReport> {
     return (await this.client.send({ method: "POST", path: `/v1/supervisors/${segment(name)}/children/${segment(id)}/release` })).json();
@@ -1936,7 +1997,6 @@ export class Supervisors extends Group {
    *
    * `DELETE /v1/supervisors/{name}/children/{id}`
    * @param name The supervisor
-   * @param id The child's id, with slashes as %2F
    */
   async stop(name: string, id: string | models.Int64): Promise<models.StoppedReport> {
     return (await this.client.send({ method: "DELETE", path: `/v1/supervisors/${segment(name)}/children/${segment(id)}` })).json();
@@ -1948,7 +2008,7 @@ export class Switches extends Group {
    * Returns whether a switch is on, in this node's replica. An unknown switch is off.
    *
    * `GET /v1/switches/{name}`
-   * @param name 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param name 1 to 1,024 bytes
    */
   async get(name: string, options: {
     /** `enable_wins` or `disable_wins`: which of two concurrent changes wins; default: the existing type, else `enable_wins` */
@@ -1961,7 +2021,7 @@ export class Switches extends Group {
    * Turns a switch on or off.
    *
    * `PUT /v1/switches/{name}`
-   * @param name 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param name 1 to 1,024 bytes
    */
   async put(name: string, body: models.SwitchRequest, options: {
     /** `enable_wins` or `disable_wins`: which of two concurrent changes wins; default: the existing type, else `enable_wins` */
@@ -1975,7 +2035,7 @@ export class Switches extends Group {
    * received survive.
    *
    * `DELETE /v1/switches/{name}`
-   * @param name 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param name 1 to 1,024 bytes
    */
   async remove(name: string, options: {
     /** `enable_wins` or `disable_wins`: which of two concurrent changes wins; default: the existing type, else `enable_wins` */
@@ -1991,7 +2051,7 @@ export class Texts extends Group {
    * characters.
    *
    * `GET /v1/texts/{name}`
-   * @param name 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param name 1 to 1,024 bytes
    */
   async get(name: string, options: {
     /** Always `text` */
@@ -2005,7 +2065,7 @@ export class Texts extends Group {
    * suffix are not rewritten, so concurrent edits in them are kept.
    *
    * `PUT /v1/texts/{name}`
-   * @param name 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param name 1 to 1,024 bytes
    */
   async put(name: string, body: Uint8Array | string, options: {
     /** Always `text` */
@@ -2018,7 +2078,7 @@ export class Texts extends Group {
    * Removes the part of a text that this node has received.
    *
    * `DELETE /v1/texts/{name}`
-   * @param name 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param name 1 to 1,024 bytes
    */
   async remove(name: string, options: {
     /** Always `text` */
@@ -2034,7 +2094,7 @@ export class Texts extends Group {
    * Not idempotent: when the outcome is `unknown`, read the text before repeating.
    *
    * `POST /v1/texts/{name}`
-   * @param name 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param name 1 to 1,024 bytes
    */
   async splice(name: string, body: models.SpliceRequest, options: {
     /** Always `text` */
@@ -2065,7 +2125,6 @@ export class Topics extends Group {
    * handled.
    *
    * `POST /v1/topics/{topic}`
-   * @param topic Slashes may be literal or %2F
    * @param body The payload, or lines
    */
   async publish(topic: string, body: Uint8Array | string, options: {
@@ -2087,7 +2146,6 @@ export class Topics extends Group {
    * the newest message per key.
    *
    * `GET /v1/topics/{pattern}/stream`
-   * @param pattern Slashes may be literal or %2F
    */
   async stream(pattern: string, options: {
     /** `push-back` (default), `drop-oldest`, `conflate` or `disconnect` */
@@ -2105,7 +2163,7 @@ export class Values extends Group {
    * concurrent writes.
    *
    * `GET /v1/values/{name}`
-   * @param name 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param name 1 to 1,024 bytes
    */
   async get(name: string, options: {
     /** Always `multi_value` */
@@ -2119,7 +2177,7 @@ export class Values extends Group {
    * value is kept alongside until a node that has received both writes again.
    *
    * `PUT /v1/values/{name}`
-   * @param name 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param name 1 to 1,024 bytes
    * @param body At most 1 MiB
    */
   async put(name: string, body: Uint8Array | string, options: {
@@ -2133,7 +2191,7 @@ export class Values extends Group {
    * Removes all values of a multi-value register that this node has received.
    *
    * `DELETE /v1/values/{name}`
-   * @param name 1 to 1,024 bytes; slashes may be literal or %2F
+   * @param name 1 to 1,024 bytes
    */
   async remove(name: string, options: {
     /** Always `multi_value` */

@@ -2503,6 +2503,90 @@ export interface SetReport {
   next?: string | null;
 }
 
+/** The old and the new value of a key. */
+export interface SettingDifference {
+  /** The old value, if the key was set. */
+  from?: string | null;
+  /** Whether the new value is an override. */
+  is_override: boolean;
+  /** The key, as `section.name`. */
+  key: string;
+  /** The new value, if the key is set. */
+  to?: string | null;
+}
+
+/** A key that can change while the node runs. */
+export interface SettingReport {
+  /** If the key has an override: the value without it. */
+  configured?: string | null;
+  /** What the key does. */
+  doc: string;
+  /** The key, as `section.name`. */
+  key: string;
+  /** `override`, `default`, a line of the file, a variable or a flag. */
+  origin: string;
+  /** The value in effect. */
+  value?: string | null;
+}
+
+/** The effect of a change on one node. */
+export interface SettingsChangeReport {
+  /** The keys whose value changes, or that gain or lose an override. */
+  changes: Array<SettingDifference>;
+  /** Whether this is a preview, so that nothing has changed. */
+  is_preview: boolean;
+  /** After a reload: the changed keys that take effect only after a restart. */
+  needs_restart: Array<SettingDifference>;
+  /** The node's name. No other node is affected. */
+  node: string;
+  /** After a reload: the changed keys that keep their override. */
+  overridden: Array<SettingDifference>;
+  /** The node's revision now. */
+  revision: Int64;
+}
+
+/** The latest changes of one node's settings. */
+export interface SettingsHistory {
+  /** The node's name. */
+  node: string;
+  /** At most 100 changes, oldest first. */
+  revisions: Array<SettingsRevision>;
+}
+
+/** The settings of one node. */
+export interface SettingsReport {
+  /** The changes that the last reload found and that need a restart. */
+  needs_restart: Array<SettingDifference>;
+  /** The node's name. */
+  node: string;
+  /** The number of this node's latest change, or 0 before the first. */
+  revision: Int64;
+  /** The keys that can change while the node runs. */
+  settings: Array<SettingReport>;
+}
+
+/** A request to set or remove overrides. */
+export interface SettingsRequest {
+  /** The new value of each key, as a string, a number or a boolean. `null` removes the override. */
+  values: Record<string, unknown>;
+}
+
+/** One change in the history. */
+export interface SettingsRevision {
+  /** `set`, `unset`, `reload` or `rollback to N`. */
+  action: string;
+  /** The time of the change, in Unix milliseconds. */
+  at_ms: Int64;
+  /** The keys that changed. */
+  changes: Array<SettingDifference>;
+  /** Counts this node's changes, from 1. */
+  revision: Int64;
+  /** The name of the caller, or `SIGHUP`. */
+  who: string;
+  /** The reason, or an empty string. */
+  why: string;
+}
+
 /** The severity of an alarm. */
 export type Severity = "error" | "warning";
 

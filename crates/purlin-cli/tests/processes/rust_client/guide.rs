@@ -20,8 +20,8 @@ pub async fn tour(url: &str, token_file: &Path) -> Result<(), Error> {
 
     // A task renews the lease. The transaction fails if this client is no longer the holder.
     let lock = client.lock("books").wait(minute).acquire().await?;
-    let closing = keys.transact(&Txn::default().if_holding(&lock).put("shop/books", "closed"));
-    println!("closed: {}", closing.await?.succeeded);
+    let closing = Txn::default().if_holding(&lock).put("shop/books", "closed");
+    println!("closed: {}", keys.transact(&closing).await?.succeeded);
     lock.release().await;
 
     let job = NewJob::new("hello", &serde_json::json!({ "name": "Ada" }))?;
