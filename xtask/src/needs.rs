@@ -50,6 +50,44 @@ const NEEDS: &[Need] = &[
     },
     need("tests with a real etcd", "PURLIN_ETCD_REQUIRED", &[ETCD]),
     need("tests with a real PostgreSQL", "PURLIN_POSTGRES_REQUIRED", &[POSTGRES]),
+    need(
+        "discovery through a real Redis",
+        "PURLIN_REDIS_REQUIRED",
+        &[Package { program: "redis-server", package: "redis-server" }],
+    ),
+    Need {
+        conda: &["consul=1.7.3"],
+        ..need("discovery through a real Consul", "PURLIN_CONSUL_REQUIRED", &[])
+    },
+    Need {
+        conda: &["kubernetes-server=1.34.3", "kubernetes-client=1.34.3", "kubernetes-helm=4.2.0"],
+        ..need(
+            "discovery and the Helm chart on a real Kubernetes API server",
+            "PURLIN_KUBERNETES_REQUIRED",
+            &[ETCD, Package { program: "curl", package: "curl" }],
+        )
+    },
+    need(
+        "the Prometheus rules",
+        "PURLIN_PROMTOOL_REQUIRED",
+        &[Package { program: "promtool", package: "prometheus" }],
+    ),
+    Need {
+        probe: || {
+            let check = "import sys; sys.version_info >= (3, 11) or sys.exit('needs Python 3.11')";
+            capture(Command::new("python3").args(["-c", check])).map(drop)
+        },
+        ..need(
+            "the Python and TypeScript clients",
+            "PURLIN_CLIENT_TOOLS_REQUIRED",
+            &[
+                Package { program: "python3", package: "python3" },
+                Package { program: "mypy", package: "mypy" },
+                Package { program: "node", package: "nodejs" },
+                Package { program: "tsc", package: "node-typescript" },
+            ],
+        )
+    },
 ];
 
 /// The result of [`install`].

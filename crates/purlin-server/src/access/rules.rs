@@ -92,7 +92,7 @@ fn rule(template: &str, uri: &Uri) -> Rule {
         }
         "members" if has_name => Rule::Unrestricted,
         "members" | "node" | "links" | "ping" | "detectors" => Name(Service::Members, Nowhere),
-        "metrics" => Name(Service::Metrics, Nowhere),
+        "metrics" | "activity" => Name(Service::Metrics, Nowhere),
         _ => Rule::Unrestricted,
     }
 }
