@@ -390,7 +390,7 @@ async fn writes_beyond_a_limit_are_refused() {
     // An emptied scope is removed, and is recreated by the next registration.
     assert!(second.lookup("k").is_some());
     second.unregister("k").unwrap();
-    assert_eq!(registry.scopes("", None, 10), ["default".into()]);
+    assert_eq!(registry.scopes("", None, 10), [Arc::from("default")]);
     third.register("k", &cart, none()).unwrap();
     third.unregister("k").unwrap();
     second.register("k", &cart, none()).unwrap();
