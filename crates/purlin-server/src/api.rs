@@ -167,6 +167,7 @@ impl ApiBuilder {
             routes::review::report_listener(app.host.node(), local_addr, closing.clone());
         }
         tasks.spawn(run_background(Arc::clone(&app)));
+        crate::settings_audit::record_reloads(&app);
         if self.follows_settings {
             app.limits.follow(app.host.node().settings());
         }

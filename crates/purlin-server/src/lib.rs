@@ -48,6 +48,7 @@ mod request_span;
 mod resume;
 mod routes;
 mod serve;
+mod settings_audit;
 pub mod shapes;
 mod shedding;
 mod sse;

@@ -19,7 +19,7 @@ const LATENCY_TARGET: Duration = Duration::from_secs(1);
 const LIMIT_MIN: u32 = 256;
 
 /// The routes that show the node's health. They are shed last, like administration.
-const MONITORING: [&str; 9] = [
+const MONITORING: [&str; 10] = [
     "/v1/health/live",
     "/v1/health/ready",
     "/metrics",

@@ -61,6 +61,7 @@ pub(crate) async fn serve(
         return Err(problem);
     }
     let body = apply_limits(app, &identity, body).await?;
+    app.limits.check_rate(template, access)?;
     head.extensions.insert(identity.clone());
     let request = Request::from_parts(head, body);
     let response = match access {

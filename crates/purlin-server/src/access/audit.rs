@@ -119,6 +119,14 @@ impl AuditLog {
         Some(self.act(who, head))
     }
 
+    /// Records an act that no request caused, without waiting for the disk.
+    pub(crate) fn record_local(&self, who: &str, what: &str, outcome: Outcome, detail: String) {
+        let (who, from, what) = (who.to_owned(), "local".to_owned(), what.to_owned());
+        let (node, detail) = (self.writer.node.clone(), Some(detail));
+        let act = Act { at_ms: 0, node, who, from, what, outcome, started: None, detail };
+        drop(self.writer.spawn_append(act));
+    }
+
     /// Describes a request of the caller `who`.
     pub(crate) fn act(&self, who: String, head: &Parts) -> Act {
         let peer = head.extensions.get::<PeerAddr>().expect("the listener sets every peer").0;
