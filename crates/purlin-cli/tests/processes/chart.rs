@@ -132,7 +132,8 @@ fn no_pod_of_the_chart_is_marked_down_in_a_rolling_restart() {
         let other_values = "certManagerIssuer.name=ca,ipv6=true,voters=0,image.pullSecrets={a},\
                             nodeSelector.disk=ssd,storage.className=fast";
         plane.apply_chart(&sandbox, other_values, " --dry-run=server");
-        plane.apply_chart(&sandbox, "drainDelaySeconds=1,minReadySeconds=0", "");
+        let quick = "drainDelaySeconds=1,minReadySeconds=0";
+        plane.apply_chart(&sandbox, &format!("{quick},https=true"), "");
 
         let mut kubelet = Kubelet::new(&plane, sandbox.path("kubelet"));
         kubelet.run_until("the pods form a cluster", is_complete);
@@ -142,7 +143,8 @@ fn no_pod_of_the_chart_is_marked_down_in_a_rolling_restart() {
             plane.request("GET", &budget, None)["status"]["disruptionsAllowed"] == 1
         });
 
-        plane.kubectl("rollout restart statefulset/purlin");
+        // A changed value restarts the pods, so the test runs them with HTTPS and without.
+        plane.apply_chart(&sandbox, quick, "");
         kubelet.run_until("every pod is replaced", |it| it.stopped() == 3 && is_complete(it));
         kubelet.run_until("the key is read", |it| {
             it.exec(PODS[2], "kv get k").is_some_and(|value| value.trim() == "before")
