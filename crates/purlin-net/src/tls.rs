@@ -258,7 +258,10 @@ fn ring() -> Arc<CryptoProvider> {
         deprecated,
         reason = "aws-lc-rs has post-quantum key exchange, and its C code takes several times as long to build"
     )]
-    let ring = rustls::crypto::ring::default_provider();
+    let mut ring = rustls::crypto::ring::default_provider();
+    // A rustls server chooses P-384 whenever it is offered, and ring computes it slowly. Earlier
+    // releases offer X25519 too.
+    ring.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
     Arc::new(ring)
 }
 
