@@ -6,6 +6,9 @@ use crate::support::{Cluster, Sandbox};
 
 const RESTORE: &str = "restore file --passphrase-file passphrase";
 
+/// The working directory of the program in the stored backup. A restore starts the program there.
+const PROGRAM_DIR: &str = "/tmp/ops/m.7fx";
+
 /// Reads the stored backup. Never regenerate it: it stands for the backups that users keep.
 fn format_1() -> Vec<u8> {
     fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/backup-format-1.purlin")).unwrap()
@@ -18,6 +21,7 @@ fn write_files(sandbox: &Sandbox, backup: &[u8], passphrase: &str) {
 
 #[test]
 fn a_backup_of_format_1_is_restored() {
+    fs::create_dir_all(PROGRAM_DIR).unwrap();
     let cluster = Cluster::start(1);
     let user = &cluster.sandbox;
     write_files(user, &format_1(), "fixture\n");
