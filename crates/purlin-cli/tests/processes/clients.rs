@@ -80,6 +80,7 @@ fn root() -> PathBuf {
 }
 
 /// Returns whether a test that needs the command `probe` should run. Prints a notice if not.
+#[expect(clippy::print_stderr, reason = "a skipped check must be visible")]
 fn is_available(probe: &[&str], package: &str) -> bool {
     let output = Command::new(probe[0]).args(&probe[1..]).output();
     let is_available =

@@ -1,5 +1,6 @@
 //! Runs the typed methods of `purlin-client` against real nodes.
 
+#[expect(clippy::print_stdout, reason = "the program of the guide prints its results")]
 mod guide;
 
 use std::time::Duration;
