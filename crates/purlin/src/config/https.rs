@@ -80,6 +80,17 @@ mod tests {
     use crate::Sources;
 
     #[test]
+    fn a_certificate_for_https_replaces_that_of_the_node() {
+        let sources = Sources::new().text("[node]\nname = 'n1'\n[tls]\ncert = 'a'\nkey = 'b'");
+        let variables = [("TLS", "true"), ("TLS_CERT", "c"), ("TLS_KEY", "d")]
+            .map(|(key, value)| (format!("PURLIN_HTTP__{key}"), value.to_owned()));
+        for (count, expected) in [(0, None), (1, Some(("a", "b"))), (3, Some(("c", "d")))] {
+            let config = sources.clone().env(variables[..count].to_vec()).load().unwrap();
+            assert_eq!(config.https_files(), expected.map(|(a, b)| (a.as_ref(), b.as_ref())));
+        }
+    }
+
+    #[test]
     fn incomplete_https_settings_are_refused() {
         for (http, expected) in [
             ("tls_cert = 'a'\ntls_key = 'b'", "http.tls_cert has no effect"),
