@@ -143,6 +143,9 @@ fn every_key_can_come_from_its_variable() {
     for key in Key::all() {
         let value = match key.path().as_str() {
             "node.name" => "other",
+            "http.url" => "https://n1.example",
+            // These are valid only together: see the tests of `https`.
+            "http.tls_cert" | "http.tls_key" => continue,
             "cluster.advertise" => "10.0.0.1:7400",
             "cluster.seeds" => "a:1,b:2",
             "discovery.multicast" => "239.255.74.0:7399",
