@@ -15,6 +15,10 @@ class Client(BaseClient):
     """A client for the nodes of one cluster. See `BaseClient` for its settings."""
 
     @property
+    def access(self) -> Access:
+        return Access(self)
+
+    @property
     def backup(self) -> Backup:
         return Backup(self)
 
@@ -125,6 +129,46 @@ class Client(BaseClient):
     @property
     def workflows(self) -> Workflows:
         return Workflows(self)
+
+
+class Access(Group):
+    def audit_list(self, *, after: str | None = None) -> models.AuditLogPage:
+        """Reads this node's audit log, from its newest page to its oldest.
+
+        GET /v1/audit
+
+        :param after: Cursor: the `next` value of the previous page
+        """
+        request = Request("GET", "/v1/audit", query={"after": after})
+        return self._client.send(request).json()
+
+    def tokens_create(self, body: models.TokenRequest) -> models.TokenCreated:
+        """Creates a token that every node accepts, or a join token that this node accepts once.
+
+        The token is on this node's disk before the response. It needs no majority.
+
+        POST /v1/tokens
+        """
+        request = Request("POST", "/v1/tokens", json=body)
+        return self._client.send(request).json()
+
+    def tokens_list(self) -> models.TokensReport:
+        """Lists the issued tokens, including ended ones, without their secrets.
+
+        GET /v1/tokens
+        """
+        request = Request("GET", "/v1/tokens")
+        return self._client.send(request).json()
+
+    def tokens_revoke(self, id: str | int) -> models.TokenRevoked:
+        """Revokes a token and ends its open streams, on every node. Safe to repeat.
+
+        DELETE /v1/tokens/{id}
+
+        :param id: The token's id
+        """
+        request = Request("DELETE", f"/v1/tokens/{segment(id)}")
+        return self._client.send(request).json()
 
 
 class Backup(Group):
@@ -247,6 +291,20 @@ class Caches(Group):
 
 
 class Cluster(Group):
+    def activity(self, *, window_s: int | None = None) -> models.ActivityReport:
+        """Reports the resource usage and traffic of every member, now and over time. Queries every member,
+        with a timeout of one second.
+
+        Each node takes a sample every 10 seconds and keeps six hours in memory. A long window is thinned to
+        about 120 samples per node.
+
+        GET /v1/activity
+
+        :param window_s: Seconds of history, 0 to 21,600; default 0, which gives only the current sample
+        """
+        request = Request("GET", "/v1/activity", query={"window_s": window_s})
+        return self._client.send(request).json()
+
     def alarms(self) -> models.AlarmsReport:
         """Lists the cluster's current alarms, each with its effect. Queries every member, with a timeout
         of one second.
@@ -346,7 +404,7 @@ class Cluster(Group):
     def join(self, body: models.JoinRequest) -> models.JoinReply:
         """Issues a certificate, the gossip keys, seeds and settings to a new node. `purlin join` calls it.
 
-        The body proves knowledge of the token without revealing it, so send no `Authorization` header.
+        The body proves knowledge of the admin token or a join token, so send no `Authorization` header.
         Only the sender can decrypt the response. This node needs `tls.ca_dir`.
 
         POST /v1/join

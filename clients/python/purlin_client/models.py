@@ -6,6 +6,44 @@ from __future__ import annotations
 from typing import Any, Dict, List, Literal, NotRequired, TypeAlias, TypedDict
 
 
+class ActivityReport(TypedDict):
+    """`GET /v1/activity`: the resource usage and traffic of every member."""
+    #: When the members were queried, in Unix milliseconds by the answering node's clock.
+    at_ms: int
+    #: The cluster's name.
+    cluster: str
+    #: The answering node.
+    node: str
+    #: The members that have not left, in name order.
+    nodes: List[NodeActivity]
+
+
+class ActivitySample(TypedDict):
+    """A node's figures at one moment. Counts are totals since its start: for a rate, divide the difference
+    of two samples by the difference of their `uptime_ms`.
+    """
+    #: Calls received from other nodes, including Purlin's own.
+    calls: int
+    #: Processor time used. `null` if the operating system does not report it.
+    cpu_ms: NotRequired[int | None]
+    #: Messages of topics, published here or received from other nodes.
+    messages: int
+    #: The processes that are running now.
+    processes: int
+    #: The sum of the applied indexes of the node's Raft groups. It falls when a group is removed.
+    raft_entries: int
+    #: Payload bytes received from other nodes.
+    received_bytes: int
+    #: HTTP requests admitted.
+    requests: int
+    #: Resident memory. `null` if the operating system does not report it.
+    rss_bytes: NotRequired[int | None]
+    #: Payload bytes sent to other nodes.
+    sent_bytes: int
+    #: The time since the node started.
+    uptime_ms: int
+
+
 class AlarmReport(TypedDict):
     """One current problem and its effect."""
     #: `no_majority`, `no_leader`, `disk`, `certificate`, `group`, `program`, `slow_node`,
@@ -52,6 +90,16 @@ class AskerRequest(TypedDict):
     attributes: NotRequired[Dict[str, str]]
     #: The actor's groups.
     groups: NotRequired[List[str]]
+
+
+class AuditLogPage(TypedDict):
+    """Response to `GET /v1/audit`: one file of a node's audit log."""
+    #: The lines as stored, the oldest first. Each is a JSON object, unless it is damaged.
+    lines: List[str]
+    #: The cursor of the next older page, if there is one.
+    next: NotRequired[str | None]
+    #: The node that wrote the log.
+    node: str
 
 
 class AuditReport(TypedDict):
@@ -470,7 +518,7 @@ class End(TypedDict):
     detail: str
     #: `shutdown`: the node is stopping; connect to another. `finished`: there are no more events.
     #: `slow`: the client was too slow for its chosen policy. `closed`: the event source is
-    #: unavailable; reconnect later.
+    #: unavailable; reconnect later. `unauthorized`: the token has expired or was revoked.
     reason: str
 
 
@@ -935,10 +983,12 @@ class JoinRequest(TypedDict):
     """Body of `POST /v1/join`."""
     #: The name of the new node. Default: the next unused name of n1, n2, ...
     name: NotRequired[str | None]
-    #: An HMAC of the other fields that proves knowledge of the token, in base64.
+    #: An HMAC of the name and the key that proves knowledge of the token, in base64.
     proof: str
     #: A fresh X25519 public key, in base64.
     public_key: str
+    #: The id of the join token. Omitted with the admin token.
+    token_id: NotRequired[str | None]
 
 
 class JournalEntry(TypedDict):
@@ -1341,6 +1391,22 @@ class NamedStateReport(TypedDict):
     writers: List[str]
     #: The wall clock part of `hlc`.
     written_at_ms: NotRequired[int | None]
+
+
+class NodeActivity(TypedDict):
+    """The activity of one member, or why it is not known."""
+    #: The member's incarnation. Samples of different incarnations cannot be compared.
+    incarnation: int
+    #: The Raft groups that the member leads.
+    leads: List[str]
+    #: The member's name.
+    node: str
+    #: The error, if the member could not be queried.
+    problem: NotRequired[str | None]
+    #: The samples, oldest first. The last was taken for this request. Empty if `problem` is set.
+    samples: List[ActivitySample]
+    #: `alive`, `draining`, `suspect` or `down`.
+    state: str
 
 
 class NodeCachesReport(TypedDict):
@@ -2637,6 +2703,72 @@ class TextReport(TypedDict):
     chars: int
     #: The text's name.
     name: str
+
+
+class TokenCreated(TypedDict):
+    """Response to `POST /v1/tokens`."""
+    #: The text to send as the bearer token. No later response contains it.
+    secret: str
+    #: The new token.
+    token: TokenReport
+    #: The members that may refuse the token until they reconnect or are upgraded.
+    unconfirmed: List[str]
+
+
+class TokenReport(TypedDict):
+    """An issued token, without its secret."""
+    #: The size limit of a request body.
+    body_bytes_max: NotRequired[int | None]
+    #: When the token was created.
+    created_at_ms: int
+    #: The caller that created the token.
+    created_by: str
+    #: When the token expires.
+    expires_at_ms: NotRequired[int | None]
+    #: The grants. Empty if the role covers the whole API.
+    grants: List[str]
+    #: The public part of the token: 16 hexadecimal digits.
+    id: str
+    #: The only node that accepts a join token.
+    issuer: NotRequired[str | None]
+    #: The label, or the name of the node that a join token admits.
+    name: str
+    #: The requests per second that each node admits.
+    rate_max: NotRequired[int | None]
+    #: `read`, `operate`, `administer` or `join`.
+    role: str
+    #: `active`, `expired`, `revoked`, `used`, or `unreadable` if a later release created it.
+    state: str
+
+
+class TokenRequest(TypedDict):
+    """Body of `POST /v1/tokens`."""
+    #: The size limit of a request body, at most 16 MiB. Default: the limit of each route.
+    body_bytes_max: NotRequired[int | None]
+    #: The lifetime. Default: no expiry, or one hour for `join`, which allows at most 7 days.
+    expires_in_ms: NotRequired[int | None]
+    #: Up to 64 of `SERVICE` or `SERVICE:PREFIX`. Without grants, the role covers the whole API.
+    grants: NotRequired[List[str]]
+    #: A label of 1 to 64 letters, digits, `-`, `_`, `.` and `@`. For `join`, the new node's name.
+    name: str
+    #: The requests per second that each node admits. Default: no limit.
+    rate_max: NotRequired[int | None]
+    #: `read`, `operate` or `administer`, or `join` for a token that admits one node.
+    role: str
+
+
+class TokenRevoked(TypedDict):
+    """Response to `DELETE /v1/tokens/{id}`."""
+    #: The revoked token.
+    token: TokenReport
+    #: The members that may accept the token until they reconnect.
+    unconfirmed: List[str]
+
+
+class TokensReport(TypedDict):
+    """Response to `GET /v1/tokens`."""
+    #: All tokens that this node knows, the oldest first.
+    tokens: List[TokenReport]
 
 
 class TopicReport(TypedDict):

@@ -5,6 +5,7 @@ import { BaseClient, Group, type Stream, type Value, segment } from "./runtime.j
 
 /** A client for the nodes of one cluster, with one method per route. */
 export class Client extends BaseClient {
+  readonly access = new Access(this);
   readonly backup = new Backup(this);
   readonly caches = new Caches(this);
   readonly cluster = new Cluster(this);
@@ -33,6 +34,50 @@ export class Client extends BaseClient {
   readonly topics = new Topics(this);
   readonly values = new Values(this);
   readonly workflows = new Workflows(this);
+}
+
+export class Access extends Group {
+  /**
+   * Reads this node's audit log, from its newest page to its oldest.
+   *
+   * `GET /v1/audit`
+   */
+  async auditList(options: {
+    /** Cursor: the `next` value of the previous page */
+    after?: string;
+  } = {}): Promise<models.AuditLogPage> {
+    return (await this.client.send({ method: "GET", path: `/v1/audit`, query: { after: options.after } })).json();
+  }
+
+  /**
+   * Creates a token that every node accepts, or a join token that this node accepts once.
+   *
+   * The token is on this node's disk before the response. It needs no majority.
+   *
+   * `POST /v1/tokens`
+   */
+  async tokensCreate(body: models.TokenRequest): Promise<models.TokenCreated> {
+    return (await this.client.send({ method: "POST", path: `/v1/tokens`, json: body })).json();
+  }
+
+  /**
+   * Lists the issued tokens, including ended ones, without their secrets.
+   *
+   * `GET /v1/tokens`
+   */
+  async tokensList(): Promise<models.TokensReport> {
+    return (await this.client.send({ method: "GET", path: `/v1/tokens` })).json();
+  }
+
+  /**
+   * Revokes a token and ends its open streams, on every node. Safe to repeat.
+   *
+   * `DELETE /v1/tokens/{id}`
+   * @param id The token's id
+   */
+  async tokensRevoke(id: string | models.Int64): Promise<models.TokenRevoked> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/tokens/${segment(id)}` })).json();
+  }
 }
 
 export class Backup extends Group {
@@ -171,6 +216,22 @@ export class Caches extends Group {
 
 export class Cluster extends Group {
   /**
+   * Reports the resource usage and traffic of every member, now and over time. Queries every member,
+   * with a timeout of one second.
+   *
+   * Each node takes a sample every 10 seconds and keeps six hours in memory. A long window is thinned to
+   * about 120 samples per node.
+   *
+   * `GET /v1/activity`
+   */
+  async activity(options: {
+    /** Seconds of history, 0 to 21,600; default 0, which gives only the current sample */
+    window_s?: number;
+  } = {}): Promise<models.ActivityReport> {
+    return (await this.client.send({ method: "GET", path: `/v1/activity`, query: { window_s: options.window_s } })).json();
+  }
+
+  /**
    * Lists the cluster's current alarms, each with its effect. Queries every member, with a timeout
    * of one second.
    *
@@ -282,7 +343,7 @@ export class Cluster extends Group {
   /**
    * Issues a certificate, the gossip keys, seeds and settings to a new node. `purlin join` calls it.
    *
-   * The body proves knowledge of the token without revealing it, so send no `Authorization` header.
+   * The body proves knowledge of the admin token or a join token, so send no `Authorization` header.
    * Only the sender can decrypt the response. This node needs `tls.ca_dir`.
    *
    * `POST /v1/join`

@@ -3,6 +3,45 @@
 /** A 64-bit integer: a `number` if that is exact, and otherwise a `bigint`. */
 export type Int64 = number | bigint;
 
+/** `GET /v1/activity`: the resource usage and traffic of every member. */
+export interface ActivityReport {
+  /** When the members were queried, in Unix milliseconds by the answering node's clock. */
+  at_ms: Int64;
+  /** The cluster's name. */
+  cluster: string;
+  /** The answering node. */
+  node: string;
+  /** The members that have not left, in name order. */
+  nodes: Array<NodeActivity>;
+}
+
+/**
+ * A node's figures at one moment. Counts are totals since its start: for a rate, divide the difference
+ * of two samples by the difference of their `uptime_ms`.
+ */
+export interface ActivitySample {
+  /** Calls received from other nodes, including Purlin's own. */
+  calls: Int64;
+  /** Processor time used. `null` if the operating system does not report it. */
+  cpu_ms?: Int64 | null;
+  /** Messages of topics, published here or received from other nodes. */
+  messages: Int64;
+  /** The processes that are running now. */
+  processes: Int64;
+  /** The sum of the applied indexes of the node's Raft groups. It falls when a group is removed. */
+  raft_entries: Int64;
+  /** Payload bytes received from other nodes. */
+  received_bytes: Int64;
+  /** HTTP requests admitted. */
+  requests: Int64;
+  /** Resident memory. `null` if the operating system does not report it. */
+  rss_bytes?: Int64 | null;
+  /** Payload bytes sent to other nodes. */
+  sent_bytes: Int64;
+  /** The time since the node started. */
+  uptime_ms: Int64;
+}
+
 /** One current problem and its effect. */
 export interface AlarmReport {
   /**
@@ -52,6 +91,16 @@ export interface AskerRequest {
   attributes?: Record<string, string>;
   /** The actor's groups. */
   groups?: Array<string>;
+}
+
+/** Response to `GET /v1/audit`: one file of a node's audit log. */
+export interface AuditLogPage {
+  /** The lines as stored, the oldest first. Each is a JSON object, unless it is damaged. */
+  lines: Array<string>;
+  /** The cursor of the next older page, if there is one. */
+  next?: string | null;
+  /** The node that wrote the log. */
+  node: string;
 }
 
 /** One change of a flag. */
@@ -485,7 +534,7 @@ export interface End {
   /**
    * `shutdown`: the node is stopping; connect to another. `finished`: there are no more events.
    * `slow`: the client was too slow for its chosen policy. `closed`: the event source is
-   * unavailable; reconnect later.
+   * unavailable; reconnect later. `unauthorized`: the token has expired or was revoked.
    */
   reason: string;
 }
@@ -967,10 +1016,12 @@ export interface JoinReply {
 export interface JoinRequest {
   /** The name of the new node. Default: the next unused name of n1, n2, ... */
   name?: string | null;
-  /** An HMAC of the other fields that proves knowledge of the token, in base64. */
+  /** An HMAC of the name and the key that proves knowledge of the token, in base64. */
   proof: string;
   /** A fresh X25519 public key, in base64. */
   public_key: string;
+  /** The id of the join token. Omitted with the admin token. */
+  token_id?: string | null;
 }
 
 /** One entry of a workflow's journal. Its identity is `kind`, `name` and `key`. */
@@ -1390,6 +1441,22 @@ export interface NamedStateReport {
   writers: Array<string>;
   /** The wall clock part of `hlc`. */
   written_at_ms?: Int64 | null;
+}
+
+/** The activity of one member, or why it is not known. */
+export interface NodeActivity {
+  /** The member's incarnation. Samples of different incarnations cannot be compared. */
+  incarnation: Int64;
+  /** The Raft groups that the member leads. */
+  leads: Array<string>;
+  /** The member's name. */
+  node: string;
+  /** The error, if the member could not be queried. */
+  problem?: string | null;
+  /** The samples, oldest first. The last was taken for this request. Empty if `problem` is set. */
+  samples: Array<ActivitySample>;
+  /** `alive`, `draining`, `suspect` or `down`. */
+  state: string;
 }
 
 /** The caches of one member. */
@@ -2755,6 +2822,72 @@ export interface TextReport {
   chars: Int64;
   /** The text's name. */
   name: string;
+}
+
+/** Response to `POST /v1/tokens`. */
+export interface TokenCreated {
+  /** The text to send as the bearer token. No later response contains it. */
+  secret: string;
+  /** The new token. */
+  token: TokenReport;
+  /** The members that may refuse the token until they reconnect or are upgraded. */
+  unconfirmed: Array<string>;
+}
+
+/** An issued token, without its secret. */
+export interface TokenReport {
+  /** The size limit of a request body. */
+  body_bytes_max?: number | null;
+  /** When the token was created. */
+  created_at_ms: Int64;
+  /** The caller that created the token. */
+  created_by: string;
+  /** When the token expires. */
+  expires_at_ms?: Int64 | null;
+  /** The grants. Empty if the role covers the whole API. */
+  grants: Array<string>;
+  /** The public part of the token: 16 hexadecimal digits. */
+  id: string;
+  /** The only node that accepts a join token. */
+  issuer?: string | null;
+  /** The label, or the name of the node that a join token admits. */
+  name: string;
+  /** The requests per second that each node admits. */
+  rate_max?: number | null;
+  /** `read`, `operate`, `administer` or `join`. */
+  role: string;
+  /** `active`, `expired`, `revoked`, `used`, or `unreadable` if a later release created it. */
+  state: string;
+}
+
+/** Body of `POST /v1/tokens`. */
+export interface TokenRequest {
+  /** The size limit of a request body, at most 16 MiB. Default: the limit of each route. */
+  body_bytes_max?: number | null;
+  /** The lifetime. Default: no expiry, or one hour for `join`, which allows at most 7 days. */
+  expires_in_ms?: Int64 | null;
+  /** Up to 64 of `SERVICE` or `SERVICE:PREFIX`. Without grants, the role covers the whole API. */
+  grants?: Array<string>;
+  /** A label of 1 to 64 letters, digits, `-`, `_`, `.` and `@`. For `join`, the new node's name. */
+  name: string;
+  /** The requests per second that each node admits. Default: no limit. */
+  rate_max?: number | null;
+  /** `read`, `operate` or `administer`, or `join` for a token that admits one node. */
+  role: string;
+}
+
+/** Response to `DELETE /v1/tokens/{id}`. */
+export interface TokenRevoked {
+  /** The revoked token. */
+  token: TokenReport;
+  /** The members that may accept the token until they reconnect. */
+  unconfirmed: Array<string>;
+}
+
+/** Response to `GET /v1/tokens`. */
+export interface TokensReport {
+  /** All tokens that this node knows, the oldest first. */
+  tokens: Array<TokenReport>;
 }
 
 /** One topic as the answering node sees it. */
