@@ -80,6 +80,8 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
             // Reads the resolver configuration. Simulated nodes have no name servers.
             "purlin-cluster/src/discovery/dns.rs",
             "purlin-discovery/src/backend/kubernetes.rs",
+            // Certificates for other servers, which simulated nodes do not call.
+            "purlin-http/src/tls.rs",
             "purlin/src/config/check.rs",
             "purlin/src/config/discovery.rs",
             "purlin/src/config/file.rs",

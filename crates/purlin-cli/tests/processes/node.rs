@@ -196,7 +196,7 @@ fn a_wrong_command_line_is_exit_code_2() {
         &["nonsense"][..],
         &["up", "--nodes", "0"],
         &["up", "--http-port", "7400"],
-        &["status", "--node", "https://127.0.0.1:1"],
+        &["status", "--node", "ftp://127.0.0.1:1"],
         &["status", "--node", "no-such-node"],
         &["drain"],
         &["completions", "tcsh"],
