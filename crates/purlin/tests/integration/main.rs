@@ -5,6 +5,7 @@
 mod cached;
 mod coordination;
 mod deferred;
+mod discovery;
 mod drain;
 mod environment;
 mod jobs;
