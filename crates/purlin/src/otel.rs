@@ -17,11 +17,13 @@
 //! # Ok::<(), purlin::otel::ExportError>(())
 //! ```
 //!
-//! A [`MetricsExporter`] sends the metrics that `/metrics` serves.
+//! A `MetricsExporter` sends the metrics that `/metrics` serves. It needs the feature `cluster` too.
 
 mod collector;
+#[cfg(feature = "cluster")]
 mod exposition;
 mod layer;
+#[cfg(feature = "cluster")]
 mod metrics_exporter;
 mod sampling;
 mod span_queue;
@@ -45,6 +47,7 @@ use self::{
     variables::Variables,
 };
 
+#[cfg(feature = "cluster")]
 pub use self::metrics_exporter::MetricsExporter;
 
 /// The `tracing` target of the exported spans. A program may use it for its own spans too.
@@ -53,7 +56,7 @@ pub const SPAN_TARGET: &str = "purlin::span";
 /// How long the last spans may take to send.
 const SHUTDOWN_WITHIN: Duration = Duration::from_secs(5);
 
-/// Why an [`Exporter`] or a [`MetricsExporter`] could not be created.
+/// Why an exporter could not be created.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExportError {
