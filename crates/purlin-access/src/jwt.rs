@@ -26,7 +26,7 @@ const CLOCK_SKEW_MS: u64 = 30_000;
 /// The optional claim that lists grants.
 const GRANTS_CLAIM: &str = "purlin_grants";
 
-/// Which tokens are accepted, and with which role.
+/// The rules for accepting a JWT and choosing its role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
     /// The exact value of the claim `iss`.

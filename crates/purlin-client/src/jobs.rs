@@ -209,11 +209,11 @@ pub struct Job {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum JobState {
-    /// It waits for a free slot.
+    /// The job waits for a free slot.
     Available,
-    /// It waits for its start time.
+    /// The job waits for its start time.
     Scheduled,
-    /// It waits for other jobs.
+    /// The job waits for other jobs.
     Waiting,
     /// A node runs it.
     Running,
@@ -223,11 +223,11 @@ pub enum JobState {
     Suspended,
     /// The workflow waits for an operator.
     Parked,
-    /// It ended with a result.
+    /// The job ended with a result.
     Completed,
-    /// It was cancelled.
+    /// The job was cancelled.
     Cancelled,
-    /// It failed permanently.
+    /// The job failed permanently.
     Discarded,
     /// A state of a later release.
     #[serde(other)]

@@ -17,7 +17,7 @@ const CA: &str = "discovery.ca_file";
 const CERT: &str = "discovery.cert_file";
 const KEY: &str = "discovery.key_file";
 
-/// Key prefixes, and the keys of which one must be set for them to have an effect.
+/// Pairs of a key prefix and its enabling keys. Keys with that prefix need one enabling key.
 const REQUIREMENTS: [(&str, &[&str]); 5] = [
     ("discovery.kubernetes_", &[KUBERNETES]),
     ("discovery.consul_", &[CONSUL]),

@@ -12,7 +12,7 @@ use crate::backend::{Failure, Listing};
 /// The most endpoints that are kept. An empty slice counts as one.
 const ENDPOINTS_MAX: usize = 20_000;
 
-/// Which port and pods of a Service to dial.
+/// Selects the port and the pods of a Service to dial.
 pub(super) struct Selection {
     pub(super) port: String,
     pub(super) ready_only: bool,
