@@ -250,7 +250,7 @@ Waits until the node has left. Needs the token.")]
     Drain(DrainArgs),
     /// Remove a down member permanently and give its votes to other nodes
     Forget(ForgetArgs),
-    /// Save the cluster's keys, CRDTs, flags and programs to a file
+    /// Save the cluster's keys, CRDTs, flags, programs and jobs to a file
     Backup(BackupArgs),
     /// Load a backup into a running cluster
     Restore(RestoreArgs),

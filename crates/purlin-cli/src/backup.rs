@@ -7,7 +7,6 @@ mod file;
 
 use std::{fmt::Display, fs, path::Path, time::Duration};
 
-use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use purlin::{DrillKind, core::WallTime, net::certs::date};
 use purlin_client::Method;
@@ -29,6 +28,9 @@ const BATCH_WITHIN: Duration = Duration::from_secs(300);
 const RECORD_WITHIN: Duration = Duration::from_secs(40);
 /// The number of failed records that are listed with their reason.
 const FAILURES_SHOWN: usize = 100;
+/// Durable state that an operator must copy or create separately.
+const NEVER_INCLUDED: &str = "issued tokens, certificates, configuration, live settings, the audit log, \
+                              the job archive, children of application supervisors";
 
 pub(crate) async fn backup(
     client: &Client,
@@ -85,8 +87,7 @@ pub(crate) async fn restore(
             "the restore through {url} is incomplete: {reason}; fix the cause and repeat it with --overwrite"
         ))
     };
-    let batches = [backup.data, backup.programs].concat();
-    let uploaded = upload(&node, batches, args, output).await;
+    let uploaded = upload(&node, &backup, args, output).await;
     let passed = uploaded.as_ref().is_ok_and(|report| report.failed.is_empty());
     for cluster in [Some(&node), origin.as_ref()].into_iter().flatten() {
         record_or_warn(cluster, DrillKind::RestoreTest, passed, &backup.summary, output).await;
@@ -173,22 +174,45 @@ fn read_passphrase(path: Option<&Path>) -> Result<Option<Secret>, Failure> {
 
 async fn upload(
     node: &Client,
-    batches: Vec<Bytes>,
+    backup: &Backup,
     args: &RestoreArgs,
-    output: &Output,
+    output: &mut Output,
 ) -> Result<RestoreReport, Failure> {
     let progress = progress_bar("{spinner} restoring  {bar:30} {percent}%  {elapsed}", output);
-    progress.set_length(batches.len() as u64);
+    progress.set_length((backup.data.len() + backup.programs.len()) as u64);
     let path = format!("/v1/restore/records?sequence_gap={}", args.sequence_gap);
     let mut total = RestoreReport::default();
-    for batch in batches {
-        let report: RestoreReport =
-            node.send_within(Method::POST, &path, batch, BATCH_WITHIN).await?;
+    let mut replaces = args.overwrite;
+    for (position, batch) in backup.data.iter().chain(&backup.programs).enumerate() {
+        let send = async |query: &str| {
+            let path = format!("{path}{query}");
+            node.send_within::<RestoreReport>(Method::POST, &path, batch.clone(), BATCH_WITHIN)
+                .await
+        };
+        let query = match (replaces, backup.continuing.contains(&position)) {
+            (false, _) => "",
+            (true, false) => "&replace=all",
+            (true, true) => "&replace=all_but_first",
+        };
+        let report = match send(query).await {
+            Err(failure) if replaces && is_unknown_parameter(&failure) => {
+                output.note(
+                    "the node runs an older release: sets and maps have kept the entries that the backup does not have",
+                );
+                replaces = false;
+                send("").await?
+            }
+            result => result?,
+        };
         total.expired += report.expired;
         total.failed.extend(report.failed);
         progress.inc(1);
     }
     Ok(total)
+}
+
+fn is_unknown_parameter(failure: &Failure) -> bool {
+    failure.text().is_some_and(|text| text.contains("unknown query parameter"))
 }
 
 /// Sends `request` to the contacted node or, if that stores only part of the data, to the other
@@ -238,5 +262,5 @@ fn print_summary(headline: &str, summary: &BackupSummary, output: &mut Output) -
             output.line(&format!("{kind} not included: {}", names.join(", ")))?;
         }
     }
-    Ok(())
+    output.line(&format!("no backup includes: {NEVER_INCLUDED}"))
 }

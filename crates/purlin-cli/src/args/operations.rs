@@ -16,7 +16,8 @@ Examples:
 
 The cluster keeps serving. All keys are read at one revision, which needs a majority.
 Not included: locks, leases and their keys, programs with --restart never, caches, ephemeral
-values and certificates. The file has mode 600 and appears only when it is complete.
+values, issued tokens and certificates. Jobs and workflows are included, with their queues and
+cron entries. The file has mode 600 and appears only when it is complete.
 Needs the token.")]
 pub(crate) struct BackupArgs {
     /// File to write; an earlier backup at this path is replaced

@@ -1,10 +1,13 @@
 //! Encodes and validates the frames of a backup. Backup files store these bytes, so they are fixed.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use bytes::{Buf as _, Bytes};
 use purlin::{programs::programs::StoredSpec, supervisor::placement::Constraints};
-use purlin_replica::ExportedEntry;
+use purlin_replica::{ExportedEntry, collection::entry_of};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -156,6 +159,13 @@ pub struct Backup {
     pub data: Vec<Bytes>,
     /// One batch per program. Restore them last, so that the programs find their data.
     pub programs: Vec<Bytes>,
+    /// The positions in `data` of the batches that begin in the middle of a set or map.
+    pub continuing: BTreeSet<usize>,
+}
+
+/// Returns the name of the CRDT to which the replica's key `key` belongs.
+pub(super) fn name_of(key: &Bytes) -> Bytes {
+    entry_of(key).map_or_else(|| key.clone(), |(name, ..)| name)
 }
 
 impl Backup {
@@ -165,13 +175,22 @@ impl Backup {
     /// [`FormatError`].
     pub fn parse(mut bytes: Bytes) -> Result<Self, FormatError> {
         let summary = serde_json::from_slice(&take_frame(&mut bytes)?).map_err(undecodable)?;
-        let mut backup = Self { summary, data: Vec::new(), programs: Vec::new() };
+        let mut backup =
+            Self { summary, data: Vec::new(), programs: Vec::new(), continuing: BTreeSet::new() };
+        let mut last_name = None;
         let (mut unbatched, mut records, mut found) = (bytes.clone(), 0, BackupCounts::default());
         while !bytes.is_empty() {
             let start = unbatched.len() - bytes.len();
             let record = take_record(&mut bytes)?;
             let end = unbatched.len() - bytes.len();
             found.add(&record);
+            if let Record::Crdt(entry) = &record {
+                let name = Some(name_of(&entry.key));
+                if records == 0 && name == last_name {
+                    backup.continuing.insert(backup.data.len());
+                }
+                last_name = name;
+            }
             records += 1;
             if matches!(record, Record::Program { .. }) {
                 backup.data.extend((start > 0).then(|| unbatched.split_to(start)));
@@ -260,6 +279,22 @@ mod tests {
         };
         assert_eq!(sizes(backup.data), [1_000, 1_000, 500]);
         assert_eq!(sizes(backup.programs), [1]);
+    }
+
+    #[test]
+    fn a_batch_that_begins_inside_a_set_is_marked() {
+        let element = |name: &str, number: u32| {
+            let bytes =
+                postcard::to_stdvec(&(format!("{name}\0s{number:05}"), [0_u8; 0].as_slice()));
+            Record::Crdt(postcard::from_bytes(&bytes.unwrap()).unwrap())
+        };
+        let sets = [("a", 2_000), ("b", 1_500)].into_iter();
+        let records: Vec<_> =
+            sets.flat_map(|(name, size)| (0..size).map(move |it| element(name, it))).collect();
+        let mut summary = BackupSummary::default();
+        records.iter().for_each(|record| summary.counts.add(record));
+        let backup = Backup::parse(encode(&summary, records).flatten().collect()).unwrap();
+        assert_eq!(backup.continuing, BTreeSet::from([1, 3]));
     }
 
     #[test]

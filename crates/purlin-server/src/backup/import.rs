@@ -1,8 +1,9 @@
 //! Writes the records of a backup into a running cluster. Every step can be repeated.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use axum::http::StatusCode;
+use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use purlin::{
     coordination::{
@@ -17,12 +18,14 @@ use purlin::{
     },
 };
 use purlin_core::Advice;
-use purlin_replica::{ExportedEntry, ReplicaSet};
+use purlin_replica::{ExportedEntry, ReplicaSet, StateError};
 use tokio::time::{Instant, sleep};
 
 use super::{
     export::{Snapshot, read_machine},
-    format::{BATCH_BYTES, BackupCounts, BackupSummary, Record, RestoreReport, RestoreRequest},
+    format::{
+        BATCH_BYTES, BackupCounts, BackupSummary, Record, RestoreReport, RestoreRequest, name_of,
+    },
 };
 use crate::{
     coordination::{kv_problem, request_problem},
@@ -42,6 +45,15 @@ const REPLICATE_WITHIN: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The number of sequences that are raised concurrently.
 const SEQUENCES_IN_FLIGHT: usize = 32;
+
+/// The CRDTs of a batch that lose the entries which the batch does not have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Replace {
+    None,
+    All,
+    /// The first CRDT of the batch continues from the previous batch, which has replaced it.
+    AllButFirst,
+}
 
 /// Checks that the cluster can take the backup, then raises its revision and fencing tokens.
 pub(crate) async fn begin(host: &NodeAdapter, request: &RestoreRequest) -> Result<(), Problem> {
@@ -86,6 +98,7 @@ pub(crate) async fn write(
     host: &NodeAdapter,
     records: Vec<Record>,
     sequence_gap: u64,
+    replace: Replace,
 ) -> Result<RestoreReport, Problem> {
     let (mut report, now_ms) = (RestoreReport::default(), host.wall().as_millis());
     let (mut puts, mut sequences) = (Vec::new(), Vec::new());
@@ -114,8 +127,8 @@ pub(crate) async fn write(
         .buffer_unordered(SEQUENCES_IN_FLIGHT)
         .try_collect::<()>()
         .await?;
-    import_entries(host.crdt(), crdts, &mut report).await?;
-    import_entries(host.flags().set(), flags, &mut report).await?;
+    import_entries(host.crdt(), crdts, replace, &mut report).await?;
+    import_entries(host.flags().set(), flags, Replace::None, &mut report).await?;
     for (name, spec, constraints) in programs {
         let StoredSpec::V1(spec) = *spec;
         if let Err(error) = host.programs().run(&name, spec, *constraints).await {
@@ -173,6 +186,7 @@ async fn raise_sequence(host: &NodeAdapter, name: String, target: u64) -> Result
 async fn import_entries(
     set: &ReplicaSet,
     entries: Vec<ExportedEntry>,
+    replace: Replace,
     report: &mut RestoreReport,
 ) -> Result<(), Problem> {
     if entries.is_empty() {
@@ -180,9 +194,12 @@ async fn import_entries(
     }
     let target = set.clone();
     let import = tokio::task::spawn_blocking(move || {
-        entries.into_iter().map(|entry| (target.import(&entry), entry.key)).collect::<Vec<_>>()
+        remove_other_entries(&target, &entries, replace)?;
+        Ok(entries.into_iter().map(|entry| (target.import(&entry), entry.key)).collect())
     });
-    for (result, key) in import.await.expect("the importing task is never aborted") {
+    let imported: Result<Vec<_>, StateError> =
+        import.await.expect("the importing task is never aborted");
+    for (result, key) in imported.map_err(|error| state::refused(&error))? {
         match result {
             Ok(is_live) => report.expired += u64::from(!is_live),
             // One value beyond a limit must not make the rest of the backup unusable.
@@ -199,6 +216,30 @@ async fn import_entries(
     let deadline = Instant::now() + REPLICATE_WITHIN;
     while set.status().lag.iter().any(|lag| lag.writes > 0) && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Removes what `set` stores under the names of `entries`, unless `entries` has the same key.
+fn remove_other_entries(
+    set: &ReplicaSet,
+    entries: &[ExportedEntry],
+    replace: Replace,
+) -> Result<(), StateError> {
+    let skipped = match replace {
+        Replace::None => return Ok(()),
+        Replace::All => 0,
+        Replace::AllButFirst => 1,
+    };
+    let kept: BTreeSet<&Bytes> = entries.iter().map(|entry| &entry.key).collect();
+    let mut names: Vec<Bytes> = entries.iter().map(|entry| name_of(&entry.key)).collect();
+    names.dedup();
+    for name in names.into_iter().skip(skipped) {
+        let prefix = [&name[..], &[0]].concat();
+        let stored = set.entries(&prefix).map(|(key, _)| key).filter(|key| name_of(key) == name);
+        for key in stored.chain([name.clone()]).filter(|key| !kept.contains(key)) {
+            set.remove(key)?;
+        }
     }
     Ok(())
 }

@@ -74,7 +74,10 @@ pub(super) async fn begin_restore(
 /// Safe to repeat on the same node.
 #[utoipa::path(
     post, path = "/v1/restore/records", tag = "backup", security(("token" = [])),
-    params(("sequence_gap" = Option<u32>, Query, description = "How many numbers each sequence skips; default 0")),
+    params(
+        ("sequence_gap" = Option<u32>, Query, description = "How many numbers each sequence skips; default 0"),
+        ("replace" = Option<String>, Query, description = "`all`: each set and map of the batch loses the entries that the batch does not have. `all_but_first`: the same, for a batch that begins in the middle of a set or map. Default: entries are only added"),
+    ),
     request_body(content = Binary, description = "Whole frames of a backup, without the first", content_type = "application/octet-stream"),
     responses(
         (status = 200, body = RestoreReport),
@@ -92,7 +95,17 @@ pub(super) async fn restore_records(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<RestoreReport>, Problem> {
-    let gap = Params::read(&uri, &["sequence_gap"])?.number("sequence_gap", &(0..=u32::MAX))?;
+    let params = Params::read(&uri, &["sequence_gap", "replace"])?;
+    let gap = params.number("sequence_gap", &(0..=u32::MAX))?;
+    let replace = match params.get("replace") {
+        None => import::Replace::None,
+        Some("all") => import::Replace::All,
+        Some("all_but_first") => import::Replace::AllButFirst,
+        Some(other) => {
+            let detail = format!("replace must be all or all_but_first, not {other:?}");
+            return Err(Problem::bad_input("replace", other, "all or all_but_first", detail));
+        }
+    };
     refuse_encoded(&headers)?;
     let batch = read_body("the batch", body, BATCH_BYTES_MAX, app.limits.body_within()).await?;
     let invalid = |detail| Problem::bad_input("body", "", "frames of a backup", detail);
@@ -100,6 +113,6 @@ pub(super) async fn restore_records(
     if records.is_empty() {
         return Err(invalid("the body is empty".to_owned()));
     }
-    let written = import::write(&app.host, records, gap.unwrap_or(0).into()).await;
+    let written = import::write(&app.host, records, gap.unwrap_or(0).into(), replace).await;
     written.map(Json).map_err(|problem| problem.with_outcome(Outcome::Unknown, &Advice::Retry))
 }
