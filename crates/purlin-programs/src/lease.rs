@@ -11,7 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 use purlin_core::{Clock, NodeId};
-use purlin_services::lease::{Fencing, HeldLease};
+use purlin_services::lease::{Fencing, HeldLease, RETRY_INTERVAL};
 use purlin_supervisor::{WaitReporter, report_lease_waits};
 use tokio::sync::OwnedMutexGuard;
 
@@ -71,7 +71,8 @@ impl SingletonLeases {
         Arc::clone(all.entry(Arc::clone(name)).or_default())
     }
 
-    /// Waits until the node `holder` has acquired the lease of `name`.
+    /// Waits until the node `holder` has acquired the lease of `name`. Its token exceeds `floor`,
+    /// which covers the runs of that name without a lease, if the lease service can raise tokens.
     ///
     /// # Errors
     /// The reason why the lease was not acquired within [`WAIT_MAX`].
@@ -79,6 +80,7 @@ impl SingletonLeases {
         &self,
         name: &Arc<str>,
         holder: &NodeId,
+        floor: u64,
         clock: &Arc<dyn Clock>,
     ) -> Result<RunLease, String> {
         let leased = format!("{LEASE_PREFIX}{name}");
@@ -96,14 +98,37 @@ impl SingletonLeases {
         let waiting = async {
             // Wait for the previous run, which may just have been killed.
             let mut last = self.last_of(name).lock_owned().await;
-            let acquiring = HeldLease::acquire(&fencing, clock, &leased, holder, *last);
-            let lease = Arc::new(acquiring.await);
+            let mut lease = HeldLease::acquire(&fencing, clock, &leased, holder, *last).await;
             *last = lease.token();
-            RunLease { lease, last }
+            if lease.token() < floor
+                && (raise_tokens(&fencing, name, floor).await || !lease.is_held())
+            {
+                lease = HeldLease::acquire(&fencing, clock, &leased, holder, *last).await;
+                *last = lease.token();
+            }
+            RunLease { lease: Arc::new(lease), last }
         };
         tokio::time::timeout(WAIT_MAX, waiting)
             .await
             .map_err(|_late| format!("timed out after {WAIT_MAX:?} waiting for {}", awaited.lock()))
+    }
+}
+
+/// Retries until the lease service replies. Returns whether it raised its tokens.
+async fn raise_tokens(fencing: &Fencing, program: &str, floor: u64) -> bool {
+    loop {
+        match fencing.leases.raise_tokens(floor).await {
+            Ok(true) => return true,
+            Ok(false) => {
+                tracing::warn!(
+                    program,
+                    "the lease service cannot raise its fencing tokens now: the token of this \
+                     singleton is lower than those of its earlier runs without a lease, if any"
+                );
+                return false;
+            }
+            Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
+        }
     }
 }
 

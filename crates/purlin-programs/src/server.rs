@@ -145,7 +145,8 @@ impl Exec {
         let leases = args.host.turns.as_ref().filter(|_| args.spec.singleton);
         let lease = match leases {
             Some(leases) => {
-                let lease = leases.acquire(&args.name, &args.host.node, &args.host.clock).await;
+                let lease =
+                    leases.acquire(&args.name, &args.host.node, args.fence, &args.host.clock).await;
                 Some(lease.map_err(|why| ExitReason::failed(log_start_error(&log, why)))?)
             }
             None => None,

@@ -81,6 +81,13 @@ pub trait Leases: Send + Sync + fmt::Debug + 'static {
 
     /// Returns the current holder of `name`, according to the service.
     fn holder<'a>(&'a self, name: &'a str) -> LeaseFuture<'a, Option<NodeId>>;
+
+    /// Makes the tokens of later leases greater than `floor`. Returns `false` if the service cannot
+    /// do that, which the default implementation always does.
+    fn raise_tokens(&self, floor: u64) -> LeaseFuture<'_, bool> {
+        let _ = floor;
+        Box::pin(async { Ok(false) })
+    }
 }
 
 /// The lease service and lease duration used for fencing.

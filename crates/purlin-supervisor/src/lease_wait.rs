@@ -63,4 +63,8 @@ impl Leases for ReportingLeases {
     fn holder<'a>(&'a self, name: &'a str) -> LeaseFuture<'a, Option<NodeId>> {
         self.leases.holder(name)
     }
+
+    fn raise_tokens(&self, floor: u64) -> LeaseFuture<'_, bool> {
+        self.leases.raise_tokens(floor)
+    }
 }

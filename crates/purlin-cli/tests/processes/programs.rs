@@ -356,3 +356,20 @@ fn operators_learn_that_a_drain_interrupted_a_program() {
     assert!(err.contains("program job is not running"), "{err}");
     wait_until("`logs -f` ends", TIMEOUT, || following.child.try_wait().unwrap());
 }
+
+#[test]
+fn the_fencing_token_grows_when_a_program_changes_its_mode() {
+    let cluster = Cluster::start(1);
+    let user = &cluster.sandbox;
+    user.wait_for_output("kv ls", "");
+    let mut tokens = Vec::new();
+    for mode in ["", "--singleton ", ""] {
+        user.expect_exit(0, &format!("run {mode}writer -- sleep 1000"));
+        let token = || user.json("ps")["programs"][0]["fence"].as_u64();
+        let token = wait_until("the program has a token", TIMEOUT, token);
+        assert!(user.expect_exit(0, "supervisor ls exec").contains(&token.to_string()));
+        tokens.push(token);
+        user.expect_exit(0, "stop writer");
+    }
+    assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
+}

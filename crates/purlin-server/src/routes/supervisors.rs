@@ -93,8 +93,22 @@ pub(super) async fn children(
     let prefix = params.get("prefix").unwrap_or_default();
     let mut found = supervisor.list(prefix, params.get("after"), limit + 1);
     let next = cut(&mut found, limit).map(|last| last.child.id.to_string());
-    let children = found.iter().map(|it| ChildReport::of(&it.child, &it.status)).collect();
+    let children = found.iter().map(|it| ChildReport::of(&it.child, &it.status));
+    let children = children.map(|report| with_program_token(&app, &name, report));
+    let children = futures_util::future::join_all(children).await;
     Ok(Json(ChildrenReport { count: supervisor.count() as u64, children, next }))
+}
+
+/// Replaces the token of a singleton program with that of its lease, which the program has.
+async fn with_program_token(app: &App, supervisor: &str, mut report: ChildReport) -> ChildReport {
+    let programs = app.host.programs();
+    if supervisor == PROGRAMS
+        && let Some(program) = programs.which(&report.id)
+        && let Some(token) = programs.fence(&program).await
+    {
+        report.fence = token;
+    }
+    report
 }
 
 /// Restarts a quarantined or interrupted child and clears its failure history.

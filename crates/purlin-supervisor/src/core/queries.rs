@@ -141,8 +141,9 @@ impl Core {
     pub fn next_token(&self, id: &str) -> FencingToken {
         let Some(child) = self.children.get(id) else { return FencingToken(1) };
         // Start from the spec's timestamp, so that tokens keep increasing when a removed id is
-        // reused.
-        let first = child.spec.as_ref().map_or(0, |(version, _)| version.millis().as_millis());
+        // reused. The unit is microseconds, as in the tokens of leases after a restore.
+        let created = child.spec.as_ref().map_or(0, |(version, _)| version.millis().as_millis());
+        let first = created.saturating_mul(1_000);
         let placed = child.placement.as_ref().map_or(0, |(_, placement)| placement.fence.0);
         let local = child.local.as_ref().map_or(0, |local| local.fence.0);
         FencingToken(first.max(placed.max(local).saturating_add(1)))

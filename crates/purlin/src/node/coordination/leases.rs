@@ -7,8 +7,9 @@ use std::{
 
 use parking_lot::Mutex;
 use purlin_cluster::Cluster;
+use purlin_consensus::CommandError;
 use purlin_coordination::{
-    client::Coordinator,
+    client::{Coordinator, RequestError},
     machine::{ClaimLease, Claimant, Command, Kind, Mode, Reply, Resource},
 };
 use purlin_core::{NodeId, NodeName};
@@ -16,6 +17,9 @@ use purlin_services::lease::{Lease, LeaseError, LeaseFuture, Leases};
 
 /// Name prefix of the locks that back leases. It avoids collisions with other locks.
 const PREFIX: &str = "lease/";
+
+/// How long raising the tokens waits for the upgrade of the group that it needs the first time.
+const RAISE_WITHIN: Duration = Duration::from_secs(3);
 
 /// Implements leases as locks in the coordination state machine. The owner of a lock's lease is the
 /// holder's node id.
@@ -174,5 +178,16 @@ impl Leases for GroupLeases {
 
     fn holder<'a>(&'a self, name: &'a str) -> LeaseFuture<'a, Option<NodeId>> {
         Box::pin(self.holder(name))
+    }
+
+    fn raise_tokens(&self, floor: u64) -> LeaseFuture<'_, bool> {
+        Box::pin(async move {
+            match self.coordinator.within(RAISE_WITHIN).advance(floor, 0).await {
+                Ok(()) => Ok(true),
+                // The group can be upgraded only while all of its members run.
+                Err(RequestError::Command(CommandError::TooNew { .. })) => Ok(false),
+                Err(error) => Err(self.unreachable(&error)),
+            }
+        })
     }
 }
