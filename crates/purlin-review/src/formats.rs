@@ -71,8 +71,8 @@ impl Report {
         page
     }
 
-    /// Writes the report as SARIF 2.1.0. Problems are results, and accepted risks are suppressed
-    /// results. Skipped checks and missing members are notifications.
+    /// Writes the report as SARIF 2.1.0. Problems are results. Accepted risks, skipped checks and
+    /// missing members are notifications, because GitHub ignores the suppression of a result.
     #[must_use]
     pub fn to_sarif(&self) -> String {
         let rules = self.findings.iter().map(|finding| {
@@ -92,6 +92,9 @@ impl Report {
                 Outcome::Pass => {}
                 Outcome::Skipped => {
                     notes.push(notify("note", &format!("{id} skipped: {}", finding.notes())));
+                }
+                Outcome::Issues | Outcome::Fail if finding.accepted.is_some() => {
+                    notes.push(notify("note", &format!("{id}: {}", finding.notes())));
                 }
                 Outcome::Issues | Outcome::Fail => results.push(self.sarif_result(finding)),
             }
@@ -116,18 +119,20 @@ impl Report {
             (_, Severity::Low) => "note",
             _ => "warning",
         };
-        let suppress = |why| json!({"kind": "external", "justification": why});
         json!({
             "ruleId": finding.id,
             "level": level,
             "message": sarif_message(&finding.details()),
             // Code scanning services require a file, although a finding is about the cluster.
             "locations": [{
-                "physicalLocation": {"artifactLocation": {"uri": "purlin.toml"}},
+                "physicalLocation": {
+                    "artifactLocation": {"uri": "purlin.toml"},
+                    "region": {"startLine": 1},
+                },
                 "logicalLocations": [{"name": self.cluster, "kind": "resource"}],
             }],
             "partialFingerprints": {"check/v1": format!("{}/{}", self.cluster, finding.id)},
-            "suppressions": finding.accepted.iter().map(suppress).collect::<Value>(),
+            "suppressions": [],
             "properties": {"severity": finding.severity.to_string()},
         })
     }

@@ -271,12 +271,13 @@ fn an_unused_accepted_risk_is_reported() {
 }
 
 #[test]
-fn an_accepted_risk_is_suppressed_in_sarif_and_skipped_in_junit() {
+fn an_accepted_risk_is_a_notification_in_sarif_and_skipped_in_junit() {
     let report = with_accepted("ZONE-004", "2028-01-01");
     let sarif: Value = serde_json::from_str(&report.to_sarif()).unwrap();
-    let results = sarif["runs"][0]["results"].as_array().unwrap().iter();
-    let suppressed = results.filter(|it| it["suppressions"] != json!([])).map(|it| &it["ruleId"]);
-    assert_eq!(suppressed.collect::<Vec<_>>(), ["ZONE-004"]);
+    let results = sarif["runs"][0]["results"].as_array().unwrap();
+    assert!(results.iter().all(|it| it["ruleId"] != json!("ZONE-004")));
+    assert_eq!(results.len(), report.problems().count());
+    assert!(sarif["runs"][0]["invocations"].to_string().contains("accepted: a laptop"));
     let junit = report.to_junit(&|_| true);
     assert!(junit.lines().any(|line| line.contains("ZONE-004") && line.contains("<skipped")));
     assert_eq!(junit.matches("<failure").count(), report.problems().count());
