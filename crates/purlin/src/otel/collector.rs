@@ -10,10 +10,11 @@ use opentelemetry_proto::{
     },
     transform::common::tonic::ResourceAttributesWithSchema,
 };
+use prost::Message as _;
 use purlin_core::Outcome;
 use purlin_http::{
     Client, Tls,
-    http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, header},
+    http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header},
 };
 
 use super::{ExportError, variables::Variables};
@@ -60,7 +61,31 @@ pub(super) struct Collector {
 struct Failed {
     outcome: Outcome,
     may_retry: bool,
+    /// The wait that the collector asked for.
+    retry_after: Duration,
     reason: String,
+}
+
+impl Failed {
+    fn new(outcome: Outcome, may_retry: bool, reason: String) -> Self {
+        Self { outcome, may_retry, retry_after: Duration::ZERO, reason }
+    }
+}
+
+/// The response to an export. Traces and metrics use the same field numbers.
+#[derive(Clone, PartialEq, prost::Message)]
+struct ExportResponse {
+    #[prost(message, optional, tag = "1")]
+    partial_success: Option<Rejection>,
+}
+
+/// The items that a collector rejected. The body of an error response has its text in the same field.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Rejection {
+    #[prost(int64, tag = "1")]
+    count: i64,
+    #[prost(string, tag = "2")]
+    message: String,
 }
 
 impl Collector {
@@ -76,6 +101,11 @@ impl Collector {
         let url = url.parse().map_err(|error| ExportError::Setup(format!("endpoint: {error}")))?;
         let is_supported = |text: &str| (text == "http/protobuf").then_some(());
         variables.parse(&variables.name_for(signal, "PROTOCOL"), "http/protobuf", is_supported);
+        if signal == Signal::Metrics {
+            let is_cumulative = |text: &str| (text == "cumulative").then_some(());
+            let name = "OTEL_EXPORTER_OTLP_METRICS_TEMPORALITY_PREFERENCE";
+            variables.parse(name, "cumulative", is_cumulative);
+        }
         let within = variables.millis(&variables.name_for(signal, "TIMEOUT"), 10_000);
         let get = |suffix| variables.get(&variables.name_for(signal, suffix));
         let mut tls = Tls::default();
@@ -97,7 +127,7 @@ impl Collector {
         let sent = tokio::time::timeout(self.within, self.send_with_retries(body.into())).await;
         let failed = sent.map(Result::err).unwrap_or_else(|_elapsed| {
             let reason = format!("no response within {:?}", self.within);
-            Some(Failed { outcome: Outcome::Unknown, may_retry: false, reason })
+            Some(Failed::new(Outcome::Unknown, false, reason))
         });
         let signal = self.signal.name();
         let outcome = failed.as_ref().map_or("done", |failed| failed.outcome.as_str());
@@ -117,7 +147,9 @@ impl Collector {
     async fn send_with_retries(&self, body: Bytes) -> Result<(), Failed> {
         for wait in RETRY_AFTER {
             match self.send_once(body.clone()).await {
-                Err(failed) if failed.may_retry => tokio::time::sleep(wait).await,
+                Err(failed) if failed.may_retry && failed.retry_after < self.within => {
+                    tokio::time::sleep(wait.max(failed.retry_after)).await;
+                }
                 ended => return ended,
             }
         }
@@ -129,21 +161,36 @@ impl Collector {
         *request.method_mut() = Method::POST;
         *request.uri_mut() = self.url.clone();
         *request.headers_mut() = self.headers.clone();
-        let response = self.client.send(request).await.map_err(|error| {
-            let outcome = error.outcome();
-            Failed { outcome, may_retry: outcome == Outcome::NotDone, reason: error.to_string() }
-        })?;
-        let status = response.status();
-        // The status decides. Reading the body lets the next request use the same connection.
-        drop(response.into_body().bytes(RESPONSE_BYTES_MAX).await);
-        if status.is_success() {
-            return Ok(());
-        }
-        // The statuses that the OTLP specification lists as retryable.
-        let may_retry = matches!(status.as_u16(), 429 | 502 | 503 | 504);
-        let reason = format!("the collector responded with {status}");
-        Err(Failed { outcome: Outcome::NotDone, may_retry, reason })
+        // The OTLP specification asks for a retry after a disconnect, although it can duplicate data.
+        let response = self.client.send(request).await;
+        let (head, body) = response
+            .map_err(|error| Failed::new(error.outcome(), true, error.to_string()))?
+            .into_parts();
+        let body = body.bytes(RESPONSE_BYTES_MAX).await.unwrap_or_default();
+        check_response(head.status, &head.headers, &body)
     }
+}
+
+fn check_response(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Result<(), Failed> {
+    if status.is_success() {
+        return match ExportResponse::decode(body).unwrap_or_default().partial_success {
+            Some(Rejection { count: count @ 1.., message }) => {
+                let reason = format!("the collector rejected {count} items: {message:.200}");
+                Err(Failed::new(Outcome::NotDone, false, reason))
+            }
+            Some(_) | None => Ok(()),
+        };
+    }
+    let message = Rejection::decode(body).unwrap_or_default().message;
+    let reason = format!("the collector responded with {status} {message:.200}");
+    let seconds = headers.get(header::RETRY_AFTER).and_then(|it| it.to_str().ok()?.parse().ok());
+    Err(Failed {
+        outcome: Outcome::NotDone,
+        // The statuses that the OTLP specification lists as retryable.
+        may_retry: matches!(status.as_u16(), 429 | 502 | 503 | 504),
+        retry_after: Duration::from_secs(seconds.unwrap_or(0)),
+        reason: reason.trim_end().to_owned(),
+    })
 }
 
 /// Parses `name=value,name=value`, with percent-encoded values. The error quotes nothing of `list`.
@@ -179,4 +226,39 @@ pub(super) fn add_instance(resource: &mut Resource, id: &str) {
 pub(super) fn attribute(key: &str, value: String) -> KeyValue {
     let value = AnyValue { value: Some(any_value::Value::StringValue(value)) };
     KeyValue { key: key.to_owned(), value: Some(value), ..KeyValue::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use opentelemetry_proto::tonic::collector::trace::v1::{
+        ExportTracePartialSuccess, ExportTraceServiceResponse,
+    };
+
+    use super::*;
+
+    #[test]
+    fn a_partial_success_with_rejected_items_is_a_failure() {
+        let check = |rejected_spans| {
+            let error_message = "too old".to_owned();
+            let partial_success = Some(ExportTracePartialSuccess { rejected_spans, error_message });
+            let body = ExportTraceServiceResponse { partial_success }.encode_to_vec();
+            check_response(StatusCode::OK, &HeaderMap::new(), &body).err().map(|it| it.reason)
+        };
+        assert_eq!(check(3).unwrap(), "the collector rejected 3 items: too old");
+        assert_eq!(check(0), None);
+    }
+
+    #[test]
+    fn a_throttling_collector_sets_the_wait() {
+        let headers = HeaderMap::from_iter([(header::RETRY_AFTER, HeaderValue::from(7))]);
+        let failed = check_response(StatusCode::TOO_MANY_REQUESTS, &headers, b"").unwrap_err();
+        assert_eq!((failed.may_retry, failed.retry_after), (true, Duration::from_secs(7)));
+    }
+
+    #[test]
+    fn the_resource_attributes_can_name_the_service() {
+        let pair =
+            ("OTEL_RESOURCE_ATTRIBUTES".to_owned(), "a=b, service.name=my%20shop".to_owned());
+        assert_eq!(Variables::new([pair].into_iter()).service_name("purlin"), "my shop");
+    }
 }

@@ -51,7 +51,14 @@ impl Variables {
     }
 
     pub(super) fn service_name(&self, default: &str) -> String {
-        self.get("OTEL_SERVICE_NAME").unwrap_or(default).to_owned()
+        let attribute = || {
+            let attributes = self.get("OTEL_RESOURCE_ATTRIBUTES")?.split(',');
+            let mut pairs = attributes.filter_map(|pair| pair.split_once('='));
+            let (_, name) = pairs.rfind(|(key, _)| key.trim() == "service.name")?;
+            Some(percent_encoding::percent_decode_str(name.trim()).decode_utf8_lossy().into_owned())
+        };
+        let name = self.get("OTEL_SERVICE_NAME").map(str::to_owned).or_else(attribute);
+        name.unwrap_or_else(|| default.to_owned())
     }
 
     /// Parses the value of `name`. Returns `None` if it is unset, or if it is not what is `expected`.
