@@ -185,7 +185,8 @@ class BaseClient:
 
     :param urls: `http://HOST:PORT` or `https://[NAME@]HOST:PORT`, where NAME is the name in the
         node's certificate.
-    :param token_file: A file whose first line is the bearer token, instead of `token`.
+    :param token_file: A file whose first line is the bearer token, instead of `token`. It is read
+        again when a node refuses the token.
     :param ca_file: The PEM file of the authorities to trust, instead of the system's.
     :param read_timeout: How many seconds a node may send nothing in response to a read. A request's
         `wait_ms` is added to it, and to `write_timeout`.
@@ -207,11 +208,8 @@ class BaseClient:
         self._nodes = [_Node(url, ca_file is not None) for url in ([urls] if isinstance(urls, str) else urls)]
         if not self._nodes:
             raise ValueError("give the URL of at least one node")
-        if token is None and token_file is not None:
-            token = _read(token_file, "token").partition("\n")[0]
-        self._token = None if token is None else token.strip()
-        if self._token is not None and not (self._token and self._token.isascii() and self._token.isprintable()):
-            raise ValueError("the token is empty or contains characters other than printable ASCII")
+        self._token_file = token_file if token is None else None
+        self._token = self._read_token() if token is None else _checked_token(token)
         self._tls = None
         if any(node.is_https for node in self._nodes):
             self._tls = ssl.create_default_context(cadata=None if ca_file is None else _certificates(ca_file))
@@ -249,8 +247,26 @@ class BaseClient:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def _read_token(self) -> str | None:
+        if self._token_file is None:
+            return None
+        return _checked_token(_read(self._token_file, "token").partition("\n")[0])
+
     def _exchange(self, request: Request, is_stream: bool) -> _Exchange:
-        target, headers, body = _encode(request, self._token)
+        token = self._token
+        try:
+            return self._exchange_with(token, request, is_stream)
+        except NotDone as refusal:
+            if refusal.problem.get("status") != 401:
+                raise
+            with contextlib.suppress(ValueError):
+                self._token = self._read_token() or token
+            if self._token == token:
+                raise
+        return self._exchange_with(self._token, request, is_stream)
+
+    def _exchange_with(self, token: str | None, request: Request, is_stream: bool) -> _Exchange:
+        target, headers, body = _encode(request, token)
         timeout = self._read_timeout if request.is_read else self._write_timeout
         timeout += (request.query.get("wait_ms") or 0) / 1000
         failures, draining = [], None
@@ -395,6 +411,13 @@ def _parse_events(response: HTTPResponse) -> Iterator[Event[Any]]:
                 data = Value(fields["data"].encode(), {}, True).json()
                 yield Event(fields.get("event", "message"), data, fields.get("id"))
             fields = {}
+
+
+def _checked_token(text: str) -> str:
+    token = text.strip()
+    if not (token and token.isascii() and token.isprintable()):
+        raise ValueError("the token is empty or contains characters other than printable ASCII")
+    return token
 
 
 def _encode(request: Request, token: str | None) -> tuple[str, dict[str, Any], bytes | None]:

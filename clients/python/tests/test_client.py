@@ -4,7 +4,9 @@
 """
 
 import os
+import shutil
 import socket
+import tempfile
 import threading
 import unittest
 from typing import TypeVar
@@ -104,6 +106,13 @@ class Node(unittest.TestCase):
 
     def test_a_response_without_a_body_is_none(self) -> None:
         self.assertIsNone(self.client.cluster.drain(dry_run=True))
+
+    def test_a_replaced_token_file_is_read_after_a_refusal(self) -> None:
+        with tempfile.NamedTemporaryFile("w") as file:
+            print("wrong" * 8, file=file, flush=True)
+            client = Client(URL, token_file=file.name, ca_file=CA_FILE, connect_timeout=120)
+            shutil.copyfile(os.environ["PURLIN_TOKEN_FILE"], file.name)
+            self.assertTrue(client.cluster.members())
 
     def test_a_wrong_token_is_refused(self) -> None:
         with self.assertRaises(NotDone) as caught:

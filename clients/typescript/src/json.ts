@@ -1,14 +1,18 @@
 // JSON with exact 64-bit integers. `JSON.parse` would round them, and `JSON.stringify` refuses a bigint.
 
-const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
+// A pattern for a whole string would overflow the stack on millions of escapes.
+const ESCAPE_QUOTE_OR_NUMBER = /\\.|"|-?\d[\d.eE+-]*/g;
 
 /** Parses JSON. An integer that a `number` cannot hold exactly becomes a `bigint`. */
 export function parse(text: string): any {
   if (!/\d{16}/.test(text)) return JSON.parse(text);
   const marker = newMarker();
-  const marked = text.replace(STRING_OR_NUMBER, (token) =>
-    /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${marker}${token}"` : token,
-  );
+  let isInString = false;
+  const marked = text.replace(ESCAPE_QUOTE_OR_NUMBER, (token) => {
+    if (token === '"') isInString = !isInString;
+    const isLarge = !isInString && /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token));
+    return isLarge ? `"${marker}${token}"` : token;
+  });
   return JSON.parse(marked, (_, value) =>
     typeof value === "string" && value.startsWith(marker) ? BigInt(value.slice(marker.length)) : value,
   );

@@ -52,7 +52,7 @@ export class OutcomeUnknown extends PurlinError {
 export interface ClientOptions {
   /** The bearer token. */
   token?: string;
-  /** A file whose first line is the bearer token, instead of `token`. */
+  /** A file whose first line is the bearer token, instead of `token`. It is read again when a node refuses the token. */
   tokenFile?: string;
   /** The PEM file of the authorities to trust, instead of those of Node.js. */
   caFile?: string;
@@ -143,7 +143,7 @@ export function segment(name: string | number | bigint): string {
  */
 export class BaseClient {
   readonly #nodes: Node[];
-  readonly #token: string | undefined;
+  #token: string | undefined;
   readonly #options: ClientOptions;
   #current = 0;
 
@@ -156,11 +156,7 @@ export class BaseClient {
     if (ca?.includes("BEGIN CERTIFICATE") === false) throw new TypeError("the CA file has no certificate in PEM form");
     this.#nodes = [urls].flat().map((url) => new Node(url, ca, options.connectTimeoutMs ?? 3000));
     if (this.#nodes.length === 0) throw new TypeError("give the URL of at least one node");
-    const { token, tokenFile } = options;
-    this.#token = (token ?? (tokenFile === undefined ? undefined : read(tokenFile, "token").split("\n")[0]))?.trim();
-    if (this.#token !== undefined && !/^[ -~]+$/.test(this.#token)) {
-      throw new TypeError("the token is empty or contains characters other than printable ASCII");
-    }
+    this.#token = tokenOf(options);
     this.#options = options;
   }
 
@@ -184,7 +180,23 @@ export class BaseClient {
   }
 
   async #exchange(request: Request, isStream: boolean): Promise<Exchange> {
-    const message = encode(request, this.#token);
+    const token = this.#token;
+    try {
+      return await this.#exchangeWith(token, request, isStream);
+    } catch (refusal) {
+      if (!(refusal instanceof NotDone) || refusal.problem?.status !== 401) throw refusal;
+      try {
+        this.#token = tokenOf(this.#options);
+      } catch {
+        throw refusal;
+      }
+      if (this.#token === token) throw refusal;
+      return this.#exchangeWith(this.#token, request, isStream);
+    }
+  }
+
+  async #exchangeWith(token: string | undefined, request: Request, isStream: boolean): Promise<Exchange> {
+    const message = encode(request, token);
     const { readTimeoutMs = 15_000, writeTimeoutMs = 60_000 } = this.#options;
     const timeoutMs = (isRead(request) ? readTimeoutMs : writeTimeoutMs) + Number(request.query?.wait_ms ?? 0);
     const [first, count, failures] = [this.#current, this.#nodes.length, [] as string[]];
@@ -363,6 +375,14 @@ async function* parseEvents(response: http.IncomingMessage, idleMs: number): Asy
       fields = new Map();
     }
   }
+}
+
+function tokenOf({ token, tokenFile }: ClientOptions): string | undefined {
+  const text = (token ?? (tokenFile === undefined ? undefined : read(tokenFile, "token").split("\n")[0]))?.trim();
+  if (text !== undefined && !/^[ -~]+$/.test(text)) {
+    throw new TypeError("the token is empty or contains characters other than printable ASCII");
+  }
+  return text;
 }
 
 function encode({ method, path, query = {}, headers = {}, data, json }: Request, token: string | undefined): Message {

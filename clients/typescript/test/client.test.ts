@@ -2,6 +2,7 @@
 // `cargo xtask test` starts it, and sets PURLIN_NODE, PURLIN_TOKEN_FILE and PURLIN_CA_FILE.
 
 import assert from "node:assert/strict";
+import * as fs from "node:fs";
 import { createServer } from "node:net";
 import { env } from "node:process";
 import { test } from "node:test";
@@ -98,6 +99,14 @@ test("an idempotency key enqueues once", async () => {
 
 test("a response without a body is null", async () => {
   assert.equal(await client.cluster.drain(undefined, { dry_run: true }), null);
+});
+
+test("a replaced token file is read after a refusal", async () => {
+  const tokenFile = `${env.PURLIN_TOKEN_FILE}.replaced`;
+  fs.writeFileSync(tokenFile, "wrong".repeat(8));
+  const rotating = new Client(env.PURLIN_NODE, { ...options, tokenFile });
+  fs.copyFileSync(env.PURLIN_TOKEN_FILE, tokenFile);
+  assert.ok(await rotating.cluster.members());
 });
 
 test("a wrong token is refused", async () => {

@@ -5,9 +5,9 @@ use std::{
     time::Duration,
 };
 
-use purlin_http::{Tls, http::HeaderValue};
+use purlin_http::Tls;
 
-use crate::{client::Client, error::Error, node::NodeUrl};
+use crate::{client::Client, error::Error, node::NodeUrl, token::Token};
 
 /// The time limits of a [`Client`]. Change the fields of [`Timeouts::default`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl Default for Timeouts {
 #[must_use]
 pub struct Builder {
     urls: Vec<String>,
-    authorization: Option<Result<HeaderValue, Error>>,
+    authorization: Option<Result<Token, Error>>,
     tls: Tls,
     timeouts: Timeouts,
 }
@@ -53,14 +53,12 @@ impl Builder {
 
     /// Sends `token` as the bearer token. White space around it is ignored.
     pub fn token(self, token: &str) -> Self {
-        Self { authorization: Some(bearer(token)), ..self }
+        Self { authorization: Some(Token::fixed(token)), ..self }
     }
 
-    /// Reads the bearer token from the first line of a file, now.
+    /// Reads the bearer token from the first line of a file: now, and again when a node refuses it.
     pub fn token_file(self, path: impl AsRef<Path>) -> Self {
-        let token = read_text(path.as_ref());
-        let header = token.and_then(|text| bearer(text.lines().next().unwrap_or_default()));
-        Self { authorization: Some(header), ..self }
+        Self { authorization: Some(Token::from_file(path.as_ref())), ..self }
     }
 
     /// Trusts the authorities in a PEM file, such as the cluster's `ca.pem`, instead of the system's.
@@ -103,22 +101,4 @@ impl std::fmt::Debug for Builder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Builder").field("timeouts", &self.timeouts).finish_non_exhaustive()
     }
-}
-
-fn bearer(token: &str) -> Result<HeaderValue, Error> {
-    let token = token.trim();
-    let header = HeaderValue::from_str(&format!("Bearer {token}")).ok();
-    let mut header = header.filter(|_| !token.is_empty()).ok_or_else(|| {
-        Error::Invalid("the token is empty or contains a control character".to_owned())
-    })?;
-    header.set_sensitive(true);
-    Ok(header)
-}
-
-/// The error omits the path, because callers pass the token itself by mistake.
-fn read_text(path: &Path) -> Result<String, Error> {
-    let unreadable =
-        |why: &dyn std::fmt::Display| Error::Invalid(format!("cannot read the token file: {why}"));
-    let bytes = std::fs::read(path).map_err(|error| unreadable(&error))?;
-    purlin_core::text::decode(&bytes).map_err(|error| unreadable(&error))
 }

@@ -11,10 +11,7 @@ use std::{
 
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use purlin_core::Advice;
-use purlin_http::{
-    Tls,
-    http::{HeaderValue, StatusCode},
-};
+use purlin_http::{Tls, http::StatusCode};
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 
@@ -24,6 +21,7 @@ use crate::{
     node::{Failure, Node, NodeUrl},
     request::Request,
     response::{Download, Response},
+    token::Token,
 };
 
 /// The size limit of a response that is read into memory. [`Client::download`] has none.
@@ -48,7 +46,7 @@ struct Settings {
     nodes: Vec<Arc<Node>>,
     /// The index of the node that is tried first.
     current: AtomicUsize,
-    authorization: Option<HeaderValue>,
+    authorization: Option<Arc<Token>>,
     tls: Tls,
     timeouts: Timeouts,
 }
@@ -65,7 +63,7 @@ impl Client {
 
     pub(crate) fn from_parts(
         urls: Vec<NodeUrl>,
-        authorization: Option<HeaderValue>,
+        token: Option<Token>,
         tls: Tls,
         timeouts: Timeouts,
     ) -> Result<Self, Error> {
@@ -73,7 +71,7 @@ impl Client {
         let nodes: Vec<_> = urls.into_iter().map(node).collect();
         // Report an invalid CA file now.
         nodes.iter().find(|node| node.url.is_https()).map(|node| node.http()).transpose()?;
-        let current = AtomicUsize::new(0);
+        let (current, authorization) = (AtomicUsize::new(0), token.map(Arc::new));
         Ok(Self(Arc::new(Settings { nodes, current, authorization, tls, timeouts })))
     }
 
@@ -228,7 +226,7 @@ impl Client {
         request: &'a Request,
     ) -> BoxFuture<'a, Result<Response, Failure>> {
         Box::pin(async move {
-            let response = node.exchange(request, self.0.authorization.as_ref()).await?;
+            let response = node.exchange(request, self.0.authorization.as_deref()).await?;
             let (head, body) = response.into_parts();
             let (node, body) = (node.url.clone(), body.bytes(RESPONSE_BYTES_MAX).await?);
             let is_read = request.is_read();
@@ -242,7 +240,7 @@ impl Client {
         request: &'a Request,
     ) -> BoxFuture<'a, Result<Download, Failure>> {
         Box::pin(async move {
-            let body = node.exchange(request, self.0.authorization.as_ref()).await?.into_body();
+            let body = node.exchange(request, self.0.authorization.as_deref()).await?.into_body();
             Ok(Download { node: node.url.clone(), body, idle: self.0.timeouts.idle })
         })
     }

@@ -43,6 +43,7 @@ mod sse;
 pub mod stream;
 #[cfg(test)]
 mod tests;
+mod token;
 pub mod topics;
 
 pub use builder::{Builder, Timeouts};

@@ -3,20 +3,24 @@
 use std::{fmt, str::FromStr, sync::OnceLock, time::Duration};
 
 use bytes::Bytes;
+use purlin_core::Outcome;
 use purlin_http::{
     Body, Tls,
-    http::{self, HeaderValue, Uri, header},
+    http::{self, HeaderValue, StatusCode, Uri, header},
 };
 
 use crate::{
     error::{Error, Problem},
     request::Request,
+    token::Token,
 };
 
 /// The size limit of an error response. Problem documents are far smaller.
 const PROBLEM_BYTES_MAX: usize = 1 << 20;
 
 /// The base URL of a node: `HOST:PORT`, `http://HOST:PORT` or `https://[NAME@]HOST:PORT`.
+///
+/// A path may follow, if a service mounts the API under it or a proxy adds it.
 ///
 /// A node's own certificate contains its name and no address. `NAME@` accepts a certificate for that
 /// name, as in `https://n1@10.0.0.1:4900`.
@@ -68,14 +72,19 @@ impl FromStr for NodeUrl {
             return refuse(&format!("scheme {scheme} is not http or https"));
         }
         let rest = rest.trim_end_matches('/');
-        if rest.contains(['/', '?']) {
-            return refuse("a path or query is not allowed");
+        if rest.contains('?') {
+            return refuse("a query is not allowed");
         }
-        let (name, address) = rest.rsplit_once('@').map_or((None, rest), |(a, b)| (Some(a), b));
+        let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        if path.ends_with("/v1") {
+            return refuse("the path must end before /v1, which the client adds");
+        }
+        let (name, address) =
+            authority.rsplit_once('@').map_or((None, authority), |(a, b)| (Some(a), b));
         if name.is_some_and(|name| name.is_empty() || name.contains(':') || scheme == "http") {
             return refuse("only a node's name may precede @, and only after https://");
         }
-        let origin = format!("{scheme}://{address}");
+        let origin = format!("{scheme}://{address}{path}");
         let uri = origin.parse::<Uri>().ok();
         let Some(host) = uri.as_ref().and_then(Uri::host).filter(|host| !host.is_empty()) else {
             return refuse("the host is missing or invalid");
@@ -159,8 +168,33 @@ impl Node {
         Ok(self.http.get_or_init(|| http))
     }
 
-    /// Sends `request` once, without a timeout. Returns the head of a successful response.
+    /// Sends `request` without a timeout, and returns the head of a successful response. Repeats it
+    /// only if the node refuses the token and the token's file has another one.
     pub(crate) async fn exchange(
+        &self,
+        request: &Request,
+        token: Option<&Token>,
+    ) -> Result<http::Response<Body>, Failure> {
+        let Some(token) = token else { return self.send(request, None).await };
+        let header = token.header();
+        let refusal = match self.send(request, Some(&header)).await {
+            Err(Failure::Final(Error::Refused(problem)))
+                if problem.status == StatusCode::UNAUTHORIZED =>
+            {
+                Error::Refused(problem)
+            }
+            result => return result,
+        };
+        // A node also responds with 401 when the token ends in the middle of a request.
+        match token.replacement(&header) {
+            Some(header) if refusal.outcome() == Outcome::NotDone => {
+                self.send(request, Some(&header)).await
+            }
+            Some(_) | None => Err(Failure::Final(refusal)),
+        }
+    }
+
+    async fn send(
         &self,
         request: &Request,
         authorization: Option<&HeaderValue>,

@@ -241,3 +241,30 @@ fn debug_output_and_errors_omit_the_token() {
     ];
     assert!(!shown.concat().contains("secret"), "{shown:?}");
 }
+
+#[tokio::test]
+async fn the_path_of_a_url_precedes_that_of_each_request() {
+    let echo = |_, head: &str| response("200 OK", head.lines().next().unwrap());
+    let mock = Mock::start(Duration::ZERO, echo).await;
+    let client = Client::builder([format!("{}/admin/purlin/", mock.url)]).build().unwrap();
+    let response = client.send(Request::new(Method::GET, "/v1/members")).await.unwrap();
+    assert_eq!(response.body, "GET /admin/purlin/v1/members HTTP/1.1");
+}
+
+#[tokio::test]
+async fn a_replaced_token_file_is_read_after_a_refusal() {
+    let check = |_, head: &str| match head.contains("Bearer second") {
+        true => response("200 OK", ""),
+        false => response("401 Unauthorized", ""),
+    };
+    let mock = Mock::start(Duration::ZERO, check).await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "first").unwrap();
+    let client = Client::builder([&mock.url]).token_file(&file).build().unwrap();
+    let send = || client.send(Request::new(Method::POST, "/v1/x"));
+    send().await.unwrap_err();
+    std::fs::write(&file, "second").unwrap();
+    send().await.unwrap();
+    send().await.unwrap();
+    assert_eq!(mock.requests(), 4);
+}
