@@ -60,8 +60,8 @@ use crate::{
 ///
 /// # Limits
 /// Your listener manages the connections, so `connections_max`, `head_within` and `shutdown_within`
-/// of [`HttpConfig`] have no effect. The `purlin` command needs the API at the root path: mount it
-/// with `fallback_service` for that.
+/// of [`HttpConfig`] have no effect. Give the `purlin` command the path of the API, as in
+/// `--node http://127.0.0.1:8080/purlin`.
 #[derive(Debug, Clone)]
 pub struct Api {
     routes: Router,
@@ -100,8 +100,8 @@ impl Api {
 
     /// Ends every event stream with an `end` event and stops the background tasks.
     ///
-    /// Call this when your service starts to shut down, or it waits for open streams forever. The
-    /// node keeps running.
+    /// This happens automatically at [`Node::stop_requested`]. Call it if your service shuts down
+    /// before that, or it waits for open streams forever. The node keeps running.
     pub fn shutdown(&self) {
         self.closing.cancel();
     }
@@ -142,6 +142,12 @@ impl ApiBuilder {
     #[must_use]
     pub fn start(self, node: Node) -> Api {
         let closing = CancellationToken::new();
+        // An open stream would delay the graceful shutdown of the service, and with it the drain.
+        let (stop_requested, cancelled) = (node.stop_requested(), closing.clone());
+        tokio::spawn(async move {
+            cancelled.run_until_cancelled(stop_requested).await;
+            cancelled.cancel();
+        });
         let (routes, _) = self.spawn(node, &closing, &TaskTracker::new());
         Api { routes, _close_on_drop: Arc::new(closing.clone().drop_guard()), closing }
     }

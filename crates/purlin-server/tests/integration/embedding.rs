@@ -55,6 +55,16 @@ async fn shutting_down_a_mounted_api_ends_its_streams() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_mounted_api_ends_its_streams_when_the_node_stops() {
+    let cluster = TestCluster::start(1).await;
+    let (_api, url) = mount(&cluster, true).await;
+    let stream = cluster.http.get(format!("{url}/v1/events")).send().await.unwrap();
+    cluster.node(0).drain(None).await;
+    assert!(stream.text().await.unwrap().contains(r#""reason":"shutdown""#));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_console_works_below_a_path_prefix() {
     let Some(browser) = browser() else { return };
     let cluster = TestCluster::start(1).await;
