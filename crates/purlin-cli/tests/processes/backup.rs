@@ -72,3 +72,38 @@ fn a_conflicting_program_makes_the_restore_incomplete() {
     assert_eq!(user.expect_exit(0, "kv get config/limit"), "100");
     user.expect_exit(0, &format!("{RESTORE} --overwrite --skip-programs"));
 }
+
+#[test]
+fn overwrite_removes_the_entries_that_were_added_after_the_backup() {
+    let cluster = Cluster::start(1);
+    let user = &cluster.sandbox;
+    user.wait_for_output("kv ls", "");
+    for command in [
+        "set add admins ada",
+        "map put prices lamp 10",
+        "backup monday",
+        "set add admins eve",
+        "map put prices desk 0",
+        "set add admins2 bob",
+        "restore monday --overwrite",
+    ] {
+        user.expect_exit(0, command);
+    }
+    for (read, kept, removed) in
+        [("set ls admins", "ada", "eve"), ("map ls prices", "lamp", "desk")]
+    {
+        let listed = user.expect_exit(0, read);
+        assert!(listed.contains(kept) && !listed.contains(removed), "{listed}");
+    }
+    assert!(user.expect_exit(0, "set ls admins2").contains("bob"));
+}
+
+#[test]
+fn the_jobs_of_a_stored_backup_are_restored() {
+    let cluster = Cluster::start(1);
+    let user = &cluster.sandbox;
+    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/format-2/backup.purlin");
+    fs::copy(stored, user.path("file")).unwrap();
+    user.expect_exit(0, "restore file --skip-programs");
+    assert!(user.expect_exit(0, "jobs show hello:later --output json").contains("1.10"));
+}

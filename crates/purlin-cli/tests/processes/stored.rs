@@ -101,3 +101,8 @@ fn all_is_read_back(format: &str) {
 fn data_of_format_1_is_read_back_whole() {
     all_is_read_back("format-1");
 }
+
+#[test]
+fn data_of_format_2_is_read_back_whole() {
+    all_is_read_back("format-2");
+}

@@ -2,7 +2,7 @@
 
 use super::Key;
 
-/// `released.txt` lists the keys of the first release. Add a line when a release adds a key, and
+/// `released.txt` lists the keys of all releases. Add a line when a release adds a key, and
 /// never remove a line.
 #[test]
 fn every_released_key_is_still_accepted() {
