@@ -41,5 +41,6 @@ mod status;
 mod stored;
 mod support;
 mod topics;
+mod tour;
 mod up;
 mod work_file;

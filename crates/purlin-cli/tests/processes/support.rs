@@ -63,7 +63,17 @@ impl Sandbox {
 
     /// Builds a `purlin` command that is isolated from the developer's own clusters and settings.
     pub(crate) fn purlin(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(binary());
+        self.command(binary(), args)
+    }
+
+    /// Builds a shell for `line`, in which `purlin` is the binary under test.
+    pub(crate) fn shell(&self, line: &str) -> Command {
+        let folder = Path::new(binary()).parent().unwrap().display();
+        self.command("bash", &["-o", "pipefail", "-c", &format!("PATH='{folder}':$PATH; {line}")])
+    }
+
+    fn command(&self, program: &str, args: &[&str]) -> Command {
+        let mut command = Command::new(program);
         for (name, _) in
             std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("PURLIN_"))
         {
@@ -114,7 +124,7 @@ impl Sandbox {
 }
 
 /// A process that is killed when this value is dropped.
-pub(crate) struct Background(Child);
+pub(crate) struct Background(pub(crate) Child);
 
 impl Drop for Background {
     fn drop(&mut self) {
