@@ -27,6 +27,8 @@
 //!   and the task in `Engine::open` that re-enables elections.
 //! - It serves reads under a local lease. Delete `LeaderGate::leased` and the acknowledgements that
 //!   [`gate`] tracks. Keep the code that stops a leader without a quorum from sending.
+//! - A purge no longer overtakes a replication task. Delete the check of the first index in
+//!   `Log::limited_get_log_entries`.
 //! - Its idle groups are cheaper. Measure a thousand groups without [`quiet`] before deleting it.
 //! - It answers heartbeats early, installs a queued snapshot before applying entries, and refuses a
 //!   membership change until the leader's first entry is committed. Delete `Engine::append` (except

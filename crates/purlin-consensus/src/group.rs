@@ -146,6 +146,8 @@ pub(crate) struct GroupState {
     bounded: Mutex<Option<(purlin_core::Instant, u64)>>,
     /// When this node last checked that it is still a member.
     membership_checked_at: Mutex<Option<Instant>>,
+    /// When the last [`GroupState::check_majority`] ended, and its result.
+    majority_check: tokio::sync::Mutex<Option<(Instant, bool)>>,
 }
 
 impl GroupState {
@@ -177,6 +179,7 @@ impl GroupState {
             freed: Notify::new(),
             bounded: Mutex::new(None),
             membership_checked_at: Mutex::new(None),
+            majority_check: tokio::sync::Mutex::new(None),
         }
     }
 

@@ -24,6 +24,7 @@ use std::{
     future::Future,
     pin::Pin,
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -466,6 +467,24 @@ impl Raft {
             );
         }
         health_problems
+    }
+
+    /// Checks that a majority of the voters of group `name` acknowledges a leader, which every
+    /// commit needs. Works on any node with a handle to the group, writes nothing, and leaves a
+    /// quiet group quiet. Concurrent calls share one check.
+    ///
+    /// # Errors
+    /// [`ManageError::NoQuorum`] if no leader was confirmed within `within`, and
+    /// [`ManageError::NoGroup`].
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub async fn confirm_majority(&self, name: &str, within: Duration) -> Result<(), ManageError> {
+        let group_state = self.group_state(name)?;
+        match Box::pin(group_state.check_majority(within)).await {
+            true => Ok(()),
+            false => Err(ManageError::NoQuorum(name.to_owned())),
+        }
     }
 
     /// Takes a snapshot of group `name` on this node, in the background.

@@ -33,7 +33,7 @@ use parking_lot::Mutex;
 use purlin_core::NodeName;
 use purlin_net::{ChannelId, PartitionKey, rpc::CallOptions};
 
-use super::{Engine, ReadError, wire};
+use super::{Engine, ProposeError, ReadError, wire};
 
 /// The highest term in which this member has voted, and the furthest its log has reached.
 #[derive(Debug, Default)]
@@ -110,6 +110,15 @@ impl Engine {
             }
         };
         outcome.await
+    }
+
+    /// On the leader, asks the voter `name` whether it is running and has seen no later term.
+    pub(crate) async fn is_followed_by(&self, name: &NodeName) -> Result<bool, ProposeError> {
+        let term = self.leader_term().await?;
+        match self.voter(name).and_then(|log| self.confirm_with(log, name, term)) {
+            Some(reply) => Ok(reply.await),
+            None => Ok(false),
+        }
     }
 
     fn round(&self, term: u64, before: Option<Outcome>) -> Round {

@@ -131,6 +131,10 @@ impl RaftLogReader<Types> for Log {
         loop {
             let some = self.read(from, to, READ_BYTES_MAX)?;
             let Some(last) = some.last() else { return Ok(all) };
+            if some.first().is_some_and(|first| first.log_id.index != from) {
+                // A purge between two reads removed the entries that were read before.
+                all.clear();
+            }
             from = last.log_id.index + 1;
             all.extend(some);
         }
@@ -152,7 +156,13 @@ impl RaftLogReader<Types> for Log {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.read(start, end, READ_BYTES_MAX)
+        let mut entries = self.read(start, end, READ_BYTES_MAX)?;
+        // A purge can overtake a replication task, and the log then starts after `start`. openraft
+        // would send those entries with a gap. It sends a heartbeat if there are none.
+        if entries.first().is_some_and(|first| first.log_id.index != start) {
+            entries.clear();
+        }
+        Ok(entries)
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -297,5 +307,24 @@ mod tests {
             .expect("saving the commit index needs no flush");
         let committed = log.read_committed().await.expect("the commit index is readable");
         assert_eq!(committed, Some(log_id(1, refused - 1)));
+    }
+
+    #[tokio::test]
+    async fn replication_reads_nothing_if_its_first_entry_was_purged() {
+        let disk = FaultyDisk::new(1).mount();
+        let shared = SharedLog::open(disk, Path::new("/log"), SharedLogConfig::default());
+        let group = shared.expect("an empty log").group(GroupId(1));
+        let applied = AppliedState::new(1, Box::new(Hosted::<Ledger>::new()));
+        let log = Log::open(group.clone(), Arc::default(), Arc::default(), applied);
+        let mut log = log.expect("the empty log opens");
+        let entry =
+            |index| encode_entry(&Entry { log_id: log_id(1, index), payload: Payload::Blank });
+        let entries = (0..6).map(|index| (index, entry(index))).collect();
+        durable(|done| group.append(entries, done)).await.expect("the disk has free space");
+        log.purge(log_id(1, 2)).await.expect("the disk has free space");
+        for (start, expected) in [(1, 0), (2, 0), (3, 3)] {
+            let read = log.limited_get_log_entries(start, 6).await.expect("the log is readable");
+            assert_eq!(read.len(), expected, "from {start}");
+        }
     }
 }

@@ -108,6 +108,24 @@ impl GroupState {
         self.read_index(deadline).await.is_ok()
     }
 
+    /// As [`GroupState::has_quorum`], but concurrent callers share one check.
+    pub(crate) async fn check_majority(&self, within: Duration) -> bool {
+        let called_at = Instant::now();
+        let deadline = called_at + within;
+        let Ok(mut last) = tokio::time::timeout_at(deadline, self.majority_check.lock()).await
+        else {
+            return false;
+        };
+        if let Some((ended_at, is_confirmed)) = *last
+            && ended_at > called_at
+        {
+            return is_confirmed;
+        }
+        let is_confirmed = self.has_quorum(deadline).await;
+        *last = Some((Instant::now(), is_confirmed));
+        is_confirmed
+    }
+
     /// The index that a linearizable read must see, asked of the leader.
     async fn read_index(&self, deadline: Instant) -> Result<u64, ReadError> {
         let mut pause = BACKOFF.0;

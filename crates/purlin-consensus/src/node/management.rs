@@ -30,6 +30,9 @@ pub(super) const MANAGE: Method<(), ()> = Method::new("raft.manage");
 /// election.
 const DRAIN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long the target of a transfer has to reply before the transfer is refused.
+const TARGET_REPLY_TIMEOUT: Duration = Duration::from_millis(1_500);
+
 /// A management request to a leader.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum ManageRequest {
@@ -163,15 +166,29 @@ async fn transfer_leadership(engine: &Engine, to: &NodeName) -> ManageReply {
     if status.leader.as_ref() == Some(to) {
         return ManageReply::Done;
     }
+    // A transfer cannot be cancelled. The leader stops its heartbeats, so each failed transfer
+    // costs an election.
+    match tokio::time::timeout(TARGET_REPLY_TIMEOUT, wait_for_reply(engine, to)).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => return error.into(),
+        Err(_) => {
+            return ManageReply::Refused(format!(
+                "{to} does not reply to the leader: choose another voter"
+            ));
+        }
+    }
     let mut leads = engine.watch_leadership();
+    let term = leads.now().term;
     if let Err(error) = engine.transfer(to).await {
         return error.into();
     }
     loop {
-        match leads.now().leader {
+        let now = leads.now();
+        match now.leader {
             Some(leader) if leader == *to => return ManageReply::Done,
-            // Another member won the election, so it must make the transfer.
-            Some(leader) if leader != *engine.me() => return ManageReply::NotLeader(Some(leader)),
+            // Another member won the election. `NotLeader` would make the caller repeat the
+            // transfer there.
+            Some(_) if now.term > term => return ManageReply::Unknown,
             Some(_) | None => {}
         }
         if !leads.changed().await {
@@ -179,6 +196,14 @@ async fn transfer_leadership(engine: &Engine, to: &NodeName) -> ManageReply {
             return ManageReply::Unknown;
         }
     }
+}
+
+/// Waits until the voter `name` replies to this leader.
+async fn wait_for_reply(engine: &Engine, name: &NodeName) -> Result<(), ProposeError> {
+    while !engine.is_followed_by(name).await? {
+        tokio::time::sleep(BACKOFF.1).await;
+    }
+    Ok(())
 }
 
 /// Transfers leadership of all groups when the node is drained.
@@ -279,8 +304,9 @@ impl Raft {
     /// once.
     ///
     /// # Errors
-    /// [`ManageError`]. If the outcome is unknown, the old leader may have stepped down, and any
-    /// voter may become the leader.
+    /// [`ManageError::Refused`] if `to` does not reply to the leader. If the outcome is unknown,
+    /// the old leader may have stepped down, and any voter may become the leader. A failed transfer
+    /// is not repeated.
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel the transfer.

@@ -326,3 +326,23 @@ async fn a_member_with_a_damaged_snapshot_recovers_from_the_leader() {
     .await;
     assert_eq!(world.sum(2).await, sum);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_node_confirms_a_majority_after_two_of_three_voters_lost_their_disks() {
+    // The fourth node is not a member of the group.
+    let mut world = TestCluster::of(4, 3).await;
+    for node in &world.nodes {
+        node.raft.confirm_majority("main", TIMEOUT).await.unwrap();
+    }
+    let wiped = ["n1", "n2"].map(name);
+    for name in &wiped {
+        world.kill(name).await;
+    }
+    for name in &wiped {
+        std::fs::remove_dir_all(world.dir.path().join(name.as_str())).unwrap();
+        world.restart(name).await;
+    }
+    let within = Duration::from_secs(1);
+    let checks = world.nodes.iter().map(|node| node.raft.confirm_majority("main", within));
+    assert!(join_all(checks).await.iter().all(Result::is_err));
+}

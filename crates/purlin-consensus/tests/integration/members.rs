@@ -292,3 +292,16 @@ async fn a_node_that_has_left_the_cluster_refuses_requests() {
         .expect("the requests fail before their timeout");
     assert_eq!(world.add(1, 1).await, sum + 1);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transfer_to_a_voter_that_does_not_reply_causes_no_election() {
+    let mut world = TestCluster::timed(3, 3, relaxed_timing()).await;
+    let target = world.nodes[(world.leader().await + 1) % 3].name.clone();
+    world.kill(&target).await;
+    let leader = world.leader().await;
+    let term = world.status(leader).term;
+    let refused = world.nodes[leader].raft.transfer("main", &target, TIMEOUT).await.unwrap_err();
+    assert!(refused.to_string().contains("does not reply"), "{refused}");
+    world.add(leader, 1).await;
+    assert_eq!(world.status(leader).term, term);
+}

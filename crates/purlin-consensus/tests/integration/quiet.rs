@@ -110,3 +110,12 @@ async fn a_follower_that_receives_nothing_does_not_depose_a_quiet_leader() {
         .await;
     assert_eq!(world.status(leader).term, term);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_member_of_a_quiet_group_confirms_its_majority() {
+    let world = TestCluster::timed(3, 3, relaxed_timing()).await;
+    world.all_quiet().await;
+    for node in &world.nodes {
+        node.raft.confirm_majority("main", TIMEOUT).await.unwrap();
+    }
+}
