@@ -31,12 +31,17 @@ config: |
 
 # How long a terminating pod keeps serving, until Services no longer send it new connections.
 drainDelaySeconds: 5
+# How long a terminating pod keeps voting while its drain would take the majority. It then drains
+# in any case. With fewer than three voters it does not wait.
+majorityWaitSeconds: 300
 # node.drain_deadline.
 drainDeadlineSeconds: 20
 # Time after the drain for the node to exit. Add the longest grace period of your programs.
 exitSeconds: 20
-# How long a restarted pod must be ready before the next pod restarts.
+# How long a restarted pod must be ready before the next pod restarts. Older controllers ignore it.
 minReadySeconds: 5
+# Lets `helm upgrade` start although only some pods are ready. The update can then take the majority.
+upgradeWhileUnready: false
 
 # Set this if the primary address of a pod is IPv6.
 ipv6: false

@@ -1,6 +1,19 @@
 {{- if gt (int .Values.voters) (int .Values.replicas) }}
 {{- fail (printf "voters (%d) exceeds replicas (%d): the first election needs every voter" (int .Values.voters) (int .Values.replicas)) }}
 {{- end }}
+{{- /*
+The controller replaces the last pod even if another is not ready. An upgrade may still correct an
+unfinished update, or repair a cluster without any ready pod.
+*/}}
+{{- if and .Values.voters (not .Values.upgradeWhileUnready) }}
+{{- with (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name).status }}
+{{- $ready := int .readyReplicas }}
+{{- if and (gt $ready 0) (lt $ready (int .replicas)) (eq .currentRevision .updateRevision) }}
+{{- fail (printf "only %d of %d pods are ready, so an update could take the majority: repair the others, or set upgradeWhileUnready=true" $ready (int .replicas)) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- $majorityWait := ternary (int .Values.majorityWaitSeconds) 0 (ge (int .Values.voters) 3) }}
 {{- $issuer := .Values.certManagerIssuer }}
 {{- $scheme := ternary "HTTPS" "HTTP" .Values.https }}
 {{- $ca := ternary "/etc/purlin/credentials/ca.pem" "/etc/purlin/tls/ca.crt" (empty $issuer.name) }}
@@ -12,7 +25,8 @@ metadata:
 spec:
   serviceName: {{ .Release.Name }}-nodes
   replicas: {{ .Values.replicas }}
-  # The first pod is not ready until the other voters run. Updates still restart one pod at a time.
+  # No pod is ready until all first voters run. Updates still restart one pod at a time, but
+  # without regard to the other pods or the disruption budget: see the preStop hook.
   podManagementPolicy: Parallel
   minReadySeconds: {{ .Values.minReadySeconds }}
   selector:
@@ -33,7 +47,7 @@ spec:
       serviceAccountName: {{ .Release.Name | quote }}
       # A Service named purlin would add variables that begin with PURLIN_.
       enableServiceLinks: false
-      terminationGracePeriodSeconds: {{ add .Values.drainDelaySeconds .Values.drainDeadlineSeconds .Values.exitSeconds }}
+      terminationGracePeriodSeconds: {{ add .Values.drainDelaySeconds $majorityWait .Values.drainDeadlineSeconds .Values.exitSeconds }}
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -153,7 +167,16 @@ spec:
                 command:
                   - sh
                   - -c
-                  - sleep {{ .Values.drainDelaySeconds }} && purlin drain --force --no-wait
+                  # The node keeps its vote for as long as the majority needs it, up to a limit.
+                  - |
+                    sleep {{ .Values.drainDelaySeconds }}
+                    end=$((`date +%s` + {{ $majorityWait }}))
+                    until refusal=`purlin drain --no-wait --output json 2>&1`; do
+                      case $refusal in
+                        *needs_majority*) [ `date +%s` -lt $end ] && sleep 1 && continue ;;
+                      esac
+                      exec purlin drain --force --no-wait
+                    done
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: tmp, mountPath: /tmp }
