@@ -20,6 +20,9 @@ use crate::{
 /// The maximum number of characters of a value shown in a table.
 const SHOWN_CHARS: usize = 60;
 
+/// The maximum number of operations in one transaction.
+const TXN_OPERATIONS_MAX: usize = 128;
+
 pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output) -> CommandResult {
     let path = |key: &str| format!("/v1/kv/{}", segment(key));
     match command {
@@ -43,7 +46,8 @@ pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output
             let written: KvWritten = client.send(Method::PUT, &path, value).await?;
             print_written(&written, output)
         }
-        KvCommand::Delete { key, if_version } => {
+        KvCommand::Delete { key, prefix: true, .. } => delete_prefix(client, key, output).await,
+        KvCommand::Delete { key, if_version, prefix: false } => {
             let query = if_version.map(|version| format!("?if_version={version}"));
             let path = format!("{}{}", path(key), query.unwrap_or_default());
             let deleted: KvDeleted = client.send(Method::DELETE, &path, Vec::new()).await?;
@@ -70,13 +74,67 @@ pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output
             }
             Err(Failure::NotDone("a condition did not hold".to_owned()))
         }
-        KvCommand::Ls { prefix } => {
-            let path = format!("/v1/kv?limit=1000&prefix={}", segment(prefix));
+        KvCommand::Export { prefix, read } => {
+            export(client, &list_path(prefix, read.as_str()), output).await
+        }
+        KvCommand::Ls { prefix, read } => {
+            let path = list_path(prefix, read.as_str());
             list::<KvPage>(client, &path, &["KEY", "VERSION", "EXPIRES", "VALUE"], output).await
         }
         KvCommand::Watch { prefix, from, count } => {
             watch(client, prefix, *from, *count, output).await
         }
+    }
+}
+
+fn list_path(prefix: &str, read: &str) -> String {
+    format!("/v1/kv?limit=1000&read={read}&prefix={}", segment(prefix))
+}
+
+/// Prints each page of the listing at `path` as it arrives.
+async fn export(client: &Client, path: &str, output: &mut Output) -> CommandResult {
+    let mut after = String::new();
+    loop {
+        let page: KvPage = client.get(&format!("{path}{after}")).await?;
+        page.entries.iter().try_for_each(|entry| output.json(entry))?;
+        let Some(next) = page.next else { return Ok(()) };
+        after = format!("&after={}", segment(&next));
+    }
+}
+
+async fn delete_prefix(client: &Client, prefix: &str, output: &mut Output) -> CommandResult {
+    // An unset shell variable must not remove every key.
+    if prefix.is_empty() {
+        return Err(Failure::Usage("the prefix must not be empty".to_owned()));
+    }
+    let mut removed = 0;
+    match delete_pages(client, prefix, &mut removed).await {
+        Ok(()) if output.is_json() => output.json(&serde_json::json!({ "count": removed })),
+        Ok(()) => output.line(&removed.to_string()),
+        Err(failure) if removed == 0 => Err(failure),
+        Err(failure) => Err(Failure::Unknown(format!(
+            "{removed} keys were removed, and others may remain: {}",
+            failure.text().unwrap_or_default()
+        ))),
+    }
+}
+
+/// Removes the keys with `prefix` in one pass, and counts them in `removed`.
+async fn delete_pages(client: &Client, prefix: &str, removed: &mut usize) -> CommandResult {
+    let (path, mut after) = (list_path(prefix, "linearizable"), String::new());
+    let delete =
+        |it: &KvEntry| TxnOperation { delete: Some(it.key.clone()), ..TxnOperation::default() };
+    loop {
+        let page: KvPage = client.get(&format!("{path}{after}")).await?;
+        for entries in page.entries.chunks(TXN_OPERATIONS_MAX) {
+            let then = entries.iter().map(delete).collect();
+            let request = TxnRequest { then, ..TxnRequest::default() };
+            let body = serde_json::to_vec(&request).map_err(Failure::not_done)?;
+            let report: TxnReport = client.post("/v1/kv-txn", body).await?;
+            *removed += report.results.iter().filter(|it| it.removed == Some(true)).count();
+        }
+        let Some(next) = page.next else { return Ok(()) };
+        after = format!("&after={}", segment(&next));
     }
 }
 

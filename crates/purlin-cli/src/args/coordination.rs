@@ -51,13 +51,21 @@ Exit code 3: it may have been done; read before writing again.")]
         #[arg(long)]
         if_absent: bool,
     },
-    /// Remove a value
-    #[command(
-        after_help = "Examples:\n  purlin kv delete motd\n  purlin kv delete motd --if-version 3"
-    )]
+    /// Remove a value, or all values with a prefix
+    #[command(after_help = "\
+Examples:
+  purlin kv delete motd
+  purlin kv delete motd --if-version 3
+  purlin kv delete --prefix sessions/
+
+With --prefix, keys are removed in transactions of 128, and the number removed is printed.
+Exit code 3: some keys may remain; run it again.")]
     Delete {
         /// The key
         key: String,
+        /// Remove every key that starts with KEY, which must not be empty
+        #[arg(long, conflicts_with = "if_version")]
+        prefix: bool,
         /// Only if the key currently has this version
         #[arg(long, value_name = "VERSION")]
         if_version: Option<u64>,
@@ -96,11 +104,33 @@ Exit code 1 when a condition did not hold; the `else` operations then ran.")]
         txn: Option<String>,
     },
     /// List keys with values and versions
-    #[command(after_help = "Examples:\n  purlin kv ls config/\n  purlin kv ls --output json")]
+    #[command(after_help = "\
+Examples:
+  purlin kv ls config/
+  purlin kv ls --output json
+  purlin kv ls --read stale                      read the node's copy; needs no majority")]
     Ls {
         /// Only keys with this prefix
         #[arg(default_value = "")]
         prefix: String,
+        /// Consistency level of the read
+        #[arg(long, value_enum, default_value_t = ReadConsistency::Linearizable)]
+        read: ReadConsistency,
+    },
+    /// Print keys with their whole values, one JSON object per line
+    #[command(after_help = "\
+Examples:
+  purlin kv export config/ > config.jsonl
+  purlin kv export --read stale > rescued.jsonl  read the node's copy; needs no majority
+
+Each page of 1,000 keys is one snapshot. For one snapshot of all keys, use `purlin backup`.")]
+    Export {
+        /// Only keys with this prefix
+        #[arg(default_value = "")]
+        prefix: String,
+        /// Consistency level of the read
+        #[arg(long, value_enum, default_value_t = ReadConsistency::Linearizable)]
+        read: ReadConsistency,
     },
     /// Print changes as they happen, without gaps
     #[command(after_help = "\
