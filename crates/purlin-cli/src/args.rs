@@ -627,7 +627,7 @@ pub(crate) struct DrainArgs {
     /// Maximum wait for accepted work to finish [default: the node's node.drain_deadline]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) deadline: Option<std::time::Duration>,
-    /// Drain even if no other node can finish some workflows; they wait for one
+    /// Drain even if a Raft group loses its majority, or no other node can finish some workflows
     #[arg(long)]
     pub(crate) force: bool,
     /// Remove the node permanently: give its Raft votes to other nodes first

@@ -16,6 +16,8 @@ use crate::{
 
 /// The error code with which a node refuses a drain because of its workflows.
 const LAST_RUNNER: &str = "last_runner";
+/// The error code with which a node refuses a drain because a Raft group needs its vote.
+const NEEDS_MAJORITY: &str = "needs_majority";
 /// How often the member list is polled to see whether the node has left.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Extra time after the drain deadline for the other members to learn that the node has left.
@@ -142,7 +144,7 @@ async fn drain_member<'a>(
     let node = client.at_member(name, &target.url(address));
     let _: serde_json::Value = match node.post(&path, Vec::new()).await {
         // The first request omits the parameter, because an older release would refuse it.
-        Err(failure) if args.force && failure.word() == LAST_RUNNER => {
+        Err(failure) if args.force && matches!(failure.word(), LAST_RUNNER | NEEDS_MAJORITY) => {
             let separator = if args.deadline.is_some() { '&' } else { '?' };
             node.post(&format!("{path}{separator}force=true"), Vec::new()).await?
         }

@@ -36,6 +36,8 @@ pub(crate) struct Member {
     #[serde(default)]
     pub(crate) zone: Option<String>,
     #[serde(default)]
+    pub(crate) version: Option<String>,
+    #[serde(default)]
     pub(crate) roles: Vec<String>,
     #[serde(default)]
     pub(crate) labels: std::collections::BTreeMap<String, String>,
@@ -197,11 +199,13 @@ fn print(members: &Members, output: &mut Output) -> CommandResult {
                 ),
                 (Tone::Quiet, member.zone.clone().unwrap_or_else(dash)),
                 (Tone::Quiet, member.rtt_us.map_or_else(dash, human_micros)),
+                (Tone::Quiet, member.version.clone().unwrap_or_else(dash)),
                 (Tone::Warning, suspected_by),
             ]
         })
         .collect();
-    table(&["NAME", "STATE", "INCARNATION", "CLUSTER", "HTTP", "ZONE", "RTT", ""], &rows, output)?;
+    let head = ["NAME", "STATE", "INCARNATION", "CLUSTER", "HTTP", "ZONE", "RTT", "RELEASE", ""];
+    table(&head, &rows, output)?;
     output.line(&summary(members))
 }
 

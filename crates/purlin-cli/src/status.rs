@@ -1,6 +1,10 @@
 //! `purlin status`: the state of the cluster and its alarms.
 
-use purlin_server::shapes::{AlarmReport, AlarmsReport, Severity};
+use std::collections::BTreeMap;
+
+use purlin_server::shapes::{
+    AlarmReport, AlarmsReport, RaftGroupReport, RaftGroupsReport, Severity,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -9,6 +13,9 @@ use crate::{
     members::{Members, summary},
     output::{Output, Tone, human_micros},
 };
+
+/// The maximum number of Raft groups that get a line of text. The rest are only counted.
+const GROUPS_SHOWN_MAX: usize = 5;
 
 /// `GET /v1/node`, the part `status` prints.
 #[derive(Debug, Deserialize)]
@@ -35,6 +42,52 @@ struct Status<'a> {
     down: usize,
     left: usize,
     alarms: &'a [AlarmReport],
+    groups: &'a [GroupSummary],
+}
+
+/// A Raft group as its leader reports it, or else as its most recent member does.
+#[derive(Debug, Serialize)]
+struct GroupSummary {
+    name: String,
+    /// `None` unless a member reports that it leads a majority.
+    leader: Option<String>,
+    voters: Vec<String>,
+    /// The number of entries by which each other member is behind the leader.
+    lag: BTreeMap<String, u64>,
+}
+
+impl GroupSummary {
+    /// Summarizes each group of `report`. The group `main` is first.
+    fn all(report: RaftGroupsReport) -> Vec<Self> {
+        let others = report.nodes.into_iter().flat_map(|node| node.groups);
+        let mut reports: Vec<_> = others.chain(report.groups).collect();
+        reports.sort_by_key(|it| (it.role == "leader", it.term, it.last_index));
+        let latest: BTreeMap<_, _> =
+            reports.into_iter().map(|it| ((it.name != "main", it.name.clone()), it)).collect();
+        latest.into_values().map(Self::of).collect()
+    }
+
+    fn of(report: RaftGroupReport) -> Self {
+        Self {
+            name: report.name,
+            leader: report.leader.filter(|_| report.role == "leader"),
+            voters: report.voters,
+            lag: report.followers.into_iter().map(|it| (it.node, it.lag)).collect(),
+        }
+    }
+
+    fn text(&self) -> String {
+        if self.voters.is_empty() {
+            return "not initialised".to_owned();
+        }
+        let voters = self.voters.join(" ");
+        let Some(leader) = &self.leader else { return format!("no leader, voters {voters}") };
+        let lag = match self.lag.iter().max_by_key(|(_, lag)| **lag) {
+            Some((node, lag @ 1..)) => format!("{lag} ({node})"),
+            _ => "0".to_owned(),
+        };
+        format!("leader {leader}, voters {voters}, lag {lag}")
+    }
 }
 
 /// Prints the state of the cluster and its alarms.
@@ -44,7 +97,8 @@ struct Status<'a> {
 pub(crate) async fn status(client: &Client, output: &mut Output) -> CommandResult {
     let node: serde_json::Value = client.get("/v1/node").await?;
     let members = Members::of(client).await?;
-    let alarms = alarms(client).await?;
+    let (alarms, groups) = tokio::join!(alarms(client), groups(client));
+    let (alarms, groups) = (alarms?, groups?);
     if output.is_json() {
         let count = |state| members.count(state);
         output.json(&Status {
@@ -55,11 +109,14 @@ pub(crate) async fn status(client: &Client, output: &mut Output) -> CommandResul
             down: count("down"),
             left: count("left"),
             alarms: &alarms,
+            groups: &groups,
         })?;
     } else {
         let facts: NodeSummary = serde_json::from_value(node)
             .map_err(|error| Failure::NotDone(format!("invalid response: {error}")))?;
-        print(&facts, &members, &alarms, output)?;
+        print(&facts, &members, output)?;
+        print_groups(&groups, output)?;
+        print_alarms(&alarms, output)?;
     }
     match alarms.iter().any(|alarm| alarm.severity == Severity::Error) {
         true => Err(Failure::Exited(1)),
@@ -84,12 +141,16 @@ pub(crate) async fn alarms(client: &Client) -> Result<Vec<AlarmReport>, Failure>
     }
 }
 
-fn print(
-    facts: &NodeSummary,
-    members: &Members,
-    alarms: &[AlarmReport],
-    output: &mut Output,
-) -> CommandResult {
+/// Fetches the Raft groups of all members. Returns none if the node or the token does not allow it.
+async fn groups(client: &Client) -> Result<Vec<GroupSummary>, Failure> {
+    match client.get("/v1/raft/groups?everywhere=true").await {
+        Ok(report) => Ok(GroupSummary::all(report)),
+        Err(Failure::Refused { .. }) => Ok(Vec::new()),
+        Err(failure) => Err(failure),
+    }
+}
+
+fn print(facts: &NodeSummary, members: &Members, output: &mut Output) -> CommandResult {
     let uptime = facts
         .uptime_ms
         .map(|ms| format!(", up {}", human_micros(ms.saturating_mul(1000))))
@@ -118,6 +179,21 @@ fn print(
         };
         output.line(&format!("{:<8} {} {standing}{by}", "", member.name))?;
     }
+    Ok(())
+}
+
+fn print_groups(groups: &[GroupSummary], output: &mut Output) -> CommandResult {
+    for group in groups.iter().take(GROUPS_SHOWN_MAX) {
+        let name = output.styled(Tone::Strong, &group.name);
+        output.line(&format!("group    {name}: {}", group.text()))?;
+    }
+    match groups.len().saturating_sub(GROUPS_SHOWN_MAX) {
+        0 => Ok(()),
+        more => output.line(&format!("{:<8} and {more} more: see `purlin raft groups`", "")),
+    }
+}
+
+fn print_alarms(alarms: &[AlarmReport], output: &mut Output) -> CommandResult {
     for alarm in alarms {
         let (word, tone) = match alarm.severity {
             Severity::Error => ("error", Tone::of_state("down")),

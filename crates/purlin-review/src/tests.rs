@@ -105,6 +105,18 @@ fn voters_of_an_older_release_cause_no_failure() {
 }
 
 #[test]
+fn the_quorum_check_passes_only_if_a_majority_acknowledges_a_leader() {
+    let outcome = |reply: &dyn Fn(u64) -> Value| finding(&cluster(3, reply), "QUORUM-001").outcome;
+    let blank = || json!({"groups": [{"name": "main"}]});
+    let deposed = || json!({"groups": [{"name": "main", "voters": ["n1", "n2", "n3"]}]});
+    assert_eq!(outcome(&|_| voters(3)), Pass);
+    assert_eq!(outcome(&|n| if n == 3 { blank() } else { voters(3) }), Pass);
+    assert_eq!(outcome(&|n| if n == 3 { voters(3) } else { blank() }), Fail);
+    assert_eq!(outcome(&|_| blank()), Fail);
+    assert_eq!(outcome(&|n| if n == 1 { deposed() } else { voters(3) }), Skipped);
+}
+
+#[test]
 fn a_voter_that_has_left_is_an_issue_while_one_is_spare() {
     let outcome = |members| finding(&cluster(members, |_| voters(5)), "QUORUM-002").outcome;
     assert_eq!([5, 4, 3].map(outcome), [Pass, Issues, Fail]);

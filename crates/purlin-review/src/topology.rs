@@ -40,7 +40,7 @@ pub struct Quorum {
     pub count: usize,
     /// The voters.
     pub voters: Vec<String>,
-    /// The voters that did not reply, or on which the group has stopped.
+    /// The voters that did not reply, that have lost their log, or on which the group has stopped.
     pub unavailable: Vec<String>,
 }
 
@@ -123,7 +123,11 @@ impl Topology {
 
     fn add_group(&mut self, name: &str, voters: Option<Vec<String>>, statuses: &Statuses<'_>) {
         let Some(voters) = voters else { return };
-        let stopped = statuses.iter().filter(|(_, status)| status.stopped.is_some());
+        // A voter that lost its log cannot vote until a majority has admitted it again.
+        let is_initialised = newest_voters(statuses).is_some();
+        let stopped = statuses.iter().filter(|(_, status)| {
+            status.stopped.is_some() || (is_initialised && status.voters.is_empty())
+        });
         let up = self.up_except(&stopped.map(|(node, _)| *node).collect::<Vec<_>>());
         let unavailable: Vec<_> =
             voters.iter().filter(|voter| !up.contains(&voter.as_str())).cloned().collect();

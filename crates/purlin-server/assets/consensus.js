@@ -3,6 +3,7 @@
 import { request } from "./api.js";
 import { byId, h, micros, printable, reconcile, setText, span } from "./draw.js";
 import { isShown, whenShown } from "./pages.js";
+import { poller } from "./poll.js";
 
 const EVERY_MS = 2000, PAGE = 100, SHOWN_CHARS = 160, NAMED = 5;
 // A crash, drain or transfer changes the leader once. More changes in a minute have another cause.
@@ -27,6 +28,23 @@ function gather(nodes) {
     one.best = one.leaderReport ?? reports.map(([, group]) => group).sort((a, b) => term(b) - term(a))[0];
   }
   return [...groups.values()].sort((a, b) => (a.name < b.name ? -1 : 1));
+}
+
+/** Shows the leader, voters and lag of the first groups on the overview. */
+export function startGroupSummary() {
+  const draw = ({ nodes = [] }) => {
+    const groups = gather(nodes).sort((a, b) => (b.name === "main") - (a.name === "main"));
+    byId("summary-panel").hidden = groups.length === 0;
+    if (groups.length > NAMED) setText(byId("summary-note"), `${NAMED} of ${count(groups.length)} groups`);
+    reconcile(byId("summary").querySelector("tbody"), groups.slice(0, NAMED), (one) => one.name,
+      () => h("tr", {}, h("td"), h("td"), h("td"), h("td", { class: "num" })),
+      (row, one) => {
+        const worst = [...(one.leaderReport?.followers ?? [])].sort((a, b) => b.lag - a.lag)[0];
+        const lag = !one.leader ? "–" : worst?.lag ? `${count(worst.lag)} (${worst.node})` : "0";
+        [one.name, one.leader ?? "no leader", one.best.voters.join(", ") || "not initialised", lag].forEach((text, n) => setText(row.children[n], printable(text)));
+      });
+  };
+  whenShown("overview", poller({ page: "overview", note: byId("summary-note"), load: () => request("/v1/raft/groups?everywhere=true"), draw }));
 }
 
 /** Returns a group's problems as [title, explanation] pairs. */

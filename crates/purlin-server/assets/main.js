@@ -1,7 +1,7 @@
 // The console's entry point. It feeds the panels from the live stream and shows the connection state.
 
 import { showAlarms } from "./alarms.js";
-import { startConsensus } from "./consensus.js";
+import { startConsensus, startGroupSummary } from "./consensus.js";
 import { adoptToken, follow, keepToken, token } from "./api.js";
 import { startCaches } from "./caches.js";
 import { startCharts } from "./charts.js";
@@ -132,6 +132,7 @@ startCron();
 startPresence();
 startState();
 startConsensus();
+startGroupSummary();
 startCaches();
 startFlags();
 startCharts();

@@ -4,6 +4,9 @@
 //! same sentences. Local alarms, such as those for disks and certificates, are collected from every
 //! node. The others are derived from this node's view of the cluster, which includes the
 //! detectors' verdicts.
+//!
+//! Voters that are alive may still be unable to vote, for example after they lost their disks. A
+//! group therefore counts as working only if a majority acknowledges its leader when asked.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,9 +15,10 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use purlin::{
     Node,
-    consensus::{GroupStatus, Raft, Role},
+    consensus::{GroupStatus, ManageError, Raft, Role},
     health::{Detector, Verdict},
     programs::PROGRAMS,
     supervisor::{ChildStatus, ListedChild},
@@ -24,7 +28,11 @@ use purlin_cluster::{
     view::{Selector, View},
 };
 use purlin_core::{Clock, NodeName, WallTime};
-use purlin_net::{Transport, rpc::Method};
+use purlin_net::{
+    Transport,
+    policy::{Action, BuiltIn},
+    rpc::Method,
+};
 
 use crate::shapes::{AlarmReport, AlarmsReport, Severity};
 
@@ -46,10 +54,11 @@ const PROGRAMS_READ_MAX: usize = 1_000;
 /// The maximum number of failing programs that get their own alarm. The rest are only counted.
 const PROGRAMS_NAMED_MAX: usize = 5;
 
-/// How long after its start a node that has seen no leader counts as ready. Orchestrators start the
-/// next node of a new cluster only when the previous one is ready, so readiness cannot require a
-/// majority from the start.
-const START_GRACE: Duration = Duration::from_secs(30);
+/// How long a group has to confirm its leader. This covers two elections at the default timing.
+const CONFIRM_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// The maximum number of groups that one check asks to confirm their leader.
+const GROUPS_ASKED_MAX: usize = 32;
 
 /// Registers the RPC handler that reports this node's local alarms to other nodes.
 pub(crate) fn register_rpc(node: &Node) {
@@ -66,10 +75,11 @@ pub(crate) fn register_rpc(node: &Node) {
 
 /// Collects the cluster-wide alarms and the local alarms of every member, errors first.
 pub(crate) async fn everywhere(node: &Node) -> AlarmsReport {
-    let mut alarms = cluster_alarms(node);
+    let all = Selector::all();
+    let (mut alarms, replies) =
+        tokio::join!(cluster_alarms(node), node.rpc().multi_call(&all, ALARMS, &(), REPLY_TIMEOUT));
     alarms.extend(LocalChecks::of(node).alarms());
     let mut unanswered = Vec::new();
-    let replies = node.rpc().multi_call(&Selector::all(), ALARMS, &(), REPLY_TIMEOUT).await;
     for (id, reply) in replies {
         match reply.ok().and_then(|bytes| serde_json::from_slice::<Vec<AlarmReport>>(&bytes).ok()) {
             Some(reported) => alarms.extend(reported),
@@ -81,19 +91,10 @@ pub(crate) async fn everywhere(node: &Node) -> AlarmsReport {
 }
 
 /// Returns the reasons why this node is not ready for new work, one sentence each.
-pub(crate) fn unready_reasons(node: &Node) -> Vec<String> {
-    let groups = node.raft().map(Raft::statuses).unwrap_or_default();
-    let has_started =
-        node.uptime() > START_GRACE || groups.iter().any(|group| group.leader_changes > 0);
+pub(crate) async fn unready_reasons(node: &Node) -> Vec<String> {
     let mut reasons = node.raft().map(Raft::health_problems).unwrap_or_default();
-    if has_started {
-        reasons.extend(
-            without_majority(node, &groups)
-                .into_iter()
-                .filter(|alarm| alarm.severity == Severity::Error)
-                .map(|alarm| alarm.text),
-        );
-    }
+    let errors = group_alarms(node).await.into_iter().filter(|it| it.severity == Severity::Error);
+    reasons.extend(errors.map(|alarm| alarm.text));
     reasons.extend(
         disk_alarm(&node.config().node.data_dir)
             .and_then(|(severity, text)| (severity == Severity::Error).then_some(text)),
@@ -181,9 +182,8 @@ fn disk_alarm(_: &Path) -> Option<(Severity, String)> {
 }
 
 /// Derives the cluster-wide alarms from this node's view of members, groups, programs and verdicts.
-fn cluster_alarms(node: &Node) -> Vec<AlarmReport> {
-    let groups = node.raft().map(Raft::statuses).unwrap_or_default();
-    let mut alarms = without_majority(node, &groups);
+async fn cluster_alarms(node: &Node) -> Vec<AlarmReport> {
+    let mut alarms = group_alarms(node).await;
     alarms.extend(failing_programs(node));
     let now = node.clock().wall();
     alarms.extend(node.health().verdicts().iter().map(|verdict| verdict_alarm(now, verdict)));
@@ -251,15 +251,7 @@ impl Voters {
     /// Builds the alarm text for the groups in `names`, which all have these voters.
     fn alarm_text(&self, names: &[&str], keeps_coordination: bool) -> String {
         let missing: Vec<&str> = self.all.difference(&self.alive).map(NodeName::as_str).collect();
-        let effect = match (keeps_coordination, names) {
-            (true, [_]) => "keys, locks, elections and leases refuse writes".to_owned(),
-            (true, _) => format!(
-                "keys, locks, elections, leases and {} more groups refuse writes",
-                names.len() - 1
-            ),
-            (false, [name]) => format!("group {name} refuses writes"),
-            (false, _) => format!("group {} and {} more refuse writes", names[0], names.len() - 1),
-        };
+        let effect = refused_writes(names, keeps_coordination);
         let wanted = self.quorum().saturating_sub(self.alive.len());
         format!(
             "no majority: {} of {} voters reachable (missing: {}), so {effect} until {wanted} more {} back",
@@ -271,60 +263,161 @@ impl Voters {
     }
 }
 
-/// Returns alarms for groups without a majority or a leader. Groups that lack a majority of the
-/// same voters share one alarm.
-fn without_majority(node: &Node, groups: &[GroupStatus]) -> Vec<AlarmReport> {
-    let view = node.cluster().view();
-    let coordination = node.coordination().map(|group| group.name().to_owned());
+/// Says which writes fail while the groups in `names` cannot commit.
+fn refused_writes(names: &[&str], keeps_coordination: bool) -> String {
+    match (keeps_coordination, names) {
+        (true, [_]) => "keys, locks, elections and leases refuse writes".to_owned(),
+        (true, _) => format!(
+            "keys, locks, elections, leases and {} more groups refuse writes",
+            names.len() - 1
+        ),
+        (false, [name]) => format!("group {name} refuses writes"),
+        (false, _) => format!("group {} and {} more refuse writes", names[0], names.len() - 1),
+    }
+}
+
+/// Names the first of the groups in `names`, and counts the rest.
+fn groups_label(names: &[&str]) -> String {
+    match names {
+        [name] => format!("group {name}"),
+        _ => format!("group {} and {} more", names[0], names.len() - 1),
+    }
+}
+
+fn cluster_alarm(code: &str, severity: Severity, text: String) -> AlarmReport {
+    AlarmReport { code: code.to_owned(), severity, text, node: None }
+}
+
+/// What this node knows about a group without asking other nodes.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Group<'a> {
+    voters: &'a BTreeSet<NodeName>,
+    leader: Option<&'a NodeName>,
+    /// Whether this node has a log of the group. If not, `voters` are only the configured ones.
+    has_log: bool,
+}
+
+/// Returns alarms for groups without a majority or a leader, and for voters that are down.
+async fn group_alarms(node: &Node) -> Vec<AlarmReport> {
+    let Some(raft) = node.raft() else { return Vec::new() };
+    let (statuses, view) = (raft.statuses(), node.cluster().view());
+    let main = node.coordination().map(|group| group.name().to_owned());
+    let main = main.as_deref();
     let configured = &node.config().raft.voters;
     let mut lost: BTreeMap<&BTreeSet<NodeName>, Vec<&str>> = BTreeMap::new();
-    let mut leaderless = Vec::new();
-    for group in groups {
-        let is_coordination = coordination.as_ref() == Some(&group.name);
-        // A group that is not initialised yet has no voters.
-        let voters = match group.voters.is_empty() && is_coordination {
-            true => configured,
-            false => &group.voters,
-        };
-        let has_leader = group.leader.is_some()
-            && !matches!(group.role, Role::Candidate | Role::LeaderWithoutQuorum);
-        if !voters.is_empty() && Voters::of(voters, &view).lack_majority(Some(has_leader)) {
-            lost.entry(voters).or_default().push(&group.name);
-        } else if !has_leader && !has_repeated_elections(node, &group.name) {
-            leaderless.push(group.name.as_str());
+    let mut others = Vec::new();
+    for (group, names) in similar_groups(&statuses, main, configured) {
+        let has_leader = group.has_log.then_some(group.leader.is_some());
+        let is_lost = !group.voters.is_empty()
+            && Voters::of(group.voters, &view).lack_majority(has_leader)
+            && (group.has_log || !crate::removal::successors_may_have_majority(configured, &view));
+        match is_lost {
+            true => lost.entry(group.voters).or_default().extend(names),
+            false => others.push((group, names)),
         }
     }
-    // If this node is not a member of the coordination group, use the configured voters.
-    if let Some(name) = &coordination
-        && !groups.iter().any(|group| group.name == *name)
-        && Voters::of(configured, &view).lack_majority(None)
-        && !crate::removal::successors_may_have_majority(configured, &view)
-    {
-        lost.entry(configured).or_default().push(name);
+    let coordinates = |names: &[&str]| main.is_some_and(|main| names.contains(&main));
+    let mut alarms = down_voters(&others, &view);
+    alarms.extend(lost.iter().map(|(voters, names)| {
+        let text = Voters::of(voters, &view).alarm_text(names, coordinates(names));
+        cluster_alarm("no_majority", Severity::Error, text)
+    }));
+    // The member policy may keep this node out of all groups, which says nothing about them.
+    let may_ask =
+        node.transport().authorizer().allows(&node.id().name, Action::Use(BuiltIn::Coordination));
+    // An application's group without voters is still being created.
+    others.retain(|(group, _)| may_ask && !group.voters.is_empty());
+    others.sort_by_key(|(group, names)| (!coordinates(names), group.leader.is_some()));
+    others.truncate(GROUPS_ASKED_MAX);
+    let checks = others.iter().map(|(_, names)| raft.confirm_majority(names[0], CONFIRM_TIMEOUT));
+    let results = join_all(checks).await;
+    let failed = others.iter().zip(results);
+    let failed = failed.filter(|(_, result)| matches!(result, Err(ManageError::NoQuorum(_))));
+    let unconfirmed: Vec<&str> = failed.flat_map(|((_, names), _)| names).copied().collect();
+    if !unconfirmed.is_empty() {
+        let text = format!(
+            "no majority acknowledges a leader, so {}: a voter that never started, lost its disk \
+             or cannot reach the others does not count",
+            refused_writes(&unconfirmed, coordinates(&unconfirmed))
+        );
+        alarms.push(cluster_alarm("no_majority", Severity::Error, text));
     }
-    let alarm = |code: &str, severity, text| AlarmReport {
-        code: code.to_owned(),
-        severity,
-        text,
-        node: None,
-    };
-    let mut alarms: Vec<AlarmReport> = lost
-        .iter()
-        .map(|(voters, names)| {
-            let coordinates = names.iter().any(|name| Some(*name) == coordination.as_deref());
-            let text = Voters::of(voters, &view).alarm_text(names, coordinates);
-            alarm("no_majority", Severity::Error, text)
-        })
-        .collect();
-    if let Some(first) = leaderless.first() {
-        let more = match leaderless.len() {
-            1 => String::new(),
-            count => format!(" and {} more", count - 1),
-        };
-        let text = format!("group {first}{more} has no leader: an election is under way");
-        alarms.push(alarm("no_leader", Severity::Warning, text));
-    }
+    let reported = lost.into_values().flatten().chain(unconfirmed).collect();
+    alarms.extend(leaderless(node, &raft.statuses(), &reported));
     alarms
+}
+
+fn leader_of(status: &GroupStatus) -> Option<&NodeName> {
+    let has_failed = matches!(status.role, Role::Candidate | Role::LeaderWithoutQuorum);
+    status.leader.as_ref().filter(|_| !has_failed)
+}
+
+/// Lists the names of the groups by their voters and leader, so that one group can be asked for
+/// many. The coordination group `main` is first in its list, even if this node is not a member.
+fn similar_groups<'a>(
+    statuses: &'a [GroupStatus],
+    main: Option<&'a str>,
+    configured: &'a BTreeSet<NodeName>,
+) -> BTreeMap<Group<'a>, Vec<&'a str>> {
+    let of = |status: &'a GroupStatus| Group {
+        voters: &status.voters,
+        leader: leader_of(status),
+        has_log: !status.voters.is_empty(),
+    };
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    if let Some(main) = main {
+        let own = statuses.iter().find(|it| it.name == main).map(of).filter(|it| it.has_log);
+        let group = own.unwrap_or(Group { voters: configured, leader: None, has_log: false });
+        groups.insert(group, vec![main]);
+    }
+    for status in statuses.iter().filter(|it| Some(it.name.as_str()) != main) {
+        groups.entry(of(status)).or_default().push(status.name.as_str());
+    }
+    groups
+}
+
+/// Returns one alarm for each voter of `groups` that is down or has left.
+fn down_voters(groups: &[(Group<'_>, Vec<&str>)], view: &View) -> Vec<AlarmReport> {
+    let mut down: BTreeMap<&NodeName, (Vec<&str>, bool)> = BTreeMap::new();
+    for (group, names) in groups {
+        let voters = Voters::of(group.voters, view);
+        // A configured voter that is not listed may have been replaced.
+        let is_down =
+            |name: &&NodeName| view.get(name).map_or(group.has_log, |it| !it.is_reachable());
+        for voter in group.voters.iter().filter(is_down) {
+            let (affected, is_bare) = down.entry(voter).or_default();
+            affected.extend(names);
+            *is_bare |= voters.possible <= voters.quorum();
+        }
+    }
+    let alarm = |(voter, (names, is_bare)): (&NodeName, (Vec<&str>, bool))| {
+        let effect = match is_bare {
+            true => "the loss of one more voter stops writes",
+            false => "fewer failures are tolerated",
+        };
+        let text = format!(
+            "a voter of {} is not running, so {effect}: start it, or run `purlin forget {voter}`",
+            groups_label(&names)
+        );
+        let node = Some(voter.to_string());
+        AlarmReport { node, ..cluster_alarm("voter_down", Severity::Warning, text) }
+    };
+    down.into_iter().map(alarm).collect()
+}
+
+/// Returns an alarm for the groups that have no leader and no other alarm.
+fn leaderless(
+    node: &Node,
+    statuses: &[GroupStatus],
+    reported: &BTreeSet<&str>,
+) -> Option<AlarmReport> {
+    let names = statuses.iter().filter(|it| leader_of(it).is_none()).map(|it| it.name.as_str());
+    let names: Vec<_> =
+        names.filter(|it| !reported.contains(it) && !has_repeated_elections(node, it)).collect();
+    (!names.is_empty()).then(|| {
+        let text = format!("{} has no leader: an election is under way", groups_label(&names));
+        cluster_alarm("no_leader", Severity::Warning, text)
+    })
 }
 
 fn does_not_run(status: &ChildStatus) -> bool {

@@ -25,6 +25,7 @@ use purlin_replica::{Flags, ReplicaSet};
 use crate::{
     alarms,
     coordination::not_enabled,
+    drain_guard::DrainGuard,
     links,
     origins::WriterNames,
     problem::Problem,
@@ -47,6 +48,7 @@ const TOPICS_MAX: usize = 256;
 pub(crate) struct NodeAdapter {
     node: Node,
     origins: WriterNames,
+    drain_guard: DrainGuard,
 }
 
 impl NodeAdapter {
@@ -55,7 +57,11 @@ impl NodeAdapter {
         origins.record_tags(node.crdt().earlier_writers().iter().cloned());
         origins.record_tags(node.data_dir().map(|data| data.writers()).unwrap_or_default());
         origins.record_node(node.id());
-        Self { node, origins }
+        Self { node, origins, drain_guard: DrainGuard::default() }
+    }
+
+    pub(crate) fn drain_guard(&self) -> &DrainGuard {
+        &self.drain_guard
     }
 
     /// The map from the node tags in stored writes to node names.
@@ -171,12 +177,13 @@ impl NodeAdapter {
         }
     }
 
-    /// Registers the RPC handlers for ping, links, processes, groups and alarms.
+    /// Registers the RPC handlers for ping, links, processes, groups, alarms and drains.
     pub(crate) fn register_rpcs(&self) {
         links::register_rpc(&self.node);
         processes::register_rpc(&self.node);
         raft_status::register_rpc(&self.node);
         alarms::register_rpc(&self.node);
+        self.drain_guard.register_rpc(&self.node);
     }
 
     /// Collects the current alarms of the cluster.
@@ -185,8 +192,8 @@ impl NodeAdapter {
     }
 
     /// Returns the reasons why this node is not ready for new work, one sentence each.
-    pub(crate) fn unready_reasons(&self) -> Vec<String> {
-        alarms::unready_reasons(&self.node)
+    pub(crate) async fn unready_reasons(&self) -> Vec<String> {
+        alarms::unready_reasons(&self.node).await
     }
 
     pub(crate) async fn links_report(&self) -> LinksReport {

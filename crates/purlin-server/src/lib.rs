@@ -25,6 +25,7 @@ pub mod backup;
 mod config;
 mod console;
 mod coordination;
+mod drain_guard;
 mod edge;
 mod encoded;
 mod host;

@@ -26,7 +26,8 @@ pub(crate) async fn groups_of(host: &NodeAdapter, name: &NodeName) -> Vec<RaftGr
     latest_groups(host.raft_groups(true).await.nodes, name)
 }
 
-fn latest_groups(nodes: Vec<RaftNodeReport>, name: &NodeName) -> Vec<RaftGroupReport> {
+/// Picks the most recent status of each group in `nodes`, and keeps those with the member `name`.
+pub(crate) fn latest_groups(nodes: Vec<RaftNodeReport>, name: &NodeName) -> Vec<RaftGroupReport> {
     let mut reports: Vec<_> = nodes.into_iter().flat_map(|node| node.groups).collect();
     reports.sort_by_key(|report| (report.role == "leader", report.term, report.last_index));
     let latest: BTreeMap<_, _> = reports.into_iter().map(|it| (it.name.clone(), it)).collect();

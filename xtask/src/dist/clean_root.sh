@@ -88,7 +88,7 @@ pid=$(property MainPID)
 kill -KILL "$pid"
 eventually "a killed node restarts" '[ "$(property MainPID)" != "$pid" ] && systemctl is-active purlin'
 eventually "the restarted node rejoins" '[ "$(property StatusText)" = "n1: 2 of 2 members alive" ]'
-purlin drain n1
+purlin drain n1 --force
 eventually "a drained node stays stopped" '[ "$(property ActiveState)" = inactive ]'
 
 systemctl start purlin

@@ -51,7 +51,7 @@ fn drain_needs_the_token() {
 
 #[test]
 fn drain_without_a_name_needs_an_explicit_node() {
-    let cluster = Cluster::start(2);
+    let cluster = Cluster::start(3);
     let (code, _, err) = code_and_output(&cluster.sandbox.run(&["drain"]));
     assert_eq!(code, Some(2), "{err}");
     let (code, out, err) = cluster.run_on(2, &["drain"]);

@@ -80,3 +80,49 @@ fn a_certificate_that_expires_soon_is_a_warning_of_status() {
     assert!(renewed.status.success(), "{renewed:?}");
     wait_for_status(&cluster, 0, "certificate");
 }
+
+#[test]
+fn status_shows_the_leader_the_voters_and_the_lag() {
+    let cluster = Cluster::start(3);
+    wait_for_status(&cluster, 0, "voters n1 n2 n3, lag 0");
+    assert!(cluster.run_ok(1, &["members"]).contains(env!("CARGO_PKG_VERSION")));
+}
+
+#[test]
+fn a_drain_takes_the_majority_only_with_force() {
+    let cluster = Cluster::start(3);
+    wait_for_status(&cluster, 0, "voters n1 n2 n3, lag 0");
+    cluster.signal(3, Signal::SIGKILL);
+    wait_for_status(&cluster, 0, "n3: a voter of group main");
+    let (code, _, err) = cluster.run_on(1, &["drain", "n2"]);
+    assert!(code == Some(1) && err.contains("bring back n3"), "{err}");
+    cluster.run_ok(1, &["drain", "n2", "--force", "--deadline", "2s"]);
+    wait_for_status(&cluster, 1, "no majority");
+}
+
+#[test]
+fn keys_are_exported_without_a_majority() {
+    let cluster = Cluster::start(2);
+    wait_for_status(&cluster, 0, "voters n1 n2, lag 0");
+    cluster.run_ok(1, &["kv", "put", "a/1", "kept"]);
+    cluster.run_ok(1, &["kv", "get", "a/1"]);
+    cluster.signal(2, Signal::SIGKILL);
+    wait_for_status(&cluster, 1, "no majority");
+    for command in ["ls", "export"] {
+        assert!(cluster.run_ok(1, &["kv", command, "a/", "--read", "stale"]).contains("kept"));
+    }
+}
+
+#[test]
+fn a_delete_by_prefix_removes_only_the_keys_with_that_prefix() {
+    let cluster = Cluster::start(1);
+    wait_for_status(&cluster, 0, "leader n1");
+    for batch in ["a/x", "a/y", "ab"] {
+        let put = |n| serde_json::json!({ "put": { "key": format!("{batch}{n}"), "value": "v" } });
+        let txn = serde_json::json!({ "then": (0..100).map(put).collect::<Vec<_>>() });
+        cluster.run_ok(1, &["kv", "txn", &txn.to_string()]);
+    }
+    assert_eq!(cluster.run_on(1, &["kv", "delete", "--prefix", ""]).0, Some(2));
+    assert_eq!(cluster.run_ok(1, &["kv", "delete", "--prefix", "a/"]).trim(), "200");
+    assert_eq!(cluster.run_ok(1, &["kv", "export", "a"]).lines().count(), 100);
+}

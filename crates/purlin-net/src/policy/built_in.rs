@@ -73,7 +73,7 @@ pub(super) fn of_method(name: &str) -> Option<Action<'static>> {
         (
             "purlin",
             "health.row" | "activity" | "ping" | "echo" | "links" | "alarms" | "groups" | "voters"
-            | "guard.snapshots" | "guard.rates" | "review.facts",
+            | "will_drain" | "guard.snapshots" | "guard.rates" | "review.facts",
         ) => Action::Join,
         ("purlin", _) | ("cluster", "forget") => Action::Use(BuiltIn::Operations),
         _ => return None,

@@ -7,7 +7,7 @@ use crate::{
 };
 
 pub(super) const RULES: &[(&str, Rule)] = &[
-    ("QUORUM-001", |run| each_quorum(run, no_majority)),
+    ("QUORUM-001", cannot_commit),
     ("QUORUM-002", |run| each_quorum(run, missing_voters)),
     ("QUORUM-003", |run| each_quorum(run, even_voters)),
     ("QUORUM-004", |run| each_quorum(run, few_voters)),
@@ -45,6 +45,19 @@ fn each_status(run: &mut Evaluation<'_>, rule: fn(&mut Evaluation<'_>, &GroupFac
         node.groups.as_ref()?.iter().for_each(|status| rule(run, status));
         Some(())
     });
+}
+
+/// Passes only with evidence: a leader reports itself only while a majority acknowledges it.
+fn cannot_commit(run: &mut Evaluation<'_>) {
+    each_quorum(run, no_majority);
+    for (name, statuses) in run.groups {
+        if newest_voters(statuses).is_none() {
+            let text = format!("group {name} is not initialised: its first start needs all voters");
+            run.fail(text).with("group", name).with("nodes", "all voters");
+        } else if leader(run, statuses).is_none() {
+            run.skip("no majority acknowledges a leader");
+        }
+    }
 }
 
 fn no_majority(run: &mut Evaluation<'_>, group: &Quorum) {

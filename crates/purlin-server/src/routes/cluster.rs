@@ -12,6 +12,7 @@ use purlin_core::NodeName;
 
 use crate::{
     app::App,
+    drain_guard::check_majority,
     input::{Params, Path},
     json::JsonObject,
     problem::{Problem, ProblemDocument},
@@ -48,7 +49,7 @@ pub(super) async fn members(State(app): State<Arc<App>>) -> Json<MembersReport> 
 }
 
 /// Lists the cluster's current alarms, each with its effect. Queries every member, with a timeout
-/// of one second.
+/// of one second, and gives Raft groups 1.5 s to confirm their leaders.
 #[utoipa::path(
     get, path = "/v1/alarms", tag = "cluster", security((), ("token" = [])),
     responses(
@@ -102,14 +103,14 @@ pub(super) async fn ping(
     post, path = "/v1/drain", tag = "cluster", security(("token" = [])),
     params(
         ("deadline_ms" = Option<u64>, Query, description = "1 to 3,600,000; default: the node's configuration"),
-        ("force" = Option<bool>, Query, description = "Drain even if no other node can finish some workflows"),
+        ("force" = Option<bool>, Query, description = "Drain even if a Raft group loses its majority, or no other node can finish some workflows"),
         ("dry_run" = Option<bool>, Query, description = "Only check whether the drain would be refused"),
     ),
     request_body(content = Option<DrainRequest>, content_type = "application/json"),
     responses(
         (status = 202, body = DrainReport),
         (status = 204, description = "With `dry_run`: the drain would start"),
-        (status = 409, description = "`last_runner`: workflows would have no node, or that is unknown", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 409, description = "`needs_majority`: a Raft group would lose its majority. `last_runner`: workflows would have no node, or that is unknown", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
         (status = 408, body = ProblemDocument, content_type = "application/problem+json"),
         (status = 413, body = ProblemDocument, content_type = "application/problem+json"),
@@ -129,11 +130,21 @@ pub(super) async fn drain(
         None => None,
     };
     let deadline = in_query.or(in_body).map(Duration::from_millis);
-    if params.flag("force")? != Some(true) {
-        check_workflows(app.host.node()).await?;
-    }
+    let is_forced = params.flag("force")? == Some(true);
+    let (node, guard) = (app.host.node(), app.host.drain_guard());
     if params.flag("dry_run")? == Some(true) {
+        if !is_forced {
+            // Workflows come first here: `drain --remove` moves the votes, and needs only this check.
+            check_workflows(node).await?;
+            check_majority(node).await?;
+        }
         return Ok(StatusCode::NO_CONTENT.into_response());
+    }
+    let _intent = guard.announce();
+    if !is_forced {
+        // The majority comes first here: a caller may wait for it, and then force the drain.
+        check_majority(node).await?;
+        check_workflows(node).await?;
     }
     Ok((StatusCode::ACCEPTED, Json(app.host.begin_drain(deadline).await)).into_response())
 }

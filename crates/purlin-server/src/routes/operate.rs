@@ -29,15 +29,15 @@ pub(super) async fn live() -> Json<HealthReport> {
 }
 
 /// Checks readiness for new work. Responds with 503 if the node is draining, has left or is
-/// stopping, if there is no majority, if the disk is full, or if one of its Raft groups has stopped
-/// locally or is far behind.
+/// stopping, if no majority acknowledges a leader within 1.5 s, if the disk is full, or if one of
+/// its Raft groups has stopped locally or is far behind.
 #[utoipa::path(
     get, path = "/v1/health/ready", tag = "operate",
     responses((status = 200, body = HealthReport), (status = 503, body = ProblemDocument, content_type = "application/problem+json")),
 )]
 pub(super) async fn ready(State(app): State<Arc<App>>) -> Result<Json<HealthReport>, Problem> {
     let state = if app.closing.is_cancelled() { "stopping" } else { app.host.state() };
-    let reasons = app.host.unready_reasons();
+    let reasons = if state == "running" { app.host.unready_reasons().await } else { Vec::new() };
     if state == "running" && reasons.is_empty() {
         return Ok(Json(HealthReport { status: "ready".to_owned() }));
     }

@@ -17,7 +17,8 @@ pub struct AlarmsReport {
 /// One current problem and its effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AlarmReport {
-    /// `no_majority`, `no_leader`, `disk`, `certificate`, `group`, `program`, `slow_node`,
+    /// `no_majority`, `no_leader`, `voter_down`,
+    /// `disk`, `certificate`, `group`, `program`, `slow_node`,
     /// `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
     /// `metastable_overload` or `chaos_experiment`.
     #[schema(example = "no_majority")]
