@@ -73,6 +73,21 @@ fn track(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_overview_shows_the_voters_of_a_group() {
+    let Some(browser) = browser() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = TestCluster::start_with_voters(3, 3, dir.path()).await;
+    block_in_place(|| {
+        let page = browser.open(cluster.url(0));
+        page.wait_for_text("#summary", "n1, n2, n3");
+        page.wait_for_no_text("#summary", "no leader");
+        check_layout(&page, "overview-groups");
+        assert_eq!(page.errors(), Vec::<String>::new());
+    });
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_consensus_page_shows_the_state_of_a_group() {
     let Some(browser) = browser() else { return };
     let dir = tempfile::tempdir().unwrap();
