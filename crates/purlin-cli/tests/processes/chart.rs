@@ -15,7 +15,7 @@ use tokio::runtime::Runtime;
 use self::kubelet::Kubelet;
 use crate::{
     service_manager::has_pid_namespaces,
-    support::{Sandbox, code_and_output},
+    support::{Sandbox, TIMEOUT, code_and_output, wait_until},
 };
 
 const REQUIRED: &str = "PURLIN_KUBERNETES_REQUIRED";
@@ -93,12 +93,17 @@ impl ControlPlane {
 
 /// Renders the chart for the release `purlin`, with the comma-separated `values`.
 fn render(sandbox: &Sandbox, values: &str) -> Output {
+    helm_template(sandbox, values).output().unwrap()
+}
+
+fn helm_template(sandbox: &Sandbox, values: &str) -> Command {
     let chart = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/helm/purlin");
     let mut helm = Command::new("helm");
     helm.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
     helm.env("HOME", sandbox.path("home"));
     helm.args(["template", "purlin", chart, "--namespace", NAMESPACE]);
-    helm.args(["--set", "image.repository=purlin", "--set", values]).output().unwrap()
+    helm.args(["--set", "image.repository=purlin", "--set", values]);
+    helm
 }
 
 #[test]
@@ -145,6 +150,46 @@ fn the_hook_waits_only_while_its_drain_would_take_the_majority() {
         let calls = fs::read_to_string(sandbox.path("calls")).unwrap();
         assert_eq!(calls.lines().collect::<Vec<_>>(), expected, "{values}, {code}");
     }
+}
+
+#[test]
+fn an_upgrade_is_refused_while_only_some_pods_are_ready() {
+    let programs = ["curl", "helm", "kubectl", "kube-controller-manager"];
+    if !(programs.iter().all(|program| TestServer::is_available(program, REQUIRED))
+        && KubeApi::is_available())
+    {
+        return;
+    }
+    in_own_network("chart::an_upgrade_is_refused_while_only_some_pods_are_ready", || {
+        let (sandbox, plane) = (Sandbox::new(), ControlPlane::start());
+        plane.create_namespace();
+        plane.apply_chart(&sandbox, "replicas=3", "");
+        let wait_for = |field: &str, count: usize| {
+            let path = format!("/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/purlin");
+            let is_reached = || plane.request("GET", &path, None)["status"][field] == count;
+            wait_until(field, TIMEOUT, || is_reached().then_some(()));
+        };
+        let upgrade = |values| {
+            let mut helm = helm_template(&sandbox, values);
+            helm.args(["--dry-run=server", "--take-ownership", "--kubeconfig"])
+                .arg(plane.api.kubeconfig());
+            let (code, _, error) = code_and_output(&helm.output().unwrap());
+            assert!(code == Some(0) || error.contains("pods are ready"), "{error}");
+            code == Some(0)
+        };
+        wait_for("replicas", 3);
+        assert!(upgrade("replicas=3"), "a cluster without a ready pod can be repaired");
+        for (ready, pod) in (1..).zip(PODS) {
+            let conditions = json!([{ "type": "Ready", "status": "True" }]);
+            let status = json!({ "phase": "Running", "conditions": conditions });
+            let metadata = json!({ "name": pod });
+            let object = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": metadata, "status": status });
+            plane.apply(&format!("/api/v1/namespaces/{NAMESPACE}/pods/{pod}/status"), &object);
+            wait_for("readyReplicas", ready);
+            assert_eq!(upgrade("replicas=3"), ready == PODS.len());
+            assert!(upgrade("upgradeWhileUnready=true"));
+        }
+    });
 }
 
 #[test]
