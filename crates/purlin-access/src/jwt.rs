@@ -140,8 +140,8 @@ impl Policy {
 
     fn permissions(&self, claims: &Object) -> Result<Permissions, JwtError> {
         let values = match find(claims, &self.roles_claim) {
-            // RFC 8693, section 4.2: scopes are separated by spaces.
-            Some(Value::String(scopes)) if self.roles_claim == "scope" => {
+            // RFC 8693, section 4.2: scopes are separated by spaces. Entra ID names the claim `scp`.
+            Some(Value::String(scopes)) if matches!(&*self.roles_claim, "scope" | "scp") => {
                 scopes.split(' ').collect()
             }
             claim => strings(claim),
@@ -173,11 +173,12 @@ fn text<'a>(object: &'a Object, name: &str) -> Option<&'a str> {
     object.get(name)?.as_str()
 }
 
-/// Finds a claim by its whole name, which may be a URL with dots, or else by its path.
+/// Finds a claim by its whole name, which may be a URL with dots, or else by its path. Any name in
+/// the path may have dots.
 fn find<'a>(claims: &'a Object, path: &str) -> Option<&'a Value> {
     claims.get(path).or_else(|| {
-        let (first, rest) = path.split_once('.')?;
-        find(claims.get(first)?.as_object()?, rest)
+        path.match_indices('.')
+            .find_map(|(at, _)| find(claims.get(&path[..at])?.as_object()?, &path[at + 1..]))
     })
 }
 

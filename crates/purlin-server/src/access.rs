@@ -3,8 +3,10 @@
 //! In reading order:
 //! - `admission`: the steps of every request
 //! - `identity`: checks a token against `admin` (the token file), `store` (issued tokens) and `oidc`
+//! - `contact`: whether this node can receive revocations
+//! - `ending`: stops the bodies of a request and its response when the token ends
 //! - `rules`: the role and the grant that each route needs
-//! - `audit`: the log of administrative requests
+//! - `audit`: the log of administrative requests, from which `secrets` removes tokens
 //!
 //! This file has the [`Gate`], which decides on requests without a token.
 //!
@@ -28,10 +30,13 @@
 mod admin;
 mod admission;
 mod audit;
+mod contact;
+mod ending;
 mod identity;
 mod oidc;
 mod reloader;
 mod rules;
+mod secrets;
 mod store;
 
 use std::{
@@ -48,6 +53,7 @@ pub use self::admin::{TOKEN_CHARS_MAX, TOKEN_CHARS_MIN, Token, TokenError};
 pub(crate) use self::{
     admission::serve,
     audit::{AuditDetail, AuditLog},
+    contact::TokenAlarm,
     identity::{Authenticator, Identity},
     store::{StoredToken, TokenState},
 };

@@ -26,7 +26,10 @@ use purlin_cluster::{
 use purlin_core::{Clock, NodeName, WallTime};
 use purlin_net::{Transport, rpc::Method};
 
-use crate::shapes::{AlarmReport, AlarmsReport, Severity};
+use crate::{
+    access::TokenAlarm,
+    shapes::{AlarmReport, AlarmsReport, Severity},
+};
 
 /// The reply is JSON, so this release ignores fields that a later release adds.
 const ALARMS: Method<(), Vec<u8>> = Method::new("purlin.alarms");
@@ -98,6 +101,7 @@ pub(crate) fn unready_reasons(node: &Node) -> Vec<String> {
         disk_alarm(&node.config().node.data_dir)
             .and_then(|(severity, text)| (severity == Severity::Error).then_some(text)),
     );
+    reasons.extend(TokenAlarm::of(node).unready_reason());
     reasons
 }
 
@@ -108,6 +112,7 @@ struct LocalChecks {
     transport: Transport,
     raft: Option<Raft>,
     clock: Arc<dyn Clock>,
+    tokens: TokenAlarm,
 }
 
 impl LocalChecks {
@@ -118,6 +123,7 @@ impl LocalChecks {
             transport: node.transport().clone(),
             raft: node.raft().cloned(),
             clock: Arc::clone(node.clock()),
+            tokens: TokenAlarm::of(node),
         }
     }
 
@@ -132,6 +138,7 @@ impl LocalChecks {
         if let Some((severity, text)) = disk_alarm(&self.data_dir) {
             alarms.push(alarm("disk", severity, text));
         }
+        alarms.extend(self.tokens.current().map(|(level, text)| alarm("tokens", level, text)));
         let now = self.clock.wall();
         let validity = self.transport.tls().validity();
         if let Some(text) = validity.warning(now) {

@@ -65,12 +65,13 @@ impl App {
         }
         let node_limit = host.pubsub().limits().message_bytes_max;
         let message_limit = config.message_bytes_max.unwrap_or(node_limit).min(node_limit);
+        let authenticator = Authenticator::start(host.node(), config.token.clone());
         Self {
             message_bytes_max: message_limit.get(),
             http_guard: shedding::http_guard(host.node().guards(), config.connections_max),
             gate,
-            authenticator: Authenticator::start(host.node(), config.token.clone()),
-            audit: AuditLog::new(host.node()),
+            audit: AuditLog::new(host.node(), &authenticator),
+            authenticator,
             host,
             sampler: Sampler::default(),
             cost: UsageMeter::default(),

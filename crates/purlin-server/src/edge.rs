@@ -67,7 +67,9 @@ pub(crate) async fn handle(mut router: Router, request: Request) -> Response {
 /// Records a handler panic and builds the 500 response. Any such panic is a bug.
 fn panicked(path: &str) -> Response {
     metrics::counter!("purlin_server_panics_total").increment(1);
-    tracing::error!(path, "an HTTP handler panicked");
+    // The rest of the path has names, and a client may have put a secret there.
+    let route = path.match_indices('/').nth(2).map_or(path, |(at, _)| &path[..at]);
+    tracing::error!(route, "an HTTP handler panicked");
     let mut response = Problem::new(
         StatusCode::INTERNAL_SERVER_ERROR,
         "panicked",
@@ -186,9 +188,14 @@ pub(crate) fn refuse(
 /// Counts a request above the connection limit, and returns its 503.
 pub(crate) fn too_many_connections(connections_max: usize) -> Problem {
     metrics::counter!("purlin_server_connections_refused_total").increment(1);
-    let detail = format!(
-        "all {connections_max} HTTP connections of this node are in use (http.connections_max)"
-    );
+    let limit = match crate::usage::open_files_max() {
+        Some(files_max) if files_max / 2 == connections_max => {
+            "half of the open file limit, which bounds http.connections_max: raise it with ulimit -n"
+        }
+        _ => "http.connections_max",
+    };
+    let detail =
+        format!("all {connections_max} HTTP connections of this node are in use ({limit})");
     let title = "Too many connections";
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", title, detail)
         .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None))

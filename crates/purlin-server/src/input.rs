@@ -191,9 +191,9 @@ pub(crate) async fn read_body(
         Ok(Err(_broken)) => {
             Err(incomplete_body(format!("the connection broke while {what} was read")))
         }
-        Err(_late) => {
-            Err(incomplete_body(format!("{what} did not arrive within {} s", within.as_secs())))
-        }
+        Err(_late) => Err(incomplete_body(format!(
+            "{what} did not arrive within {within:?} (http.body_timeout)"
+        ))),
     }
 }
 

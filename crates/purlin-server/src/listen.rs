@@ -31,6 +31,25 @@ use crate::{edge, limits::Limits, protocol_errors::Rejection};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PeerAddr(pub(crate) SocketAddr);
 
+/// A request extension that frees the request's share of `http.connections_max`, even if its client
+/// does not read.
+#[derive(Clone)]
+pub(crate) enum Eviction {
+    /// Closes the HTTP/1.1 connection.
+    Connection(CancellationToken),
+    /// Stops counting the HTTP/2 request. The other requests of its connection continue.
+    Request(http2::WeakSlot),
+}
+
+impl Eviction {
+    pub(crate) fn evict(&self) {
+        match self {
+            Self::Connection(evicted) => evicted.cancel(),
+            Self::Request(slot) => slot.release(),
+        }
+    }
+}
+
 /// The two stages of a shutdown: `closing` lets open requests finish, and `abort` aborts the rest.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Shutdown {

@@ -211,6 +211,8 @@ pub struct HttpSection {
     pub head_timeout: Duration,
     /// The timeout for a request body that is not streamed line by line.
     pub body_timeout: Duration,
+    /// How long a node that cannot receive revocations still accepts issued tokens.
+    pub tokens_isolated_max: Duration,
     /// The rate of requests above which clients get 503; 0 for no limit.
     pub requests_per_second: u32,
     /// The rate of writes to event streams above which events are sent in batches.
@@ -378,6 +380,7 @@ impl Config {
                 streams_max: settings.count("http.streams_max"),
                 head_timeout: settings.duration("http.head_timeout"),
                 body_timeout: settings.duration("http.body_timeout"),
+                tokens_isolated_max: settings.duration("http.tokens_isolated_max"),
                 requests_per_second: rate("http.requests_per_second"),
                 stream_writes_per_second: rate("http.stream_writes_per_second"),
                 tls: settings.switch("http.tls"),

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{JwtError, Object, decode, text};
 
-/// The most keys that are kept. It bounds the work for a token without a key id.
+/// The most keys that are tried for one token. It bounds the work for a token without a key id.
 const KEYS_MAX: usize = 32;
 
 const RSA: [(&str, &RsaParameters); 6] = [
@@ -61,7 +61,7 @@ impl KeySet {
     pub fn parse(json: &[u8]) -> Result<Self, KeySetError> {
         let document: Value = serde_json::from_slice(json).unwrap_or_default();
         let keys = document["keys"].as_array().ok_or(KeySetError)?.iter();
-        Ok(Self(keys.filter_map(|key| Key::parse(key.as_object()?)).take(KEYS_MAX).collect()))
+        Ok(Self(keys.filter_map(|key| Key::parse(key.as_object()?)).collect()))
     }
 
     pub(super) fn verify(
@@ -72,7 +72,8 @@ impl KeySet {
         signature: &[u8],
     ) -> Result<(), JwtError> {
         let named = self.0.iter().filter(|key| id.is_none() || key.id.as_deref() == id);
-        let mut results = named.filter_map(|key| key.verify(algorithm, message, signature));
+        let mut results =
+            named.filter_map(|key| key.verify(algorithm, message, signature)).take(KEYS_MAX);
         match results.next() {
             Some(first) if first || results.any(|is_valid| is_valid) => Ok(()),
             Some(_) if id.is_some() => Err(JwtError::Signature),

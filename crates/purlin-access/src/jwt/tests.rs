@@ -105,6 +105,9 @@ fn the_strongest_listed_role_applies() {
         ("realm.roles", json!({"realm": {"roles": ["ops"]}})),
         ("https://a.example/roles", json!({"https://a.example/roles": "ops"})),
         ("scope", json!({"scope": "openid ops"})),
+        ("scp", json!({"scp": "openid ops"})),
+        ("kubernetes.io.namespace", json!({"kubernetes.io": {"namespace": "ops"}})),
+        ("access.a.example.roles", json!({"access": {"a": {}, "a.example": {"roles": ["ops"]}}})),
     ] {
         let policy = Policy { roles_claim: claim.to_owned(), ..policy() };
         assert_eq!(verify_with(&policy, &changes).unwrap().permissions.role, Role::Operate);
@@ -160,4 +163,12 @@ fn malformed_text_is_refused() {
         let refused = policy().verify(token, &key_set(json!([jwk(1)])), NOW);
         assert_eq!(refused, Err(JwtError::Malformed), "{token:.40}");
     }
+}
+
+#[test]
+fn a_named_key_is_found_in_a_large_key_set() {
+    let mut keys = vec![jwk(1); 100];
+    keys[99]["kid"] = "last".into();
+    let token = signed(1, &json!({"alg": "EdDSA", "kid": "last"}), &json!({}));
+    assert!(policy().verify(&token, &key_set(json!(keys)), NOW).is_ok());
 }

@@ -207,6 +207,10 @@ impl AdminToken {
         self.current.borrow().clone()
     }
 
+    pub(super) fn subscribe(&self) -> watch::Receiver<Token> {
+        self.current.subscribe()
+    }
+
     pub(super) fn has(&self, digest: &Digest) -> bool {
         self.current.borrow().has(digest)
     }

@@ -1,36 +1,33 @@
 //! The steps between the router and a handler: identify, authorize, limit, audit and end.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, time::Duration};
 
 use axum::{
-    body::{Body, HttpBody as _},
+    body::Body,
     extract::Request,
     http::{HeaderValue, StatusCode, Uri, header, request::Parts},
     middleware::Next,
-    response::Response,
+    response::{IntoResponse as _, Response},
 };
-use futures_util::{StreamExt as _, stream};
 use purlin::guard::Completion;
 use purlin_access::token;
 use purlin_core::{Advice, Outcome};
 
-use super::{Access, Caller, Identity, query_pairs, refused, rules, wrong_token};
+use super::{Access, Caller, Identity, ending, query_pairs, refused, rules};
 use crate::{
     app::{App, RouteState},
     input::read_body,
-    listen::PeerAddr,
+    listen::{Eviction, PeerAddr},
     problem::Problem,
-    request_span,
-    shapes::End,
-    shedding,
-    sse::{self, Frames},
+    request_span, shedding,
 };
 
 /// The query parameters in which clients send tokens to other services.
 const TOKEN_PARAMETERS: [&str; 7] =
     ["token", "access_token", "id_token", "bearer", "authorization", "api_key", "apikey"];
 
-/// A request that has run for this long is aborted when its token ends. Shorter ones complete.
+/// A request that has run for this long is aborted when its token ends. Shorter ones complete,
+/// unless they are long polls.
 const ABORTABLE_AFTER: Duration = Duration::from_secs(2);
 
 /// Runs the handler of `route` if the sender may use it.
@@ -60,20 +57,45 @@ pub(crate) async fn serve(
         app.audit.record_refusal(act, &problem).await;
         return Err(problem);
     }
-    let body = apply_limits(app, &identity, body).await?;
-    app.limits.check_rate(template, access)?;
+    // Only the inner requests of this route count towards the rates.
+    if template != "/v1/streams" {
+        check_token_rate(&identity)?;
+        app.limits.check_rate(template, access)?;
+    }
+    let (body, upload) = ending::guard_upload(app, &identity, body);
+    let upload_refusal = || upload.as_ref()?.take();
+    let body =
+        limit_body(app, &identity, body).await.map_err(|it| upload_refusal().unwrap_or(it))?;
+    let abortable_after = abortable_after(access, &head.uri);
+    let eviction = head.extensions.get::<Eviction>().cloned();
     head.extensions.insert(identity.clone());
-    let request = Request::from_parts(head, body);
-    let response = match access {
-        // These are never aborted: one of them revokes tokens, perhaps its own.
-        Access::Admin => app.audit.record(act, Box::pin(run(request))).await,
-        _ => tokio::select! {
-            biased;
-            response = run(request) => response,
-            problem = abort_when_ended(app, &identity) => return Err(problem),
-        },
+    let handler = async {
+        // The token may have ended while the request waited for its audit entry.
+        if let Some(ended) = app.authenticator.refusal(&identity) {
+            return ended.problem(Outcome::NotDone).into_response();
+        }
+        let mut running = pin!(run(Request::from_parts(head, body)));
+        let response = match abortable_after {
+            None => running.await,
+            // The end of the token comes first, so that a long poll gets nothing after it.
+            Some(Duration::ZERO) => tokio::select! {
+                biased;
+                problem = abort_when_ended(app, &identity, Duration::ZERO) => problem.into_response(),
+                response = &mut running => response,
+            },
+            Some(after) => tokio::select! {
+                biased;
+                response = &mut running => response,
+                problem = abort_when_ended(app, &identity, after) => problem.into_response(),
+            },
+        };
+        upload_refusal().map_or(response, Problem::into_response)
     };
-    Ok(end_with_token(app, identity, response))
+    let response = match act {
+        Some(act) => app.audit.record_of(&identity, act, Box::pin(handler)).await,
+        None => handler.await,
+    };
+    Ok(ending::guard_download(app, identity, eviction, response))
 }
 
 async fn identify(app: &App, access: Access, head: &mut Parts) -> Result<Identity, Problem> {
@@ -103,57 +125,43 @@ fn refuse_token_in_query(uri: &Uri) -> Result<(), Problem> {
     Err(refused(StatusCode::BAD_REQUEST, "token_in_query", detail))
 }
 
-/// Applies the rate and size limits of an issued token.
-async fn apply_limits(app: &App, identity: &Identity, body: Body) -> Result<Body, Problem> {
-    let Identity::Issued(token) = identity else { return Ok(body) };
+/// Applies the rate limit of an issued token.
+fn check_token_rate(identity: &Identity) -> Result<(), Problem> {
+    let Identity::Issued(token) = identity else { return Ok(()) };
     if let Some((rate, limiter)) = &token.limiter {
         let permit = limiter.admit().map_err(|_only_the_rate_refuses| {
-            let detail = format!("the token exceeds its limit of {rate} requests per second");
+            let detail =
+                format!("the token exceeds its limit of {rate} requests per second (rate_max)");
             refused(StatusCode::TOO_MANY_REQUESTS, "rate_limited", &detail)
                 .with_outcome(Outcome::NotDone, &Advice::Retry)
         })?;
         permit.finish(Completion::Success);
     }
+    Ok(())
+}
+
+/// Applies the size limit of an issued token.
+async fn limit_body(app: &App, identity: &Identity, body: Body) -> Result<Body, Problem> {
+    let Identity::Issued(token) = identity else { return Ok(body) };
     let Some(bytes_max) = token.body_bytes_max else { return Ok(body) };
     // Reading the body here keeps a handler from using the first part of an oversized one.
     let what = "the body of a request with this token";
     Ok(read_body(what, body, bytes_max as usize, app.limits.body_within()).await?.into())
 }
 
-/// Completes when a long poll or an upload has outlived its token.
-async fn abort_when_ended(app: &App, identity: &Identity) -> Problem {
-    tokio::time::sleep(ABORTABLE_AFTER).await;
-    let reason = Box::pin(app.authenticator.ended(identity)).await;
-    wrong_token(&format!("{reason} while the request ran"))
-        .with_outcome(Outcome::Unknown, &Advice::GiveUp)
+/// Returns how long a request must have run before the end of its token aborts it.
+fn abortable_after(access: Access, uri: &Uri) -> Option<Duration> {
+    match query_pairs(uri).any(|(name, value)| name == "wait_ms" && value != "0") {
+        true => Some(Duration::ZERO),
+        // An administrative change completes: it may revoke its own token.
+        false => (access != Access::Admin).then_some(ABORTABLE_AFTER),
+    }
 }
 
-/// Makes a streamed response stop when its token ends. An event stream gets an `end` event.
-fn end_with_token(app: &Arc<App>, identity: Identity, response: Response) -> Response {
-    if matches!(identity, Identity::Anonymous) || response.body().size_hint().exact().is_some() {
-        return response;
+/// Completes when a request has run for `after` and its token has ended.
+async fn abort_when_ended(app: &App, identity: &Identity, after: Duration) -> Problem {
+    if !after.is_zero() {
+        tokio::time::sleep(after).await;
     }
-    let has_events =
-        response.headers().get(header::CONTENT_TYPE).is_some_and(|it| it == sse::MEDIA_TYPE);
-    let app = Arc::clone(app);
-    let ended = Box::pin(async move { app.authenticator.ended(&identity).await });
-    response.map(|body| {
-        Body::from_stream(stream::unfold(
-            Some((body.into_data_stream(), ended)),
-            move |open| async move {
-                let (mut chunks, mut ended) = open?;
-                let reason = tokio::select! {
-                    biased;
-                    reason = &mut ended => reason,
-                    chunk = chunks.next() => return Some((chunk?, Some((chunks, ended)))),
-                };
-                let mut frames = Frames::default();
-                frames.json("end", None, &End::new("unauthorized", reason));
-                Some((
-                    if has_events { Ok(frames.take()) } else { Err(axum::Error::new(reason)) },
-                    None,
-                ))
-            },
-        ))
-    })
+    Box::pin(app.authenticator.ended(identity)).await.problem(Outcome::Unknown)
 }

@@ -4,6 +4,7 @@
 //! them leaves the first. A failing disk does not block a request, because an operator must be able
 //! to drain that node or revoke a token. The next entry counts the lost ones.
 
+mod budgets;
 mod files;
 
 use std::{
@@ -21,15 +22,19 @@ use axum::{
 };
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use purlin::{
-    Node,
-    guard::{Completion, Guard, Policy, Rate},
+use purlin::Node;
+use purlin_access::{
+    Role,
+    audit::{Act, Head, Outcome},
 };
-use purlin_access::audit::{Act, Head, Outcome};
 use purlin_core::Clock;
-use tokio::{sync::Semaphore, time::Instant};
+use tokio::{
+    sync::{Semaphore, watch},
+    time::Instant,
+};
 
-use super::{Access, Identity};
+use self::budgets::{Budget, Budgets};
+use super::{Access, Authenticator, Identity, Token, admin::AdminToken, secrets};
 use crate::{
     listen::PeerAddr,
     problem::{Problem, ProblemSummary},
@@ -42,9 +47,8 @@ const WRITE_WITHIN: Duration = Duration::from_secs(2);
 /// The most entries that wait for the disk. Further ones are lost.
 const QUEUED_MAX: usize = 1_024;
 
-/// Limits the recorded refusals, so that a weak token cannot quickly rotate the log out.
-const REFUSALS_PER_MINUTE: u32 = 6;
-const REFUSALS_BURST: u32 = 100;
+/// The longest text in an entry of a caller with [`Budgets`].
+const LIMITED_TEXT_BYTES_MAX: usize = 256;
 
 /// An experiment calls this route four times a second to renew its faults.
 const CHAOS_RELAY: &str = "/v1/chaos/relay";
@@ -58,7 +62,7 @@ pub(crate) struct AuditDetail(pub(crate) String);
 #[derive(Debug)]
 pub(crate) struct AuditLog {
     writer: Arc<Writer>,
-    refusals: Guard,
+    budgets: Mutex<Budgets>,
     /// The caller and time of the last recorded request to [`CHAOS_RELAY`].
     last_relay: Mutex<Option<(String, Instant)>>,
 }
@@ -69,31 +73,43 @@ struct Writer {
     /// `None` without a data dir. The entries then go only to the node's log.
     dir: Option<PathBuf>,
     clock: Arc<dyn Clock>,
+    admin: Option<watch::Receiver<Token>>,
     queue: Arc<Semaphore>,
     /// Keeps the entries in order, with one blocked thread at most.
     turn: tokio::sync::Mutex<()>,
     lost: AtomicU64,
 }
 
+/// How much of a request is recorded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Coverage {
+    /// Everything: the caller has full authority.
+    Full,
+    /// The start and the outcome, with short texts.
+    Short,
+    /// Only the outcome of a change, while [`Budget::Changes`] lasts.
+    ChangeOnly,
+}
+
 /// A request without a recorded outcome. Dropping it records `unknown`.
 struct Running<'a> {
-    writer: &'a Arc<Writer>,
+    log: &'a AuditLog,
+    coverage: Coverage,
     act: Option<Act>,
 }
 
 impl AuditLog {
-    pub(crate) fn new(node: &Node) -> Self {
+    pub(crate) fn new(node: &Node, authenticator: &Authenticator) -> Self {
         let writer = Writer {
             node: node.id().name.to_string(),
             dir: node.data_dir().map(|data| data.path().join("audit")),
             clock: Arc::clone(node.clock()),
+            admin: authenticator.admin.as_ref().map(AdminToken::subscribe),
             queue: Arc::new(Semaphore::new(QUEUED_MAX)),
             turn: tokio::sync::Mutex::default(),
             lost: AtomicU64::new(0),
         };
-        let rate = Rate::per_minute(REFUSALS_PER_MINUTE).burst(REFUSALS_BURST);
-        let refusals = Guard::new("purlin.audit", Policy::new().rate(rate));
-        Self { writer: Arc::new(writer), refusals, last_relay: Mutex::default() }
+        Self { writer: Arc::new(writer), budgets: Mutex::default(), last_relay: Mutex::default() }
     }
 
     /// Describes a request, or returns `None` if its route is not recorded.
@@ -124,7 +140,7 @@ impl AuditLog {
         let (who, from, what) = (who.to_owned(), "local".to_owned(), what.to_owned());
         let (node, detail) = (self.writer.node.clone(), Some(detail));
         let act = Act { at_ms: 0, node, who, from, what, outcome, started: None, detail };
-        drop(self.writer.spawn_append(act));
+        drop(self.writer.spawn_append(self.writer.redact(act)));
     }
 
     /// Describes a request of the caller `who`.
@@ -149,25 +165,90 @@ impl AuditLog {
         act: Option<Act>,
         handler: BoxFuture<'_, Response>,
     ) -> Response {
-        let Some(mut act) = act else { return handler.await };
-        if !act.what.starts_with("GET ") {
-            act.started = self.writer.append(act.clone()).await.map(|head| head.seq);
-        }
-        let mut running = Running { writer: &self.writer, act: Some(act) };
-        let response = handler.await;
-        let (outcome, detail) = result_of(&response);
-        let act = running.act.take().expect("only this line and the drop take the act");
-        self.writer.append(Act { outcome, detail, ..act }).await;
-        response
+        let Some(act) = act else { return handler.await };
+        let coverage = if act.who == "admin" { Coverage::Full } else { self.charge(&act.who) };
+        self.run(act, coverage, handler).await
+    }
+
+    /// Like [`AuditLog::record`], for a request of `identity`.
+    pub(super) async fn record_of(
+        &self,
+        identity: &Identity,
+        act: Act,
+        handler: BoxFuture<'_, Response>,
+    ) -> Response {
+        let permissions = identity.permissions();
+        let has_all = permissions.role == Role::Administer && permissions.is_unrestricted();
+        let coverage = if has_all { Coverage::Full } else { self.charge(&act.who) };
+        self.run(act, coverage, handler).await
     }
 
     /// Records that an authenticated caller was refused.
     pub(crate) async fn record_refusal(&self, act: Option<Act>, problem: &Problem) {
         let Some(act) = act else { return };
-        let Ok(permit) = self.refusals.admit() else { return };
-        permit.finish(Completion::Success);
-        let detail = Some(problem.document().detail.clone());
-        self.writer.append(Act { outcome: Outcome::Refused, detail, ..act }).await;
+        let (coverage, detail) = (self.charge(&act.who), Some(problem.document().detail.clone()));
+        self.append(Act { outcome: Outcome::Refused, detail, ..act }, coverage).await;
+    }
+
+    async fn run(
+        &self,
+        mut act: Act,
+        coverage: Coverage,
+        handler: BoxFuture<'_, Response>,
+    ) -> Response {
+        if !act.what.starts_with("GET ") && coverage != Coverage::ChangeOnly {
+            act.started = self.append(act.clone(), coverage).await.map(|head| head.seq);
+        }
+        let mut running = Running { log: self, coverage, act: Some(act) };
+        let response = handler.await;
+        let (outcome, detail) = result_of(&response);
+        let act = running.act.take().expect("only this line and the drop take the act");
+        self.append(Act { outcome, detail, ..act }, coverage).await;
+        response
+    }
+
+    fn charge(&self, who: &str) -> Coverage {
+        match self.budgets.lock().take(who, Budget::Requests, Instant::now()) {
+            true => Coverage::Short,
+            false => Coverage::ChangeOnly,
+        }
+    }
+
+    async fn append(&self, act: Act, coverage: Coverage) -> Option<Head> {
+        self.writer.append(self.select(act, coverage)?).await
+    }
+
+    /// Returns `act` as it is stored, or `None` if `coverage` excludes it.
+    fn select(&self, mut act: Act, coverage: Coverage) -> Option<Act> {
+        if coverage == Coverage::Full {
+            return Some(self.writer.redact(act));
+        }
+        let (now, mut budgets) = (Instant::now(), self.budgets.lock());
+        let is_change = matches!(act.outcome, Outcome::Done | Outcome::Unknown)
+            && !act.what.starts_with("GET ");
+        let is_stored = coverage == Coverage::Short
+            || (is_change && budgets.take(&act.who, Budget::Changes, now));
+        let count = budgets.omitted(&act.who, now);
+        *count += u64::from(!is_stored);
+        let reports = is_stored && act.outcome != Outcome::Started;
+        let omitted = if reports { std::mem::take(count) } else { 0 };
+        drop(budgets);
+        if !is_stored {
+            if is_change {
+                log(self.writer.redact(act), None);
+            }
+            return None;
+        }
+        act = self.writer.redact(act);
+        for text in std::iter::once(&mut act.what).chain(&mut act.detail) {
+            secrets::truncate(text, LIMITED_TEXT_BYTES_MAX);
+        }
+        if omitted > 0 {
+            let earlier = act.detail.map(|it| it + "; ").unwrap_or_default();
+            act.detail =
+                Some(format!("{earlier}{omitted} earlier requests of this caller have no entry"));
+        }
+        Some(act)
     }
 
     /// Reads the newest file, or the newest whose number is below `before`.
@@ -185,6 +266,14 @@ impl AuditLog {
         })?;
         let next = next.map(|number| number.to_string());
         Ok(AuditLogPage { node: self.writer.node.clone(), lines, next })
+    }
+}
+
+/// Writes an outcome to the node's log. A copy of that on another machine then holds the heads.
+fn log(Act { who, from, what, outcome, detail, .. }: Act, head: Option<Head>) {
+    if outcome != Outcome::Started {
+        let (outcome, head) = (outcome.as_str(), head.map(|head| head.to_string()));
+        tracing::info!(who, from, what, outcome, detail, head, "audit");
     }
 }
 
@@ -208,19 +297,29 @@ impl Drop for Running<'_> {
             && tokio::runtime::Handle::try_current().is_ok()
         {
             let detail = Some("the client disconnected or the handler stopped".to_owned());
-            drop(self.writer.spawn_append(Act { outcome: Outcome::Unknown, detail, ..act }));
+            let act = Act { outcome: Outcome::Unknown, detail, ..act };
+            drop(self.log.select(act, self.coverage).map(|act| self.log.writer.spawn_append(act)));
         }
     }
 }
 
 impl Writer {
+    /// Removes the secrets from the texts of `act`, and shortens them.
+    fn redact(&self, mut act: Act) -> Act {
+        let admin = self.admin.as_ref().map(|it| it.borrow().clone());
+        for text in std::iter::once(&mut act.what).chain(&mut act.detail) {
+            *text = secrets::redact(text, admin.as_ref());
+        }
+        act.sanitized()
+    }
+
     /// Appends an entry and waits for the disk. Cancel safe: the write continues.
     async fn append(self: &Arc<Self>, act: Act) -> Option<Head> {
         tokio::time::timeout(WRITE_WITHIN, self.spawn_append(act)?).await.ok()?.ok()?
     }
 
     fn spawn_append(self: &Arc<Self>, act: Act) -> Option<tokio::task::JoinHandle<Option<Head>>> {
-        let act = Act { at_ms: self.clock.wall().as_millis(), ..act }.sanitized();
+        let act = Act { at_ms: self.clock.wall().as_millis(), ..act };
         let queued = Arc::clone(&self.queue).try_acquire_owned();
         let Ok(queued) = queued else {
             self.lose(&act, 0, "too many entries wait for the disk");
@@ -246,12 +345,7 @@ impl Writer {
                 }
             }
         }
-        let Act { who, from, what, outcome, detail, .. } = act;
-        if outcome != Outcome::Started {
-            // A copy of the node's log on another machine then holds the heads.
-            let (outcome, head) = (outcome.as_str(), head.map(|head| head.to_string()));
-            tracing::info!(who, from, what, outcome, detail, head, "audit");
-        }
+        log(act, head);
         head
     }
 

@@ -2,21 +2,17 @@
 
 use std::sync::Arc;
 
-use axum::http::{HeaderMap, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use futures_util::future::OptionFuture;
 use purlin::Node;
-use purlin_access::{
-    Digest, Permissions,
-    jwt::{self, Subject},
-    token,
-};
-use purlin_core::Clock;
+use purlin_access::{Digest, Permissions, jwt, token};
+use purlin_core::{Advice, Outcome};
 
 use super::{
     Token,
     admin::AdminToken,
-    oidc::Provider,
-    store::{BearerToken, TokenStore, until_expiry},
+    oidc::{Jwt, Provider},
+    store::{BearerToken, TokenStore},
     wrong_token,
 };
 use crate::problem::Problem;
@@ -31,7 +27,7 @@ pub(crate) enum Identity {
     /// A holder of an issued token.
     Issued(Arc<BearerToken>),
     /// A subject of the OpenID Connect provider.
-    Oidc(Arc<Subject>),
+    Oidc(Arc<Jwt>),
 }
 
 impl Identity {
@@ -41,7 +37,7 @@ impl Identity {
             Self::Anonymous => "anonymous".to_owned(),
             Self::Admin(_) => "admin".to_owned(),
             Self::Issued(token) => format!("token:{}:{}", token.name, token.id),
-            Self::Oidc(subject) => format!("oidc:{}", subject.name),
+            Self::Oidc(jwt) => format!("oidc:{}", jwt.subject.name),
         }
     }
 
@@ -50,7 +46,39 @@ impl Identity {
         match self {
             Self::Anonymous | Self::Admin(_) => &ALL,
             Self::Issued(token) => &token.permissions,
-            Self::Oidc(subject) => &subject.permissions,
+            Self::Oidc(jwt) => &jwt.subject.permissions,
+        }
+    }
+}
+
+/// Why a credential that was accepted is now refused.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Ended {
+    /// Every node refuses it.
+    Invalid(&'static str),
+    /// This node cannot check it. Another may accept it.
+    Unverifiable(&'static str),
+}
+
+impl Ended {
+    const REMOVED: Self = Self::Invalid("the token was removed from the token file");
+
+    pub(super) fn reason(self) -> &'static str {
+        let (Self::Invalid(reason) | Self::Unverifiable(reason)) = self;
+        reason
+    }
+
+    /// Builds the refusal of a request that has `outcome`.
+    pub(super) fn problem(self, outcome: Outcome) -> Problem {
+        match self {
+            Self::Invalid(reason) => wrong_token(reason).with_outcome(outcome, &Advice::GiveUp),
+            Self::Unverifiable(reason) => {
+                let is_safe = outcome == Outcome::NotDone;
+                let advice = if is_safe { Advice::RetryElsewhere(None) } else { Advice::GiveUp };
+                let status = StatusCode::SERVICE_UNAVAILABLE;
+                Problem::new(status, "tokens_unavailable", "Tokens are unavailable", reason)
+                    .with_outcome(outcome, &advice)
+            }
         }
     }
 }
@@ -61,7 +89,6 @@ pub(crate) struct Authenticator {
     pub(crate) admin: Option<AdminToken>,
     pub(crate) tokens: TokenStore,
     provider: Option<Provider>,
-    clock: Arc<dyn Clock>,
 }
 
 impl Authenticator {
@@ -70,16 +97,15 @@ impl Authenticator {
         Self {
             admin: admin.map(AdminToken::new),
             tokens: TokenStore::start(node.clone()),
-            provider: oidc.map(|oidc| Provider::new(oidc, Arc::clone(&clock))),
-            clock,
+            provider: oidc.map(|oidc| Provider::new(oidc, clock)),
         }
     }
 
-    /// Follows the token file and the provider's keys. Never returns.
+    /// Follows the token file, the provider's keys and the members. Never returns.
     pub(crate) async fn follow(&self) {
         let file = OptionFuture::from(self.admin.as_ref().map(AdminToken::follow));
         let keys = OptionFuture::from(self.provider.as_ref().map(|it| Box::pin(it.follow())));
-        tokio::join!(file, keys, std::future::pending::<()>());
+        tokio::join!(file, keys, Box::pin(self.tokens.follow()), std::future::pending::<()>());
     }
 
     /// Identifies the sender by the `Authorization` header.
@@ -93,15 +119,16 @@ impl Authenticator {
             let unknown = "this node has no such token: check the cluster, and `purlin token ls`";
             let token = self.tokens.bearer(id, &digest)?.ok_or_else(|| wrong_token(unknown))?;
             let refusal = self.tokens.refusal(&token);
-            return refusal.map_or(Ok(Identity::Issued(token)), |reason| Err(wrong_token(reason)));
+            return refusal
+                .map_or(Ok(Identity::Issued(token)), |it| Err(it.problem(Outcome::NotDone)));
         }
         if token::join_id(text).is_some() {
             return Err(wrong_token("a join token works only with `purlin join`"));
         }
         if let Some(provider) = self.provider.as_ref().filter(|_| jwt::is_jwt(text))
-            && let Some(subject) = provider.verify(text).await?
+            && let Some(jwt) = provider.verify(text).await?
         {
-            return Ok(Identity::Oidc(Arc::new(subject)));
+            return Ok(Identity::Oidc(Arc::new(jwt)));
         }
         // A node without an admin token cannot verify one, so it ignores what the client sent.
         let Some(admin) = &self.admin else { return Ok(Identity::Anonymous) };
@@ -114,22 +141,28 @@ impl Authenticator {
         }
     }
 
+    /// Returns why the credential of `identity` is no longer valid, or `None` if it is valid.
+    pub(super) fn refusal(&self, identity: &Identity) -> Option<Ended> {
+        match identity {
+            Identity::Anonymous => None,
+            Identity::Admin(digest) => {
+                (!self.admin.as_ref()?.has(digest)).then_some(Ended::REMOVED)
+            }
+            Identity::Issued(token) => self.tokens.refusal(token),
+            Identity::Oidc(jwt) => self.provider.as_ref()?.refusal(jwt),
+        }
+    }
+
     /// Completes with the reason when the credential of `identity` is no longer valid.
-    pub(super) async fn ended(&self, identity: &Identity) -> &'static str {
-        match (identity, &self.admin) {
-            (Identity::Admin(digest), Some(admin)) => {
+    pub(super) async fn ended(&self, identity: &Identity) -> Ended {
+        match (identity, &self.admin, &self.provider) {
+            (Identity::Admin(digest), Some(admin), _) => {
                 admin.removed(digest).await;
-                "the token was removed from the token file"
+                Ended::REMOVED
             }
-            (Identity::Issued(token), _) => self.tokens.ended(token).await,
-            (Identity::Oidc(subject), _) => {
-                while self.clock.wall() < subject.expires_at {
-                    let pause = until_expiry(Some(subject.expires_at), self.clock.wall());
-                    tokio::time::sleep(pause).await;
-                }
-                "the JWT has expired"
-            }
-            (Identity::Anonymous | Identity::Admin(_), _) => std::future::pending().await,
+            (Identity::Issued(token), ..) => self.tokens.ended(token).await,
+            (Identity::Oidc(jwt), _, Some(provider)) => provider.ended(jwt).await,
+            _ => std::future::pending().await,
         }
     }
 }

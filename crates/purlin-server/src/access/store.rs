@@ -15,9 +15,12 @@ use purlin_access::{
     Digest, Permissions,
     token::{Purpose, Record},
 };
+use purlin_cluster::swim::State;
 use purlin_core::{Advice, Outcome, WallTime};
 use purlin_replica::{Cell, ReplicaSet};
+use tokio::sync::watch;
 
+use super::{contact, identity::Ended};
 use crate::{problem::Problem, state};
 
 /// The most tokens that are kept, including ended ones. Concurrent creations may exceed it.
@@ -99,6 +102,8 @@ pub(crate) struct BearerToken {
 pub(crate) struct TokenStore {
     node: Node,
     decoded: RwLock<BTreeMap<String, Arc<BearerToken>>>,
+    /// Why this node's copy may lack revocations.
+    stale: watch::Sender<Option<&'static str>>,
 }
 
 /// Makes the check and the use of a join token one step, also for two servers of one node.
@@ -108,8 +113,22 @@ impl TokenStore {
     pub(super) fn start(node: Node) -> Self {
         if let Err(error) = node.access_records() {
             tracing::error!(error, "cannot load the issued tokens, so this node refuses them");
+            let text = format!(
+                "this node refuses issued tokens, because it cannot load them ({error}): stop it \
+                 and remove the folder `access` of its data dir to fetch a new copy"
+            );
+            node.access_alarm().send_replace(Some((text, true)));
         }
-        Self { node, decoded: RwLock::default() }
+        Self { node, decoded: RwLock::default(), stale: watch::Sender::default() }
+    }
+
+    /// Checks continually that this node can receive revocations. Returns at once without a set.
+    pub(super) async fn follow(&self) {
+        let Ok(set) = self.node.access_records() else { return };
+        let has_tokens = || {
+            set.entries(b"").any(|(id, cell)| self.stored(&id, &cell).state == TokenState::Active)
+        };
+        contact::follow(&self.node, has_tokens, &self.stale).await;
     }
 
     /// Returns the bearer token `id` if `digest` is its hash. It may have ended.
@@ -127,23 +146,30 @@ impl TokenStore {
     }
 
     /// Returns why `token` is no longer valid, or `None` if it is valid.
-    pub(super) fn refusal(&self, token: &BearerToken) -> Option<&'static str> {
+    pub(super) fn refusal(&self, token: &BearerToken) -> Option<Ended> {
         let has_expired = token.expires_at.is_some_and(|at| self.now() >= at);
-        match self.node.access_records().ok().and_then(|set| set.read(&token.id)) {
+        let invalid = match self.node.access_records().ok().and_then(|set| set.read(&token.id)) {
             Some(cell) => TokenState::of(&cell, has_expired).refusal(),
             None => Some("the token has expired or was revoked"),
-        }
+        };
+        invalid.map(Ended::Invalid).or_else(|| self.stale.borrow().map(Ended::Unverifiable))
     }
 
-    /// Completes with the reason when `token` expires or is revoked.
-    pub(super) async fn ended(&self, token: &BearerToken) -> &'static str {
+    /// Completes with the reason when `token` expires, is revoked or cannot be checked.
+    pub(super) async fn ended(&self, token: &BearerToken) -> Ended {
         let mut changes = self.node.access_records().expect("the set held the token").watch();
+        let mut stale = self.stale.subscribe();
         loop {
             if let Some(reason) = self.refusal(token) {
                 return reason;
             }
             let pause = until_expiry(token.expires_at, self.now());
-            drop(tokio::time::timeout(pause, changes.recv()).await);
+            tokio::select! {
+                biased;
+                _ = changes.recv() => {}
+                _ = stale.changed() => {}
+                () = tokio::time::sleep(pause) => {}
+            }
         }
     }
 
@@ -168,7 +194,12 @@ impl TokenStore {
     pub(crate) async fn create(&self, id: &str, record: &Record) -> Result<Vec<String>, Problem> {
         self.remove_ended_if_full()?;
         self.put(id, RECORD, record.encode())?;
-        self.settle(id, RECORD).await
+        let mut unconfirmed = self.settle(id, RECORD).await?;
+        // A member that left serves no requests, and fetches the token when it returns.
+        let view = self.node.cluster().view();
+        let left = || view.members.iter().filter(|member| member.state == State::Left);
+        unconfirmed.retain(|name| !left().any(|member| member.name().as_str() == name));
+        Ok(unconfirmed)
     }
 
     /// Revokes a token. Returns the members that did not confirm that.
@@ -201,7 +232,10 @@ impl TokenStore {
             return Ok(None);
         };
         let limiter = rate_max.map(|rate| {
-            (rate, Guard::new("purlin.token", Policy::new().rate(Rate::per_second(rate))))
+            (
+                rate,
+                Guard::new("purlin.token", Policy::new().rate(Rate::per_second(rate).burst(rate))),
+            )
         });
         let id = id.to_owned();
         let token =
@@ -255,9 +289,7 @@ impl TokenStore {
     fn set(&self) -> Result<&ReplicaSet, Problem> {
         self.node.access_records().map_err(|_logged| {
             let detail = "this node could not load the issued tokens: its log has the cause";
-            let status = StatusCode::SERVICE_UNAVAILABLE;
-            Problem::new(status, "tokens_unavailable", "Tokens are unavailable", detail)
-                .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None))
+            Ended::Unverifiable(detail).problem(Outcome::NotDone)
         })
     }
 

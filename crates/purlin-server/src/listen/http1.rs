@@ -1,18 +1,22 @@
 //! Serves one HTTP/1.1 connection.
 
-use std::{convert::Infallible, pin::pin, sync::Arc};
+use std::{convert::Infallible, pin::pin, sync::Arc, time::Duration};
 
 use axum::{extract::Request, response::Response};
 use hyper::{body::Incoming, server::conn::http1::Builder, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio_util::sync::CancellationToken;
 
-use super::{Connection, Socket};
+use super::{Connection, Eviction, Socket};
 use crate::{
     edge,
     protocol_errors::{
         self, ConnectionPhase, ErrorRewriter, HEAD_BYTES_MAX, Rejection, TrackedBody,
     },
 };
+
+/// How long an evicted client may take to read the end of its response.
+const EVICT_WITHIN: Duration = Duration::from_secs(2);
 
 /// Serves `socket` until it closes. `has_port_scheme` is false for plain HTTP on an HTTPS port.
 pub(super) async fn serve(
@@ -26,9 +30,12 @@ pub(super) async fn serve(
     http.timer(TokioTimer::new())
         .header_read_timeout(head_within)
         .keep_alive(has_port_scheme && !connection.is_over_limit)
+        .max_header_size(HEAD_BYTES_MAX)
         .max_buf_size(HEAD_BYTES_MAX);
-    let owned = connection.clone();
-    let service = service_fn(move |request| {
+    let (owned, evicted) = (connection.clone(), CancellationToken::new());
+    let eviction = Eviction::Connection(evicted.clone());
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(eviction.clone());
         let (connection, responding) = (owned.clone(), phase.begin());
         async move {
             let response = respond(connection, request, has_port_scheme).await;
@@ -43,6 +50,10 @@ pub(super) async fn serve(
             () = connection.closing.cancelled() => {
                 serving.as_mut().graceful_shutdown();
                 serving.await
+            }
+            () = evicted.cancelled() => {
+                serving.as_mut().graceful_shutdown();
+                tokio::time::timeout(EVICT_WITHIN, serving).await.unwrap_or(Ok(()))
             }
         }
     };

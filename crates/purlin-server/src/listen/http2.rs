@@ -3,7 +3,13 @@
 //! Each request that overlaps another on its connection counts as one more connection. The memory
 //! of open requests is therefore bounded by `http.connections_max` with either protocol.
 
-use std::{convert::Infallible, error::Error as _, pin::pin, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    error::Error as _,
+    pin::pin,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use axum::{
     extract::Request,
@@ -12,9 +18,10 @@ use axum::{
 };
 use hyper::{body::Incoming, server::conn::http2::Builder, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use tokio::{sync::watch, time::timeout};
 
-use super::{Connection, Socket};
+use super::{Connection, Eviction, Socket};
 use crate::{
     edge,
     limits::Slot,
@@ -58,6 +65,7 @@ pub(super) async fn serve(
     let (owned, mut first) = (connection.clone(), count.clone());
     let service = service_fn(move |mut request: Request<Incoming>| {
         let (open, has_slot) = OpenRequest::begin(&open, &owned);
+        request.extensions_mut().insert(Eviction::Request(WeakSlot(Arc::downgrade(&open.0))));
         if has_slot {
             request.extensions_mut().insert(open.clone());
         }
@@ -125,8 +133,18 @@ fn is_head_too_large(request: &Request<Incoming>) -> bool {
 
 /// Counts a request as open until its body is read and its response is sent.
 #[derive(Clone)]
-pub(crate) struct RequestSlot {
-    _open: Arc<OpenRequest>,
+pub(crate) struct RequestSlot(Arc<Mutex<Option<OpenRequest>>>);
+
+/// Can release a [`RequestSlot`] early, and does not hold it.
+#[derive(Clone)]
+pub(crate) struct WeakSlot(Weak<Mutex<Option<OpenRequest>>>);
+
+impl WeakSlot {
+    pub(super) fn release(&self) {
+        if let Some(open) = self.0.upgrade() {
+            *open.lock() = None;
+        }
+    }
 }
 
 struct OpenRequest {
@@ -144,7 +162,8 @@ impl OpenRequest {
         });
         let slot = overlaps.then(|| connection.port.limits.connections.take()).flatten();
         let has_slot = !connection.is_over_limit && (!overlaps || slot.is_some());
-        (RequestSlot { _open: Arc::new(Self { count: count.clone(), _slot: slot }) }, has_slot)
+        let open = Self { count: count.clone(), _slot: slot };
+        (RequestSlot(Arc::new(Mutex::new(Some(open)))), has_slot)
     }
 }
 

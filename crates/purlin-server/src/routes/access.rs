@@ -90,7 +90,9 @@ pub(super) async fn revoke(
 ) -> Result<Audited<TokenRevoked>, Problem> {
     Params::read(&uri, &[])?;
     let tokens = &app.authenticator.tokens;
-    let find = || tokens.get(&id)?.ok_or_else(|| absent("token", &token::redact(&id)));
+    // Any other text may be a secret.
+    let shown = if token::is_id(&id) { id.as_str() } else { "..." };
+    let find = || tokens.get(&id)?.ok_or_else(|| absent("token", shown));
     find()?;
     let unconfirmed = tokens.revoke(&id).await?;
     let token = report(find()?);

@@ -85,7 +85,8 @@ impl fmt::Debug for TokenCreated {
 pub struct TokenRevoked {
     /// The revoked token.
     pub token: TokenReport,
-    /// The members that may accept the token until they reconnect.
+    /// The members, including stopped ones, that may accept the token until they reconnect or
+    /// `http.tokens_isolated_max` has passed.
     pub unconfirmed: Vec<String>,
 }
 

@@ -78,8 +78,15 @@ impl Config {
         if let Some(path) = &self.http.token_file {
             problems.extend(unreadable(path).map(|why| self.problem("http.token_file", why)));
         }
-        if let Some(path) = self.oidc.as_ref().and_then(|oidc| oidc.ca_file.as_ref()) {
-            problems.extend(unreadable(path).map(|why| self.problem("oidc.ca_file", why)));
+        if let Some(oidc) = &self.oidc {
+            for (key, path) in [
+                ("oidc.ca_file", &oidc.ca_file),
+                ("oidc.keys_file", &oidc.keys_file),
+                ("oidc.token_file", &oidc.token_file),
+            ] {
+                let why = path.as_ref().and_then(|path| unreadable(path));
+                problems.extend(why.map(|why| self.problem(key, why)));
+            }
         }
         if let Some(Err(error)) = self.tls.ca_dir.as_deref().map(Authority::load) {
             problems.push(self.problem("tls.ca_dir", error.to_string()));

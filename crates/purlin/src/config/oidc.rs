@@ -16,6 +16,10 @@ pub struct OidcSection {
     pub keys_url: Option<String>,
     /// The authorities of the provider's HTTPS certificate. Default: the system's.
     pub ca_file: Option<PathBuf>,
+    /// A file with the provider's keys, which is read instead of a URL.
+    pub keys_file: Option<PathBuf>,
+    /// A file with a bearer token for the requests to the provider.
+    pub token_file: Option<PathBuf>,
     /// The claim that selects the role.
     pub roles_claim: String,
     /// The values of that claim that give the role read.
@@ -67,6 +71,8 @@ pub(super) fn read(settings: &Settings, problems: &mut Vec<Problem>) -> Option<O
         audience: settings.text("oidc.audience").unwrap_or_default(),
         keys_url: settings.text("oidc.keys_url"),
         ca_file: settings.path("oidc.ca_file"),
+        keys_file: settings.path("oidc.keys_file"),
+        token_file: settings.path("oidc.token_file"),
         roles_claim: settings.text("oidc.roles_claim").expect("oidc.roles_claim has a default"),
         read: settings.list("oidc.read"),
         operate: settings.list("oidc.operate"),
@@ -83,7 +89,11 @@ pub(super) fn read(settings: &Settings, problems: &mut Vec<Problem>) -> Option<O
     }
     let keys_url = section.keys_url.as_ref().map(|url| ("oidc.keys_url", url));
     let (key, url) = keys_url.unwrap_or(("oidc.issuer", &section.issuer));
-    if !OidcSection::is_secure_url(url) {
+    if section.keys_file.is_some() {
+        if keys_url.is_some() || section.ca_file.is_some() || section.token_file.is_some() {
+            refuse("oidc.keys_file", "excludes oidc.keys_url, oidc.ca_file and oidc.token_file");
+        }
+    } else if !OidcSection::is_secure_url(url) {
         refuse(key, "must be an https:// URL without a user name, or http:// on loopback");
     }
     Some(section)

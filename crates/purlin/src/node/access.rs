@@ -12,6 +12,7 @@ use purlin_net::{
     rpc::{CallError, Method},
 };
 use purlin_replica::{LateWrites, ReplicaConfig, ReplicaSet};
+use tokio::sync::watch;
 
 use super::{Inner, Node, replicas};
 use crate::StartError;
@@ -21,6 +22,7 @@ const SERVICE: ServiceId = ServiceId(15);
 /// Waits until a field of a key is on the member's disk. The reply says whether it is.
 const CONFIRM: Method<(String, String), bool> = Method::new("purlin.access.confirm");
 const CONFIRM_WITHIN: Duration = Duration::from_secs(3);
+const PROBE_WITHIN: Duration = Duration::from_secs(4);
 const POLL_EVERY: Duration = Duration::from_millis(5);
 
 impl Node {
@@ -37,6 +39,25 @@ impl Node {
         started.as_ref().map_err(String::as_str)
     }
 
+    /// Holds why this node refuses issued tokens, and whether that makes it unready. For
+    /// `purlin-server` only.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn access_alarm(&self) -> &watch::Sender<Option<(String, bool)>> {
+        &self.inner.services.access_alarm
+    }
+
+    /// Checks that `member` shares [`Node::access_records`] with this node. For `purlin-server` only.
+    ///
+    /// # Errors
+    /// [`CallError::Rejected`] if the member's policy withholds the records.
+    #[doc(hidden)]
+    pub async fn probe_access_records(&self, member: &NodeName) -> Result<(), MemberCallError> {
+        // An earlier release waits for the empty key until its timeout, and then replies.
+        let request = (String::new(), String::new());
+        self.rpc().call(member, CONFIRM, &request, PROBE_WITHIN).await.map(drop)
+    }
+
     /// Waits up to 3 s until the other members have `field` of `key` in [`Node::access_records`].
     /// Returns those that did not confirm it. For `purlin-server` only.
     #[doc(hidden)]
@@ -45,7 +66,7 @@ impl Node {
         let replies =
             self.rpc().multi_call(&Selector::all(), CONFIRM, &request, CONFIRM_WITHIN).await;
         let view = self.cluster().view();
-        let others = view.members.iter().filter(|it| it.id != view.me && it.state != State::Left);
+        let others = view.members.iter().filter(|it| it.id != view.me);
         let unconfirmed = others.filter(|member| {
             match replies.iter().find(|(id, _)| *id == member.id).map(|(_, reply)| reply) {
                 Some(Ok(has_field)) => !has_field,
@@ -53,6 +74,8 @@ impl Node {
                 Some(Err(MemberCallError::Call(CallError::NoMethod(_)))) => {
                     member.meta.http_addr.is_some()
                 }
+                // A member that left has the records on its disk, and may start again.
+                None if member.state == State::Left => member.meta.http_addr.is_some(),
                 Some(Err(_)) | None => true,
             }
         });
@@ -77,6 +100,9 @@ fn start(node: &Node) -> Result<ReplicaSet, StartError> {
 
 async fn wait_until_stored(inner: Weak<Inner>, key: String, field: String) -> Option<()> {
     let set = inner.upgrade()?.services.access.get()?.clone().ok()?;
+    if key.is_empty() {
+        return None;
+    }
     while set.read(&key).is_none_or(|cell| cell.field(field.as_bytes()).is_none()) {
         tokio::time::sleep(POLL_EVERY).await;
     }

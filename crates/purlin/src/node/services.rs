@@ -70,6 +70,8 @@ pub(super) struct Services {
     pub(super) data: OnceLock<super::data::DataSets>,
     #[cfg(feature = "data")]
     pub(super) access: OnceLock<Result<purlin_replica::ReplicaSet, String>>,
+    #[cfg(feature = "data")]
+    pub(super) access_alarm: tokio::sync::watch::Sender<Option<(String, bool)>>,
     #[cfg(feature = "flags")]
     pub(super) flags: OnceLock<purlin_replica::Flags>,
     #[cfg(feature = "cache")]

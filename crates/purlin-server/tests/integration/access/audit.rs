@@ -84,3 +84,32 @@ async fn a_log_that_cannot_be_written_blocks_no_request_and_counts_its_losses() 
     assert_eq!(entries(&admin).await.iter().map(|entry| entry.lost).collect::<Vec<_>>(), [2, 0]);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_failed_requests_of_a_weak_token_are_counted_beyond_its_budget() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = TestCluster::start_durable(1, dir.path()).await;
+    let admin = Caller::admin(cluster.url(0));
+    let weak = admin.issue(json!({"role": "operate"})).await;
+    for _ in 0..200 {
+        assert_ne!(weak.code("POST /v1/supervisors/none/pause", "").await, "ok");
+    }
+    assert_eq!(weak.code("POST /v1/drain?dry_run=true&force=true", "").await, "ok");
+    let entries = entries(&admin).await;
+    assert!(entries.len() < 300, "{}", entries.len());
+    let last = &entries.last().unwrap().act;
+    assert!(last.what.contains("/v1/drain") && last.outcome == audit::Outcome::Done, "{last:?}");
+    let mut details = entries.iter().filter_map(|it| it.act.detail.as_ref());
+    assert!(details.any(|it| it.contains("have no entry")));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_admin_token_in_a_url_is_not_recorded() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = TestCluster::start_durable(1, dir.path()).await;
+    let admin = Caller::admin(cluster.url(0));
+    admin.code(&format!("DELETE /v1/tokens/{}", admin.token), "").await;
+    assert_eq!(entries(&admin).await[0].act.what, "DELETE /v1/tokens/...");
+    cluster.stop().await;
+}

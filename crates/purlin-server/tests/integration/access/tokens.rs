@@ -11,8 +11,12 @@ use std::{
 
 use futures_util::{StreamExt as _, stream};
 use purlin::DevAuthority;
-use purlin_server::Token;
+use purlin_server::{HttpConfig, Token};
 use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpSocket, TcpStream},
+};
 
 use super::{Caller, Served, end_reason};
 use crate::cluster::{TOKEN, TestCluster, eventually};
@@ -255,4 +259,145 @@ async fn rotating_the_admin_token_under_load_loses_no_request() {
     *current.write().await = None;
     futures_util::future::try_join_all(clients).await.unwrap();
     n1.stop().await;
+}
+
+/// Sends the head of a request on a connection with a small receive buffer.
+async fn begin(caller: &Caller, line: &str, headers: &str) -> TcpStream {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(4096).unwrap();
+    let addr = caller.url.trim_start_matches("http://").parse().unwrap();
+    let mut client = socket.connect(addr).await.unwrap();
+    let token = &caller.token;
+    let head =
+        format!("{line} HTTP/1.1\r\nhost: a\r\nauthorization: Bearer {token}\r\n{headers}\r\n");
+    client.write_all(head.as_bytes()).await.unwrap();
+    client
+}
+
+async fn status(client: &mut TcpStream) -> String {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(client.read_u8().await.unwrap());
+    }
+    String::from_utf8_lossy(&head[9..12]).into_owned()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_body_that_arrives_after_a_revocation_has_no_effect() {
+    let cluster = TestCluster::start(1).await;
+    let admin = Caller::admin(cluster.url(0));
+    let body = json!({"name": "late", "role": "administer"}).to_string();
+    let headers = format!("expect: 100-continue\r\ncontent-length: {}\r\n", body.len());
+    for (line, limit) in
+        [("POST /v1/tokens", None), ("POST /v1/tokens", Some(99)), ("PUT /v1/registers/a", None)]
+    {
+        let caller = admin.issue(json!({"role": "administer", "body_bytes_max": limit})).await;
+        let mut client = begin(&caller, line, &headers).await;
+        assert_eq!(status(&mut client).await, "100");
+        admin.revoke(&caller).await;
+        drop(client.write_all(body.as_bytes()).await);
+        assert_eq!(status(&mut client).await, "401", "{line}");
+    }
+    assert!(!admin.json("GET /v1/tokens", "").await.to_string().contains("late"));
+    assert_ne!(admin.code("GET /v1/registers/a", "").await, "ok");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revoked_stream_frees_its_slots_although_its_client_does_not_read() {
+    let (dir, authority) = (tempfile::tempdir().unwrap(), DevAuthority::new().unwrap());
+    let n1 = Served::start(Served::builder("n1", &authority, dir.path())).await;
+    let mut config = HttpConfig::new("127.0.0.1:0".parse().unwrap());
+    (config.connections_max, config.streams_max) = (1, 1);
+    let config = config.with_token(Token::new(TOKEN).unwrap());
+    let small = purlin_server::serve(n1.node.clone(), config).await.unwrap();
+    let admin = n1.admin.at(&format!("http://{}", small.local_addr()));
+    let caller = n1.admin.issue(json!({"role": "read"})).await.at(&admin.url);
+    let mut stalled = begin(&caller, "GET /v1/topics/a/stream", "").await;
+    assert_eq!(status(&mut stalled).await, "200");
+    for _ in 0..40 {
+        n1.admin.code("POST /v1/topics/a", &"x".repeat(30_000)).await;
+    }
+    n1.admin.revoke(&caller).await;
+    let open = async || (admin.code("GET /v1/events", "").await == "ok").then_some(());
+    eventually("the slots are free", open).await;
+    small.shutdown().await;
+    n1.stop().await;
+}
+
+async fn wait_for_code(caller: &Caller, line: &str, code: &str) {
+    eventually(code, async || (caller.code(line, "").await == code).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_cannot_receive_revocations_refuses_issued_tokens() {
+    let (dir, authority) = (tempfile::tempdir().unwrap(), DevAuthority::new().unwrap());
+    let builder = |name| Served::builder(name, &authority, dir.path());
+    let n1 = Served::start(builder("n1")).await;
+    let seeds = [n1.node.cluster_addr()];
+    let n2 = Served::start(builder("n2").join(seeds)).await;
+    n2.node.cluster().wait_for_members(2, Duration::from_secs(60)).await.unwrap();
+    let caller = n1.admin.issue(json!({"role": "read"})).await;
+    wait_for_code(&caller.at(&n2.admin.url), "GET /v1/node", "ok").await;
+    let writers = async || (n2.node.data_dir()?.writers().len() > 1).then_some(());
+    eventually("n2 has recorded n1", writers).await;
+    n1.stop().await;
+    n2.stop().await;
+    let n2 = Served::start(builder("n2").join(seeds).set("http.tokens_isolated_max", "1s")).await;
+    let caller = caller.at(&n2.admin.url);
+    wait_for_code(&caller, "GET /v1/node", "tokens_unavailable").await;
+    wait_for_code(&n2.admin, "GET /v1/health/ready", "not_ready").await;
+    assert!(n2.admin.json("GET /v1/alarms", "").await.to_string().contains("revocations"));
+    let n1 = Served::start(builder("n1").join([n2.node.cluster_addr()])).await;
+    wait_for_code(&caller, "GET /v1/node", "ok").await;
+    n1.stop().await;
+    n2.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revocation_names_a_member_that_has_left() {
+    let (dir, authority) = (tempfile::tempdir().unwrap(), DevAuthority::new().unwrap());
+    let builder = |name| Served::builder(name, &authority, dir.path());
+    let n1 = Served::start(builder("n1")).await;
+    let n2 = Served::start(builder("n2").join([n1.node.cluster_addr()])).await;
+    n1.node.cluster().wait_for_members(2, Duration::from_secs(60)).await.unwrap();
+    let caller = n1.admin.issue(json!({"role": "read"})).await;
+    n2.stop().await;
+    eventually("n2 has left", async || {
+        (n1.node.cluster().view().alive().count() == 1).then_some(())
+    })
+    .await;
+    assert_eq!(n1.admin.revoke(&caller).await["unconfirmed"], json!(["n2"]));
+    n1.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_cannot_load_its_tokens_has_an_alarm_and_is_not_ready() {
+    let (dir, authority) = (tempfile::tempdir().unwrap(), DevAuthority::new().unwrap());
+    std::fs::create_dir(dir.path().join("n1")).unwrap();
+    std::fs::write(dir.path().join("n1/access"), "").unwrap();
+    let n1 = Served::start(Served::builder("n1", &authority, dir.path())).await;
+    assert_eq!(n1.admin.code("GET /v1/health/ready", "").await, "not_ready");
+    assert!(n1.admin.json("GET /v1/alarms", "").await.to_string().contains("\"tokens\""));
+    n1.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_multiplexed_stream_counts_once_towards_the_rate_of_its_token() {
+    let cluster = TestCluster::start(1).await;
+    let caller = Caller::admin(cluster.url(0)).issue(json!({"role": "read", "rate_max": 1})).await;
+    let mut stream = caller.open("/v1/streams?open=/v1/topics/a/stream").await;
+    assert_eq!(stream.next().await.unwrap().name, "0/ready");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_limit_of_a_head_applies_when_it_arrives_in_one_piece() {
+    let cluster = TestCluster::start(1).await;
+    for (bytes, expected) in [(65_000, "200"), (66_000, "431"), (80_000, "431")] {
+        let headers = format!("x: {}\r\n", "a".repeat(bytes));
+        let mut client = begin(&Caller::admin(cluster.url(0)), "GET /v1/node", &headers).await;
+        assert_eq!(status(&mut client).await, expected);
+    }
+    cluster.stop().await;
 }

@@ -316,6 +316,16 @@ pub(super) const KEYS: &[Key] = &[
     },
     Key {
         section: "http",
+        name: "tokens_isolated_max",
+        kind: Kind::Duration {
+            min: Duration::from_secs(1),
+            max: Duration::from_secs(365 * 86_400),
+        },
+        default: Some("30s"),
+        doc: "time for which a node that cannot receive revocations still accepts issued tokens",
+    },
+    Key {
+        section: "http",
         name: "requests_per_second",
         kind: Kind::Count { min: 0, max: 10_000_000 },
         default: Some("0"),
@@ -387,6 +397,20 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::Path,
         default: None,
         doc: "PEM certificates that the provider's HTTPS must chain to; by default, the system's",
+    },
+    Key {
+        section: "oidc",
+        name: "keys_file",
+        kind: Kind::Path,
+        default: None,
+        doc: "file with the provider's key set, for a node that cannot reach the provider",
+    },
+    Key {
+        section: "oidc",
+        name: "token_file",
+        kind: Kind::Path,
+        default: None,
+        doc: "file with the bearer token that the provider needs for its keys, as Kubernetes does",
     },
     Key {
         section: "oidc",
