@@ -25,6 +25,9 @@ use crate::{
 /// How many members are read at once.
 const READS_AT_ONCE: usize = 8;
 
+/// A log that has rotated is larger than this: a node keeps 32 files of 512 KiB.
+const ROTATED_BYTES_MIN: usize = 14 << 20;
+
 /// The lines of each node's log, the oldest first, or why they could not be read.
 type Logs = BTreeMap<String, Result<Vec<String>, String>>;
 
@@ -46,7 +49,7 @@ pub(crate) async fn audit(
         AuditCommand::Verify { head, heads, source } => {
             let saved = heads.as_deref().map(|file| read_heads(file, output)).transpose()?;
             let logs = read(global, source, &|_| false, output).await?;
-            verify(logs, head, heads.as_deref().zip(saved), output)
+            verify(logs, source, head, heads.as_deref().zip(saved), output)
         }
     }
 }
@@ -184,6 +187,7 @@ fn one_line(text: &str) -> String {
 
 fn verify(
     mut logs: Logs,
+    source: &AuditSource,
     given: &[(String, Head)],
     mut file: Option<(&Path, BTreeMap<String, Head>)>,
     output: &mut Output,
@@ -191,18 +195,32 @@ fn verify(
     for (node, _) in given {
         logs.entry(node.clone()).or_insert_with(|| Err("it is not among the read logs".to_owned()));
     }
-    for node in file.iter().flat_map(|it| it.1.keys()).filter(|node| !logs.contains_key(*node)) {
-        output.note(&format!("the head of {node} was not checked: its log was not read"));
+    for node in file.iter().flat_map(|it| it.1.keys()) {
+        if source.dir.is_none() && !source.local {
+            let reason = "its log was not read; if the node is gone, remove its head from the file";
+            logs.entry(node.clone()).or_insert_with(|| Err(reason.to_owned()));
+        } else if !logs.contains_key(node) {
+            output.note(&format!("the head of {node} was not checked: its log was not read"));
+        }
     }
+    let has_heads = file.as_ref().is_some_and(|it| !it.1.is_empty());
     let (mut failed, mut reports) = (Vec::new(), Vec::new());
     for (node, log) in logs {
         let saved = file.as_ref().and_then(|(_, heads)| heads.get(&node).copied());
         let kept: Vec<_> =
             given.iter().filter(|it| it.0 == node).map(|it| it.1).chain(saved).collect();
-        let (found, problems) = match log.map(|lines| audit::verify(&lines, &kept)) {
-            Ok(found) => (found.clone(), found.defects.iter().map(ToString::to_string).collect()),
+        let (found, mut problems) = match log {
+            Ok(lines) => check(&lines, &kept, source.dir.as_deref()),
             Err(reason) => (Verification::default(), vec![format!("not checked: {reason}")]),
         };
+        // The name of a folder's node comes from its lines, which may have been rewritten.
+        if let Some(head) =
+            found.head.filter(|_| source.dir.is_some() && has_heads && kept.is_empty())
+        {
+            problems.push(format!(
+                "no kept head is for this node; if its log is new, add the line {node}:{head}"
+            ));
+        }
         if !problems.is_empty() {
             failed.push(node.clone());
         } else if let (Some((_, heads)), Some(head)) = (&mut file, found.head) {
@@ -226,6 +244,54 @@ fn verify(
             Err(Failure::NotDone(format!("the audit log of {} is not verified", failed.join(", "))))
         }
     }
+}
+
+/// Verifies one log, which was read from `dir` or from its node. Also returns its problems.
+fn check(lines: &[String], kept: &[Head], dir: Option<&Path>) -> (Verification, Vec<String>) {
+    let found = audit::verify(lines, kept);
+    let mut problems: Vec<_> = found.defects.iter().map(ToString::to_string).collect();
+    let bytes: usize = lines.iter().map(String::len).sum();
+    if let Some(first) = found.first.filter(|first| *first > 1 && bytes < ROTATED_BYTES_MIN) {
+        problems.push(format!(
+            "the log begins at entry {first} and is too small to have rotated: its oldest entries were removed"
+        ));
+    }
+    if let Some(dir) = dir {
+        let checked = check_files(dir, &found);
+        problems.extend(checked.unwrap_or_else(|error| vec![format!("not checked: {error}")]));
+    }
+    (found, problems)
+}
+
+/// Returns the problems of the files' names and sizes. A node numbers its files from 1, without gaps.
+fn check_files(dir: &Path, found: &Verification) -> io::Result<Vec<String>> {
+    let mut files = std::fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()?;
+    files.sort_by_key(std::fs::DirEntry::file_name);
+    let (mut problems, mut expected) = (Vec::new(), found.first.filter(|first| *first == 1));
+    for (at, file) in files.iter().enumerate() {
+        let name = file.file_name().to_string_lossy().into_owned();
+        let number = name.strip_suffix(".jsonl").and_then(|stem| stem.parse::<u64>().ok());
+        let Some(number) = number.filter(|number| name == format!("{number:08}.jsonl")) else {
+            let is_log =
+                name.contains(".jsonl") || name.starts_with(|it: char| it.is_ascii_digit());
+            problems.extend(is_log.then(|| {
+                format!("{name:?} is not a name that a node writes: the file was renamed or added")
+            }));
+            continue;
+        };
+        if let Some(missing) = expected.filter(|it| *it != number) {
+            problems.push(format!("{missing:08}.jsonl is missing: it was renamed or removed"));
+        }
+        // A crash can leave the newest file empty.
+        if file.metadata()?.len() == 0 && (at + 1 < files.len() || found.head.is_none()) {
+            problems.push(format!("{name} was emptied"));
+        }
+        expected = number.checked_add(1);
+    }
+    if found.head.is_none() && problems.is_empty() {
+        problems.push("the files hold no entry".to_owned());
+    }
+    Ok(problems)
 }
 
 fn print_verification(

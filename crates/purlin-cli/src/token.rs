@@ -101,7 +101,7 @@ async fn revoke(client: &Client, given: &str, output: &mut Output) -> CommandRes
         return output.json(&revoked);
     }
     for member in &revoked.unconfirmed {
-        output.note(&format!("{member} did not confirm: it accepts the token until it reconnects"));
+        output.note(&format!("{member} did not confirm: it can accept the token until it reconnects, or for http.tokens_isolated_max without contact"));
     }
     output.line(&format!("revoked token {id} of {}", revoked.token.name))
 }

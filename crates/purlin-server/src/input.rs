@@ -192,7 +192,8 @@ pub(crate) async fn read_body(
             Err(incomplete_body(format!("the connection broke while {what} was read")))
         }
         Err(_late) => Err(incomplete_body(format!(
-            "{what} did not arrive within {within:?} (http.body_timeout)"
+            "{what} did not arrive within {} s (http.body_timeout)",
+            within.as_secs_f64()
         ))),
     }
 }

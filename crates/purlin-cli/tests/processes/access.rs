@@ -66,4 +66,11 @@ fn verification_finds_an_edited_log_and_with_kept_heads_a_shortened_one() {
     fs::write(&file, text.split_inclusive('\n').take(3).collect::<String>()).unwrap();
     assert!(problem("--heads heads").contains("its end was removed"));
     assert_eq!(user.json("audit ls")["entries"][1]["outcome"], "unknown");
+    fs::write(&file, text.split_inclusive('\n').skip(1).collect::<String>()).unwrap();
+    assert!(problem("--heads heads").contains("its oldest entries were removed"));
+    fs::write(&file, "").unwrap();
+    assert!(problem("--dir up/n2/data/audit --heads heads").contains("was emptied"));
+    fs::write(&file, text).unwrap();
+    fs::rename(&file, file.with_file_name("00000007.jsonl")).unwrap();
+    assert!(problem("--dir up/n2/data/audit").contains("00000001.jsonl is missing"));
 }

@@ -14,6 +14,8 @@ use tokio::{sync::watch, time::Instant};
 use crate::shapes::Severity;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// Each denied call is counted and logged by the member that denies it.
+const CHECK_WITHHELD_EVERY: Duration = Duration::from_secs(10);
 /// The most members that one check calls. It stops at the first reply.
 const PROBES_MAX: usize = 3;
 /// Down members leave the view after a day. That must not end an isolation.
@@ -84,7 +86,8 @@ pub(super) async fn follow(
         // A policy is deliberate and lasts, so the node stays ready for its other clients.
         let alarm = reason.filter(|_| has_tokens).map(|it| (it.to_owned(), it != WITHHELD));
         node.access_alarm().send_replace(alarm);
-        tokio::time::sleep(CHECK_EVERY).await;
+        let pause = if contact == Contact::Withheld { CHECK_WITHHELD_EVERY } else { CHECK_EVERY };
+        tokio::time::sleep(pause).await;
     }
 }
 

@@ -28,6 +28,7 @@ const INHERITED: &[&str] = &[
     "work.lease",
     "work.retention",
     "work.publish_endings",
+    "http.tokens_isolated_max",
     "oidc.issuer",
     "oidc.audience",
     "oidc.keys_url",

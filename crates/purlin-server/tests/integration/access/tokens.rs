@@ -401,3 +401,31 @@ async fn the_limit_of_a_head_applies_when_it_arrives_in_one_piece() {
     }
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_the_policy_denies_tokens_refuses_those_it_has() {
+    let (dir, authority) = (tempfile::tempdir().unwrap(), DevAuthority::new().unwrap());
+    let policy = dir.path().join("policy.toml");
+    let grant = |services: &str| {
+        let text = format!(
+            "[[grant]]\nmembers = ['n1']\nvote = true\nservices = ['*']\n\
+             [[grant]]\nmembers = ['n2']\nservices = ['{services}']\n"
+        );
+        std::fs::write(&policy, text).unwrap();
+    };
+    grant("*");
+    let builder = |name| Served::builder(name, &authority, dir.path());
+    let n1 =
+        Served::start(builder("n1").set("cluster.policy_file", policy.display().to_string())).await;
+    let n2 = Served::start(builder("n2").join([n1.node.cluster_addr()])).await;
+    let caller = n1.admin.issue(json!({"role": "read"})).await.at(&n2.admin.url);
+    wait_for_code(&caller, "GET /v1/node", "ok").await;
+    let stream = caller.open("/v1/events").await;
+    grant("data");
+    n1.node.reload_credentials().unwrap();
+    assert_eq!(end_reason(stream).await, "unauthorized");
+    assert_eq!(caller.code("GET /v1/node", "").await, "tokens_unavailable");
+    assert_eq!(caller.at(&n1.admin.url).code("GET /v1/node", "").await, "ok");
+    n2.stop().await;
+    n1.stop().await;
+}
