@@ -138,7 +138,7 @@ pub(crate) struct Global {
     /// Context to use (see `purlin context`); for `up`, the name of the new context
     #[arg(long, global = true, value_name = "NAME", help_heading = "Global options")]
     pub(crate) cluster: Option<String>,
-    /// Node to contact: a URL, host:port, or the name of a node of `purlin up`
+    /// Node to contact: a URL, host:port, or the name of a member of the selected cluster
     #[arg(
         long,
         global = true,

@@ -80,7 +80,7 @@ async fn read(
         !has_left
     });
     let reads = stream::iter(names).map(async |name| {
-        let lines = match members.find(name).and_then(|member| member.client(&client)) {
+        let lines = match members.client(name, &client).await {
             None => Err("it is down".to_owned()),
             Some(member) => match read_node(&member, is_enough).await {
                 Ok((node, lines)) if node == *name => Ok(lines),

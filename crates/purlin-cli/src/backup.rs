@@ -202,9 +202,18 @@ async fn on_node_with_all_data<T>(
         Err(failure) if failure.word() == "partial_node" => failure,
         result => return Ok((first, result?)),
     };
-    for node in Members::of(&first).await?.members.iter().filter_map(|it| it.client(client)) {
+    for member in Members::of(&first).await?.members {
+        let Some(node) = member.client(&first).await else { continue };
         match request(&node).await {
-            Err(failure) if matches!(failure.word(), "partial_node" | "unreachable") => {}
+            Err(failure)
+                if matches!(
+                    failure.word(),
+                    "partial_node"
+                        | "unreachable"
+                        | "member_unreachable"
+                        | "member_draining"
+                        | "no_relay"
+                ) => {}
             result => return Ok((node, result?)),
         }
     }

@@ -15,6 +15,9 @@ use crate::{
     state::{Context, Contexts},
 };
 
+/// How long a node may take to report its name.
+const NAME_WITHIN: Duration = Duration::from_secs(2);
+
 /// The HTTP endpoint of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Endpoint {
@@ -24,23 +27,29 @@ pub(crate) struct Endpoint {
     pub(crate) token: Option<Secret>,
     /// The certificates to trust if the URL uses HTTPS.
     pub(crate) tls: Tls,
+    /// The member on which the node at `url` runs the requests. `None` for that node itself.
+    pub(crate) member: Option<String>,
 }
 
 impl Endpoint {
     /// Creates an endpoint without a CA file.
     pub(crate) fn new(url: String, token: Option<Secret>) -> Self {
-        Self { url, token, tls: Tls::default() }
+        Self { url, token, tls: Tls::default(), member: None }
     }
 
     /// Creates the endpoints of one cluster.
     pub(crate) fn all(urls: &[String], token: Option<&Secret>, ca: Option<&Path>) -> Vec<Self> {
         let tls = ca.into_iter().fold(Tls::default(), Tls::ca_file);
-        // Members are contacted by address. They may share the certificate of a host in `urls`.
+        // A node that is given by address may share the certificate of another host in `urls`.
         let hosts = urls.iter().filter(|url| !url.contains('@'));
         let hosts = hosts.filter_map(|url| url.parse().ok()).filter(NodeUrl::is_https);
         let tls = hosts.fold(tls, |tls, url| tls.also_accept(url.host()));
-        let endpoint =
-            |url: &String| Self { url: url.clone(), token: token.cloned(), tls: tls.clone() };
+        let endpoint = |url: &String| Self {
+            url: url.clone(),
+            token: token.cloned(),
+            tls: tls.clone(),
+            member: None,
+        };
         urls.iter().map(endpoint).collect()
     }
 }
@@ -51,6 +60,8 @@ pub(crate) struct Client {
     /// An error only after [`Client::at`] with an invalid URL. Each request then reports it.
     api: Result<purlin_client::Client, UrlError>,
     endpoints: Vec<Endpoint>,
+    /// The URLs that the user gave for this cluster. The token is sent to no others.
+    given_urls: Vec<String>,
     chosen: bool,
     idempotency_key: Option<String>,
 }
@@ -58,21 +69,31 @@ pub(crate) struct Client {
 impl Client {
     /// Chooses the nodes: `--node` or `PURLIN_NODE`, else the selected context, else the default
     /// port. A context's token and CA file are used for other URLs only if `--cluster` names it.
+    ///
+    /// `--node NAME` means a member of the cluster that the command would use without it.
     pub(crate) fn new(global: &Global) -> Result<Self, Failure> {
         let contexts = Contexts::load()?;
-        let selected = match (&global.cluster, &global.node) {
-            (None, Some(node)) if node.contains(':') => None,
+        let is_url = |node: &String| node.contains(':');
+        let name = global.node.as_ref().filter(|node| !is_url(node));
+        // The flag hides the variable from the parser.
+        let node = match name {
+            Some(_) if global.cluster.is_some() => None,
+            Some(_) => std::env::var("PURLIN_NODE").ok().filter(is_url),
+            None => global.node.clone(),
+        };
+        let selected = match (&global.cluster, &node) {
+            (None, Some(_)) => None,
             (cluster, _) => contexts.selected(cluster.as_deref())?,
         };
         let has_ca = global.ca_file.is_some() || selected.is_some_and(|it| it.ca_file.is_some());
-        let urls = match (&global.node, selected) {
-            (Some(node), _) => {
-                let local = selected.and_then(|context| context.local.as_ref());
-                let named = local.and_then(|up| up.nodes.iter().find(|it| it.name == *node));
-                vec![named.map_or_else(|| parse_url(node, has_ca), |it| Ok(it.url.clone()))?]
-            }
-            (None, Some(context)) => context.urls.clone(),
-            (None, None) => vec![parse_url("127.0.0.1:4900", has_ca)?],
+        let local = selected.and_then(|context| context.local.as_ref());
+        let started = local.and_then(|up| up.nodes.iter().find(|it| Some(&it.name) == name));
+        let urls = match (started, &node, selected) {
+            (Some(started), ..) => vec![started.url.clone()],
+            (None, Some(url), _) => vec![parse_url(url, has_ca)?],
+            (None, None, Some(context)) => context.urls.clone(),
+            // Without a selected cluster, this refuses a name.
+            (None, None, None) => vec![parse_url(name.map_or("127.0.0.1:4900", |it| it), has_ca)?],
         };
         let is_target =
             |known: &String| urls.iter().any(|url| normalize_url(url) == normalize_url(known));
@@ -86,7 +107,10 @@ impl Client {
         };
         let ca_file = global.ca_file.as_deref().or_else(|| context?.ca_file.as_deref());
         let endpoints = Endpoint::all(&urls, token.as_ref(), ca_file);
-        Ok(Self { chosen: global.node.is_some(), ..Self::of(endpoints)? })
+        let others = context.iter().flat_map(|it| &it.urls).filter(|url| !is_target(url));
+        let given_urls = urls.iter().chain(others).cloned().collect();
+        let client = Self { chosen: global.node.is_some(), given_urls, ..Self::of(endpoints)? };
+        Ok(client.on(name.filter(|_| started.is_none()).map(String::as_str)))
     }
 
     /// Creates a client that contacts only `endpoints`. They must belong to one cluster, because all
@@ -96,8 +120,10 @@ impl Client {
         if let Some(Endpoint { token, tls, .. }) = endpoints.first() {
             builder = token.iter().fold(builder.tls(tls.clone()), |it, t| it.token(t.reveal()));
         }
-        let api = Ok(builder.build().map_err(Failure::not_done)?);
-        Ok(Self { api, endpoints, chosen: true, idempotency_key: None })
+        let member = endpoints.first().and_then(|it| it.member.as_deref());
+        let api = Ok(builder.build().map_err(Failure::not_done)?.on_member(member));
+        let given_urls = endpoints.iter().map(|it| it.url.clone()).collect();
+        Ok(Self { api, endpoints, given_urls, chosen: true, idempotency_key: None })
     }
 
     /// Returns the underlying client. Convert its errors with [`Client::failure`].
@@ -119,25 +145,62 @@ impl Client {
         self.chosen
     }
 
-    /// Returns a client for `url` that reuses this client's token. The caller must know that `url`
-    /// shares that token: this function does not check it. For a member, use [`Client::at_member`].
+    /// Returns a client for `url` that reuses this client's token. The user must have given `url`:
+    /// this function does not check it. For a member, use [`Client::at_member`].
     pub(crate) fn at(&self, url: &str) -> Self {
         Self {
             api: self.api.clone().and_then(|api| Ok(api.at(&url.parse()?))),
             endpoints: vec![Endpoint { url: url.to_owned(), ..self.endpoints[0].clone() }],
+            given_urls: self.given_urls.clone(),
             chosen: true,
             idempotency_key: self.idempotency_key.clone(),
         }
     }
 
-    /// Returns a client for the member `name` at its announced URL or address. It uses HTTPS if this
-    /// client does, so that a member list cannot cause the token to be sent unencrypted.
-    pub(crate) fn at_member(&self, name: &str, url: &str) -> Self {
-        let (scheme, address) = url.split_once("://").unwrap_or(("http", url));
-        match scheme == "https" || self.endpoints.iter().any(|it| it.url.starts_with("https:")) {
-            true => self.at(&format!("https://{name}@{address}")),
-            false => self.at(&format!("http://{address}")),
+    /// Returns a client whose requests run on `member`, or else on the contacted node.
+    pub(crate) fn on(&self, member: Option<&str>) -> Self {
+        let endpoint = |it: &Endpoint| Endpoint { member: member.map(str::to_owned), ..it.clone() };
+        Self {
+            api: self.api.clone().map(|api| api.on_member(member)),
+            endpoints: self.endpoints.iter().map(endpoint).collect(),
+            ..self.clone()
         }
+    }
+
+    /// Returns a client for the member `name`. The contacted node relays its requests: a member
+    /// chooses the URL that it announces, so the token must not go there.
+    pub(crate) async fn at_member(&self, name: &str) -> Self {
+        let relayed = self.on(Some(name));
+        // An earlier release cannot relay, and a draining or partitioned member takes no calls.
+        let failure = relayed.node_name().await.err();
+        if failure.is_some_and(|it| !matches!(it.word(), "no_member" | "too_many_connections"))
+            && let Some(direct) = self.given_node(|found| found == name).await
+        {
+            return direct;
+        }
+        relayed
+    }
+
+    /// Returns a client for each URL that the user gave for this cluster.
+    pub(crate) fn given_nodes(&self) -> impl Iterator<Item = Self> {
+        self.given_urls.iter().map(|url| self.at(url))
+    }
+
+    /// Returns a client for the first given URL that leads to a node with a wanted name.
+    pub(crate) async fn given_node(&self, is_wanted: impl Fn(&str) -> bool) -> Option<Self> {
+        for node in self.given_nodes().map(|node| node.on(None)) {
+            if node.node_name().await.is_ok_and(|name| is_wanted(&name)) {
+                return Some(node);
+            }
+        }
+        None
+    }
+
+    async fn node_name(&self) -> Result<String, Failure> {
+        let request = Request::get("/v1/node").timeout(NAME_WITHIN);
+        let node: serde_json::Value =
+            self.request(request).await?.json().map_err(|error| self.failure(error))?;
+        Ok(node["name"].as_str().unwrap_or_default().to_owned())
     }
 
     /// Returns a client for only the first node that responds, for requests that belong together.
@@ -251,6 +314,11 @@ impl Client {
                 {
                     problem.detail += "; give the token with --token-file or PURLIN_TOKEN_FILE";
                 }
+                if problem.code.as_deref() == Some("bad_input")
+                    && problem.detail.contains("on_member")
+                {
+                    problem.detail += "; a node of an earlier release cannot relay requests: contact the member with --node URL";
+                }
                 let text = problem.to_string();
                 match problem.code {
                     _ if problem.outcome == Outcome::Unknown => Failure::Unknown(text),
@@ -275,7 +343,7 @@ pub(crate) fn parse_url(text: &str, has_ca: bool) -> Result<String, Failure> {
     let shown = text.rsplit('@').next().unwrap_or_default();
     let bad = |why: &dyn std::fmt::Display| {
         Failure::Usage(format!(
-            "node {shown:?}: {why}; expected a URL such as http://127.0.0.1:4900, or a node of the selected `purlin up`"
+            "node {shown:?}: {why}; expected a URL such as http://127.0.0.1:4900, or a member of a selected cluster"
         ))
     };
     if !text.contains(':') {
@@ -312,14 +380,10 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_contacted_with_https_if_either_side_uses_it() {
-        let member_url = |own: &str, announced| {
-            let client = Client::of(vec![Endpoint::new(own.to_owned(), None)]).unwrap();
-            client.at_member("n2", announced).endpoints[0].url.clone()
-        };
-        assert_eq!(member_url("http://a:1", "http://b:2"), "http://b:2");
-        assert_eq!(member_url("http://a:1", "https://b:2"), "https://n2@b:2");
-        assert_eq!(member_url("https://n1@a:1", "http://b:2"), "https://n2@b:2");
+    fn a_client_for_a_member_keeps_the_given_urls() {
+        let client = Client::of(vec![Endpoint::new("http://a:1".to_owned(), None)]).unwrap();
+        let endpoint = client.on(Some("n2")).at("http://a:1").endpoints[0].clone();
+        assert_eq!((&*endpoint.url, endpoint.member.as_deref()), ("http://a:1", Some("n2")));
     }
 
     #[test]

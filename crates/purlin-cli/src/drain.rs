@@ -40,6 +40,8 @@ struct DrainResult<'a> {
 
 pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output) -> CommandResult {
     let name = target_name(client, args).await?;
+    // The target stops answering, so it must not be asked through another node.
+    let client = &client.on(None);
     let members = Members::of(client).await?;
     let target = members.find(&name).ok_or_else(|| members.no_such_member(&name))?;
     if !target.is_reachable() {
@@ -104,20 +106,17 @@ async fn remove<'a>(
     output: &mut Output,
 ) -> Result<DrainResult<'a>, Failure> {
     let name = &target.name;
-    let others = members.members.iter().filter(|member| member.name != *name);
-    let others = others.filter_map(|member| member.client(client));
-    let endpoints: Vec<_> = others.flat_map(|other| other.endpoints().to_vec()).collect();
-    if endpoints.is_empty() {
-        let text = format!("cannot remove {name}: no other reachable member serves HTTP");
-        return Err(Failure::NotDone(text));
-    }
+    let Some(survivor) = client.given_node(|found| found != name).await else {
+        return Err(Failure::NotDone(format!(
+            "cannot remove {name}: another member must finish the removal; give its URL with --node"
+        )));
+    };
     if !args.force {
         // Check before the votes move. An older release refuses the parameter, and has no jobs.
-        let node = client.at_member(name, &target.url(address));
+        let node = client.at_member(name).await;
         let checked = node.post::<serde_json::Value>("/v1/drain?dry_run=true", Vec::new()).await;
         checked.err().filter(|failure| failure.word() == LAST_RUNNER).map_or(Ok(()), Err)?;
     }
-    let survivor = Client::of(endpoints)?.pinned().await?;
     let voters = forget::retire(&survivor, members, name, output).await?;
     let drained = drain_member(&survivor, target, address, args, output).await;
     let drained = drained.map_err(|failure| forget::incomplete(name, &failure))?;
@@ -139,13 +138,14 @@ async fn drain_member<'a>(
         None => "/v1/drain".to_owned(),
     };
     let started = Instant::now();
-    let node = client.at_member(name, &target.url(address));
+    let node = client.at_member(name).await;
     let _: serde_json::Value = match node.post(&path, Vec::new()).await {
         // The first request omits the parameter, because an older release would refuse it.
         Err(failure) if args.force && failure.word() == LAST_RUNNER => {
             let separator = if args.deadline.is_some() { '&' } else { '?' };
             node.post(&format!("{path}{separator}force=true"), Vec::new()).await?
         }
+        Err(failure) if failure.word() == "member_draining" => serde_json::Value::Null,
         result => result?,
     };
     if !output.is_json() {

@@ -74,7 +74,7 @@ pub(crate) async fn retire(
         print_voters(&report.voters, output)?;
         voters.extend(report.voters);
         let Some((group, leader)) = report.remaining.into_iter().next() else { return Ok(voters) };
-        match members.find(&leader).and_then(|member| member.client(client)) {
+        match members.client(&leader, client).await {
             Some(next) if contacted.insert(leader.clone()) => node = next,
             _ => {
                 break Failure::NotDone(format!(

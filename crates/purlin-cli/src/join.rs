@@ -34,6 +34,9 @@ const CREDENTIALS: [(&str, &str); 5] = [
     ("gossip.key_file", "gossip.key"),
     ("http.token_file", "admin.token"),
 ];
+/// The configuration keys whose files the member sends if it has them, with the file names.
+const SENT_FILES: [(&str, &str); 2] =
+    [("cluster.policy_file", "policy.toml"), ("oidc.ca_file", "oidc-ca.pem")];
 /// The number of seeds written. One reachable seed is enough to find all members.
 const SEEDS_MAX: usize = 16;
 /// The number of ports tried for each listener.
@@ -55,6 +58,12 @@ pub(crate) async fn prepare(
             let (grant, token) = fetch_grant(global, args).await?;
             let name = parse_name(&grant.name)?;
             let dir = dir.unwrap_or_else(|| name.as_str().into());
+            if grant.files.is_none() {
+                output.note(
+                    "the member runs an earlier release and passes on no member policy, http.loopback \
+                     or [discovery]: if the cluster uses them, set them before this node starts",
+                );
+            }
             let is_join_token = join_id(token.reveal().trim()).is_some();
             let token_file = match (&grant.token_file, is_join_token) {
                 (Some(hashes), true) => Secret::new(hashes),
@@ -99,7 +108,9 @@ fn has_joined(dir: &Path) -> bool {
 /// Runs the join exchange. Returns the grant and the token that obtained it.
 async fn fetch_grant(global: &Global, args: &JoinArgs) -> Result<(JoinGrant, Secret), Failure> {
     let member = Client::new(&Global { node: Some(args.url.clone()), ..global.clone() })?;
-    let Endpoint { url, token, tls } = member.endpoints()[0].clone();
+    let Endpoint { url, token, tls, member: None } = member.endpoints()[0].clone() else {
+        return Err(Failure::Usage(format!("give the URL of {}, not its name", args.url)));
+    };
     let secret = args.token.clone().or(token).ok_or_else(|| {
         Failure::Usage(
             "joining needs a join token or the admin token: pass --token-file or --token"
@@ -114,7 +125,7 @@ async fn fetch_grant(global: &Global, args: &JoinArgs) -> Result<(JoinGrant, Sec
     let attempt = JoinAttempt::new(token, args.name.clone()).map_err(Failure::not_done)?;
     let body = serde_json::to_vec(attempt.request()).expect("a request is plain data");
     // This client has no token, so it sends no `Authorization` header.
-    let reply = match Client::of(vec![Endpoint { url, token: None, tls }])?
+    let reply = match Client::of(vec![Endpoint { url, token: None, tls, member: None }])?
         .post("/v1/join", body)
         .await
     {
@@ -143,8 +154,11 @@ fn configuration(grant: &JoinGrant, args: &JoinArgs) -> Result<String, Failure> 
         ("http.bind", &http_bind),
     ];
     let zone = args.zone.as_deref().map(|zone| ("node.zone", zone));
+    let sent = sent_files(grant).map(|(key, name, _)| (key, name));
     let mut settings = grant.settings.clone();
-    for (key, value) in own.into_iter().chain(CREDENTIALS).chain(zone) {
+    // The seeds below replace a seed file that exists only on the member's machine.
+    settings.retain(|key, value| key != "cluster.seed_file" || exists_here(value));
+    for (key, value) in own.into_iter().chain(CREDENTIALS).chain(zone).chain(sent) {
         settings.insert(key.to_owned(), toml::Value::from(value).to_string());
     }
     let seeds: Vec<_> = grant.seeds.iter().take(SEEDS_MAX).map(ToString::to_string).collect();
@@ -161,7 +175,34 @@ fn configuration(grant: &JoinGrant, args: &JoinArgs) -> Result<String, Failure> 
         .into_iter()
         .filter(|it| it.origin == Origin::Flag("--set".into()));
     settings.extend(overrides.filter_map(|it| Some((it.key.path(), it.value?))));
+    check_discovery_files(&settings)?;
     Ok(render(&settings))
+}
+
+/// Returns the key, the name and the contents of each further file in `grant`.
+fn sent_files(grant: &JoinGrant) -> impl Iterator<Item = (&'static str, &'static str, &str)> {
+    let contents = |key| Some(grant.files.as_ref()?.get(key)?.as_str());
+    SENT_FILES.into_iter().filter_map(move |(key, name)| Some((key, name, contents(key)?)))
+}
+
+/// Refuses settings that name a missing file of `[discovery]`. The member does not send these.
+fn check_discovery_files(settings: &BTreeMap<String, String>) -> CommandResult {
+    let is_path = |key: &str| {
+        key.starts_with("discovery.") && (key.ends_with("_file") || key.ends_with("_dir"))
+    };
+    match settings.iter().find(|(key, value)| is_path(key) && !exists_here(value)) {
+        Some((key, value)) => Err(Failure::NotDone(format!(
+            "the cluster's discovery needs {key} = {value}, which is missing here: copy it there, or pass --set {key}=PATH"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Whether `value`, a string in TOML, is the absolute path of an existing file or directory.
+fn exists_here(value: &str) -> bool {
+    let table = toml::from_str::<toml::Table>(&format!("path = {value}")).unwrap_or_default();
+    let path = table.get("path").and_then(toml::Value::as_str).map(Path::new);
+    path.is_some_and(|path| path.is_absolute() && path.exists())
 }
 
 /// Renders a map from `section.key` to TOML values as a configuration file.
@@ -200,6 +241,7 @@ fn write_directory(dir: &Path, grant: &JoinGrant, token: &Secret, config: &str) 
     let names = CREDENTIALS.map(|(_, name)| name);
     // The configuration comes last, because it marks the directory as complete.
     let new_files: Vec<_> = std::iter::zip(names, contents.map(String::as_str))
+        .chain(sent_files(grant).map(|(_, name, text)| (name, text)))
         .chain([(CONFIG_FILE, config)])
         .map(|(name, text)| (dir.join(name), text))
         .filter(|(path, text)| !files::read_text(path).is_ok_and(|old| old.trim() == text.trim()))

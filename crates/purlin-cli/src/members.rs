@@ -66,6 +66,11 @@ impl Members {
         Failure::NotDone(format!("no member is called {name}; members are {}", known.join(", ")))
     }
 
+    /// Returns [`Member::client`] of the member `name`.
+    pub(crate) async fn client(&self, name: &str, cluster: &Client) -> Option<Client> {
+        self.find(name)?.client(cluster).await
+    }
+
     pub(crate) fn count(&self, state: &str) -> usize {
         self.members.iter().filter(|member| member.state == state).count()
     }
@@ -77,15 +82,11 @@ impl Member {
         matches!(self.state.as_str(), "alive" | "suspect")
     }
 
-    /// Returns a client with the token of `cluster`, if the member is reachable and serves HTTP.
-    pub(crate) fn client(&self, cluster: &Client) -> Option<Client> {
-        let address = self.http_addr.as_ref().filter(|_| self.is_reachable())?;
-        Some(cluster.at_member(&self.name, &self.url(address)))
-    }
-
-    /// Returns the URL of the member, whose HTTP address is `address`.
-    pub(crate) fn url(&self, address: &str) -> String {
-        self.labels.get(HTTP_URL_LABEL).cloned().unwrap_or_else(|| format!("http://{address}"))
+    /// Returns a client that reaches the member through `cluster`, if the member is reachable and
+    /// serves HTTP.
+    pub(crate) async fn client(&self, cluster: &Client) -> Option<Client> {
+        self.http_addr.as_ref().filter(|_| self.is_reachable())?;
+        Some(cluster.at_member(&self.name).await)
     }
 
     /// Returns the state to display. An alive member that is draining is shown as `draining`.

@@ -73,7 +73,8 @@ pub(crate) async fn run(client: &Client, args: &RunArgs, output: &mut Output) ->
 /// Returns the current directory if the contacted node is on this machine. On another machine the
 /// path would be meaningless.
 fn local_cwd(client: &Client) -> Option<String> {
-    let url: purlin_client::NodeUrl = client.endpoints().first()?.url.parse().ok()?;
+    let endpoint = client.endpoints().first().filter(|it| it.member.is_none())?;
+    let url: purlin_client::NodeUrl = endpoint.url.parse().ok()?;
     let host = url.host();
     let is_here = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     let dir = std::env::current_dir().ok().filter(|_| is_here)?;

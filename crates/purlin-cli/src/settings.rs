@@ -1,6 +1,7 @@
 //! `purlin settings`: reads and changes the live settings of one node or of all members.
 //!
-//! Each node has its own settings, so `--all` sends one request to each member.
+//! Each node has its own settings, so `--all` has the contacted node relay one request to each
+//! member.
 
 use std::fmt::Write as _;
 
@@ -138,8 +139,9 @@ fn text(failure: &Failure) -> &str {
 /// Returns a client for each reachable member that serves HTTP, and names the others in a note.
 async fn members(client: &Client, output: &mut Output) -> Result<Vec<(String, Client)>, Failure> {
     let mut clients = Vec::new();
-    for member in Members::of(client).await?.members.iter().filter(|it| it.state != "left") {
-        match member.client(client) {
+    let members = Members::of(client).await?.members;
+    for member in members.iter().filter(|it| it.state != "left") {
+        match member.client(client).await {
             Some(client) => clients.push((member.name.clone(), client)),
             None => {
                 let why = if member.is_reachable() { "serves no HTTP" } else { "is down" };

@@ -116,7 +116,6 @@ async fn collect(contacted: &Client, redactor: &Redactor) -> Result<Bundle, Fail
     let status: Value = contacted.get("/v1/node").await?;
     let Members { members, .. } = Members::of(contacted).await?;
     let nodes = members.iter().filter(|member| member.state != "left").map(async |member| {
-        // The contacted node may be reachable only through a proxy or a forwarded port.
         let is_contacted = status["name"] == *member.name;
         let client =
             if is_contacted { Ok(contacted.clone()) } else { reach(member, contacted).await };
@@ -144,16 +143,13 @@ async fn collect(contacted: &Client, redactor: &Redactor) -> Result<Bundle, Fail
     Ok(bundle)
 }
 
-/// Returns a client for `member`, after checking that its advertised address leads to it.
+/// Returns a client for `member`, after checking that it responds.
 async fn reach(member: &Member, contacted: &Client) -> Result<Client, String> {
-    let Some(client) = member.client(contacted) else {
+    let Some(client) = member.client(contacted).await else {
         let reason = if member.is_reachable() { "serves no HTTP" } else { "is down" };
         return Err(format!("it {reason}"));
     };
-    let status = within(CONTACT_WITHIN, client.get::<Value>("/v1/node")).await?;
-    if status["name"] != *member.name {
-        return Err(format!("its HTTP address leads to the node {}", status["name"]));
-    }
+    within(CONTACT_WITHIN, client.get::<Value>("/v1/node")).await?;
     Ok(client)
 }
 

@@ -56,7 +56,10 @@ async fn create(client: &Client, args: &CreateTokenArgs, output: &mut Output) ->
     let TokenReport { id, name, .. } = &created.token;
     output.note(&format!("created token {id} for {name}; expires: {}", expiry(&created.token)));
     if args.join {
-        let url = &node.endpoints()[0].url;
+        // Only its issuer accepts a join token.
+        let endpoint = &node.endpoints()[0];
+        let url =
+            endpoint.member.as_ref().map_or(endpoint.url.clone(), |it| format!("URL-OF-{it}"));
         output.note(&format!("on the new machine: purlin join {url} --token-file FILE"));
     } else if !created.unconfirmed.is_empty() {
         output.note(&format!("not yet valid on {}", created.unconfirmed.join(", ")));

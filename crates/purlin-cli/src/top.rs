@@ -23,7 +23,6 @@ use crate::{
     args::TopArgs,
     client::Client,
     exit::{CommandResult, Failure},
-    members::Members,
     output::Output,
     signals::Signals,
     status,
@@ -111,32 +110,25 @@ struct Reader {
     selected: Client,
     /// The node in use.
     node: Client,
-    /// The members that were reachable at the last reading.
-    members: Vec<Client>,
     failures: usize,
 }
 
 impl Reader {
     async fn connect(client: &Client) -> Result<Self, Failure> {
         let node = client.pinned().await?;
-        Ok(Self { selected: client.clone(), node, members: Vec::new(), failures: 0 })
+        Ok(Self { selected: client.clone(), node, failures: 0 })
     }
 
     async fn read(&mut self) -> Result<Reading, Failure> {
         let node = &self.node;
-        let requests = async {
-            tokio::try_join!(node.get("/v1/activity"), status::alarms(node), Members::of(node))
-        };
+        let requests = async { tokio::try_join!(node.get("/v1/activity"), status::alarms(node)) };
         let responses = tokio::time::timeout(READ_WITHIN, Box::pin(requests)).await;
         let responses = responses.unwrap_or_else(|_elapsed| {
             let url = node.endpoints().first().map_or("the node", |it| it.url.as_str());
             Err(Failure::Unreachable(format!("{url} does not respond")))
         });
         match responses {
-            Ok((activity, alarms, Members { members, .. })) => {
-                self.members = members.iter().filter_map(|it| it.client(&self.selected)).collect();
-                Ok(Reading { activity, alarms })
-            }
+            Ok((activity, alarms)) => Ok(Reading { activity, alarms }),
             Err(Failure::Refused { code, .. }) if code == "no_such_route" => {
                 self.use_next_node();
                 Err(Failure::not_done("the node runs an older release, which `top` cannot read"))
@@ -148,10 +140,9 @@ impl Reader {
         }
     }
 
-    /// Rotates through the selected nodes and the members. Only the former may be reachable from here.
+    /// Rotates through the URLs that the user gave.
     fn use_next_node(&mut self) {
-        let selected = self.selected.endpoints().iter().map(|it| self.selected.at(&it.url));
-        let mut others: Vec<_> = self.members.iter().cloned().chain(selected).collect();
+        let mut others: Vec<_> = self.selected.given_nodes().collect();
         others.retain(|other| other.endpoints() != self.node.endpoints());
         if !others.is_empty() {
             self.node = others.swap_remove(self.failures % others.len());

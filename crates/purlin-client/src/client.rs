@@ -1,6 +1,7 @@
 //! Chooses the node for each request, and decides the outcome of a failure.
 
 use std::{
+    borrow::Cow,
     collections::BTreeSet,
     sync::{
         Arc,
@@ -51,6 +52,8 @@ struct Settings {
     authorization: Option<HeaderValue>,
     tls: Tls,
     timeouts: Timeouts,
+    /// The member on which the contacted node runs each request.
+    member: Option<String>,
 }
 
 /// One way to send a request to a node and receive its result.
@@ -74,7 +77,7 @@ impl Client {
         // Report an invalid CA file now.
         nodes.iter().find(|node| node.url.is_https()).map(|node| node.http()).transpose()?;
         let current = AtomicUsize::new(0);
-        Ok(Self(Arc::new(Settings { nodes, current, authorization, tls, timeouts })))
+        Ok(Self(Arc::new(Settings { nodes, current, authorization, tls, timeouts, member: None })))
     }
 
     /// Returns a client for only the node at `url`, with this client's token and settings.
@@ -89,7 +92,35 @@ impl Client {
             authorization: authorization.clone(),
             tls: tls.clone(),
             timeouts: *timeouts,
+            member: self.0.member.clone(),
         }))
+    }
+
+    /// Returns a client whose requests the contacted node runs on the member `name`, over the
+    /// cluster. The member does not receive the token. With `None`, the contacted node runs them.
+    ///
+    /// # Limits
+    /// A request body must fit in the cluster's `limits.message_bytes_max`, or in 32 MiB with the role
+    /// administer. If either node runs a release without this feature,
+    /// requests are refused. Health checks are never relayed.
+    #[must_use]
+    pub fn on_member(&self, name: Option<&str>) -> Self {
+        let Settings { nodes, current, authorization, tls, timeouts, .. } = &*self.0;
+        Self(Arc::new(Settings {
+            nodes: nodes.clone(),
+            current: AtomicUsize::new(current.load(Ordering::Relaxed)),
+            authorization: authorization.clone(),
+            tls: tls.clone(),
+            timeouts: *timeouts,
+            member: name.map(str::to_owned),
+        }))
+    }
+
+    fn addressed<'a>(&self, request: &'a Request) -> Cow<'a, Request> {
+        match &self.0.member {
+            Some(name) => Cow::Owned(request.clone().query("on_member", name)),
+            None => Cow::Borrowed(request),
+        }
     }
 
     /// Sends `request` and reads the whole response, of at most 256 MiB.
@@ -228,7 +259,8 @@ impl Client {
         request: &'a Request,
     ) -> BoxFuture<'a, Result<Response, Failure>> {
         Box::pin(async move {
-            let response = node.exchange(request, self.0.authorization.as_ref()).await?;
+            let request = self.addressed(request);
+            let response = node.exchange(&request, self.0.authorization.as_ref()).await?;
             let (head, body) = response.into_parts();
             let (node, body) = (node.url.clone(), body.bytes(RESPONSE_BYTES_MAX).await?);
             let is_read = request.is_read();
@@ -242,7 +274,8 @@ impl Client {
         request: &'a Request,
     ) -> BoxFuture<'a, Result<Download, Failure>> {
         Box::pin(async move {
-            let body = node.exchange(request, self.0.authorization.as_ref()).await?.into_body();
+            let request = self.addressed(request);
+            let body = node.exchange(&request, self.0.authorization.as_ref()).await?.into_body();
             Ok(Download { node: node.url.clone(), body, idle: self.0.timeouts.idle })
         })
     }

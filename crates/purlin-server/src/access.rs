@@ -49,6 +49,7 @@ pub(crate) use self::{
     admission::serve,
     audit::{AuditDetail, AuditLog},
     identity::{Authenticator, Identity},
+    rules::Sender,
     store::{StoredToken, TokenState},
 };
 use crate::problem::{Problem, TOKEN_WRONG};

@@ -171,7 +171,9 @@ impl ApiBuilder {
         if self.follows_settings {
             app.limits.follow(app.host.node().settings());
         }
-        (routes::router(&app), Arc::clone(&app.limits))
+        let router = routes::router(&app);
+        tasks.spawn(crate::relay::register_rpc(&app, router.clone()));
+        (router, Arc::clone(&app.limits))
     }
 }
 

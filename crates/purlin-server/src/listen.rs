@@ -55,7 +55,7 @@ const OVER_LIMIT_MAX: usize = 128;
 
 /// The path prefixes that are served above the connection limit. Idle clients must not make the
 /// node appear down, or prevent an operator from seeing the problem and changing the limit.
-const ALWAYS_SERVED: [&str; 3] = ["/v1/health/", "/metrics", "/v1/settings"];
+const ALWAYS_SERVED: [&str; 4] = ["/v1/health/", "/metrics", "/v1/settings", "/v1/members"];
 
 /// Accepts connections until shutdown, and spawns a task in `open` for each.
 pub(crate) async fn run(listener: TcpListener, port: Port, open: TaskTracker) {

@@ -343,6 +343,8 @@ fn assemble(
             }
             _ => (row.handler)().into_router(),
         };
+        let relay = middleware::from_fn_with_state(Arc::clone(app), crate::relay::forward);
+        let handler = handler.route_layer(relay);
         let handler = handler.route_layer(middleware::from_fn_with_state(route, admit));
         router = router.route(row.path, handler);
     }
@@ -376,6 +378,8 @@ async fn method_not_allowed(method: Method, uri: Uri) -> Response {
             Every error is a problem document (RFC 9457) whose `outcome` says whether anything may have been done. \
             Streams are Server-Sent Events; each ends with an `end` event that says why. \
             The last name in a path may hold slashes as they are or as %2F; other names hold them as %2F.\n\n\
+            With the query parameter `on_member=NAME`, this node checks the token and runs the request on that member. \
+            The token is not passed on. Health checks, joins and the console's files are never relayed.\n\n\
             Reads on loopback are open to callers that address the node by a loopback name or its own; writes on \
             loopback must also have no foreign Origin; from elsewhere both need the bearer token. Administrative \
             requests always need it: drains, backups, programs, children, changes to jobs, membership changes, review answers and chaos experiments.",

@@ -18,7 +18,7 @@ pub enum BuiltIn {
     Coordination,
     /// Programs and all other supervised children, which share one set of replicated records.
     Programs,
-    /// The replicated tokens of the HTTP API.
+    /// The replicated tokens of the HTTP API, and requests relayed on behalf of a token.
     Tokens,
     /// Process listings, review records, forgetting a member and other administration.
     Operations,
@@ -69,6 +69,10 @@ pub(super) fn of_method(name: &str) -> Option<Action<'static>> {
         ("supervisor", _) | ("purlin", "exec.log" | "exec.runs") => Action::Use(BuiltIn::Programs),
         ("cache", _) | ("dist", "seen") => Action::Use(BuiltIn::Data),
         ("purlin", "access.confirm") => Action::Use(BuiltIn::Tokens),
+        // A relayed request states its own permissions, as a token record does.
+        ("purlin", "relay.upload" | "relay.start" | "relay.fetch" | "relay.close") => {
+            Action::Use(BuiltIn::Tokens)
+        }
         // Read-only measurements, which detectors, alarms and reviews collect from every member.
         (
             "purlin",

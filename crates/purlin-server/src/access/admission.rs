@@ -77,6 +77,9 @@ pub(crate) async fn serve(
 }
 
 async fn identify(app: &App, access: Access, head: &mut Parts) -> Result<Identity, Problem> {
+    if let Some(relayed @ Identity::Relayed(_)) = head.extensions.get::<Identity>() {
+        return Ok(relayed.clone());
+    }
     // HTTP/2 has the host in the URI. The header also reaches the inner requests of `/v1/streams`.
     if let Some(Ok(host)) = head.uri.authority().map(|it| HeaderValue::from_str(it.as_str())) {
         head.headers.entry(header::HOST).or_insert(host);

@@ -32,6 +32,8 @@ pub(crate) enum Identity {
     Issued(Arc<BearerToken>),
     /// A subject of the OpenID Connect provider.
     Oidc(Arc<Subject>),
+    /// A caller whose token another member has checked. That member ends the request with the token.
+    Relayed(Arc<super::Sender>),
 }
 
 impl Identity {
@@ -42,6 +44,7 @@ impl Identity {
             Self::Admin(_) => "admin".to_owned(),
             Self::Issued(token) => format!("token:{}:{}", token.name, token.id),
             Self::Oidc(subject) => format!("oidc:{}", subject.name),
+            Self::Relayed(sender) => sender.who.clone(),
         }
     }
 
@@ -51,6 +54,7 @@ impl Identity {
             Self::Anonymous | Self::Admin(_) => &ALL,
             Self::Issued(token) => &token.permissions,
             Self::Oidc(subject) => &subject.permissions,
+            Self::Relayed(sender) => &sender.permissions,
         }
     }
 }
@@ -129,7 +133,9 @@ impl Authenticator {
                 }
                 "the JWT has expired"
             }
-            (Identity::Anonymous | Identity::Admin(_), _) => std::future::pending().await,
+            (Identity::Anonymous | Identity::Admin(_) | Identity::Relayed(_), _) => {
+                std::future::pending().await
+            }
         }
     }
 }

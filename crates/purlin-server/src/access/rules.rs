@@ -5,7 +5,9 @@
 //! for every route.
 
 use axum::http::{Method, StatusCode, Uri};
+use purlin::programs::PROGRAMS;
 use purlin_access::{Permissions, Role, Service};
+use serde::{Deserialize, Serialize};
 
 use super::{Access, Identity, query_pairs, refused};
 use crate::{input::decode_path, problem::Problem};
@@ -20,6 +22,13 @@ const OPERATIONS: [&str; 7] = [
     "/v1/raft/transfer",
     "/v1/review/",
 ];
+
+/// The name and the rights of a caller, without its credential.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Sender {
+    pub(crate) who: String,
+    pub(crate) permissions: Permissions,
+}
 
 /// What a token with grants needs for a route.
 #[derive(Debug, Clone, Copy)]
@@ -109,8 +118,36 @@ fn role(template: &str, access: Access, method: &Method, uri: &Uri) -> Role {
             Role::Read
         }
         Access::Write => Role::Operate,
+        Access::Admin if changes_built_in_children(template, method, uri) => Role::Administer,
         Access::Admin if OPERATIONS.iter().any(|it| template.starts_with(it)) => Role::Operate,
         Access::Admin => Role::Administer,
+    }
+}
+
+/// Returns the supervisor that the path names.
+fn supervisor(template: &str, uri: &Uri) -> Option<String> {
+    let name = template.starts_with("/v1/supervisors/").then(|| rest(uri).split('/').next())??;
+    decode_path("name", name).ok()
+}
+
+/// Whether an administrative request changes programs, or removes a child of another of Purlin's
+/// own supervisors, such as a singleton.
+fn changes_built_in_children(template: &str, method: &Method, uri: &Uri) -> bool {
+    supervisor(template, uri)
+        .is_some_and(|it| it == PROGRAMS || (it.starts_with("purlin.") && method == Method::DELETE))
+}
+
+/// Requires the grant `programs` for the children of the supervisor that runs the programs.
+fn check_programs(permissions: &Permissions, template: &str, uri: &Uri) -> Result<(), Problem> {
+    if supervisor(template, uri).is_none_or(|name| name != PROGRAMS) {
+        return Ok(());
+    }
+    match rest(uri).split('/').nth(2) {
+        Some(id) => require(permissions, Service::Programs, &decode_path("id", id)?),
+        None if template.ends_with("/children") => {
+            check_name(permissions, Service::Programs, Location::Query("prefix"), uri)
+        }
+        None => require(permissions, Service::Programs, ""),
     }
 }
 
@@ -121,15 +158,11 @@ pub(super) fn authorize(
     method: &Method,
     uri: &Uri,
 ) -> Result<(), Problem> {
-    let (needed, held) = (role(template, access, method, uri), permissions.role);
-    if held < needed {
-        let (needed, held) = (needed.as_str(), held.as_str());
-        let detail = format!("this request needs the role {needed}, and the token has {held}");
-        return Err(refused(StatusCode::FORBIDDEN, "role_required", &detail));
-    }
+    require_role(permissions, role(template, access, method, uri), "this request")?;
     if permissions.is_unrestricted() {
         return Ok(());
     }
+    check_programs(permissions, template, uri)?;
     match rule(template, uri) {
         Rule::Any => Ok(()),
         Rule::Name(service, location) => check_name(permissions, service, location, uri),
@@ -183,6 +216,48 @@ impl Identity {
     pub(crate) fn require(&self, service: Service, name: &str) -> Result<(), Problem> {
         require(self.permissions(), service, name)
     }
+
+    /// Whether a grant covers all of `service`.
+    pub(crate) fn covers(&self, service: Service) -> bool {
+        self.permissions().covers(service, "")
+    }
+
+    /// Whether the sender has the role `needed` or a stronger one.
+    pub(crate) fn has_role(&self, needed: Role) -> bool {
+        self.permissions().role >= needed
+    }
+
+    /// Checks the role for an option of a request, which `what` names.
+    pub(crate) fn require_role(&self, needed: Role, what: &str) -> Result<(), Problem> {
+        require_role(self.permissions(), needed, what)
+    }
+
+    /// Describes the sender to another member. Returns `None` if it has no token.
+    pub(crate) fn as_sender(&self) -> Option<Sender> {
+        let sender = || Sender { who: self.who(), permissions: self.permissions().clone() };
+        (!matches!(self, Self::Anonymous)).then(sender)
+    }
+
+    /// Returns the author to record for a change. `stated` is the name that the request gives.
+    ///
+    /// The token comes first, so that a length limit cannot remove it. The admin token is shared,
+    /// so the stated name replaces it.
+    pub(crate) fn author(&self, stated: Option<String>) -> String {
+        match (self, stated) {
+            (_, None) => self.who(),
+            (Self::Anonymous | Self::Admin(_), Some(stated)) => stated,
+            (_, Some(stated)) => format!("{} ({stated})", self.who()),
+        }
+    }
+}
+
+fn require_role(permissions: &Permissions, needed: Role, what: &str) -> Result<(), Problem> {
+    if permissions.role >= needed {
+        return Ok(());
+    }
+    let (needed, held) = (needed.as_str(), permissions.role.as_str());
+    let detail = format!("{what} needs the role {needed}, and the token has {held}");
+    Err(refused(StatusCode::FORBIDDEN, "role_required", &detail))
 }
 
 fn require(permissions: &Permissions, service: Service, name: &str) -> Result<(), Problem> {

@@ -62,6 +62,10 @@ pub struct JoinGrant {
     /// With a join token: a token file that holds only the hashes of the member's admin tokens.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_file: Option<String>,
+    /// The contents of the member policy and of `oidc.ca_file`, by configuration key. `None`
+    /// from an earlier release, which passes on neither these nor `http.loopback` and `[discovery]`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<BTreeMap<String, String>>,
 }
 
 impl fmt::Debug for JoinGrant {

@@ -6,7 +6,11 @@ use axum::http::StatusCode;
 use parking_lot::Mutex;
 use purlin::{Config, Node, config::Origin};
 use purlin_core::{NodeName, text};
-use purlin_net::{Authority, certs::NODE_VALID_FOR};
+use purlin_net::{
+    Authority,
+    certs::NODE_VALID_FOR,
+    policy::{Action, BuiltIn, MemberPolicy},
+};
 
 use super::exchange::JoinGrant;
 use crate::problem::Problem;
@@ -16,6 +20,10 @@ const INHERITED: &[&str] = &[
     "cluster.name",
     "cluster.profile",
     "cluster.dns",
+    "cluster.policy_file",
+    "cluster.seed_file",
+    "discovery",
+    "http.loopback",
     "http.tls",
     "limits",
     "dist",
@@ -31,11 +39,21 @@ const INHERITED: &[&str] = &[
     "oidc.issuer",
     "oidc.audience",
     "oidc.keys_url",
+    "oidc.ca_file",
     "oidc.roles_claim",
     "oidc.read",
     "oidc.operate",
     "oidc.administer",
 ];
+
+/// The inherited keys whose files are sent too. Those of `[discovery]` are not: they hold the
+/// credentials of other systems.
+const SENT_FILES: [&str; 2] = [POLICY_FILE, "oidc.ca_file"];
+const POLICY_FILE: &str = "cluster.policy_file";
+
+/// The inherited keys with which a node does not start unless the policy grants it a service.
+const NEED_SERVICE: [(&str, BuiltIn); 2] =
+    [("exec.enabled", BuiltIn::Programs), ("raft.voters", BuiltIn::Coordination)];
 
 const SET_CA_DIR: &str = "set its tls.ca_dir to the directory of ca.pem and ca.key";
 
@@ -80,6 +98,11 @@ impl Issuer {
                 detail,
             ));
         }
+        let mut settings = inherited_settings(config);
+        let files = sent_files(config)?;
+        if let Some(policy) = files.get(POLICY_FILE) {
+            apply_policy(policy, &name, &mut settings)?;
+        }
         let valid_for = NODE_VALID_FOR.min(Duration::from_millis(remaining_ms));
         let issued = authority.issue(&name, now, valid_for).map_err(cannot_issue)?;
         let mut members: Vec<_> = view.members.iter().collect();
@@ -92,7 +115,8 @@ impl Issuer {
             gossip_keys: read_text(gossip)?,
             seeds: members.iter().map(|member| member.addr()).collect(),
             http_addrs: members.iter().filter_map(|member| member.meta.http_addr).collect(),
-            settings: inherited_settings(config),
+            settings,
+            files: Some(files),
             token_file: None,
         })
     }
@@ -127,6 +151,36 @@ fn inherited_settings(config: &Config) -> BTreeMap<String, String> {
         .filter(|it| INHERITED.contains(&it.key.section) || INHERITED.contains(&&*it.key.path()))
         .filter_map(|it| Some((it.key.path(), it.value?)))
         .collect()
+}
+
+fn sent_files(config: &Config) -> Result<BTreeMap<String, String>, Problem> {
+    let paths = [
+        config.cluster.policy_file.as_ref(),
+        config.oidc.as_ref().and_then(|oidc| oidc.ca_file.as_ref()),
+    ];
+    let set = std::iter::zip(SENT_FILES, paths).filter_map(|(key, path)| Some((key, path?)));
+    set.map(|(key, path)| Ok((key.to_owned(), read_text(path)?))).collect()
+}
+
+/// Refuses a name that the policy does not list, and removes the settings that it does not allow.
+fn apply_policy(
+    text: &str,
+    name: &NodeName,
+    settings: &mut BTreeMap<String, String>,
+) -> Result<(), Problem> {
+    let policy = MemberPolicy::parse(text)
+        .map_err(|why| cannot_issue(format!("its member policy is invalid: {why}")))?;
+    if !policy.allows(name, Action::Join) {
+        return Err(cannot_issue(format!(
+            "the member policy does not list {name}: add it to `members` of a grant on every node, or choose another name"
+        )));
+    }
+    for (key, service) in NEED_SERVICE {
+        if !policy.allows(name, Action::Use(service)) {
+            settings.remove(key);
+        }
+    }
+    Ok(())
 }
 
 fn read_text(path: &Path) -> Result<String, Problem> {

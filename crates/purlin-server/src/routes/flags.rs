@@ -32,9 +32,6 @@ use crate::{
 
 const PREFIX: &str = "/v1/flags/";
 
-/// The author recorded for a change if the request names none.
-const DEFAULT_AUTHOR: &str = "anonymous";
-
 /// Lists flags in name order, each with its definition and last change.
 #[utoipa::path(
     get, path = "/v1/flags", tag = "flags", operation_id = "flags_list", security((), ("token" = [])),
@@ -106,13 +103,14 @@ pub(super) async fn get(
 )]
 pub(super) async fn put(
     State(app): State<Arc<App>>,
+    Extension(identity): Extension<Identity>,
     uri: Uri,
     headers: HeaderMap,
     mut body: JsonObject,
 ) -> Result<Response, Problem> {
     let params = Params::read(&uri, &["if_version"])?;
     let name = path_suffix(&uri, PREFIX)?;
-    let reason = reason(&headers, &mut body)?;
+    let reason = reason(&identity, &headers, &mut body)?;
     let sets_killed = body.has("killed");
     let mut flag: Flag =
         body.read("a flag's definition: description, killed, otherwise, rules, who, why")?;
@@ -161,13 +159,14 @@ fn check_version(expected: &str, is: Option<HlcTimestamp>) -> Result<(), Problem
 )]
 pub(super) async fn remove(
     State(app): State<Arc<App>>,
+    Extension(identity): Extension<Identity>,
     uri: Uri,
     headers: HeaderMap,
     body: Option<JsonObject>,
 ) -> Result<Json<RemovedReport>, Problem> {
     Params::read(&uri, &[])?;
     let name = path_suffix(&uri, PREFIX)?;
-    let reason = reason(&headers, &mut body.unwrap_or_default())?;
+    let reason = reason(&identity, &headers, &mut body.unwrap_or_default())?;
     let flags = app.host.flags();
     // Audit trails are stored in the same set. Validate the name so that they cannot be removed.
     Flag::default().check(&name).map_err(|error| flag_problem(&error.into()))?;
@@ -185,11 +184,12 @@ pub(super) async fn remove(
 )]
 pub(super) async fn kill(
     app: &App,
+    identity: &Identity,
     name: &str,
     headers: &HeaderMap,
     mut body: JsonObject,
 ) -> Result<Json<FlagReport>, Problem> {
-    let reason = reason(headers, &mut body)?;
+    let reason = reason(identity, headers, &mut body)?;
     let request: KillRequest = body.read("{\"killed\": true or false, \"who\", \"why\"}")?;
     let flags = app.host.flags();
     flags.kill(name, request.killed, &reason).map_err(|error| flag_problem(&error))?;
@@ -227,6 +227,7 @@ pub(super) fn evaluate(
 /// slashes.
 pub(super) async fn act(
     State(app): State<Arc<App>>,
+    Extension(identity): Extension<Identity>,
     uri: Uri,
     headers: HeaderMap,
     body: JsonObject,
@@ -236,7 +237,7 @@ pub(super) async fn act(
     match raw.rsplit_once('/') {
         Some((name, "kill")) if !name.is_empty() => {
             let name = decode_path("name", name)?;
-            kill(&app, &name, &headers, body).await.map(IntoResponse::into_response)
+            kill(&app, &identity, &name, &headers, body).await.map(IntoResponse::into_response)
         }
         Some((name, "evaluate")) if !name.is_empty() => {
             let name = decode_path("name", name)?;
@@ -251,7 +252,11 @@ pub(super) async fn act(
 }
 
 /// Removes `who` and `why` from the body and returns them, falling back to the headers.
-fn reason(headers: &HeaderMap, body: &mut JsonObject) -> Result<Reason, Problem> {
+fn reason(
+    identity: &Identity,
+    headers: &HeaderMap,
+    body: &mut JsonObject,
+) -> Result<Reason, Problem> {
     let mut given = |field: &str, header: &str| -> Result<Option<String>, Problem> {
         match body.take(field) {
             Some(Value::String(text)) => Ok(Some(text)),
@@ -266,7 +271,7 @@ fn reason(headers: &HeaderMap, body: &mut JsonObject) -> Result<Reason, Problem>
     };
     let who = given("who", "purlin-who")?.filter(|who| !who.trim().is_empty());
     let why = given("why", "purlin-why")?.unwrap_or_default();
-    Ok(Reason { who: who.unwrap_or_else(|| DEFAULT_AUTHOR.to_owned()), why })
+    Ok(Reason { who: identity.author(who), why })
 }
 
 fn flag_problem(error: &FlagsError) -> Problem {
@@ -441,10 +446,13 @@ mod tests {
         headers.insert("purlin-why", "because".parse().unwrap());
         let object = |body: Value| JsonObject::parse(body.to_string().as_bytes()).unwrap().unwrap();
         let mut body = object(json!({"who": "ada", "otherwise": "on"}));
-        let given = reason(&headers, &mut body).unwrap();
+        let given = reason(&Identity::Anonymous, &headers, &mut body).unwrap();
         assert_eq!((given.who.as_str(), given.why.as_str()), ("ada", "because"));
         assert!(!body.has("who") && body.has("otherwise"));
-        assert_eq!(reason(&HeaderMap::new(), &mut object(json!({}))).unwrap().who, DEFAULT_AUTHOR);
-        assert!(reason(&headers, &mut object(json!({"why": 7}))).is_err());
+        assert_eq!(
+            reason(&Identity::Anonymous, &HeaderMap::new(), &mut object(json!({}))).unwrap().who,
+            "anonymous"
+        );
+        assert!(reason(&Identity::Anonymous, &headers, &mut object(json!({"why": 7}))).is_err());
     }
 }

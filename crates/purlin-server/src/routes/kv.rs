@@ -28,6 +28,7 @@ use crate::{
     input::{Params, Path},
     json::JsonObject,
     problem::{CoordinationReadErrors, CoordinationWriteErrors, Problem},
+    reserved,
     resume::last_event_id,
     shapes::{
         Binary, KvChange, KvDeleted, KvPage, KvWritten, LeaseReport, ReadyReport, ReleasedReport,
@@ -118,6 +119,7 @@ pub(super) async fn put(
 ) -> Result<Json<KvWritten>, Problem> {
     let params = Params::read(&uri, &["if_version", "ttl_ms", "lease"])?;
     let key = path_suffix(&uri, PREFIX)?;
+    reserved::check_key(&key)?;
     let if_version = params.number("if_version", &(0..=u64::MAX))?;
     let (least, most) = limits::TTL_MS;
     let ttl = params.number("ttl_ms", &(least..=most))?.map(Duration::from_millis);
@@ -144,6 +146,7 @@ pub(super) async fn remove(
 ) -> Result<Json<KvDeleted>, Problem> {
     let params = Params::read(&uri, &["if_version"])?;
     let key = path_suffix(&uri, PREFIX)?;
+    reserved::check_key(&key)?;
     let if_version = params.number("if_version", &(0..=u64::MAX))?;
     let kv = app.host.coordinator()?.kv();
     let done = kv.delete(&key, if_version).await.map_err(|error| kv_problem(&error))?;
@@ -325,12 +328,13 @@ fn operation(request: TxnOperation) -> Result<Operation, Problem> {
     let shown = serde_json::to_string(&request).unwrap_or_default();
     match (request.put, request.get, request.delete) {
         (Some(put), None, None) => {
+            reserved::check_key(&put.key)?;
             let value = bytes("value_base64", put.value, put.value_base64)?.unwrap_or_default();
             let lease = put.lease.as_deref().map(lease_number).transpose()?;
             Ok(Operation::Put { key: put.key, value, ttl_ms: put.ttl_ms, lease })
         }
         (None, Some(key), None) => Ok(Operation::Get { key }),
-        (None, None, Some(key)) => Ok(Operation::Delete { key }),
+        (None, None, Some(key)) => reserved::check_key(&key).map(|()| Operation::Delete { key }),
         _ => {
             let bound = "exactly one of put, get and delete";
             Err(Problem::bad_input("then", &shown, bound, format!("an operation needs {bound}")))
@@ -378,6 +382,7 @@ pub(super) async fn renew(
     uri: Uri,
 ) -> Result<Json<LeaseReport>, Problem> {
     Params::read(&uri, &[])?;
+    reserved::check_lease(app.host.coordinator()?, lease_number(&lease)?).await?;
     let renewed = app.host.coordinator()?.renew_lease(lease_number(&lease)?).await;
     match renewed.map_err(|error| request_problem(&error))? {
         Some(ttl) => {
@@ -400,6 +405,7 @@ pub(super) async fn revoke(
     uri: Uri,
 ) -> Result<Json<ReleasedReport>, Problem> {
     Params::read(&uri, &[])?;
+    reserved::check_lease(app.host.coordinator()?, lease_number(&lease)?).await?;
     let revoked = app.host.coordinator()?.revoke_lease(lease_number(&lease)?).await;
     Ok(Json(ReleasedReport { released: revoked.map_err(|error| request_problem(&error))? }))
 }

@@ -24,6 +24,7 @@ use crate::{
     coordination::{lease_ended, lock_problem, read_problem, request_problem},
     input::{Params, Path},
     problem::{CoordinationReadErrors, CoordinationWriteErrors, Problem},
+    reserved,
     shapes::{
         Binary, ClaimReport, ElectionReport, ElectionsReport, End, GrantReport, LeaderReport,
         LockReport, LocksReport, ReleasedReport,
@@ -61,6 +62,7 @@ pub(super) async fn acquire(
     uri: Uri,
 ) -> Result<Json<GrantReport>, Problem> {
     let params = Params::read(&uri, &["mode", "ttl_ms", "wait_ms", "owner"])?;
+    reserved::check_lock(&name)?;
     let locks = app.host.coordinator()?.locks();
     let options = options(&params, Bytes::new())?;
     let guard = match params.get("mode") {
@@ -108,6 +110,7 @@ pub(super) async fn renew(
     Path(name): Path<String>,
     uri: Uri,
 ) -> Result<Json<GrantReport>, Problem> {
+    reserved::check_lock(&name)?;
     renew_claim(&app, Resource::new(Kind::Lock, &name), &uri).await
 }
 
@@ -150,6 +153,7 @@ pub(super) async fn release(
     Path(name): Path<String>,
     uri: Uri,
 ) -> Result<Json<ReleasedReport>, Problem> {
+    reserved::check_lock(&name)?;
     release_claim(&app, Resource::new(Kind::Lock, &name), &uri).await
 }
 

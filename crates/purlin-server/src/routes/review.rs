@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use axum::{
-    Json,
+    Extension, Json,
     extract::State,
     http::{StatusCode, Uri, header},
     response::{IntoResponse as _, Response},
@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use utoipa::ToSchema;
 
 use crate::{
+    access::Identity,
     app::App,
     input::{Params, Path},
     json::JsonObject,
@@ -29,7 +30,7 @@ use crate::{
 struct AnswerRequest {
     /// Whether the answer is yes, which passes the check.
     yes: bool,
-    /// The name of the author, 1 to 100 bytes. It is not authenticated.
+    /// The name of the author, 1 to 100 bytes. The name of an issued token or OIDC subject is put before it.
     author: String,
     /// The reason or evidence, at most 1,000 bytes.
     #[serde(default)]
@@ -137,13 +138,21 @@ pub(super) async fn history(State(app): State<Arc<App>>, uri: Uri) -> Result<Res
 )]
 pub(super) async fn put_answer(
     State(app): State<Arc<App>>,
+    Extension(identity): Extension<Identity>,
     Path(id): Path<String>,
     uri: Uri,
     body: JsonObject,
 ) -> Result<Json<OperatorAnswer>, Problem> {
+    const AUTHOR_BYTES_MAX: usize = 100;
     const FIELDS: &str = "yes, author, and optionally note and days";
     Params::read(&uri, &[])?;
     let AnswerRequest { yes, author, note, days } = body.read(FIELDS)?;
+    // An invalid name stays as it is, so that it is refused below.
+    let is_valid = !author.trim().is_empty() && author.len() <= AUTHOR_BYTES_MAX;
+    let mut author = if is_valid { identity.author(Some(author)) } else { author };
+    while is_valid && author.len() > AUTHOR_BYTES_MAX {
+        author.pop();
+    }
     let answer =
         OperatorAnswer::new(find_check(&id)?.id, yes, &note, &author, app.host.wall(), days)
             .map_err(|error| Problem::bad_input("body", "", FIELDS, error.to_string()))?;

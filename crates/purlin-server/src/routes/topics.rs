@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::{
-    Json,
+    Extension, Json,
     body::Body,
     extract::State,
     http::{HeaderMap, StatusCode, Uri, header},
@@ -12,6 +12,7 @@ use axum::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use purlin_access::{Role, Service};
 use purlin_core::{Advice, Outcome};
 use purlin_pubsub::{
     Closed, Delivery, Overflow, Pattern, Publication, PublishError, Published, SubscribeOptions,
@@ -20,10 +21,12 @@ use purlin_pubsub::{
 use serde::Serialize;
 
 use crate::{
+    access::Identity,
     app::App,
     input::{Params, decode_path, incomplete_body, media_type, read_body, refuse_encoded},
     lines::LineSplitter,
     problem::{Problem, ProblemDocument},
+    reserved::JOB_ENDINGS,
     shapes::{Binary, End, LagReport, PublishReport, StreamReport, TopicsReport},
     sse::{Frames, Next, Source},
     trace_headers::TraceHeaders,
@@ -64,10 +67,16 @@ const PROPAGATE_WITHIN: Duration = Duration::from_secs(5);
 )]
 pub(super) async fn list(
     State(app): State<Arc<App>>,
+    Extension(identity): Extension<Identity>,
     uri: Uri,
 ) -> Result<Json<TopicsReport>, Problem> {
     Params::read(&uri, &[])?;
-    Ok(Json(app.host.topics_report()))
+    let mut report = app.host.topics_report();
+    if !identity.covers(Service::Jobs) {
+        report.topics.retain(|it| !it.topic.starts_with(JOB_ENDINGS));
+        report.rate_per_s = report.topics.iter().map(|it| it.rate_per_s).sum();
+    }
+    Ok(Json(report))
 }
 
 /// Publishes the body: as one message, or as one message per line.
@@ -99,6 +108,7 @@ pub(super) async fn list(
 )]
 pub(super) async fn publish(
     State(app): State<Arc<App>>,
+    Extension(identity): Extension<Identity>,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
@@ -108,7 +118,8 @@ pub(super) async fn publish(
     let text = decode_path("topic", raw)?;
     let topic =
         app.host.pubsub().topic(&text).map_err(|error| bad_topic("topic", &text, &error))?;
-    // Release 0.1.0 allowed these topics, so they are reserved only where jobs are used.
+    check_job_topics(&identity, &text)?;
+    // Triggers rely on these topics. Release 0.1.0 allowed them, so they are reserved only where jobs are used.
     if topic.topic().as_str().starts_with(JOB_ENDINGS)
         && app.host.node().jobs_if_used().await.is_some()
     {
@@ -145,8 +156,11 @@ pub(super) async fn publish(
 }
 
 const PREFIX: &str = "/v1/topics/";
-/// The topics that report ended jobs. Triggers rely on them, so clients must not publish there.
-const JOB_ENDINGS: &str = "purlin/jobs/";
+
+/// Requires the grant `jobs` for a topic or pattern that names the endings of jobs.
+fn check_job_topics(identity: &Identity, text: &str) -> Result<(), Problem> {
+    if text.starts_with(JOB_ENDINGS) { identity.require(Service::Jobs, "") } else { Ok(()) }
+}
 
 /// The metadata attached to every message of one request.
 struct MessageMetadata<'a> {
@@ -336,7 +350,8 @@ fn refused(error: &PublishError) -> Problem {
 /// not retained for disconnected clients, so a stream cannot be resumed. When the buffer is full,
 /// the default policy `push-back` loses nothing and slows publishers down for a bounded time,
 /// `drop-oldest` drops the oldest message, and `disconnect` ends the stream. `conflate` keeps only
-/// the newest message per key.
+/// the newest message per key. A token with the role read cannot use `push-back`, and its default is
+/// `drop-oldest`. Topics under `purlin/jobs/` need the grant `jobs`.
 #[utoipa::path(
     get, path = "/v1/topics/{pattern}/stream", tag = "topics", security((), ("token" = [])),
     params(
@@ -352,7 +367,11 @@ fn refused(error: &PublishError) -> Problem {
         (status = 503, description = "Too many streams", body = ProblemDocument, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn stream(State(app): State<Arc<App>>, uri: Uri) -> Result<Response, Problem> {
+pub(super) async fn stream(
+    State(app): State<Arc<App>>,
+    Extension(identity): Extension<Identity>,
+    uri: Uri,
+) -> Result<Response, Problem> {
     let raw = uri.path().strip_prefix(PREFIX).expect("the router matched the prefix");
     let Some(raw) = raw.strip_suffix("/stream") else {
         let detail =
@@ -362,7 +381,12 @@ pub(super) async fn stream(State(app): State<Arc<App>>, uri: Uri) -> Result<Resp
     let params = Params::read(&uri, &["policy", "buffer"])?;
     let text = decode_path("pattern", raw)?;
     Pattern::parse(&text).map_err(|error| bad_topic("pattern", &text, &error))?;
-    let policy = params.get("policy").unwrap_or("push-back");
+    check_job_topics(&identity, &text)?;
+    let default = if identity.has_role(Role::Operate) { "push-back" } else { "drop-oldest" };
+    let policy = params.get("policy").unwrap_or(default);
+    if policy == "push-back" {
+        identity.require_role(Role::Operate, "the policy push-back, which slows publishers,")?;
+    }
     let overflow = overflow(policy)?;
     let buffer = params.number("buffer", &(1..=BUFFER_MAX))?.unwrap_or(BUFFER_DEFAULT);
     let mut stream = app.open_stream()?;
@@ -383,7 +407,7 @@ pub(super) async fn stream(State(app): State<Arc<App>>, uri: Uri) -> Result<Resp
     let everywhere = subscription.propagated(PROPAGATE_WITHIN).await;
     let ready = StreamReport { pattern: text, policy: policy.to_owned(), buffer, everywhere };
     stream.frames.json("ready", None, &ready);
-    let source = TopicSource { subscription };
+    let source = TopicSource { subscription, shows_jobs: identity.covers(Service::Jobs) };
     Ok(stream.respond(source))
 }
 
@@ -417,19 +441,37 @@ fn bad_topic(field: &str, text: &str, error: &TopicError) -> Problem {
 
 struct TopicSource {
     subscription: Subscription,
+    /// False if the endings of jobs, which a wildcard may match, must be left out.
+    shows_jobs: bool,
+}
+
+impl TopicSource {
+    fn write(&self, frames: &mut Frames, delivery: &Delivery) {
+        if delivery.missed() > 0 {
+            frames.json("lag", None, &LagReport { missed: delivery.missed() });
+        }
+        if self.shows_jobs || !delivery.topic().as_str().starts_with(JOB_ENDINGS) {
+            crate::encoded::append(frames, delivery, encode_message);
+        }
+    }
 }
 
 impl Source for TopicSource {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
-        let Some(first) = self.subscription.recv().await else {
-            return Next::Ended(end_of(self.subscription.closed()));
-        };
-        write_message(frames, &first);
+        loop {
+            let Some(first) = self.subscription.recv().await else {
+                return Next::Ended(end_of(self.subscription.closed()));
+            };
+            self.write(frames, &first);
+            if !frames.is_empty() {
+                break;
+            }
+        }
         // Batch queued messages, up to one chunk. The next chunk is requested only when the
         // connection is writable. Until then messages stay queued under the overflow policy.
         while !frames.is_full() {
             match self.subscription.try_recv() {
-                Some(delivery) => write_message(frames, &delivery),
+                Some(delivery) => self.write(frames, &delivery),
                 None => break,
             }
         }
@@ -459,13 +501,6 @@ struct MessageLine<'a> {
     publisher: &'a str,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     headers: BTreeMap<&'a str, &'a str>,
-}
-
-fn write_message(frames: &mut Frames, delivery: &Delivery) {
-    if delivery.missed() > 0 {
-        frames.json("lag", None, &LagReport { missed: delivery.missed() });
-    }
-    crate::encoded::append(frames, delivery, encode_message);
 }
 
 fn encode_message(frames: &mut Frames, delivery: &purlin_pubsub::Message) {

@@ -5,6 +5,8 @@ mod grants;
 mod join;
 mod matrix;
 mod oidc;
+mod relay;
+mod reserved;
 mod tokens;
 
 use std::path::Path;

@@ -32,6 +32,10 @@ fn write_private(path: &Path, text: &str) {
 }
 
 async fn start(dir: &Path, name: &str, seed: Option<&Served>) -> Served {
+    Served::start(builder(dir, name, seed)).await
+}
+
+fn builder(dir: &Path, name: &str, seed: Option<&Served>) -> purlin::NodeBuilder {
     let files = [
         ("tls.ca_dir", String::new()),
         ("tls.ca", "ca.pem".to_owned()),
@@ -44,7 +48,7 @@ async fn start(dir: &Path, name: &str, seed: Option<&Served>) -> Served {
         builder.set("cluster.bind", "127.0.0.1:0").join(seed.map(|it| it.node.cluster_addr()));
     let set =
         |it: purlin::NodeBuilder, (key, file)| it.set(key, dir.join(file).display().to_string());
-    Served::start(files.into_iter().fold(builder, set)).await
+    files.into_iter().fold(builder, set)
 }
 
 /// Runs the exchange. Returns the granted name, or the detail of the refusal.
@@ -57,6 +61,28 @@ async fn join(node: &Served, caller: &Caller, name: Option<&str>) -> Result<Stri
         Some(detail) => Err(detail.to_owned()),
         None => Ok(attempt.open(&serde_json::from_value(reply).unwrap()).unwrap().name),
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_join_passes_on_the_policy_and_refuses_a_name_that_it_does_not_list() {
+    let dir = tempfile::tempdir().unwrap();
+    prepare(dir.path());
+    let policy = "[[grant]]\nmembers = ['n1']\nvote = true\nservices = ['*']\n[[grant]]\nmembers = ['web']\n";
+    let path = dir.path().join("policy.toml");
+    std::fs::write(&path, policy).unwrap();
+    let n1 = builder(dir.path(), "n1", None).set("cluster.policy_file", path.display().to_string());
+    let n1 = n1.set("http.loopback", "token").set("discovery.ttl", "9s").set("raft.voters", "n1");
+    let n1 = Served::start(n1).await;
+    assert!(join(&n1, &n1.admin, Some("n9")).await.unwrap_err().contains("does not list n9"));
+    let attempt =
+        JoinAttempt::new(Token::new(&n1.admin.token).unwrap(), Some("web".into())).unwrap();
+    let reply =
+        n1.admin.with("").json("POST /v1/join", &json!(attempt.request()).to_string()).await;
+    let grant = attempt.open(&serde_json::from_value(reply).unwrap()).unwrap();
+    assert_eq!(grant.files.unwrap()["cluster.policy_file"], policy);
+    let has = |key| grant.settings.contains_key(key);
+    assert!(has("http.loopback") && has("discovery.ttl") && !has("raft.voters"));
+    n1.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
