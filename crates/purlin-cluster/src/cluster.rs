@@ -257,6 +257,18 @@ impl Cluster {
         self.view().get(name).cloned()
     }
 
+    /// Returns the discovered addresses whose last contact failed and that belong to no member. A
+    /// member that is down still has its address, and one that has left does not.
+    #[must_use]
+    pub fn dead_seeds(&self) -> Vec<std::net::SocketAddr> {
+        let view = self.view();
+        let mut dead = self.0.seed_errors.failing();
+        dead.retain(|addr| {
+            !view.members.iter().any(|it| it.addr() == *addr && it.state != State::Left)
+        });
+        dead
+    }
+
     /// When this node last received a message from another node, on the local clock. Before the
     /// first message, this is the start of the clock.
     ///

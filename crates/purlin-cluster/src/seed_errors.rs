@@ -34,6 +34,12 @@ impl SeedErrors {
         *self.discovery.lock() = Some(error.to_string());
     }
 
+    /// Returns the addresses whose last contact failed.
+    pub(crate) fn failing(&self) -> Vec<SocketAddr> {
+        let contacts = self.contacts.lock();
+        contacts.iter().filter(|(_, error)| error.is_some()).map(|(addr, _)| *addr).collect()
+    }
+
     pub(crate) fn all(&self) -> Vec<String> {
         let contacts = self.contacts.lock();
         let discovery = self.discovery.lock();

@@ -247,6 +247,8 @@ struct Inner {
     snapshot_bytes_sent: Arc<AtomicU64>,
     /// Set when a leader reports that this node is not a member. Cleared by the next append.
     is_removed: AtomicBool,
+    /// Whether the last leader that reported its logs was of another founding of the group.
+    is_foreign: AtomicBool,
 }
 
 impl fmt::Debug for Engine {
@@ -371,6 +373,7 @@ impl Engine {
             snapshot_write_failure: Mutex::new(None),
             snapshot_bytes_sent,
             is_removed: AtomicBool::new(false),
+            is_foreign: AtomicBool::new(false),
         })))
     }
 

@@ -4,12 +4,13 @@
 //! errors. `inbox` dispatches incoming messages, and `management` sends management requests to
 //! leaders. `admission`, `voter_choice` and `leaving` add, choose and remove members. `reopen` and
 //! `recovery` restore a group, and `ending` deletes it. `quiet` stops the heartbeats of idle
-//! groups.
+//! groups. `founding` reports which founding of a group a log belongs to.
 
 mod admission;
 mod config;
 mod ending;
 mod error;
+mod founding;
 mod inbox;
 mod leaving;
 mod management;

@@ -10,6 +10,7 @@ use crate::{
     channel::ChannelSpec,
     datagram::GossipKeys,
     handshake::{FRAME_BYTES_LEAST, VERSION, VERSION_MIN},
+    history::History,
     network::{Kernel, Network},
     tls::TlsIdentity,
 };
@@ -60,6 +61,9 @@ impl Default for Limits {
 pub struct TransportConfig {
     /// The cluster's name. Nodes of other clusters are refused.
     pub cluster: ClusterName,
+    /// The history that this node has stored. Nodes of another history are refused. With `None`,
+    /// the node adopts the first history that a peer presents.
+    pub history: Option<History>,
     /// This node's name and incarnation.
     pub node: NodeId,
     /// Where to listen, TCP and UDP alike. Port 0 takes a free one.
@@ -103,6 +107,7 @@ impl TransportConfig {
     ) -> Self {
         Self {
             cluster,
+            history: None,
             node,
             bind,
             advertise: None,

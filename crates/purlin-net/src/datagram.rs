@@ -368,7 +368,8 @@ impl Datagrams {
             }
         };
         logged.clear_where(|reported| *reported == addr);
-        if self.0.env.trust.excludes(&opened.sender.name) {
+        let trust = &self.0.env.trust;
+        if trust.excludes(&opened.sender.name) || trust.histories.is_foreign(&opened.sender) {
             counters.datagrams_excluded(1);
             return None;
         }

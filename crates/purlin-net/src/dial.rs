@@ -15,10 +15,11 @@ use crate::{
     error::Cause,
     event::PeerEvent,
     handshake::{
-        Acceptor, Capabilities, Confirm, HandshakeError, Hello, HelloReply, Purpose, Refusal,
-        RefusalCode, Welcome, Window,
+        Acceptor, Capabilities, Confirm, HandshakeError, Hello, HelloReply, Origin, Purpose,
+        Refusal, RefusalCode, Welcome, Window,
     },
     handshake_io::{HandshakeFailure, HandshakeIo},
+    history::History,
     link::{ConnectionNumber, LinkAction},
     network::Stream,
     peer::{LinkSlot, Peer, TieBreak},
@@ -325,16 +326,25 @@ async fn exchange_hello(
         report(&refusal, expects.clone(), true);
         return Ok(Err(refusal));
     }
-    handshake.send(&hello.encode()).await.map_err(failure)?;
+    handshake.send(&hello.encode_from(origin(transport).as_ref())).await.map_err(failure)?;
     let (prologue, body) = handshake.receive().await.map_err(failure)?;
-    let answer = HelloReply::decode(&body).map_err(HandshakeFailure::Message).map_err(failure)?;
+    let (answer, theirs) = HelloReply::decode_with_origin(&body)
+        .map_err(HandshakeFailure::Message)
+        .map_err(failure)?;
     let welcome = match answer {
         HelloReply::Welcome(welcome) => welcome,
         HelloReply::Refused(refusal) => {
+            if let Some(Origin { node, history }) =
+                theirs.filter(|it| handshake.is_for(&it.node.name))
+            {
+                // Records the node. Its own refusal already gives the reason.
+                drop(transport.check_history(&node, Some(&history)));
+            }
             report(&refusal, expects.clone(), false);
             return Ok(Err(refusal));
         }
     };
+    let history = theirs.map(|origin| origin.history);
     let refusal = if !handshake.is_for(&welcome.node.name) {
         let detail = format!("certificate is not for node `{}`", welcome.node.name);
         transport.counters().certificate_refused(CertificateFault::WrongName);
@@ -346,6 +356,8 @@ async fn exchange_hello(
         Refusal::new(RefusalCode::WrongNode, detail)
     } else if let Err(error) = prologue.agree(config.versions) {
         error.refusal()
+    } else if let Err(refusal) = transport.accept_history(&welcome.node, history.as_ref()) {
+        refusal
     } else {
         transport.on_handshake(addr);
         return Ok(Ok(welcome));
@@ -353,6 +365,10 @@ async fn exchange_hello(
     report(&refusal, Some(welcome.node), true);
     handshake.send_last(&Confirm::Refused(refusal.clone()).encode(config.versions)).await;
     Ok(Err(refusal))
+}
+
+fn origin(transport: &TransportState) -> Option<Origin> {
+    transport.history().map(|history| Origin { node: transport.config.node.clone(), history })
 }
 
 /// Counts and explains a failed TLS handshake.
@@ -388,23 +404,27 @@ pub(crate) async fn accept(transport: Arc<TransportState>, stream: Stream, addr:
     let within = transport.config.reconnect.connect_within;
     let Ok(session) = transport.config.tls.accept() else { return };
     let mut handshake = HandshakeIo::new(stream, session);
-    let hello = match timeout(within, receive_hello(&mut handshake)).await {
+    let (hello, theirs) = match timeout(within, receive_hello(&mut handshake)).await {
         Ok(Ok(hello)) => hello,
         Ok(Err(failure)) => return on_accept_failed(&transport, handshake, addr, failure).await,
         Err(_elapsed) => return transport.counters().handshakes_slow(1),
     };
     let node = hello.node.clone();
-    let answered = timeout(within, reply_to_hello(&transport, handshake, addr, hello)).await;
+    let history = theirs.map(|origin| origin.history);
+    let answered =
+        timeout(within, reply_to_hello(&transport, handshake, addr, hello, history)).await;
     if answered.is_err() {
         tracing::debug!(%addr, %node, "handshake timed out");
         transport.counters().handshakes_slow(1);
     }
 }
 
-async fn receive_hello(handshake: &mut HandshakeIo) -> Result<Hello, HandshakeFailure> {
+async fn receive_hello(
+    handshake: &mut HandshakeIo,
+) -> Result<(Hello, Option<Origin>), HandshakeFailure> {
     handshake.secure().await?;
     let (prologue, body) = handshake.receive().await?;
-    Hello::decode(prologue, &body).map_err(HandshakeFailure::Message)
+    Hello::decode_with_origin(prologue, &body).map_err(HandshakeFailure::Message)
 }
 
 async fn on_accept_failed(
@@ -442,15 +462,19 @@ async fn reply_to_hello(
     mut handshake: HandshakeIo,
     addr: SocketAddr,
     hello: Hello,
+    history: Option<History>,
 ) {
     let config = &transport.config;
     let versions = config.versions;
-    let checked = check(transport, &handshake, &hello);
+    let checked = check(transport, &handshake, &hello, history.as_ref());
     let (version, channel) = match checked {
         Ok(found) => found,
         Err(refusal) => {
             transport.on_refusal(addr, Some(hello.node), true, &refusal);
-            return handshake.send_last(&HelloReply::Refused(refusal).encode(versions)).await;
+            // Only a node of this cluster's name can be of another history.
+            let ours = origin(transport).filter(|_| hello.cluster == config.cluster);
+            let reply = HelloReply::Refused(refusal).encode_from(versions, ours.as_ref());
+            return handshake.send_last(&reply).await;
         }
     };
     let welcome = |spec: &ChannelSpec| {
@@ -461,7 +485,7 @@ async fn reply_to_hello(
             capabilities: Capabilities::OURS,
             window: window(transport, spec),
         })
-        .encode(versions)
+        .encode_from(versions, origin(transport).as_ref())
     };
     let Purpose::Channel { index, connection: number, last, window: theirs, .. } = hello.purpose
     else {
@@ -546,15 +570,21 @@ fn check(
     transport: &TransportState,
     handshake: &HandshakeIo,
     hello: &Hello,
+    history: Option<&History>,
 ) -> Result<(u16, ChannelId), Refusal> {
     let config = &transport.config;
     transport.check_revocation(handshake.session.peer_chain())?;
+    let certificate_fits = handshake.is_for(&hello.node.name);
+    // Before the incarnations are compared, so that a foreign node cannot supersede a member.
+    if certificate_fits && hello.cluster == config.cluster {
+        transport.check_history(&hello.node, history)?;
+    }
     let version = Acceptor {
         versions: config.versions,
         cluster: &config.cluster,
         node: &config.node,
         latest: transport.latest_incarnation(&hello.node.name),
-        certificate_fits: handshake.is_for(&hello.node.name),
+        certificate_fits,
     }
     .check(hello)
     .inspect_err(|refusal| {
@@ -563,6 +593,7 @@ fn check(
         }
     })?;
     transport.admit(&hello.node)?;
+    transport.accept_history(&hello.node, history)?;
     let Purpose::Channel { name, index, .. } = &hello.purpose else {
         return Ok((version, ChannelId::CONTROL));
     };

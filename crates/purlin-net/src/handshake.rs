@@ -13,13 +13,14 @@
 //! ```
 //!
 //! The first twelve bytes have the same meaning in every version. Fields appended to a body by a
-//! later version are ignored by an earlier one.
+//! later version are ignored by an earlier one. A node that has a [`History`] appends its identity
+//! and that history to its hello and to its reply.
 
 use std::{fmt, net::SocketAddr};
 
 use purlin_core::{ClusterName, Incarnation, NodeId, NodeName};
 
-use crate::channel::ChannelName;
+use crate::{channel::ChannelName, history::History};
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "keeps the released path")]
@@ -70,7 +71,7 @@ pub enum RefusalCode {
     Malformed = 1,
     /// No protocol version in common.
     Version = 2,
-    /// The other side belongs to another cluster.
+    /// The other side belongs to another cluster, or to another founding of this cluster.
     Cluster = 3,
     /// The certificate is not valid for the node named in the handshake.
     Certificate = 4,
@@ -338,10 +339,22 @@ fn message(versions: (u16, u16), body: impl FnOnce(&mut Writer)) -> Vec<u8> {
     bytes
 }
 
+/// The field that follows a hello or a reply if the sender has a history. It repeats the sender's
+/// identity, because a refusal does not include it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Origin {
+    pub(crate) node: NodeId,
+    pub(crate) history: History,
+}
+
 impl Hello {
     /// Encodes the message in its wire format.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
+        self.encode_from(None)
+    }
+
+    pub(crate) fn encode_from(&self, origin: Option<&Origin>) -> Vec<u8> {
         message(self.versions, |w| {
             w.text(self.cluster.as_str());
             w.node(&self.node);
@@ -365,6 +378,7 @@ impl Hello {
                     w.window(*window);
                 }
             }
+            w.origin(origin);
         })
     }
 
@@ -373,7 +387,18 @@ impl Hello {
     /// # Errors
     /// [`HandshakeError::Field`] naming the field.
     pub fn decode(prologue: Prologue, body: &[u8]) -> Result<Self, HandshakeError> {
+        Self::read(prologue, &mut Reader(body))
+    }
+
+    pub(crate) fn decode_with_origin(
+        prologue: Prologue,
+        body: &[u8],
+    ) -> Result<(Self, Option<Origin>), HandshakeError> {
         let mut r = Reader(body);
+        Ok((Self::read(prologue, &mut r)?, r.origin()?))
+    }
+
+    fn read(prologue: Prologue, r: &mut Reader<'_>) -> Result<Self, HandshakeError> {
         Ok(Self {
             versions: prologue.versions,
             cluster: r.parse("cluster")?,
@@ -406,16 +431,23 @@ impl HelloReply {
     /// Encodes the message in its wire format. `versions` are those of the sender.
     #[must_use]
     pub fn encode(&self, versions: (u16, u16)) -> Vec<u8> {
-        message(versions, |w| match self {
-            Self::Welcome(welcome) => {
-                w.u8(0);
-                w.u16(welcome.version);
-                w.node(&welcome.node);
-                w.text(&welcome.advertise.to_string());
-                w.u64(welcome.capabilities.0);
-                w.window(welcome.window);
+        self.encode_from(versions, None)
+    }
+
+    pub(crate) fn encode_from(&self, versions: (u16, u16), origin: Option<&Origin>) -> Vec<u8> {
+        message(versions, |w| {
+            match self {
+                Self::Welcome(welcome) => {
+                    w.u8(0);
+                    w.u16(welcome.version);
+                    w.node(&welcome.node);
+                    w.text(&welcome.advertise.to_string());
+                    w.u64(welcome.capabilities.0);
+                    w.window(welcome.window);
+                }
+                Self::Refused(refusal) => w.refusal(refusal),
             }
-            Self::Refused(refusal) => w.refusal(refusal),
+            w.origin(origin);
         })
     }
 
@@ -424,7 +456,17 @@ impl HelloReply {
     /// # Errors
     /// [`HandshakeError::Field`] naming the field.
     pub fn decode(body: &[u8]) -> Result<Self, HandshakeError> {
+        Self::read(&mut Reader(body))
+    }
+
+    pub(crate) fn decode_with_origin(
+        body: &[u8],
+    ) -> Result<(Self, Option<Origin>), HandshakeError> {
         let mut r = Reader(body);
+        Ok((Self::read(&mut r)?, r.origin()?))
+    }
+
+    fn read(r: &mut Reader<'_>) -> Result<Self, HandshakeError> {
         Ok(match r.u8("answer")? {
             0 => Self::Welcome(Welcome {
                 version: r.u16("version")?,
@@ -549,6 +591,13 @@ impl Writer {
         self.u32(window.payload_bytes_max);
         self.u32(window.credit_bytes);
     }
+    /// Writes nothing for `None`. A field that is added after this one must then write a count of 0.
+    fn origin(&mut self, origin: Option<&Origin>) {
+        let Some(Origin { node, history }) = origin else { return };
+        self.u8(u8::try_from(history.numbers().count()).expect("a history has at most 16 numbers"));
+        history.numbers().for_each(|number| self.u64(number));
+        self.node(node);
+    }
     fn refusal(&mut self, refusal: &Refusal) {
         self.u8(refusal.code as u8);
         // Truncate the detail, because it may quote text that the peer sent.
@@ -610,6 +659,13 @@ impl<'a> Reader<'a> {
             ));
         }
         Ok(window)
+    }
+    fn origin(&mut self) -> Result<Option<Origin>, HandshakeError> {
+        let count = if self.0.is_empty() { 0 } else { self.u8("history")? };
+        let numbers: Vec<u64> =
+            (0..count).map(|_| self.u64("history")).collect::<Result<_, _>>()?;
+        let Some(history) = History::new(numbers) else { return Ok(None) };
+        Ok(Some(Origin { node: self.node("history")?, history }))
     }
     fn refusal(&mut self, code: u8) -> Result<Refusal, HandshakeError> {
         Ok(Refusal::new(RefusalCode::from_wire(code), self.text("detail")?))

@@ -51,6 +51,7 @@
 //! - [`frame`], `outbox`, `connection`, `reader`, [`reassembly`]: the send and receive paths
 //! - [`tls`], [`certs`], `credentials`, `expiry`: authentication, reloading and certificate expiry
 //! - [`policy`], `revocation`, `trust`: what a member may do, and which nodes are excluded
+//! - `history`: [`History`], which tells two foundings of one cluster apart
 //! - [`fault`]: fault injection
 
 mod backoff;
@@ -72,6 +73,7 @@ mod fingerprint;
 pub mod frame;
 pub mod handshake;
 mod handshake_io;
+mod history;
 mod link;
 mod log_once;
 pub mod network;
@@ -107,6 +109,7 @@ pub use expiry::Validity;
 pub use fault::{Direction, Effect, FaultId, FaultRule, Faults, Lane};
 pub use frame::ServiceId;
 pub use handshake::{Capabilities, Refusal, RefusalCode};
+pub use history::{ForeignNode, History};
 pub use network::{Accept, DatagramSocket, Kernel, Listening, Network, Stream, StreamSocket};
 pub use outbox::Urgency;
 pub use payload::{PayloadBuf, encode_to_vec};

@@ -23,6 +23,7 @@ use crate::{
     fault::Faults,
     frame::ServiceId,
     handshake::RefusalCode,
+    history::{ForeignNode, History},
     network::{Accept, Listening},
     peer::Peer,
     policy::Authorizer,
@@ -167,6 +168,24 @@ impl Transport {
     #[must_use]
     pub fn cluster(&self) -> &ClusterName {
         &self.inner.config.cluster
+    }
+
+    /// Watches this node's history. It is `None` until the node founds or adopts one, and never
+    /// changes afterwards. The caller stores it for [`TransportConfig::history`].
+    #[must_use]
+    pub fn history(&self) -> watch::Receiver<Option<History>> {
+        self.inner.env.trust.histories.own.subscribe()
+    }
+
+    /// Sets this node's history and announces it to the peers. Does nothing if the node has one.
+    pub fn found_history(&self, history: &History) {
+        self.inner.adopt_history(history);
+    }
+
+    /// Returns up to 64 nodes that presented another history in the last 30 s, sorted by name.
+    #[must_use]
+    pub fn foreign_nodes(&self) -> Vec<ForeignNode> {
+        self.inner.env.trust.histories.recent_foreign(self.inner.now())
     }
 
     /// The address that the transport is listening on.

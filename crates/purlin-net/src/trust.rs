@@ -21,6 +21,7 @@ use crate::{
     config::{BindError, TransportConfig},
     connection::Connection,
     handshake::{Refusal, RefusalCode},
+    history::Histories,
     policy::{Action, Authorizer, MemberPolicy},
     revocation::RevocationSet,
     state::TransportState,
@@ -36,7 +37,8 @@ pub(crate) struct Trust {
     revocations: RwLock<Arc<RevocationSet>>,
     /// The nodes that last presented a revoked certificate. Datagrams carry no certificate.
     revoked_names: Mutex<BTreeSet<String>>,
-    /// Notified when the lists or the policy have changed.
+    pub(crate) histories: Histories,
+    /// Notified when the lists, the policy or the history have changed.
     pub(crate) changed: Notify,
 }
 
@@ -46,6 +48,7 @@ impl Trust {
         let node = &config.node.name;
         let policy = config.policy_file.as_deref().map(|path| MemberPolicy::read_for(path, node));
         let trust = Self { authorizer: Authorizer::new(policy.transpose()?), ..Self::default() };
+        trust.histories.own.send_replace(config.history.clone());
         for path in [&config.revocation_store, &config.revocation_file].into_iter().flatten() {
             trust.read_revocations(&config.tls, path)?;
         }

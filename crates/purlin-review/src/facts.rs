@@ -103,6 +103,8 @@ pub struct NodeFacts {
     pub settings: Option<Vec<(String, String)>>,
     /// The number of configured seeds other than this node.
     pub seeds: Option<u64>,
+    /// The addresses of configured seeds that do not answer and belong to no member.
+    pub dead_seeds: Option<Vec<String>>,
     /// Whether the node also finds seeds through DNS, a file or a custom source.
     pub has_discovery: Option<bool>,
     /// Whether the node serves HTTP on an address other than loopback.

@@ -132,6 +132,9 @@ impl LocalChecks {
         if let Some((severity, text)) = disk_alarm(&self.data_dir) {
             alarms.push(alarm("disk", severity, text));
         }
+        for text in crate::history_alarm::texts(&self.transport, self.raft.as_ref()) {
+            alarms.push(alarm("other_history", Severity::Error, text));
+        }
         let now = self.clock.wall();
         let validity = self.transport.tls().validity();
         if let Some(text) = validity.warning(now) {

@@ -27,6 +27,7 @@ mod console;
 mod coordination;
 mod edge;
 mod encoded;
+mod history_alarm;
 mod host;
 mod input;
 pub mod join;

@@ -18,6 +18,7 @@ mod names;
 mod presence;
 mod raft;
 mod replica;
+mod returning_disk;
 mod services;
 mod setup;
 mod singleton;
@@ -84,6 +85,7 @@ pub const ALL: &[Scenario] = &[
     singleton::SCENARIO,
     supervised::SCENARIO,
     raft::SCENARIO,
+    returning_disk::SCENARIO,
     work::REPLICATED,
     work::EMBEDDED,
     work::deploy::SCENARIO,

@@ -1,5 +1,6 @@
 //! The directory that a node keeps across restarts. It holds a lock file, the last incarnation, the
-//! clock's high-water mark, and the node names for the tags in stored writes.
+//! clock's high-water mark, the node names for the tags in stored writes, the cluster's history
+//! and the last known members.
 //!
 //! The directory is locked before it is read. Otherwise two processes could use the same name with
 //! interleaved incarnations and supersede each other. The operating system releases the lock when
@@ -62,6 +63,16 @@ pub enum DataDirError {
         path: PathBuf,
         /// The content of the file.
         found: String,
+    },
+    /// The record of the cluster's history is corrupt. Without it, the node could join another
+    /// founding of the cluster.
+    #[error(
+        "{} is damaged: copy that file from another member, or use a new data dir",
+        path.display()
+    )]
+    DamagedHistory {
+        /// The damaged file.
+        path: PathBuf,
     },
 }
 
@@ -198,18 +209,39 @@ impl DataDir {
         }
     }
 
-    fn number(&self, name: &str) -> Result<Option<u64>, DataDirError> {
-        let path = self.path.join(name);
-        let bytes = match disk::read(&*self.disk, &path) {
-            Ok(Some(bytes)) => bytes,
-            Ok(None) => return Ok(None),
-            Err(source) => return Err(self.io("read", path, source)),
+    /// Replaces the file `name`, unless the directory is closed. Returns `false` if the write
+    /// failed and should be repeated.
+    #[cfg(feature = "cluster")]
+    pub(crate) async fn store_if_open(
+        data: &std::sync::Weak<Self>,
+        name: &'static str,
+        content: String,
+    ) -> bool {
+        let Some(data) = data.upgrade() else { return true };
+        let write = move |data: &Self| match data.replace(&data.path.join(name), &content) {
+            Err(error) if !data.is_closed() => {
+                tracing::warn!(%error, "a write to the data dir failed and will be repeated");
+                false
+            }
+            _ => true,
         };
-        let found = String::from_utf8_lossy(&bytes);
+        data.without_blocking(write).await.unwrap_or(true)
+    }
+
+    /// Returns the text of the file `name`, or `None` if it does not exist.
+    pub(crate) fn read(&self, name: &str) -> Result<Option<String>, DataDirError> {
+        let path = self.path.join(name);
+        let bytes =
+            disk::read(&*self.disk, &path).map_err(|source| self.io("read", path, source))?;
+        Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
+    }
+
+    fn number(&self, name: &str) -> Result<Option<u64>, DataDirError> {
+        let Some(found) = self.read(name)? else { return Ok(None) };
         match found.trim().parse() {
             Ok(number) => Ok(Some(number)),
             Err(_) => {
-                let found = found.into_owned();
+                let path = self.path.join(name);
                 Err(DataDirError::Damaged { dir: self.path.clone(), path, found })
             }
         }

@@ -5,6 +5,8 @@
 mod builder;
 mod credentials;
 mod guards;
+mod history;
+mod known_members;
 mod lifecycle;
 mod network;
 mod notify;
@@ -97,6 +99,11 @@ struct Inner {
     hlc: Arc<Hlc>,
     services: Services,
     data: Option<Arc<DataDir>>,
+    /// The stored members that this incarnation has not seen yet.
+    #[cfg(feature = "review")]
+    missing_members: known_members::MissingMembers,
+    /// The tasks that store the history and the members. They end when the node is dropped.
+    _recorders: tokio::task::JoinSet<()>,
     /// Seeds each service when it starts.
     rng: Mutex<Rng>,
     /// The runtime on which deferred services start.

@@ -20,6 +20,11 @@
 //! reported an empty log, and no other visible node has a log. All founders must therefore be
 //! reachable once.
 //!
+//! # Foundings
+//! The log numbers also identify a founding of the group, because a second founding under the same
+//! name draws new ones. A leader sends its log numbers with each read index. A member that knows
+//! none of them stops serving reads, because the index refers to other entries than its own.
+//!
 //! # Source
 //! Ongaro 2014 §4 (changes of members) and §11.7.3 (what a server must not forget); Liskov and
 //! Cowling 2012 §4.3 (recovery without a disk), which keeps the identity and has to ask a majority
@@ -142,6 +147,11 @@ pub(super) fn check_owner(
     }
 }
 
+/// Whether the log `own`, which lists `members`, shares no log with a leader's members.
+fn is_other_founding(own: u64, members: &[u64], leader_logs: &[u64]) -> bool {
+    !members.is_empty() && !leader_logs.iter().any(|log| *log == own || members.contains(log))
+}
+
 impl Engine {
     /// Describes this member's log, and how far the requester's log `log` is known to reach.
     pub(crate) fn identity(&self, log: u64) -> Identity {
@@ -213,6 +223,28 @@ impl Engine {
     /// Records a leader's report that this node is not a member. Replication would not reveal that.
     pub(crate) fn mark_removed(&self) {
         self.0.is_removed.store(true, Ordering::Relaxed);
+    }
+
+    /// Compares this log's members with `leader_logs`, the members of a leader that lists this
+    /// node's name. A log of another founding counts as removed.
+    pub(crate) fn check_founding(&self, leader_logs: &[u64]) {
+        let is_foreign = is_other_founding(self.0.id, &self.logs(), leader_logs);
+        let was_foreign = self.0.is_foreign.swap(is_foreign, Ordering::Relaxed);
+        if is_foreign {
+            self.mark_removed();
+        }
+        if is_foreign && !was_foreign {
+            let group = self.0.group;
+            tracing::error!(
+                group,
+                "this log is not part of the leader's history: it serves no reads"
+            );
+        }
+    }
+
+    /// Whether this log serves no reads because it belongs to another founding of the group.
+    pub(crate) fn is_foreign(&self) -> bool {
+        self.0.is_foreign.load(Ordering::Relaxed) && self.is_removed()
     }
 
     /// Whether a leader has reported that this node is not a member.
@@ -288,5 +320,18 @@ impl Engine {
         }
         let removed = self.step(term, ChangeMembers::RemoveNodes(old)).await;
         self.changed(removed, &members).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_log_that_shares_no_member_with_the_leader_is_of_another_founding() {
+        assert!(is_other_founding(3, &[1, 2, 3], &[4, 5, 6]));
+        assert!(!is_other_founding(9, &[], &[4, 5, 6]), "a wiped member");
+        assert!(!is_other_founding(9, &[1, 2, 3], &[1, 2, 3]), "a renumbered member");
+        assert!(!is_other_founding(6, &[1, 2, 3], &[4, 5, 6]), "a new member that replays the log");
     }
 }

@@ -84,15 +84,20 @@ impl GroupState {
         }
     }
 
-    /// Decodes a read index reply. The leader also reports whether this node is a member, and this
-    /// records a removal. Older releases omit that field.
+    /// Decodes a read index reply. The leader also reports whether this node is a member, and
+    /// its members' log numbers. This records a removal or another founding. Older releases omit
+    /// these fields.
     pub(super) fn decode_index_reply(&self, answer: &[u8]) -> Option<ReadIndexReply> {
-        let (indexed, is_member) = postcard::take_from_bytes(answer).ok()?;
+        let (indexed, rest) = postcard::take_from_bytes(answer).ok()?;
         if matches!(indexed, ReadIndexReply::At(_))
-            && postcard::from_bytes(is_member) == Ok(false)
+            && let Ok((is_member, rest)) = postcard::take_from_bytes::<bool>(rest)
             && let Some(engine) = self.engine()
         {
-            engine.mark_removed();
+            if !is_member {
+                engine.mark_removed();
+            } else if let Ok(logs) = postcard::from_bytes::<Vec<u64>>(rest) {
+                engine.check_founding(&logs);
+            }
         }
         Some(indexed)
     }

@@ -186,3 +186,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_decoder_without_histories_reads_a_reply_that_has_one() {
+    let node = NodeId::new(NodeName::parse("n1").unwrap(), Incarnation(1));
+    let origin = Origin { node, history: History::new([1, 2]).unwrap() };
+    let reply = HelloReply::Refused(Refusal::new(RefusalCode::Cluster, "other history"));
+    let bytes = reply.encode_from((1, 1), Some(&origin));
+    let body = &bytes[PROLOGUE_BYTES..];
+    assert_eq!(HelloReply::decode(body), Ok(reply.clone()));
+    assert_eq!(HelloReply::decode_with_origin(body), Ok((reply, Some(origin))));
+}

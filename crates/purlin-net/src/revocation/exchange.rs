@@ -1,13 +1,14 @@
-//! Passes revocation lists from node to node.
+//! Passes revocation lists and the cluster's history from node to node.
 //!
 //! ```text
 //! offer | 1 | list id (32) ...     when a peer connects, when the lists change, and every 30 s
 //! want  | 2 | list id (32) ...     the offered lists that the receiver lacks
 //! list  | 3 | DER
+//! history | 4 | number (8) ...     with each offer, if the node has a history
 //! ```
 //!
 //! The receiver verifies the authority's signature, so a member cannot revoke another. A node
-//! without lists sends nothing. A lost message is repaired by the next offer.
+//! without lists offers none. A lost message is repaired by the next offer.
 
 use std::{
     sync::{Arc, Weak},
@@ -16,7 +17,7 @@ use std::{
 
 use super::LISTS_MAX;
 use crate::{
-    ChannelId, Incoming, PartitionKey, Peer, Service, ServiceId, Urgency,
+    Cause, ChannelId, History, Incoming, PartitionKey, Peer, Service, ServiceId, Urgency,
     certs::crl::{ListId, RevocationList},
     state::TransportState,
 };
@@ -27,12 +28,26 @@ pub(crate) const OFFER_INTERVAL: Duration = Duration::from_secs(30);
 const OFFER: u8 = 1;
 const WANT: u8 = 2;
 const LIST: u8 = 3;
+const HISTORY: u8 = 4;
 
-/// Offers this node's lists to `peer`.
+/// Offers this node's lists and its history to `peer`.
 pub(crate) fn offer(transport: &TransportState, peer: &Peer) {
     let set = transport.env.trust.revocations();
     let ids: Vec<ListId> = set.lists().iter().map(|list| list.id()).collect();
     send(peer, OFFER, ids.as_flattened());
+    if let Some(history) = transport.history() {
+        send(peer, HISTORY, &history.encode());
+    }
+}
+
+/// Adopts the history that a connected peer has announced, or disconnects a peer of another history.
+fn on_history(transport: &TransportState, peer: &Peer, body: &[u8]) {
+    if let Err(refusal) = transport.accept_history(peer.node(), History::decode(body).as_ref()) {
+        transport.on_refusal(peer.address(), Some(peer.node().clone()), true, &refusal);
+        let peer = peer.clone();
+        // In a task, because this function runs in the reader of a connection that will close.
+        transport.spawn(async move { peer.mark_down(&Cause::Handshake(refusal)) });
+    }
 }
 
 fn send(peer: &Peer, tag: u8, body: &[u8]) {
@@ -75,6 +90,7 @@ impl Service for ExchangeService {
                     tracing::debug!(peer = %peer.node(), error, "revocation list refused");
                 }
             }
+            HISTORY => on_history(&transport, peer, body),
             // A message of a later release.
             _ => {}
         }

@@ -9,6 +9,7 @@ mod channels;
 mod credentials;
 mod datagrams;
 mod fuzz_decoders;
+mod history;
 mod killed;
 mod peers;
 mod rpc;

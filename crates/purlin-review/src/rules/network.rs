@@ -51,7 +51,10 @@ fn single_seed(run: &mut Evaluation<'_>) {
     }
     let wanted = if run.facts.members.len() > 2 { 2 } else { 1 };
     run.each_node(&|run, node| {
-        if !node.has_discovery? && node.seeds? < wanted {
+        // Earlier releases do not report dead seeds.
+        if let Some(dead) = node.dead_seeds.as_ref().filter(|dead| !dead.is_empty()) {
+            run.issue(format!("dead seeds: no member is at {}", dead.join(", ")));
+        } else if !node.has_discovery? && node.seeds? < wanted {
             let seeds = if node.seeds? == 0 { "no seed" } else { "one seed" };
             run.issue(format!("{seeds}, and no other source of discovery"));
         }

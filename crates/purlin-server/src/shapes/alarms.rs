@@ -19,7 +19,7 @@ pub struct AlarmsReport {
 pub struct AlarmReport {
     /// `no_majority`, `no_leader`, `disk`, `certificate`, `group`, `program`, `slow_node`,
     /// `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
-    /// `metastable_overload` or `chaos_experiment`.
+    /// `metastable_overload`, `chaos_experiment` or `other_history`.
     #[schema(example = "no_majority")]
     pub code: String,
     /// Whether the alarm is an error or a warning.

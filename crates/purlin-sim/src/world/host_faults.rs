@@ -43,14 +43,28 @@ impl World {
 
     /// Replaces the disk of `name` with an empty disk. Powers the host off first if it is running.
     pub fn lose_disk(&mut self, name: &str) -> &mut Self {
+        let lost = self.take_disk(name);
+        add_steps(&mut self.steps_on_lost_disks, &lost.steps());
+        self
+    }
+
+    /// As [`World::lose_disk`], but returns the disk for [`World::insert_disk`].
+    #[must_use]
+    pub fn take_disk(&mut self, name: &str) -> FaultyDisk {
         if self.is_running(name) {
             self.power_off(name);
         }
         self.note(format!("{name} loses its disk"));
         let disk = FaultyDisk::new(self.rng.next_u64());
         disk.slow_down(self.sizes.flush_latency);
-        let lost = std::mem::replace(&mut self.host_mut(name).disk, disk);
-        add_steps(&mut self.steps_on_lost_disks, &lost.steps());
+        std::mem::replace(&mut self.host_mut(name).disk, disk)
+    }
+
+    /// Replaces the disk of `name` with one from [`World::take_disk`]. Powers the host off first if
+    /// it is running.
+    pub fn insert_disk(&mut self, name: &str, disk: FaultyDisk) -> &mut Self {
+        self.lose_disk(name).note(format!("{name} gets an earlier disk"));
+        self.host_mut(name).disk = disk;
         self
     }
 

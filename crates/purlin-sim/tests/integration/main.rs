@@ -6,6 +6,7 @@ mod detectors;
 mod determinism;
 mod experiments;
 mod guards;
+mod history;
 mod job_service;
 mod network;
 mod nodes;

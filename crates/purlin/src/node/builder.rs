@@ -16,7 +16,7 @@ use purlin_net::{ChannelSpec, GossipKeys, Rpc, TlsIdentity, Transport};
 use purlin_process::{ProcessLimits, Processes};
 
 use super::{
-    Inner, Node,
+    Inner, Node, history, known_members,
     lifecycle::Stage,
     network::{cluster_config, discovery, transport_config},
     services::{Service, ServiceOptions, Services},
@@ -250,6 +250,8 @@ impl NodeBuilder {
         let mut transport_config =
             transport_config(&config, id.clone(), tls, gossip, self.channels);
         transport_config.network = network;
+        transport_config.history = data.as_deref().map(history::load).transpose()?.flatten();
+        let has_history = transport_config.history.is_some();
         super::credentials::set_store(&mut transport_config, data.as_deref());
         #[cfg(feature = "review")]
         {
@@ -276,13 +278,27 @@ impl NodeBuilder {
         let mut services = services;
         #[cfg(feature = "discovery")]
         self.discovery.extend(services.registrations.start(self.sources, &transport, &mut rng));
+        let (recorder, missing_members) = known_members::load(data.as_deref());
+        if !missing_members.addresses().is_empty() {
+            self.discovery.push(Box::new(missing_members.clone()));
+        }
         let discovery = discovery(&config, self.discovery, &clock, &mut rng)?;
         let cluster_config = cluster_config(&config, &transport, services.options.http_addr);
         let cluster = Cluster::start(cluster_config, transport.clone(), discovery, rng.fork())?;
         cluster.add_intake(Arc::new(remote.clone()));
         #[cfg(feature = "discovery")]
         services.registrations.connect(&cluster);
+        let mut recorders = tokio::task::JoinSet::new();
+        if let Some(data) = &data {
+            recorders.spawn(recorder.run(Arc::downgrade(data), cluster.watch()));
+            if !has_history {
+                recorders.spawn(history::store(Arc::downgrade(data), transport.history()));
+            }
+        }
         let inner = Inner {
+            #[cfg(feature = "review")]
+            missing_members,
+            _recorders: recorders,
             rpc: MembersRpc::new(cluster.clone(), transport.clone(), rpc),
             rng: Mutex::new(rng),
             runtime: tokio::runtime::Handle::current(),

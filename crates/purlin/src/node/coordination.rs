@@ -161,6 +161,7 @@ pub(super) async fn start(node: &Node) -> Result<(), StartError> {
     let _voter_check = VoterCheck::start(rpc, voters);
     let consensus = Consensus { raft, main, coordinator, fencing, _voter_check };
     node.inner.services.consensus.get_or_init(|| consensus);
+    tokio::spawn(super::history::found(Arc::downgrade(&node.inner), MAIN));
     Ok(())
 }
 

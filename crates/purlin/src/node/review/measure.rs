@@ -62,9 +62,23 @@ fn configuration(node: &Node, facts: &mut NodeFacts) {
     facts.has_discovery = Some(
         options.has_custom_discovery || cluster.seed_file.is_some() || !cluster.dns.is_empty(),
     );
+    facts.dead_seeds = Some(dead_seeds(node, facts.has_discovery == Some(true)));
     let swim = cluster_config(config, node.transport(), None).swim;
     facts.timeouts.probe_interval_ms = Some(millis(swim.settings().probe_interval));
     facts.timeouts.drain_ms = Some(millis(node.settings().current().node.drain_deadline));
+}
+
+/// Returns the addresses from `cluster.seeds` at which no node answers.
+fn dead_seeds(node: &Node, has_discovery: bool) -> Vec<String> {
+    let seeds = &node.config().cluster.seeds;
+    let literal: Vec<SocketAddr> = seeds.iter().filter_map(|seed| seed.parse().ok()).collect();
+    // An address that no other source can have supplied comes from a seed's host name.
+    let has_only_names = literal.len() < seeds.len() && !has_discovery;
+    let stored = node.inner.missing_members.addresses();
+    let is_seed =
+        |addr: &SocketAddr| literal.contains(addr) || (has_only_names && !stored.contains(addr));
+    let dead = node.cluster().dead_seeds().into_iter().filter(is_seed);
+    dead.take(ITEMS_MAX).map(|addr| addr.to_string()).collect()
 }
 
 fn network(node: &Node, facts: &mut NodeFacts) {

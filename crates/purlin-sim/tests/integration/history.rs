@@ -1,0 +1,129 @@
+//! Tests what a node remembers about its cluster: the history and the members.
+
+use std::path::Path;
+
+use purlin::Node;
+use purlin_sim::{
+    Failure, World,
+    condition::members,
+    scenarios::{self, RunOptions},
+    secs,
+};
+
+const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+
+fn cluster(voters: usize) -> Result<World, Failure> {
+    let mut world = World::new(1);
+    for name in NAMES {
+        world.start_with(name, move |node| node.raft_voters(&NAMES[..voters]))?;
+    }
+    settle(&mut world)?;
+    Ok(world)
+}
+
+/// Waits until all nodes are members and have stored the same history.
+fn settle(world: &mut World) -> Result<(), Failure> {
+    let share_history = |world: &World| {
+        let of = |name| world.at(name, |node| node.transport().history().borrow().clone());
+        let all = NAMES.map(|name| of(name).flatten());
+        let is_shared = all[0].is_some() && all.iter().all(|it| *it == all[0]);
+        is_shared.then_some(()).ok_or_else(|| format!("the histories are {all:?}"))
+    };
+    world.until(members(NAMES), secs(30))?.until(("one history", share_history), secs(30))?;
+    world.run_for(secs(2)).map(drop)
+}
+
+/// Stops `name` and makes its data dir look like one of a release without histories.
+fn crash_and_remove_history(world: &mut World, name: &str) {
+    let disk = world.crash(name).disk(name).mount();
+    disk.remove(Path::new("/data/history")).unwrap();
+    disk.sync_dir(Path::new("/data")).unwrap();
+}
+
+fn put(world: &mut World, value: &'static str) -> Result<(), Failure> {
+    let put = async move |node: Node| node.kv().unwrap().put("key", value).await.map(drop);
+    world.on("n1", put)?.map_err(|error| world.failure(error.to_string()))
+}
+
+fn get(world: &mut World, name: &str) -> Result<Option<Vec<u8>>, Failure> {
+    let got = world.on(name, async |node| node.kv().unwrap().get("key").await)?;
+    Ok(got.map_err(|error| world.failure(error.to_string()))?.entry.map(|it| it.value.to_vec()))
+}
+
+#[test]
+fn a_disk_from_before_a_rebuild_is_refused() -> Result<(), Failure> {
+    let scenario = scenarios::find("returning-disk").unwrap();
+    (1..=6).try_for_each(|seed| scenario.run(RunOptions { seed, steps: 0 }).map(drop))
+}
+
+#[test]
+fn data_without_a_history_gets_one_and_keeps_its_keys() -> Result<(), Failure> {
+    let mut world = cluster(3)?;
+    put(&mut world, "kept")?;
+    for name in NAMES {
+        crash_and_remove_history(&mut world, name);
+    }
+    world.restart("n1")?.restart("n2")?.run_for(secs(10))?.restart("n3")?;
+    settle(&mut world)?;
+    assert_eq!(get(&mut world, "n3")?, Some(b"kept".to_vec()));
+    Ok(())
+}
+
+#[test]
+fn a_sole_voter_that_lost_its_disk_rejoins_its_cluster() -> Result<(), Failure> {
+    let mut world = cluster(1)?;
+    world.lose_disk("n1").restart("n1")?;
+    settle(&mut world)
+}
+
+#[test]
+fn a_log_of_another_founding_of_a_group_serves_no_read() -> Result<(), Failure> {
+    let mut world = cluster(3)?;
+    for _ in 0..20 {
+        put(&mut world, "old")?;
+    }
+    // Without its history the node is admitted, so only the group can detect it.
+    crash_and_remove_history(&mut world, "n3");
+    let old_disk = world.take_disk("n3");
+    world.lose_disk("n1").lose_disk("n2").restart("n1")?.restart("n2")?.restart("n3")?;
+    settle(&mut world)?;
+    put(&mut world, "new")?;
+    world.insert_disk("n3", old_disk).restart("n3")?;
+    settle(&mut world)?;
+    for _ in 0..3 {
+        if let Ok(read) = get(&mut world, "n3") {
+            assert_eq!(read, Some(b"new".to_vec()));
+        }
+    }
+    assert_eq!(world.at("n3", |node| node.raft().unwrap().foreign_groups()).unwrap(), ["main"]);
+    Ok(())
+}
+
+/// Starts n2 and n3 with n1 as their only seed, and then retires n1.
+fn cluster_without_its_seed() -> Result<World, Failure> {
+    let mut world = World::new(2);
+    let seed = world.start("n1")?.addr("n1");
+    for name in ["n2", "n3"] {
+        world.start_with(name, move |node| node.join([seed]))?;
+    }
+    world.until(members(NAMES), secs(30))?.on("n1", async |node| node.shutdown().await)?;
+    world.crash("n1").run_for(secs(10))?;
+    Ok(world)
+}
+
+#[test]
+fn nodes_whose_seeds_are_gone_find_each_other_after_a_power_loss() -> Result<(), Failure> {
+    let mut world = cluster_without_its_seed()?;
+    world.power_off("n2").power_off("n3").restart("n2")?.restart("n3")?;
+    world.until(members(["n2", "n3"]), secs(30)).map(drop)
+}
+
+#[test]
+fn the_review_names_a_dead_seed() -> Result<(), Failure> {
+    let mut world = cluster_without_its_seed()?;
+    let report = world.on("n2", async |node| node.review().report().await)?;
+    let evidence = &report.finding("MEMBER-003").unwrap().evidence;
+    let expected = format!("no member is at {}", world.addr("n1"));
+    assert!(evidence.iter().any(|line| line.contains(&expected)), "{evidence:?}");
+    Ok(())
+}

@@ -1,0 +1,93 @@
+//! Stores the cluster's [`History`] in the data dir, and founds it in a cluster with Raft.
+//!
+//! The leader of the group `main` founds the history if no peer has supplied one. It takes the
+//! random numbers of the group's logs. If it crashes before its peers know the history, the next
+//! leader derives the same one. A cluster of an earlier release gets its history in the same way,
+//! as soon as an upgraded node leads.
+//!
+//! A cluster without Raft has no history. Its nodes may start apart and must merge later, so no
+//! node can tell a second founding from a partition.
+
+use std::{sync::Weak, time::Duration};
+
+use purlin_core::watch;
+use purlin_net::History;
+
+use crate::{DataDir, DataDirError};
+
+/// One line: the format version, then the history's numbers in hexadecimal.
+const FILE: &str = "history";
+const FORMAT: &str = "v1";
+
+/// The delay after a failed write.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Reads the stored history. A new data dir and one of an earlier release have none.
+pub(super) fn load(data: &DataDir) -> Result<Option<History>, DataDirError> {
+    let Some(text) = data.read(FILE)? else { return Ok(None) };
+    let damaged = || DataDirError::DamagedHistory { path: data.path().join(FILE) };
+    decode(&text).map(Some).ok_or_else(damaged)
+}
+
+/// Waits until the node has a history, and stores it.
+pub(super) async fn store(data: Weak<DataDir>, mut known: watch::Receiver<Option<History>>) {
+    let history = known.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+    let Some(text) = history.as_ref().map(encode) else { return };
+    while !DataDir::store_if_open(&data, FILE, text.clone()).await {
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Founds the history once this node leads `group`, unless a peer supplies one first.
+#[cfg(feature = "coordination")]
+pub(super) async fn found(node: Weak<super::Inner>, group: &'static str) {
+    /// How long a node waits for missing members, which may have a history. Without the wait, a
+    /// sole voter that lost its disk would refuse the rest of its cluster.
+    const MEMBER_WAIT: Duration = Duration::from_secs(5);
+
+    while let Some(node) = node.upgrade().map(|inner| super::Node { inner }) {
+        let is_known = node.transport().history().borrow().is_some();
+        if is_known || node.data_dir().is_none_or(|data| data.is_closed()) {
+            return;
+        }
+        let has_waited = node.uptime() >= MEMBER_WAIT;
+        let expected = node.config().cluster.seeds.len().max(2);
+        if (has_waited || node.cluster().view().alive().count() >= expected)
+            && let Some(history) = node.raft().and_then(|raft| raft.history_as_leader(group))
+        {
+            return node.transport().found_history(&history);
+        }
+        drop(node);
+        tokio::time::sleep(Duration::from_millis(if has_waited { 250 } else { 25 })).await;
+    }
+}
+
+fn encode(history: &History) -> String {
+    let numbers: Vec<_> = history.numbers().map(|number| format!("{number:016x}")).collect();
+    format!("{FORMAT} {}\n", numbers.join(" "))
+}
+
+fn decode(text: &str) -> Option<History> {
+    let words = text.strip_prefix(FORMAT)?.strip_prefix(' ')?.split_whitespace();
+    let number = |word: &str| u64::from_str_radix(word, 16).ok().filter(|_| word.len() == 16);
+    History::new(words.map(number).collect::<Option<Vec<_>>>()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_format_is_stable() {
+        let (history, text) = (History::new([1, 255]), "v1 0000000000000001 00000000000000ff\n");
+        assert_eq!(history.as_ref().map(encode).as_deref(), Some(text));
+        assert_eq!(decode(text), history);
+    }
+
+    #[test]
+    fn a_damaged_record_is_not_a_history() {
+        for text in ["", "v1 ", "v1 00ff", "v2 0000000000000001", "v1 000000000000000x"] {
+            assert_eq!(decode(text), None, "{text:?}");
+        }
+    }
+}
