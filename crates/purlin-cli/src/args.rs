@@ -382,7 +382,7 @@ Waits for the program to exit. The exit code is 3 if its node does not confirm t
     /// Enqueue, inspect, cancel and retry durable jobs, and control their queues
     #[command(subcommand, arg = work::json_flag(), after_help = work::FIRST_JOB)]
     Jobs(JobsCommand),
-    /// List the jobs that run on a schedule
+    /// List, run, pause and remove the jobs that run on a schedule
     #[command(subcommand, arg = work::json_flag())]
     Cron(CronCommand),
     /// Start, inspect, signal and repair workflows, and check them against new code

@@ -74,6 +74,13 @@ async fn list(
     for (name, value) in filter_fields(&args.filter) {
         path += &format!("&{name}={}", segment(&value));
     }
+    if !args.arg.is_empty() {
+        // An object of `serde_json` would keep only one value of a repeated path.
+        let fields =
+            args.arg.iter().map(|(path, value)| format!("{}:{}", json!(path), json!(value)));
+        let object = format!("{{{}}}", fields.collect::<Vec<_>>().join(","));
+        path += &format!("&args={}", segment(&object));
+    }
     let wanted = if args.all { usize::MAX } else { args.limit as usize };
     let (mut jobs, mut after) = (Vec::new(), String::new());
     let progress = progress_bar("{spinner} read {human_pos} jobs", output);

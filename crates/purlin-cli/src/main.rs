@@ -59,7 +59,7 @@ use std::process::ExitCode;
 use futures_util::future::LocalBoxFuture;
 
 use self::{
-    args::{Cli, Command, CronCommand, OutputForm, RaftCommand},
+    args::{Cli, Command, OutputForm, RaftCommand},
     client::Client,
     exit::{CommandResult, Failure},
     output::Output,
@@ -216,8 +216,8 @@ fn run(cli: &Cli, output: &mut Output) -> CommandResult {
         Command::Jobs(command) => {
             on_runtime(jobs::jobs(&Client::new(&cli.global)?, command, output))
         }
-        Command::Cron(CronCommand::Ls) => {
-            on_runtime(jobs::cron(&Client::new(&cli.global)?, output))
+        Command::Cron(command) => {
+            on_runtime(jobs::cron(&Client::new(&cli.global)?, command, output))
         }
         Command::Workflows(command) => {
             on_runtime(jobs::workflows(&Client::new(&cli.global)?, command, output))

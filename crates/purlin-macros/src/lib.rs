@@ -117,7 +117,7 @@ pub fn server(options: TokenStream, block: TokenStream) -> TokenStream {
 /// - `unique`, `unique = order` or `unique = (shop, order)`: refuses duplicates by all or these
 ///   arguments. Refine it with `unique_within = "1h"`, `unique_states = [..]` and `replace`.
 /// - `limit = 5` and `rate = "100/5m"`: limits for the cluster, or for each value of `per = shop`.
-/// - `zone`, and `missed = "skip"`, `"once"` or `"all"`: for `#[cron]` only.
+/// - `zone`, `skip_unfinished`, and `missed = "skip"`, `"once"` or `"all"`: for `#[cron]` only.
 ///
 /// # Options of `#[worker]`
 /// - `queue = "mail"`: the default queue of its jobs.

@@ -40,8 +40,8 @@ pub(crate) const WORKER: Macro = Macro {
         ),
         (
             "cron",
-            "zone missed name queue tries timeout backoff priority tag limit rate unique \
-             unique_within unique_states",
+            "zone missed skip_unfinished name queue tries timeout backoff priority tag limit rate \
+             unique unique_within unique_states",
         ),
     ],
     generate: worker::generate,

@@ -27,7 +27,7 @@ function cells(entry) {
     el("td", { class: "node-cell wide" }, el("strong", {}, entry.name), small(listLink({ kind: entry.kind }, entry.kind), ` in ${entry.queue}`)),
     el("td", { class: "wide" }, el("b", {}, entry.description), small(el("code", {}, entry.expression), ` ${zone}`), small(MISSED[entry.missed])),
     entry.last_job ? cell("last", jobLink(entry.last_job, relative(entry.last_at)), time(entry.last_at)) : cell("last", "not yet"),
-    next ? cell("next", el("b", {}, relative(next)), time(next), ...overdue) : cell("next", "never"),
+    next ? cell("next", el("b", {}, relative(next)), time(next), ...overdue) : cell("next", "paused"),
     el("td", { class: "wide", "data-label": "then" }, ...entry.upcoming.filter((ms) => ms > next).map(time)),
   ];
 }

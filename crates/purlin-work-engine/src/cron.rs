@@ -40,6 +40,10 @@ const REWORDINGS: [(&str, &str); 6] = [
 
 /// A cron expression and its time zone. All times are milliseconds since the Unix epoch.
 ///
+/// # Day fields
+/// As in the cron of Linux, a day must match both the day of month and the day of week if either
+/// field begins with `*`. Otherwise it must match one of them.
+///
 /// # Daylight saving time
 /// Fixed times of day, such as `30 2 * * *` or `30 2,14 * * *`, tick once. If the clock skips such
 /// a time, it ticks at the end of the gap. If the clock repeats it, it ticks at the first pass.
@@ -150,10 +154,14 @@ fn unix_ms(time: &ZonedDateTime) -> Option<u64> {
 }
 
 fn parse_expression(expression: &str) -> Result<Cron, String> {
+    let fields: Vec<&str> = expression.split_whitespace().collect();
+    // croner already ignores a day field that is exactly `*`, but not one with a step.
+    let mut day_fields = fields.iter().rev().step_by(2).take(2);
     // Sloppy ranges are steps such as `5/15`, which Oban and Quartz accept.
     let parser = CronParser::builder()
         .fixed_time_rule(FixedTimeRule::NoWildcard)
         .sloppy_ranges(true)
+        .dom_and_dow(day_fields.any(|field| field.starts_with("*/")))
         .build();
     if expression.eq_ignore_ascii_case("@reboot") {
         return Err(
@@ -164,7 +172,6 @@ fn parse_expression(expression: &str) -> Result<Cron, String> {
         let remedy = "use @hourly, @daily, @weekly, @monthly, @yearly, or fields: \"*/5 * * * *\"";
         return parser.parse(expression).ok().ok_or_else(|| remedy.into());
     }
-    let fields: Vec<&str> = expression.split_whitespace().collect();
     if !(5..=6).contains(&fields.len()) {
         return Err(format!(
             "expected 5 fields (minute, hour, day of month, month, day of week) or 6 with the \

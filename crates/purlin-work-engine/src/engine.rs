@@ -5,6 +5,7 @@
 //! them, and a slot cannot be released twice. Each command validates before it changes anything.
 
 mod actions;
+mod adoption;
 mod backup;
 mod cron_entries;
 mod dependencies;
@@ -194,6 +195,7 @@ impl Engine {
                 Ok(Reply::Done)
             }
             Command::LoadBackup { page } => self.load_backup(&page),
+            Command::Adopt { kind, jobs, publish } => self.adopt(*kind, jobs, publish),
         }
     }
 

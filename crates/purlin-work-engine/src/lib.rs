@@ -25,5 +25,6 @@ pub use deprecated::Answer;
 pub use engine::{Engine, Restore, RestoreError};
 pub use model::*;
 
-/// The behaviour version. It rises whenever the same commands would produce a different state.
-pub const VERSION: u32 = 1;
+/// The behaviour version. It rises with each new command, and whenever the same commands would
+/// produce a different state. [`Command::since`] returns the version that a command needs.
+pub const VERSION: u32 = 2;

@@ -60,3 +60,6 @@ pub const DEFAULT_AT_ONCE: u32 = 10;
 pub const ABANDONED: &str = "purlin.abandoned";
 /// The kind of the record that represents a batch. No runner claims it.
 pub const BATCH_KIND: &str = "purlin.batch";
+/// The start of the tenant names under which a queue's weights record the limits that its
+/// configuration last declared. Every release stores weights, so old replicas keep these records.
+pub const DECLARED_PREFIX: &str = "purlin.declared:";

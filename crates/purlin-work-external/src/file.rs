@@ -6,7 +6,7 @@ use futures_util::future::{BoxFuture, join_all};
 use purlin_core::Advice;
 use purlin_work::{
     Cron, Job, Kind, Missed, Unique, Work, WorkError, Worker,
-    engine::{Command, Query, QueryResult, QueueChange, StartRate, cron::Schedule},
+    engine::{Query, QueryResult, QueueChange, StartRate, cron::Schedule},
     workflow::Workflow,
 };
 use serde_json::Value;
@@ -151,8 +151,7 @@ impl WorkFile {
     async fn register(&self, work: &Work, runners: &Arc<Runners>) -> Result<(), WorkError> {
         let mut worker = Worker::new();
         for Queue { name, at_once, changes } in &self.queues {
-            let (queue, changes) = (name.clone(), changes.clone());
-            work.execute(Command::ChangeQueue { queue, changes }).await?;
+            work.queue(name).declare(changes).await?;
             if let Some(at_once) = at_once {
                 worker = worker.at_once(name, *at_once);
             }
@@ -194,7 +193,10 @@ impl WorkFile {
     }
 
     fn parse_cron(&self, name: &str, table: &Table<'_>) -> Parsed<Cron> {
-        table.allow(&[&["schedule", "zone", "missed", "job", "workflow", "args"]])?;
+        table.allow(&[
+            &["schedule", "zone", "missed", "job", "workflow", "args"],
+            &["skip_unfinished"],
+        ])?;
         let (schedule, zone) = (table.required("schedule")?, table.text("zone")?.unwrap_or(""));
         Schedule::parse(schedule, zone).map_err(|error| table.error("", &error))?;
         let missed = match &*table.text("missed")?.unwrap_or("once").to_ascii_lowercase() {
@@ -204,6 +206,7 @@ impl WorkFile {
             _ => return Err(table.error("missed", &"must be once, skip or all")),
         };
         let cron = Cron::new(name, schedule, self.target(table)?).zone(zone).missed(missed);
+        let cron = if table.switch("skip_unfinished")? { cron.skip_unfinished() } else { cron };
         Ok(table.get("args").into_iter().fold(cron, |cron, args| cron.args(&to_json(args))))
     }
 

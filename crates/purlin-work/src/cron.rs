@@ -1,13 +1,18 @@
 //! Cron entries, and the choice of the ticks to enqueue.
 
-use purlin_work_engine::{Command, CronSpec, CronView, Query, QueryResult, cron::Schedule};
+use purlin_work_engine::{
+    Command, CronSpec, CronView, JobFilter, JobId, JobState, Query, QueryResult, RefusalKind,
+    Reply, UniqueKey, cron::Schedule,
+};
 use serde::Serialize;
 
-use crate::{Missed, Work, WorkError, enqueue::Draft};
+use crate::{Missed, Work, WorkError, enqueue::Draft, store::StoreError};
 
 /// [`Missed::Skip`] still runs a tick that is this late, so that a leader change skips nothing.
 const LATENESS_MS_MAX: u64 = 60_000;
 const TICKS_PER_COMMAND_MAX: usize = 100;
+/// How often a change is repeated because the entry fired or changed after it was read.
+const CHANGE_TRIES: usize = 20;
 
 /// A job that is enqueued on a schedule.
 ///
@@ -21,6 +26,7 @@ pub struct Cron {
     expression: String,
     zone: String,
     missed: Missed,
+    skips_unfinished: bool,
     job: Box<Draft>,
 }
 
@@ -38,6 +44,7 @@ impl Cron {
             expression: expression.into(),
             zone: String::new(),
             missed: Missed::default(),
+            skips_unfinished: false,
             job: Draft::new(kind.as_ref(), Ok("{}".into())),
         }
     }
@@ -53,6 +60,12 @@ impl Cron {
         Self { missed, ..self }
     }
 
+    /// Skips a tick while the entry's previous job is unfinished. The jobs get the unique key
+    /// `cron:NAME`, in place of the key of their kind.
+    pub fn skip_unfinished(self) -> Self {
+        Self { skips_unfinished: true, ..self }
+    }
+
     /// Sets the arguments of each job.
     pub fn args(mut self, args: &(impl Serialize + ?Sized)) -> Self {
         self.job.set_args(serde_json::to_string(args));
@@ -66,16 +79,23 @@ impl Cron {
 
 impl Work {
     /// Adds or updates a cron entry. It fires while any node has a handler for its kind, until
-    /// [`Work::remove_cron`].
+    /// [`Work::remove_cron`]. A paused entry stays paused.
     ///
     /// # Errors
     /// The schedule is invalid, or the store is unreachable. Safe to repeat.
     pub async fn put_cron(&self, cron: Cron) -> Result<(), WorkError> {
         let schedule = cron.schedule()?;
-        let Cron { name, expression, zone, missed, job } = cron;
-        let job = job.build(self, &mut Vec::new()).await?;
+        let Cron { name, expression, zone, missed, skips_unfinished, job } = cron;
+        let mut job = job.build(self, &mut Vec::new()).await?;
+        if skips_unfinished {
+            let (key, states) = (format!("cron:{name}"), JobState::UNFINISHED.to_vec());
+            job.unique = Some(UniqueKey { key, states, ..UniqueKey::default() });
+        }
+        let is_paused = |entry: &CronView| entry.name == name && entry.next_at.is_none();
+        let is_paused = self.cron_entries().await?.iter().any(is_paused);
         // The store's clock fires the ticks, and this node's clock may differ from it.
         let next_at = schedule.next_after(self.duties(None).await?.now.wall_ms);
+        let next_at = next_at.filter(|_| !is_paused);
         let cron = Box::new(CronSpec { name, expression, zone, missed, job });
         self.execute(Command::PutCron { cron, next_at }).await.map(drop)
     }
@@ -83,6 +103,116 @@ impl Work {
     /// Removes a cron entry, if it exists. Its enqueued jobs remain.
     pub async fn remove_cron(&self, name: &str) -> Result<(), WorkError> {
         self.execute(Command::RemoveCron { name: name.into() }).await.map(drop)
+    }
+
+    /// Stops the ticks of a cron entry until [`Work::resume_cron`], also across deploys.
+    ///
+    /// # Errors
+    /// The entry does not exist, or the store is unreachable. Safe to repeat.
+    pub async fn pause_cron(&self, name: &str) -> Result<CronView, WorkError> {
+        self.set_cron_paused(name, true).await
+    }
+
+    /// Continues a paused cron entry with its next tick. The ticks of the pause do not run.
+    ///
+    /// # Errors
+    /// As for [`Work::pause_cron`].
+    pub async fn resume_cron(&self, name: &str) -> Result<CronView, WorkError> {
+        self.set_cron_paused(name, false).await
+    }
+
+    /// Enqueues the job of a cron entry now, even if the entry is paused. The next tick stays.
+    /// If the job is a duplicate, this returns the existing job.
+    ///
+    /// # Errors
+    /// The entry does not exist, its queue is draining, or the store is unreachable. After an
+    /// unknown outcome, a second call may enqueue a second job.
+    pub async fn run_cron(&self, name: &str) -> Result<JobId, WorkError> {
+        for _ in 0..CHANGE_TRIES {
+            let entry = self.cron_entry(name).await?;
+            if self.queue(&entry.queue).status().await?.settings.draining {
+                let queue = &entry.queue;
+                return Err(conflict(format!("queue {queue:?} is draining: resume it first")));
+            }
+            let Some(tick) = extra_tick(&entry, self.duties(None).await?.now.wall_ms) else {
+                return Err(conflict(format!("cron entry {name:?} already has an overdue tick")));
+            };
+            let Reply::Enqueued(jobs) =
+                self.execute(advance(&entry, vec![tick], entry.next_at)).await?
+            else {
+                return Err(WorkError::unexpected());
+            };
+            if let Some(job) = jobs.first() {
+                return Ok(job.id);
+            }
+            // The reply is also empty if the command was repeated after a lost reply.
+            let filter = JobFilter { kind: Some(entry.kind), ..JobFilter::default() };
+            let newest = self.query(Query::List { filter, cursor: None, limit: u32::MAX }).await;
+            let after = self.cron_entry(name).await;
+            let (Ok(QueryResult::List(newest)), Ok(after)) = (newest, after) else {
+                let cause = format!("the job of cron entry {name:?} may have been enqueued");
+                return Err(StoreError::Unknown(cause).into());
+            };
+            let listed = newest.jobs.iter().find(|job| job.cron_tick_at == Some(tick));
+            let last = after.last_job.filter(|_| after.last_at == Some(tick));
+            if let Some(id) = last.or(listed.map(|job| job.id)) {
+                return Ok(id);
+            }
+        }
+        Err(contended(name))
+    }
+
+    /// Reads one cron entry.
+    ///
+    /// # Errors
+    /// The entry does not exist, or the store is unreachable.
+    pub async fn cron_entry(&self, name: &str) -> Result<CronView, WorkError> {
+        let entry = self.cron_entries().await?.into_iter().find(|entry| entry.name == name);
+        entry.ok_or_else(|| {
+            RefusalKind::NotFound.with(format!("cron entry {name:?} does not exist")).into()
+        })
+    }
+
+    /// A paused entry has no next tick, which every release treats as never due.
+    async fn set_cron_paused(&self, name: &str, paused: bool) -> Result<CronView, WorkError> {
+        let mut entry = self.cron_entry(name).await?;
+        for _ in 0..CHANGE_TRIES {
+            if entry.next_at.is_none() == paused {
+                return Ok(entry);
+            }
+            let mut next_at = None;
+            if !paused {
+                let schedule = parse(name, &entry.expression, &entry.zone)?;
+                next_at = schedule.next_after(self.duties(None).await?.now.wall_ms);
+            }
+            self.execute(advance(&entry, Vec::new(), next_at)).await?;
+            entry = self.cron_entry(name).await.map_err(|error| {
+                StoreError::Unknown(format!("cron entry {name:?} may have changed: {error}"))
+            })?;
+        }
+        Err(contended(name))
+    }
+
+    /// Makes ticks due again that the engine dropped, because their queue began to drain after
+    /// they were read. `fired` holds the commands that enqueued nothing.
+    pub(crate) async fn restore_ticks(&self, fired: Vec<Command>) -> Result<(), WorkError> {
+        if fired.is_empty() {
+            return Ok(());
+        }
+        let (entries, mut result) = (self.cron_entries().await?, Ok(()));
+        for command in fired {
+            let Command::FireCron { name, ticks, next_at, .. } = command else { continue };
+            let Some(entry) = entries.iter().find(|it| it.name == name && it.next_at == next_at)
+            else {
+                continue;
+            };
+            if let Some(tick) = ticks.into_iter().find(|tick| Some(*tick) > entry.last_at) {
+                self.execute(advance(entry, Vec::new(), Some(tick))).await?;
+                // The error delays the next try, which an older replica would offer at once.
+                result = Err(conflict(format!("the queue of cron entry {name:?} is draining")));
+            }
+        }
+        result
     }
 
     /// Reads all cron entries with their next ticks, in order of name.
@@ -99,7 +229,27 @@ pub(crate) fn fire(entry: &CronView, now_ms: u64) -> Result<Command, WorkError> 
     let schedule = parse(&entry.name, &entry.expression, &entry.zone)?;
     let stored = entry.next_at.ok_or_else(WorkError::unexpected)?;
     let (ticks, next_at) = due_ticks(&schedule, entry.missed, stored, now_ms);
-    Ok(Command::FireCron { name: entry.name.clone(), revision: entry.revision, ticks, next_at })
+    Ok(advance(entry, ticks, next_at))
+}
+
+/// Returns the command that enqueues `ticks` and stores `next_at`, unless the entry has changed.
+fn advance(entry: &CronView, ticks: Vec<u64>, next_at: Option<u64>) -> Command {
+    Command::FireCron { name: entry.name.clone(), revision: entry.revision, ticks, next_at }
+}
+
+/// Returns the time nearest to `now` that lies between the last and the next tick.
+fn extra_tick(entry: &CronView, now: u64) -> Option<u64> {
+    let earliest = entry.last_at.map_or(0, |last| last.saturating_add(1));
+    let latest = entry.next_at.unwrap_or(u64::MAX).checked_sub(1)?;
+    (earliest <= latest).then(|| now.clamp(earliest, latest))
+}
+
+fn conflict(message: String) -> WorkError {
+    RefusalKind::Conflict.with(message).into()
+}
+
+fn contended(name: &str) -> WorkError {
+    conflict(format!("cron entry {name:?} changed during each of {CHANGE_TRIES} tries: try again"))
 }
 
 fn parse(name: &str, expression: &str, zone: &str) -> Result<Schedule, WorkError> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use purlin_core::watch;
 use purlin_work_engine::{
-    Action, Command, Duties, Query, QueryResult, RunnerId, Selection, Timers,
+    Action, Command, Duties, Query, QueryResult, Reply, RunnerId, Selection, Timers,
 };
 use tokio::time::{sleep, timeout};
 
@@ -84,19 +84,27 @@ async fn follow(work: &Work, archiver_idle: &watch::Sender<bool>) {
 async fn send_commands(work: &Work, duties: &Duties) -> Result<(), WorkError> {
     // The runner adds its claim to the batch of any of these commands.
     let tick = (duties.claim || duties.tick).then_some(Ok(Command::Tick));
-    let mut replies = Vec::new();
+    let (mut replies, mut sent) = (Vec::new(), Vec::new());
     let mut result = Ok(());
     for command in duties.cron.iter().map(|entry| cron::fire(entry, duties.now.wall_ms)).chain(tick)
     {
         match command {
-            Ok(command) => replies.push(work.submit(command)),
+            Ok(command) => {
+                replies.push(work.submit(command.clone()));
+                sent.push(command);
+            }
             Err(error) => result = Err(error),
         }
     }
-    for reply in join_all(replies).await {
-        reply?;
+    let mut without_effect = Vec::new();
+    for (command, reply) in sent.into_iter().zip(join_all(replies).await) {
+        match reply {
+            Ok(Reply::Enqueued(jobs)) if jobs.is_empty() => without_effect.push(command),
+            Ok(_) => {}
+            Err(error) => result = Err(error),
+        }
     }
-    result
+    Box::pin(work.restore_ticks(without_effect)).await.and(result)
 }
 
 /// Stores this node's retention settings, and then archives whenever `idle` is cleared.

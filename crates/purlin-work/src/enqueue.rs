@@ -217,7 +217,7 @@ impl Work {
     /// Prepares a job by the name of its kind, with the options that the kind has registered.
     ///
     /// If no node has ever registered the kind, the job waits for a handler. It has the default
-    /// options, so it is neither unique nor encrypted.
+    /// options until then, so it is neither unique nor encrypted.
     pub fn job(&self, kind: &str, args: &(impl Serialize + ?Sized)) -> Enqueue<Value> {
         let draft = Draft::new(kind, serde_json::to_string(args));
         Enqueue { work: self.clone(), draft, result: PhantomData }

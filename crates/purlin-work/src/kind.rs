@@ -137,6 +137,14 @@ impl Kind {
         self.0.spec.workflow
     }
 
+    /// Returns whether the kind has an option that is stored with each job at its enqueue.
+    pub(crate) fn changes_new_jobs(&self) -> bool {
+        let Options { spec, rules, .. } = &*self.0;
+        spec.queue.is_some()
+            || spec.priority.is_some()
+            || *rules != EnqueueRules { version: rules.version, ..EnqueueRules::default() }
+    }
+
     pub(crate) fn is_encrypted(&self) -> bool {
         self.0.rules.encrypted
     }
@@ -182,7 +190,7 @@ impl Kind {
             Some(unique) => (Some(&unique.key), &unique.arguments),
             None => (rules.unique.as_ref(), &rules.unique_by),
         };
-        job.unique = key.cloned();
+        job.unique = key.cloned().map(|key| if spec.workflow { key } else { key.debouncing() });
         let per = rules.per.as_ref().filter(|_| job.tenant.is_none());
         if per.is_none() && unique_by.is_none() {
             return Ok(());
@@ -272,6 +280,7 @@ impl Unique {
     }
 
     /// Gives the existing job the new arguments, start time and options, if it waits for a try.
+    /// Unless states or a window are set, only such a job counts as a duplicate.
     pub fn replace(mut self) -> Self {
         self.key.replace = true;
         self

@@ -31,6 +31,7 @@
 //! - [`testing`]: inline and manual execution, and virtual time
 //! - [`store`]: the back ends, which store the commands of the [`engine`]
 
+mod adoption;
 mod archive;
 mod backoff;
 mod batcher;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use purlin_work_engine::{
     Command, Query, QueryResult, QueueChange, QueueView, StartRate, TenantWeight,
+    limits::DECLARED_PREFIX,
 };
 
 use crate::{JobState, Work, WorkError, backoff::millis};
@@ -100,6 +101,34 @@ impl Queue {
         self.change(QueueChange::Weight(TenantWeight { tenant: tenant.into(), weight })).await
     }
 
+    /// Sets the limits of a configuration, but only those whose value differs from the previous
+    /// declaration. A limit that an operator has changed since then therefore survives a restart.
+    ///
+    /// # Errors
+    /// [`WorkError::Invalid`] if one of the changes does not set a limit or a rate.
+    pub async fn declare(&self, limits: &[QueueChange]) -> Result<(), WorkError> {
+        let QueueView { settings, declared, .. } = self.status().await?;
+        let mut records = declared.unwrap_or_default();
+        records.extend(settings.weights.into_iter().map(|weight| weight.tenant));
+        // Weight 1 removes a record, and any other weight stores it.
+        let record = |tenant, weight| QueueChange::Weight(TenantWeight { tenant, weight });
+        let mut changes = Vec::new();
+        for limit in limits {
+            let (name, value) = describe(limit)?;
+            let prefix = format!("{DECLARED_PREFIX}{name}=");
+            let declaration = format!("{prefix}{value}");
+            let stale = records.iter().filter(|it| it.starts_with(&prefix) && **it != declaration);
+            let stale: Vec<_> = stale.map(|it| record(it.clone(), 1)).collect();
+            if !stale.is_empty() || !records.contains(&declaration) {
+                tracing::debug!(queue = self.name, limit = name, value, "declaring a limit");
+                changes.extend(stale);
+                changes.extend([limit.clone(), record(declaration, 2)]);
+            }
+        }
+        let command = Command::ChangeQueue { queue: self.name.clone(), changes };
+        self.work.execute(command).await.map(drop)
+    }
+
     /// Reads the queue's settings, counts and nodes. A queue that was never used is empty.
     pub async fn status(&self) -> Result<QueueView, WorkError> {
         let queues = self.work.queues().await?;
@@ -116,4 +145,20 @@ impl Queue {
 
 fn rate(count: Option<u32>, period: Duration) -> Option<StartRate> {
     count.map(|count| StartRate { count, per_ms: millis(period) })
+}
+
+/// Returns the name and the value of a limit. Both are stored, so no release may change them.
+fn describe(limit: &QueueChange) -> Result<(&'static str, String), WorkError> {
+    let count = |count: &Option<u32>| count.map(|it| it.to_string()).unwrap_or_default();
+    let rate = |rate: &Option<StartRate>| {
+        rate.map(|it| format!("{}/{}ms", it.count, it.per_ms)).unwrap_or_default()
+    };
+    Ok(match limit {
+        QueueChange::LocalLimit(it) => ("local_limit", count(it)),
+        QueueChange::GlobalLimit(it) => ("global_limit", count(it)),
+        QueueChange::TenantLimit(it) => ("tenant_limit", count(it)),
+        QueueChange::Rate(it) => ("rate", rate(it)),
+        QueueChange::TenantRate(it) => ("tenant_rate", rate(it)),
+        other => return Err(WorkError::Invalid(format!("{other:?} is not a limit or a rate"))),
+    })
 }

@@ -102,7 +102,8 @@ impl fmt::Debug for Worker {
 impl Work {
     /// Starts running the worker's jobs on this node, and stores its cron entries.
     ///
-    /// Registering a kind again replaces its handler for later tries.
+    /// Registering a kind again replaces its handler for later tries. The first registration of a
+    /// kind also applies its options to the jobs that were enqueued before it.
     ///
     /// # Errors
     /// If an option or a schedule is invalid, nothing is registered. If the store is unreachable,
@@ -110,7 +111,10 @@ impl Work {
     pub async fn register(&self, mut worker: Worker) -> Result<(), WorkError> {
         self.validate(&worker)?;
         let cron = std::mem::take(&mut worker.cron);
+        // No node may claim these jobs until they have the options of their kind.
+        let adopted = Box::pin(self.adopt_early_jobs(worker.kinds())).await;
         self.add_handlers(worker)?;
+        adopted?;
         // The registration is stored at the latest with this command.
         self.execute(Command::Tick).await?;
         let refusal = self.inner.status.borrow().refusal.clone();

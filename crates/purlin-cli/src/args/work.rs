@@ -44,6 +44,7 @@ Needs the token. `purlin jobs kinds` lists the kinds that nodes can run."#)]
 Examples:
   purlin jobs ls
   purlin jobs ls --queue mail --state retrying,discarded
+  purlin jobs ls --kind receipt --arg order=7
   purlin jobs ls --tag import --all --json | jq '.jobs[].result'"
     )]
     Ls(ListArgs),
@@ -166,6 +167,35 @@ Examples:
 Entries come from #[cron] methods and from the TOML file of work.file."
     )]
     Ls,
+    /// Enqueue the job of an entry now, and print its id
+    #[command(after_help = "\
+Examples:
+  purlin cron run file.digest
+
+The next tick does not move, and a paused entry stays paused. Needs the token.")]
+    Run(CronArgs),
+    /// Stop the ticks of an entry, also across restarts
+    #[command(after_help = "Examples:\n  purlin cron pause file.digest\n\nNeeds the token.")]
+    Pause(CronArgs),
+    /// Continue a paused entry with its next tick
+    #[command(after_help = "Examples:\n  purlin cron resume file.digest\n\nNeeds the token.")]
+    Resume(CronArgs),
+    /// Remove an entry; its enqueued jobs remain
+    #[command(
+        alias = "rm",
+        after_help = "\
+Examples:
+  purlin cron remove file.digest
+
+A node that still defines the entry adds it again when it starts. Needs the token."
+    )]
+    Remove(CronArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CronArgs {
+    /// The entry's name, as `purlin cron ls` prints it
+    pub(crate) name: String,
 }
 
 #[derive(Debug, Subcommand)]
@@ -324,7 +354,14 @@ pub(crate) struct EnqueueArgs {
     /// Add nothing if a job of this kind has this key
     #[arg(long, value_name = "KEY", conflicts_with = "file", help_heading = JOB)]
     pub(crate) unique: Option<String>,
-    /// Give that job the new arguments and options, if it is waiting for a try
+    /// States in which that job counts [default: all but cancelled and discarded]
+    #[arg(long, value_name = "STATE,...", value_delimiter = ',', value_parser = state, help_heading = JOB)]
+    pub(crate) unique_states: Vec<String>,
+    /// Age up to which that job counts, such as 1h [default: as long as it is stored]
+    #[arg(long, alias = "unique-within", value_name = "DURATION", help_heading = JOB)]
+    pub(crate) unique_for: Option<String>,
+    /// Give that job the new arguments and options, if it is waiting for a try. Without the two
+    /// options above, a job that is running or has ended does not count
     #[arg(long, help_heading = JOB)]
     pub(crate) replace: bool,
     /// Label for filters; may be given several times
@@ -362,6 +399,9 @@ pub(crate) struct ShowArgs {
 pub(crate) struct ListArgs {
     #[command(flatten)]
     pub(crate) filter: FilterArgs,
+    /// Only with this argument, such as order=7 or to.name=Ada; may be given several times
+    #[arg(long, value_name = "PATH=VALUE", value_parser = pair)]
+    pub(crate) arg: Vec<(String, String)>,
     /// Most rows
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) limit: u32,

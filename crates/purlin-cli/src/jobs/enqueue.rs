@@ -74,6 +74,7 @@ fn options(args: &EnqueueArgs, workflow: bool) -> String {
         ("at", &args.at),
         ("tenant", &args.tenant),
         ("unique", &args.unique),
+        ("unique_within", &args.unique_for),
     ] {
         if let Some(text) = text {
             options[name] = text.as_str().into();
@@ -82,6 +83,7 @@ fn options(args: &EnqueueArgs, workflow: bool) -> String {
     for (name, is_given, value) in [
         ("tags", !args.tag.is_empty(), json!(args.tag)),
         ("depends_on", !args.depends_on.is_empty(), json!(args.depends_on)),
+        ("unique_states", !args.unique_states.is_empty(), json!(args.unique_states)),
         ("replace", args.replace, json!(true)),
         ("workflow", workflow, json!(true)),
     ] {

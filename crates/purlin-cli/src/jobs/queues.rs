@@ -6,9 +6,10 @@ use serde_json::{Value, json};
 use super::{
     get, parse,
     print::{cell, items, row},
+    report,
 };
 use crate::{
-    args::{LimitArgs, QueueCommand},
+    args::{CronCommand, LimitArgs, QueueCommand},
     client::{Client, segment},
     exit::CommandResult,
     listing::Row,
@@ -77,8 +78,27 @@ pub(super) async fn kinds(client: &Client, output: &mut Output) -> CommandResult
     list(client, &KINDS, output).await
 }
 
-pub(crate) async fn cron(client: &Client, output: &mut Output) -> CommandResult {
-    list(client, &CRON, output).await
+pub(crate) async fn cron(
+    client: &Client,
+    command: &CronCommand,
+    output: &mut Output,
+) -> CommandResult {
+    let (name, action) = match command {
+        CronCommand::Ls => return list(client, &CRON, output).await,
+        CronCommand::Run(entry) => (&entry.name, "run"),
+        CronCommand::Pause(entry) => (&entry.name, "pause"),
+        CronCommand::Resume(entry) => (&entry.name, "resume"),
+        CronCommand::Remove(entry) => (&entry.name, "remove"),
+    };
+    let path = format!("/v1/cron/{}/{action}", segment(name));
+    let response: Json = client.post(&path, String::new()).await?;
+    let fields: Value = parse(&response)?;
+    let line = match (command, fields["next_at"].as_u64()) {
+        (CronCommand::Run(_), _) => cell(&fields["job"]),
+        (_, Some(at)) => format!("{action}d {name}; the next run is at {}", date_time(at)),
+        (_, None) => format!("{action}d {name}"),
+    };
+    report(&response, &line, output)
 }
 
 async fn list(client: &Client, listing: &Listing, output: &mut Output) -> CommandResult {
@@ -185,7 +205,7 @@ fn cron_row(entry: &Value) -> Row {
     row(vec![
         cell(&entry["name"]),
         cell(&entry["kind"]),
-        entry["next_at"].as_u64().map_or_else(|| "never".to_owned(), date_time),
+        entry["next_at"].as_u64().map_or_else(|| "paused".to_owned(), date_time),
         cell(&entry["last_job"]),
         cell(&entry["missed"]),
         entry["zone"].as_str().filter(|zone| !zone.is_empty()).unwrap_or("UTC").to_owned(),

@@ -12,7 +12,7 @@ use super::{Grammar, handler::Handler, suggest};
 use crate::{method::parse_duration, server::Errors};
 
 /// The options that take no value. `unique` may have one, and all others need one.
-const FLAGS: [&str; 5] = ["encrypted", "replace", "pivot", "strict", "by_key"];
+const FLAGS: [&str; 6] = ["skip_unfinished", "encrypted", "replace", "pivot", "strict", "by_key"];
 
 #[derive(Default)]
 pub(super) struct Options {

@@ -137,5 +137,10 @@ fn cron(block: &Block, job: &Handler) -> syn::Result<TokenStream> {
         }
     };
     let zone = job.options.value("zone").into_iter();
-    Ok(quote!(.cron(#krate::Cron::new(#kind, #schedule, #kind) #(.zone(#zone))* #missed)))
+    if job.options.has("skip_unfinished") && job.options.has("unique") {
+        let message = "`skip_unfinished` sets the unique key of each job: remove `unique`";
+        return Err(Error::new(name.span(), message));
+    }
+    let skip = job.options.has("skip_unfinished").then(|| quote!(.skip_unfinished()));
+    Ok(quote!(.cron(#krate::Cron::new(#kind, #schedule, #kind) #(.zone(#zone))* #missed #skip)))
 }

@@ -11,9 +11,10 @@ use super::{Access, Identity, query_pairs, refused};
 use crate::{input::decode_path, problem::Problem};
 
 /// The administrative routes that the role operate may use, by the start of their template.
-const OPERATIONS: [&str; 7] = [
+const OPERATIONS: [&str; 8] = [
     "/v1/jobs",
     "/v1/queues/",
+    "/v1/cron/",
     "/v1/workflows/",
     "/v1/supervisors/",
     "/v1/drain",

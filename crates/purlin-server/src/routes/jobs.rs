@@ -28,7 +28,7 @@ use crate::{
     sse::{Frames, Next, Source},
     work::{
         WriteBody,
-        fields::{states, suggestion},
+        fields::{entries, states, suggestion},
         invalid, locate, query,
         requests::{EnqueueRequest, JobRequest, selection},
         service_if_used, unexpected,
@@ -134,6 +134,7 @@ fn unknown_kinds(kinds: &[KindView], jobs: &[JobRequest], callbacks: &[JobReques
         ("state" = Option<String>, Query, description = "States, separated by commas"),
         ("queue" = Option<String>, Query), ("kind" = Option<String>, Query),
         ("tag" = Option<String>, Query), ("tenant" = Option<String>, Query),
+        ("args" = Option<String>, Query, description = "A JSON object of argument paths and their values, such as `{\"order\": 7, \"to.name\": \"Ada\"}`"),
         ("parent" = Option<u64>, Query, description = "Only the jobs of this workflow or batch"),
         ("workflows" = Option<bool>, Query, description = "`true`: only workflows"),
         ("after" = Option<u64>, Query, description = "Cursor: the `next` value of the previous page"),
@@ -142,8 +143,18 @@ fn unknown_kinds(kinds: &[KindView], jobs: &[JobRequest], callbacks: &[JobReques
     responses((status = 200, body = JobPage), ReadErrors),
 )]
 pub(super) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<JobPage>, Problem> {
-    let known =
-        ["state", "queue", "kind", "tag", "tenant", "parent", "workflows", "after", "limit"];
+    let known = [
+        "state",
+        "queue",
+        "kind",
+        "tag",
+        "tenant",
+        "args",
+        "parent",
+        "workflows",
+        "after",
+        "limit",
+    ];
     let params = Params::read(&uri, &known)?;
     let text = |name| params.get(name).filter(|it| !it.is_empty()).map(str::to_owned);
     let state = params.get("state").unwrap_or_default();
@@ -159,10 +170,38 @@ pub(super) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<J
     };
     let cursor = params.number("after", &(0..=u64::MAX))?;
     let limit = params.number("limit", &(1..=1_000))?.unwrap_or(100);
+    if let Some(args) = params.get("args") {
+        // The problem does not repeat the value, because arguments may be secret.
+        let wanted = entries(args).map_err(|why| invalid(format!("args: {why}")))?;
+        return search(&app, filter, &wanted, cursor, limit as usize).await.map(Json);
+    }
     match query(&app, Query::List { filter, cursor, limit }).await? {
         QueryResult::List(page) => Ok(Json(page)),
         _ => unexpected(),
     }
+}
+
+/// Returns a page of the jobs that have all `wanted` arguments, each as a path and JSON text.
+async fn search(
+    app: &App,
+    filter: JobFilter,
+    wanted: &[(String, &str)],
+    cursor: Option<u64>,
+    limit: usize,
+) -> Result<JobPage, Problem> {
+    let text = |json: &str| serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
+    let wanted: Vec<(&str, String)> = wanted.iter().map(|it| (&*it.0, text(it.1))).collect();
+    let QueryResult::List(mut page) =
+        query(app, Query::List { filter, cursor, limit: u32::MAX }).await?
+    else {
+        return unexpected();
+    };
+    page.jobs.retain(|job| wanted.iter().all(|(path, value)| job.has_argument(path, value)));
+    if page.jobs.len() > limit {
+        page.jobs.truncate(limit);
+        page.next = page.jobs.last().map(|job| job.id);
+    }
+    Ok(page)
 }
 
 /// Returns a job with its result, errors and journal, and can wait for it to end.

@@ -41,6 +41,17 @@ pub(super) struct CronReport {
     cron: Vec<CronView>,
 }
 
+/// The result of an action on a cron entry.
+#[derive(Serialize, ToSchema)]
+pub(super) struct CronChangeReport {
+    /// The entry's name.
+    name: String,
+    /// The next tick. Null if the entry is paused or removed.
+    next_at: Option<u64>,
+    /// The job that `run` enqueued, or the existing job of which it was a duplicate.
+    job: Option<u64>,
+}
+
 /// Lists the queues with their limits, job counts and nodes.
 #[utoipa::path(
     get, path = "/v1/queues", tag = "jobs", operation_id = "queues_list", security((), ("token" = [])),
@@ -125,6 +136,50 @@ pub(super) async fn cron(
     Params::read(&uri, &[])?;
     let QueryResult::Cron(cron) = query(&app, Query::Cron).await? else { return unexpected() };
     Ok(Json(CronReport { cron }))
+}
+
+/// Runs, pauses, resumes or removes a cron entry.
+///
+/// `run` enqueues the entry's job now, again with each request. `pause` lasts across restarts.
+/// `resume` continues with the next tick. After `remove`, a node that still defines the entry adds
+/// it again when it starts.
+#[utoipa::path(
+    post, path = "/v1/cron/{name}/{action}", tag = "jobs", operation_id = "cron_change", security(("token" = [])),
+    params(
+        ("name" = String, Path),
+        ("action" = String, Path, description = "`run`, `pause`, `resume` or `remove`"),
+    ),
+    responses((status = 200, body = CronChangeReport), JobWriteErrors),
+)]
+pub(super) async fn change_cron(
+    State(app): State<Arc<App>>,
+    Path((name, action)): Path<(String, String)>,
+    uri: Uri,
+    body: WriteBody,
+) -> Result<Json<CronChangeReport>, Problem> {
+    Params::read(&uri, &[])?;
+    if !["run", "pause", "resume", "remove"].contains(&&*action) {
+        let bound = "run, pause, resume or remove";
+        let detail = format!("action must be {bound}, not {action:?}");
+        return Err(Problem::bad_input("action", &action, bound, detail));
+    }
+    if !entries(body.text_or("{}")).map_err(invalid)?.is_empty() {
+        return Err(invalid(format!("{action} takes no fields")));
+    }
+    let QueryResult::Cron(cron) = query(&app, Query::Cron).await? else { return unexpected() };
+    let Some(entry) = cron.iter().find(|entry| entry.name == name) else {
+        let names: Vec<&str> = cron.iter().map(|entry| &*entry.name).collect();
+        let hint = suggestion(&name, &names);
+        return Err(not_found(format!("cron entry {name:?} does not exist{hint}")));
+    };
+    let work = app.host.node().jobs();
+    let (next_at, job) = match &*action {
+        "run" => (entry.next_at, Some(Box::pin(work.run_cron(&name)).await?)),
+        "pause" => (Box::pin(work.pause_cron(&name)).await?.next_at, None),
+        "resume" => (Box::pin(work.resume_cron(&name)).await?.next_at, None),
+        _ => work.remove_cron(&name).await.map(|()| (None, None))?,
+    };
+    Ok(Json(CronChangeReport { name, next_at, job }))
 }
 
 async fn queues(app: &App) -> Result<Vec<QueueView>, Problem> {

@@ -50,8 +50,8 @@ pub(crate) struct JobRequest {
     tenant: Option<String>,
     /// If a job of this kind has this key, it is returned and no job is added.
     unique: Option<String>,
-    /// The states in which that job counts. Default: all for a workflow, and otherwise all but
-    /// cancelled and discarded.
+    /// The states in which that job counts. Default: all for a workflow; those that wait for a try,
+    /// with `replace` and no `unique_within`; and otherwise all but cancelled and discarded.
     #[schema(required = false)]
     unique_states: Vec<JobState>,
     /// The age up to which that job counts, such as `1h`.
@@ -158,7 +158,8 @@ impl JobRequest {
         self.tags.retain(|tag| !job.tags.contains(tag));
         job.tags.append(&mut self.tags);
         let (states, within_ms, replace) = (self.unique_states, self.unique_within, self.replace);
-        let unique = self.unique.map(|key| UniqueKey { key, states, within_ms, replace });
+        let unique =
+            self.unique.map(|key| UniqueKey { key, states, within_ms, replace }.debouncing());
         NewJob {
             queue: self.queue.or(job.queue),
             priority: self.priority.or(job.priority),

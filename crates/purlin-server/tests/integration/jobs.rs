@@ -113,7 +113,7 @@ async fn reads_and_refused_writes_do_not_start_the_service() {
 async fn every_change_needs_the_token() {
     let cluster = TestCluster::start(1).await;
     let paths = "jobs jobs/cancel jobs/retry jobs/delete queues/a/pause workflows/1/signals/a \
-                 workflows/1/fork workflows/1/resolve";
+                 cron/a/run workflows/1/fork workflows/1/resolve";
     for path in paths.split(' ') {
         assert_eq!(cluster.send(0, Method::POST, &format!("/v1/{path}"), "{}").await.0, 401);
     }

@@ -103,3 +103,18 @@ fn an_error_names_the_fault_and_the_remedy() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn both_day_fields_must_match_if_one_begins_with_a_star() {
+    for (expression, days) in [
+        ("0 4 1-7 * */7", ["05", "03", "07"]),
+        ("0 0 4 */2 * Mon", ["13", "27", "11"]),
+        ("0 4 */2 * *", ["29", "31", "01"]),
+        ("0 4 1,15 * Mon", ["30", "01", "06"]),
+        ("0 4 1,15 */1 Mon", ["30", "01", "06"]),
+    ] {
+        let ticks = ticks(expression, BEFORE_GAP);
+        let found: Vec<_> = ticks.iter().map(|tick| &tick[..2]).collect();
+        assert_eq!(found, days, "{expression}");
+    }
+}

@@ -67,6 +67,7 @@ impl Engine {
             if entry.next_at.is_none_or(|at| at > duties.now.wall_ms) {
                 duties.timers.wall_ms = earliest(duties.timers.wall_ms, entry.next_at);
             } else if duties.cron.len() < CRON_PAGE
+                && self.check_not_draining(job).is_ok()
                 && self.check_capacity(1, estimate_bytes(job)).is_ok()
             {
                 duties.cron.push(self.cron_view(entry));

@@ -172,12 +172,8 @@ impl Engine {
     pub(super) fn duplicate_of(&self, new: &NewJob) -> Option<&Job> {
         let unique = new.unique.as_ref()?;
         let counts = |job: &&Job| {
-            let in_state = match unique.states.as_slice() {
-                [] => !matches!(job.state, JobState::Cancelled | JobState::Discarded),
-                states => states.contains(&job.state),
-            };
             let age = self.now().wall_ms.saturating_sub(job.created_at);
-            in_state && unique.within_ms.is_none_or(|window| age < window)
+            unique.counts(job.state) && unique.within_ms.is_none_or(|window| age < window)
         };
         self.holders(self.kind_names.number(&new.kind)?, &unique.key)
             .filter(counts)

@@ -65,9 +65,14 @@ impl Queue {
 
     /// Returns the turn of a tenant that has just arrived or started a job.
     pub(super) fn next_turn(&self, tenant: &str) -> u64 {
+        self.turn.saturating_add(self.turn_length(tenant))
+    }
+
+    /// Returns the virtual time between two turns of a tenant.
+    pub(super) fn turn_length(&self, tenant: &str) -> u64 {
         let weights = &self.settings.weights;
         let weight = find_weight(weights, tenant).map_or(1, |at| weights[at].weight.max(1));
-        self.turn.saturating_add(TURN / u64::from(weight))
+        TURN / u64::from(weight)
     }
 }
 

@@ -7,7 +7,10 @@
 //! Tenants take turns by self-clocked fair queueing: each start moves the tenant's next turn
 //! beyond the queue's virtual time, by the inverse of its weight.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeBounds,
+};
 
 use minicbor::{Decode, Encode};
 
@@ -105,6 +108,11 @@ impl Tenants {
 }
 
 impl Tenant {
+    /// Returns the available jobs within `range`, line by line.
+    fn ranks(&self, range: impl RangeBounds<Rank> + Clone) -> impl Iterator<Item = &Rank> {
+        self.lines.iter().flat_map(move |line| line.jobs.range(range.clone()))
+    }
+
     fn usage_mut(&mut self, kind: u16) -> &mut Usage {
         let at = self.kinds.iter().position(|usage| usage.0 == kind).unwrap_or_else(|| {
             self.kinds.push((kind, Usage::default()));
@@ -240,10 +248,38 @@ impl Engine {
         tenant.block(&self.queue(job.queue).settings, job.kind, self.kind(job.kind), now)
     }
 
-    /// Counts the available jobs of the same tenant that precede `job`, up to [`SCAN_MAX`].
+    /// Counts the available jobs of the queue that precede `job`, up to [`SCAN_MAX`]. The count
+    /// assumes that no job arrives and that no limit makes a tenant miss its turn.
     pub(super) fn jobs_ahead(&self, job: &Job) -> usize {
-        let Some(tenant) = self.tenants.all.get(&job.tenant_key()) else { return 0 };
-        tenant.lines.iter().flat_map(|line| line.jobs.range(..job.rank())).take(SCAN_MAX).count()
+        let (queue, rank) = (self.queue(job.queue), job.rank());
+        let Some(own) = self.tenants.all.get(&job.tenant_key()) else { return 0 };
+        let first = Rank { priority: rank.priority, turn: 0, run_at: 0, id: 0 };
+        // The turn in which a tenant starts a job, after `earlier` jobs of the same priority.
+        let turn_of = |name: &str, tenant: &Tenant, earlier: usize| match earlier as u64 {
+            0 => tenant.turn,
+            earlier => {
+                tenant.turn.max(queue.turn).saturating_add(earlier * queue.turn_length(name))
+            }
+        };
+        let mut ahead = own.ranks(first..rank).take(SCAN_MAX).count();
+        let own_rank = Rank { turn: turn_of(job.tenant(), own, ahead), ..rank };
+        let tenants = self.tenants.all.range((job.queue, String::new())..);
+        for ((_, name), tenant) in tenants.take_while(|(key, _)| key.0 == job.queue) {
+            if ahead >= SCAN_MAX {
+                break;
+            }
+            ahead += tenant.ranks(..first).take(SCAN_MAX).count();
+            if name == job.tenant() {
+                continue;
+            }
+            let turns = (0..SCAN_MAX).map(|earlier| turn_of(name, tenant, earlier));
+            let same_priority = first..=Rank { run_at: u64::MAX, id: JobId::MAX, ..first };
+            ahead += turns
+                .zip(tenant.ranks(same_priority))
+                .take_while(|(turn, other)| Rank { turn: *turn, ..**other } < own_rank)
+                .count();
+        }
+        ahead.min(SCAN_MAX)
     }
 
     /// Returns whether an available job is in a line that is offered or blocked by a limit.

@@ -1,5 +1,6 @@
 //! A driver that checks the invariants after every command, and the tests that use it.
 
+mod adoption;
 mod generator;
 mod jobs;
 mod leases;

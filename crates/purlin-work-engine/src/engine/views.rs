@@ -4,7 +4,7 @@ use super::{Engine, index::Class, record::Job, runners::Runner};
 use crate::{
     EngineStatus, JobCounts, JobDetail, JobProgress, JobState, JobView, KindView, QueueNode,
     QueueView, WorkflowGroup,
-    limits::{BATCH_KIND, DEFAULT_QUEUE},
+    limits::{BATCH_KIND, DECLARED_PREFIX, DEFAULT_QUEUE},
 };
 
 impl Engine {
@@ -64,12 +64,19 @@ impl Engine {
     }
 
     pub(super) fn queue_views(&self) -> Vec<QueueView> {
-        let view = |(name, queue): (&str, u16)| QueueView {
-            name: name.to_owned(),
-            settings: self.queue(queue).settings.clone(),
-            counts: self.counts(&|class| class.queue == queue),
-            totals: self.queue(queue).totals,
-            nodes: self.queue_nodes(name, queue),
+        let view = |(name, queue): (&str, u16)| {
+            let mut settings = self.queue(queue).settings.clone();
+            let declared =
+                settings.weights.extract_if(.., |it| it.tenant.starts_with(DECLARED_PREFIX));
+            let declared = Some(declared.map(|it| it.tenant).collect());
+            QueueView {
+                name: name.to_owned(),
+                settings,
+                counts: self.counts(&|class| class.queue == queue),
+                totals: self.queue(queue).totals,
+                nodes: self.queue_nodes(name, queue),
+                declared,
+            }
         };
         self.queue_names.iter().map(view).collect()
     }

@@ -1,10 +1,11 @@
 //! Commands and their replies.
 
 use minicbor::{Decode, Encode, bytes::ByteVec};
+use purlin_core::Fnv1a;
 
 use crate::{
-    Capacity, CronSpec, Ending, Enqueued, JobDetail, JobFilter, JobId, JobRef, JournalEntry, Json,
-    NewJob, QueueChange, Refusal, Retention, RunnerId, RunnerSpec,
+    Capacity, CronSpec, Ending, Enqueued, JobDetail, JobFilter, JobId, JobRef, JobView,
+    JournalEntry, Json, KindSpec, NewJob, QueueChange, Refusal, Retention, RunnerId, RunnerSpec,
 };
 
 /// The time of a command or query, as stamped by the back end.
@@ -311,6 +312,54 @@ pub enum Command {
         #[n(0)]
         page: ByteVec,
     },
+    /// Applies the options of a kind to jobs that were enqueued before it was registered. Replies
+    /// [`Reply::Changed`], whose `next` is a cursor for a listing of all jobs that exist now.
+    ///
+    /// Needs version 2, so a back end must refuse it while a replica may have version 1.
+    #[n(23)]
+    Adopt {
+        /// The kind.
+        #[n(0)]
+        kind: Box<KindSpec>,
+        /// The jobs, oldest first. A job that has started or ended is skipped.
+        #[n(1)]
+        jobs: Vec<Adoption>,
+        /// Whether to store `kind`, unless it is registered, so that later enqueues apply it.
+        #[n(2)]
+        publish: bool,
+    },
+}
+
+impl Command {
+    /// Returns the [`VERSION`](crate::VERSION) that introduced this command.
+    #[must_use]
+    pub fn since(&self) -> u32 {
+        if matches!(self, Self::Adopt { .. }) { 2 } else { 1 }
+    }
+}
+
+/// A job of [`Command::Adopt`].
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[non_exhaustive]
+pub struct Adoption {
+    /// The stored job.
+    #[n(0)]
+    pub id: JobId,
+    /// The hash of the arguments that the sender read. A job with other arguments is skipped.
+    #[n(1)]
+    pub args_hash: u64,
+    /// The job as an enqueue would store it now. Its arguments and tags apply. So do its queue,
+    /// priority, tenant and unique key, where the stored job has the default.
+    #[n(2)]
+    pub job: NewJob,
+}
+
+impl Adoption {
+    /// Creates the change from `stored` to `job`.
+    #[must_use]
+    pub fn new(stored: &JobView, job: NewJob) -> Self {
+        Self { id: stored.id, args_hash: Fnv1a::hash(stored.args.as_bytes()), job }
+    }
 }
 
 /// What [`Command::Act`] does to a job.

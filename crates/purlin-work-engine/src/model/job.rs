@@ -208,6 +208,31 @@ pub struct UniqueKey {
     pub replace: bool,
 }
 
+impl UniqueKey {
+    /// Returns whether an existing job in `state` counts as a duplicate.
+    pub(crate) fn counts(&self, state: JobState) -> bool {
+        match self.states.as_slice() {
+            [] => !matches!(state, JobState::Cancelled | JobState::Discarded),
+            states => states.contains(&state),
+        }
+    }
+
+    /// Makes a key that replaces, and has neither states nor a window, count only the jobs that it
+    /// can replace. Otherwise a running or completed job would swallow the next request.
+    #[must_use]
+    pub fn debouncing(mut self) -> Self {
+        if self.replace && self.states.is_empty() && self.within_ms.is_none() {
+            self.states = vec![
+                JobState::Available,
+                JobState::Scheduled,
+                JobState::Waiting,
+                JobState::Retrying,
+            ];
+        }
+        self
+    }
+}
+
 /// The condition on a job's dependencies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -1,5 +1,7 @@
 //! JSON text that the engine stores without parsing it.
 
+use std::collections::BTreeMap;
+
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
@@ -54,5 +56,25 @@ impl Serialize for Json {
 impl<'de> Deserialize<'de> for Json {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Ok(Box::<RawValue>::deserialize(deserializer)?.get().into())
+    }
+}
+
+/// Returns the JSON text at `path`, in which dots separate field names and array indexes.
+pub(super) fn at_path<'a>(mut json: &'a str, mut path: &str) -> Option<&'a str> {
+    loop {
+        let fields = serde_json::from_str::<BTreeMap<String, &RawValue>>(json).ok();
+        let child = |name: &str| match &fields {
+            Some(fields) => fields.get(name).copied(),
+            None => {
+                let items: Vec<&RawValue> = serde_json::from_str(json).ok()?;
+                items.get(name.parse::<usize>().ok()?).copied()
+            }
+        };
+        if let Some(found) = child(path) {
+            return Some(found.get());
+        }
+        let (name, rest) = path.split_once('.')?;
+        let inner = child(name)?.get();
+        (json, path) = (inner, rest);
     }
 }

@@ -143,7 +143,7 @@ pub enum QueueChange {
     /// Ends a pause and a drain.
     #[n(1)]
     Resume,
-    /// Refuses new jobs, except children of running workflows. Cron ticks are skipped.
+    /// Refuses new jobs, except children of running workflows. Cron ticks wait for `Resume`.
     #[n(2)]
     Drain,
     /// Sets [`QueueSettings::local_limit`].

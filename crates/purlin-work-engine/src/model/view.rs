@@ -103,6 +103,17 @@ pub struct JobView {
     pub cron_tick_at: Option<u64>,
 }
 
+impl JobView {
+    /// Returns whether the argument at `path`, such as `order` or `items.0.sku`, is the string
+    /// `value` or has `value` as its JSON text. Encrypted arguments never match.
+    #[must_use]
+    pub fn has_argument(&self, path: &str, value: &str) -> bool {
+        super::json::at_path(&self.args, path).is_some_and(|json| {
+            json == value || serde_json::from_str::<String>(json).is_ok_and(|text| text == value)
+        })
+    }
+}
+
 /// A job with its history.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -290,6 +301,11 @@ pub struct QueueView {
     /// The runners that serve the queue.
     #[n(4)]
     pub nodes: Vec<QueueNode>,
+    /// The names that begin with [`DECLARED_PREFIX`](crate::limits::DECLARED_PREFIX). An older
+    /// release leaves this unset, and returns them among the weights.
+    #[n(5)]
+    #[serde(skip)]
+    pub declared: Option<Vec<String>>,
 }
 
 /// A runner's slots in a queue.
@@ -353,7 +369,7 @@ pub struct CronView {
     /// Changes whenever the entry changes or fires.
     #[n(6)]
     pub revision: u64,
-    /// The stored next tick.
+    /// The stored next tick. Unset while the entry is paused.
     #[n(7)]
     pub next_at: Option<u64>,
     /// The latest tick that was enqueued.
@@ -393,8 +409,8 @@ pub struct Why {
     /// The job's key for limits.
     #[n(5)]
     pub tenant: Option<String>,
-    /// The place in line, from 1, among the available jobs of the same queue and tenant. Counting
-    /// stops after 20,000 jobs.
+    /// The place in line, from 1, among the available jobs of the queue, if all tenants take their
+    /// turns. Counting stops after 20,000 jobs.
     #[n(6)]
     pub position: Option<u64>,
     /// The time until the job's timer, or until its rate limit allows a start.

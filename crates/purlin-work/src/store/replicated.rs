@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::Duration,
 };
 
@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use minicbor::bytes::ByteVec;
 use purlin_consensus::{
     CommandError, Effects, Group, Machine, Meta, ReadError,
-    machine::QueryReply,
+    machine::{QueryReply, Refused},
     snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
 };
 use purlin_core::{Advice, Outcome};
@@ -94,8 +94,16 @@ impl Store for ReplicatedStore {
             if self.closed.is_cancelled() {
                 return Err(StoreError::Closed);
             }
-            let entry = (VERSION, self.wall_ms(), format::encode(commands)?.into());
-            let done = self.group.command(&entry, REQUEST_TIMEOUT).await.map_err(convert)?;
+            let batch = format::encode_any_version(commands)?;
+            let entry = (format::version_of(commands), self.wall_ms(), batch.into());
+            let done = self.group.command(&entry, REQUEST_TIMEOUT).await;
+            if matches!(done, Err(CommandError::TooNew { .. })) {
+                // An entry without bytes asks the leader to upgrade the group. Every release
+                // refuses it as a batch, and changes no state.
+                let request = (format::FIRST_VERSION, self.wall_ms(), Vec::new().into());
+                drop(Box::pin(self.group.command(&request, REQUEST_TIMEOUT)).await);
+            }
+            let done = done.map_err(convert)?;
             self.seen.fetch_max(done.index, Ordering::Relaxed);
             done.reply.map_err(|why| StoreError::Unusable(format!("batch refused: {why}")))
         })
@@ -136,6 +144,9 @@ impl Store for ReplicatedStore {
 
 fn convert(error: CommandError) -> StoreError {
     match (error.outcome(), error.advice()) {
+        _ if matches!(error, CommandError::TooNew { .. }) => {
+            StoreError::Unusable(error.to_string())
+        }
         (Outcome::Unknown, _) => StoreError::Unknown(error.to_string()),
         (Outcome::NotDone, Advice::GiveUp) => StoreError::Unusable(error.to_string()),
         (Outcome::NotDone, _) => StoreError::Unavailable(error.to_string()),
@@ -150,6 +161,9 @@ pub struct WorkMachine {
     wall_advanced: Now,
     /// When this replica last changed. It is not replicated, and only queries read it.
     changed_at: Option<Instant>,
+    /// Whether this replica, as the leader, has received a request to upgrade the group. It is
+    /// not replicated. Until then the group keeps its version, so that a rollback stays possible.
+    upgrade_requested: AtomicBool,
 }
 
 impl WorkMachine {
@@ -205,6 +219,15 @@ impl Machine for WorkMachine {
         *version
     }
 
+    fn check(&self, (.., batch): &Self::Command) -> Result<(), Refused> {
+        self.upgrade_requested.fetch_or(batch.is_empty(), Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn wants_upgrade(&self) -> bool {
+        self.upgrade_requested.load(Ordering::Relaxed)
+    }
+
     fn query(&self, query: &[u8]) -> Option<QueryReply> {
         let (sender_wall_ms, waits, query): (u64, bool, Query) = minicbor::decode(query).ok()?;
         let answer = self.engine.query(self.estimate(sender_wall_ms), &query);
@@ -226,7 +249,7 @@ impl Machine for WorkMachine {
             restore.push(&from.record::<ByteVec>()?).map_err(|error| invalid(record, error))?;
         }
         let engine = restore.finish().map_err(|error| invalid(record, error))?;
-        Ok(Self { engine, wall_advanced, changed_at: Some(Instant::now()) })
+        Ok(Self { engine, wall_advanced, changed_at: Some(Instant::now()), ..Self::default() })
     }
 }
 
@@ -240,6 +263,16 @@ mod tests {
         let mut stamp = |wall_ms, log_ms| machine.stamp(Now { wall_ms, log_ms }, 7).wall_ms;
         let stamps = [stamp(900, 0), stamp(900, 999), stamp(900, 1_000), stamp(901, 5_000)];
         assert_eq!(stamps, [900, 900, 7, 901]);
+    }
+
+    #[test]
+    fn the_group_keeps_its_version_until_an_upgrade_is_requested() {
+        let machine = WorkMachine::default();
+        let tick = format::encode(&[Command::Tick]).unwrap();
+        for (batch, wanted) in [(tick.clone(), false), (Vec::new(), true), (tick, true)] {
+            machine.check(&(1, 0, batch.into())).unwrap();
+            assert_eq!(machine.wants_upgrade(), wanted);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,5 +1,6 @@
 //! Jobs through the public API, in virtual time.
 
+mod controls;
 mod enqueue;
 mod faults;
 mod handlers;

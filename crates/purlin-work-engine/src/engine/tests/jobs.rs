@@ -254,6 +254,29 @@ fn a_cron_tick_is_enqueued_once_even_after_a_change_of_schedule() {
 }
 
 #[test]
+fn a_cron_tick_waits_while_its_queue_drains() {
+    let mut d = Driver::new();
+    d.ok(put_cron("@hourly", START.wall_ms));
+    d.change(QueueChange::Drain);
+    assert!(d.duties("n1").cron.is_empty());
+    d.change(QueueChange::Resume);
+    assert_eq!(d.duties("n1").cron[0].next_at, Some(START.wall_ms));
+}
+
+#[test]
+fn an_argument_is_found_by_its_path_and_its_exact_text() {
+    let args = r#"{"order": 7, "to": {"name": "A\u0064a"}, "a.b": 1.10, "items": [true]}"#;
+    let job = JobView { args: args.into(), ..JobView::default() };
+    for (path, value) in [("order", "7"), ("to.name", "Ada"), ("a.b", "1.10"), ("items.0", "true")]
+    {
+        assert!(job.has_argument(path, value), "{path}");
+    }
+    for (path, value) in [("order", "70"), ("name", "Ada"), ("a.b", "1.1"), ("order.x", "7")] {
+        assert!(!job.has_argument(path, value), "{path}");
+    }
+}
+
+#[test]
 fn json_text_is_embedded_on_one_line() {
     let written = |text: &str| serde_json::to_string(&Json::from(text)).unwrap();
     assert_eq!(written("{\"a\":\r\n1}"), "{\"a\":\t\t1}");

@@ -132,3 +132,16 @@ fn a_bulk_action_continues_at_its_cursor() {
     assert_eq!(d.ok(cancel(None)), Reply::Changed { count: PAGE_MAX as u64, next: Some(6) });
     assert_eq!(d.ok(cancel(Some(6))), Reply::Changed { count: 5, next: None });
 }
+
+#[test]
+fn the_place_in_line_is_the_order_of_starts_across_tenants() {
+    let mut d = Driver::new();
+    d.change(QueueChange::LocalLimit(Some(100)));
+    d.change(QueueChange::Weight(TenantWeight { tenant: "b".into(), weight: 3 }));
+    d.ok(enqueue([vec![of("a"); 5], vec![of("b"); 7], vec![of("c"), of("d")]].concat()));
+    d.add(NewJob { priority: Some(1), ..of("e") });
+    let mut predicted = d.ids();
+    predicted.sort_by_key(|id| d.why(*id).position);
+    assert!(predicted.iter().zip(1..).all(|(id, place)| d.why(*id).position == Some(place)));
+    assert_eq!(d.claim("n1"), predicted);
+}

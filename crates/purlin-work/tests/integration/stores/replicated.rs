@@ -14,8 +14,8 @@ use purlin_store::{FaultyDisk, disk::CrashStyle};
 use purlin_testkit::{TIMEOUT, TestMember};
 use purlin_work::{
     conformance,
-    engine::{Query, QueryResult},
-    store::{ReplicatedStore, Store, WorkMachine},
+    engine::{Command, KindSpec, Query, QueryResult},
+    store::{ReplicatedStore, Store, StoreError, WorkMachine},
 };
 
 #[derive(Debug)]
@@ -91,6 +91,26 @@ impl Cluster {
 async fn the_replicated_store_conforms() {
     let mut cluster = Cluster::new(3);
     assert_eq!(conformance::run(async || Box::pin(cluster.restart()).await).await.failed, []);
+}
+
+#[tokio::test]
+async fn the_group_refuses_a_new_command_until_it_has_upgraded() {
+    let mut cluster = Cluster::new(3);
+    let [_, store] = Box::pin(cluster.restart()).await;
+    let kind = Box::new(KindSpec { name: "k".into(), ..KindSpec::default() });
+    let batch = [Command::Adopt { kind, jobs: Vec::new(), publish: true }];
+    store.execute(&[Command::Tick]).await.unwrap();
+    assert!(matches!(store.execute(&batch).await, Err(StoreError::Unusable(_))));
+    let upgraded = async {
+        while store.execute(&batch).await.is_err() {
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, upgraded).await.unwrap();
+    let [store, _] = Box::pin(cluster.restart()).await;
+    let kinds = store.query(&Query::Kinds).await.unwrap();
+    assert!(matches!(kinds, QueryResult::Kinds(kinds) if kinds[0].spec.is_some()));
+    cluster.stop().await;
 }
 
 #[test]

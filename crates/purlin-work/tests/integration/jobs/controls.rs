@@ -1,0 +1,110 @@
+//! Cron controls, declared limits, debouncing, and jobs that precede their worker.
+
+use purlin_work::{Cron, Missed, Unique, engine::QueueChange};
+
+use super::*;
+
+async fn completed(work: &Work) -> u64 {
+    work.queue("default").status().await.unwrap().counts.completed
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_cron_entry_stays_paused_across_a_deploy_and_runs_on_request() {
+    let work = TestWork::manual();
+    serve(&work, kind(), echo).await;
+    work.put_cron(Cron::new("c", "@daily", "k")).await.unwrap();
+    work.pause_cron("c").await.unwrap();
+    work.put_cron(Cron::new("c", "@hourly", "k")).await.unwrap();
+    assert_eq!([work.run_cron("c").await.unwrap(), work.run_cron("c").await.unwrap()], [1, 2]);
+    work.run_for(5 * HOUR).await;
+    assert_eq!(completed(&work).await, 2);
+    work.resume_cron("c").await.unwrap();
+    work.run_for(HOUR).await;
+    assert_eq!(completed(&work).await, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_on_request_enqueues_one_job_although_replies_are_lost() {
+    let (work, link) = Cluster::new().node(1);
+    work.put_cron(Cron::new("c", "@yearly", "k")).await.unwrap();
+    let next_at = work.cron_entry("c").await.unwrap().next_at;
+    link.loses_every_second_reply.store(true, Relaxed);
+    for id in 1..=3 {
+        assert_eq!(work.run_cron("c").await.unwrap(), id);
+    }
+    assert_eq!(work.cron_entry("c").await.unwrap().next_at, next_at);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_tick_is_skipped_while_the_last_run_is_unfinished() {
+    let work = TestWork::manual();
+    serve(&work, kind(), echo).await;
+    work.put_cron(Cron::new("c", "@hourly", "k").skip_unfinished()).await.unwrap();
+    work.queue("default").pause().await.unwrap();
+    work.run_for(3 * HOUR).await;
+    work.queue("default").resume().await.unwrap();
+    work.run_for(HOUR).await;
+    assert_eq!(completed(&work).await, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drain_that_overtakes_a_tick_does_not_lose_it() {
+    let cluster = Cluster::new();
+    let (work, _) = cluster.node(1);
+    let tries = serve(&work, kind(), echo).await;
+    work.put_cron(Cron::new("c", "* * * * * *", "k").missed(Missed::All)).await.unwrap();
+    let first = work.cron_entry("c").await.unwrap().next_at.unwrap();
+    // The drain is stored while the command for the first tick waits for its flush.
+    sleep(Duration::from_millis(first - work.clock().wall().as_millis()) + FLUSH / 2).await;
+    let drain = Command::ChangeQueue { queue: "default".into(), changes: vec![QueueChange::Drain] };
+    cluster.store.execute(&[drain]).await.unwrap();
+    sleep(3 * SECOND).await;
+    assert!(tries.lock().is_empty());
+    work.queue("default").resume().await.unwrap();
+    sleep(SECOND / 2).await;
+    let ticks: Vec<_> = tries.lock().iter().map(|it| it.cron_tick().unwrap().as_millis()).collect();
+    assert_eq!(ticks, [0, 1_000, 2_000, 3_000].map(|ms| first + ms));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_time_limit_stays_until_the_declared_value_changes() {
+    let work = TestWork::manual();
+    let queue = work.queue("mail");
+    for (declared, expected) in [(100, 100), (100, 1), (50, 50), (100, 100)] {
+        queue.declare(&[QueueChange::GlobalLimit(Some(declared))]).await.unwrap();
+        let settings = queue.status().await.unwrap().settings;
+        assert_eq!((settings.global_limit, settings.weights), (Some(expected), vec![]));
+        queue.limit(1).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_debounced_job_runs_again_after_it_has_completed() {
+    let work = TestWork::manual();
+    let tries = serve(&work, kind().unique(Unique::key("x").replace()), echo).await;
+    for round in 1..=2 {
+        start(&work, "old").await;
+        start(&work, "new").await;
+        work.drain().await;
+        assert_eq!(tries.lock().len(), round);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn early_jobs_get_the_queue_uniqueness_and_encryption_of_their_kind() {
+    let work = TestWork::manual();
+    let jobs = (0..1_200).map(|n| work.job("k", &json!({ "order": n % 600 })));
+    let jobs = work.enqueue_all(jobs.collect::<Vec<_>>()).await.unwrap();
+    let keyless = start(&work, "no order").await;
+    serve(&work, kind().queue("mail").unique(Unique::by(&["order"])).encrypted(), echo).await;
+    let counts = work.queue("mail").status().await.unwrap().counts;
+    assert_eq!((counts.available, counts.cancelled), (601, 600));
+    assert_eq!(state(&jobs[600]).await, JobState::Cancelled);
+    let QueryResult::Job(stored) = work.query(Query::Job(1.into())).await.unwrap() else {
+        panic!("wrong answer")
+    };
+    assert!(stored.job.args.contains("$encrypted"));
+    work.drain().await;
+    assert_eq!(jobs[7].wait(HOUR).await.unwrap(), json!({ "order": 7 }));
+    assert_eq!(keyless.wait(HOUR).await.unwrap(), "no order");
+}
