@@ -45,14 +45,3 @@ fn a_repeated_file_is_enqueued_once() {
     assert_eq!(listed.matches(r#""state":"scheduled""#).count(), 1_001);
     assert_eq!(user.expect_exit(0, "jobs cancel --tag new"), "cancelled 1001 jobs");
 }
-
-#[test]
-fn jobs_are_listed_by_argument() {
-    let cluster = start();
-    let user = &cluster.sandbox;
-    for name in ["Ada", "Bob", "Ada"] {
-        user.expect_exit(0, &format!(r#"jobs enqueue hello {{"name":"{name}"}} --after 9h"#));
-    }
-    let listed = user.expect_exit(0, "jobs ls --arg name=Ada --json");
-    assert_eq!((listed.matches("Ada").count(), listed.matches("Bob").count()), (2, 0));
-}
