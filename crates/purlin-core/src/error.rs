@@ -4,8 +4,10 @@
 //! case as "failed" can make a payment run twice. Every Purlin error therefore has an [`Outcome`]
 //! (whether anything may have been done) and an [`Advice`] (what the caller may do next). Each
 //! operation family has its own error enum with `outcome()` and `advice()`.
+//!
+//! The text of each error whose outcome can be unknown contains an [`OutcomeMark`].
 
-use std::fmt;
+use std::{cell::Cell, fmt};
 
 use serde::{Deserialize, Serialize};
 
@@ -30,11 +32,56 @@ impl Outcome {
             Self::Unknown => "unknown",
         }
     }
+
+    /// Returns the mark that an error with this outcome writes as part of its text.
+    #[must_use]
+    pub fn mark(self) -> OutcomeMark {
+        OutcomeMark { outcome: self, overrides: self == Self::Unknown }
+    }
 }
 
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
+    }
+}
+
+thread_local! {
+    static MARKED: Cell<Option<Outcome>> = const { Cell::new(None) };
+}
+
+/// An empty part of an error's text that passes the error's [`Outcome`] to [`OutcomeMark::read`].
+///
+/// Code that accepts any `Display`, such as `?` in a workflow's step, cannot call `outcome()`. The
+/// mark reaches that code through every wrapper that prints the error.
+#[derive(Debug, Clone, Copy)]
+pub struct OutcomeMark {
+    outcome: Outcome,
+    overrides: bool,
+}
+
+impl OutcomeMark {
+    /// Returns a mark for an unknown outcome that applies only if no mark precedes it.
+    #[must_use]
+    pub fn unknown_unless_marked() -> Self {
+        Self { outcome: Outcome::Unknown, overrides: false }
+    }
+
+    /// Calls `format`, and returns its text with the outcome of the marks that it wrote. The outcome
+    /// is unknown if any of the errors has an unknown outcome.
+    pub fn read(format: impl FnOnce() -> String) -> (String, Option<Outcome>) {
+        let outer = MARKED.take();
+        let text = format();
+        (text, MARKED.replace(outer))
+    }
+}
+
+impl fmt::Display for OutcomeMark {
+    fn fmt(&self, _: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.overrides || MARKED.get().is_none() {
+            MARKED.set(Some(self.outcome));
+        }
+        Ok(())
     }
 }
 

@@ -77,19 +77,26 @@ pub fn looks_secret(text: &str) -> bool {
         || text.split_whitespace().any(|word| word.len() >= 32 && word.bytes().all(is_encoded))
 }
 
-/// Parses a whole number with the unit `ms`, `s`, `m`, `h` or `d` (24 hours), such as `250ms`.
+/// Parses whole numbers with the units `d` (24 hours), `h`, `m`, `s` and `ms`, in that order, such
+/// as `250ms` or `1h30m`.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    let digits_end = text.find(|c: char| !c.is_ascii_digit())?;
-    let (digits, unit) = text.split_at(digits_end);
-    let number: u64 = digits.parse().ok()?;
-    match unit.trim() {
-        "ms" => Some(Duration::from_millis(number)),
-        "s" => Some(Duration::from_secs(number)),
-        "m" => number.checked_mul(60).map(Duration::from_secs),
-        "h" => number.checked_mul(3600).map(Duration::from_secs),
-        "d" => number.checked_mul(86_400).map(Duration::from_secs),
-        _ => None,
+    const UNITS: [(&str, u64); 5] = [("d", 86_400), ("h", 3600), ("m", 60), ("s", 1), ("ms", 0)];
+    let (mut units, mut rest, mut total) = (UNITS.iter(), text, Duration::ZERO);
+    loop {
+        let (digits, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
+        let (unit, tail) =
+            tail.split_at(tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len()));
+        let number: u64 = digits.parse().ok()?;
+        // The search skips the larger units, so `30m1h` and `1m1m` are refused as typos.
+        total = total.checked_add(match units.find(|(name, _)| *name == unit.trim())? {
+            ("ms", _) => Duration::from_millis(number),
+            (_, seconds) => Duration::from_secs(number.checked_mul(*seconds)?),
+        })?;
+        if tail.is_empty() {
+            return Some(total);
+        }
+        rest = tail;
     }
 }
 
@@ -98,6 +105,18 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_duration_is_the_sum_of_its_parts_in_falling_units() {
+        for (text, millis) in
+            [("0s", 0), ("5 m", 300_000), ("1h30m", 5_400_000), ("1m 5ms", 60_005)]
+        {
+            assert_eq!(parse_duration(text), Some(Duration::from_millis(millis)), "{text}");
+        }
+        for text in ["", "5", "h", "1h30", "30m1h", "1m1m", "1.5h", "-1s", "999999999999999999d"] {
+            assert_eq!(parse_duration(text), None, "{text}");
+        }
+    }
 
     #[test]
     fn line_endings_or_a_byte_order_mark_do_not_change_the_text() {

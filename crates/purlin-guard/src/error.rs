@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, error::Error, io, sync::Arc, time::Duration};
 
-use purlin_core::{Advice, Outcome};
+use purlin_core::{Advice, Outcome, error::OutcomeMark};
 use serde::{Deserialize, Serialize};
 
 /// A guard refused a call. The call was not done, and may be retried after a pause.
@@ -95,13 +95,13 @@ impl AttemptError for io::Error {}
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Classified<E> {
     /// The dependency failed, and the attempt had no effect.
-    #[error("{0}")]
+    #[error("{0}{mark}", mark = Outcome::NotDone.mark())]
     NotDone(E),
     /// The dependency failed, and the attempt may have had an effect.
-    #[error("{0}")]
+    #[error("{0}{mark}", mark = Outcome::Unknown.mark())]
     Unknown(E),
     /// The dependency rejected an invalid request. It is never retried and opens no breaker.
-    #[error("{0}")]
+    #[error("{0}{mark}", mark = Outcome::NotDone.mark())]
     Invalid(E),
 }
 
@@ -127,10 +127,11 @@ pub enum GuardError<E> {
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// An attempt was dropped at its timeout. It may have had an effect.
-    #[error("no result within {0:?}")]
+    #[error("no result within {0:?}{mark}", mark = Outcome::Unknown.mark())]
     Timeout(Duration),
     /// An attempt returned this error.
-    #[error("{0}")]
+    // `Display` has no bound `E: AttemptError`, so only a mark of `E` can rule out an effect.
+    #[error("{0}{mark}", mark = OutcomeMark::unknown_unless_marked())]
     Failed(E),
 }
 

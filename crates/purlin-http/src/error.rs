@@ -16,7 +16,7 @@ pub enum Error {
         reason: String,
     },
     /// The connection ended before the response began. The request may have been served.
-    #[error("no response from {server}: {reason}")]
+    #[error("no response from {server}: {reason}{mark}", mark = self.outcome().mark())]
     NoResponse {
         /// The host and port of the URL.
         server: String,
@@ -24,7 +24,7 @@ pub enum Error {
         reason: String,
     },
     /// The connection ended before the body did.
-    #[error("incomplete response from {server}: {reason}")]
+    #[error("incomplete response from {server}: {reason}{mark}", mark = self.outcome().mark())]
     Incomplete {
         /// The host and port of the URL.
         server: String,
@@ -32,7 +32,10 @@ pub enum Error {
         reason: String,
     },
     /// The body is longer than the caller allowed.
-    #[error("response from {server} exceeds limit of {bytes_max} bytes")]
+    #[error(
+        "response from {server} exceeds limit of {bytes_max} bytes{mark}",
+        mark = self.outcome().mark()
+    )]
     TooLarge {
         /// The host and port of the URL.
         server: String,

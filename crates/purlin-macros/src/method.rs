@@ -251,19 +251,30 @@ fn read_timer(attr: &Attribute, name: &Ident) -> syn::Result<Option<Duration>> {
     Ok(every)
 }
 
+/// Parses a duration above zero.
 pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
-    let unit_at = text.find(|c: char| !c.is_ascii_digit())?;
-    let number: u64 = text[..unit_at].parse().ok()?;
-    let millis = match &text[unit_at..] {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return None,
-    };
-    let every = Duration::from_millis(number.checked_mul(millis)?);
-    (!every.is_zero()).then_some(every)
+    parse_delay(text).filter(|it| !it.is_zero() && u64::try_from(it.as_millis()).is_ok())
+}
+
+/// Repeats `purlin_core::text::parse_duration`, because both crates are in the lowest layer.
+pub(crate) fn parse_delay(text: &str) -> Option<Duration> {
+    const UNITS: [(&str, u64); 5] = [("d", 86_400), ("h", 3600), ("m", 60), ("s", 1), ("ms", 0)];
+    let (mut units, mut rest, mut total) = (UNITS.iter(), text, Duration::ZERO);
+    loop {
+        let (digits, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
+        let (unit, tail) =
+            tail.split_at(tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len()));
+        let number: u64 = digits.parse().ok()?;
+        // The search skips the larger units, so `30m1h` and `1m1m` are refused as typos.
+        total = total.checked_add(match units.find(|(name, _)| *name == unit.trim())? {
+            ("ms", _) => Duration::from_millis(number),
+            (_, seconds) => Duration::from_secs(number.checked_mul(*seconds)?),
+        })?;
+        if tail.is_empty() {
+            return Some(total);
+        }
+        rest = tail;
+    }
 }
 
 /// Suggests the attribute that `word` is probably a typo or synonym of.

@@ -3,6 +3,8 @@
 //! An invalid option or method is reported and left out. The rest is still generated, so that the
 //! compiler reports few follow-up errors.
 
+mod body;
+mod cron;
 mod handler;
 mod options;
 #[cfg(test)]
@@ -104,9 +106,10 @@ pub(crate) fn expand(which: &Macro, options: TokenStream, input: TokenStream) ->
     };
     let mut errors = Errors(None);
     let options = Options::read(which.attribute, options, &mut errors);
+    let krate = errors.record(options.krate()).flatten().unwrap_or_else(|| quote!(::purlin::work));
     let block = Block {
-        krate: errors.record(options.krate()).flatten().unwrap_or_else(|| quote!(::purlin::work)),
-        handlers: read_handlers(which, &mut item, &mut errors),
+        handlers: read_handlers(which, &krate, &mut item, &mut errors),
+        krate,
         ty: (*item.self_ty).clone(),
         source: input.to_string(),
         options,
@@ -135,7 +138,12 @@ fn read_impl(word: &str, input: TokenStream) -> syn::Result<(ItemImpl, Ident)> {
 }
 
 /// Reads the marked methods, and those that a step names as its undo.
-fn read_handlers(which: &Macro, item: &mut ItemImpl, errors: &mut Errors) -> Vec<Handler> {
+fn read_handlers(
+    which: &Macro,
+    krate: &TokenStream,
+    item: &mut ItemImpl,
+    errors: &mut Errors,
+) -> Vec<Handler> {
     let mut methods = Vec::new();
     for member in &mut item.items {
         if let ImplItem::Fn(method) = member {
@@ -158,8 +166,15 @@ fn read_handlers(which: &Macro, item: &mut ItemImpl, errors: &mut Errors) -> Vec
             }
         }
     }
+    let is_step = |role: &Option<(&str, Options)>| matches!(role, Some(("step", _)));
+    let steps = methods.iter().filter(|(role, _)| is_step(role));
+    let steps: Vec<Ident> = steps.map(|(_, method)| method.sig.ident.clone()).collect();
     let read = |(role, method): (Option<_>, &mut ImplItemFn)| {
         let (role, options) = role?;
+        match role {
+            "run" => body::inspect_run(method, &steps, errors),
+            _ => body::keep_sources(method, krate),
+        }
         errors.record(Handler::read(role, options, method, &item.self_ty))
     };
     methods.into_iter().filter_map(read).collect()

@@ -59,13 +59,16 @@ pub enum CallError {
     Expired(Duration),
     /// The deadline passed while the callee was handling the request, or after the request left
     /// this node. It may have run or may still run. Retry only if the callee can detect duplicates.
-    #[error("no reply within {0:?}")]
+    #[error("no reply within {0:?}{mark}", mark = self.outcome().mark())]
     NoReply(Duration),
     /// The callee exited with the request still waiting in its mailbox. It never ran.
     #[error("the process exited ({0}) before it handled the request")]
     ExitedBefore(ExitReason),
     /// The callee exited while handling the request, which may have partly taken effect.
-    #[error("the process exited ({0}) while it handled the request")]
+    #[error(
+        "the process exited ({0}) while it handled the request{mark}",
+        mark = self.outcome().mark()
+    )]
     ExitedDuring(ExitReason),
     /// A process called itself, which would deadlock. Nothing ran.
     #[error("a process cannot call itself: the call would deadlock")]
@@ -99,13 +102,16 @@ pub enum CallError {
         bytes_max: usize,
     },
     /// The callee handled the request, but its reply could not be decoded.
-    #[error("the reply cannot be decoded: {0}")]
+    #[error("the reply cannot be decoded: {0}{mark}", mark = self.outcome().mark())]
     ReplyUndecodable(String),
     /// This node has no connection to the callee's node. Nothing was sent.
     #[error("node {0} cannot be reached")]
     Unreachable(NodeId),
     /// The connection broke after the request was sent: it may have run.
-    #[error("the connection to node {0} broke before a reply arrived")]
+    #[error(
+        "the connection to node {0} broke before a reply arrived{mark}",
+        mark = self.outcome().mark()
+    )]
     Disconnected(NodeId),
     /// The callee's node is draining or shutting down and accepts no new work. Nothing ran.
     #[error("the node is draining and accepts no new work")]
@@ -339,10 +345,10 @@ pub enum SpawnError {
         reason: String,
     },
     /// `init` failed, panicked, or was interrupted.
-    #[error("init exited: {0}")]
+    #[error("init exited: {0}{mark}", mark = self.outcome().mark())]
     Init(ExitReason),
     /// `init` took longer than [`SpawnOptions::start_within`](crate::SpawnOptions::start_within).
-    #[error("init did not finish within {0:?}")]
+    #[error("init did not finish within {0:?}{mark}", mark = self.outcome().mark())]
     InitTooSlow(Duration),
     /// The node already runs as many processes as its limits allow.
     #[error("{live} processes are alive; the limit is {processes_max}")]

@@ -51,7 +51,7 @@ impl RequestError {
 
 /// An error from an external service that implements the traits of this crate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{service}: {why}")]
+#[error("{service}: {why}{mark}", mark = outcome.mark())]
 pub struct ServiceError {
     /// The name of the service.
     pub service: &'static str,
@@ -174,7 +174,8 @@ pub enum CommandError {
     /// This command panicked. It may be partly applied, and is not retried.
     #[error(
         "the command panicked at index {index} and halted the machine: {why}; `purlin raft \
-         resume GROUP` skips it"
+         resume GROUP` skips it{mark}",
+        mark = self.outcome().mark()
     )]
     Poisoned {
         /// The command's log index.
@@ -198,10 +199,10 @@ pub enum CommandError {
     SessionsFull(u64),
     /// The command was sent, but the deadline passed or the leader changed before a reply. It may
     /// have been applied, or may be applied later.
-    #[error("the command timed out; it may have been done")]
+    #[error("the command timed out; it may have been done{mark}", mark = self.outcome().mark())]
     Unknown,
     /// The command was applied, but its reply is no longer kept or cannot be decoded.
-    #[error("the command was done, but its reply is lost: {0}")]
+    #[error("the command was done, but its reply is lost: {0}{mark}", mark = self.outcome().mark())]
     ReplyLost(String),
     /// The member policy does not grant coordination to this node. The text names the grant.
     #[error("{0}")]

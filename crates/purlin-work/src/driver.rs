@@ -69,7 +69,7 @@ pub(crate) struct Driver {
 impl Driver {
     pub(crate) fn new(work: Work, inbox: mpsc::UnboundedReceiver<Message>, rng: Rng) -> Self {
         Self {
-            runner: Runner::new(work.inner.runner.clone(), rng),
+            runner: Runner::new(work.inner.runner.clone(), work.store().name() != "embedded", rng),
             batcher: Batcher::new(work.inner.request_timeout),
             work,
             inbox,

@@ -10,7 +10,9 @@ use purlin_work_engine::{
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::{JobHandle, Kind, Unique, Work, WorkError, backoff::millis, batcher::encoded_len};
+use crate::{
+    JobHandle, Kind, Unique, Work, WorkError, backoff::millis, batcher::encoded_len, json,
+};
 
 /// [`Work::enqueue_all`] ends a command at either bound, so that other commands are not delayed.
 const CHUNK_JOBS_MAX: usize = 1_000;
@@ -93,8 +95,7 @@ impl<R> Enqueue<R> {
 
     /// Attaches up to 8 KiB of data, which is never encrypted.
     pub fn metadata(mut self, metadata: &(impl Serialize + ?Sized)) -> Self {
-        self.draft.job.metadata =
-            Some(self.draft.json("metadata", serde_json::to_string(metadata)));
+        self.draft.job.metadata = Some(self.draft.json("metadata", json::to_string(metadata)));
         self
     }
 
@@ -219,7 +220,7 @@ impl Work {
     /// If no node has ever registered the kind, the job waits for a handler. It has the default
     /// options, so it is neither unique nor encrypted.
     pub fn job(&self, kind: &str, args: &(impl Serialize + ?Sized)) -> Enqueue<Value> {
-        let draft = Draft::new(kind, serde_json::to_string(args));
+        let draft = Draft::new(kind, json::to_string(args));
         Enqueue { work: self.clone(), draft, result: PhantomData }
     }
 

@@ -13,7 +13,7 @@ use purlin_work_engine::{Command, JobDetail, JobId};
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
-use crate::{JobError, Work, WorkError};
+use crate::{JobError, Work, WorkError, error::Verdict};
 
 /// One try of a job, as its handler sees it. Cheap to clone.
 #[derive(Clone)]
@@ -86,7 +86,8 @@ impl Job {
     /// Decodes the arguments.
     ///
     /// # Errors
-    /// A mismatch fails only this try, because a node with another release may decode them.
+    /// Returning this error costs no try, and leaves the job to other nodes. If none can decode the
+    /// arguments, the job is parked until a node registers its kind again.
     pub fn args<A: DeserializeOwned>(&self) -> Result<A, JobError> {
         serde_json::from_str(self.args_json()).map_err(|error| self.undecodable(&error))
     }
@@ -188,10 +189,10 @@ impl Job {
 
     /// Describes a decoding error. The decoder quotes values, so its text is omitted for secrets.
     pub(crate) fn undecodable(&self, error: &dyn fmt::Display) -> JobError {
-        match self.0.decrypted {
-            Ok(None) => format!("the arguments do not fit this node's handler: {error}").into(),
+        JobError(Verdict::Unfit(match self.0.decrypted {
+            Ok(None) => format!("the arguments do not fit this node's handler: {error}"),
             _ => "the encrypted arguments do not fit this node's handler".into(),
-        }
+        }))
     }
 
     pub(crate) fn set_cancel_requested(&self) {

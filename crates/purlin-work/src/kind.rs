@@ -137,6 +137,11 @@ impl Kind {
         self.0.spec.workflow
     }
 
+    /// Sets the version of a plain job's kind that has none.
+    pub(crate) fn or_version(self, version: u64) -> Self {
+        if self.0.spec.version == 0 && !self.is_workflow() { self.version(version) } else { self }
+    }
+
     pub(crate) fn is_encrypted(&self) -> bool {
         self.0.rules.encrypted
     }

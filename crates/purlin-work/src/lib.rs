@@ -36,6 +36,8 @@ mod backoff;
 mod batcher;
 #[cfg(feature = "conformance")]
 pub mod conformance;
+#[doc(hidden)]
+pub mod conversion;
 mod cron;
 mod driver;
 mod duties;
@@ -43,6 +45,7 @@ mod enqueue;
 mod error;
 mod handle;
 mod job;
+mod json;
 mod keys;
 mod kind;
 #[cfg(feature = "postgres")]

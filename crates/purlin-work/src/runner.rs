@@ -4,6 +4,9 @@
 //! [`purlin_services::keeper`]. Unlike a keeper's lease, it is also renewed by each claim, and is
 //! not renewed while no job runs. After losing the lease, the runner stops all handlers and starts
 //! a new session.
+//!
+//! No other node can claim the jobs of a store that belongs to this node. There the lease ends only
+//! when the store says so, and handlers keep running while it is unavailable.
 
 mod claim;
 #[cfg(test)]
@@ -21,6 +24,8 @@ use self::claim::{Claim, Stage, StopReason};
 use crate::{JobError, Kind};
 
 const CLAIM_MAX: u32 = 1_000;
+/// Longer than any process runs.
+const UNLIMITED: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
 
 /// The result of a handler. `None` if its future was dropped.
 pub(crate) type HandlerResult = Option<Result<String, JobError>>;
@@ -119,6 +124,8 @@ pub(crate) struct Runner {
     claim_sent: bool,
     leaves_pending: usize,
     lease: Duration,
+    /// Whether other nodes can claim jobs from the store.
+    is_shared: bool,
     usable_until: Instant,
     heartbeat_at: Instant,
     drain_at: Option<Instant>,
@@ -128,8 +135,9 @@ pub(crate) struct Runner {
 }
 
 impl Runner {
-    pub(crate) fn new(spec: RunnerSpec, rng: Rng) -> Self {
+    pub(crate) fn new(spec: RunnerSpec, is_shared: bool, rng: Rng) -> Self {
         Self {
+            is_shared,
             lease: Duration::from_millis(spec.lease_ms),
             spec,
             register_at: None,
@@ -271,7 +279,8 @@ impl Runner {
     }
 
     fn renewed(&mut self, now: Instant, sent_at: Instant, reply: Reply, out: &mut Vec<Output>) {
-        let usable_until = self.usable_until.max(sent_at + usable_for(self.lease));
+        let usable = if self.is_shared { usable_for(self.lease) } else { UNLIMITED };
+        let usable_until = self.usable_until.max(sent_at + usable);
         match reply {
             // Another node may have these jobs by now. The repeated claim shows which remain.
             Reply::Claimed(jobs) if now >= usable_until && !jobs.is_empty() => return,
@@ -301,7 +310,7 @@ impl Runner {
                 ending: Ending::Release,
             }));
         };
-        let claim = Claim::new(now, job, kind.clone());
+        let claim = Claim::new(now, &claimed, kind.clone());
         self.check_at = earliest(self.check_at, claim.deadline);
         self.claims.insert(token, claim);
         out.push(Output::Start(Box::new(claimed)));

@@ -88,7 +88,7 @@ pub enum StoreError {
     #[error("{0}")]
     Unavailable(String),
     /// The batch may have been stored. Its commands are safe to repeat.
-    #[error("{0}")]
+    #[error("{0}{mark}", mark = self.outcome().mark())]
     Unknown(String),
     /// The batch has this many bytes, which is too large. Nothing was done. Split it.
     #[error("batch of {0} bytes exceeds limit {BATCH_BYTES_MAX}")]

@@ -11,7 +11,7 @@ use tracing::Instrument as _;
 use crate::{
     Job, JobError,
     driver::{Hold, Message},
-    error::panic_message,
+    error::{Verdict, panic_message},
     runner::{HandlerResult, Input},
 };
 
@@ -75,6 +75,9 @@ impl Task {
         if let Some(error) = final_error {
             tracing::warn!(job = job.id, kind = job.kind, error, "a job failed and is not retried");
         }
+        if let Ending::Decline { reason } = ending {
+            tracing::warn!(job = job.id, kind = job.kind, reason, "this node cannot run a job");
+        }
         let waited_ms = job.started_at.unwrap_or_default().saturating_sub(job.run_at);
         metrics::counter!("purlin_work_tries_total", "kind" => job.kind.clone(), "result" => result).increment(1);
         metrics::histogram!("purlin_work_run_seconds", "kind" => job.kind.clone())
@@ -120,7 +123,9 @@ impl Drop for Completion {
 async fn run_handler(job: &Job) -> HandlerResult {
     let (kind, handler) = job.work().inner.worker.lock().find(job.kind()).cloned()?;
     let reason = match job.decryption_error() {
-        Some(error) => error.clone(),
+        Some(error) if kind.is_workflow() => error.clone(),
+        // Another node may have the key.
+        Some(error) => return Some(Err(JobError(Verdict::Unfit(error.clone())))),
         None => {
             match AssertUnwindSafe(async { handler.run(job.clone()).await }).catch_unwind().await {
                 Ok(result) => return Some(result),

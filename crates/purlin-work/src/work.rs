@@ -178,7 +178,7 @@ impl Work {
     pub fn activate(&self) {
         self.inner.activated.call_once(|| {
             let Some(inbox) = self.inner.inbox.lock().take() else { return };
-            let work = Self { inner: Arc::clone(&self.inner), owner: None };
+            let work = self.unowned();
             let driver = Driver::new(work.clone(), inbox, self.inner.rng.lock().fork());
             self.spawn(Box::pin(driver.run()));
             self.spawn(Box::pin(duties::run(work.clone())));
@@ -343,7 +343,12 @@ impl Work {
         answer.unwrap_or(Err(last_error))
     }
 
-    fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+    /// Returns a handle that does not keep the service alive.
+    pub(crate) fn unowned(&self) -> Self {
+        Self { inner: Arc::clone(&self.inner), owner: None }
+    }
+
+    pub(crate) fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
         let stopped = self.inner.stopped.clone();
         tokio::spawn(async move {
             tokio::select! {

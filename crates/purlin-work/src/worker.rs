@@ -2,6 +2,7 @@
 
 use std::{fmt, future::Future, pin::Pin, sync::Arc};
 
+use purlin_core::Fnv1a;
 use purlin_work_engine::{Command, Engine, Now, RunnerSpec};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -29,6 +30,8 @@ pub struct Worker {
     handlers: Vec<(Kind, Arc<dyn Handler>)>,
     queues: Vec<(String, u32)>,
     cron: Vec<Cron>,
+    /// How often the node has added handlers.
+    registrations: u64,
 }
 
 impl Worker {
@@ -163,8 +166,13 @@ impl Work {
         all.handlers.extend(new.handlers);
         all.queues.retain(|(old, _)| new.queues.iter().all(|(name, _)| name != old));
         all.queues.extend(new.queues);
+        all.registrations += 1;
+        // No hash of the code covers the types inside the arguments. So each registration is its
+        // own version, and a job that it cannot decode is offered to every other.
+        let registration = format!("{:?} {}", self.inner.runner.id, all.registrations);
+        let version = Fnv1a::hash(registration.as_bytes());
         self.send(Message::Input(Input::Offered {
-            kinds: all.kinds(),
+            kinds: all.kinds().into_iter().map(|kind| kind.or_version(version)).collect(),
             queues: all.queues.clone(),
         }));
         // Dropping a handler runs the application's code, which must not hold this lock.

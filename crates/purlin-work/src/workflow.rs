@@ -15,6 +15,7 @@
 //! - `journal` and `execution`: the pure core, which decides what runs next and how a claim ends
 //! - `run` and `driver`: the shell, which polls `run`, runs steps and stores the journal
 //! - `rehearsal`: the same core without the driver, and therefore without effects
+//! - `wake`: workflows that wait for a signal that new code lacks
 //! - `handle`: signals, queries and parked workflows
 
 mod call;
@@ -27,6 +28,7 @@ mod journal;
 mod rehearsal;
 mod run;
 mod step;
+mod wake;
 
 use std::sync::Arc;
 
@@ -59,7 +61,7 @@ impl Work {
     /// Rehearses the unfinished workflows of this kind, and then runs those that fit on this node.
     ///
     /// The others stay on nodes with another [version](Workflow::version). Without such a node they
-    /// are parked until one starts.
+    /// are parked until one starts. A workflow that waits for other signals than this code is woken.
     ///
     /// # Errors
     /// [`WorkError::Invalid`] if names clash or an undo is missing. Safe to repeat after any error.
@@ -69,7 +71,8 @@ impl Work {
         // A changed type may leave the hash unchanged. Code that stops a workflow takes another
         // version, so that the old nodes are not excluded with it.
         let unfit = workflow.version.update(b"unfit");
-        let rehearsal = Box::pin(self.exclude_unfit(&workflow, unfit.finish())).await?;
+        let nodes = Box::pin(self.serving_nodes(workflow.name())).await?;
+        let (rehearsal, stranded) = Box::pin(self.exclude_unfit(&workflow, unfit.finish())).await?;
         let version = if rehearsal.stopped.is_empty() { workflow.version } else { unfit };
         let served = Arc::clone(&workflow);
         let handler = move |job: Job| -> Running { Box::pin(driver::drive(served.clone(), job)) };
@@ -80,6 +83,8 @@ impl Work {
                 worker.at_once(kind.to_spec().queue.as_deref().unwrap_or(DEFAULT_QUEUE), limit);
         }
         self.register(worker.handler(kind, Arc::new(handler))).await?;
+        Box::pin(self.wake(&stranded)).await?;
+        self.spawn(Box::pin(self.unowned().wake_after_deploys(Arc::downgrade(&workflow), nodes)));
         let mut registry = self.inner.workflows.0.lock();
         registry.retain(|other| other.name() != workflow.name());
         registry.push(workflow);

@@ -103,10 +103,16 @@ pub enum ManageError {
     Stopped(String),
     /// The request was in progress at the deadline or a leader change. It may be partly or fully
     /// done.
-    #[error("group {0} did not reply in time; the request may have been done")]
+    #[error(
+        "group {0} did not reply in time; the request may have been done{mark}",
+        mark = self.outcome().mark()
+    )]
     Unknown(String),
     /// This node has left the group but could not delete the group's data from its disk. Retry.
-    #[error("left group {group} but could not delete its log: {why}")]
+    #[error(
+        "left group {group} but could not delete its log: {why}{mark}",
+        mark = self.outcome().mark()
+    )]
     Kept {
         /// The name of the group.
         group: String,

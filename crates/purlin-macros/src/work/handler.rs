@@ -1,7 +1,7 @@
 //! Parses one marked method, and generates the code that passes stored arguments to it.
 
 use proc_macro2::{Span, TokenStream};
-use quote::{format_ident, quote, quote_spanned};
+use quote::{format_ident, quote};
 use syn::{
     Attribute, Error, FnArg, GenericArgument, Ident, ImplItemFn, Pat, PathArguments, ReceiverKind,
     ReturnType, Safety, Signature, Type, Visibility, ext::IdentExt,
@@ -134,7 +134,7 @@ impl Handler {
             }
         };
         let context = self.has_context.then(|| quote!(&#wrap(_context),));
-        let into = quote_spanned!(name.span()=> ::core::convert::Into::<#krate::JobError>::into);
+        let into = super::body::converter(krate, name.span());
         quote! {{
             let this = ::std::sync::Arc::clone(&this);
             move |_context: #context_ty, _input: #input_ty| {

@@ -150,7 +150,7 @@ fn ungroup(value: &Expr) -> &Expr {
     }
 }
 
-fn text(value: &Expr) -> Option<&LitStr> {
+pub(super) fn text(value: &Expr) -> Option<&LitStr> {
     let Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) = ungroup(value) else { return None };
     Some(text)
 }
@@ -181,7 +181,8 @@ fn duration(value: &Expr) -> syn::Result<TokenStream> {
     if !matches!(ungroup(value), Expr::Lit(_)) {
         return Ok(quote!(#value));
     }
-    let message = r#"expected a duration above zero, such as "250ms", "30s", "5m", "1h" or "2d""#;
+    let message =
+        r#"expected a duration above zero, such as "250ms", "30s", "5m", "1h30m" or "2d""#;
     let parsed = text(value).and_then(|text| duration_tokens(&text.value()));
     parsed.ok_or_else(|| Error::new_spanned(value, message))
 }

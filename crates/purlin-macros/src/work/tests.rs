@@ -82,6 +82,34 @@ fn an_invalid_workflow_gives_one_error_with_the_remedy() {
 }
 
 #[test]
+fn a_mistyped_duration_in_run_does_not_compile() {
+    for call in [r#"flow.sleep("1 hour")"#, r#"flow.signal::<Go>().key(1).within("2w")"#] {
+        let valid = r#"flow.sleep("1h30m"); flow.sleep("0s"); other.sleep("soon");"#;
+        let run = RUN.replace("BODY", &format!("-> Result<(), E> {{ {valid} {call}.await }}"));
+        assert_error(&WORKFLOW, &format!("impl Shop {{ {run} }}"), "expected a duration");
+    }
+}
+
+#[test]
+fn an_invalid_cron_expression_does_not_compile() {
+    for (expression, expected) in [
+        ("0 7 * *", "found 4"),
+        ("0 25 * * *", "the hour is"),
+        ("*/0 * * * *", "the minute is"),
+        ("0 9-5 * * *", "the hour is"),
+        ("0 7 * * Mon-Fir", "the day of week is"),
+        ("0 0 30 Feb *", "no date matches"),
+        ("@reboot", "use @hourly"),
+    ] {
+        let block = format!("impl Shop {{ #[cron({expression:?})] async fn send(&self) BODY }}");
+        assert_error(&WORKER, &block, expected);
+    }
+    for valid in ["@Daily", "5/15 * * * * *", "0 7 L Jan,7 Fri-Sun", "0 0 15W * ?", "0 0 * * 5#2"] {
+        assert_eq!(super::cron::check(valid), Ok(()), "{valid}");
+    }
+}
+
+#[test]
 fn stored_names_are_in_snake_case() {
     let names = ["Mailer", "PlaceOrder", "S3Upload", "PDF"].map(snake_case);
     assert_eq!(names, ["mailer", "place_order", "s3_upload", "pdf"]);

@@ -126,6 +126,9 @@ fn cron(block: &Block, job: &Handler) -> syn::Result<TokenStream> {
         let message = format!("a schedule has no value for `{argument}`; take only `&Job`");
         return Err(Error::new(argument.span(), message));
     }
+    if let Err(reason) = super::cron::check(&schedule.value()) {
+        return Err(Error::new(schedule.span(), format!("invalid cron expression: {reason}")));
+    }
     let missed = match job.options.text("missed").as_deref() {
         None => quote!(),
         Some("skip") => quote!(.missed(#krate::engine::MissedTicks::Skip)),

@@ -22,10 +22,13 @@ pub enum CallError {
         max: usize,
     },
     /// No reply by the deadline. The request may have run, or may still run.
-    #[error("no reply by the deadline")]
+    #[error("no reply by the deadline{mark}", mark = self.outcome().mark())]
     Deadline,
     /// The connection ended before the reply. The request may have run.
-    #[error("connection to {peer} ended before the reply: {cause}")]
+    #[error(
+        "connection to {peer} ended before the reply: {cause}{mark}",
+        mark = self.outcome().mark()
+    )]
     Lost {
         /// The node that was called.
         peer: NodeId,
@@ -56,16 +59,16 @@ pub enum CallError {
     #[error("draining: {0}")]
     Draining(String),
     /// The handler panicked and may have done part of its work.
-    #[error("handler panicked: {0}")]
+    #[error("handler panicked: {0}{mark}", mark = self.outcome().mark())]
     Panicked(String),
     /// The handler ended without an answer, for instance because its process died.
-    #[error("abandoned: {0}")]
+    #[error("abandoned: {0}{mark}", mark = self.outcome().mark())]
     Abandoned(String),
     /// The handler ran, but its reply could not be sent: too large, or not encodable.
-    #[error("reply cannot be sent: {0}")]
+    #[error("reply cannot be sent: {0}{mark}", mark = self.outcome().mark())]
     ReplyUnsendable(String),
     /// The handler ran, but its reply cannot be decoded here: the two sides use different types.
-    #[error("reply cannot be decoded: {0}")]
+    #[error("reply cannot be decoded: {0}{mark}", mark = self.outcome().mark())]
     BadReply(String),
     /// The target process does not exist. Returned by handlers that forward to processes.
     #[error("no such process: {0}")]
@@ -75,7 +78,7 @@ pub enum CallError {
     #[error("stale: {0}")]
     Stale(String),
     /// A failure with an unknown code, sent by a newer version.
-    #[error("failed with unknown code: {0}")]
+    #[error("failed with unknown code: {0}{mark}", mark = self.outcome().mark())]
     Other(String),
     /// The caller's guard refused the call. Nothing was sent.
     #[error(transparent)]

@@ -33,7 +33,7 @@ pub enum AppendError {
     Write(String),
     /// This or an earlier flush failed. Whether the record survives a crash is unknown, so the log
     /// refuses all appends until the node is restarted.
-    #[error("flush failed, the log is stopped: {0}")]
+    #[error("flush failed, the log is stopped: {0}{mark}", mark = self.outcome().mark())]
     Flush(String),
     /// The entry index is out of sequence or already purged. Nothing was written.
     #[error(

@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use purlin_core::{Instant, Rng};
 use purlin_work_engine::{
-    Ending, JobId, JobView,
-    limits::{JSON_BYTES_MAX, TEXT_BYTES_MAX},
+    Ending, JobDetail, JobId,
+    limits::{JSON_BYTES_MAX, TEXT_BYTES_MAX, UNFIT_VERSIONS_MAX},
 };
 
 use super::HandlerResult;
 use crate::{JobError, Kind, backoff::millis, error::Verdict};
+
+const CIRCULATION_PAUSE_MS: u64 = 5_000;
 
 pub(super) struct Claim {
     pub(super) id: JobId,
@@ -19,6 +21,8 @@ pub(super) struct Claim {
     pub(super) deadline: Option<Instant>,
     attempt: u32,
     timeout: Option<Duration>,
+    /// Whether as many versions have declined the job as the engine remembers.
+    has_circulated: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,11 +45,21 @@ pub(super) enum StopReason {
 }
 
 impl Claim {
-    pub(super) fn new(now: Instant, job: &JobView, kind: Kind) -> Self {
+    pub(super) fn new(now: Instant, claimed: &JobDetail, kind: Kind) -> Self {
+        let (job, has_circulated) =
+            (&claimed.job, claimed.unfit_versions.len() >= UNFIT_VERSIONS_MAX);
         // Each step of a workflow has its own timeout.
         let timeout = job.timeout_ms.filter(|_| !kind.is_workflow()).map(Duration::from_millis);
         let deadline = timeout.map(|timeout| now + timeout);
-        Self { id: job.id, kind, stage: Stage::Running, deadline, attempt: job.attempt, timeout }
+        Self {
+            id: job.id,
+            kind,
+            stage: Stage::Running,
+            deadline,
+            attempt: job.attempt,
+            timeout,
+            has_circulated,
+        }
     }
 
     pub(super) fn end(&mut self, result: HandlerResult, rng: &mut Rng) -> Ending {
@@ -54,6 +68,7 @@ impl Claim {
             Stage::Running | Stage::Ended => None,
         };
         (self.stage, self.deadline) = (Stage::Ended, None);
+        let must_pause = self.has_circulated && rng.next_u64() & 1 == 0;
         let mut failure = |error, retry_in: Option<Duration>| {
             let backoff = || self.kind.retry_delay(self.attempt, rng.next_u64());
             Ending::Error { error, retry_in_ms: millis(retry_in.unwrap_or_else(backoff)) }
@@ -70,7 +85,13 @@ impl Claim {
                 (_, Some(StopReason::TimedOut)) => {
                     failure(format!("timed out after {:?}", self.timeout.unwrap_or_default()), None)
                 }
-                (Some(Err(Verdict::Fail { why, retry_in })), None) => failure(why, retry_in),
+                (Some(Err(Verdict::Fail { why, retry_in, .. })), None) => failure(why, retry_in),
+                // The engine forgets the oldest refusal. With more nodes than it remembers, the job
+                // would circulate without a pause.
+                (Some(Err(Verdict::Unfit(_))), None) if must_pause => {
+                    Ending::Snooze { delay_ms: CIRCULATION_PAUSE_MS }
+                }
+                (Some(Err(Verdict::Unfit(reason))), None) => Ending::Decline { reason },
                 (Some(Err(Verdict::Cancel(reason))), None) => Ending::Cancel { reason },
                 (Some(Err(Verdict::Discard(error))), None) => Ending::Discard { error },
                 (Some(Err(Verdict::Snooze(delay))), None) => {

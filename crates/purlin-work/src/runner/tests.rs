@@ -25,7 +25,7 @@ impl Scenario {
     fn new(kind: Kind) -> Self {
         let spec = RunnerSpec { lease_ms: 8000, ..RunnerSpec::default() };
         let mut scenario =
-            Self { runner: Runner::new(spec, Rng::from_seed(1)), engine: Engine::default() };
+            Self { runner: Runner::new(spec, true, Rng::from_seed(1)), engine: Engine::default() };
         scenario.step(0, Input::Offered { kinds: vec![kind], queues: Vec::new() });
         scenario.exchange(0, 0, Vec::new());
         scenario

@@ -2,6 +2,7 @@
 //!
 //! A log record is a batch followed by its wall time and its log time, each a little-endian `u64`.
 
+mod log_clock;
 mod snapshot;
 
 use std::{
@@ -17,6 +18,7 @@ use purlin_store::{AppendError, Disk, DiskLock, Log, LogConfig, Lsn, Pace, recor
 use purlin_work_engine::{Command, Engine, Now, Query, QueryResult, Reply, sabotage::Sabotage};
 use tokio::{sync::Mutex, task::JoinHandle};
 
+use self::log_clock::LogClock;
 use super::{
     Store, StoreError, StoreFuture, format,
     replica::{self, Replica, SNAPSHOT_EVERY_BYTES, offload, snapshot_threshold, unknown},
@@ -45,8 +47,9 @@ impl EmbeddedConfig {
 ///
 /// On a full disk, commands are not done until space is freed. After a failed flush, commands are
 /// refused until the store is reopened. Queries work in both cases. Leases and rate limits do not
-/// count the time during which the store is closed.
+/// count the time during which the store is closed or cannot write.
 pub struct EmbeddedStore {
+    clock: Arc<LogClock>,
     replica: Arc<Replica>,
     /// Orders the batches. Holds `None` if the store is in memory or closed.
     files: Arc<Mutex<Option<Files>>>,
@@ -77,13 +80,10 @@ impl EmbeddedStore {
     }
 
     fn new(engine: Engine, files: Option<Files>, clock: Arc<dyn Clock>) -> Self {
-        let (base_ms, opened) = (engine.now().log_ms, clock.now());
-        let now = move || {
-            let open_ms = u64::try_from((clock.now() - opened).as_millis()).unwrap_or(u64::MAX);
-            Now { wall_ms: clock.wall().as_millis(), log_ms: base_ms.saturating_add(open_ms) }
-        };
-        let replica = Arc::new(Replica::new(engine, Box::new(now)));
-        Self { replica, files: Arc::new(Mutex::new(files)) }
+        let clock = Arc::new(LogClock::new(clock, engine.now().log_ms));
+        let reader = Arc::clone(&clock);
+        let replica = Arc::new(Replica::new(engine, Box::new(move || reader.now())));
+        Self { clock, replica, files: Arc::new(Mutex::new(files)) }
     }
 }
 
@@ -103,11 +103,16 @@ impl Store for EmbeddedStore {
             let batch = format::encode(commands)?;
             let mut files = Arc::clone(&self.files).lock_owned().await;
             self.replica.check()?;
-            let replica = Arc::clone(&self.replica);
+            let (replica, clock) = (Arc::clone(&self.replica), Arc::clone(&self.clock));
             // A stored batch must be applied, even if the caller drops this future.
             let task = tokio::spawn(async move {
                 match files.as_mut() {
-                    Some(files) => files.execute(&replica, &batch).await,
+                    Some(files) => {
+                        let started_at = clock.start_write();
+                        let replies = files.execute(&replica, &batch).await;
+                        clock.end_write(started_at, replies.is_ok());
+                        replies
+                    }
                     None => replica.apply(0, replica.now(), &batch).await,
                 }
             });

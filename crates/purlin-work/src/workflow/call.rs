@@ -53,19 +53,32 @@ enum State {
 impl<T, K> Call<T, K> {
     pub(super) fn new(flow: &Flow, name: &str, operation: Result<Operation, FlowError>) -> Self {
         let state = match operation {
-            Ok(operation) => {
-                State::New(Box::new(Request { name: name.into(), key: None, operation }))
-            }
+            Ok(operation) => State::New(Box::new(Request {
+                name: name.into(),
+                key: None,
+                is_in_loop: false,
+                operation,
+            })),
             Err(error) => State::Invalid(FlowError::new(format!("`{name}`: {error}"))),
         };
         Self { raw: RawCall { flow: flow.clone(), state }, types: PhantomData }
     }
 
     /// Stores the result under `key` instead of under the call's occurrence. Use it in loops, and
-    /// where a deploy may add an earlier call with the same name. A repeated key is an error.
+    /// where a deploy may add an earlier call with the same name. A repeated key parks the
+    /// workflow.
     pub fn key(mut self, key: impl fmt::Display) -> Self {
         if let State::New(request) = &mut self.raw.state {
             request.key = Some(key.to_string());
+        }
+        self
+    }
+
+    /// Declares that a loop makes this call, so it never receives the result of another input.
+    /// `#[workflow]` adds this to the steps in the loops and closures of `run`.
+    pub fn in_loop(mut self) -> Self {
+        if let State::New(request) = &mut self.raw.state {
+            request.is_in_loop = true;
         }
         self
     }
@@ -128,10 +141,19 @@ impl RawCall {
 
     fn poll(&mut self, context: &Context<'_>) -> Poll<Result<(CallId, Json), FlowError>> {
         let mut execution = self.flow.0.lock();
-        let id = match &self.state {
-            State::New(request) => execution.open_call(request)?,
-            State::Invalid(error) => return Poll::Ready(Err(error.clone())),
-            State::Open(id) => *id,
+        let opened = match &self.state {
+            State::New(request) => execution.open_call(request),
+            State::Invalid(error) => Err(error.clone()),
+            State::Open(id) => Ok(*id),
+        };
+        let id = match opened {
+            Ok(id) => id,
+            // `run` must not receive a fault of the program, because it would undo the steps.
+            Err(error) => {
+                execution.decline(error.message.clone());
+                self.state = State::Invalid(error);
+                return Poll::Pending;
+            }
         };
         self.state = State::Open(id);
         execution.poll_call(id, context.waker()).map_ok(|json| (id, json))
@@ -148,7 +170,7 @@ impl Drop for RawCall {
 
 /// A call failed and will not be retried. If `run` returns the error, the workflow undoes its steps.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{message}")]
+#[error("{message}{mark}", mark = self.outcome().mark())]
 pub struct FlowError {
     pub(super) kind: FlowErrorKind,
     pub(super) message: String,
@@ -165,7 +187,7 @@ pub enum FlowErrorKind {
     Unknown,
     /// No signal was sent in time.
     TimedOut,
-    /// `run` created the error, or passed an invalid key, input or duration.
+    /// `run` created the error.
     Other,
 }
 
@@ -195,12 +217,12 @@ impl FlowError {
     }
 }
 
-/// A [`Duration`], or text such as `"250ms"`, `"30s"`, `"5m"`, `"1h"` or `"2d"`.
+/// A [`Duration`], or text such as `"250ms"`, `"30s"`, `"5m"`, `"1h30m"` or `"2d"`.
 pub trait IntoDuration {
     /// Returns the duration.
     ///
     /// # Errors
-    /// The text is not a whole number with a unit.
+    /// The text does not consist of whole numbers with units.
     fn into_duration(self) -> Result<Duration, FlowError>;
 }
 
@@ -213,7 +235,9 @@ impl IntoDuration for Duration {
 impl IntoDuration for &str {
     fn into_duration(self) -> Result<Duration, FlowError> {
         parse_duration(self).ok_or_else(|| {
-            FlowError::new(format!("{self:?} is not a duration: write it like 30s, 5m, 1h or 2d"))
+            FlowError::new(format!(
+                "{self:?} is not a duration: write it like 30s, 5m, 1h30m or 2d"
+            ))
         })
     }
 }

@@ -185,6 +185,7 @@ pub struct StepOptions {
     pub(super) pivot: bool,
     pub(super) strict: bool,
     pub(super) by_key: bool,
+    pub(super) finishes_on_cancel: bool,
 }
 
 impl StepOptions {
@@ -199,6 +200,7 @@ impl StepOptions {
             pivot: false,
             strict: false,
             by_key: false,
+            finishes_on_cancel: false,
         }
     }
 
@@ -233,6 +235,11 @@ impl StepOptions {
     /// difference is only reported.
     pub fn strict(self) -> Self {
         Self { strict: true, ..self }
+    }
+
+    /// Lets a running try finish when the workflow is cancelled: [`Step::cancelled`] never completes.
+    pub fn finish_on_cancel(self) -> Self {
+        Self { finishes_on_cancel: true, ..self }
     }
 
     /// Declares that an undo needs only [`Step::original_key`]. If the step's outcome is unknown,

@@ -18,7 +18,7 @@ use purlin_work_engine::{
 use super::{
     Workflow,
     execution::{Action, Execution, Plan, Report},
-    journal,
+    journal::{self, EntryExt as _},
     run::Run,
     step,
 };
@@ -216,12 +216,14 @@ async fn perform(job: Job, is_encrypted: bool, action: Action) -> Report {
             Report::Attempted(attempt, outcome)
         }
         Action::StartChild { entry, args, options } => {
+            let label = entry.label();
             match Box::pin(start_child(&job, is_encrypted, entry, args, options)).await {
                 Ok(child) => Report::ChildStarted(Ok(child)),
-                Err(WorkError::Invalid(error)) => Report::ChildStarted(Err(error)),
-                Err(WorkError::Refused(refusal))
-                    if matches!(refusal.kind, RefusalKind::Invalid | RefusalKind::Conflict) =>
-                {
+                Err(WorkError::Invalid(error)) => invalid_child(&label, &error),
+                Err(WorkError::Refused(refusal)) if refusal.kind == RefusalKind::Invalid => {
+                    invalid_child(&label, &refusal.message)
+                }
+                Err(WorkError::Refused(refusal)) if refusal.kind == RefusalKind::Conflict => {
                     Report::ChildStarted(Err(refusal.message))
                 }
                 Err(error) => postpone(&job, &error),
@@ -232,6 +234,11 @@ async fn perform(job: Job, is_encrypted: bool, action: Action) -> Report {
             Err(error) => postpone(&job, &error),
         },
     }
+}
+
+/// An invalid child is a fault of the program, so `run` must not receive it as a failure.
+fn invalid_child(label: &str, error: &str) -> Report {
+    Report::Halted(Ending::Decline { reason: format!("cannot start {label}: {error}") })
 }
 
 fn postpone(job: &Job, error: &WorkError) -> Report {

@@ -12,7 +12,10 @@ mod calls;
 mod compensation;
 mod waits;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use purlin_work_engine::{
     Ending, EntryKind, EntryState, JobDetail, JobId, JournalEntry, Json, PendingSignal, Wait,
@@ -26,7 +29,7 @@ pub(super) use self::{
 };
 use super::{
     Workflow,
-    journal::{CANCELLED, EntryExt, FAILURE, Identity, Journal, QUERY, new_entry},
+    journal::{CANCELLED, EntryExt, FAILURE, Identity, Journal, QUERY, WAKE, new_entry},
 };
 use crate::Kind;
 
@@ -52,8 +55,10 @@ pub(super) struct Execution {
     inbox: Vec<PendingSignal>,
     /// The calls that `run` holds, by id.
     calls: Vec<OpenCall>,
-    /// How often each key was used. The empty key counts the occurrences.
+    /// The keys that calls have used. The empty key has the lowest occurrence that may be unused.
     uses: BTreeMap<Identity, usize>,
+    /// The name and input hash of each entry whose result went to a call with another input.
+    reassigned: BTreeSet<(String, u64)>,
     /// The greatest `order` in the journal.
     delivered: u32,
     /// The entries whose action has not ended, in ascending order.
@@ -103,6 +108,15 @@ impl Execution {
             entry.unknown |= is_started && was_interrupted;
             journal.load(entry);
         }
+        let claimed_at = detail.job.started_at.unwrap_or(0);
+        let (wakes, inbox): (Vec<_>, _) =
+            detail.signals.into_iter().partition(|signal| signal.payload.as_str() == WAKE);
+        for PendingSignal { number, .. } in wakes {
+            // Only an entry removes a signal from the inbox.
+            let mut entry = new_entry(EntryKind::Value, WAKE, &number.to_string(), claimed_at);
+            entry.end(claimed_at, Ok(Json::default()));
+            journal.add(JournalEntry { signal: Some(number), ..entry });
+        }
         let closing = journal.find_marker(FAILURE).map(|index| {
             let error = journal[index].error.clone().unwrap_or_default();
             match journal[index].key.as_str() {
@@ -113,8 +127,8 @@ impl Execution {
         let mut execution = Self {
             id: detail.job.id,
             delivered: journal.iter().map(|entry| entry.order).max().unwrap_or(0),
-            claimed_at: detail.job.started_at.unwrap_or(0),
-            inbox: detail.signals,
+            claimed_at,
+            inbox,
             called: Vec::new(),
             differences: Vec::new(),
             key_prefix: String::new(),
@@ -122,6 +136,7 @@ impl Execution {
             is_draining: false,
             calls: Vec::new(),
             uses: BTreeMap::new(),
+            reassigned: BTreeSet::new(),
             running: Vec::new(),
             exposed: Vec::new(),
             workflow,

@@ -14,7 +14,7 @@ use super::{
     definition::accepts,
     execution::{Execution, Operation},
 };
-use crate::backoff::millis;
+use crate::{backoff::millis, json::Canonical};
 
 /// Runs steps, timers, signals and children for a workflow, and stores their results.
 ///
@@ -163,7 +163,7 @@ pub(super) fn signal_name<T>() -> &'static str {
     name.split('<').next().and_then(|path| path.rsplit("::").next()).unwrap_or(name)
 }
 
-/// Encodes with sorted keys, so that the order of fields or of a hash map does not change the hash.
+/// Encodes with sorted keys, so that the order of fields, maps or sets does not change the hash.
 pub(super) fn encode(value: &impl Serialize) -> Result<Json, FlowError> {
     fn sorted(value: serde_json::Result<Value>) -> Result<Json, FlowError> {
         let invalid = |error| FlowError::new(format!("the value does not encode as JSON: {error}"));
@@ -171,5 +171,5 @@ pub(super) fn encode(value: &impl Serialize) -> Result<Json, FlowError> {
         value.sort_all_objects();
         Ok(value.to_string().into())
     }
-    sorted(serde_json::to_value(value))
+    sorted(serde_json::to_value(Canonical(value)))
 }

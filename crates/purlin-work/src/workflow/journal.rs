@@ -15,6 +15,9 @@ pub(super) const RESERVED_PREFIX: &str = "purlin.";
 pub(super) const FAILURE: &str = "purlin.failure";
 /// The key of [`FAILURE`] if the cause was a cancellation.
 pub(super) const CANCELLED: &str = "cancelled";
+/// The payload of a signal that only wakes its workflow, and the name of the entry that consumes it.
+/// It is not JSON, so no release can mistake it for the signal that `run` awaits.
+pub(super) const WAKE: &str = "purlin.wake";
 /// The key of an exposed value.
 pub(super) const QUERY: &str = "query";
 

@@ -1,6 +1,6 @@
 //! Checks whether code can continue unfinished workflows. No step runs, and nothing is stored.
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use purlin_work_engine::{
     Command, Ending, EntryKind, EntryState, JobDetail, JobFilter, JobId, JobState, JournalEntry,
@@ -13,6 +13,7 @@ use super::{
     execution::Execution,
     journal::{self, EntryExt},
     run::Run,
+    wake::Stranded,
 };
 use crate::{Work, WorkError};
 
@@ -90,7 +91,7 @@ impl Work {
         let (mut pages, mut rehearsal) = (Pages::new(kind), Rehearsal::default());
         while let Some(page) = pages.next(self).await? {
             for detail in page {
-                rehearsal.add(Some(self), &workflows, detail);
+                rehearsal.add(Some(self), &workflows, detail, &mut Vec::new());
             }
         }
         Ok(rehearsal)
@@ -129,14 +130,18 @@ impl Work {
     }
 
     /// Rehearses the workflows of one kind, and keeps `version` from claiming those that stop.
+    /// Also returns the workflows that must be woken for this code.
     pub(super) async fn exclude_unfit(
         &self,
         code: &Arc<Workflow>,
         version: u64,
-    ) -> Result<Rehearsal, WorkError> {
+    ) -> Result<(Rehearsal, Vec<Stranded>), WorkError> {
         let (mut pages, mut rehearsal) = (Pages::new(Some(code.name())), Rehearsal::default());
+        let mut stranded = Vec::new();
         while let Some(page) = pages.next(self).await? {
-            let add = |detail| rehearsal.add(Some(self), std::slice::from_ref(code), detail);
+            let add = |detail| {
+                rehearsal.add(Some(self), std::slice::from_ref(code), detail, &mut stranded)
+            };
             let jobs: Vec<_> = page.into_iter().filter_map(add).collect();
             if !jobs.is_empty() {
                 self.execute(Command::MarkUnfit { version, jobs }).await?;
@@ -151,7 +156,27 @@ impl Work {
                 "this code cannot continue some workflows: run `purlin workflows check`"
             );
         }
-        Ok(rehearsal)
+        Ok((rehearsal, stranded))
+    }
+
+    /// Returns the workflows that must be woken for this code.
+    pub(super) async fn find_stranded(
+        &self,
+        code: &Arc<Workflow>,
+    ) -> Result<Vec<Stranded>, WorkError> {
+        let (mut pages, mut stranded) = (Pages::new(Some(code.name())), Vec::new());
+        pages.filter.states = vec![JobState::Suspended];
+        while let Some(page) = pages.next(self).await? {
+            for detail in page {
+                Rehearsal::default().add(
+                    Some(self),
+                    std::slice::from_ref(code),
+                    detail,
+                    &mut stranded,
+                );
+            }
+        }
+        Ok(stranded)
     }
 }
 
@@ -200,7 +225,8 @@ async fn rehearse_export(
     }
     let mut rehearsal = Rehearsal::default();
     for detail in values.into_iter() {
-        rehearsal.add(work, workflows, detail.map_err(|error| format!("invalid export: {error}"))?);
+        let detail = detail.map_err(|error| format!("invalid export: {error}"))?;
+        rehearsal.add(work, workflows, detail, &mut Vec::new());
         tokio::task::consume_budget().await;
     }
     let (found, count) = (rehearsal.checked + rehearsal.unchecked, &header["count"]);
@@ -223,6 +249,7 @@ impl Rehearsal {
         work: Option<&Work>,
         workflows: &[Arc<Workflow>],
         mut detail: JobDetail,
+        stranded: &mut Vec<Stranded>,
     ) -> Option<(JobId, String)> {
         let (id, kind, state) = (detail.job.id, detail.job.kind.clone(), detail.job.state);
         let code = workflows.iter().find(|code| code.name() == kind);
@@ -244,6 +271,8 @@ impl Rehearsal {
         };
         self.checked += 1;
         let was_waiting = state == JobState::Suspended || !detail.unfit_versions.is_empty();
+        let wait = detail.waits_for.take().filter(|_| state == JobState::Suspended);
+        let (signals, token) = (wait.unwrap_or_default().signals, detail.job.token);
         let args = std::mem::take(&mut detail.job.args);
         let mut execution = Execution::new(Arc::clone(code), detail, state != JobState::Running);
         execution.is_encrypted = is_encrypted;
@@ -256,6 +285,12 @@ impl Rehearsal {
             // A deploy must not undo workflows that were sound under the earlier code.
             (_, Some(Ending::Discard { error })) if was_waiting => {
                 (true, format!("run would fail: {error}"))
+            }
+            _ if is_stranded(&execution, &signals) => {
+                stranded.push(Stranded { id, token, signal: signals[0].clone() });
+                let wake = format!("this code wakes it from its wait for {}", signals.join(", "));
+                let reasons: Vec<_> = difference(&execution).into_iter().chain([wake]).collect();
+                (false, reasons.join("; "))
             }
             _ => (false, difference(&execution)?),
         };
@@ -279,6 +314,13 @@ fn is_call(entry: &JournalEntry) -> bool {
         EntryKind::Value | EntryKind::Signal if entry.is_ended() => entry.order > 0,
         _ => true,
     }
+}
+
+/// Returns whether the workflow is suspended for other `signals` than this code awaits.
+fn is_stranded(execution: &Execution, signals: &[String]) -> bool {
+    let awaited: BTreeSet<&String> = execution.awaited_signals().collect();
+    let is_known = !execution.is_forward() || execution.has_open_calls();
+    is_known && !signals.is_empty() && awaited != signals.iter().collect::<BTreeSet<_>>()
 }
 
 fn difference(execution: &Execution) -> Option<String> {

@@ -26,7 +26,8 @@ const RESULT_BYTES_MAX: usize = JSON_BYTES_MAX / 2 - 1024;
 ///
 /// | the step | meaning | retried |
 /// |---|---|---|
-/// | returns any error with `?` | this try had no effect | yes |
+/// | returns a Purlin error whose outcome is unknown with `?` | unknown | yes |
+/// | returns any other error with `?` | this try had no effect | yes |
 /// | returns [`JobError::cancel`] | this try had no effect | no |
 /// | returns [`JobError::discard`] | no try had an effect | no |
 /// | returns [`unknown`](Self::unknown), panics, times out or loses its node | unknown | yes |
@@ -45,6 +46,8 @@ struct Context {
     attempt: u32,
     is_cancellable: bool,
     is_unknown: AtomicBool,
+    /// Whether [`Step::cancelled`] has completed.
+    is_cancelled: AtomicBool,
 }
 
 impl Step {
@@ -90,11 +93,14 @@ impl Step {
 
     /// Completes when the workflow is cancelled and a long step should return early. Never
     /// completes in an undo, in a pivot or after a pivot.
+    ///
+    /// If the step then ends with an unknown outcome, it is not repeated. Its undo runs if that is
+    /// [`by_key`](super::StepOptions::by_key), and any other undo parks the workflow.
     pub async fn cancelled(&self) {
         if self.0.is_cancellable {
             self.0.job.cancelled().await;
             if self.0.job.cancel_requested() {
-                return;
+                return self.0.is_cancelled.store(true, Ordering::Relaxed);
             }
         }
         std::future::pending().await
@@ -111,15 +117,20 @@ pub(super) async fn perform(job: Job, attempt: &Attempt) -> AttemptOutcome {
         attempt: attempt.number,
         is_cancellable: attempt.is_cancellable,
         is_unknown: AtomicBool::new(false),
+        is_cancelled: AtomicBool::new(false),
     }));
     let body = async {
         match (attempt.code.body)(step.clone(), &attempt.input) {
             Ok(future) => future.await,
-            Err(error) => Err(format!("its input does not decode: {error}").into()),
+            Err(error) => {
+                Err(JobError(Verdict::Unfit(format!("its input does not decode: {error}"))))
+            }
         }
     };
     let unknown = |error| AttemptOutcome::Failed { error, is_unknown: true, retry_in: None };
-    match tokio::time::timeout(options.timeout, AssertUnwindSafe(body).catch_unwind()).await {
+    let outcome = match tokio::time::timeout(options.timeout, AssertUnwindSafe(body).catch_unwind())
+        .await
+    {
         Err(_) => unknown(format!("timed out after {:?}", options.timeout)),
         Ok(Err(panic)) => unknown(format!("panicked: {}", panic_message(&*panic))),
         Ok(Ok(Err(error))) => classify(error, step.0.is_unknown.load(Ordering::Relaxed)),
@@ -131,17 +142,26 @@ pub(super) async fn perform(job: Job, attempt: &Attempt) -> AttemptOutcome {
         Ok(Ok(Ok(Err(error)))) => {
             AttemptOutcome::Unstorable(format!("its result does not encode as JSON: {error}"))
         }
+    };
+    match outcome {
+        AttemptOutcome::Failed { error, is_unknown: true, .. }
+            if step.0.is_cancelled.load(Ordering::Relaxed) =>
+        {
+            AttemptOutcome::Interrupted(error)
+        }
+        outcome => outcome,
     }
 }
 
 fn classify(error: JobError, is_unknown: bool) -> AttemptOutcome {
     let message = error.message().to_owned();
     match error.0 {
-        Verdict::Fail { retry_in, .. } => {
-            AttemptOutcome::Failed { error: message, is_unknown, retry_in }
+        Verdict::Fail { retry_in, is_unknown: is_marked, .. } => {
+            AttemptOutcome::Failed { error: message, is_unknown: is_unknown || is_marked, retry_in }
         }
         _ if is_unknown => AttemptOutcome::Failed { error: message, is_unknown, retry_in: None },
         Verdict::Snooze(delay) => AttemptOutcome::Snoozed(delay),
+        Verdict::Unfit(_) => AttemptOutcome::Unfit(message),
         Verdict::Discard(_) => AttemptOutcome::Refused(message),
         Verdict::Cancel(_) | Verdict::Finish(_) => AttemptOutcome::Cancelled(message),
     }

@@ -1,6 +1,7 @@
 //! Workflows on an in-memory store with paused time, so every test is deterministic.
 
 mod deploys;
+mod faults;
 mod flushes;
 mod macros;
 mod sagas;
@@ -31,6 +32,7 @@ enum Fault {
     Hang,
     Snooze,
     AwaitCancel,
+    KilledByCancel,
 }
 
 /// A store, a node, and steps that record their tries.
@@ -130,6 +132,10 @@ async fn perform(steps: Arc<Mutex<Steps>>, step: Step, input: Value) -> Result<V
         Some(Fault::AwaitCancel) => {
             step.cancelled().await;
             Err(JobError::cancel("stopped early"))
+        }
+        Some(Fault::KilledByCancel) => {
+            step.cancelled().await;
+            Err(step.unknown("killed"))
         }
         Some(Fault::Snooze) => Err(JobError::snooze(Duration::from_secs(1))),
     }

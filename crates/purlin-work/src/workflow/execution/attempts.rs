@@ -34,6 +34,10 @@ pub(in crate::workflow) enum AttemptOutcome {
     Refused(String),
     /// This try stopped without an effect. The outcome of earlier tries may still be unknown.
     Cancelled(String),
+    /// A cancellation stopped this try, which may have had its effect.
+    Interrupted(String),
+    /// The code cannot read its input or the workflow's arguments.
+    Unfit(String),
     Snoozed(Duration),
     /// The try succeeded, but its result cannot be stored.
     Unstorable(String),
@@ -109,7 +113,8 @@ impl Execution {
         let index = call.entry.unwrap_or_else(|| self.journal.add(call.new_entry(now)));
         call.entry = Some(index);
         let mut attempt = Attempt::new(code, input, self.idempotency_key(&self.journal[index]));
-        attempt.is_cancellable = !code.options.pivot && self.blocking_pivot().is_none();
+        let must_finish = code.options.pivot || code.options.finishes_on_cancel;
+        attempt.is_cancellable = !must_finish && self.blocking_pivot().is_none();
 
         let entry = self.journal.edit(index);
         entry.input_hash = Fnv1a::hash(attempt.input.as_bytes());
@@ -181,6 +186,17 @@ impl Execution {
                 self.give_up(now, index, attempt, error);
             }
             AttemptOutcome::Cancelled(error) => self.give_up(now, index, attempt, error),
+            AttemptOutcome::Interrupted(error) => {
+                entry.unknown = true;
+                let undo = entry.undo.as_ref().and_then(|undo| self.workflow.find_undo(undo).ok());
+                // Compensation would start the step again to obtain the result for this undo.
+                if undo.is_some_and(|undo| !undo.options.by_key) {
+                    self.block(now, index, attempt, "was cancelled with an unknown outcome", error);
+                } else {
+                    self.give_up(now, index, attempt, error);
+                }
+            }
+            AttemptOutcome::Unfit(error) => self.block(now, index, attempt, "cannot run", error),
             AttemptOutcome::Unstorable(error) => {
                 entry.unknown = true;
                 self.block(now, index, attempt, "has run, but cannot be stored", error);

@@ -14,7 +14,7 @@ use crate::{
     workflow::{
         FlowError, FlowErrorKind,
         definition::Accepts,
-        journal::{EntryExt, label, new_entry},
+        journal::{EntryExt, Identity, label, new_entry},
     },
 };
 
@@ -25,6 +25,7 @@ pub(in crate::workflow) type CallId = usize;
 pub(in crate::workflow) struct Request {
     pub name: String,
     pub key: Option<String>,
+    pub is_in_loop: bool,
     pub operation: Operation,
 }
 
@@ -72,6 +73,15 @@ pub(super) struct OpenCall {
     pub(super) entry: Option<usize>,
     is_delivered: bool,
     waker: Waker,
+}
+
+impl Request {
+    /// Returns the entry of [`Execution::uses`] for `key`.
+    fn identity(&self, key: &str) -> Identity {
+        // Steps and children share their keys, because an undo entry has only a name and a key.
+        let kind = Some(self.operation.kind()).filter(|kind| *kind != EntryKind::Child);
+        (kind.unwrap_or(EntryKind::Step) as u8, self.name.clone(), key.to_owned())
+    }
 }
 
 impl OpenCall {
@@ -133,6 +143,12 @@ impl Execution {
         self.calls.iter().any(|call| !call.is_delivered)
     }
 
+    /// Returns the names of the signals for which `run` waits.
+    pub(in crate::workflow) fn awaited_signals(&self) -> impl Iterator<Item = &String> {
+        let waiting = self.calls.iter().filter(|call| !call.is_delivered);
+        waiting.filter(|call| call.operation.kind() == EntryKind::Signal).map(|call| &call.name)
+    }
+
     /// Releases one result to its call, and returns the call's waker. Results that an earlier claim
     /// delivered come first, in the same order.
     pub(in crate::workflow) fn deliver_next(&mut self) -> Option<Waker> {
@@ -159,24 +175,71 @@ impl Execution {
 
     /// Returns the explicit key, or the occurrence.
     fn assign_key(&mut self, request: &Request) -> Result<String, FlowError> {
-        let Request { name, key, operation } = request;
-        // Steps and children share their keys, because an undo entry has only a name and a key.
-        let kind = Some(operation.kind()).filter(|kind| *kind != EntryKind::Child);
-        let mut count = |key: &str| {
-            let identity = (kind.unwrap_or(EntryKind::Step) as u8, name.clone(), key.to_owned());
-            *self.uses.entry(identity).and_modify(|uses| *uses += 1).or_insert(1)
+        let name = &request.name;
+        let key = match &request.key {
+            Some(key) => key.clone(),
+            None => self.match_occurrence(request)?,
         };
-        let key = key.clone().unwrap_or_else(|| format!("#{}", count("")));
         let problem = if name.is_empty() || name.len() > NAME_BYTES_MAX {
             format!("needs a name of 1 to {NAME_BYTES_MAX} bytes")
         } else if key.is_empty() || key.len() > KEY_BYTES_MAX {
             format!("needs a key of 1 to {KEY_BYTES_MAX} bytes, not {}", key.len())
-        } else if count(&key) > 1 {
+        } else if self.uses.insert(request.identity(&key), 1).is_some() {
             format!("is called twice with the key {key:?}: give each call its own key")
         } else {
             return Ok(key);
         };
         Err(FlowError::new(format!("`{name}` {problem}")))
+    }
+
+    /// Returns the first unused occurrence, or the one that has the call's input. The order of calls
+    /// can differ at each run, for example in a loop over a `HashMap`.
+    fn match_occurrence(&mut self, request: &Request) -> Result<String, FlowError> {
+        let (kind, name, key) =
+            (request.operation.kind(), &request.name, self.first_unused(request));
+        let (Operation::Step { input } | Operation::Child { input, .. }) = &request.operation
+        else {
+            return Ok(key);
+        };
+        let hash = Fnv1a::hash(input.as_bytes());
+        let unmatched = || {
+            FlowError::new(format!(
+                "{} is called in another order or with other inputs than its journal has; sort \
+                 the items of its loop, and give the calls of new workflows a key",
+                label(kind, name, "#1")
+            ))
+        };
+        if self.reassigned.contains(&(name.clone(), hash)) {
+            return Err(unmatched());
+        }
+        let stored =
+            self.journal.find(kind, name, &key).map(|index| self.journal[index].input_hash);
+        let Some(stored) = stored.filter(|stored| *stored != hash) else { return Ok(key) };
+        let is_occurrence = |entry: &&JournalEntry| {
+            entry.kind == kind && entry.name == *name && entry.key.starts_with('#')
+        };
+        let occurrences = self.journal.iter().filter(is_occurrence);
+        let is_match = |entry: &&JournalEntry| {
+            entry.input_hash == hash && !self.uses.contains_key(&request.identity(&entry.key))
+        };
+        if let Some(entry) = occurrences.clone().find(is_match) {
+            return Ok(entry.key.clone());
+        }
+        // This is a new item, which must run, or a stored item with a changed input, which must not.
+        if request.is_in_loop || occurrences.count() > 1 {
+            return Err(unmatched());
+        }
+        self.reassigned.insert((name.clone(), stored));
+        Ok(key)
+    }
+
+    fn first_unused(&mut self, request: &Request) -> String {
+        let mut number = self.uses.get(&request.identity("")).copied().unwrap_or(1);
+        while self.uses.contains_key(&request.identity(&format!("#{number}"))) {
+            number += 1;
+        }
+        self.uses.insert(request.identity(""), number);
+        format!("#{number}")
     }
 
     /// Checks that the call's code exists, and compares its input with the stored hash.

@@ -124,3 +124,19 @@ async fn a_spawned_task_can_enqueue_from_a_borrowing_iterator() {
         async move { work.enqueue_all(orders.iter().map(|order| work.job("k", order))).await };
     assert_eq!(tokio::spawn(task).await.unwrap().unwrap().len(), 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn equal_hash_sets_have_the_same_unique_key() {
+    let work = TestWork::manual();
+    let enqueue = async || {
+        let set: std::collections::HashSet<u8> = (0..20).collect();
+        work.job("k", &set).unique(Unique::args()).enqueue().await.unwrap().id()
+    };
+    assert_eq!(enqueue().await, enqueue().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nan_is_refused_at_enqueue() {
+    let work = TestWork::manual();
+    assert!(matches!(work.job("k", &[f64::NAN]).enqueue().await, Err(WorkError::Invalid(_))));
+}

@@ -166,3 +166,29 @@ async fn an_expired_job_is_deleted_only_after_it_is_archived() {
     let fields = ["id", "kind", "state", "args", "result"].map(|field| &line["job"][field]);
     assert_eq!(json!(fields), json!([1, "k", "completed", 7, 7]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn jobs_keep_their_results_during_an_outage_of_the_embedded_store() {
+    for is_full in [true, false] {
+        let (disk, clock) = (FaultyDisk::new(1), Arc::new(TestClock::new()));
+        let config = purlin_work::store::EmbeddedConfig::new("/work");
+        let store = EmbeddedStore::open(config, disk.mount(), clock.clone()).await.unwrap();
+        let node = NodeId::new("n1".parse().unwrap(), Incarnation(1));
+        let work = Work::start(Arc::new(store), Settings::new(node, clock, Rng::from_seed(1)));
+        let tries = serve(&work, kind(), slow).await;
+        let jobs = [start(&work, 30).await, start(&work, 200).await];
+        if is_full {
+            disk.limit(0)
+        } else {
+            disk.slow_down(60 * SECOND)
+        }
+        assert!(work.job("other", &0).enqueue().await.is_err() || !is_full);
+        sleep(50 * SECOND).await;
+        disk.limit(u64::MAX);
+        disk.slow_down(Duration::ZERO);
+        for job in jobs {
+            job.wait(HOUR).await.unwrap();
+        }
+        assert_eq!(tries.lock().len(), 2);
+    }
+}

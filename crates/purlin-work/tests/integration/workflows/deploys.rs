@@ -30,7 +30,8 @@ async fn a_live_workflow_survives_added_dropped_and_moved_steps() {
     let new = world.define(|flow| sequence(flow, "strict plain a go c")).version("2");
     let rehearsal = world.work.serve_workflow(new).await.unwrap();
     assert_eq!((rehearsal.passes(), rehearsal.changed.len()), (true, 1));
-    assert_eq!(world.tries(), "a b strict");
+    reaches(&run, Suspended).await;
+    assert_eq!(world.tries(), "a b strict plain");
     run.signal_named("go", &()).await.unwrap();
     reaches(&run, Completed).await;
     assert_eq!(world.tries(), "a b strict plain c");
@@ -89,7 +90,8 @@ async fn a_rehearsal_names_each_kind_of_mismatch_and_has_no_effect() {
     let text = |_, text: String| async { Ok(text) };
     for (workflow, reason) in [
         (Workflow::new("flow", |flow, _: String| flow.now()), "arguments do not decode"),
-        (world.define(|flow| flow.sleep("soon")), "run would fail"),
+        (world.define(|flow| flow.sleep("soon")), "is not a duration"),
+        (world.define(|_| async { Err::<(), _>(FlowError::new("no")) }), "run would fail"),
         (sleeps(), "step a cannot be undone: the code has no undo `-a`"),
         (sleeps().undo(StepOptions::new("-a"), text), "`-a` cannot decode"),
         (sleeps().step(StepOptions::new("a"), text), "result of step a does not decode"),
@@ -128,4 +130,30 @@ async fn a_workflow_can_be_abandoned_after_its_code_is_gone() {
     world.work.resolve_workflow(run.id(), Resolution::Abandon).await.unwrap();
     assert_has(&reaches(&run, JobState::Discarded).await, "abandoned");
     assert_eq!(world.tries(), "a b strict");
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_code_wakes_a_workflow_whose_signal_it_has_dropped() {
+    let (world, run) = waiting().await;
+    let new = world.define(|flow| sequence(flow, "a b strict c")).version("2");
+    let rehearsal = world.work.serve_workflow(new).await.unwrap();
+    assert_has(&rehearsal.changed[0].reason, "wakes it from its wait for go");
+    reaches(&run, Completed).await;
+    assert_eq!(world.tries(), "a b strict c");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renamed_signal_arrives_after_the_last_old_node_has_left() {
+    let world = World::new();
+    let run = world.start(world.define(|flow| flow.signal_named::<Value>("old"))).await;
+    reaches(&run, Suspended).await;
+    // Without slots on the new node, the old code receives the first wake.
+    let (new, code) = (world.node(2), world.define(|flow| flow.signal_named::<u8>("new")));
+    new.serve_workflow(code.version("2").at_once(0)).await.unwrap();
+    run.signal_named("new", &7).await.unwrap();
+    pass(30).await;
+    assert_eq!(run.status().await.unwrap().state, Suspended);
+    new.register(purlin_work::Worker::new().at_once("default", 1)).await.unwrap();
+    world.work.drain(Duration::ZERO).await;
+    assert_eq!(reaches(&run, Completed).await, "7");
 }

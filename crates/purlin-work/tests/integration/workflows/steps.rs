@@ -1,6 +1,6 @@
 //! Steps, timers, signals, queries, children and restarts.
 
-use JobState::{Cancelled, Completed, Discarded, Parked, Suspended};
+use JobState::{Cancelled, Completed, Parked, Suspended};
 use purlin_work::workflow::FlowErrorKind;
 
 use super::*;
@@ -17,13 +17,13 @@ async fn a_step_is_retried_under_one_key_and_a_stored_step_does_not_run_again() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_repeated_key_fails_instead_of_returning_the_other_result() {
+async fn a_repeated_key_parks_instead_of_returning_the_other_result() {
     let world = World::new();
     let workflow = world.define(|flow| async move {
         step(&flow, "plain", 0).key("é/1").await?;
         step(&flow, "plain", 1).key("é/1").await
     });
-    assert_has(&reaches(&world.start(workflow).await, Discarded).await, "called twice");
+    assert_has(&reaches(&world.start(workflow).await, Parked).await, "called twice");
     assert_has(&world.key(0), "/plain/%C3%A9%2F1");
 }
 
