@@ -214,7 +214,8 @@ fn start_and_wait(
     if refusal.is_none() {
         wire::write(&mut node, &Report::Started(pid.as_raw())).ok();
     }
-    let (status, left) = end(child, pid, &running).map_err(failed)?;
+    let (status, left) =
+        end(child, pid, &running, Duration::from_millis(launch.linger_ms)).map_err(failed)?;
     Ok(match refusal {
         Some(refusal) => Report::Refused(refusal),
         None => Report::Ended(ExitInfo {
@@ -253,9 +254,15 @@ fn spawn(
     Ok(child)
 }
 
-/// Waits for the program to exit, then kills its remaining descendants.
-fn end(mut child: Child, pid: Pid, running: &SharedPid) -> io::Result<(ExitStatus, u32)> {
+/// Waits for the program to exit, then kills the descendants that remain after `linger`.
+fn end(
+    mut child: Child,
+    pid: Pid,
+    running: &SharedPid,
+    linger: Duration,
+) -> io::Result<(ExitStatus, u32)> {
     os::wait_until_ended(pid);
+    os::wait_for_orphans(pid, linger, &|| running.lock().is_none());
     #[cfg(not(target_os = "linux"))]
     let early = child.wait()?;
     // Clear the pid first: it can be reused as soon as the process is reaped.
@@ -268,9 +275,12 @@ fn end(mut child: Child, pid: Pid, running: &SharedPid) -> io::Result<(ExitStatu
 /// Handles the node's requests until the node disconnects or times out.
 fn listen(node: UnixStream, heartbeat_timeout: Option<Duration>, running: &SharedPid) {
     let signal = |signal| {
-        if let Some(group) = *running.lock() {
+        let mut running = running.lock();
+        if let Some(group) = *running {
             os::signal_group(group, signal);
         }
+        // After a kill, descendants that left the group must not linger.
+        running.take_if(|_| signal == Signal::SIGKILL);
     };
     let mut node = DeadlineReader::new(node, heartbeat_timeout);
     while let Ok(request) = wire::read::<Request>(&mut node) {

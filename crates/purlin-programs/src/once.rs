@@ -2,6 +2,7 @@
 
 use std::{future::pending, pin::Pin, sync::Arc, time::Duration};
 
+use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt as _;
 
@@ -13,6 +14,8 @@ use crate::{
 
 /// The number of bytes kept from the end of each output stream.
 pub const OUTPUT_BYTES_MAX: usize = 32 << 10;
+/// How long descendants may outlive the program, so that one such as `tee` can flush its output.
+const LINGER_MS: u64 = 1_000;
 
 /// The result of [`ExecArgs::run_once`].
 #[derive(Debug, Clone)]
@@ -51,8 +54,9 @@ impl Tail {
 impl ExecArgs {
     /// Runs the program with the additional `variables` until it and its descendants have exited.
     ///
-    /// The program receives its stop signal when `stop` resolves. The guard kills it if this
-    /// process dies, or is paused for longer than `pause_max`, which must exceed a second.
+    /// The program receives its stop signal when `stop` resolves, and `SIGKILL` after its grace
+    /// period. The guard kills it if this process dies, or is paused for longer than `pause_max`,
+    /// which must exceed a second. Descendants are killed a second after the program has exited.
     ///
     /// # Errors
     /// The reason why the program did not start.
@@ -68,6 +72,7 @@ impl ExecArgs {
         self.check()?;
         let watchdog = Watchdog::Heartbeat(pause_max);
         let mut launch = self.launch(&watchdog);
+        launch.linger_ms = LINGER_MS;
         for (name, value) in variables {
             launch.env.push((name.as_bytes().to_vec(), value.as_bytes().to_vec()));
         }
@@ -81,6 +86,8 @@ impl ExecArgs {
         let forward_stop = async {
             stop.await;
             signals.send(signal(self.spec.stop_signal)).await.ok();
+            tokio::time::sleep(self.spec.grace).await;
+            signals.send(Signal::SIGKILL).await.ok();
             pending().await
         };
         let outcome = tokio::select! {

@@ -68,6 +68,22 @@ pub(crate) fn wait_until_ended(program: Pid) {
     let _ = program;
 }
 
+/// Waits up to `limit` until the descendants of the exited `program` have exited, or `is_killed`.
+/// Does not reap `program`.
+pub(crate) fn wait_for_orphans(program: Pid, limit: Duration, is_killed: &dyn Fn() -> bool) {
+    for _ in 0..limit.as_millis() / ROUND.as_millis() {
+        let mut orphans = own_children();
+        orphans.retain(|orphan| *orphan != program);
+        if orphans.is_empty() || is_killed() {
+            return;
+        }
+        for orphan in orphans {
+            waitpid(orphan, Some(WaitPidFlag::WNOHANG)).ok();
+        }
+        thread::sleep(ROUND);
+    }
+}
+
 /// Sends `signal` to `group`, and resumes stopped processes so that they can handle it.
 pub(crate) fn signal_group(group: Pid, signal: Signal) {
     // The group may already be empty.

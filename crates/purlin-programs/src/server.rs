@@ -288,6 +288,7 @@ impl ExecArgs {
                 cpu_millis: spec.cpu_millis,
             },
             heartbeat_timeout_ms: watchdog.heartbeat_timeout_ms(),
+            linger_ms: 0,
         }
     }
 

@@ -46,6 +46,8 @@ pub(crate) struct LaunchSpec {
     /// The initial heartbeat timeout, after which the program is killed. Each heartbeat replaces
     /// it.
     pub(crate) heartbeat_timeout_ms: Option<u64>,
+    /// How long descendants may outlive the program before they are killed.
+    pub(crate) linger_ms: u64,
 }
 
 /// Resource limits for the kernel to enforce.

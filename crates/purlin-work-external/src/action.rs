@@ -7,20 +7,24 @@ use std::{
     time::Duration,
 };
 
+use jiff::Timestamp;
+use purlin_core::WallTime;
 use purlin_programs::{ExecHost, once::Tail};
 use purlin_pubsub::PubSub;
-use purlin_work::{Backoff, Job, JobError, Work};
-use serde_json::{Value, json};
+use purlin_work::{Backoff, Job, JobError, Work, engine::Json};
+use serde_json::json;
 
 use crate::{
     command::{self, Command},
+    json,
     request::{self, Request},
     table::{Parsed, Table},
 };
 
 const KEYS: &[&str] = &["command", "url", "tries", "timeout", "backoff"];
 /// The placeholders that every action has.
-pub(crate) const SCOPE: [&str; 5] = ["args", "job.id", "job.key", "job.try", "job.token"];
+pub(crate) const SCOPE: [&str; 6] =
+    ["args", "job.id", "job.key", "job.try", "job.token", "job.tick"];
 const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 /// The bytes of output that an error quotes.
 const EXCERPT_BYTES: usize = 600;
@@ -41,10 +45,13 @@ impl Host {
     }
 
     /// Runs commands on `exec`. A command is killed if the node pauses for half of `lease`, or for
-    /// two seconds if that is longer.
+    /// two seconds if that is longer. It has a tenth of `lease` to exit after SIGTERM.
     #[must_use]
     pub fn commands(mut self, exec: ExecHost, lease: Duration) -> Self {
         self.runners.exec = Some((Arc::new(exec), (lease / 2).max(Duration::from_secs(2))));
+        // The runner drops a handler after an eighth of the lease. A kill before that leaves time
+        // to report the command's last output.
+        self.runners.grace = (lease / 10).min(purlin_programs::spec::GRACE_MAX);
         self
     }
 }
@@ -53,6 +60,8 @@ impl Host {
 pub(crate) struct Runners {
     /// The host of commands, and the longest pause of the node that they survive.
     pub(crate) exec: Option<(Arc<ExecHost>, Duration)>,
+    /// The time between SIGTERM and SIGKILL.
+    pub(crate) grace: Duration,
     /// Created at the first call, because it loads the system's certificates.
     pub(crate) client: OnceLock<purlin_http::Client>,
 }
@@ -71,7 +80,7 @@ pub(crate) enum Effect {
     Request(Box<Request>),
 }
 
-/// Resolves when a command should receive SIGTERM. Dropping its try always kills it.
+/// Resolves when a try should stop. A command then receives SIGTERM, and later SIGKILL.
 pub(crate) type Stop<'a> = Pin<&'a mut (dyn Future<Output = ()> + Send + 'a)>;
 
 /// Why a try did not succeed.
@@ -129,41 +138,76 @@ impl Action {
         matches!(self.effect, Effect::Command(_))
     }
 
-    /// Whether a placeholder reads `root` or a field of it.
-    pub(crate) fn reads(&self, root: &str) -> bool {
+    /// Returns the path of each placeholder that reads `root` or a field of it.
+    pub(crate) fn paths_within(&self, root: &str) -> Vec<&str> {
         match &self.effect {
-            Effect::Command(command) => command.templates().any(|it| it.reads(root)),
-            Effect::Request(request) => request.templates().any(|it| it.reads(root)),
+            Effect::Command(it) => it.templates().flat_map(|it| it.paths_within(root)).collect(),
+            Effect::Request(it) => it.templates().flat_map(|it| it.paths_within(root)).collect(),
         }
     }
 
+    /// Runs one try. `values` is the result of [`values`].
     pub(crate) async fn run(
         &self,
         runners: &Runners,
         job: &Job,
-        values: &Value,
+        values: &str,
         stop: Stop<'_>,
-    ) -> Result<Value, Failure> {
+    ) -> Result<Json, Failure> {
         match &self.effect {
             Effect::Command(command) => command.run(runners, job, values, stop).await,
-            Effect::Request(request) => request.send(runners, values).await,
+            Effect::Request(request) => {
+                request.send(runners, &**job.work().clock(), values, stop).await
+            }
         }
     }
 }
 
-/// Returns the values of the placeholders in [`SCOPE`].
-pub(crate) fn values(job: &Job, args: &Value, key: &str, attempt: u32) -> Value {
-    json!({"args": args, "job": {"id": job.id(), "key": key, "try": attempt, "token": job.token()}})
+/// What a step or an undo adds to the placeholders of its workflow.
+pub(crate) struct StepValues<'a> {
+    pub(crate) original_key: &'a str,
+    /// The placeholder whose value is `input`.
+    pub(crate) root: &'a str,
+    pub(crate) input: &'a str,
+}
+
+/// Returns the values of the placeholders as the text of a JSON object.
+pub(crate) fn values(job: &Job, key: &str, attempt: u32, step: Option<StepValues<'_>>) -> String {
+    let mut own = json!({"id": job.id(), "key": key, "try": attempt, "token": job.token()});
+    if let Some(tick) = job.cron_tick() {
+        own["tick"] = tick_text(tick).into();
+    }
+    let input = step.map_or_else(String::new, |StepValues { original_key, root, input }| {
+        own["step_key"] = original_key.into();
+        format!(r#","{root}":{input}"#)
+    });
+    format!(r#"{{"args":{},"job":{own}{input}}}"#, job.args_json())
+}
+
+/// Formats a tick as RFC 3339 in UTC. Ticks are whole seconds.
+fn tick_text(tick: WallTime) -> String {
+    let seconds = i64::try_from(tick.as_millis() / 1_000).unwrap_or(i64::MAX);
+    Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX).to_string()
+}
+
+/// Returns the value of `{job.FIELD}` for each pair of a name and a field, unless it has none.
+pub(crate) fn named<'a>(values: &str, names: &[(&'a str, &str)]) -> Vec<(&'a str, String)> {
+    let job = json::lookup(values, "job").unwrap_or_default();
+    let named =
+        names.iter().map(|(name, field)| Some((*name, json::plain(json::lookup(job, field)?))));
+    named.flatten().collect()
 }
 
 /// Converts output to a result: JSON if it parses, and otherwise text.
-pub(crate) fn result(output: &Tail) -> Value {
+pub(crate) fn result(output: &Tail, is_complete: bool) -> Json {
     let text = String::from_utf8_lossy(&output.bytes);
     match text.trim_end() {
-        // The effect has happened, so too much output must not fail the try.
-        text if output.dropped > 0 => json!({"truncated": true, "output": text}),
-        "" => Value::Null,
-        text => serde_json::from_str(text).unwrap_or_else(|_| text.into()),
+        // The effect has happened, so missing output must not fail the try.
+        text if output.dropped > 0 || !is_complete => {
+            json!({"truncated": true, "output": text}).to_string().into()
+        }
+        "" => Json::default(),
+        text => json::from_text(text).into(),
     }
 }
 

@@ -3,13 +3,13 @@
 use std::{path::Path, pin::pin, sync::Arc};
 
 use purlin_programs::{ExecArgs, ExecSpec};
-use purlin_work::Job;
-use serde_json::Value;
+use purlin_work::{Job, engine::Json};
 
 use crate::{
     action::{self, Failure, Runners, Stop},
+    json, script,
     table::{Parsed, Table},
-    template::{Encoding, Template, plain},
+    template::{Place, Template},
 };
 
 pub(crate) const KEYS: &[&str] = &["env", "cwd", "user", "memory_mib"];
@@ -17,7 +17,12 @@ pub(crate) const KEYS: &[&str] = &["env", "cwd", "user", "memory_mib"];
 const EXIT_REFUSED: i32 = 65;
 /// The limit on `PURLIN_ARGS`. Linux allows 128 KiB for one variable.
 const ARGS_BYTES_MAX: usize = 120 << 10;
-const SHELLS: [&str; 7] = ["sh", "ash", "bash", "dash", "fish", "ksh", "zsh"];
+const VARIABLES: &[(&str, &str)] = &[
+    ("PURLIN_JOB_ID", "id"),
+    ("PURLIN_JOB_KEY", "key"),
+    ("PURLIN_JOB_TRY", "try"),
+    ("PURLIN_JOB_TICK", "tick"),
+];
 
 #[derive(Debug)]
 pub(crate) struct Command {
@@ -31,13 +36,15 @@ impl Command {
     pub(crate) fn parse(table: &Table<'_>, scope: &[String], dir: &Path) -> Parsed<Self> {
         let mut args = Vec::new();
         for word in table.list("command")?.unwrap_or_default() {
-            args.push(table.template("command", word, scope)?);
+            args.push(table.template("command", word, scope, Place::Argument)?);
         }
         if !args.first().is_some_and(Template::is_constant) {
             return Err(table.error("command", &"must begin with a program, without placeholders"));
-        } else if shell_script(&args).is_some_and(|script| !script.is_constant()) {
-            let text = "the shell would run a placeholder's value as code: pass it in env, and \
-                        write \"$NAME\" in the script";
+        } else if let Some(program) = script::runs_placeholder(&args) {
+            let text = format!(
+                "{program} would run a placeholder's value as code: pass it in env, and read the \
+                 variable in the script, as in \"$NAME\""
+            );
             return Err(table.error("command", &text));
         }
         let env = table.templates("env", scope)?;
@@ -55,7 +62,7 @@ impl Command {
     }
 
     /// Fills in the placeholders. Each template becomes exactly one argument.
-    pub(crate) fn spec(&self, values: &Value) -> Result<ExecSpec, String> {
+    pub(crate) fn spec(&self, values: &str) -> Result<ExecSpec, String> {
         let mut spec = self.spec.clone();
         // Only the last constant word counts, because a wrapper such as `sudo --` has its own.
         let mut follows_separator = false;
@@ -63,7 +70,7 @@ impl Command {
             if template.is_constant() {
                 follows_separator = template.prefix == "--";
             }
-            let word = template.fill(values, Encoding::Plain)?;
+            let word = template.fill(values)?;
             let is_negative_number = word.bytes().skip(1).all(|it| b"0123456789.".contains(&it));
             let is_option = word.starts_with('-') && (word.len() == 1 || !is_negative_number);
             if is_option && template.prefix.is_empty() && !follows_separator {
@@ -76,7 +83,7 @@ impl Command {
             spec.args.push(word);
         }
         for (name, value) in &self.env {
-            spec.env.insert(name.clone(), value.fill(values, Encoding::Plain)?);
+            spec.env.insert(name.clone(), value.fill(values)?);
         }
         spec.check().map_err(|error| error.to_string())?;
         Ok(spec)
@@ -86,27 +93,25 @@ impl Command {
         &self,
         runners: &Runners,
         job: &Job,
-        values: &Value,
+        values: &str,
         stop: Stop<'_>,
-    ) -> Result<Value, Failure> {
+    ) -> Result<Json, Failure> {
         let not_done = |why| Failure::NotDone(why, None);
         let exec = runners.exec.as_ref();
         let (host, pause_max) = exec.ok_or_else(|| not_done("commands are disabled".into()))?;
-        let args = values["args"].to_string();
+        let args = json::one_line(job.args_json());
         if args.len() > ARGS_BYTES_MAX {
             let why = format!("arguments of {} bytes exceed limit {ARGS_BYTES_MAX}", args.len());
             return Err(Failure::Refused(why));
         }
-        let variables = [
-            ("PURLIN_ARGS", args),
-            ("PURLIN_JOB_ID", plain(&values["job"]["id"])),
-            ("PURLIN_JOB_KEY", plain(&values["job"]["key"])),
-            ("PURLIN_JOB_TRY", plain(&values["job"]["try"])),
-        ];
+        let mut variables = action::named(values, VARIABLES);
+        variables.push(("PURLIN_ARGS", args));
+        let mut spec = self.spec(values).map_err(Failure::Refused)?;
+        spec.grace = runners.grace;
         let program = ExecArgs {
             host: Arc::clone(host),
             name: job.kind().into(),
-            spec: self.spec(values).map_err(Failure::Refused)?,
+            spec,
             fence: job.token(),
             restarts: 0,
         };
@@ -122,29 +127,10 @@ impl Command {
         match exited.status {
             // A program that was asked to stop may exit with any status before it has finished.
             _ if was_stopped => Err(Failure::Unknown(why)),
-            Some(0) => Ok(action::result(&exited.stdout)),
+            Some(0) => Ok(action::result(&exited.stdout, true)),
             Some(EXIT_REFUSED) => Err(Failure::Refused(why)),
             Some(_) => Err(not_done(why)),
             None => Err(Failure::Unknown(why)),
         }
     }
-}
-
-/// Finds the script of `sh -c SCRIPT`, also after a wrapper such as `env` or `sudo`.
-fn shell_script(words: &[Template]) -> Option<&Template> {
-    let mut words = words.iter();
-    words.find(|it| it.prefix.rsplit('/').next().is_some_and(|name| SHELLS.contains(&name)))?;
-    let mut has_script = false;
-    while let Some(word) = words.next() {
-        match word.prefix.strip_prefix(['-', '+']) {
-            Some(letters) if !letters.starts_with('-') => {
-                has_script |= letters.contains('c');
-                // Each `o` takes a value, as in `-eo pipefail`.
-                words.by_ref().take(letters.matches(['o', 'O']).count()).for_each(drop);
-            }
-            None if has_script => return Some(word),
-            _ => {}
-        }
-    }
-    None
 }

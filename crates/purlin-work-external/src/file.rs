@@ -1,29 +1,42 @@
 //! The work file: its sections, and their registration with the job store.
 
-use std::{fs::File, io::Read as _, path::Path, pin::pin, sync::Arc, time::Duration};
+use std::{fs::File, io::Read as _, path::Path, sync::Arc, time::Duration};
 
-use futures_util::future::{BoxFuture, join_all};
-use purlin_core::Advice;
+use futures_util::future::BoxFuture;
 use purlin_work::{
-    Cron, Job, Kind, Missed, Unique, Work, WorkError, Worker,
-    engine::{Command, Query, QueryResult, QueueChange, StartRate, cron::Schedule},
+    Cron, JobState, Kind, Missed, Unique,
+    engine::{
+        Command, Engine, Now, QueueChange, StartRate,
+        cron::Schedule,
+        limits::{KEY_BYTES_MAX, TABLE_MAX},
+    },
     workflow::Workflow,
 };
-use serde_json::Value;
+use serde_json::{Number, Value};
 
 use crate::{
     Host, Trigger,
-    action::{self, Action, Failure, Runners},
+    action::{self, Action},
+    json, registration,
     table::{Parsed, Table, suggestion},
     workflow::Definition,
 };
 
 const FILE_BYTES_MAX: usize = 1 << 20;
-const JOB_KEYS: &[&str] =
-    &["queue", "priority", "tags", "unique", "unique_within", "per", "rate", "limit", "encrypted"];
+const JOB_KEYS: &[&str] = &[
+    "queue",
+    "priority",
+    "tags",
+    "unique",
+    "unique_within",
+    "unique_states",
+    "per",
+    "rate",
+    "limit",
+    "encrypted",
+];
 /// Marks the stored cron entries that came from a file, and so are removed with their table.
-const CRON_PREFIX: &str = "file.";
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+pub(crate) const CRON_PREFIX: &str = "file.";
 
 /// Why a work file cannot be used. The text names the key or the line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -33,18 +46,26 @@ pub struct FileError(pub(crate) String);
 /// Queues, jobs, cron entries, workflows and triggers, read from TOML and checked.
 #[derive(Debug, Default)]
 pub struct WorkFile {
-    queues: Vec<Queue>,
+    pub(crate) queues: Vec<Queue>,
     pub(crate) jobs: Vec<(Kind, Arc<Action>)>,
-    workflows: Vec<Arc<Definition>>,
-    cron: Vec<(String, Cron)>,
+    pub(crate) workflows: Vec<Arc<Definition>>,
+    pub(crate) cron: Vec<CronEntry>,
     triggers: Vec<Trigger>,
+    encrypted: Vec<String>,
 }
 
 #[derive(Debug)]
-struct Queue {
-    name: String,
-    at_once: Option<u32>,
-    changes: Vec<QueueChange>,
+pub(crate) struct Queue {
+    pub(crate) name: String,
+    pub(crate) at_once: Option<u32>,
+    pub(crate) changes: Vec<QueueChange>,
+}
+
+#[derive(Debug)]
+pub(crate) struct CronEntry {
+    pub(crate) name: String,
+    pub(crate) kind: String,
+    pub(crate) cron: Cron,
 }
 
 impl WorkFile {
@@ -83,7 +104,10 @@ impl WorkFile {
         }
         for (name, table) in root.named_tables("jobs")? {
             let action = Action::parse(&table, JOB_KEYS, &action::SCOPE.map(String::from), dir)?;
-            file.jobs.push((parse_kind(name, &table, &action)?, action));
+            let kind = parse_kind(name, &table, &action)?;
+            kind.check(None).map_err(|error| table.error("", &error))?;
+            file.encrypted.extend(table.switch("encrypted")?.then(|| name.to_owned()));
+            file.jobs.push((kind, action));
         }
         for (name, table) in root.named_tables("workflows")? {
             if file.kinds().contains(&name) {
@@ -92,11 +116,18 @@ impl WorkFile {
             file.workflows.push(Definition::parse(name, &table, dir)?);
         }
         for (name, table) in root.named_tables("cron")? {
-            let name = format!("{CRON_PREFIX}{name}");
-            file.cron.push((name.clone(), file.parse_cron(&name, &table)?));
+            file.cron.push(file.parse_cron(format!("{CRON_PREFIX}{name}"), &table)?);
         }
         for table in root.tables("triggers")? {
             file.triggers.push(file.parse_trigger(&table)?);
+        }
+        let counts = [
+            ("queues", file.queues.len()),
+            ("jobs", file.kinds().len()),
+            ("cron", file.cron.len()),
+        ];
+        if let Some((key, count)) = counts.into_iter().find(|(_, count)| *count > TABLE_MAX) {
+            return Err(root.error(key, &format!("{count} entries exceed limit {TABLE_MAX}")));
         }
         Ok(file)
     }
@@ -108,11 +139,17 @@ impl WorkFile {
         jobs.chain(self.workflows.iter().map(|it| it.name.as_str())).collect()
     }
 
+    /// Returns the names of the jobs that encrypt their arguments. Their node needs a key.
+    #[must_use]
+    pub fn encrypted_kinds(&self) -> &[String] {
+        &self.encrypted
+    }
+
     /// Whether a job or a step runs an operating-system command.
     #[must_use]
     pub fn has_commands(&self) -> bool {
         self.jobs.iter().any(|(_, action)| action.is_command())
-            || self.workflows.iter().any(|workflow| workflow.has_commands())
+            || self.workflows.iter().flat_map(|it| it.actions()).any(|action| action.is_command())
     }
 
     /// Returns the workflows for a rehearsal. They cannot run commands.
@@ -121,8 +158,9 @@ impl WorkFile {
         self.workflows.iter().map(|it| it.workflow(&Arc::default())).collect()
     }
 
-    /// Returns the task that registers all definitions and then runs the triggers. It retries
-    /// while the store is unavailable.
+    /// Returns the task that registers all definitions and runs the triggers. It retries while the
+    /// store is unavailable. An entry that the store refuses is logged by name and tried again each
+    /// minute. It delays only the entries that depend on it.
     ///
     /// # Errors
     /// `host` does not run commands although the file has some, or a trigger cannot subscribe.
@@ -131,80 +169,49 @@ impl WorkFile {
         if self.has_commands() && runners.exec.is_none() {
             return Err(FileError("the file has commands, but the host runs none".to_owned()));
         }
-        let triggers = self.triggers.drain(..).map(|trigger| trigger.subscribe(&work, &pubsub));
+        let triggers = self.triggers.drain(..).map(|trigger| {
+            let kind = trigger.kind.clone();
+            trigger.subscribe(&work, &pubsub).map(|task| (kind, task))
+        });
         let triggers: Result<Vec<_>, _> = triggers.collect();
         let triggers = triggers.map_err(|error| FileError(format!("triggers: {error}")))?;
-        let runners = Arc::new(runners);
-        Ok(Box::pin(async move {
-            while let Err(error) = self.register(&work, &runners).await {
-                if error.advice() == Advice::GiveUp {
-                    tracing::error!(%error, "cannot register the work file; retrying in a minute");
-                    tokio::time::sleep(Duration::from_secs(60)).await;
-                }
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-            join_all(triggers).await;
-        }))
+        Ok(Box::pin(registration::serve(self, work, Arc::new(runners), triggers)))
     }
 
-    /// Stores the limits first, so that no job starts without them.
-    async fn register(&self, work: &Work, runners: &Arc<Runners>) -> Result<(), WorkError> {
-        let mut worker = Worker::new();
-        for Queue { name, at_once, changes } in &self.queues {
-            let (queue, changes) = (name.clone(), changes.clone());
-            work.execute(Command::ChangeQueue { queue, changes }).await?;
-            if let Some(at_once) = at_once {
-                worker = worker.at_once(name, *at_once);
-            }
-        }
-        self.remove_stale_cron(work).await?;
-        for (kind, action) in &self.jobs {
-            let (action, runners) = (Arc::clone(action), Arc::clone(runners));
-            worker = worker.job(kind.clone(), move |job: Job, args: Value| {
-                let (action, runners) = (Arc::clone(&action), Arc::clone(&runners));
-                async move {
-                    let values = action::values(&job, &args, &job.key(), job.attempt());
-                    let result = action.run(&runners, &job, &values, pin!(job.cancelled())).await;
-                    result.map_err(Failure::into_error)
-                }
-            });
-        }
-        work.register(worker).await?;
-        for definition in &self.workflows {
-            work.serve_workflow(definition.workflow(runners)).await?;
-        }
-        for (_, cron) in &self.cron {
-            work.put_cron(cron.clone()).await?;
-        }
-        Ok(())
-    }
-
-    /// Keeps the entries for other kinds, because other nodes may have other files.
-    async fn remove_stale_cron(&self, work: &Work) -> Result<(), WorkError> {
-        let QueryResult::Cron(stored) = work.query(Query::Cron).await? else { return Ok(()) };
-        for entry in stored {
-            if entry.name.starts_with(CRON_PREFIX)
-                && self.kinds().contains(&entry.kind.as_str())
-                && !self.cron.iter().any(|(name, _)| *name == entry.name)
-            {
-                work.remove_cron(&entry.name).await?;
-            }
-        }
-        Ok(())
-    }
-
-    fn parse_cron(&self, name: &str, table: &Table<'_>) -> Parsed<Cron> {
+    fn parse_cron(&self, name: String, table: &Table<'_>) -> Parsed<CronEntry> {
         table.allow(&[&["schedule", "zone", "missed", "job", "workflow", "args"]])?;
         let (schedule, zone) = (table.required("schedule")?, table.text("zone")?.unwrap_or(""));
-        Schedule::parse(schedule, zone).map_err(|error| table.error("", &error))?;
+        let parsed = Schedule::parse(schedule, zone).map_err(|error| table.error("", &error))?;
+        if schedule.len() > KEY_BYTES_MAX {
+            return Err(table.error("schedule", &format!("exceeds limit {KEY_BYTES_MAX} bytes")));
+        } else if parsed.next_after(0).is_none() {
+            return Err(table.error("schedule", &"matches no date"));
+        }
         let missed = match &*table.text("missed")?.unwrap_or("once").to_ascii_lowercase() {
             "once" => Missed::Once,
             "skip" => Missed::Skip,
             "all" => Missed::All,
             _ => return Err(table.error("missed", &"must be once, skip or all")),
         };
-        let cron = Cron::new(name, schedule, self.target(table)?).zone(zone).missed(missed);
-        Ok(table.get("args").into_iter().fold(cron, |cron, args| cron.args(&to_json(args))))
+        let kind = self.target(table)?;
+        let args = table.get("args").map_or_else(|| Some(serde_json::json!({})), to_json);
+        let args = args.ok_or_else(|| table.error("args", &"JSON has no nan and no inf"))?;
+        self.check_args(kind, &args).map_err(|why| table.error("args", &why))?;
+        let cron = Cron::new(&name, schedule, kind).zone(zone).missed(missed).args(&args);
+        Ok(CronEntry { name, kind: kind.to_owned(), cron })
+    }
+
+    /// Checks that a job of the kind `name` with `args` can be enqueued and has all its values.
+    fn check_args(&self, name: &str, args: &Value) -> Result<(), String> {
+        let job = self.jobs.iter().find(|(kind, _)| kind.name() == name);
+        let kind = job.map_or_else(|| Kind::new(name), |(kind, _)| kind.clone());
+        kind.check(Some(&args.to_string())).map_err(|error| error.to_string())?;
+        let steps = self.workflows.iter().filter(|it| it.name == name).flat_map(|it| it.actions());
+        let actions = job.map(|(_, action)| action).into_iter().chain(steps);
+        let values = format!(r#"{{"args":{args}}}"#);
+        let mut paths = actions.flat_map(|action| action.paths_within("args"));
+        let missing = paths.find(|path| json::lookup(&values, path).is_none());
+        missing.map_or(Ok(()), |path| Err(format!("{name} reads {{{path}}}, which has no value")))
     }
 
     fn parse_trigger(&self, table: &Table<'_>) -> Parsed<Trigger> {
@@ -212,12 +219,16 @@ impl WorkFile {
         let (topic, kind) = (table.required("topic")?, self.target(table)?);
         purlin_pubsub::Pattern::parse(topic).map_err(|error| table.error("topic", &error))?;
         match table.name("signal")? {
-            Some(signal) => Ok(Trigger::signal(
-                topic,
-                table.required("workflow")?,
-                signal,
-                table.required("key")?,
-            )),
+            Some(signal) => {
+                let (name, key) = (table.required("workflow")?, table.required("key")?);
+                let workflow = self.workflows.iter().filter(|it| it.name == name);
+                let known: Vec<_> = workflow.flat_map(|it| it.signals()).collect();
+                if !known.contains(&signal) {
+                    let hint = suggestion(signal, &known);
+                    return Err(table.error("signal", &format!("no step waits for it{hint}")));
+                }
+                Ok(Trigger::signal(topic, name, signal, key))
+            }
             None => {
                 Ok(table.text("key")?.into_iter().fold(Trigger::enqueue(topic, kind), Trigger::key))
             }
@@ -252,7 +263,11 @@ fn parse_queue(name: &str, table: &Table<'_>) -> Parsed<Queue> {
         table.rate("tenant_rate")?.map(rate).map(QueueChange::TenantRate),
     ];
     let at_once = table.number("at_once", 0..=10_000)?;
-    Ok(Queue { name: name.to_owned(), at_once, changes: changes.into_iter().flatten().collect() })
+    let changes: Vec<_> = changes.into_iter().flatten().collect();
+    let command = Command::ChangeQueue { queue: name.to_owned(), changes: changes.clone() };
+    let reply = Engine::default().apply(Now::default(), command);
+    reply.into_result().map_err(|error| table.error("", &error))?;
+    Ok(Queue { name: name.to_owned(), at_once, changes })
 }
 
 fn parse_kind(name: &str, table: &Table<'_>, action: &Action) -> Parsed<Kind> {
@@ -268,23 +283,48 @@ fn parse_kind(name: &str, table: &Table<'_>, action: &Action) -> Parsed<Kind> {
     if let Some((count, per)) = table.rate("rate")? {
         kind = kind.rate(count, per);
     }
-    let within = table.duration("unique_within")?;
-    if let Some(fields) = table.list("unique")? {
-        kind = kind.unique(within.into_iter().fold(Unique::by(&fields), Unique::within));
-    } else if within.is_some() {
-        return Err(table.error("unique_within", &"requires unique, a list of argument names"));
-    }
+    kind = parse_unique(table)?.into_iter().fold(kind, Kind::unique);
     Ok(if table.switch("encrypted")? { kind.encrypted() } else { kind })
 }
 
-fn to_json(value: &toml::Value) -> Value {
-    match value {
+fn parse_unique(table: &Table<'_>) -> Parsed<Option<Unique>> {
+    let Some(fields) = table.list("unique")? else {
+        let stray =
+            ["unique_within", "unique_states"].into_iter().find(|it| table.get(it).is_some());
+        let refuse = |key| Err(table.error(key, &"requires unique, a list of argument names"));
+        return stray.map_or(Ok(None), refuse);
+    };
+    let unique =
+        table.duration("unique_within")?.into_iter().fold(Unique::by(&fields), Unique::within);
+    let Some(names) = table.list("unique_states")? else { return Ok(Some(unique)) };
+    let mut states: Vec<JobState> = Vec::new();
+    for name in names {
+        match name.to_ascii_lowercase().as_str() {
+            "unfinished" => states.extend(JobState::UNFINISHED),
+            "all" => states.extend(JobState::ALL),
+            name => {
+                states.push(name.parse().map_err(|error| table.error("unique_states", &error))?)
+            }
+        }
+    }
+    let states: Vec<_> = JobState::ALL.into_iter().filter(|it| states.contains(it)).collect();
+    if states.is_empty() {
+        return Err(table.error("unique_states", &"needs at least one state"));
+    }
+    Ok(Some(unique.states(&states)))
+}
+
+/// Returns `None` if a number is not finite.
+fn to_json(value: &toml::Value) -> Option<Value> {
+    Some(match value {
         toml::Value::String(text) => text.as_str().into(),
         toml::Value::Integer(number) => (*number).into(),
-        toml::Value::Float(number) => (*number).into(),
+        toml::Value::Float(number) => Number::from_f64(*number)?.into(),
         toml::Value::Boolean(is_on) => (*is_on).into(),
         toml::Value::Datetime(time) => time.to_string().into(),
-        toml::Value::Array(items) => items.iter().map(to_json).collect(),
-        toml::Value::Table(table) => table.iter().map(|(key, it)| (key, to_json(it))).collect(),
-    }
+        toml::Value::Array(items) => items.iter().map(to_json).collect::<Option<Value>>()?,
+        toml::Value::Table(table) => {
+            table.iter().map(|(key, it)| Some((key, to_json(it)?))).collect::<Option<Value>>()?
+        }
+    })
 }

@@ -6,7 +6,9 @@
 //!
 //! In reading order:
 //! - `file`: [`WorkFile`]; `table` reads its TOML, and `template` its placeholders
-//! - `action`: one try, of a `command` or of an HTTP `request`
+//! - `registration`: stores the entries of a file
+//! - `action`: one try, of a `command` or of an HTTP `request`; `json` reads its values
+//! - `script`: the commands that would run a value as code
 //! - `workflow`: a list of steps as a workflow
 //! - `topics`: [`Trigger`] and [`publish_endings`]
 
@@ -15,7 +17,10 @@
 mod action;
 mod command;
 mod file;
+mod json;
+mod registration;
 mod request;
+mod script;
 mod table;
 mod template;
 #[cfg(test)]

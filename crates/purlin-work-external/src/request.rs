@@ -1,18 +1,18 @@
 //! Makes an HTTP call as one try.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use http::{HeaderName, HeaderValue, Method, StatusCode, Uri, header};
-use purlin_core::Outcome;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
+use purlin_core::{Clock, Outcome, WallTime};
 use purlin_http::Client;
 use purlin_programs::once::Tail;
-use serde_json::Value;
+use purlin_work::engine::Json;
 
 use crate::{
-    action::{self, Failure, Runners},
+    action::{self, Failure, Runners, Stop},
     table::{Parsed, Table},
-    template::{Encoding, Template, plain},
+    template::{Place, Template},
 };
 
 pub(crate) const KEYS: &[&str] = &["method", "headers", "body"];
@@ -22,6 +22,13 @@ const METHODS: [Method; 5] =
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const FORM: &str = "application/x-www-form-urlencoded";
 const RETRY_AFTER_MAX_S: u64 = 86_400;
+const JOB_HEADERS: &[(&str, &str)] = &[
+    ("idempotency-key", "key"),
+    ("purlin-job-id", "id"),
+    ("purlin-job-try", "try"),
+    ("purlin-job-tick", "tick"),
+    ("purlin-fence", "token"),
+];
 
 #[derive(Debug)]
 pub(crate) struct Request {
@@ -29,60 +36,69 @@ pub(crate) struct Request {
     url: Template,
     headers: Vec<(HeaderName, Template)>,
     body: Template,
-    body_encoding: Encoding,
 }
 
 impl Request {
     pub(crate) fn parse(table: &Table<'_>, scope: &[String]) -> Parsed<Self> {
-        let url = table.template("url", table.required("url")?, scope)?;
+        let url = table.template("url", table.required("url")?, scope, Place::Url)?;
         check_url(&url).map_err(|why| table.error("url", &why))?;
         let name = table.text("method")?.unwrap_or("POST");
         let method = METHODS.into_iter().find(|it| it.as_str().eq_ignore_ascii_case(name));
         let method = method
             .ok_or_else(|| table.error("method", &"must be POST, PUT, PATCH, GET or DELETE"))?;
-        let default = if matches!(method, Method::GET | Method::DELETE) { "" } else { "{args}" };
-        let body = table.template("body", table.text("body")?.unwrap_or(default), scope)?;
-        let mut headers = Vec::new();
+        let mut headers: Vec<(HeaderName, Template)> = Vec::new();
         for (name, value) in table.templates("headers", scope)? {
             let refuse =
                 |error: &dyn std::fmt::Display| table.error(&format!("headers.{name}"), error);
-            HeaderValue::from_str(&value.prefix).map_err(|error| refuse(&error))?;
-            headers.push((HeaderName::try_from(&name).map_err(|error| refuse(&error))?, value));
+            HeaderValue::from_str(&value.sample()).map_err(|error| refuse(&error))?;
+            let name = HeaderName::try_from(&name).map_err(|error| refuse(&error))?;
+            if name == header::CONTENT_LENGTH || name == header::TRANSFER_ENCODING {
+                return Err(refuse(&"this header follows from the body: remove it"));
+            } else if headers.iter().any(|(earlier, _)| *earlier == name) {
+                return Err(refuse(&"the header is set twice"));
+            }
+            headers.push((name, value));
         }
-        let is_form = headers.iter().any(|(name, value)| {
-            name == header::CONTENT_TYPE && value.prefix.to_ascii_lowercase().contains(FORM)
-        });
-        let body_encoding = if is_form { Encoding::Url } else { Encoding::Json };
-        Ok(Self { method, url, headers, body, body_encoding })
+        let content_type = headers.iter().find(|(name, _)| name == header::CONTENT_TYPE);
+        let place = content_type.map_or(Place::Json, |(_, value)| body_place(&value.prefix));
+        let default = if matches!(method, Method::GET | Method::DELETE) { "" } else { "{args}" };
+        let body = table.template("body", table.text("body")?.unwrap_or(default), scope, place)?;
+        Ok(Self { method, url, headers, body })
     }
 
     pub(crate) fn templates(&self) -> impl Iterator<Item = &Template> {
         self.headers.iter().map(|(_, value)| value).chain([&self.url, &self.body])
     }
 
-    pub(crate) fn build(&self, values: &Value) -> Result<http::Request<Bytes>, String> {
-        let mut request = http::Request::builder()
+    pub(crate) fn build(&self, values: &str) -> Result<http::Request<Bytes>, String> {
+        let request = http::Request::builder()
             .method(&self.method)
-            .uri(self.url.fill(values, Encoding::Url)?)
+            .uri(self.url.fill(values)?)
             .header(header::CONTENT_TYPE, "application/json")
-            .header(header::USER_AGENT, "purlin")
-            .header("idempotency-key", plain(&values["job"]["key"]))
-            .header("purlin-job-id", plain(&values["job"]["id"]))
-            .header("purlin-job-try", plain(&values["job"]["try"]))
-            .header("purlin-fence", plain(&values["job"]["token"]))
-            .body(Bytes::from(self.body.fill(values, self.body_encoding)?))
+            .header(header::USER_AGENT, "purlin");
+        let mut request = action::named(values, JOB_HEADERS)
+            .into_iter()
+            .fold(request, |request, (name, value)| request.header(name, value))
+            .body(Bytes::from(self.body.fill(values)?))
             .map_err(|error| format!("cannot build the request: {error}"))?;
-        if request.uri().path().split('/').any(|segment| matches!(segment, "." | "..")) {
+        if has_dot_segment(request.uri()) {
             return Err("the path of the URL would contain \".\" or \"..\"".to_owned());
         }
         for (name, value) in &self.headers {
-            let value = HeaderValue::try_from(value.fill(values, Encoding::Plain)?);
+            let value = HeaderValue::try_from(value.fill(values)?);
             request.headers_mut().insert(name, value.map_err(|error| format!("{name}: {error}"))?);
         }
         Ok(request)
     }
 
-    pub(crate) async fn send(&self, runners: &Runners, values: &Value) -> Result<Value, Failure> {
+    /// The status alone decides the outcome, even if the body breaks off or `stop` interrupts it.
+    pub(crate) async fn send(
+        &self,
+        runners: &Runners,
+        clock: &dyn Clock,
+        values: &str,
+        mut stop: Stop<'_>,
+    ) -> Result<Json, Failure> {
         let request = self.build(values).map_err(Failure::Refused)?;
         // Errors omit the path and the query, which may hold secrets.
         let server = request.uri().authority().map(ToString::to_string).unwrap_or_default();
@@ -91,24 +107,60 @@ impl Request {
             Outcome::NotDone => Failure::NotDone(error.to_string(), None),
             Outcome::Unknown => Failure::Unknown(error.to_string()),
         };
-        let (head, mut body) = client.send(request).await.map_err(incomplete)?.into_parts();
+        let (head, mut body) = tokio::select! {
+            biased;
+            response = client.send(request) => response.map_err(incomplete)?.into_parts(),
+            () = &mut stop => return Err(Failure::Unknown(format!("{server} did not answer"))),
+        };
         let mut output = Tail::default();
-        while output.dropped == 0
-            && let Some(chunk) = body.chunk().await.map_err(incomplete)?
-        {
-            output.push(&chunk);
-        }
+        let is_complete = loop {
+            let chunk = tokio::select! {
+                biased;
+                chunk = body.chunk() => chunk,
+                () = &mut stop => break false,
+            };
+            match chunk {
+                Ok(Some(chunk)) if output.dropped == 0 => output.push(&chunk),
+                Ok(None) => break true,
+                Ok(Some(_)) | Err(_) => break false,
+            }
+        };
         if head.status.is_success() {
-            return Ok(action::result(&output));
+            return Ok(action::result(&output, is_complete));
         }
         let why = action::with_excerpt(&format!("{server} answered {}", head.status), &output);
-        Err(failure(head.status, head.headers.get(header::RETRY_AFTER), why))
+        Err(failure(head.status, retry_after(&head.headers, clock.wall()), why))
     }
 }
 
-fn failure(status: StatusCode, retry_after: Option<&HeaderValue>, why: String) -> Failure {
-    let seconds = retry_after.and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
-    let delay = seconds.map(|seconds| Duration::from_secs(seconds.clamp(1, RETRY_AFTER_MAX_S)));
+fn body_place(content_type: &str) -> Place {
+    let media_type = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+    match media_type.as_str() {
+        FORM => Place::Form,
+        it if it.ends_with("xml") || it == "text/html" => Place::Xml,
+        it if it.starts_with("text/") && !it.contains("json") => Place::Text,
+        _ => Place::Json,
+    }
+}
+
+/// Reads `Retry-After`, which is a number of seconds or a date.
+fn retry_after(headers: &HeaderMap, now: WallTime) -> Option<Duration> {
+    let text = |name: HeaderName| headers.get(name)?.to_str().ok();
+    let unix_seconds = |text: &str| {
+        Some(httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs())
+    };
+    // The server's own date is the better base, because its clock may differ from this node's.
+    let now = text(header::DATE).and_then(unix_seconds).unwrap_or_else(|| now.as_millis() / 1_000);
+    let value = text(header::RETRY_AFTER)?;
+    let seconds = value.parse().ok().or_else(|| Some(unix_seconds(value)?.saturating_sub(now)))?;
+    Some(Duration::from_secs(seconds.clamp(1, RETRY_AFTER_MAX_S)))
+}
+
+fn has_dot_segment(uri: &Uri) -> bool {
+    uri.path().split('/').any(|segment| matches!(segment, "." | ".."))
+}
+
+fn failure(status: StatusCode, delay: Option<Duration>, why: String) -> Failure {
     match status.as_u16() {
         // 409 is the usual answer while an earlier call with the same idempotency key still runs.
         401 | 403 | 408 | 409 | 425 | 429 | 503 => Failure::NotDone(why, delay),
@@ -124,7 +176,12 @@ fn check_url(url: &Template) -> Result<(), &'static str> {
     if !url.is_constant() && !rest.contains(['/', '?']) {
         return Err("placeholders are allowed only in the path and the query");
     }
-    let uri = url.prefix.parse::<Uri>().unwrap_or_default();
+    let uri = url.sample().parse::<Uri>().unwrap_or_default();
+    if has_dot_segment(&uri) {
+        return Err("the path must not contain \".\" or \"..\"");
+    } else if url.sample().contains('#') {
+        return Err("the text after '#' would not be sent: remove it, or write %23");
+    }
     let server = uri.authority().filter(|_| matches!(uri.scheme_str(), Some("http" | "https")));
     match server {
         Some(it) if it.as_str().contains('@') => Err("put credentials in headers.authorization"),

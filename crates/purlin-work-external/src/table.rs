@@ -4,7 +4,10 @@ use std::{fmt::Display, ops::RangeInclusive, time::Duration};
 
 use toml::Value;
 
-use crate::{FileError, template::Template};
+use crate::{
+    FileError,
+    template::{Place, Template},
+};
 
 pub(crate) type Parsed<T> = Result<T, FileError>;
 
@@ -90,8 +93,14 @@ impl<'a> Table<'a> {
         })
     }
 
-    pub(crate) fn template(&self, key: &str, text: &str, scope: &[String]) -> Parsed<Template> {
-        Template::parse(text, scope).map_err(|why| self.error(key, &why))
+    pub(crate) fn template(
+        &self,
+        key: &str,
+        text: &str,
+        scope: &[String],
+        place: Place,
+    ) -> Parsed<Template> {
+        Template::parse(text, scope, place).map_err(|why| self.error(key, &why))
     }
 
     /// Reads a table whose values are templates.
@@ -99,7 +108,10 @@ impl<'a> Table<'a> {
         let Some(table) = self.table(key)? else { return Ok(Vec::new()) };
         let mut templates = Vec::new();
         for name in table.entries.keys() {
-            templates.push((name.clone(), table.template(name, table.required(name)?, scope)?));
+            templates.push((
+                name.clone(),
+                table.template(name, table.required(name)?, scope, Place::Text)?,
+            ));
         }
         Ok(templates)
     }

@@ -1,10 +1,14 @@
 //! Commands need a guard, so the tests of the `purlin` binary run them.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{future::pending, path::Path, pin::pin, sync::Arc, time::Duration};
 
-use purlin_core::{Incarnation, NodeId};
+use purlin_core::{Incarnation, NodeId, SystemClock};
 use purlin_pubsub::{Limits, PubSub};
-use purlin_work::{engine::limits::SIGNAL_BYTES_MAX, testing::TestWork, workflow::keyed};
+use purlin_work::{
+    engine::{Json, limits::SIGNAL_BYTES_MAX},
+    testing::TestWork,
+    workflow::keyed,
+};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -12,8 +16,9 @@ use tokio::{
 };
 
 use crate::{
-    FileError, Trigger, WorkFile,
+    FileError, Host, Trigger, WorkFile,
     action::{Action, Effect, Failure, Runners},
+    template::{Place, Template},
 };
 
 fn parse(text: &str) -> Result<WorkFile, FileError> {
@@ -28,7 +33,7 @@ fn arguments(command: &str, args: &Value) -> Result<Vec<String>, String> {
     let Effect::Command(command) = &action(&format!("command = {command}")).effect else {
         panic!("not a command")
     };
-    Ok(command.spec(&json!({"args": args}))?.args)
+    Ok(command.spec(&json!({"args": args}).to_string())?.args)
 }
 
 #[test]
@@ -54,6 +59,33 @@ fn an_invalid_file_is_refused_with_its_key_and_cause() {
         ("jobs.a.url = 'a.test/send'", "must be a URL"),
         ("jobs.a.url = 'http://a.test:99999/'", "must be a URL"),
         ("cron.c = {schedule = '@daily', job = 'a'}", "has no job \"a\""),
+        ("jobs.a.url = 'http://a.test/{args}/a b'", "must be a URL"),
+        ("jobs.a = {url = 'http://a.test', headers = {A = '1', a = '2'}}", "set twice"),
+        ("jobs.a = {command = ['x'], unique_states = ['all']}", "requires unique"),
+        ("jobs.a = {command = ['x'], unique = [], unique_states = ['x']}", "a.unique_states: "),
+        ("jobs.a = {command = ['x'], tags = ['']}", "jobs.a: "),
+        (
+            "jobs.a = {command = ['x'], unique = ['shop']}\ncron.c = {schedule = '@daily', job = 'a'}",
+            "cron.c.args: ",
+        ),
+        (
+            "jobs.a.command = ['x', '{args.b}']\ncron.c = {schedule = '@daily', job = 'a'}",
+            "{args.b}",
+        ),
+        ("jobs.a.command = ['x']\ncron.c = {schedule = '@daily', job = 'a', args = [nan]}", "nan"),
+        ("jobs.a.command = ['x']\ncron.c = {schedule = '0 0 30 2 *', job = 'a'}", "cron.c"),
+        (
+            "workflows.w.steps = [{signal = 's'}]\ntriggers = [{topic = 't', workflow = 'w', signal = 'x', key = 'k'}]",
+            "no step waits",
+        ),
+        (
+            "workflows.w.steps = [{name = 'a', command = ['x'], pivot = true}, {name = 'b', command = ['x'], undo.command = ['x']}]",
+            "after a pivot",
+        ),
+        (
+            "workflows.w.steps = [{name = 'purlin', command = ['x'], undo.command = ['x']}]",
+            "workflows.w: ",
+        ),
         ("workflows.w.steps = [{signal = 's'}, {signal = 's'}]", "steps[2].name: each step"),
         ("workflows.w.steps = [{name = 'a', command = ['x', '{steps.a}']}]", "unknown placeholder"),
     ] {
@@ -81,9 +113,11 @@ fn a_value_does_not_become_an_option() {
 fn a_value_stays_in_its_segment_of_the_url() {
     let action = action("url = 'http://a.test/orders/{args}/pay'");
     let Effect::Request(request) = &action.effect else { panic!("not a request") };
-    let built = request.build(&json!({"args": "a/b?c"})).unwrap();
+    let built = request.build(r#"{"args": "a/b?c"}"#).unwrap();
     assert_eq!(built.uri(), "http://a.test/orders/a%2Fb%3Fc/pay");
-    request.build(&json!({"args": ".."})).unwrap_err();
+    for value in [json!(".."), json!(""), json!(null)] {
+        request.build(&json!({"args": value}).to_string()).unwrap_err();
+    }
 }
 
 #[tokio::test]
@@ -91,12 +125,13 @@ async fn a_response_is_done_not_done_refused_or_unknown() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let action = action(&format!("url = 'http://{}/'", listener.local_addr().unwrap()));
     let Effect::Request(request) = &action.effect else { panic!("not a request") };
-    let (runners, values) = (Runners::default(), json!({"args": "END", "job": {"key": "k7"}}));
+    let (runners, values) = (Runners::default(), r#"{"args": "END", "job": {"key": "k7"}}"#);
     let call = async |response: &str| {
-        let (result, received) =
-            tokio::join!(request.send(&runners, &values), respond(&listener, response));
+        let (clock, stop) = (SystemClock::new(), pin!(pending::<()>()));
+        let sent = request.send(&runners, &clock, values, stop);
+        let (result, received) = tokio::join!(sent, respond(&listener, response));
         assert!(received.contains("idempotency-key: k7\r\n"));
-        result
+        result.map(|json| serde_json::from_str::<Value>(&json).unwrap())
     };
     assert_eq!(call("200 OK\r\n\r\n[1]").await, Ok(json!([1])));
     let flood = call(&format!("200 OK\r\n\r\n{}", "x".repeat(40_000))).await.unwrap();
@@ -104,7 +139,12 @@ async fn a_response_is_done_not_done_refused_or_unknown() {
     let busy = call("429 Busy\r\nretry-after: 7\r\n\r\n").await;
     assert!(matches!(busy, Err(Failure::NotDone(_, Some(it))) if it == Duration::from_secs(7)));
     assert!(matches!(call("422 No\r\n\r\n").await, Err(Failure::Refused(_))));
-    for response in ["", "504 Late\r\n\r\n", "200 OK\r\ncontent-length: 9\r\n\r\n1"] {
+    let dates = "date: Sun, 06 Nov 1994 08:49:37 GMT\r\nretry-after: Sun, 06 Nov 1994 08:51:37 GMT";
+    let busy = call(&format!("503 Busy\r\n{dates}\r\n\r\n")).await;
+    assert!(matches!(busy, Err(Failure::NotDone(_, Some(it))) if it == Duration::from_secs(120)));
+    let broken = call("201 Created\r\ncontent-length: 9\r\n\r\n1").await;
+    assert_eq!(broken.unwrap()["truncated"], true);
+    for response in ["", "504 Late\r\n\r\n"] {
         assert!(matches!(call(response).await, Err(Failure::Unknown(_))), "{response}");
     }
 }
@@ -114,7 +154,7 @@ fn a_value_stays_in_its_field_of_a_form() {
     let form = "headers.Content-Type = 'application/x-www-form-urlencoded'";
     let action = action(&format!("url = 'http://a.test/'\nbody = 'name={{args}}'\n{form}"));
     let Effect::Request(request) = &action.effect else { panic!("not a request") };
-    let body = request.build(&json!({"args": "a&b=c"})).unwrap().into_body();
+    let body = request.build(r#"{"args": "a&b=c"}"#).unwrap().into_body();
     assert_eq!(body, "name=a%26b%3Dc");
 }
 
@@ -154,6 +194,145 @@ async fn a_full_inbox_does_not_block_the_signals_of_other_workflows() {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     assert_eq!(other.wait(Duration::from_secs(120)).await.unwrap()["id"], 2);
+}
+
+/// Parses a command whose words are separated by spaces, and in which `@` is a placeholder.
+fn parse_command(line: &str) -> Result<WorkFile, FileError> {
+    let words: Vec<_> = line.split(' ').map(|word| word.replace('@', "{args.x}")).collect();
+    parse(&format!("jobs.a.command = {words:?}"))
+}
+
+#[test]
+fn a_placeholder_that_a_known_program_would_run_is_refused() {
+    let lines = "flock lock -c @|flock -w 5 lock --command x@|su -c @ app|su - app --command=@|\
+        runuser app -lc @|ssh -p 22 host ls @|ssh -o Proxy@ host|env -S x@|env A=1 @|\
+        sudo -u app -i ls @|sudo -u app timeout 5 ssh host @|timeout 5 @|xargs sh -c @|\
+        busybox sh -c -- @|sh @|fish --command=@|/usr/bin/python3.12 -W error -uc @|python -cx@|\
+        perl -Mlocale -e 1 -ne @|ruby -e @|node -pe @|node --eval=@|php -r @|awk -F , x@|\
+        sed -e s/a/@/|watch -n 1 ls @|pwsh -NoProfile -command ls @|psql db -c x@|deno eval @|\
+        ./unknown python3 -c @|docker exec box ssh host @|nice -n 5 flock lock sh -c @";
+    for line in lines.split('|') {
+        assert!(parse_command(line).is_err_and(|it| it.0.contains("as code")), "{line}");
+    }
+}
+
+#[test]
+fn a_placeholder_that_stays_data_is_accepted() {
+    let lines = "flock lock tool -c @|flock /run/@ -c true|sh -c true sh @|bash run.sh -c @|\
+        python3 -u run.py -c @|python3 -m tool -c @|python3 -c pass @|perl -e 1 -- @|\
+        env A=@ tool @|sudo -u @ tool -s @|timeout @ tool|sudo kubectl delete node @|\
+        awk -v a=@ 1 @|sed -n 1p @|ssh @ uptime|runuser -u app -- tool -c @|psql -v id=@ -f a.sql|\
+        pwsh -NoProfile -File run.ps1 @|node --max-old-space-size=@ run.js @";
+    for line in lines.split('|') {
+        parse_command(line).unwrap_or_else(|error| panic!("{line}: {error}"));
+    }
+}
+
+#[test]
+fn arguments_and_variables_are_encoded_for_their_place() {
+    let (value, scope) = ("a+/\"&<", ["args".to_owned()]);
+    for (place, text, expected) in [
+        (Place::Url, "http://a/@?k=@", "http://a/a%2B%2F%22%26%3C?k=a%2B%2F%22%26%3C"),
+        (Place::Form, "k=@", "k=a%2B%2F%22%26%3C"),
+        (Place::Json, r#"["\" @", @]"#, r#"["\" a+/\"&<", "a+/\"&<"]"#),
+        (Place::Xml, "<k>@</k>", "<k>a+/&quot;&amp;&lt;</k>"),
+        (Place::Text, "@", value),
+    ] {
+        for placeholder in ["{args}", "{env.A}"] {
+            let text = text.replace('@', placeholder);
+            let template = Template::parse_with(&text, &scope, place, &|_| Ok(value.into()));
+            let template = template.unwrap();
+            assert_eq!(template.fill(&json!({"args": value}).to_string()).unwrap(), expected);
+            assert!(!template.is_safe_as_script());
+        }
+    }
+}
+
+#[test]
+fn a_variable_at_the_start_of_a_url_is_not_encoded() {
+    let url = Template::parse_with("{env.A}/b", &[], Place::Url, &|_| Ok("http://a/v1".into()));
+    assert_eq!(url.unwrap().prefix, "http://a/v1/b");
+}
+
+#[test]
+fn a_file_name_is_never_empty() {
+    arguments("['rm', '-r', '/data/{args}']", &json!("")).unwrap_err();
+    arguments("['echo', '{args}']", &json!("")).unwrap();
+}
+
+/// Serves `text` on a node without keys.
+fn serve(text: &str) -> (TestWork, PubSub) {
+    let (work, id) = (TestWork::live(), NodeId::new("n1".parse().unwrap(), Incarnation(1)));
+    let pubsub = PubSub::on_one_node(id, Limits::default(), Arc::clone(work.clock()));
+    let host = Host::new(purlin_work::Work::clone(&work), pubsub.clone());
+    tokio::spawn(parse(text).unwrap().serve(host).unwrap());
+    (work, pubsub)
+}
+
+#[tokio::test]
+async fn numbers_keep_their_digits_from_a_message_to_the_result_of_a_workflow() {
+    const NUMBERS: &str = "[1.10,2500000000000000000001,51.248178375505404]";
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("url = 'http://{}'", listener.local_addr().unwrap());
+    let (work, pubsub) = serve(&format!(
+        "triggers = [{{topic = 't', workflow = 'w', key = '0'}}]\nworkflows.w.steps = [\
+         {{name = 'a', {url}, body = '{{args}}\"END\"'}},\
+         {{name = 'b', {url}, body = '{{steps.a}}\"END\"'}}]"
+    ));
+    pubsub.publish("t", NUMBERS.to_owned()).unwrap();
+    for _step in ["a", "b"] {
+        assert!(respond(&listener, &format!("200 OK\r\n\r\n{NUMBERS}")).await.contains(NUMBERS));
+    }
+    let existing = keyed(work.job("w", &()), "1.10").returning::<Json>().enqueue().await.unwrap();
+    assert_eq!(existing.wait(Duration::from_secs(120)).await.unwrap().as_str(), NUMBERS);
+}
+
+#[tokio::test]
+async fn a_refused_entry_does_not_stop_the_others() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("url = 'http://{}'", listener.local_addr().unwrap());
+    let (work, pubsub) = serve(&format!(
+        "jobs.a = {{{url}, encrypted = true}}\njobs.b = {{{url}}}\n\
+         triggers = [{{topic = 'a', job = 'a'}}]\n\
+         cron.a = {{schedule = '@daily', job = 'a'}}\n\
+         cron.b = {{schedule = '* * * * * *', job = 'b', args = 'END'}}"
+    ));
+    pubsub.publish("a", "secret".to_owned()).unwrap();
+    assert!(respond(&listener, "200 OK\r\n\r\n").await.contains("purlin-job-tick: "));
+    assert_eq!(work.cron_entries().await.unwrap().len(), 1);
+    assert!(
+        !format!("{:?}", work.list(purlin_work::JobFilter::default(), None).await.unwrap())
+            .contains("secret")
+    );
+}
+
+#[tokio::test]
+async fn a_call_whose_body_stalls_after_a_2xx_is_done_at_its_timeout() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let action = action(&format!("url = 'http://{}/'", listener.local_addr().unwrap()));
+    let Effect::Request(request) = &action.effect else { panic!("not a request") };
+    let mut connection = None;
+    let stop = async {
+        let stream = connection.insert(listener.accept().await.unwrap().0);
+        stream.read_u8().await.unwrap();
+        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\n").await.unwrap();
+        // Paused time advances only after the client has handled all that it received.
+        tokio::time::pause();
+        for _ in 0..100 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let (runners, clock) = (Runners::default(), SystemClock::new());
+    let result = request.send(&runners, &clock, r#"{"args":1}"#, pin!(stop)).await;
+    assert!(result.unwrap().contains("truncated"));
+}
+
+#[test]
+fn unique_states_and_the_window_reach_the_kind() {
+    let keys = "unique = ['x'], unique_within = '1m', unique_states = ['unfinished', 'running']";
+    let kind = parse(&format!("jobs.a = {{command = ['x'], {keys}}}")).unwrap().jobs.remove(0).0;
+    let unique = purlin_work::Unique::by(&["x"]).within(Duration::from_secs(60));
+    assert_eq!(kind, kind.clone().unique(unique.states(&purlin_work::JobState::UNFINISHED)));
 }
 
 /// Answers one request whose body is `"END"`, and returns the request.

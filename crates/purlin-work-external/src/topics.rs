@@ -7,13 +7,13 @@ use purlin_core::{Advice, Fnv1a};
 use purlin_pubsub::{Delivery, Message, PubSub, Publication, SubscribeError, SubscribeOptions};
 use purlin_work::{
     Work, WorkError,
-    engine::{Command, JobEvent, JobRef, JobView, Query, QueryResult},
+    engine::{Command, JobEvent, JobRef, JobView, Json, Query, QueryResult},
     workflow::keyed,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::sleep;
 
-use crate::template::{lookup, plain};
+use crate::json::{self, lookup, plain};
 
 /// Messages with the same topic and the same value of this header count as one.
 const KEY_HEADER: &str = "idempotency-key";
@@ -43,7 +43,7 @@ const POLL_WITHIN: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone)]
 pub struct Trigger {
     pattern: String,
-    kind: String,
+    pub(crate) kind: String,
     signal: Option<String>,
     key: Option<String>,
 }
@@ -99,9 +99,9 @@ impl Trigger {
 
     async fn handle(&self, work: &Work, message: &Message) -> Result<(), String> {
         let text = str::from_utf8(message.payload()).map_err(|error| error.to_string())?;
-        let payload: Value = serde_json::from_str(text).unwrap_or_else(|_| text.into());
+        let payload = Json::from(json::from_text(text));
         let key = self.key.as_ref().map(|field| {
-            let key = lookup(&payload, field).filter(|key| !key.is_null()).map(plain);
+            let key = lookup(&payload, field).filter(|key| *key != "null").map(plain);
             key.ok_or_else(|| format!("the payload has no field {field}"))
         });
         let (key, request) = (key.transpose()?, self.request_key(message));
@@ -120,11 +120,11 @@ impl Trigger {
         work: &Work,
         request: &str,
         key: Option<&str>,
-        payload: &Value,
+        payload: &Json,
     ) -> Result<(), WorkError> {
         if let Some((name, key)) = self.signal.clone().zip(key) {
             let to = JobRef::Key { kind: self.kind.clone(), key: key.to_owned() };
-            let (request, payload) = (request.to_owned(), payload.to_string().into());
+            let (request, payload) = (request.to_owned(), payload.clone());
             return work.execute(Command::Signal { request, to, name, payload }).await.map(drop);
         }
         let job = work.job(&self.kind, payload);
@@ -218,16 +218,17 @@ async fn next_endings(
 }
 
 fn announcement(event: &JobEvent, job: Option<&JobView>) -> (String, Publication) {
-    let mut body = json!({"id": event.id, "kind": event.kind, "state": event.state.to_string()});
+    let body = json!({"id": event.id, "kind": event.kind, "state": event.state.to_string()});
+    let mut body = body.to_string();
     if let Some(job) = job {
-        let parse = |json: &str| serde_json::from_str::<Value>(json).unwrap_or_default();
-        body["key"] = job.unique_key.clone().into();
-        body["args"] = parse(&job.args);
-        body["result"] = job.result.as_deref().map(parse).into();
-        body["error"] = job.error.clone().into();
+        let (key, error) = (json!(job.unique_key), json!(job.error));
+        let [args, result] =
+            [&*job.args, job.result.as_deref().unwrap_or("null")].map(json::from_text);
+        body.pop();
+        body += &format!(r#","key":{key},"args":{args},"result":{result},"error":{error}}}"#);
     }
     let topic = format!("purlin/jobs/{}/{}", event.kind, event.state);
-    (topic, Publication::new(body.to_string()).content_type("application/json"))
+    (topic, Publication::new(body).content_type("application/json"))
 }
 
 fn is_temporary(error: &WorkError) -> bool {

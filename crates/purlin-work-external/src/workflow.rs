@@ -1,20 +1,24 @@
 //! Turns a list of steps into a workflow.
 
-use std::{path::Path, pin::pin, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap, future::pending, path::Path, pin::pin, sync::Arc, time::Duration,
+};
 
 use purlin_work::{
     JobError,
+    engine::Json,
     workflow::{Flow, FlowError, Step, StepOptions, Workflow},
 };
-use serde_json::{Map, Value};
 
 use crate::{
-    action::{self, Action, Failure, Runners},
+    action::{self, Action, Failure, Runners, StepValues},
     table::{Parsed, Table},
     template::is_word,
 };
 
 const STEP_KEYS: &[&str] = &["name", "undo", "pivot", "sleep", "signal"];
+/// How long a step may take to report that it has stopped, before its try is dropped.
+const REPORT_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct Definition {
@@ -36,8 +40,13 @@ impl Definition {
     pub(crate) fn parse(name: &str, table: &Table<'_>, dir: &Path) -> Parsed<Arc<Self>> {
         table.allow(&[&["queue", "steps"]])?;
         let (mut scope, mut steps) = (action::SCOPE.map(String::from).to_vec(), Vec::new());
+        let mut follows_pivot = false;
         for step in table.tables("steps")? {
             let kind = StepKind::parse(&step, &scope, dir)?;
+            if follows_pivot && step.get("undo").is_some() {
+                return Err(step.error("undo", &"a step after a pivot is never undone: remove it"));
+            }
+            follows_pivot |= matches!(kind, StepKind::Action { is_pivot: true, .. });
             let name = step.name("name")?.or(step.name("signal")?).filter(|name| is_word(name));
             let Some(name) = name.filter(|name| !scope.contains(&format!("steps.{name}"))) else {
                 return Err(step.error("name", &"each step needs its own name, without dots"));
@@ -49,39 +58,52 @@ impl Definition {
             return Err(table.error("steps", &"a workflow needs at least one step"));
         }
         let (queue, version) = (table.name("queue")?.map(str::to_owned), table.entries.to_string());
-        Ok(Arc::new(Self { name: name.to_owned(), queue, version, steps }))
+        let definition = Arc::new(Self { name: name.to_owned(), queue, version, steps });
+        let workflow = definition.workflow(&Arc::default());
+        workflow.check().map_err(|error| table.error("", &error))?;
+        Ok(definition)
     }
 
-    pub(crate) fn has_commands(&self) -> bool {
-        self.steps.iter().any(|(_, step)| {
-            matches!(step, StepKind::Action { action, undo, .. }
-                if undo.iter().chain([action]).any(|it| it.is_command()))
-        })
+    /// Returns the actions of all steps and undos.
+    pub(crate) fn actions(&self) -> impl Iterator<Item = &Arc<Action>> {
+        let actions = self.steps.iter().filter_map(|(_, step)| match step {
+            StepKind::Action { action, undo, .. } => Some(undo.iter().chain([action])),
+            StepKind::Sleep(_) | StepKind::Signal { .. } => None,
+        });
+        actions.flatten()
+    }
+
+    pub(crate) fn signals(&self) -> Vec<&str> {
+        let signals = self.steps.iter().filter_map(|(_, step)| match step {
+            StepKind::Signal { signal, .. } => Some(signal.as_str()),
+            StepKind::Action { .. } | StepKind::Sleep(_) => None,
+        });
+        signals.collect()
     }
 
     pub(crate) fn workflow(self: &Arc<Self>, runners: &Arc<Runners>) -> Workflow {
         let definition = Arc::clone(self);
-        let run = move |flow: Flow, _args: Value| Arc::clone(&definition).run(flow);
+        let run = move |flow: Flow, _args: Json| Arc::clone(&definition).run(flow);
         let mut workflow = Workflow::new(&self.name, run).version(&self.version);
         if let Some(queue) = &self.queue {
             workflow = workflow.queue(queue);
         }
         let handler = |action: &Arc<Action>, root: &'static str| {
             let (action, runners) = (Arc::clone(action), Arc::clone(runners));
-            move |step: Step, input: Value| {
+            move |step: Step, input: Json| {
                 run_step(Arc::clone(&action), Arc::clone(&runners), step, root, input)
             }
         };
         for (name, step) in &self.steps {
             let StepKind::Action { action, undo, undo_by_key, is_pivot } = step else { continue };
-            let mut options = step_options(name, action);
+            let mut options = step_options(name, action, runners);
             if *is_pivot {
                 options = options.pivot();
             }
             if let Some(undo) = undo {
                 let undo_name = format!("{name}.undo");
                 options = options.undo(&undo_name);
-                let options = step_options(&undo_name, undo);
+                let options = step_options(&undo_name, undo, runners);
                 let options = if *undo_by_key { options.by_key() } else { options };
                 workflow = workflow.undo(options, handler(undo, "result"));
             }
@@ -91,22 +113,24 @@ impl Definition {
     }
 
     /// Runs the steps in order, and returns the result of the last.
-    async fn run(self: Arc<Self>, flow: Flow) -> Result<Value, FlowError> {
-        let mut results: Vec<(String, Value)> = Vec::new();
+    async fn run(self: Arc<Self>, flow: Flow) -> Result<Json, FlowError> {
+        let mut results: Vec<(String, Json)> = Vec::new();
         for (name, step) in &self.steps {
             let result = match step {
                 StepKind::Action { action, .. } => {
                     // With only the results that it reads, the input survives moves of other steps.
-                    let read = results.iter().filter(|it| action.reads(&format!("steps.{}", it.0)));
-                    let input: Map<_, _> = read.cloned().collect();
-                    flow.step::<Value>(name, &input).await?
+                    let read = results
+                        .iter()
+                        .filter(|it| !action.paths_within(&format!("steps.{}", it.0)).is_empty());
+                    let input: BTreeMap<_, _> = read.cloned().collect();
+                    flow.step::<Json>(name, &input).await?
                 }
                 StepKind::Sleep(duration) => {
                     flow.sleep(*duration).key(name).await?;
-                    Value::Null
+                    Json::default()
                 }
                 StepKind::Signal { signal, within } => {
-                    let wait = flow.signal_named::<Value>(signal);
+                    let wait = flow.signal_named::<Json>(signal);
                     let wait = if name == signal { wait } else { wait.key(name) };
                     if let Some(within) = within { wait.within(*within) } else { wait }.await?
                 }
@@ -142,10 +166,19 @@ impl StepKind {
     }
 }
 
-fn step_options(name: &str, action: &Action) -> StepOptions {
-    let options = StepOptions::new(name).timeout(action.timeout);
+fn step_options(name: &str, action: &Action, runners: &Runners) -> StepOptions {
+    // `run_step` enforces the timeout itself, because dropping a try would skip SIGTERM.
+    let options = StepOptions::new(name).timeout(action.timeout + runners.grace + REPORT_WITHIN);
     let options = action.tries.into_iter().fold(options, StepOptions::tries);
     action.backoff.into_iter().fold(options, StepOptions::backoff)
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum StopReason {
+    TimedOut,
+    Cancelled,
+    /// The node is draining or has lost its lease.
+    Released,
 }
 
 /// Runs one try of a step or an undo. `input` is the value of the placeholder `root`.
@@ -154,18 +187,39 @@ async fn run_step(
     runners: Arc<Runners>,
     step: Step,
     root: &str,
-    input: Value,
-) -> Result<Value, JobError> {
-    let job = step.job();
-    let mut values = action::values(job, &job.args()?, step.key(), step.attempt());
-    values["job"]["step_key"] = step.original_key().into();
-    values[root] = input;
-    action.run(&runners, job, &values, pin!(step.cancelled())).await.map_err(
-        |failure| match failure {
-            Failure::Unknown(why) => step.unknown(why),
-            // Unlike `discard`, this does not claim that earlier tries had no effect.
-            Failure::Refused(why) => JobError::cancel(why),
-            other @ Failure::NotDone(..) => other.into_error(),
-        },
-    )
+    input: Json,
+) -> Result<Json, JobError> {
+    let own = StepValues { original_key: step.original_key(), root, input: &input };
+    let values = action::values(step.job(), step.key(), step.attempt(), Some(own));
+    let mut reason = None;
+    let stop = async { reason = Some(until_stop(&action, &step).await) };
+    let result = action.run(&runners, step.job(), &values, pin!(stop)).await;
+    match (result, reason) {
+        (Ok(result), _) => Ok(result),
+        // The runner drops this try shortly. An error would cost a try, and start the next here.
+        (Err(_), Some(StopReason::Released)) => pending().await,
+        (Err(Failure::Unknown(why)), Some(StopReason::TimedOut)) => {
+            Err(step.unknown(format!("timed out after {:?}: {why}", action.timeout)))
+        }
+        (Err(Failure::Unknown(why)), _) => Err(step.unknown(why)),
+        // Unlike `discard`, this does not claim that earlier tries had no effect.
+        (Err(Failure::Refused(why)), _) => Err(JobError::cancel(why)),
+        (Err(other @ Failure::NotDone(..)), _) => Err(other.into_error()),
+    }
+}
+
+async fn until_stop(action: &Action, step: &Step) -> StopReason {
+    let released = async {
+        step.job().cancelled().await;
+        if step.job().cancel_requested() {
+            pending::<()>().await;
+        }
+    };
+    // Only the timeout interrupts a call, because its response shows whether it needs an undo.
+    tokio::select! {
+        biased;
+        () = step.cancelled(), if action.is_command() => StopReason::Cancelled,
+        () = released, if action.is_command() => StopReason::Released,
+        () = tokio::time::sleep(action.timeout) => StopReason::TimedOut,
+    }
 }

@@ -48,6 +48,12 @@ impl Keys {
         if keys.is_empty() { Err(invalid("the list of keys is empty")) } else { Ok(Self(keys)) }
     }
 
+    /// Returns whether there is no key, so that nothing can be encrypted.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn require(&self, kind: &str) -> Result<(), WorkError> {
         if self.0.is_empty() {
             return Err(WorkError::Invalid(format!(

@@ -1,12 +1,15 @@
 //! The options of a kind of job.
 
+mod json;
+
 use std::{sync::Arc, time::Duration};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD_NO_PAD as BASE64};
-use purlin_work_engine::{JobState, KindSpec, NewJob, StartRate, UniqueKey};
+use purlin_work_engine::{
+    Command, Engine, JobState, KindSpec, NewJob, Now, RunnerId, RunnerSpec, StartRate, UniqueKey,
+};
 use ring::digest;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::{Backoff, WorkError, backoff::millis};
 
@@ -137,6 +140,28 @@ impl Kind {
         self.0.spec.workflow
     }
 
+    /// Checks the options without a store. With `args`, which is JSON text, it also checks that a
+    /// job with these arguments can be enqueued.
+    ///
+    /// # Errors
+    /// The error that a registration or an enqueue would return.
+    pub fn check(&self, args: Option<&str>) -> Result<(), WorkError> {
+        let (mut job, mut kind) = (NewJob::new(self.name(), args.unwrap_or("{}")), self.clone());
+        if args.is_none() {
+            kind = kind.with(|it| (it.rules.per, it.rules.unique_by) = (None, Some(Vec::new())));
+        }
+        kind.apply(&mut job, None)?;
+        let id = RunnerId { node: "check".to_owned(), incarnation: 1, session: 1 };
+        let kinds = vec![self.to_spec()];
+        let runner = RunnerSpec { id, lease_ms: 10_000, kinds, ..RunnerSpec::default() };
+        let enqueue = Command::Enqueue { request: "check".to_owned(), jobs: vec![job] };
+        let mut engine = Engine::default();
+        for command in [Command::Register(runner), enqueue] {
+            engine.apply(Now::default(), command).into_result()?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn is_encrypted(&self) -> bool {
         self.0.rules.encrypted
     }
@@ -187,12 +212,11 @@ impl Kind {
         if per.is_none() && unique_by.is_none() {
             return Ok(());
         }
-        let mut args: Value = serde_json::from_str(&job.args)
+        let args = json::canonical(&job.args)
             .map_err(|error| WorkError::Invalid(format!("invalid arguments: {error}")))?;
-        args.sort_all_objects();
         if let Some(name) = per {
             let value = self.argument(&args, name)?;
-            job.tenant = Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+            job.tenant = Some(serde_json::from_str(&value).unwrap_or_else(|_| value.clone()));
         }
         if let (Some(unique), Some(names)) = (&mut job.unique, unique_by) {
             unique.key = self.unique_key(&args, names)?;
@@ -201,12 +225,12 @@ impl Kind {
     }
 
     /// The result is stored, so it must be the same in every release.
-    fn unique_key(&self, args: &Value, names: &[String]) -> Result<String, WorkError> {
+    fn unique_key(&self, args: &str, names: &[String]) -> Result<String, WorkError> {
         let mut parts = Vec::new();
         for name in names {
             parts.push(format!("{name}={}", self.argument(args, name)?));
         }
-        let key = if names.is_empty() { args.to_string() } else { parts.join(",") };
+        let key = if names.is_empty() { args.to_owned() } else { parts.join(",") };
         if self.is_encrypted() || key.len() > READABLE_KEY_BYTES_MAX {
             return Ok(BASE64.encode(digest::digest(&digest::SHA256, key.as_bytes())));
         }
@@ -214,9 +238,10 @@ impl Kind {
     }
 
     /// A missing argument is an error, because a misspelt name would give all jobs the same key.
-    fn argument<'a>(&self, args: &'a Value, name: &str) -> Result<&'a Value, WorkError> {
-        args.get(name).ok_or_else(|| {
-            let given: Vec<_> = args.as_object().iter().flat_map(|object| object.keys()).collect();
+    fn argument(&self, args: &str, name: &str) -> Result<String, WorkError> {
+        let fields = json::fields(args).unwrap_or_default();
+        fields.get(name).map(|value| value.as_str().to_owned()).ok_or_else(|| {
+            let given: Vec<_> = fields.keys().collect();
             WorkError::Invalid(format!(
                 "kind {:?} needs the argument {name:?} as a key, but the arguments are {given:?}",
                 self.name()
@@ -292,6 +317,13 @@ mod tests {
         let kind = Kind::new("k").unique(Unique::by(&["b", "a"]));
         let args = r#"{"c": 1, "b": {"y": 2, "x": 1}, "a": "7"}"#;
         assert_eq!(key(&kind, args).unwrap(), r#"a="7",b={"x":1,"y":2}"#);
+    }
+
+    #[test]
+    fn a_unique_key_keeps_the_digits_of_its_numbers() {
+        let args = r#"{"a": [1.10, 2500000000000000000001, "\u0041"]}"#;
+        let key = key(&Kind::new("k").unique(Unique::by(&["a"])), args);
+        assert_eq!(key.unwrap(), r#"a=[1.10,2500000000000000000001,"A"]"#);
     }
 
     #[test]

@@ -55,6 +55,17 @@ impl Registry {
     }
 }
 
+impl Workflow {
+    /// Checks the steps and options as [`Work::serve_workflow`] does, but without a store.
+    ///
+    /// # Errors
+    /// The first invalid step or option.
+    pub fn check(&self) -> Result<(), WorkError> {
+        self.validate().map_err(WorkError::Invalid)?;
+        self.kind.check(None)
+    }
+}
+
 impl Work {
     /// Rehearses the unfinished workflows of this kind, and then runs those that fit on this node.
     ///

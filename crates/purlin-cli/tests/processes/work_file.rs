@@ -41,6 +41,29 @@ fn a_process_that_a_job_forked_dies_with_its_node() {
     wait_until("the forked process exits", TIMEOUT, || has_exited(pid).then_some(()));
 }
 
+#[test]
+fn a_descendant_flushes_its_output_after_the_command_has_exited() {
+    let cluster = start("jobs.late.command = ['sh', '-c', '(sleep 0.05; echo flushed) &']");
+    cluster.sandbox.wait_for_output("jobs enqueue late --wait", "flushed");
+}
+
+#[test]
+fn jobs_and_steps_that_time_out_are_terminated_and_keep_their_output() {
+    let keys = |then: &str| {
+        let script = format!(r#"trap "echo stopping >&2; {then}" TERM; sleep 1000 & wait"#);
+        format!("tries = 1, timeout = '3s', command = ['sh', '-c', '{script}']")
+    };
+    // Only SIGKILL ends the step.
+    let (job, step) = (keys("exit 1"), keys("sleep 1000"));
+    let cluster =
+        start(&format!("jobs.j = {{{job}}}\nworkflows.w.steps = [{{name = 's', {step}}}]"));
+    for (kind, id, end) in [("j", 1, "exit status 1"), ("w", 2, "killed by SIGKILL")] {
+        cluster.sandbox.wait_for_output(&format!("jobs enqueue {kind}"), "");
+        let show = format!("--output json jobs show {id}");
+        cluster.sandbox.wait_for_output(&show, &format!("timed out after 3s: {end}: stopping"));
+    }
+}
+
 /// Starts one node with `text` as its work file, saved as Windows editors do.
 fn start(text: &str) -> Cluster {
     let sandbox = Sandbox::new();

@@ -67,8 +67,16 @@ impl Claim {
                 (_, Some(StopReason::Cancelled)) => {
                     Ending::Cancel { reason: "cancelled while running".into() }
                 }
-                (_, Some(StopReason::TimedOut)) => {
-                    failure(format!("timed out after {:?}", self.timeout.unwrap_or_default()), None)
+                (result, Some(StopReason::TimedOut)) => {
+                    let timed_out =
+                        format!("timed out after {:?}", self.timeout.unwrap_or_default());
+                    match result {
+                        // The error may say what the handler was waiting for.
+                        Some(Err(Verdict::Fail { why, .. })) => {
+                            failure(format!("{timed_out}: {why}"), None)
+                        }
+                        _ => failure(timed_out, None),
+                    }
                 }
                 (Some(Err(Verdict::Fail { why, retry_in })), None) => failure(why, retry_in),
                 (Some(Err(Verdict::Cancel(reason))), None) => Ending::Cancel { reason },

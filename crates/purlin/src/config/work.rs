@@ -145,6 +145,10 @@ impl Config {
             if file.has_commands() && !self.exec.enabled {
                 return Err(self.refuse("work.file", &"defines commands: set exec.enabled = true"));
             }
+            if let Some(kind) = file.encrypted_kinds().first().filter(|_| files.keys.is_empty()) {
+                let text = format!("encrypts the arguments of jobs.{kind}: set work.key_file");
+                return Err(self.refuse("work.file", &text));
+            }
             files.definitions = Some(file);
         }
         Ok(files)

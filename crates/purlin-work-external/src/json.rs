@@ -1,0 +1,35 @@
+//! Reads JSON text without converting its numbers, which would change their digits.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, value::RawValue};
+
+/// Returns the text of the value at a path such as `items.0.sku`.
+pub(crate) fn lookup<'a>(json: &'a str, path: &str) -> Option<&'a str> {
+    path.split('.').try_fold(json, |json, field| {
+        let value = match serde_json::from_str::<Vec<&RawValue>>(json) {
+            Ok(items) => *items.get(field.parse::<usize>().ok()?)?,
+            Err(_) => serde_json::from_str::<BTreeMap<String, _>>(json).ok()?.remove(field)?,
+        };
+        Some(value.get())
+    })
+}
+
+/// Returns a string without its quotes, and any other value as JSON on one line.
+pub(crate) fn plain(json: &str) -> String {
+    serde_json::from_str(json).unwrap_or_else(|_| one_line(json))
+}
+
+/// Returns `text` if it is JSON, and otherwise a JSON string that contains it.
+pub(crate) fn from_text(text: &str) -> String {
+    serde_json::from_str::<&RawValue>(text).map_or_else(|_| quoted(text), |it| one_line(it.get()))
+}
+
+pub(crate) fn quoted(text: &str) -> String {
+    Value::from(text).to_string()
+}
+
+/// Removes line breaks and indentation. In valid JSON they never belong to a string.
+pub(crate) fn one_line(json: &str) -> String {
+    json.split(['\n', '\r']).map(str::trim_ascii).collect()
+}

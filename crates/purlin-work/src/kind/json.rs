@@ -1,0 +1,52 @@
+//! Derives keys from JSON text without changing its numbers.
+
+use std::collections::BTreeMap;
+
+use purlin_work_engine::Json;
+use serde::ser::Error as _;
+use serde_json::{Error, Result, Value};
+
+/// The deepest nesting that [`canonical`] accepts. `serde_json` has the same limit.
+const DEPTH_MAX: usize = 128;
+
+/// Returns `json` without spaces, with sorted keys and with uniform escapes. Numbers keep their text.
+pub(super) fn canonical(json: &str) -> Result<String> {
+    canonical_at(&serde_json::from_str(json)?, 0)
+}
+
+/// Returns the fields of a JSON object.
+pub(super) fn fields(json: &str) -> Result<BTreeMap<String, Json>> {
+    serde_json::from_str(json)
+}
+
+fn canonical_at(json: &Json, depth: usize) -> Result<String> {
+    if depth > DEPTH_MAX {
+        return Err(Error::custom(format_args!("nesting exceeds limit {DEPTH_MAX}")));
+    }
+    let mut parts = Vec::new();
+    if json.starts_with('{') {
+        for (name, value) in fields(json)? {
+            parts.push(format!("{}:{}", Value::from(name), canonical_at(&value, depth + 1)?));
+        }
+        Ok(format!("{{{}}}", parts.join(",")))
+    } else if json.starts_with('[') {
+        for item in serde_json::from_str::<Vec<Json>>(json)? {
+            parts.push(canonical_at(&item, depth + 1)?);
+        }
+        Ok(format!("[{}]", parts.join(",")))
+    } else if json.starts_with('"') {
+        serde_json::to_string(&serde_json::from_str::<String>(json)?)
+    } else {
+        Ok(json.as_str().to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deep_nesting_is_refused() {
+        canonical(&("[".repeat(1_000) + &"]".repeat(1_000))).unwrap_err();
+    }
+}
