@@ -51,6 +51,11 @@ const NEEDS: &[Need] = &[
     need("tests with a real etcd", "PURLIN_ETCD_REQUIRED", &[ETCD]),
     need("tests with a real PostgreSQL", "PURLIN_POSTGRES_REQUIRED", &[POSTGRES]),
     need(
+        "PostgreSQL behind a real PgBouncer",
+        "PURLIN_PGBOUNCER_REQUIRED",
+        &[Package { program: "pgbouncer", package: "pgbouncer" }],
+    ),
+    need(
         "discovery through a real Redis",
         "PURLIN_REDIS_REQUIRED",
         &[Package { program: "redis-server", package: "redis-server" }],

@@ -48,6 +48,19 @@ pub(crate) trait Backend: Send {
     fn withdraw<'a>(&'a mut self, node: &'a LocalNode) -> Request<'a, ()>;
 }
 
+/// Reads a source's current credentials, and may block. `None` keeps the previous ones.
+#[cfg(any(feature = "postgres", feature = "redis"))]
+type Reload<T> = std::sync::Arc<dyn Fn() -> Option<T> + Send + Sync>;
+
+/// Updates `current` before a new connection.
+#[cfg(any(feature = "postgres", feature = "redis"))]
+async fn reload<T: Send + 'static>(reload: Option<Reload<T>>, current: &mut T) {
+    let Some(reload) = reload else { return };
+    if let Ok(Some(new)) = tokio::task::spawn_blocking(move || reload()).await {
+        *current = new;
+    }
+}
+
 /// The complete content of a source.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Listing {

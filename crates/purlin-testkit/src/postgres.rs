@@ -14,12 +14,15 @@ use std::{
 use tempfile::TempDir;
 
 use crate::{
-    server::own_address,
+    server::{TestServer, directory, own_address},
     wait::{POLL_INTERVAL, TIMEOUT},
 };
 
 /// If this variable is set, a missing PostgreSQL fails a test instead of skipping it.
 const REQUIRED: &str = "PURLIN_POSTGRES_REQUIRED";
+
+/// As [`REQUIRED`], for PgBouncer.
+const POOLER_REQUIRED: &str = "PURLIN_PGBOUNCER_REQUIRED";
 
 /// The user and group `nobody`. PostgreSQL refuses to run as root.
 const NOBODY: u32 = 65_534;
@@ -82,6 +85,34 @@ impl TestPostgres {
     pub async fn create_database(&self, name: &str) -> String {
         self.run("createdb", &["--maintenance-db", &self.url(), name]).await;
         self.url_of(name)
+    }
+
+    /// Starts PgBouncer in transaction mode, with `sessions` sessions that it uses in turn. Returns
+    /// it with its URL of the default database, or `None` if the test should be skipped.
+    pub async fn pooler(&self, sessions: u8) -> Option<(TestServer, String)> {
+        // An ordinary user's PATH often lacks sbin.
+        let debian = Some("/usr/sbin/pgbouncer").filter(|path| Path::new(path).is_file());
+        if debian.is_none() && !TestServer::is_available("pgbouncer", POOLER_REQUIRED) {
+            return None;
+        }
+        let (dir, address, password) = (directory(), own_address(), Self::PASSWORD);
+        let config = format!(
+            "[databases]\n* = host={} port={}\n[pgbouncer]\nlisten_addr = {}\nlisten_port = {}\n\
+             unix_socket_dir =\nauth_type = plain\nauth_file = users\npool_mode = transaction\n\
+             default_pool_size = {sessions}\nserver_round_robin = 1\n",
+            self.address.ip(),
+            self.address.port(),
+            address.ip(),
+            address.port(),
+        );
+        for (name, text) in [("pool.ini", config), ("users", format!("\"purlin\" \"{password}\""))]
+        {
+            fs::write(dir.path().join(name), text).expect("the directory is writable");
+        }
+        let user = if self.is_root { "-u nobody" } else { "" };
+        let command_line = format!("{} {user} pool.ini", debian.unwrap_or("pgbouncer"));
+        let pooler = TestServer::start(dir, address, command_line).await;
+        Some((pooler, format!("postgres://purlin:{password}@{address}/postgres")))
     }
 
     /// Stops the server abruptly, so that its next start runs crash recovery.

@@ -1,19 +1,23 @@
 //! PostgreSQL: a row for each node, which expires by the server's clock.
+//!
+//! Each request is one transaction and leaves nothing in its session, which a pooler may share.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use sqlx::{
-    ConnectOptions as _, Executor as _, PgConnection, Row as _, postgres::PgConnectOptions,
+    ConnectOptions as _, Executor as _, PgConnection, Row as _,
+    postgres::{PgArguments, PgConnectOptions, PgRow},
 };
 use tokio::time::sleep;
 
-use super::{Backend, ENTRIES_MAX, Failure, Listing, Request};
+use super::{Backend, ENTRIES_MAX, Failure, Listing, Reload, Request, reload};
 use crate::source::{LocalNode, Source};
 
-/// Runs in one transaction. The lock orders nodes that start together. `IF NOT EXISTS` would need
-/// the CREATE privilege at every start.
+const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = '5s'";
+
+/// The lock orders nodes that start together. `IF NOT EXISTS` would need the CREATE privilege at
+/// every start.
 const INSTALL: &str = "
-    SET statement_timeout = '5s';
     SELECT pg_advisory_xact_lock(hashtext('purlin_discovery_v1'));
     DO $$ BEGIN
         IF to_regclass('purlin_discovery_v1') IS NULL THEN
@@ -46,13 +50,26 @@ impl Source {
     /// table if it is missing. Uses one connection.
     #[must_use]
     pub fn postgres(options: PgConnectOptions) -> Self {
-        let options = options.disable_statement_logging();
-        Self::new(Box::new(Table { options, connection: None, has_read: false }))
+        Self::new(Box::new(Table { options, reload: None, connection: None, has_read: false }))
+    }
+
+    /// Like [`Source::postgres`], but calls `reload` for each new connection, so that a password can
+    /// be rotated. `reload` may block. If it returns `None`, the previous options stay.
+    #[must_use]
+    pub fn postgres_reloading(
+        options: PgConnectOptions,
+        reload: impl Fn() -> Option<PgConnectOptions> + Send + Sync + 'static,
+    ) -> Self {
+        let reload: Option<Reload<_>> = Some(Arc::new(reload));
+        Self::new(Box::new(Table { options, reload, connection: None, has_read: false }))
     }
 }
 
+type Statement = sqlx::query::Query<'static, sqlx::Postgres, PgArguments>;
+
 struct Table {
     options: PgConnectOptions,
+    reload: Option<Reload<PgConnectOptions>>,
     /// Taken during a request, so that a failed or abandoned request closes it.
     connection: Option<Box<PgConnection>>,
     /// Whether the table was read on this connection.
@@ -65,9 +82,28 @@ impl Table {
             return Ok(connection);
         }
         self.has_read = false;
-        let mut connection = Box::new(Box::pin(self.options.connect()).await.map_err(failure)?);
-        connection.execute(INSTALL).await.map_err(failure)?;
+        Box::pin(reload(self.reload.clone(), &mut self.options)).await;
+        // Setting the mode makes sqlx read the certificate files again.
+        let options = Box::new(self.options.clone().ssl_mode(self.options.get_ssl_mode()));
+        // PgBouncer refuses `extra_float_digits`.
+        let options = Box::new(options.extra_float_digits(None).disable_statement_logging());
+        let mut connection = Box::new(Box::pin(options.connect()).await.map_err(failure)?);
+        for script in [BEGIN, INSTALL, "COMMIT"] {
+            connection.execute(script).await.map_err(failure)?;
+        }
         Ok(connection)
+    }
+
+    /// Runs `statements` in one transaction, and returns the rows of the last.
+    async fn transact(&mut self, statements: Vec<Statement>) -> Result<Vec<PgRow>, Failure> {
+        let (mut connection, mut rows) = (self.take_connection().await?, Vec::new());
+        connection.execute(BEGIN).await.map_err(failure)?;
+        for statement in statements {
+            rows = connection.fetch_all(statement.persistent(false)).await.map_err(failure)?;
+        }
+        connection.execute("COMMIT").await.map_err(failure)?;
+        self.connection = Some(connection);
+        Ok(rows)
     }
 }
 
@@ -87,14 +123,10 @@ impl Backend for Table {
 
     fn register<'a>(&'a mut self, node: &'a LocalNode, ttl: Duration) -> Request<'a, ()> {
         Box::pin(async move {
-            let mut connection = self.take_connection().await?;
             let (cluster, name) = (node.transport.cluster().as_str(), &node.transport.node().name);
             let register = sqlx::query(REGISTER).bind(cluster).bind(node.address.to_string());
             let register = register.bind(name.as_str()).bind(ttl.as_secs_f64());
-            connection.execute(register).await.map_err(failure)?;
-            connection.execute(sqlx::query(PRUNE).bind(cluster)).await.map_err(failure)?;
-            self.connection = Some(connection);
-            Ok(())
+            self.transact(vec![register, sqlx::query(PRUNE).bind(cluster)]).await.map(drop)
         })
     }
 
@@ -103,14 +135,13 @@ impl Backend for Table {
             if self.has_read && self.connection.is_some() {
                 sleep(wait).await;
             }
-            let mut connection = self.take_connection().await?;
             let read = sqlx::query(READ).bind(node.transport.cluster().as_str());
             let read = read.bind(i64::try_from(ENTRIES_MAX)?);
             let mut listing = Listing::default();
-            for row in connection.fetch_all(read).await.map_err(failure)? {
+            for row in self.transact(vec![read]).await? {
                 listing.add(row.try_get(0)?);
             }
-            (self.connection, self.has_read) = (Some(connection), true);
+            self.has_read = true;
             Ok(listing)
         })
     }
@@ -119,7 +150,9 @@ impl Backend for Table {
         Box::pin(async move {
             let withdraw = sqlx::query(WITHDRAW).bind(node.transport.cluster().as_str());
             let withdraw = withdraw.bind(node.address.to_string());
-            self.take_connection().await?.execute(withdraw).await.map(drop).map_err(failure)
+            let withdrawn = self.transact(vec![withdraw]).await;
+            self.connection = None;
+            withdrawn.map(drop)
         })
     }
 }

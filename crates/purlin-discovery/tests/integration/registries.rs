@@ -226,6 +226,30 @@ mod postgres {
     }
 
     #[tokio::test]
+    async fn discovery_leaves_nothing_in_the_session_of_a_transaction_pooler() {
+        let Some((server, _)) = server().await else { return };
+        let Some((_pooler, url)) = server.pooler(1).await else { return };
+        let options: PgConnectOptions = url.parse().unwrap();
+        let (_first, _handle) = start(Source::postgres(options.clone()).ttl(TTL), local(1)).await;
+        let (mut second, _handle) =
+            start(Source::postgres(options.clone()).ttl(TTL), local(2)).await;
+        until_listed(&mut *second, &[1, 2]).await;
+        let mut other = options.extra_float_digits(None).connect().await.unwrap();
+        let left = "SELECT FROM pg_prepared_statements
+            UNION ALL SELECT WHERE current_setting('statement_timeout') <> '0'";
+        assert!(other.fetch_all(left).await.unwrap().is_empty());
+    }
+
+    #[tokio::test]
+    async fn postgres_connects_with_the_reloaded_password() {
+        let Some((_server, options)) = server().await else { return };
+        let old = options.clone().password("old");
+        let source = Source::postgres_reloading(old, move || Some(options.clone()));
+        let (mut node, _handle) = start(source.ttl(TTL), local(2)).await;
+        until_listed(&mut *node, &[2]).await;
+    }
+
+    #[tokio::test]
     async fn postgres_rows_of_version_1_are_read() {
         let Some((_server, options)) = server().await else { return };
         let mut connection = options.connect().await.unwrap();
@@ -254,6 +278,21 @@ mod sorted_set {
     async fn redis_passes_the_conformance_check() {
         let Some((server, url)) = server().await else { return };
         Registry::new(Server::Process(server), move || Source::redis(&url).unwrap()).check().await;
+    }
+
+    #[tokio::test]
+    async fn a_redis_user_needs_only_the_read_and_write_categories() {
+        let Some((server, url)) = server().await else { return };
+        let mut admin = redis::Client::open(&*url).unwrap();
+        let user = ["SETUSER", "app", "on", ">new", "~purlin:discovery:*", "+@read", "+@write"];
+        redis::cmd("ACL").arg(&user).exec(&mut admin).unwrap();
+        let key = format!("purlin:discovery:v1:{}", cluster());
+        let expired_and_alive = ["1000000000000", "127.0.0.1:8", "4000000000000", "127.0.0.1:9"];
+        redis::cmd("ZADD").arg(key).arg(&expired_and_alive).exec(&mut admin).unwrap();
+        let [old, new] = ["old", "new"].map(|it| format!("redis://app:{it}@{}", server.address()));
+        let source = Source::redis_reloading(&old, move || Some(new.clone())).unwrap();
+        let (mut node, _handle) = start(source.ttl(TTL), local(2)).await;
+        until_listed(&mut *node, &[2, 9]).await;
     }
 
     #[tokio::test]
