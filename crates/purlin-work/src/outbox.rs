@@ -12,8 +12,14 @@
 //!
 //! # Guarantees
 //! Each committed row is enqueued exactly once, however long a node or the database is down. One
-//! table must feed only one store. Restoring the database from a backup enqueues its rows again.
-//! One node moves rows at a time. If that node hangs, another takes over within 35 seconds.
+//! table must feed only one store. If the database loses commits, as in a restore from a backup or
+//! a failover to an asynchronous standby, rows that were already moved are enqueued again. One node
+//! moves rows at a time. If that node hangs, another takes over within 35 seconds.
+//!
+//! The insert takes no lock that other transactions wait for. Nodes poll the table every 50 ms. On
+//! a node with [`Settings::outbox`](crate::Settings::outbox), a lookup or a signal by key finds a
+//! job as soon as its transaction has committed. Any other node waits only for the last 1,024 keys
+//! that it has inserted itself, until the request timeout after their insert.
 //!
 //! While the store is full, rows wait. A row that the store refuses for another reason stays in the
 //! table and does not delay other rows:
@@ -24,6 +30,7 @@
 //! ```
 
 mod drain;
+mod link;
 
 use std::sync::Arc;
 
@@ -33,18 +40,21 @@ use sqlx::{Executor as _, PgConnection};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::drain::Drain;
+pub(crate) use self::link::Link;
 use crate::{
     Enqueue, WorkError,
-    store::{Store, StoreError, database::Database},
+    store::{
+        DatabaseUrl, Store, StoreError,
+        database::{Database, POLL_INTERVAL},
+    },
 };
 
-/// The name of the table and of its notification channel.
 const TABLE: &str = "purlin_outbox";
 
 /// The SQLSTATE for a missing table.
 const UNDEFINED_TABLE: &str = "42P01";
 
-/// Moves committed rows into a store until it is dropped. It uses two database sessions.
+/// Moves committed rows into a store until it is dropped. It uses one database session.
 #[derive(Debug)]
 #[must_use = "dropping the outbox stops it"]
 pub struct Outbox {
@@ -71,12 +81,19 @@ impl Outbox {
     /// As [`PostgresStore::open`](crate::store::PostgresStore::open). Later errors are retried, and
     /// appear in [`Outbox::status`].
     pub async fn start(url: &str, store: Arc<dyn Store>) -> Result<Self, StoreError> {
-        let database = Database::parse(url)?;
-        let mut connection = database.connect().await?;
-        let source = connection.install(TABLE, include_str!("outbox/schema.sql")).await?;
+        Self::start_at(DatabaseUrl::new(url), store).await
+    }
+
+    /// Like [`Outbox::start`], for a URL that may be read from a file again.
+    ///
+    /// # Errors
+    /// As [`Outbox::start`].
+    pub async fn start_at(url: DatabaseUrl, store: Arc<dyn Store>) -> Result<Self, StoreError> {
+        let database = Database::new(url)?;
+        let session = drain::Session::open(&database).await?;
         let status = Arc::default();
-        let drain = Drain::new(database, store, source, Arc::clone(&status));
-        Ok(Self { status, _task: AbortOnDropHandle::new(tokio::spawn(drain.run(connection))) })
+        let drain = Drain::new(database, store, Arc::clone(&status));
+        Ok(Self { status, _task: AbortOnDropHandle::new(tokio::spawn(drain.run(session))) })
     }
 
     /// Returns the current problems.
@@ -95,8 +112,11 @@ impl<R> Enqueue<R> {
     /// # Errors
     /// The job is invalid or the insert failed. Roll the transaction back.
     pub async fn enqueue_in(self, transaction: &mut PgConnection) -> Result<(), WorkError> {
-        let (_, job) = self.build().await?;
-        insert(transaction, job).await
+        let (work, job) = self.build().await?;
+        let key = job.unique.as_ref().map(|unique| (job.kind.clone(), unique.key.clone()));
+        insert(transaction, job).await?;
+        work.inner.outbox.record_insert(key);
+        Ok(())
     }
 }
 
@@ -111,7 +131,8 @@ async fn insert(transaction: &mut PgConnection, job: NewJob) -> Result<(), WorkE
         return Err(WorkError::Refused(refusal));
     }
     let insert = sqlx::query("INSERT INTO purlin_outbox (job) VALUES ($1)").bind(&*json);
-    let Err(error) = transaction.fetch_all(insert).await else { return Ok(()) };
+    // A named statement would stay in a session that a pooler gives to other clients.
+    let Err(error) = transaction.fetch_all(insert.persistent(false)).await else { return Ok(()) };
     let code = error.as_database_error().and_then(|error| error.code());
     if code.as_deref() == Some(UNDEFINED_TABLE) {
         return Err(WorkError::Store(StoreError::Unusable(format!(

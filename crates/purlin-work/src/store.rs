@@ -28,7 +28,7 @@ use purlin_core::{Advice, Outcome};
 use purlin_work_engine::{Command, Query, QueryResult, Reply};
 
 #[cfg(feature = "postgres")]
-pub use self::database::postgres_options;
+pub use self::database::{DatabaseUrl, postgres_options};
 pub use self::embedded::{EmbeddedConfig, EmbeddedStore};
 #[cfg(feature = "postgres")]
 pub use self::postgres::{PostgresConfig, PostgresStore};

@@ -15,6 +15,8 @@ use std::{
 use parking_lot::Mutex;
 use purlin_core::{Clock, NodeId, Rng, watch};
 use purlin_services::keeper::safety_margin;
+#[cfg(feature = "postgres")]
+use purlin_work_engine::JobRef;
 use purlin_work_engine::{Command, Query, QueryResult, Reply, RequestKey, RunnerId, RunnerSpec};
 use tokio::{
     sync::{mpsc, oneshot},
@@ -57,6 +59,13 @@ pub struct Settings {
     /// Where this node archives jobs. This turns archiving on for the whole store. A node that
     /// starts with a `retention` and no archive turns it off.
     pub archive: Option<Archive>,
+    /// How long the first [`Work::register`] waits for a store that is still forming, if that is
+    /// longer than `request_timeout`. The default is zero.
+    pub formation_timeout: Duration,
+    /// The database whose outbox feeds the store. A lookup or a signal by key that finds no job
+    /// then waits for the committed rows. This does not start an [`Outbox`](crate::outbox::Outbox).
+    #[cfg(feature = "postgres")]
+    pub outbox: Option<crate::store::DatabaseUrl>,
 }
 
 impl Settings {
@@ -72,6 +81,9 @@ impl Settings {
             keys: Keys::default(),
             retention: None,
             archive: None,
+            formation_timeout: Duration::ZERO,
+            #[cfg(feature = "postgres")]
+            outbox: None,
         }
     }
 }
@@ -105,6 +117,10 @@ pub(crate) struct Inner {
     pub(crate) keys: Keys,
     pub(crate) retention: Option<Duration>,
     pub(crate) archive: Option<Archive>,
+    /// Zero after the first registration.
+    formation_timeout: Mutex<Duration>,
+    #[cfg(feature = "postgres")]
+    pub(crate) outbox: crate::outbox::Link,
     pub(crate) worker: Mutex<Worker>,
     pub(crate) workflows: crate::workflow::Registry,
     pub(crate) waiters: Waiters,
@@ -141,8 +157,9 @@ impl Work {
         settings: Settings,
         mode: testing::Mode,
     ) -> Self {
-        let Settings { node, clock, mut rng, lease, request_timeout, keys, retention, archive } =
-            settings;
+        let Settings {
+            node, clock, mut rng, lease, request_timeout, keys, retention, archive, ..
+        } = settings;
         // Random, so that two services of one node never share a lease.
         let session = rng.next_u64() >> 32;
         let id = RunnerId { node: node.name.to_string(), incarnation: node.incarnation.0, session };
@@ -154,6 +171,9 @@ impl Work {
             keys,
             retention,
             archive,
+            formation_timeout: Mutex::new(settings.formation_timeout),
+            #[cfg(feature = "postgres")]
+            outbox: crate::outbox::Link::new(settings.outbox),
             worker: Mutex::default(),
             workflows: crate::workflow::Registry::default(),
             waiters: Waiters::default(),
@@ -195,7 +215,22 @@ impl Work {
     /// # Cancel safety
     /// Dropping the future abandons the reply, not the command.
     pub async fn execute(&self, command: Command) -> Result<Reply, WorkError> {
-        let reply = self.submit(command).await?;
+        #[cfg(feature = "postgres")]
+        let repetition = match &command {
+            Command::Signal { to: to @ JobRef::Key { .. }, .. } => {
+                Some(Box::new((to.clone(), command.clone())))
+            }
+            _ => None,
+        };
+        let reply = self.submit(command).await;
+        #[cfg(feature = "postgres")]
+        let reply = match repetition {
+            Some(signal) if self.await_outbox(&signal.0, &reply).await? => {
+                self.submit(signal.1).await
+            }
+            _ => reply,
+        };
+        let reply = reply?;
         if self.inner.mode == testing::Mode::Inline && self.owner.is_some() {
             Box::pin(testing::settle(self)).await?;
         }
@@ -222,7 +257,14 @@ impl Work {
     /// # Errors
     /// The query was refused, or the store was unreachable until [`Settings::request_timeout`].
     pub async fn query(&self, query: Query) -> Result<QueryResult, WorkError> {
-        Box::pin(self.read(&query, None)).await
+        let answer = Box::pin(self.read(&query, None)).await;
+        #[cfg(feature = "postgres")]
+        if let Query::Job(job) = &query
+            && self.await_outbox(job, &answer).await?
+        {
+            return Box::pin(self.read(&query, None)).await;
+        }
+        answer
     }
 
     /// Waits up to `within` until the answer to `query` [is news](QueryResult::is_news), and returns the
@@ -287,6 +329,25 @@ impl Work {
     #[must_use]
     pub fn request_key(&self) -> RequestKey {
         format!("{:x}", self.random_u128() >> 32)
+    }
+
+    /// Stores a tick. Until one has been stored, waits for up to [`Settings::formation_timeout`].
+    pub(crate) async fn tick_once_formed(&self) -> Result<(), WorkError> {
+        let until = self.clock().now() + *self.inner.formation_timeout.lock();
+        loop {
+            match self.execute(Command::Tick).await {
+                Ok(_) => break,
+                Err(
+                    error @ (WorkError::TimedOut
+                    | WorkError::Store(StoreError::Unavailable(_) | StoreError::Unknown(_))),
+                ) if self.clock().now() < until => {
+                    tracing::warn!(%error, "waiting for the job store to form");
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        *self.inner.formation_timeout.lock() = Duration::ZERO;
+        Ok(())
     }
 
     pub(crate) fn seal(&self, kind: &str, args: String) -> Result<String, WorkError> {

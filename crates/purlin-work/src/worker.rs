@@ -102,7 +102,8 @@ impl fmt::Debug for Worker {
 impl Work {
     /// Starts running the worker's jobs on this node, and stores its cron entries.
     ///
-    /// Registering a kind again replaces its handler for later tries.
+    /// Registering a kind again replaces its handler for later tries. The first call waits for up
+    /// to [`Settings::formation_timeout`](crate::Settings::formation_timeout) for the store.
     ///
     /// # Errors
     /// If an option or a schedule is invalid, nothing is registered. If the store is unreachable,
@@ -112,7 +113,7 @@ impl Work {
         let cron = std::mem::take(&mut worker.cron);
         self.add_handlers(worker)?;
         // The registration is stored at the latest with this command.
-        self.execute(Command::Tick).await?;
+        Box::pin(self.tick_once_formed()).await?;
         let refusal = self.inner.status.borrow().refusal.clone();
         refusal.map_or(Ok(()), Err)?;
         for entry in cron {

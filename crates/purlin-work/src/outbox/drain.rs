@@ -4,26 +4,26 @@
 //! rising sequence number, and the next imports and deletes that set. Only one set exists at a time.
 //! The engine keeps the last number, so an import that is repeated or late enqueues nothing.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicI64, Ordering},
-};
+use std::{convert::Infallible, sync::Arc};
 
-use futures_util::future::join;
 use parking_lot::Mutex;
 use purlin_work_engine::{Command, NewJob, RefusalKind, Reply};
 use serde_json::Value;
 use sqlx::{Row as _, postgres::PgRow, query};
-use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
 
 use super::{OutboxStatus, TABLE};
 use crate::store::{
     Store, StoreError,
-    database::{Connection, Database, RETRY_PAUSE},
+    database::{CHECK_INTERVAL, Connection, Database, POLL_INTERVAL, RETRY_PAUSE},
 };
 
 /// The limit on a row, and the size at which a set takes no further row.
 const ROW_BYTES_MAX: i64 = 512 << 10;
+
+/// How far below the highest known id a poll begins. Transactions commit out of order, but reading
+/// from the start would pass all deleted rows that an old open transaction keeps in the table.
+const POLLED_IDS: i64 = 10_000;
 
 /// Marks the next set, and returns the id after it. The clock keeps the numbers rising when the
 /// database is restored from a backup.
@@ -59,13 +59,41 @@ const READ_FAILED: &str = "
 pub(super) struct Drain {
     database: Database,
     store: Arc<dyn Store>,
+    status: Arc<Mutex<OutboxStatus>>,
+}
+
+pub(super) struct Session {
+    connection: Connection,
     /// The name of this outbox in the engine.
     source: String,
-    status: Arc<Mutex<OutboxStatus>>,
-    /// The lowest id that may be waiting. Most scans begin here, and so avoid the deleted rows that
-    /// an old open transaction keeps in the table.
-    scan_from: AtomicI64,
-    wake: Notify,
+    last_import: i64,
+    /// The highest id that was seen waiting.
+    last_id: i64,
+}
+
+impl Session {
+    /// Connects, and creates or upgrades the table.
+    pub(super) async fn open(database: &Database) -> Result<Self, StoreError> {
+        let mut connection = database.connect().await?;
+        let source = connection.install(TABLE, include_str!("schema.sql")).await?;
+        if let Err(error) = connection.transact(include_str!("upgrade.sql")).await {
+            tracing::warn!(
+                %error,
+                "the trigger of {TABLE} slows the application's commits: as the table's owner, \
+                 run DROP FUNCTION purlin_outbox_notify() CASCADE"
+            );
+            connection.run("ROLLBACK").await?;
+        }
+        Ok(Self { connection, source, last_import: 0, last_id: 0 })
+    }
+
+    /// Returns the lowest id of a waiting row. Takes no lock and writes nothing.
+    async fn first_waiting(&mut self, reads_all: bool) -> sqlx::Result<Option<i64>> {
+        let from = if reads_all { 0 } else { self.last_id.saturating_sub(POLLED_IDS) };
+        let find =
+            format!("SELECT min(id) FROM purlin_outbox WHERE id >= {from} AND error IS NULL");
+        self.connection.transact_row(&find).await?.try_get(0)
+    }
 }
 
 /// The rows of a set that were not enqueued.
@@ -89,82 +117,87 @@ impl Drain {
     pub(super) fn new(
         database: Database,
         store: Arc<dyn Store>,
-        source: String,
         status: Arc<Mutex<OutboxStatus>>,
     ) -> Self {
-        Self { database, store, source, status, scan_from: AtomicI64::new(0), wake: Notify::new() }
+        Self { database, store, status }
     }
 
-    pub(super) async fn run(self, connection: Connection) {
-        let drain = Box::pin(async {
-            let mut connected = Ok(connection);
-            loop {
-                let Err(error) = async { self.drain(connected?).await }.await;
-                self.back_off(error.to_string()).await;
-                connected = self.database.connect().await;
-            }
-        });
-        join(self.database.listen(TABLE, &|id| self.scan(id.unwrap_or(0))), drain).await;
-    }
-
-    /// Requests a scan of the rows from `id`.
-    fn scan(&self, id: i64) {
-        self.scan_from.fetch_min(id, Ordering::Relaxed);
-        self.wake.notify_one();
+    pub(super) async fn run(self, session: Session) {
+        let mut opened = Ok(session);
+        loop {
+            let Err(error) = Box::pin(async { self.drain(opened?).await }).await;
+            self.back_off(error.to_string()).await;
+            opened = Session::open(&self.database).await;
+        }
     }
 
     async fn back_off(&self, error: String) {
         if self.status.lock().error.replace(error.clone()).is_none() {
             tracing::warn!(error, "cannot drain the outbox: its rows wait");
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
-        self.scan(0);
+        sleep(RETRY_PAUSE).await;
     }
 
-    /// Moves rows until an error occurs. Each transaction finishes one set and marks the next.
-    async fn drain(
-        &self,
-        mut connection: Connection,
-    ) -> Result<std::convert::Infallible, StoreError> {
-        let mut last_import = 0_i64;
+    /// Moves rows until an error occurs.
+    async fn drain(&self, mut session: Session) -> Result<Infallible, StoreError> {
+        let (mut check_at, mut next) = (Instant::now(), None);
         loop {
-            self.wake.notified().await;
-            let from = self.scan_from.swap(i64::MAX, Ordering::Relaxed);
-            let (mut kept, mut is_recovered) = (KeptRows::default(), true);
-            if connection.try_begin(TABLE).await? {
-                let read = query(READ_MARKED).bind(last_import).bind(ROW_BYTES_MAX);
-                let rows = connection.rows(read).await?;
-                if let Some(first) = rows.first() {
-                    last_import = first.try_get(0)?;
-                    kept = self.import(&mut connection, last_import, &rows).await?;
-                }
-                let mark = query(MARK).bind(from).bind(ROW_BYTES_MAX);
-                if kept.full.is_none()
-                    && let Some(next) = connection.row(mark).await?.try_get(0)?
-                {
-                    is_recovered = !rows.is_empty();
-                    self.scan(next);
-                }
-                connection.run("COMMIT").await?;
-            } else {
-                // The holder has the same notifications, but this node may win its next turn.
-                self.scan_from.fetch_min(from, Ordering::Relaxed);
+            let is_check = Instant::now() >= check_at;
+            if is_check {
+                check_at = Instant::now() + CHECK_INTERVAL;
+                self.count_failed(&mut session.connection).await?;
             }
-            if from == 0 || !kept.ids.is_empty() {
-                self.count_failed(&mut connection).await?;
+            // A set that this node has marked must be imported even if the poll sees no row.
+            next = session.first_waiting(is_check).await?.into_iter().chain(next).min();
+            match next {
+                Some(from) => next = self.step(&mut session, from).await?,
+                None => self.status.lock().error = None,
             }
-            if let Some(refusal) = kept.full {
-                self.back_off(refusal).await;
-            } else if is_recovered {
-                self.status.lock().error = None;
+            if next.is_none() {
+                sleep(POLL_INTERVAL).await;
             }
         }
+    }
+
+    /// Finishes one set and marks the next, in one transaction. Returns the id at which to continue
+    /// without a pause.
+    async fn step(&self, session: &mut Session, from: i64) -> Result<Option<i64>, StoreError> {
+        let Session { connection, source, last_import, last_id } = session;
+        *last_id = from.max(*last_id);
+        if !connection.try_begin(TABLE).await? {
+            // The node that moves the rows reports their problems.
+            self.status.lock().error = None;
+            return Ok(None);
+        }
+        let (mut kept, mut next) = (KeptRows::default(), None);
+        let read = query(READ_MARKED).bind(*last_import).bind(ROW_BYTES_MAX);
+        let rows = connection.rows(read).await?;
+        if let Some(first) = rows.first() {
+            *last_import = first.try_get(0)?;
+            kept = self.import(connection, source, *last_import, &rows).await?;
+        }
+        if kept.full.is_none() {
+            next = connection.row(query(MARK).bind(from).bind(ROW_BYTES_MAX)).await?.try_get(0)?;
+        }
+        connection.run("COMMIT").await?;
+        if !kept.ids.is_empty() {
+            self.count_failed(connection).await?;
+        }
+        if let Some(refusal) = kept.full {
+            self.back_off(refusal).await;
+            return Ok(Some(from));
+        }
+        if !rows.is_empty() {
+            self.status.lock().error = None;
+        }
+        Ok(next)
     }
 
     /// Imports one set, and deletes the rows that were enqueued.
     async fn import(
         &self,
         connection: &mut Connection,
+        source: &str,
         number: i64,
         rows: &[PgRow],
     ) -> Result<KeptRows, StoreError> {
@@ -179,7 +212,7 @@ impl Drain {
         }
         let ids: Vec<_> = jobs.iter().map(|(id, _)| *id).collect();
         let sequence = number.cast_unsigned();
-        let import = Command::Import { source: self.source.clone(), sequence, jobs };
+        let import = Command::Import { source: source.to_owned(), sequence, jobs };
         match self.store.execute(&[import]).await?.pop() {
             Some(Reply::Imported { sequence: latest, refused }) if latest == sequence => {
                 for (id, refusal) in refused {
@@ -209,7 +242,7 @@ impl Drain {
     }
 
     async fn count_failed(&self, connection: &mut Connection) -> Result<(), StoreError> {
-        let (rows, first) = match connection.rows(query(READ_FAILED)).await?.first() {
+        let (rows, first) = match connection.transact(READ_FAILED).await?.first() {
             Some(row) => (row.try_get::<i64, _>(0)?.cast_unsigned(), Some(row.try_get(1)?)),
             None => (0, None),
         };

@@ -1,16 +1,25 @@
 //! Connections to PostgreSQL, for the store and the outbox. No error or log line contains the URL.
+//!
+//! A pooler in transaction mode gives a server session to another client after each transaction.
+//! So every statement runs in a transaction, every setting is local to it, and no prepared
+//! statement has a name. `LISTEN` is used only without a pooler.
+
+mod url;
 
 use std::{fmt, io, time::Duration};
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use sqlx::{
-    ConnectOptions as _, Connection as _, Executor as _, PgConnection, Postgres, Row as _,
+    AssertSqlSafe, ConnectOptions as _, Connection as _, Executor as _, PgConnection, Postgres,
+    Row as _,
     postgres::{PgArguments, PgConnectOptions, PgListener, PgPoolOptions, PgRow},
 };
-use tokio::time::{Instant, timeout, timeout_at};
-use tracing::subscriber::{NoSubscriber, with_default};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::{StoreError, format};
+use self::url::Target;
+pub use self::url::{DatabaseUrl, postgres_options};
+use super::{StoreError, format, replica::offload};
 
 /// The time limit for connecting and for each statement.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
@@ -18,28 +27,38 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a failure.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// How often a listener checks its connection and its table, in case a notification was lost.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a table is read completely, in case a notification or a poll missed a row.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The URL parameters that sqlx knows. It would log any other with its value, such as `Password`.
-const PARAMETERS: &str = "application_name dbname host hostaddr options password port sslcert \
-                          sslkey sslmode sslrootcert statement-cache-capacity user";
+/// How often a table is read if no notifications announce its rows.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Overrides the defaults of the database on which correctness or speed depends.
-const SESSION_SETTINGS: &str = "
-    -- A statement after a lock must see the commit of the previous holder.
-    SET default_transaction_isolation = 'read committed';
-    SELECT set_config('synchronous_commit', 'on', false)
-        WHERE current_setting('synchronous_commit') = 'off';
-    -- A paused node must not keep a lock.
-    SET idle_in_transaction_session_timeout = '30s';
-    SET lock_timeout = '5s';
-    -- A plan that was cached for an empty table must still use the index.
-    SET enable_seqscan = off;
-    SET jit = off";
+/// The polls after which a listener checks again whether it is behind a pooler.
+const POLLS_PER_PROBE: u32 = 1_200;
 
-const BEGIN_INSTALL: &str = "
-    BEGIN;
+/// The isolation level at which a statement after a lock sees the commit of the previous holder.
+const READ_COMMITTED: &str = "READ COMMITTED";
+
+/// Overrides the defaults of the database on which correctness or speed depends. Returns no row.
+const LOCAL_SETTINGS: &str = concat!(
+    "SELECT WHERE CASE WHEN current_setting('synchronous_commit') = 'off' ",
+    "THEN set_config('synchronous_commit', 'on', true) IS NULL END;",
+    // A paused node must not keep a lock.
+    "SET LOCAL idle_in_transaction_session_timeout = '30s'; SET LOCAL lock_timeout = '5s';",
+    // A plan that was cached for an empty table must still use the index.
+    "SET LOCAL enable_seqscan = off; SET LOCAL jit = off;",
+    // sqlx decodes no other text form.
+    "SET LOCAL bytea_output = hex",
+);
+
+/// Whether this client's startup message created the session. A pooler sends its own message, and
+/// applies these two parameters of sqlx with `SET`.
+const IS_OWN_SESSION: &str = "
+    SELECT bool_and(source = 'client') FROM pg_settings WHERE name IN ('DateStyle', 'TimeZone')";
+
+const IS_READ_ONLY: &str = "SELECT current_setting('transaction_read_only')::bool";
+
+const PREPARE_INSTALL: &str = "
     SELECT pg_advisory_xact_lock(hashtext('purlin_formats'));
     DO $$ BEGIN
         -- IF NOT EXISTS would need the CREATE privilege at every start.
@@ -52,54 +71,46 @@ const BEGIN_INSTALL: &str = "
         END IF;
     END $$";
 
+const INSUFFICIENT_PRIVILEGE: &str = "42501";
+
 pub(crate) type Statement<'a> = sqlx::query::Query<'a, Postgres, PgArguments>;
 
-/// Parses a database URL as the job store does. No error or log line contains the URL.
-///
-/// # Errors
-/// [`StoreError::Unusable`] if the URL is invalid.
-pub fn postgres_options(url: &str) -> Result<PgConnectOptions, StoreError> {
-    Database::parse(url).map(|database| database.0)
+/// The address and the credentials of a database.
+pub(crate) struct Database {
+    url: Mutex<DatabaseUrl>,
+    /// The address of the latest connection, for messages.
+    name: Mutex<String>,
 }
 
-/// The address and the credentials of a database.
-pub(crate) struct Database(PgConnectOptions);
-
 impl Database {
-    pub(crate) fn parse(url: &str) -> Result<Self, StoreError> {
-        let invalid =
-            |remedy: &str| StoreError::Unusable(format!("invalid database URL: {remedy}"));
-        let malformed = || {
-            invalid(
-                "write postgres://USER:PASSWORD@HOST:PORT/DATABASE?sslmode=verify-full, and \
-                 percent-encode special characters",
-            )
-        };
-        let url = url.trim_start_matches('\u{feff}').trim();
-        let (scheme, rest) = url.split_once("://").ok_or_else(malformed)?;
-        // An unescaped delimiter would turn parts of the password into the port and the database.
-        let is_split = rest.split_once(['/', '?', '#']).is_some_and(|(_, end)| end.contains('@'));
-        if is_split || !matches!(&*scheme.to_lowercase(), "postgres" | "postgresql") {
-            return Err(malformed());
-        }
-        let pairs = rest.split_once('?').map_or("", |(_, pairs)| pairs).split_terminator('&');
-        for (number, pair) in (1..).zip(pairs) {
-            if !PARAMETERS.split(' ').any(|known| pair.split('=').next() == Some(known)) {
-                return Err(invalid(&format!("parameter {number} is not one of: {PARAMETERS}")));
-            }
-        }
-        // sqlx logs a malformed line of the password file.
-        let parsed = with_default(NoSubscriber::new(), || url.parse::<PgConnectOptions>());
-        let options = parsed.map_err(|_may_quote_the_url| malformed())?;
-        let name = options.get_application_name().unwrap_or("purlin").to_owned();
-        Ok(Self(options.application_name(&name).disable_statement_logging()))
+    pub(crate) fn new(url: DatabaseUrl) -> Result<Self, StoreError> {
+        let name = Mutex::new(describe(&url.target()?.options));
+        Ok(Self { url: Mutex::new(url), name })
     }
 
     pub(crate) async fn connect(&self) -> Result<Connection, StoreError> {
-        let connected = in_time(Box::pin(self.0.connect())).await;
+        Box::pin(async { self.connect_to(&*self.target().await?).await }).await
+    }
+
+    /// Reads the current credentials.
+    async fn target(&self) -> Result<Box<Target>, StoreError> {
+        let mut url = self.url.lock().clone();
+        let reloaded = offload(true, move || Ok((url.reload().map(Box::new), url))).await;
+        let (target, url) = reloaded.map_err(StoreError::Unavailable)?;
+        let target = target?;
+        *self.url.lock() = url;
+        *self.name.lock() = describe(&target.options);
+        Ok(target)
+    }
+
+    async fn connect_to(&self, target: &Target) -> Result<Connection, StoreError> {
+        let connected = timeout(target.connect_timeout, Box::pin(target.options.connect())).await;
+        let connected = connected.unwrap_or_else(|late| Err(io::Error::from(late).into()));
         let failed = |error| convert(&format!("cannot connect to {self:?}"), &error);
         let mut connection = Connection(Box::new(connected.map_err(failed)?));
-        connection.run(SESSION_SETTINGS).await?;
+        if target.must_be_writable && connection.is_true(IS_READ_ONLY).await? {
+            return Err(StoreError::Unavailable(format!("{self:?} is read-only")));
+        }
         Ok(connection)
     }
 
@@ -107,23 +118,42 @@ impl Database {
     /// notification may have been lost. Reconnects after failures, and never returns.
     pub(crate) async fn listen(&self, channel: &str, notify: &(dyn Fn(Option<i64>) + Sync)) {
         loop {
-            if let Err(error) = self.listen_once(channel, notify).await {
+            if let Err(error) = Box::pin(self.listen_or_poll(channel, notify)).await {
                 tracing::debug!(%error, channel, "cannot listen for notifications");
+                notify(None);
+                sleep(RETRY_PAUSE).await;
             }
-            notify(None);
-            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
-    async fn listen_once(
+    async fn listen_or_poll(
         &self,
         channel: &str,
         notify: &(dyn Fn(Option<i64>) + Sync),
+    ) -> Result<(), StoreError> {
+        let target = self.target().await?;
+        // The listener's pool backs off for seconds, so it is used only after this has succeeded.
+        let mut probe = self.connect_to(&target).await?;
+        let is_own_session = probe.is_true(IS_OWN_SESSION).await?;
+        in_time(Box::pin(probe.0.close())).await?;
+        if is_own_session {
+            return Ok(Box::pin(Self::listen_once(target.options, channel, notify)).await?);
+        }
+        for _ in 0..POLLS_PER_PROBE {
+            notify(None);
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Listens until the connection fails.
+    async fn listen_once(
+        options: PgConnectOptions,
+        channel: &str,
+        notify: &(dyn Fn(Option<i64>) + Sync),
     ) -> sqlx::Result<()> {
-        // The pool backs off for seconds, so it is used only once the server accepts connections.
-        in_time(Box::pin(async { self.0.connect().await?.close().await })).await?;
         let pool = PgPoolOptions::new().max_lifetime(None).idle_timeout(None);
-        let pool = pool.connect_lazy_with(self.0.clone());
+        let pool = pool.connect_lazy_with(options);
         let mut listener = in_time(Box::pin(PgListener::connect_with(&pool))).await?;
         listener.eager_reconnect(false);
         in_time(Box::pin(listener.listen(channel))).await?;
@@ -131,7 +161,8 @@ impl Database {
             notify(None);
             let check_at = Instant::now() + CHECK_INTERVAL;
             while let Ok(received) = timeout_at(check_at, Box::pin(listener.try_recv())).await {
-                let Some(notification) = received? else { return Ok(()) };
+                let notification =
+                    received?.ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionReset))?;
                 notify(notification.payload().parse().ok());
             }
             in_time(listener.fetch_all("SELECT 1")).await?;
@@ -141,10 +172,14 @@ impl Database {
 
 impl fmt::Debug for Database {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0.get_socket() {
-            Some(socket) => write!(f, "PostgreSQL at {}", socket.display()),
-            None => write!(f, "PostgreSQL at {}:{}", self.0.get_host(), self.0.get_port()),
-        }
+        f.write_str(&self.name.lock())
+    }
+}
+
+fn describe(options: &PgConnectOptions) -> String {
+    match options.get_socket() {
+        Some(socket) => format!("PostgreSQL at {}", socket.display()),
+        None => format!("PostgreSQL at {}:{}", options.get_host(), options.get_port()),
     }
 }
 
@@ -158,9 +193,31 @@ impl Connection {
         in_time(self.0.fetch_all(script)).await.map(drop)
     }
 
-    /// Runs a statement. Outside a transaction it also waits for the commit.
+    /// Runs `script` as a whole transaction in one round trip, so that a paused node cannot keep
+    /// its locks. Only numbers and base64 may be formatted into it.
+    pub(crate) async fn transact(&mut self, script: &str) -> sqlx::Result<Vec<PgRow>> {
+        let script =
+            format!("BEGIN ISOLATION LEVEL {READ_COMMITTED}; {LOCAL_SETTINGS}; {script}; COMMIT");
+        in_time(self.0.fetch_all(AssertSqlSafe(script))).await
+    }
+
+    pub(crate) async fn transact_row(&mut self, script: &str) -> sqlx::Result<PgRow> {
+        self.transact(script).await?.pop().ok_or(sqlx::Error::RowNotFound)
+    }
+
+    async fn is_true(&mut self, question: &str) -> sqlx::Result<bool> {
+        self.transact_row(question).await?.try_get(0)
+    }
+
+    pub(crate) async fn begin(&mut self, isolation: &'static str) -> sqlx::Result<()> {
+        let script = format!("BEGIN ISOLATION LEVEL {isolation}; {LOCAL_SETTINGS}");
+        in_time(self.0.fetch_all(AssertSqlSafe(script))).await.map(drop)
+    }
+
+    /// Runs a statement. A transaction must be open, or a pooler could send the statement and its
+    /// parameters to different sessions.
     pub(crate) async fn rows(&mut self, statement: Statement<'_>) -> sqlx::Result<Vec<PgRow>> {
-        in_time(self.0.fetch_all(statement)).await
+        in_time(self.0.fetch_all(statement.persistent(false))).await
     }
 
     pub(crate) async fn row(&mut self, statement: Statement<'_>) -> sqlx::Result<PgRow> {
@@ -172,7 +229,7 @@ impl Connection {
     pub(crate) async fn try_begin(&mut self, table: &str) -> sqlx::Result<bool> {
         const LOCK: &str =
             "SELECT pg_try_advisory_xact_lock(hashtext('purlin'), $1::regclass::oid::int)";
-        self.run("BEGIN").await?;
+        self.begin(READ_COMMITTED).await?;
         let is_locked: bool = self.row(sqlx::query(LOCK).bind(table)).await?.try_get(0)?;
         if !is_locked {
             self.run("ROLLBACK").await?;
@@ -188,7 +245,8 @@ impl Connection {
     ) -> Result<String, StoreError> {
         const FIND: &str = "SELECT format, id FROM purlin_formats WHERE name = $1";
         const ADD: &str = "INSERT INTO purlin_formats VALUES ($1, $2) RETURNING format, id";
-        self.run(BEGIN_INSTALL).await?;
+        self.begin(READ_COMMITTED).await?;
+        self.run(PREPARE_INSTALL).await?;
         let row = match self.rows(sqlx::query(FIND).bind(table)).await?.pop() {
             Some(row) => row,
             None => {
@@ -216,6 +274,11 @@ fn convert(context: &str, error: &sqlx::Error) -> StoreError {
         None => format!("{context}: {error}"),
     };
     let code = error.as_database_error().and_then(|error| error.code()).unwrap_or_default();
+    if code == INSUFFICIENT_PRIVILEGE {
+        return StoreError::Unusable(format!(
+            "{text}: grant the privileges that docs/operations/jobs.md lists"
+        ));
+    }
     // The SQLSTATE classes for a failed login and a missing database, schema, table or privilege.
     let is_permanent = matches!(code.get(..2), Some("28" | "3D" | "3F" | "42"))
         || matches!(error, sqlx::Error::Tls(_) | sqlx::Error::Configuration(_));
@@ -226,36 +289,5 @@ fn convert(context: &str, error: &sqlx::Error) -> StoreError {
 impl From<sqlx::Error> for StoreError {
     fn from(error: sqlx::Error) -> Self {
         convert("PostgreSQL", &error)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_invalid_url_is_refused_without_its_password() {
-        for url in [
-            "host=db password=secret",
-            "mysql://app:secret@db/app",
-            "postgres://app:secret/app",
-            "postgres://app:12/secret@db/app",
-            "postgres://app:12#secret@db/app",
-            "postgres://db/app?Password=secret",
-            "postgres://db/app?password=a&secret",
-            "postgres://db/app?sslmode=require;password=secret",
-        ] {
-            let error = Database::parse(url).unwrap_err().to_string();
-            assert!(
-                error.starts_with("invalid database URL") && !error.contains("secret"),
-                "{url}"
-            );
-        }
-    }
-
-    #[test]
-    fn a_url_may_have_a_byte_order_mark_and_a_line_end() {
-        let url = "\u{feff}postgresql://app:secret@db:6000/app?sslmode=require\r\n";
-        assert_eq!(format!("{:?}", Database::parse(url).unwrap()), "PostgreSQL at db:6000");
     }
 }

@@ -33,7 +33,7 @@ pub(super) fn check_version(name: &str, found: u32, known: u32) -> Result<(), St
     Err(format!("it has {name} {found}, and this release reads {known}: start a newer release"))
 }
 
-pub(super) fn encode(commands: &[Command]) -> Result<Vec<u8>, StoreError> {
+pub(super) fn encode(commands: &[impl minicbor::Encode<()>]) -> Result<Vec<u8>, StoreError> {
     let mut batch = header();
     minicbor::encode(commands, &mut batch).expect("encoding to memory cannot fail");
     if batch.len() > BATCH_BYTES_MAX { Err(StoreError::TooLarge(batch.len())) } else { Ok(batch) }

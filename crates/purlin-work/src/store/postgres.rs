@@ -1,6 +1,7 @@
 //! The back end on PostgreSQL: a table of batches that every node applies to its own engine.
 
 mod snapshot;
+mod tokens;
 
 use std::{
     fmt,
@@ -11,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use futures_util::future::{BoxFuture, join};
 use purlin_work_engine::{Command, Engine, Now, Query, QueryResult, Reply};
 use sqlx::{
@@ -25,7 +27,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     Store, StoreError, StoreFuture,
-    database::{Connection, Database, RETRY_PAUSE, TIMEOUT},
+    database::{Connection, Database, DatabaseUrl, RETRY_PAUSE, TIMEOUT},
     format,
     replica::{Replica, SNAPSHOT_EVERY_BYTES, unknown},
 };
@@ -39,16 +41,11 @@ const PAGE_ROWS: u8 = 64;
 /// The approximate size of a log row without its batch.
 const ROW_BYTES: u8 = 64;
 
-/// Reads the last applied row without its batch, and the rows after it.
-const READ_LOG: &str = "
-    SELECT number, wall_us, log_us, purlin_work_clock(), CASE WHEN number > $1 THEN batch END
-    FROM purlin_work_log WHERE number >= $1 ORDER BY number LIMIT $2";
-
 /// The settings of a [`PostgresStore`].
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct PostgresConfig {
-    url: String,
+    url: DatabaseUrl,
     /// The log size that triggers a snapshot, or half the last snapshot if that is larger. The
     /// table keeps up to about twice as much. Default 32 MiB.
     pub snapshot_every_bytes: u64,
@@ -60,7 +57,13 @@ impl PostgresConfig {
     /// Append `?options=-csearch_path%3DNAME` to keep the tables in the existing schema `NAME`.
     #[must_use]
     pub fn new(url: impl Into<String>) -> Self {
-        Self { url: url.into(), snapshot_every_bytes: SNAPSHOT_EVERY_BYTES }
+        Self::at(DatabaseUrl::new(url))
+    }
+
+    /// Returns the default settings for a URL that may be read from a file again.
+    #[must_use]
+    pub fn at(url: DatabaseUrl) -> Self {
+        Self { url, snapshot_every_bytes: SNAPSHOT_EVERY_BYTES }
     }
 }
 
@@ -78,10 +81,11 @@ impl fmt::Debug for PostgresConfig {
 /// The store reconnects automatically.
 ///
 /// # Limits
-/// Each node keeps all jobs in memory. It uses two sessions, and a third during a snapshot, so a
-/// pooler must be in session mode. Leases use the database's clock: a forward jump ends them early.
-/// If the database loses commits, as in a failover to an asynchronous standby, all nodes return to
-/// its state, and ids and fencing tokens repeat.
+/// Each node keeps all jobs in memory. It uses two sessions, and a third during a snapshot. Behind
+/// a pooler it polls for the batches of other nodes every 50 ms. Leases use the database's clock: a
+/// forward jump ends them early. If the database loses commits, as in a failover to an asynchronous
+/// standby, all nodes return to its state, and job ids repeat. Fencing tokens follow the database's
+/// clock, so they continue to rise.
 pub struct PostgresStore {
     inner: Arc<Inner>,
     background: AbortOnDropHandle<()>,
@@ -94,7 +98,7 @@ impl PostgresStore {
     /// [`StoreError::Unavailable`] if the database is unreachable. [`StoreError::Unusable`] if the
     /// URL or the login is wrong, or the data is damaged or from a newer release.
     pub async fn open(config: PostgresConfig) -> Result<Self, StoreError> {
-        let database = Database::parse(&config.url)?;
+        let database = Database::new(config.url)?;
         let mut connection = database.connect().await?;
         connection.install(LOG, include_str!("postgres/schema.sql")).await?;
         let reading = Arc::new(parking_lot::Mutex::new((Position::default(), Instant::now())));
@@ -129,12 +133,15 @@ impl Store for PostgresStore {
 
     fn execute<'a>(&'a self, commands: &'a [Command]) -> StoreFuture<'a, Vec<Reply>> {
         Box::pin(async move {
-            let batch = format::encode(commands)?;
+            let floor = tokens::floor(commands, self.inner.replica.now());
+            let batch = format::encode(&Vec::from_iter(floor.iter().chain(commands)))?;
             let mut session = self.inner.lock().await?;
             let inner = Arc::clone(&self.inner);
             // In a task, so that a caller that drops this future does not break the connection.
             let task = tokio::spawn(async move { session.execute(&inner, &batch).await });
-            task.await.map_err(|error| unknown(&error))?
+            let mut replies = task.await.map_err(|error| unknown(&error))??;
+            replies.drain(..usize::from(floor.is_some()));
+            Ok(replies)
         })
     }
 
@@ -271,8 +278,9 @@ impl Session {
     async fn execute(&mut self, inner: &Inner, batch: &[u8]) -> Result<Vec<Reply>, StoreError> {
         let mut connection = self.take_connection(inner).await?;
         let sent_at = Instant::now();
-        let append = sqlx::query("SELECT * FROM purlin_work_append($1)").bind(batch);
-        let row = connection.row(append).await.map_err(append_error)?;
+        let text = STANDARD.encode(batch);
+        let append = format!("SELECT * FROM purlin_work_append(decode('{text}', 'base64'))");
+        let row = connection.transact_row(&append).await.map_err(append_error)?;
         let replies = async {
             let own = Position::of(&row)?;
             let previous = (own.number - 1, row.try_get(3)?);
@@ -314,8 +322,7 @@ impl Session {
                 self.applied = Some(position);
                 continue;
             };
-            let read = sqlx::query(READ_LOG).bind(applied.number).bind(i64::from(PAGE_ROWS));
-            let rows = connection.rows(read).await?;
+            let rows = connection.transact(&read_log(applied.number)).await?;
             let first = rows.first().map(Position::of).transpose()?;
             let Some(last) = rows.last().filter(|_| first == Some(applied)) else {
                 // A later first row only means that this node lags behind the truncation.
@@ -333,7 +340,8 @@ impl Session {
                 if position.number != expected {
                     return Err(damaged(&format!("batch {expected}")));
                 }
-                let replies = self.apply(inner, position, row.try_get(4)?).await?;
+                let batch: Vec<u8> = row.try_get(4)?;
+                let replies = self.apply(inner, position, &batch).await?;
                 if own == Some(position) {
                     own_replies = Some(replies);
                 }
@@ -357,13 +365,23 @@ impl Session {
     }
 }
 
-/// Only the severity ERROR proves a rollback. A session may also end just after its commit.
+/// Returns the statement that reads row `applied` without its batch, and the rows after it.
+fn read_log(applied: i64) -> String {
+    format!(
+        "SELECT number, wall_us, log_us, purlin_work_clock(), \
+         CASE WHEN number > {applied} THEN batch END \
+         FROM purlin_work_log WHERE number >= {applied} ORDER BY number LIMIT {PAGE_ROWS}"
+    )
+}
+
+/// Only the severity ERROR proves a rollback. A session may also end just after its commit, which
+/// a pooler reports in the SQLSTATE class 08.
 fn append_error(error: sqlx::Error) -> StoreError {
     let reported = error.as_database_error().and_then(|error| error.try_downcast_ref());
-    match reported.map(PgDatabaseError::severity) {
-        Some(PgSeverity::Error) => error.into(),
-        _ => unknown(&error),
-    }
+    let is_rolled_back = reported.is_some_and(|reported: &PgDatabaseError| {
+        reported.severity() == PgSeverity::Error && !reported.code().starts_with("08")
+    });
+    if is_rolled_back { error.into() } else { unknown(&error) }
 }
 
 fn damaged(missing: &str) -> StoreError {

@@ -4,6 +4,7 @@
 mod conformance;
 mod embedded;
 mod outbox;
+mod pooler;
 mod postgres;
 mod replicated;
 

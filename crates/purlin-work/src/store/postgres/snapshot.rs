@@ -33,7 +33,7 @@ const TRUNCATE: &str = "
 
 pub(super) async fn load(connection: &mut Connection) -> Result<(Position, Engine), StoreError> {
     // Another node may replace the snapshot meanwhile.
-    connection.run("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
+    connection.begin("REPEATABLE READ").await?;
     let position = find(connection).await?;
     let mut engine = Engine::default();
     if position.number > 0 {

@@ -166,3 +166,18 @@ async fn an_expired_job_is_deleted_only_after_it_is_archived() {
     let fields = ["id", "kind", "state", "args", "result"].map(|field| &line["job"][field]);
     assert_eq!(json!(fields), json!([1, "k", "completed", 7, 7]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_the_first_registration_waits_for_the_store_to_form() {
+    let cluster = Cluster::new();
+    let (work, link) = cluster.node_with(1, &|settings| settings.formation_timeout = HOUR);
+    link.partitioned.store(true, Relaxed);
+    let form = async {
+        sleep(60 * SECOND).await;
+        link.partitioned.store(false, Relaxed);
+    };
+    tokio::join!(work.register(Worker::default()), form).0.unwrap();
+    link.partitioned.store(true, Relaxed);
+    let later = tokio::time::timeout(60 * SECOND, work.register(Worker::default())).await;
+    later.unwrap().unwrap_err();
+}

@@ -1,15 +1,17 @@
 //! The outbox on a real server. The cases share it, because its start takes a second.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
+use purlin_core::{Incarnation, NodeId, Rng};
 use purlin_store::FaultyDisk;
 use purlin_testkit::{TestPostgres, until, until_async};
 use purlin_work::{
-    Enqueue, Kind,
-    engine::{Capacity, Command},
+    Enqueue, Kind, Settings, Work, WorkError,
+    engine::{Capacity, Command, JobRef, RefusalKind},
     outbox::Outbox,
-    store::{Store, StoreError},
-    testing::TestWork,
+    store::{DatabaseUrl, Store, StoreError},
+    testing::{TestClock, TestWork},
+    workflow::{WorkflowHandle, keyed},
 };
 use sqlx::Connection as _;
 
@@ -34,22 +36,28 @@ async fn each_committed_row_becomes_exactly_one_job() {
     }
     rows_wait_while_the_store_is_full(&server).await;
     a_restored_marked_row_waits_for_an_operator(&server).await;
+    a_table_of_format_1_is_drained_and_loses_its_trigger(&server).await;
+    a_role_that_cannot_drop_the_trigger_still_drains(&server).await;
+    a_row_that_many_rows_overtook_is_drained(&server).await;
+    for has_url in [true, false] {
+        a_job_is_found_by_key_right_after_its_commit(&server, has_url).await;
+    }
     draining_continues_after_a_database_crash(&mut server).await;
 }
 
 impl Schema {
-    async fn outbox(&self, store: &Arc<dyn Store>) -> Outbox {
+    pub(super) async fn outbox(&self, store: &Arc<dyn Store>) -> Outbox {
         Box::pin(Outbox::start(&self.url, store.clone())).await.unwrap()
     }
 
-    async fn insert(&mut self, first: u64, last: u64) {
+    pub(super) async fn insert(&mut self, first: u64, last: u64) {
         let job = "json_build_object('kind', 'number', 'args', n)";
         let rows = format!("SELECT {job} FROM generate_series({first}, {last}) n");
         self.run(&format!("INSERT INTO purlin_outbox (job) {rows}")).await;
     }
 
     /// Waits until no row is waiting, and checks that the jobs are those from 1 to `last`.
-    async fn assert_drained(&mut self, store: &Arc<dyn Store>, last: u64) {
+    pub(super) async fn assert_drained(&mut self, store: &Arc<dyn Store>, last: u64) {
         let waiting = "SELECT count(*) FROM purlin_outbox WHERE error IS NULL";
         until_async("the outbox is drained", async || self.number(waiting).await == 0).await;
         let mut found = numbers(&**store).await;
@@ -137,6 +145,85 @@ async fn a_restored_marked_row_waits_for_an_operator(server: &TestPostgres) {
     let outbox = schema.outbox(&store).await;
     schema.assert_drained(&store, 2).await;
     until("the row is reported", || outbox.status().failed_rows == 1).await;
+}
+
+async fn stored_table(server: &TestPostgres, name: &str) -> Schema {
+    let mut schema = Schema::create(server, name).await;
+    schema.run(include_str!("../../stored/outbox-1.sql")).await;
+    schema
+}
+
+async fn a_table_of_format_1_is_drained_and_loses_its_trigger(server: &TestPostgres) {
+    let (mut schema, store) = (stored_table(server, "stored").await, in_memory());
+    let mut application = Schema::connect(&schema.url).await;
+    application.run("BEGIN").await;
+    application.insert(3, 3).await;
+    let outbox = schema.outbox(&store).await;
+    schema.assert_drained(&store, 2).await;
+    let notifying = "SELECT count(*) FROM pg_proc
+        WHERE pronamespace = 'stored'::regnamespace AND prosrc LIKE '%pg_notify%'";
+    assert_eq!(schema.number(notifying).await, 0, "an open transaction delays nothing");
+    application.run("COMMIT").await;
+    schema.assert_drained(&store, 3).await;
+    drop(outbox);
+    let triggers = "SELECT count(*) FROM pg_trigger WHERE tgrelid = 'purlin_outbox'::regclass";
+    until_async("a start drops the trigger", async || {
+        drop(schema.outbox(&store).await);
+        schema.number(triggers).await == 0
+    })
+    .await;
+    assert_eq!(schema.number("SELECT max(format)::bigint FROM purlin_formats").await, 1);
+}
+
+async fn a_role_that_cannot_drop_the_trigger_still_drains(server: &TestPostgres) {
+    let (mut schema, store) = (stored_table(server, "granted").await, in_memory());
+    let password = TestPostgres::PASSWORD;
+    let grants = format!(
+        "CREATE ROLE node LOGIN PASSWORD '{password}'; GRANT USAGE ON SCHEMA granted TO node;
+         GRANT SELECT ON purlin_formats TO node; GRANT SELECT, UPDATE, DELETE ON purlin_outbox TO node;
+         GRANT USAGE, UPDATE ON purlin_outbox_imports TO node"
+    );
+    schema.run(&grants).await;
+    let node = Schema::connect(&schema.url.replace("//purlin:", "//node:")).await;
+    let _outbox = node.outbox(&store).await;
+    schema.assert_drained(&store, 2).await;
+}
+
+async fn a_row_that_many_rows_overtook_is_drained(server: &TestPostgres) {
+    let (mut schema, store) = (Schema::create(server, "overtaken").await, in_memory());
+    let _outbox = schema.outbox(&store).await;
+    let mut slow = Schema::connect(&schema.url).await;
+    slow.run("BEGIN").await;
+    slow.insert(2, 2).await;
+    schema.run("SELECT setval(pg_get_serial_sequence('purlin_outbox', 'id'), 1000000)").await;
+    schema.insert(1, 1).await;
+    schema.assert_drained(&store, 1).await;
+    slow.run("COMMIT").await;
+    schema.assert_drained(&store, 2).await;
+}
+
+async fn a_job_is_found_by_key_right_after_its_commit(server: &TestPostgres, has_url: bool) {
+    let (mut schema, store) =
+        (Schema::create(server, &format!("by_key_{has_url}")).await, in_memory());
+    let _outbox = schema.outbox(&store).await;
+    let node = NodeId::new("n1".parse().unwrap(), Incarnation(1));
+    let mut settings = Settings::new(node, Arc::new(TestClock::new()), Rng::from_seed(1));
+    settings.outbox = has_url.then(|| DatabaseUrl::new(&schema.url));
+    settings.request_timeout = Duration::from_secs(60);
+    let work = Work::start(store, settings);
+    assert!(!work.has_used_outbox());
+    let job = keyed(work.job("order", &()), "first");
+    job.enqueue_in(&mut schema.connection).await.unwrap();
+    assert!(work.has_used_outbox());
+    WorkflowHandle::<()>::find(&work, "order", "first").await.unwrap();
+
+    keyed(work.job("order", &()), "second").enqueue_in(&mut schema.connection).await.unwrap();
+    let to = JobRef::Key { kind: "order".into(), key: "second".into() };
+    let (request, name) = (work.request_key(), "paid".to_owned());
+    let sent = work.execute(Command::Signal { request, to, name, payload: "1".into() }).await;
+    assert!(!matches!(sent, Err(WorkError::Refused(why)) if why.kind == RefusalKind::NotFound));
+    let missing = WorkflowHandle::<()>::find(&work, "order", "third").await;
+    assert!(matches!(missing, Err(WorkError::Refused(_))));
 }
 
 async fn draining_continues_after_a_database_crash(server: &mut TestPostgres) {

@@ -10,8 +10,8 @@ use purlin_core::Outcome;
 use purlin_testkit::{TestPostgres, eventually, until, until_async};
 use purlin_work::{
     conformance,
-    engine::Command,
-    store::{PostgresConfig, PostgresStore, Store, StoreError},
+    engine::{Command, KindSpec, Reply, RunnerId, RunnerSpec},
+    store::{DatabaseUrl, PostgresConfig, PostgresStore, Store, StoreError},
 };
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _};
 
@@ -69,6 +69,10 @@ async fn the_postgres_store_conforms_and_survives_faults() {
     a_crash_under_load_loses_and_repeats_nothing(&mut server).await;
     an_old_transaction_stops_neither_commands_nor_truncation(&server).await;
     nodes_follow_a_database_that_lost_commits(&server).await;
+    fencing_tokens_rise_after_lost_commits_that_no_node_has_seen(&server).await;
+    a_direct_connection_listens(&server).await;
+    a_rotated_password_is_read_from_its_file(&server).await;
+    a_read_only_server_is_unavailable_if_the_url_asks_for_a_primary(&server).await;
     tables_of_format_1_open_unless_damaged(&server).await;
     data_of_a_newer_release_is_refused(&server).await;
     no_text_contains_the_password(&mut server).await;
@@ -158,6 +162,58 @@ async fn nodes_follow_a_database_that_lost_commits(server: &TestPostgres) {
     add(&*schema.open().await, 3).await.unwrap();
     add(&*store, 4).await.unwrap();
     assert_eq!(numbers(&*store).await, [1, 3, 4]);
+}
+
+async fn fencing_tokens_rise_after_lost_commits_that_no_node_has_seen(server: &TestPostgres) {
+    let mut schema = Schema::create(server, "tokens").await;
+    add(&*schema.open().await, 1).await.unwrap();
+    let mut tokens = Vec::new();
+    for session in 0..3 {
+        let id = RunnerId { node: "n1".into(), incarnation: 1, session };
+        let kinds = vec![KindSpec { name: "number".into(), ..KindSpec::default() }];
+        let spec = RunnerSpec { id: id.clone(), lease_ms: 10_000, kinds, ..RunnerSpec::default() };
+        let commands = [Command::Register(spec), Command::Claim { runner: id, number: 1, max: 1 }];
+        let replies = schema.open().await.execute(&commands).await.unwrap();
+        let [_, Reply::Claimed(jobs)] = &replies[..] else { panic!("{replies:?}") };
+        tokens.push(jobs[0].job.token);
+        schema.run("DELETE FROM purlin_work_log WHERE number > 1; SELECT pg_sleep(0.002)").await;
+    }
+    assert!(tokens.is_sorted_by(|a, b| a < b) && tokens[2] < 1 << 53, "{tokens:?}");
+}
+
+async fn a_direct_connection_listens(server: &TestPostgres) {
+    let mut schema = Schema::create(server, "listening").await;
+    schema.url += "&application_name=listener";
+    let _store = schema.open().await;
+    let listeners = "SELECT count(*) FROM pg_stat_activity
+        WHERE application_name = 'listener' AND (query LIKE 'LISTEN%' OR query = 'SELECT 1')";
+    until_async("the store listens", async || schema.number(listeners).await == 1).await;
+}
+
+async fn a_rotated_password_is_read_from_its_file(server: &TestPostgres) {
+    let mut schema = Schema::create(server, "rotated").await;
+    schema.run("CREATE ROLE app LOGIN PASSWORD 'old'; GRANT ALL ON SCHEMA rotated TO app").await;
+    let login = format!("purlin:{}", TestPostgres::PASSWORD);
+    let [old, new] = ["app:old", "app:new"].map(|user| schema.url.replace(&login, user));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let config = PostgresConfig::at(DatabaseUrl::new(old).reread_from(file.path()));
+    let store = Box::pin(PostgresStore::open(config)).await.unwrap();
+    schema.run("ALTER ROLE app PASSWORD 'new'").await;
+    schema
+        .run("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'")
+        .await;
+    let tick = async || store.execute(&[Command::Tick]).await;
+    let is_refused = async || matches!(tick().await, Err(StoreError::Unusable(_)));
+    until_async("the old password is refused", is_refused).await;
+    std::fs::write(&file, new).unwrap();
+    until_async("the new password is used", async || tick().await.is_ok()).await;
+}
+
+async fn a_read_only_server_is_unavailable_if_the_url_asks_for_a_primary(server: &TestPostgres) {
+    let url = Schema::create(server, "read_only").await.url
+        + "%20-cdefault_transaction_read_only%3Don&target_session_attrs=read-write";
+    let error = Box::pin(PostgresStore::open(PostgresConfig::new(url))).await.unwrap_err();
+    assert!(matches!(error, StoreError::Unavailable(text) if text.ends_with("is read-only")));
 }
 
 async fn tables_of_format_1_open_unless_damaged(server: &TestPostgres) {
