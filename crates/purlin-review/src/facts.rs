@@ -290,6 +290,10 @@ pub struct WorkFacts {
     pub long_journals: Vec<u64>,
     /// Why this node cannot drain all rows of its outbox.
     pub outbox: Option<String>,
+    /// Whether this node has inserted into an outbox since it started.
+    pub fills_outbox: bool,
+    /// Whether this node is set to drain an outbox. Older releases do not report it.
+    pub drains_outbox: Option<bool>,
 }
 
 /// A verdict of a detector.

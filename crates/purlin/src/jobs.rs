@@ -24,6 +24,9 @@ use crate::{Config, DataDir, StartError, config::WorkStore};
 /// How long a stopping node waits for its store to close.
 const CLOSE_WITHIN: Duration = Duration::from_secs(2);
 
+/// How long the first registration of workers waits for the store. Voters may start minutes apart.
+const FORM_WITHIN: Duration = Duration::from_secs(300);
+
 /// What the service needs from its node.
 pub(crate) struct Dependencies {
     pub(crate) node: NodeId,
@@ -47,7 +50,7 @@ pub(crate) struct Loaded {
 }
 
 pub(crate) fn load(config: &Config, data: Option<&DataDir>) -> Result<Box<Loaded>, StartError> {
-    if config.work.outbox_url_file.is_some() && config.work.store == WorkStore::Embedded {
+    if config.has_outbox_url() && config.work.store == WorkStore::Embedded {
         let cluster = &config.cluster;
         let has_seeds = cluster.seeds.len() + cluster.dns.len() > 0 || cluster.seed_file.is_some();
         #[cfg(feature = "discovery")]
@@ -92,12 +95,15 @@ impl JobService {
         let (section, Loaded { mut files, recorded }) = (&config.work, loaded);
         let starts_now = recorded.is_some()
             || section.file.is_some()
-            || section.outbox_url_file.is_some()
+            || config.has_outbox_url()
             || section.store == WorkStore::Postgres;
 
         let mut settings =
             Settings::new(node.node.clone(), Arc::clone(&node.clock), node.rng.fork());
         settings.lease = section.lease;
+        settings.formation_timeout = FORM_WITHIN;
+        #[cfg(feature = "postgres")]
+        settings.outbox.clone_from(&files.outbox_url);
         settings.retention = section.retention;
         settings.keys = std::mem::take(&mut files.keys);
         settings.archive = section.archive_dir.as_ref().map(|dir| {

@@ -8,6 +8,8 @@ use purlin_core::{Incarnation, NodeId};
 use purlin_process::{ProcessLimits, Processes, ShutdownReport};
 #[cfg(feature = "pubsub")]
 use purlin_pubsub::PubSub;
+#[cfg(feature = "postgres")]
+use purlin_work::store::DatabaseUrl;
 
 use crate::{Config, DataDir, Environment, Sources, StartError};
 
@@ -48,6 +50,22 @@ impl LocalBuilder {
     #[must_use]
     pub fn set(mut self, key: &str, value: impl Into<String>) -> Self {
         self.settings = self.settings.set(key, value, "NodeBuilder");
+        self
+    }
+
+    /// Keeps jobs in the PostgreSQL database at `url`. Overrides `work.postgres_url_file`.
+    #[cfg(feature = "postgres")]
+    #[must_use]
+    pub fn postgres_url(mut self, url: impl Into<String>) -> Self {
+        self.settings.database_urls.insert("work.postgres_url_file", DatabaseUrl::new(url));
+        self
+    }
+
+    /// Drains the outbox of the PostgreSQL database at `url`. Overrides `work.outbox_url_file`.
+    #[cfg(feature = "postgres")]
+    #[must_use]
+    pub fn outbox_url(mut self, url: impl Into<String>) -> Self {
+        self.settings.database_urls.insert("work.outbox_url_file", DatabaseUrl::new(url));
         self
     }
 

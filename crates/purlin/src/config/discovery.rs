@@ -131,12 +131,26 @@ fn etcd(Config { settings, .. }: &Config) -> Result<Source, String> {
 fn postgres(Config { settings, .. }: &Config) -> Result<Source, String> {
     let url = read(settings, POSTGRES)?.unwrap_or_default();
     let options = purlin_work::store::postgres_options(&url).map_err(|error| error.to_string())?;
-    Ok(Source::postgres(options))
+    let reread = rereader(settings, POSTGRES);
+    Ok(Source::postgres_reloading(options, move || {
+        purlin_work::store::postgres_options(&reread()?).ok()
+    }))
 }
 
 #[cfg(feature = "redis")]
 fn redis(Config { settings, .. }: &Config) -> Result<Source, String> {
-    Source::redis(&read(settings, REDIS)?.unwrap_or_default()).map_err(|error| error.to_string())
+    let url = read(settings, REDIS)?.unwrap_or_default();
+    Source::redis_reloading(&url, rereader(settings, REDIS)).map_err(|error| error.to_string())
+}
+
+/// Returns a function that reads the file of `key` again, unless it is a pipe, which could block.
+#[cfg(any(feature = "postgres", feature = "redis"))]
+fn rereader(settings: &Settings, key: &str) -> impl Fn() -> Option<String> + use<> {
+    let path = settings.path(key);
+    move || {
+        let bytes = std::fs::read(path.as_ref().filter(|path| path.is_file())?).ok()?;
+        purlin_core::text::decode(&bytes).ok()
+    }
 }
 
 fn multicast(Config { settings, .. }: &Config) -> Result<Source, String> {

@@ -45,6 +45,11 @@ impl fmt::Display for Origin {
     }
 }
 
+/// URLs that were given in code, by the key of the file that each replaces. They are not values of
+/// keys, so that no listing of the settings shows them.
+#[cfg(feature = "postgres")]
+type DatabaseUrls = BTreeMap<&'static str, purlin_work::store::DatabaseUrl>;
+
 /// The sources of a [`Config`]. The environment overrides the file, and flags override both.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
@@ -54,6 +59,8 @@ pub struct Sources {
     base_settings: Option<Settings>,
     env: Vec<(String, String)>,
     flags: Vec<(String, Raw, String)>,
+    #[cfg(feature = "postgres")]
+    pub(crate) database_urls: DatabaseUrls,
 }
 
 impl Sources {
@@ -171,6 +178,8 @@ impl Sources {
         for (path, value, flag) in self.flags {
             loader.setting(&path, &value, Origin::Flag(flag), &here);
         }
+        #[cfg(feature = "postgres")]
+        loader.settings.database_urls.extend(self.database_urls);
         Ok(loader)
     }
 }
@@ -218,6 +227,8 @@ impl Loader {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Settings {
     pub(super) values: BTreeMap<String, (Value, Origin)>,
+    #[cfg(feature = "postgres")]
+    pub(super) database_urls: DatabaseUrls,
 }
 
 impl Settings {

@@ -3,6 +3,8 @@
 use std::{fmt, path::PathBuf, time::Duration};
 
 use purlin_work::Keys;
+#[cfg(feature = "postgres")]
+use purlin_work::store::DatabaseUrl;
 
 use super::{Config, ConfigError, Problem, source::Settings};
 
@@ -71,18 +73,19 @@ impl fmt::Display for WorkStore {
 pub(super) fn read(settings: &Settings, problems: &mut Vec<Problem>) -> WorkSection {
     let has_voters = !settings.list("raft.voters").is_empty();
     let postgres_url_file = settings.path("work.postgres_url_file");
+    let has_url = has_url(settings, "work.postgres_url_file");
     let store = match settings.text("work.store").as_deref() {
         Some("embedded") => WorkStore::Embedded,
         Some("replicated") => WorkStore::Replicated,
         Some("postgres") => WorkStore::Postgres,
-        _ if postgres_url_file.is_some() => WorkStore::Postgres,
+        _ if has_url => WorkStore::Postgres,
         _ if has_voters => WorkStore::Replicated,
         _ => WorkStore::Embedded,
     };
-    let conflict = match (store, &postgres_url_file) {
+    let conflict = match (store, has_url) {
         (WorkStore::Replicated, _) if !has_voters => Some("requires raft.voters"),
-        (WorkStore::Postgres, None) => Some("requires work.postgres_url_file"),
-        (WorkStore::Embedded | WorkStore::Replicated, Some(_)) => {
+        (WorkStore::Postgres, false) => Some("requires work.postgres_url_file"),
+        (WorkStore::Embedded | WorkStore::Replicated, true) => {
             Some("does not use work.postgres_url_file: for an outbox, set work.outbox_url_file")
         }
         _ => None,
@@ -110,12 +113,24 @@ pub(super) fn read(settings: &Settings, problems: &mut Vec<Problem>) -> WorkSect
     }
 }
 
+/// Whether the file of `key` is set, or its URL was given in code.
+fn has_url(settings: &Settings, key: &str) -> bool {
+    #[cfg(feature = "postgres")]
+    if settings.database_urls.contains_key(key) {
+        return true;
+    }
+    settings.path(key).is_some()
+}
+
 /// The contents of the files that the section names.
 #[derive(Default)]
 pub(crate) struct WorkFiles {
     pub(crate) keys: Keys,
-    pub(crate) postgres_url: Option<String>,
-    pub(crate) outbox_url: Option<String>,
+    #[cfg(feature = "postgres")]
+    pub(crate) postgres_url: Option<DatabaseUrl>,
+    /// The database of the store, unless another is set.
+    #[cfg(feature = "postgres")]
+    pub(crate) outbox_url: Option<DatabaseUrl>,
     #[cfg(feature = "work-external")]
     pub(crate) definitions: Option<purlin_work_external::WorkFile>,
 }
@@ -136,8 +151,12 @@ impl Config {
         if let Some(text) = self.secret("work.key_file")? {
             files.keys = Keys::parse(&text).map_err(|why| self.refuse("work.key_file", &why))?;
         }
-        files.postgres_url = self.database_url("work.postgres_url_file")?;
-        files.outbox_url = self.database_url("work.outbox_url_file")?;
+        #[cfg(feature = "postgres")]
+        {
+            files.postgres_url = self.database_url("work.postgres_url_file")?;
+            let own = self.database_url("work.outbox_url_file")?;
+            files.outbox_url = own.or_else(|| files.postgres_url.clone());
+        }
         #[cfg(feature = "work-external")]
         if let Some(path) = &self.work.file {
             let file = purlin_work_external::WorkFile::load(path);
@@ -155,11 +174,21 @@ impl Config {
         ConfigError::one(Problem { origin, key: key.to_owned(), text: text.to_string() })
     }
 
-    fn database_url(&self, key: &str) -> Result<Option<String>, ConfigError> {
-        let Some(url) = self.secret(key)? else { return Ok(None) };
-        if !url.starts_with("postgres://") && !url.starts_with("postgresql://") {
-            return Err(self.refuse(key, &"must contain postgres://USER:PASSWORD@HOST/DATABASE"));
-        }
+    pub(crate) fn has_outbox_url(&self) -> bool {
+        has_url(&self.settings, "work.outbox_url_file")
+    }
+
+    #[cfg(feature = "postgres")]
+    fn database_url(&self, key: &str) -> Result<Option<DatabaseUrl>, ConfigError> {
+        let url = match self.settings.database_urls.get(key) {
+            Some(url) => url.clone(),
+            None => {
+                let file = self.secret(key)?.zip(self.settings.path(key));
+                let Some((text, path)) = file else { return Ok(None) };
+                DatabaseUrl::new(text).reread_from(path)
+            }
+        };
+        url.check().map_err(|error| self.refuse(key, &format!("has an {error}")))?;
         Ok(Some(url))
     }
 

@@ -96,7 +96,10 @@ impl Startup {
         #[cfg(feature = "postgres")]
         if let Some(url) = &self.files.postgres_url {
             use purlin_work::store::{PostgresConfig, PostgresStore};
-            return Ok((Box::new(PostgresStore::open(PostgresConfig::new(url)).await?), None));
+            return Ok((
+                Box::new(PostgresStore::open(PostgresConfig::at(url.clone())).await?),
+                None,
+            ));
         }
         assert_eq!(kind, WorkStore::Embedded, "the settings of other stores are checked");
         let clock = Arc::clone(&node.clock);
@@ -111,11 +114,11 @@ impl Startup {
 
     #[cfg(feature = "postgres")]
     async fn start_outbox(&mut self) {
-        let url = self.files.outbox_url.take().or_else(|| self.files.postgres_url.take());
-        let Some(url) = url else { return };
+        let Some(url) = self.files.outbox_url.take() else { return };
         let mut last_error = None;
         loop {
-            let started = purlin_work::outbox::Outbox::start(&url, self.store.clone()).await;
+            let started =
+                purlin_work::outbox::Outbox::start_at(url.clone(), self.store.clone()).await;
             let error = self.outbox.lock().insert(started).as_ref().err().cloned();
             let Some(error) = error else { return };
             wait_after("outbox", error, &mut last_error).await;

@@ -137,6 +137,20 @@ impl NodeBuilder {
         Self { base: self.base.set(key, value), ..self }
     }
 
+    /// Keeps jobs in the PostgreSQL database at `url`. Overrides `work.postgres_url_file`.
+    #[cfg(feature = "postgres")]
+    #[must_use]
+    pub fn postgres_url(self, url: impl Into<String>) -> Self {
+        Self { base: self.base.postgres_url(url), ..self }
+    }
+
+    /// Drains the outbox of the PostgreSQL database at `url`. Overrides `work.outbox_url_file`.
+    #[cfg(feature = "postgres")]
+    #[must_use]
+    pub fn outbox_url(self, url: impl Into<String>) -> Self {
+        Self { base: self.base.outbox_url(url), ..self }
+    }
+
     /// Takes the certificate, private key and gossip key from a development authority. For tests,
     /// examples and development. Unless a bind address is set, the node listens on a free loopback
     /// port.

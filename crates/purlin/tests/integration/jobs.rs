@@ -32,3 +32,49 @@ async fn an_outbox_is_refused_without_one_durable_store() {
         assert!(error.contains("one durable store"), "{error}");
     }
 }
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn a_url_in_code_selects_postgres_and_is_not_shown() {
+    use purlin_testkit::TestPostgres;
+
+    let node = |url: &str| LocalNode::builder().name("n1").postgres_url(url);
+    let error = node("postgres://db/app?sslmode=verify-ca").start().await.unwrap_err().to_string();
+    assert!(error.contains("sslmode=verify-full"), "{error}");
+    if !TestPostgres::is_available() {
+        return;
+    }
+    let server = TestPostgres::start().await;
+    assert!(!format!("{:?}", node(&server.url())).contains(TestPostgres::PASSWORD));
+    let node = node(&server.url()).start().await.unwrap();
+    node.jobs().register(purlin_work::Worker::default()).await.unwrap();
+    assert_eq!(node.jobs().store().name(), "postgres");
+    node.shutdown(Duration::ZERO).await;
+}
+
+#[cfg(all(feature = "postgres", feature = "review"))]
+#[tokio::test]
+async fn the_review_reports_an_outbox_that_no_node_reads() {
+    use purlin::review::Outcome;
+    use purlin_testkit::{TestPostgres, until_async};
+    use purlin_work::sqlx::{Connection as _, PgConnection};
+
+    if !TestPostgres::is_available() {
+        return;
+    }
+    let (server, authority) = (TestPostgres::start().await, DevAuthority::new().unwrap());
+    let mut connection = Box::pin(PgConnection::connect(&server.url())).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = || Node::builder().name("n1").dev(&authority).data_dir(dir.path());
+    for (node, expected) in
+        [(node().outbox_url(server.url()), Outcome::Pass), (node(), Outcome::Fail)]
+    {
+        let node = node.start().await.unwrap();
+        until_async("the table exists", async || {
+            node.jobs().job("mail", &()).enqueue_in(&mut connection).await.is_ok()
+        })
+        .await;
+        assert_eq!(node.review().report().await.finding("JOBS-001").unwrap().outcome, expected);
+        node.shutdown().await;
+    }
+}
