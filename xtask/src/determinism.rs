@@ -62,6 +62,8 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
             "purlin-work/src/store/replica.rs",
             // Certificates in files, which simulated nodes do not have.
             "purlin-net/src/credentials.rs",
+            // The URL files of PostgreSQL and Redis, which simulated nodes do not use.
+            "purlin-discovery/src/backend.rs",
         ],
     ),
     ("block_in_place", &[]),

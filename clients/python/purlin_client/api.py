@@ -192,7 +192,7 @@ class Backup(Group):
         request = Request("GET", "/v1/backup")
         return self._client.send(request).data
 
-    def restore_records(self, body: bytes | str, *, sequence_gap: int | None = None) -> models.RestoreReport:
+    def restore_records(self, body: bytes | str, *, sequence_gap: int | None = None, replace: str | None = None) -> models.RestoreReport:
         """Writes a batch of backup records, replacing values of the same name. Call `/v1/restore` first.
         Safe to repeat on the same node.
 
@@ -200,8 +200,9 @@ class Backup(Group):
 
         :param body: Whole frames of a backup, without the first
         :param sequence_gap: How many numbers each sequence skips; default 0
+        :param replace: `all`: each set and map of the batch loses the entries that the batch does not have. `all_but_first`: the same, for a batch that begins in the middle of a set or map. Default: entries are only added
         """
-        request = Request("POST", "/v1/restore/records", query={"sequence_gap": sequence_gap}, data=body)
+        request = Request("POST", "/v1/restore/records", query={"sequence_gap": sequence_gap, "replace": replace}, data=body)
         return self._client.send(request).json()
 
 
@@ -307,7 +308,7 @@ class Cluster(Group):
 
     def alarms(self) -> models.AlarmsReport:
         """Lists the cluster's current alarms, each with its effect. Queries every member, with a timeout
-        of one second.
+        of one second, and gives Raft groups 1.5 s to confirm their leaders.
 
         GET /v1/alarms
         """
@@ -359,7 +360,7 @@ class Cluster(Group):
         POST /v1/drain
 
         :param deadline_ms: 1 to 3,600,000; default: the node's configuration
-        :param force: Drain even if no other node can finish some workflows
+        :param force: Drain even if a Raft group loses its majority, or no other node can finish some workflows
         :param dry_run: Only check whether the drain would be refused
         """
         request = Request("POST", "/v1/drain", query={"deadline_ms": deadline_ms, "force": force, "dry_run": dry_run}, json=body)
@@ -733,6 +734,20 @@ class Jobs(Group):
         request = Request("POST", "/v1/jobs/cancel", json=body)
         return self._client.send(request).json()
 
+    def cron_change(self, name: str, action: str) -> models.CronChangeReport:
+        """Runs, pauses, resumes or removes a cron entry.
+
+        `run` enqueues the entry's job now, again with each request. `pause` lasts across restarts.
+        `resume` continues with the next tick. After `remove`, a node that still defines the entry adds
+        it again when it starts.
+
+        POST /v1/cron/{name}/{action}
+
+        :param action: `run`, `pause`, `resume` or `remove`
+        """
+        request = Request("POST", f"/v1/cron/{segment(name)}/{segment(action)}")
+        return self._client.send(request).json()
+
     def cron_list(self) -> models.CronReport:
         """Lists the cron entries in plain words, with their next runs.
 
@@ -783,7 +798,7 @@ class Jobs(Group):
         request = Request("GET", "/v1/job-kinds")
         return self._client.send(request).json()
 
-    def list(self, *, state: str | None = None, queue: str | None = None, kind: str | None = None, tag: str | None = None, tenant: str | None = None, parent: int | None = None, workflows: bool | None = None, after: int | None = None, limit: int | None = None) -> models.JobPage:
+    def list(self, *, state: str | None = None, queue: str | None = None, kind: str | None = None, tag: str | None = None, tenant: str | None = None, args: str | None = None, parent: int | None = None, workflows: bool | None = None, after: int | None = None, limit: int | None = None) -> models.JobPage:
         """Lists a page of jobs, newest first.
 
         A page can be short or empty although more jobs match. Continue until `next` is null.
@@ -791,12 +806,13 @@ class Jobs(Group):
         GET /v1/jobs
 
         :param state: States, separated by commas
+        :param args: A JSON object of argument paths and their values, such as `{"order": 7, "to.name": "Ada"}`
         :param parent: Only the jobs of this workflow or batch
         :param workflows: `true`: only workflows
         :param after: Cursor: the `next` value of the previous page
         :param limit: 1 to 1,000; default 100
         """
-        request = Request("GET", "/v1/jobs", query={"state": state, "queue": queue, "kind": kind, "tag": tag, "tenant": tenant, "parent": parent, "workflows": workflows, "after": after, "limit": limit})
+        request = Request("GET", "/v1/jobs", query={"state": state, "queue": queue, "kind": kind, "tag": tag, "tenant": tenant, "args": args, "parent": parent, "workflows": workflows, "after": after, "limit": limit})
         return self._client.send(request).json()
 
     def queues_change(self, name: str, action: str, body: Dict[str, Any] | None = None, *, create: bool | None = None) -> models.QueueView:
@@ -1228,8 +1244,8 @@ class Operate(Group):
 
     def ready(self) -> models.HealthReport:
         """Checks readiness for new work. Responds with 503 if the node is draining, has left or is
-        stopping, if there is no majority, if the disk is full, or if one of its Raft groups has stopped
-        locally or is far behind.
+        stopping, if no majority acknowledges a leader within 1.5 s, if the disk is full, or if one of
+        its Raft groups has stopped locally or is far behind.
 
         GET /v1/health/ready
         """
@@ -1995,7 +2011,8 @@ class Topics(Group):
         not retained for disconnected clients, so a stream cannot be resumed. When the buffer is full,
         the default policy `push-back` loses nothing and slows publishers down for a bounded time,
         `drop-oldest` drops the oldest message, and `disconnect` ends the stream. `conflate` keeps only
-        the newest message per key.
+        the newest message per key. A token with the role read cannot use `push-back`, and its default is
+        `drop-oldest`. Topics under `purlin/jobs/` need the grant `jobs`.
 
         GET /v1/topics/{pattern}/stream
 

@@ -46,9 +46,10 @@ class ActivitySample(TypedDict):
 
 class AlarmReport(TypedDict):
     """One current problem and its effect."""
-    #: `no_majority`, `no_leader`, `disk`, `certificate`, `group`, `program`, `slow_node`,
+    #: `no_majority`, `no_leader`, `voter_down`,
+    #: `disk`, `certificate`, `group`, `program`, `slow_node`,
     #: `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
-    #: `metastable_overload` or `chaos_experiment`.
+    #: `metastable_overload`, `tokens`, `chaos_experiment` or `other_history`.
     code: str
     #: The affected node, or `null` for a cluster-wide alarm.
     node: NotRequired[str | None]
@@ -70,7 +71,7 @@ class AlarmsReport(TypedDict):
 
 class AnswerRequest(TypedDict):
     """An answer to a check that cannot be measured."""
-    #: The name of the author, 1 to 100 bytes. It is not authenticated.
+    #: The name of the author, 1 to 100 bytes. The name of an issued token or OIDC subject is put before it.
     author: str
     #: Days until the answer expires, 1 to 730; default 180.
     days: NotRequired[int | None]
@@ -359,6 +360,16 @@ class CounterRequest(TypedDict):
     reset: NotRequired[bool]
 
 
+class CronChangeReport(TypedDict):
+    """The result of an action on a cron entry."""
+    #: The job that `run` enqueued, or the existing job of which it was a duplicate.
+    job: NotRequired[int | None]
+    #: The entry's name.
+    name: str
+    #: The next tick. Null if the entry is paused or removed.
+    next_at: NotRequired[int | None]
+
+
 class CronReport(TypedDict):
     """The cron entries, in order of name."""
     cron: List[CronView]
@@ -380,7 +391,7 @@ class CronView(TypedDict):
     missed: MissedTicks
     #: The name.
     name: str
-    #: The stored next tick.
+    #: The stored next tick. Unset while the entry is paused.
     next_at: NotRequired[int | None]
     #: The queue of its jobs.
     queue: str
@@ -899,8 +910,8 @@ class JobRequest(TypedDict):
     tries: NotRequired[int | None]
     #: If a job of this kind has this key, it is returned and no job is added.
     unique: NotRequired[str | None]
-    #: The states in which that job counts. Default: all for a workflow, and otherwise all but
-    #: cancelled and discarded.
+    #: The states in which that job counts. Default: all for a workflow; those that wait for a try,
+    #: with `replace` and no `unique_within`; and otherwise all but cancelled and discarded.
     unique_states: NotRequired[List[JobState]]
     #: The age up to which that job counts, such as `1h`.
     unique_within: NotRequired[str | None]
@@ -2761,7 +2772,8 @@ class TokenRevoked(TypedDict):
     """Response to `DELETE /v1/tokens/{id}`."""
     #: The revoked token.
     token: TokenReport
-    #: The members that may accept the token until they reconnect.
+    #: The members, including stopped ones, that may accept the token until they reconnect or
+    #: `http.tokens_isolated_max` has passed.
     unconfirmed: List[str]
 
 
@@ -2935,8 +2947,8 @@ class Why(TypedDict):
     id: int
     #: The value of that limit.
     limit: NotRequired[int | None]
-    #: The place in line, from 1, among the available jobs of the same queue and tenant. Counting
-    #: stops after 20,000 jobs.
+    #: The place in line, from 1, among the available jobs of the queue, if all tenants take their
+    #: turns. Counting stops after 20,000 jobs.
     position: NotRequired[int | None]
     #: Its state.
     state: JobState

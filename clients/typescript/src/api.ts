@@ -113,8 +113,10 @@ export class Backup extends Group {
   async restoreRecords(body: Uint8Array | string, options: {
     /** How many numbers each sequence skips; default 0 */
     sequence_gap?: number;
+    /** `all`: each set and map of the batch loses the entries that the batch does not have. `all_but_first`: the same, for a batch that begins in the middle of a set or map. Default: entries are only added */
+    replace?: string;
   } = {}): Promise<models.RestoreReport> {
-    return (await this.client.send({ method: "POST", path: `/v1/restore/records`, query: { sequence_gap: options.sequence_gap }, data: body })).json();
+    return (await this.client.send({ method: "POST", path: `/v1/restore/records`, query: { sequence_gap: options.sequence_gap, replace: options.replace }, data: body })).json();
   }
 }
 
@@ -233,7 +235,7 @@ export class Cluster extends Group {
 
   /**
    * Lists the cluster's current alarms, each with its effect. Queries every member, with a timeout
-   * of one second.
+   * of one second, and gives Raft groups 1.5 s to confirm their leaders.
    *
    * `GET /v1/alarms`
    */
@@ -292,7 +294,7 @@ export class Cluster extends Group {
   async drain(body?: models.DrainRequest, options: {
     /** 1 to 3,600,000; default: the node's configuration */
     deadline_ms?: models.Int64;
-    /** Drain even if no other node can finish some workflows */
+    /** Drain even if a Raft group loses its majority, or no other node can finish some workflows */
     force?: boolean;
     /** Only check whether the drain would be refused */
     dry_run?: boolean;
@@ -724,6 +726,20 @@ export class Jobs extends Group {
   }
 
   /**
+   * Runs, pauses, resumes or removes a cron entry.
+   *
+   * `run` enqueues the entry's job now, again with each request. `pause` lasts across restarts.
+   * `resume` continues with the next tick. After `remove`, a node that still defines the entry adds
+   * it again when it starts.
+   *
+   * `POST /v1/cron/{name}/{action}`
+   * @param action `run`, `pause`, `resume` or `remove`
+   */
+  async cronChange(name: string, action: string): Promise<models.CronChangeReport> {
+    return (await this.client.send({ method: "POST", path: `/v1/cron/${segment(name)}/${segment(action)}` })).json();
+  }
+
+  /**
    * Lists the cron entries in plain words, with their next runs.
    *
    * `GET /v1/cron`
@@ -793,6 +809,8 @@ export class Jobs extends Group {
     kind?: string;
     tag?: string;
     tenant?: string;
+    /** A JSON object of argument paths and their values, such as `{"order": 7, "to.name": "Ada"}` */
+    args?: string;
     /** Only the jobs of this workflow or batch */
     parent?: models.Int64;
     /** `true`: only workflows */
@@ -802,7 +820,7 @@ export class Jobs extends Group {
     /** 1 to 1,000; default 100 */
     limit?: number;
   } = {}): Promise<models.JobPage> {
-    return (await this.client.send({ method: "GET", path: `/v1/jobs`, query: { state: options.state, queue: options.queue, kind: options.kind, tag: options.tag, tenant: options.tenant, parent: options.parent, workflows: options.workflows, after: options.after, limit: options.limit } })).json();
+    return (await this.client.send({ method: "GET", path: `/v1/jobs`, query: { state: options.state, queue: options.queue, kind: options.kind, tag: options.tag, tenant: options.tenant, args: options.args, parent: options.parent, workflows: options.workflows, after: options.after, limit: options.limit } })).json();
   }
 
   /**
@@ -1320,8 +1338,8 @@ export class Operate extends Group {
 
   /**
    * Checks readiness for new work. Responds with 503 if the node is draining, has left or is
-   * stopping, if there is no majority, if the disk is full, or if one of its Raft groups has stopped
-   * locally or is far behind.
+   * stopping, if no majority acknowledges a leader within 1.5 s, if the disk is full, or if one of
+   * its Raft groups has stopped locally or is far behind.
    *
    * `GET /v1/health/ready`
    */
@@ -2204,7 +2222,8 @@ export class Topics extends Group {
    * not retained for disconnected clients, so a stream cannot be resumed. When the buffer is full,
    * the default policy `push-back` loses nothing and slows publishers down for a bounded time,
    * `drop-oldest` drops the oldest message, and `disconnect` ends the stream. `conflate` keeps only
-   * the newest message per key.
+   * the newest message per key. A token with the role read cannot use `push-back`, and its default is
+   * `drop-oldest`. Topics under `purlin/jobs/` need the grant `jobs`.
    *
    * `GET /v1/topics/{pattern}/stream`
    */

@@ -45,9 +45,10 @@ export interface ActivitySample {
 /** One current problem and its effect. */
 export interface AlarmReport {
   /**
-   * `no_majority`, `no_leader`, `disk`, `certificate`, `group`, `program`, `slow_node`,
+   * `no_majority`, `no_leader`, `voter_down`,
+   * `disk`, `certificate`, `group`, `program`, `slow_node`,
    * `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
-   * `metastable_overload` or `chaos_experiment`.
+   * `metastable_overload`, `tokens`, `chaos_experiment` or `other_history`.
    */
   code: string;
   /** The affected node, or `null` for a cluster-wide alarm. */
@@ -70,7 +71,7 @@ export interface AlarmsReport {
 
 /** An answer to a check that cannot be measured. */
 export interface AnswerRequest {
-  /** The name of the author, 1 to 100 bytes. It is not authenticated. */
+  /** The name of the author, 1 to 100 bytes. The name of an issued token or OIDC subject is put before it. */
   author: string;
   /** Days until the answer expires, 1 to 730; default 180. */
   days?: number | null;
@@ -370,6 +371,16 @@ export interface CounterRequest {
   reset?: boolean;
 }
 
+/** The result of an action on a cron entry. */
+export interface CronChangeReport {
+  /** The job that `run` enqueued, or the existing job of which it was a duplicate. */
+  job?: Int64 | null;
+  /** The entry's name. */
+  name: string;
+  /** The next tick. Null if the entry is paused or removed. */
+  next_at?: Int64 | null;
+}
+
 /** The cron entries, in order of name. */
 export interface CronReport {
   cron: Array<CronView>;
@@ -391,7 +402,7 @@ export interface CronView {
   missed: MissedTicks;
   /** The name. */
   name: string;
-  /** The stored next tick. */
+  /** The stored next tick. Unset while the entry is paused. */
   next_at?: Int64 | null;
   /** The queue of its jobs. */
   queue: string;
@@ -932,8 +943,8 @@ export interface JobRequest {
   /** If a job of this kind has this key, it is returned and no job is added. */
   unique?: string | null;
   /**
-   * The states in which that job counts. Default: all for a workflow, and otherwise all but
-   * cancelled and discarded.
+   * The states in which that job counts. Default: all for a workflow; those that wait for a try,
+   * with `replace` and no `unique_within`; and otherwise all but cancelled and discarded.
    */
   unique_states?: Array<JobState>;
   /** The age up to which that job counts, such as `1h`. */
@@ -2880,7 +2891,10 @@ export interface TokenRequest {
 export interface TokenRevoked {
   /** The revoked token. */
   token: TokenReport;
-  /** The members that may accept the token until they reconnect. */
+  /**
+   * The members, including stopped ones, that may accept the token until they reconnect or
+   * `http.tokens_isolated_max` has passed.
+   */
   unconfirmed: Array<string>;
 }
 
@@ -3060,8 +3074,8 @@ export interface Why {
   /** The value of that limit. */
   limit?: number | null;
   /**
-   * The place in line, from 1, among the available jobs of the same queue and tenant. Counting
-   * stops after 20,000 jobs.
+   * The place in line, from 1, among the available jobs of the queue, if all tenants take their
+   * turns. Counting stops after 20,000 jobs.
    */
   position?: Int64 | null;
   /** Its state. */

@@ -66,7 +66,10 @@ pub enum CacheError {
     Unreachable(String),
     /// The write may have reached some of the nodes that should hold it. Writing again is safe,
     /// because the later write wins everywhere.
-    #[error("outcome unknown: {copies} of {wanted} nodes confirmed the write: {why}")]
+    #[error(
+        "outcome unknown: {copies} of {wanted} nodes confirmed the write: {why}{mark}",
+        mark = self.outcome().mark()
+    )]
     Unknown {
         /// The number of nodes that confirmed the write.
         copies: usize,

@@ -138,7 +138,7 @@ pub(crate) struct Global {
     /// Context to use (see `purlin context`); for `up`, the name of the new context
     #[arg(long, global = true, value_name = "NAME", help_heading = "Global options")]
     pub(crate) cluster: Option<String>,
-    /// Node to contact: a URL, host:port, or the name of a node of `purlin up`
+    /// Node to contact: a URL, host:port, or the name of a member of the selected cluster
     #[arg(
         long,
         global = true,
@@ -382,7 +382,7 @@ Waits for the program to exit. The exit code is 3 if its node does not confirm t
     /// Enqueue, inspect, cancel and retry durable jobs, and control their queues
     #[command(subcommand, arg = work::json_flag(), after_help = work::FIRST_JOB)]
     Jobs(JobsCommand),
-    /// List the jobs that run on a schedule
+    /// List, run, pause and remove the jobs that run on a schedule
     #[command(subcommand, arg = work::json_flag())]
     Cron(CronCommand),
     /// Start, inspect, signal and repair workflows, and check them against new code
@@ -627,7 +627,7 @@ pub(crate) struct DrainArgs {
     /// Maximum wait for accepted work to finish [default: the node's node.drain_deadline]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) deadline: Option<std::time::Duration>,
-    /// Drain even if no other node can finish some workflows; they wait for one
+    /// Drain even if a Raft group loses its majority, or no other node can finish some workflows
     #[arg(long)]
     pub(crate) force: bool,
     /// Remove the node permanently: give its Raft votes to other nodes first

@@ -36,6 +36,8 @@ pub(crate) struct Member {
     #[serde(default)]
     pub(crate) zone: Option<String>,
     #[serde(default)]
+    pub(crate) version: Option<String>,
+    #[serde(default)]
     pub(crate) roles: Vec<String>,
     #[serde(default)]
     pub(crate) labels: std::collections::BTreeMap<String, String>,
@@ -66,6 +68,11 @@ impl Members {
         Failure::NotDone(format!("no member is called {name}; members are {}", known.join(", ")))
     }
 
+    /// Returns [`Member::client`] of the member `name`.
+    pub(crate) async fn client(&self, name: &str, cluster: &Client) -> Option<Client> {
+        self.find(name)?.client(cluster).await
+    }
+
     pub(crate) fn count(&self, state: &str) -> usize {
         self.members.iter().filter(|member| member.state == state).count()
     }
@@ -77,15 +84,11 @@ impl Member {
         matches!(self.state.as_str(), "alive" | "suspect")
     }
 
-    /// Returns a client with the token of `cluster`, if the member is reachable and serves HTTP.
-    pub(crate) fn client(&self, cluster: &Client) -> Option<Client> {
-        let address = self.http_addr.as_ref().filter(|_| self.is_reachable())?;
-        Some(cluster.at_member(&self.name, &self.url(address)))
-    }
-
-    /// Returns the URL of the member, whose HTTP address is `address`.
-    pub(crate) fn url(&self, address: &str) -> String {
-        self.labels.get(HTTP_URL_LABEL).cloned().unwrap_or_else(|| format!("http://{address}"))
+    /// Returns a client that reaches the member through `cluster`, if the member is reachable and
+    /// serves HTTP.
+    pub(crate) async fn client(&self, cluster: &Client) -> Option<Client> {
+        self.http_addr.as_ref().filter(|_| self.is_reachable())?;
+        Some(cluster.at_member(&self.name).await)
     }
 
     /// Returns the state to display. An alive member that is draining is shown as `draining`.
@@ -197,11 +200,13 @@ fn print(members: &Members, output: &mut Output) -> CommandResult {
                 ),
                 (Tone::Quiet, member.zone.clone().unwrap_or_else(dash)),
                 (Tone::Quiet, member.rtt_us.map_or_else(dash, human_micros)),
+                (Tone::Quiet, member.version.clone().unwrap_or_else(dash)),
                 (Tone::Warning, suspected_by),
             ]
         })
         .collect();
-    table(&["NAME", "STATE", "INCARNATION", "CLUSTER", "HTTP", "ZONE", "RTT", ""], &rows, output)?;
+    let head = ["NAME", "STATE", "INCARNATION", "CLUSTER", "HTTP", "ZONE", "RTT", "RELEASE", ""];
+    table(&head, &rows, output)?;
     output.line(&summary(members))
 }
 

@@ -56,7 +56,12 @@ async fn create(client: &Client, args: &CreateTokenArgs, output: &mut Output) ->
     let TokenReport { id, name, .. } = &created.token;
     output.note(&format!("created token {id} for {name}; expires: {}", expiry(&created.token)));
     if args.join {
-        let url = &node.endpoints()[0].url;
+        // Only its issuer accepts a join token.
+        let endpoint = &node.endpoints()[0];
+        let url = endpoint
+            .member
+            .as_ref()
+            .map_or_else(|| endpoint.url.clone(), |it| format!("URL-OF-{it}"));
         output.note(&format!("on the new machine: purlin join {url} --token-file FILE"));
     } else if !created.unconfirmed.is_empty() {
         output.note(&format!("not yet valid on {}", created.unconfirmed.join(", ")));
@@ -101,7 +106,7 @@ async fn revoke(client: &Client, given: &str, output: &mut Output) -> CommandRes
         return output.json(&revoked);
     }
     for member in &revoked.unconfirmed {
-        output.note(&format!("{member} did not confirm: it accepts the token until it reconnects"));
+        output.note(&format!("{member} did not confirm: it can accept the token until it reconnects, or for http.tokens_isolated_max without contact"));
     }
     output.line(&format!("revoked token {id} of {}", revoked.token.name))
 }

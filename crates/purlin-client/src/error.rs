@@ -29,7 +29,7 @@ pub enum Error {
     #[error("{0}")]
     Unreadable(String),
     /// A write was sent, but no valid response arrived. Repeat it only if that is harmless.
-    #[error("{0}")]
+    #[error("{0}{mark}", mark = self.outcome().mark())]
     Unknown(String),
 }
 
@@ -71,7 +71,11 @@ impl Error {
 
 /// An error response: a node's problem document (RFC 9457), or the status from a proxy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{detail}{}", code.as_ref().map(|code| format!(" ({code})")).unwrap_or_default())]
+#[error(
+    "{detail}{}{mark}",
+    code.as_ref().map(|code| format!(" ({code})")).unwrap_or_default(),
+    mark = outcome.mark()
+)]
 #[non_exhaustive]
 pub struct Problem {
     /// The node that responded.

@@ -27,6 +27,8 @@
 //!   and the task in `Engine::open` that re-enables elections.
 //! - It serves reads under a local lease. Delete `LeaderGate::leased` and the acknowledgements that
 //!   [`gate`] tracks. Keep the code that stops a leader without a quorum from sending.
+//! - A purge no longer overtakes a replication task. Delete the check of the first index in
+//!   `Log::limited_get_log_entries`.
 //! - Its idle groups are cheaper. Measure a thousand groups without [`quiet`] before deleting it.
 //! - It answers heartbeats early, installs a queued snapshot before applying entries, and refuses a
 //!   membership change until the leader's first entry is committed. Delete `Engine::append` (except
@@ -247,6 +249,8 @@ struct Inner {
     snapshot_bytes_sent: Arc<AtomicU64>,
     /// Set when a leader reports that this node is not a member. Cleared by the next append.
     is_removed: AtomicBool,
+    /// Whether the last leader that reported its logs was of another founding of the group.
+    is_foreign: AtomicBool,
 }
 
 impl fmt::Debug for Engine {
@@ -371,6 +375,7 @@ impl Engine {
             snapshot_write_failure: Mutex::new(None),
             snapshot_bytes_sent,
             is_removed: AtomicBool::new(false),
+            is_foreign: AtomicBool::new(false),
         })))
     }
 

@@ -159,7 +159,11 @@ fn check(field: &'static str, text: &str, max: usize) -> Result<(), DistError> {
 
 /// Too few nodes confirmed this node's writes in time. The others may still have received them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{} of {wanted} nodes confirmed in time", confirmed.len())]
+#[error(
+    "{} of {wanted} nodes confirmed in time{mark}",
+    confirmed.len(),
+    mark = self.outcome().mark()
+)]
 pub struct SyncError {
     /// The nodes that confirmed.
     pub confirmed: Vec<NodeId>,

@@ -132,7 +132,7 @@ pub enum LeaseNameError {
     },
     /// The service did not reply in time. This node may hold the lease until it expires, but the
     /// process was not registered.
-    #[error("name {key:?} may have been leased: {why}")]
+    #[error("name {key:?} may have been leased: {why}{mark}", mark = self.outcome().mark())]
     Unknown {
         /// The requested name.
         key: String,

@@ -79,7 +79,11 @@ pub enum PublishError {
     },
     /// Some receivers stayed full until the timeout. The others have the message, so a retry gives
     /// them a duplicate.
-    #[error("{} of the receivers stayed full for {within:?}", published.full)]
+    #[error(
+        "{} of the receivers stayed full for {within:?}{mark}",
+        published.full,
+        mark = self.outcome().mark()
+    )]
     Full {
         /// The delivery counts. `full` is the number of receivers that stayed full.
         published: Published,

@@ -103,6 +103,8 @@ pub struct NodeFacts {
     pub settings: Option<Vec<(String, String)>>,
     /// The number of configured seeds other than this node.
     pub seeds: Option<u64>,
+    /// The addresses of configured seeds that do not answer and belong to no member.
+    pub dead_seeds: Option<Vec<String>>,
     /// Whether the node also finds seeds through DNS, a file or a custom source.
     pub has_discovery: Option<bool>,
     /// Whether the node serves HTTP on an address other than loopback.
@@ -290,6 +292,10 @@ pub struct WorkFacts {
     pub long_journals: Vec<u64>,
     /// Why this node cannot drain all rows of its outbox.
     pub outbox: Option<String>,
+    /// Whether this node has inserted into an outbox since it started.
+    pub fills_outbox: bool,
+    /// Whether this node is set to drain an outbox. Older releases do not report it.
+    pub drains_outbox: Option<bool>,
 }
 
 /// A verdict of a detector.

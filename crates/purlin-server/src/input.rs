@@ -191,9 +191,10 @@ pub(crate) async fn read_body(
         Ok(Err(_broken)) => {
             Err(incomplete_body(format!("the connection broke while {what} was read")))
         }
-        Err(_late) => {
-            Err(incomplete_body(format!("{what} did not arrive within {} s", within.as_secs())))
-        }
+        Err(_late) => Err(incomplete_body(format!(
+            "{what} did not arrive within {} s (http.body_timeout)",
+            within.as_secs_f64()
+        ))),
     }
 }
 

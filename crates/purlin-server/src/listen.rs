@@ -31,6 +31,25 @@ use crate::{edge, limits::Limits, protocol_errors::Rejection};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PeerAddr(pub(crate) SocketAddr);
 
+/// A request extension that frees the request's share of `http.connections_max`, even if its client
+/// does not read.
+#[derive(Clone)]
+pub(crate) enum Eviction {
+    /// Closes the HTTP/1.1 connection.
+    Connection(CancellationToken),
+    /// Stops counting the HTTP/2 request. The other requests of its connection continue.
+    Request(http2::WeakSlot),
+}
+
+impl Eviction {
+    pub(crate) fn evict(&self) {
+        match self {
+            Self::Connection(evicted) => evicted.cancel(),
+            Self::Request(slot) => slot.release(),
+        }
+    }
+}
+
 /// The two stages of a shutdown: `closing` lets open requests finish, and `abort` aborts the rest.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Shutdown {
@@ -55,7 +74,8 @@ const OVER_LIMIT_MAX: usize = 128;
 
 /// The path prefixes that are served above the connection limit. Idle clients must not make the
 /// node appear down, or prevent an operator from seeing the problem and changing the limit.
-const ALWAYS_SERVED: [&str; 3] = ["/v1/health/", "/metrics", "/v1/settings"];
+const ALWAYS_SERVED: [&str; 4] =
+    ["/v1/health/", "/metrics", "/v1/settings", "/v1/members?for=settings"];
 
 /// Accepts connections until shutdown, and spawns a task in `open` for each.
 pub(crate) async fn run(listener: TcpListener, port: Port, open: TaskTracker) {
@@ -173,7 +193,7 @@ impl Connection {
     }
 
     async fn respond(self, mut request: Request<Incoming>) -> Response {
-        let path = request.uri().path();
+        let path = request.uri().path_and_query().map_or("", |it| it.as_str());
         if self.is_over_limit && !ALWAYS_SERVED.iter().any(|prefix| path.starts_with(prefix)) {
             let problem = edge::too_many_connections(self.port.limits.connections.max());
             return edge::refuse(request, problem, self.closing);

@@ -281,6 +281,7 @@ const TABLE: &[Route] = &[
     route("/v1/queues", Access::Read, || get(queues::list)),
     route("/v1/queues/{name}/{action}", Access::Admin, || post(queues::change)),
     route("/v1/cron", Access::Read, || get(queues::cron)),
+    route("/v1/cron/{name}/{action}", Access::Admin, || post(queues::change_cron)),
     route("/v1/workflows/export", Access::Read, || get(workflows::export)),
     route("/v1/workflows/check", Access::Read, || get(workflows::check)),
     route("/v1/workflows/check", Access::Admin, || post(workflows::check_export)),
@@ -343,6 +344,8 @@ fn assemble(
             }
             _ => (row.handler)().into_router(),
         };
+        let relay = middleware::from_fn_with_state(Arc::clone(app), crate::relay::forward);
+        let handler = handler.route_layer(relay);
         let handler = handler.route_layer(middleware::from_fn_with_state(route, admit));
         router = router.route(row.path, handler);
     }
@@ -376,6 +379,8 @@ async fn method_not_allowed(method: Method, uri: Uri) -> Response {
             Every error is a problem document (RFC 9457) whose `outcome` says whether anything may have been done. \
             Streams are Server-Sent Events; each ends with an `end` event that says why. \
             The last name in a path may hold slashes as they are or as %2F; other names hold them as %2F.\n\n\
+            With the query parameter `on_member=NAME`, this node checks the token and runs the request on that member. \
+            The token is not passed on. Health checks, joins and the console's files are never relayed.\n\n\
             Reads on loopback are open to callers that address the node by a loopback name or its own; writes on \
             loopback must also have no foreign Origin; from elsewhere both need the bearer token. Administrative \
             requests always need it: drains, backups, programs, children, changes to jobs, membership changes, review answers and chaos experiments.",
@@ -414,7 +419,7 @@ async fn method_not_allowed(method: Method, uri: Uri) -> Response {
         supervisors::pause, supervisors::resume, supervisors::events,
         jobs::list, jobs::enqueue, jobs::cancel, jobs::retry,
         jobs::remove, jobs::get, jobs::why, jobs::watch,
-        queues::kinds, queues::list, queues::change, queues::cron,
+        queues::kinds, queues::list, queues::change, queues::cron, queues::change_cron,
         workflows::export, workflows::check, workflows::check_export, workflows::signal,
         workflows::query, workflows::fork, workflows::resolve,
         raft::groups, raft::transfer, raft::members, raft::resume, raft::recover,

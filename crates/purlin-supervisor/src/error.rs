@@ -92,7 +92,7 @@ pub enum StartChildError {
     #[error(transparent)]
     State(#[from] StateError),
     /// A node did not reply. The child is kept: it runs on that node or will be started.
-    #[error("node {node} did not reply: {error}")]
+    #[error("node {node} did not reply: {error}{mark}", mark = self.outcome().mark())]
     Unknown {
         /// The node that did not reply.
         node: NodeId,

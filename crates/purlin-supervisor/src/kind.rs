@@ -201,7 +201,7 @@ pub enum KindError {
     #[error("refused: {0}")]
     Refused(String),
     /// [`Kind::args`] or `init` panicked, failed or took too long.
-    #[error("start failed: {0}")]
+    #[error("start failed: {0}{mark}", mark = self.outcome().mark())]
     Start(String),
     /// The node has reached its process limit or is shutting down.
     #[error("the node cannot start a process: {0}")]

@@ -31,11 +31,14 @@
 //! - [`testing`]: inline and manual execution, and virtual time
 //! - [`store`]: the back ends, which store the commands of the [`engine`]
 
+mod adoption;
 mod archive;
 mod backoff;
 mod batcher;
 #[cfg(feature = "conformance")]
 pub mod conformance;
+#[doc(hidden)]
+pub mod conversion;
 mod cron;
 mod driver;
 mod duties;
@@ -43,6 +46,7 @@ mod enqueue;
 mod error;
 mod handle;
 mod job;
+mod json;
 mod keys;
 mod kind;
 #[cfg(feature = "postgres")]

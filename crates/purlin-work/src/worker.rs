@@ -2,6 +2,7 @@
 
 use std::{fmt, future::Future, pin::Pin, sync::Arc};
 
+use purlin_core::Fnv1a;
 use purlin_work_engine::{Command, Engine, Now, RunnerSpec};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -29,6 +30,8 @@ pub struct Worker {
     handlers: Vec<(Kind, Arc<dyn Handler>)>,
     queues: Vec<(String, u32)>,
     cron: Vec<Cron>,
+    /// How often the node has added handlers.
+    registrations: u64,
 }
 
 impl Worker {
@@ -102,7 +105,10 @@ impl fmt::Debug for Worker {
 impl Work {
     /// Starts running the worker's jobs on this node, and stores its cron entries.
     ///
-    /// Registering a kind again replaces its handler for later tries.
+    /// Registering a kind again replaces its handler for later tries. The first registration of a
+    /// kind also applies its options to the jobs that were enqueued before it.
+    /// The first call waits for up to
+    /// [`Settings::formation_timeout`](crate::Settings::formation_timeout) for the store.
     ///
     /// # Errors
     /// If an option or a schedule is invalid, nothing is registered. If the store is unreachable,
@@ -110,9 +116,12 @@ impl Work {
     pub async fn register(&self, mut worker: Worker) -> Result<(), WorkError> {
         self.validate(&worker)?;
         let cron = std::mem::take(&mut worker.cron);
+        // No node may claim these jobs until they have the options of their kind.
+        let adopted = Box::pin(self.adopt_early_jobs(worker.kinds())).await;
         self.add_handlers(worker)?;
+        adopted?;
         // The registration is stored at the latest with this command.
-        self.execute(Command::Tick).await?;
+        Box::pin(self.tick_once_formed()).await?;
         let refusal = self.inner.status.borrow().refusal.clone();
         refusal.map_or(Ok(()), Err)?;
         for entry in cron {
@@ -163,8 +172,13 @@ impl Work {
         all.handlers.extend(new.handlers);
         all.queues.retain(|(old, _)| new.queues.iter().all(|(name, _)| name != old));
         all.queues.extend(new.queues);
+        all.registrations += 1;
+        // No hash of the code covers the types inside the arguments. So each registration is its
+        // own version, and a job that it cannot decode is offered to every other.
+        let registration = format!("{:?} {}", self.inner.runner.id, all.registrations);
+        let version = Fnv1a::hash(registration.as_bytes());
         self.send(Message::Input(Input::Offered {
-            kinds: all.kinds(),
+            kinds: all.kinds().into_iter().map(|kind| kind.or_version(version)).collect(),
             queues: all.queues.clone(),
         }));
         // Dropping a handler runs the application's code, which must not hold this lock.

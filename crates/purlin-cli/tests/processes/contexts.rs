@@ -31,6 +31,18 @@ fn a_second_up_gets_commands_only_when_it_is_selected() {
 }
 
 #[test]
+fn a_node_name_means_a_member_of_the_selected_cluster() {
+    let (first, second) = two_clusters();
+    let user = &first.sandbox;
+    let mut named = user.purlin(&["register", "get", "name", "--node", "n1"]);
+    let output = named.env("PURLIN_NODE", second.url(1)).output().unwrap();
+    assert_eq!(code_and_output(&output).1.trim(), "second");
+    user.expect_exit(0, &format!("context add prod {}", second.url(1)));
+    assert_eq!(user.expect_exit(0, "--cluster prod register get name --node n1"), "second");
+    assert!(user.expect_exit(1, "--cluster prod register get name --node n9").contains("n9"));
+}
+
+#[test]
 fn commands_do_not_fall_back_when_the_selected_cluster_stops() {
     let (first, second) = two_clusters();
     first.sandbox.expect_exit(0, "context use up-2");

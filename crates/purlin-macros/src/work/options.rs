@@ -12,7 +12,7 @@ use super::{Grammar, handler::Handler, suggest};
 use crate::{method::parse_duration, server::Errors};
 
 /// The options that take no value. `unique` may have one, and all others need one.
-const FLAGS: [&str; 5] = ["encrypted", "replace", "pivot", "strict", "by_key"];
+const FLAGS: [&str; 6] = ["skip_unfinished", "encrypted", "replace", "pivot", "strict", "by_key"];
 
 #[derive(Default)]
 pub(super) struct Options {
@@ -150,7 +150,7 @@ fn ungroup(value: &Expr) -> &Expr {
     }
 }
 
-fn text(value: &Expr) -> Option<&LitStr> {
+pub(super) fn text(value: &Expr) -> Option<&LitStr> {
     let Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) = ungroup(value) else { return None };
     Some(text)
 }
@@ -181,7 +181,8 @@ fn duration(value: &Expr) -> syn::Result<TokenStream> {
     if !matches!(ungroup(value), Expr::Lit(_)) {
         return Ok(quote!(#value));
     }
-    let message = r#"expected a duration above zero, such as "250ms", "30s", "5m", "1h" or "2d""#;
+    let message =
+        r#"expected a duration above zero, such as "250ms", "30s", "5m", "1h30m" or "2d""#;
     let parsed = text(value).and_then(|text| duration_tokens(&text.value()));
     parsed.ok_or_else(|| Error::new_spanned(value, message))
 }

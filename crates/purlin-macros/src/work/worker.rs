@@ -126,6 +126,9 @@ fn cron(block: &Block, job: &Handler) -> syn::Result<TokenStream> {
         let message = format!("a schedule has no value for `{argument}`; take only `&Job`");
         return Err(Error::new(argument.span(), message));
     }
+    if let Err(reason) = super::cron::check(&schedule.value()) {
+        return Err(Error::new(schedule.span(), format!("invalid cron expression: {reason}")));
+    }
     let missed = match job.options.text("missed").as_deref() {
         None => quote!(),
         Some("skip") => quote!(.missed(#krate::engine::MissedTicks::Skip)),
@@ -137,5 +140,10 @@ fn cron(block: &Block, job: &Handler) -> syn::Result<TokenStream> {
         }
     };
     let zone = job.options.value("zone").into_iter();
-    Ok(quote!(.cron(#krate::Cron::new(#kind, #schedule, #kind) #(.zone(#zone))* #missed)))
+    if job.options.has("skip_unfinished") && job.options.has("unique") {
+        let message = "`skip_unfinished` sets the unique key of each job: remove `unique`";
+        return Err(Error::new(name.span(), message));
+    }
+    let skip = job.options.has("skip_unfinished").then(|| quote!(.skip_unfinished()));
+    Ok(quote!(.cron(#krate::Cron::new(#kind, #schedule, #kind) #(.zone(#zone))* #missed #skip)))
 }

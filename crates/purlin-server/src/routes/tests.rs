@@ -189,7 +189,9 @@ async fn a_restored_sequence_skips_its_gap_only_once() {
     let chunks = Snapshot::take(&host(&source)).await.unwrap().into_chunks();
     let backup = Backup::parse(chunks.flatten().collect()).unwrap();
     for batch in [backup.data.clone(), backup.data].concat() {
-        import::write(&host(&target), decode_records(batch).unwrap(), 100).await.unwrap();
+        import::write(&host(&target), decode_records(batch).unwrap(), 100, import::Replace::All)
+            .await
+            .unwrap();
     }
     assert_eq!(sequence(&target).next().await.unwrap(), 108);
     source.node.shutdown().await;

@@ -113,7 +113,7 @@ async fn reads_and_refused_writes_do_not_start_the_service() {
 async fn every_change_needs_the_token() {
     let cluster = TestCluster::start(1).await;
     let paths = "jobs jobs/cancel jobs/retry jobs/delete queues/a/pause workflows/1/signals/a \
-                 workflows/1/fork workflows/1/resolve";
+                 cron/a/run workflows/1/fork workflows/1/resolve";
     for path in paths.split(' ') {
         assert_eq!(cluster.send(0, Method::POST, &format!("/v1/{path}"), "{}").await.0, 401);
     }
@@ -250,4 +250,31 @@ async fn a_check_names_an_exported_workflow_whose_compensation_is_missing() {
     assert_eq!((&live["checked"], &live["stopped"]), (&json!(1), &json!([])));
     let export = api.text("workflows/export?kind=order").await.replace("release", "put_back");
     assert_eq!(api.post("workflows/check", &export).await["stopped"][0]["id"], 1);
+}
+
+#[tokio::test]
+async fn a_cron_entry_is_paused_run_resumed_and_removed() {
+    let api = Api::start().await;
+    let entry = purlin::work::Cron::new("c", "@yearly", "echo");
+    api.0.node(0).jobs().put_cron(entry).await.unwrap();
+    assert_eq!(api.post("cron/c/pause", "").await["next_at"], Value::Null);
+    api.reach(&api.post("cron/c/run", "").await["job"].to_string(), "completed").await;
+    assert!(api.post("cron/c/resume", "").await["next_at"].is_u64());
+    assert_eq!(api.send("cron/c/stop", None, "").await.0, 422);
+    api.post("cron/c/remove", "").await;
+    assert_eq!(api.send("cron/c/run", None, "").await.0, 404);
+}
+
+#[tokio::test]
+async fn a_search_by_argument_continues_after_a_full_page() {
+    let api = Api::start().await;
+    for order in [7, 7, 8, 7] {
+        api.post("jobs", &format!(r#"{{"kind": "none", "args": {{"order": {order}}}}}"#)).await;
+    }
+    let path = "jobs?args=%7B%22order%22:7%7D&limit=2";
+    let first = api.get(path).await;
+    let found = json!([first["jobs"][0]["id"], first["jobs"][1]["id"], first["next"]]);
+    assert_eq!(found, json!([4, 2, 2]));
+    let second = api.get(&format!("{path}&after=2")).await;
+    assert_eq!((&second["jobs"][0]["id"], &second["next"]), (&json!(1), &Value::Null));
 }

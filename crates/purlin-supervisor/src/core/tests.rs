@@ -779,10 +779,11 @@ fn the_state_of_a_sleeping_child_survives_a_slow_failed_start() {
     let (now, mut out) = (Instant::ZERO, Vec::new());
     core.placement_changed(now, &id, Some((at, placement.clone())), &mut out);
     let spec = Arc::clone(core.child("job").unwrap().0);
+    let fence = core.next_token(&id);
     let request = StartRequest {
         version: placement.spec,
         spec,
-        fence: FencingToken(9),
+        fence,
         restarts: 0,
         state: handoff(),
         cause: Cause::Woken,
@@ -792,13 +793,7 @@ fn the_state_of_a_sleeping_child_survives_a_slow_failed_start() {
     core.handle_timers(now, &mut out);
     written(&mut core, &hlc, now, out);
     let mut out = Vec::new();
-    core.start_unavailable(
-        now,
-        &id,
-        FencingToken(9),
-        &KindError::unavailable("no majority"),
-        &mut out,
-    );
+    core.start_unavailable(now, &id, fence, &KindError::unavailable("no majority"), &mut out);
     assert_eq!(core.child("job").unwrap().1.unwrap().state, asleep, "{out:?}");
 }
 

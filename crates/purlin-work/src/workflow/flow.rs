@@ -14,7 +14,7 @@ use super::{
     definition::accepts,
     execution::{Execution, Operation},
 };
-use crate::backoff::millis;
+use crate::{backoff::millis, json::Canonical, kind::json::canonical};
 
 /// Runs steps, timers, signals and children for a workflow, and stores their results.
 ///
@@ -163,13 +163,33 @@ pub(super) fn signal_name<T>() -> &'static str {
     name.split('<').next().and_then(|path| path.rsplit("::").next()).unwrap_or(name)
 }
 
-/// Encodes with sorted keys, so that the order of fields or of a hash map does not change the hash.
+/// Encodes with sorted keys, so that the order of fields, maps or sets does not change the hash.
 pub(super) fn encode(value: &impl Serialize) -> Result<Json, FlowError> {
-    fn sorted(value: serde_json::Result<Value>) -> Result<Json, FlowError> {
-        let invalid = |error| FlowError::new(format!("the value does not encode as JSON: {error}"));
-        let mut value = value.map_err(invalid)?;
+    fn sorted(
+        value: serde_json::Result<Value>,
+        text: &dyn Fn() -> serde_json::Result<String>,
+    ) -> serde_json::Result<String> {
+        let mut value = value?;
+        // A `Value` rounds the numbers of embedded JSON text, so that text is sorted instead. The
+        // two disagree on an `f32`, which stored hashes have as the `f64` of the `Value`.
+        if has_float(&value) {
+            let text = text()?;
+            if serde_json::from_str::<Value>(&text)? == value {
+                return canonical(&text);
+            }
+        }
         value.sort_all_objects();
-        Ok(value.to_string().into())
+        Ok(value.to_string())
     }
-    sorted(serde_json::to_value(value))
+    let text = sorted(serde_json::to_value(Canonical(value)), &|| crate::json::to_string(value));
+    let invalid = |error| FlowError::new(format!("the value does not encode as JSON: {error}"));
+    text.map(Json::from).map_err(invalid)
+}
+
+fn has_float(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(has_float),
+        Value::Object(fields) => fields.values().any(has_float),
+        other => other.is_f64(),
+    }
 }

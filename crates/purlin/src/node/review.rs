@@ -102,7 +102,10 @@ pub enum RecordError {
     #[error("this node cannot use its review records: {0}; use another node")]
     Unavailable(String),
     /// The record is in memory and was sent to the members, but is not on this node's disk.
-    #[error("the record is not on this node's disk: {0}; repeat the write on another node")]
+    #[error(
+        "the record is not on this node's disk: {0}; repeat the write on another node{mark}",
+        mark = self.outcome().mark()
+    )]
     NotPersisted(String),
 }
 

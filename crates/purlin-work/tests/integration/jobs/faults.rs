@@ -166,3 +166,67 @@ async fn an_expired_job_is_deleted_only_after_it_is_archived() {
     let fields = ["id", "kind", "state", "args", "result"].map(|field| &line["job"][field]);
     assert_eq!(json!(fields), json!([1, "k", "completed", 7, 7]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_cannot_decode_a_job_leaves_it_to_one_that_can() {
+    // The engine remembers 8 nodes that have declined a job.
+    for old_nodes in [1, 12] {
+        let cluster = Cluster::new();
+        let nodes: Vec<_> = (0..=old_nodes).map(|number| cluster.node(number).0).collect();
+        for old in &nodes[1..] {
+            serve(old, kind().tries(1), slow).await;
+        }
+        let job = start(&nodes[1], "text").await;
+        sleep(60 * SECOND).await;
+        assert!(old_nodes > 1 || state(&job).await == JobState::Parked);
+        let violations = nodes[0].query(Query::Violations).await.unwrap();
+        assert_eq!(violations, QueryResult::Violations(Vec::new()));
+        serve(&nodes[0], kind().tries(1), echo).await;
+        for old in nodes.iter().skip(5) {
+            old.drain(SECOND).await;
+        }
+        assert_eq!(job.wait(HOUR).await.unwrap(), "text");
+        assert_eq!(job.status().await.unwrap().attempt, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_keep_their_results_during_an_outage_of_the_embedded_store() {
+    for is_full in [true, false] {
+        let (disk, clock) = (FaultyDisk::new(1), Arc::new(TestClock::new()));
+        let config = purlin_work::store::EmbeddedConfig::new("/work");
+        let store = EmbeddedStore::open(config, disk.mount(), clock.clone()).await.unwrap();
+        let node = NodeId::new("n1".parse().unwrap(), Incarnation(1));
+        let work = Work::start(Arc::new(store), Settings::new(node, clock, Rng::from_seed(1)));
+        let tries = serve(&work, kind(), slow).await;
+        let jobs = [start(&work, 30).await, start(&work, 200).await];
+        if is_full {
+            disk.limit(0)
+        } else {
+            disk.slow_down(60 * SECOND)
+        }
+        assert!(work.job("other", &0).enqueue().await.is_err() || !is_full);
+        sleep(50 * SECOND).await;
+        disk.limit(u64::MAX);
+        disk.slow_down(Duration::ZERO);
+        for job in jobs {
+            job.wait(HOUR).await.unwrap();
+        }
+        assert_eq!(tries.lock().len(), 2);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_first_registration_waits_for_the_store_to_form() {
+    let cluster = Cluster::new();
+    let (work, link) = cluster.node_with(1, &|settings| settings.formation_timeout = HOUR);
+    link.partitioned.store(true, Relaxed);
+    let form = async {
+        sleep(60 * SECOND).await;
+        link.partitioned.store(false, Relaxed);
+    };
+    tokio::join!(work.register(Worker::default()), form).0.unwrap();
+    link.partitioned.store(true, Relaxed);
+    let later = tokio::time::timeout(60 * SECOND, work.register(Worker::default())).await;
+    later.unwrap().unwrap_err();
+}
