@@ -45,6 +45,13 @@ fn canonical_at(json: &Json, depth: usize) -> Result<String> {
 mod tests {
     use super::*;
 
+    /// Without its feature `float_roundtrip`, `serde_json` reads this number as its neighbour.
+    #[test]
+    fn a_double_is_decoded_exactly() {
+        let text = "51.248178375505404";
+        assert_eq!(serde_json::from_str::<f64>(text).unwrap().to_string(), text);
+    }
+
     #[test]
     fn deep_nesting_is_refused() {
         canonical(&("[".repeat(1_000) + &"]".repeat(1_000))).unwrap_err();
