@@ -28,7 +28,6 @@ const INSTANCE: &str = "service.instance.id";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Signal {
     Traces,
-    #[cfg_attr(not(feature = "cluster"), expect(dead_code, reason = "metrics need a node"))]
     Metrics,
 }
 
