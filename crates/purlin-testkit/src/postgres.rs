@@ -129,6 +129,9 @@ impl TestPostgres {
         command.args(["-c", UNTIL_STDIN_CLOSES, "sh"]).arg(self.programs.join("postgres"));
         command.args(["-D", "data", "-k", "", "-h", &self.address.ip().to_string()]);
         command.args(["-p", &self.address.port().to_string()]);
+        // A stopping server waits this long for a client that has connected and sent nothing. The
+        // default is a minute, and `drop` blocks the runtime that would close the client's socket.
+        command.args(["-c", "authentication_timeout=10"]);
         self.server = Some(command.stdin(Stdio::piped()).spawn().expect("the shell starts"));
         let read = |name| fs::read_to_string(self.dir.path().join(name)).unwrap_or_default();
         let deadline = tokio::time::Instant::now() + TIMEOUT;
