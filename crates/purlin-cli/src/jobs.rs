@@ -52,6 +52,14 @@ pub(crate) async fn jobs(
             let why = get(client, format!("/v1/jobs/{}/why", segment(id))).await?;
             return report(&why, &field(&why, "text")?, output);
         }
+        JobsCommand::Logs { id } => {
+            let logs = get(client, format!("/v1/jobs/{}/logs", segment(id))).await?;
+            return if output.is_json() {
+                output.json_text(&logs)
+            } else {
+                print::logs(&logs, output)
+            };
+        }
         JobsCommand::Cancel(selection) => ("cancel", "cancelled", selection),
         JobsCommand::Retry(selection) => ("retry", "retried", selection),
         JobsCommand::Delete(selection) => ("delete", "deleted", selection),
@@ -74,11 +82,7 @@ async fn list(
     for (name, value) in filter_fields(&args.filter) {
         path += &format!("&{name}={}", segment(&value));
     }
-    if !args.arg.is_empty() {
-        // An object of `serde_json` would keep only one value of a repeated path.
-        let fields =
-            args.arg.iter().map(|(path, value)| format!("{}:{}", json!(path), json!(value)));
-        let object = format!("{{{}}}", fields.collect::<Vec<_>>().join(","));
+    if let Some(object) = wanted_arguments(&args.filter) {
         path += &format!("&args={}", segment(&object));
     }
     let wanted = if args.all { usize::MAX } else { args.limit as usize };
@@ -186,8 +190,8 @@ async fn act(
     for id in &args.ids {
         ids.push(if let Ok(id) = id.parse() { id } else { read(client, id).await?.job.id });
     }
-    let filter = filter_fields(&args.filter);
-    if ids.is_empty() && filter.is_empty() && !args.all {
+    let (filter, arguments) = (filter_fields(&args.filter), wanted_arguments(&args.filter));
+    if ids.is_empty() && filter.is_empty() && arguments.is_none() && !args.all {
         return Err(Failure::Usage(
             "give job ids, a filter such as --queue NAME, or --all".to_owned(),
         ));
@@ -196,9 +200,12 @@ async fn act(
     for (name, value) in filter {
         body[name] = value.into();
     }
+    let mut body = body.to_string();
+    if let Some(object) = arguments {
+        body.insert_str(1, &format!(r#""args":{object},"#));
+    }
     let progress = progress_bar("{spinner} {elapsed}", output);
-    let response =
-        Writes::new(client, &args.key).post(format!("/v1/jobs/{action}"), body.to_string()).await?;
+    let response = Writes::new(client, &args.key).post(format!("/v1/jobs/{action}"), body).await?;
     drop(progress);
     let changed = parse::<Value>(&response)?["changed"].as_u64().unwrap_or_default();
     if let (0, Some(first)) = (changed, args.ids.first()) {
@@ -214,6 +221,13 @@ async fn act(
         ));
     }
     report(&response, &format!("{done} {}", count(changed)), output)
+}
+
+/// Returns the values of `--arg` as the text of a JSON object, if there are any.
+fn wanted_arguments(filter: &FilterArgs) -> Option<String> {
+    // An object of `serde_json` would keep only one value of a repeated path.
+    let fields = filter.arg.iter().map(|(path, value)| format!("{}:{}", json!(path), json!(value)));
+    (!filter.arg.is_empty()).then(|| format!("{{{}}}", fields.collect::<Vec<_>>().join(",")))
 }
 
 fn filter_fields(filter: &FilterArgs) -> Vec<(&'static str, String)> {

@@ -113,7 +113,8 @@ pub fn server(options: TokenStream, block: TokenStream) -> TokenStream {
 ///
 /// # Options of `#[job]` and `#[cron]`
 /// - `name = "mail.receipt"`: the kind. Set it when you rename the method.
-/// - `queue`, `tries`, `timeout`, `backoff`, `priority`, `tag`, `encrypted`: as on `Kind`.
+/// - `queue`, `tries`, `timeout`, `backoff`, `priority`, `tag`, `encrypted`, `outlive_lease`: as on
+///   `Kind`.
 /// - `unique`, `unique = order` or `unique = (shop, order)`: refuses duplicates by all or these
 ///   arguments. Refine it with `unique_within = "1h"`, `unique_states = [..]` and `replace`.
 /// - `limit = 5` and `rate = "100/5m"`: limits for the cluster, or for each value of `per = shop`.

@@ -38,11 +38,11 @@ pub(crate) const WORKER: Macro = Macro {
         (
             "job",
             "name queue tries timeout backoff priority tag encrypted limit rate per unique \
-             unique_within unique_states replace",
+             unique_within unique_states replace outlive_lease",
         ),
         (
             "cron",
-            "zone missed skip_unfinished name queue tries timeout backoff priority tag limit rate \
+            "zone missed skip_unfinished outlive_lease name queue tries timeout backoff priority tag limit rate \
              unique unique_within unique_states",
         ),
     ],

@@ -17,6 +17,9 @@ pub const OUTPUT_BYTES_MAX: usize = 32 << 10;
 /// How long descendants may outlive the program, so that one such as `tee` can flush its output.
 const LINGER_MS: u64 = 1_000;
 
+/// Receives output. It must not block.
+pub type OutputSink = Arc<dyn Fn(&[u8]) + Send + Sync>;
+
 /// The result of [`ExecArgs::run_once`].
 #[derive(Debug, Clone)]
 #[non_exhaustive]
@@ -69,6 +72,21 @@ impl ExecArgs {
         pause_max: Duration,
         stop: Pin<&mut (dyn Future<Output = ()> + Send + '_)>,
     ) -> Result<Exited, String> {
+        self.run_once_copying(variables, pause_max, stop, Arc::new(|_| {})).await
+    }
+
+    /// Like [`ExecArgs::run_once`], and also passes the output of both streams to `copy` as it
+    /// arrives.
+    ///
+    /// # Errors
+    /// The reason why the program did not start.
+    pub async fn run_once_copying(
+        &self,
+        variables: &[(&str, String)],
+        pause_max: Duration,
+        stop: Pin<&mut (dyn Future<Output = ()> + Send + '_)>,
+        copy: OutputSink,
+    ) -> Result<Exited, String> {
         self.check()?;
         let watchdog = Watchdog::Heartbeat(pause_max);
         let mut launch = self.launch(&watchdog);
@@ -79,7 +97,7 @@ impl ExecArgs {
         let [stdout, stderr] = <[Arc<Mutex<Tail>>; 2]>::default();
         let read = |pipe, stream| {
             let tail = if stream == LogStream::Out { &stdout } else { &stderr };
-            tokio::spawn(read_tail(pipe, Arc::clone(tail)))
+            tokio::spawn(read_tail(pipe, Arc::clone(tail), Arc::clone(&copy)))
         };
         let connected = run::connect(self.host.guard.command(&self.name), launch, watchdog, &read);
         let (connection, signals) = connected.await.map_err(|error| error.to_string())?;
@@ -104,10 +122,11 @@ impl ExecArgs {
     }
 }
 
-async fn read_tail(mut pipe: Pipe, tail: Arc<Mutex<Tail>>) {
+async fn read_tail(mut pipe: Pipe, tail: Arc<Mutex<Tail>>, copy: OutputSink) {
     let mut buffer = vec![0; OUTPUT_BYTES_MAX];
     while let Ok(count @ 1..) = pipe.read(&mut buffer).await {
         tail.lock().push(&buffer[..count]);
+        copy(&buffer[..count]);
         if count == buffer.len() {
             // Limits a flood to about 30 MB/s, so that reading it does not occupy a core.
             tokio::time::sleep(Duration::from_millis(1)).await;

@@ -290,12 +290,8 @@ pub struct WorkFacts {
     pub paused_ms: Vec<(String, u64)>,
     /// The ids of workflows whose journal is at least 80 % full.
     pub long_journals: Vec<u64>,
-    /// Why this node cannot drain all rows of its outbox.
+    /// Why rows of an outbox do not become jobs.
     pub outbox: Option<String>,
-    /// Whether this node has inserted into an outbox since it started.
-    pub fills_outbox: bool,
-    /// Whether this node is set to drain an outbox. Older releases do not report it.
-    pub drains_outbox: Option<bool>,
 }
 
 /// A verdict of a detector.

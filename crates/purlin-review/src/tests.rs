@@ -164,9 +164,7 @@ fn falling_headroom_is_an_issue_before_it_is_a_failure() {
 fn each_problem_of_the_job_store_has_its_outcome() {
     for (work, id, expected) in [
         (json!({"error": "no leader"}), "JOBS-001", Fail),
-        (json!({"fills_outbox": true, "drains_outbox": false}), "JOBS-001", Fail),
-        (json!({"fills_outbox": true, "drains_outbox": true}), "JOBS-001", Pass),
-        (json!({"fills_outbox": true}), "JOBS-001", Pass),
+        (json!({"outbox": "no node reads it"}), "JOBS-001", Fail),
         (json!({"error": "no leader"}), "JOBS-002", Skipped),
         (json!({"violations": ["job 7 has no timer"]}), "JOBS-002", Fail),
         (json!({"parked": [["order", 1]]}), "JOBS-004", Issues),

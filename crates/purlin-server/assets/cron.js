@@ -1,14 +1,34 @@
-// The cron page: each schedule in plain words, with its last and next runs.
+// The cron page: each schedule in plain words, with its last and next runs and its controls.
 
 import { request } from "./api.js";
-import { byId, tag } from "./draw.js";
+import { byId, showNote, tag } from "./draw.js";
 import { whenShown } from "./pages.js";
 import { poller } from "./poll.js";
-import { cell, drawTable, el, jobLink, listLink, relative, small } from "./work.js";
+import { confirmAction } from "./work-actions.js";
+import { button, cell, drawTable, el, jobLink, listLink, relative, small } from "./work.js";
 
 const MISSED = { once: "missed ticks run once", skip: "missed ticks are skipped", all: "every missed tick runs" };
 // Allows for a difference between the clocks of the browser and the cluster.
 const OVERDUE_MS = 60000;
+
+const ACTIONS = {
+  run: { label: "Run now", done: "Enqueued a job of", text: "Its job is enqueued now. The next tick does not move, and a paused entry stays paused." },
+  pause: { label: "Pause", done: "Paused", text: "It enqueues no job until it is resumed, also across restarts." },
+  resume: { label: "Resume", done: "Resumed", text: "It continues with its next tick. The ticks of the pause do not run." },
+  remove: { label: "Remove", done: "Removed", text: "Its enqueued jobs remain. A node that still defines the entry adds it again when it starts." },
+};
+
+function control(name, action) {
+  const { label, done, text } = ACTIONS[action];
+  return button(label, () => confirmAction({
+    title: `${label}: ${name}?`, text, label: `Yes, ${action}`, dangerous: action === "remove",
+    build: () => [`/v1/cron/${encodeURIComponent(name)}/${action}`, "{}"],
+    done: ({ job }) => {
+      showNote(byId("cron-result"), `${done} ${name}${job ? `: #${job}` : ""}.`);
+      refresh();
+    },
+  }));
+}
 
 function inZone(ms, timeZone) {
   const year = Math.abs(ms - Date.now()) > 180 * 86400000 ? "numeric" : undefined, second = ms % 60000 ? "2-digit" : undefined;
@@ -29,6 +49,7 @@ function cells(entry) {
     entry.last_job ? cell("last", jobLink(entry.last_job, relative(entry.last_at)), time(entry.last_at)) : cell("last", "not yet"),
     next ? cell("next", el("b", {}, relative(next)), time(next), ...overdue) : cell("next", "paused"),
     el("td", { class: "wide", "data-label": "then" }, ...entry.upcoming.filter((ms) => ms > next).map(time)),
+    el("td", { class: "wide" }, el("div", { class: "controls" }, ...["run", next ? "pause" : "resume", "remove"].map((action) => control(entry.name, action)))),
   ];
 }
 
@@ -37,4 +58,11 @@ function draw({ cron }) {
   drawTable(byId("cron-table"), cron, (entry) => entry.name, cells);
 }
 
-export function startCron() { whenShown("cron", poller({ page: "cron", note: byId("cron-note"), load: () => request("/v1/cron"), draw })); }
+const refresh = poller({ page: "cron", note: byId("cron-note"), load: () => request("/v1/cron"), draw });
+
+export function startCron() {
+  whenShown("cron", () => {
+    byId("cron-result").hidden = true;
+    refresh();
+  });
+}

@@ -1,4 +1,4 @@
-// One job or workflow: why it waits, its errors, its steps and their compensation.
+// One job or workflow: why it waits, its errors and output, its steps and their compensation.
 
 import { request } from "./api.js";
 import { byId, h, showNote, tag } from "./draw.js";
@@ -11,7 +11,7 @@ const STEPS_PER_PAGE = 200, LINKS_MAX = 50, INLINE_CHARS = 90;
 const ENTRY_TONES = { started: "active", retrying: "suspect", done: "alive", failed: "down" };
 // The journal entry that marks the start of compensation.
 const FAILURE = "purlin.failure";
-let detail = null, stepsShown = STEPS_PER_PAGE;
+let detail = null, stepsShown = STEPS_PER_PAGE, logsShownFor = null, latestLogsRequest = 0;
 
 const isSet = (value) => value !== null && value !== undefined;
 const stepId = (entry) => JSON.stringify([entry.name, entry.key]);
@@ -142,6 +142,22 @@ function drawActions({ state, workflow }) {
   ]);
 }
 
+function logItem({ attempt, node, started_at: at, dropped_bytes: dropped, encrypted, text }) {
+  return el("li", {}, small(`Try ${attempt} on ${node}, ${dateTime(at)}`, dropped && `, without its first ${count(dropped)} bytes`),
+    encrypted ? el("p", {}, "Encrypted with a key that this node does not have.") : el("pre", { class: "value-text" }, text));
+}
+
+/** The audit log records each request for output, so it is not polled. */
+async function loadLogs() {
+  const call = ++latestLogsRequest;
+  const { tries = [], error } = await request(`/v1/jobs/${detail.job.id}/logs`).catch((error) => ({ error }));
+  if (call !== latestLogsRequest) return;
+  const problem = error && (error.status === 401 ? "needs the access token: set it with the Token button, then reload" : error.message);
+  showNote(byId("logs-note"), problem || (tries.length ? "the end of the last ten tries, newest first" : "none is stored"));
+  patch(byId("job-logs"), tries.toReversed().map(logItem));
+  byId("logs-panel").hidden = false;
+}
+
 function draw([loaded, why]) {
   detail = loaded;
   const { job, errors } = detail;
@@ -154,6 +170,9 @@ function draw([loaded, why]) {
   drawJournal(detail);
   byId("errors-panel").hidden = !errors.length;
   patch(byId("job-errors"), errors.toReversed().map(({ attempt, at, error }) => el("li", {}, small(`Try ${attempt}, ${dateTime(at)}`), el("code", {}, error))));
+  const version = `${job.id} ${job.token} ${job.state}`;
+  if (job.token && version !== logsShownFor) loadLogs();
+  logsShownFor = version;
 }
 
 function load() {
@@ -165,10 +184,13 @@ const refresh = poller({ page: "job", note: byId("job-note"), load, draw, interv
 
 export function startJob() {
   byId("steps-more").addEventListener("click", () => { stepsShown += STEPS_PER_PAGE; drawJournal(detail); });
+  byId("logs-reload").addEventListener("click", loadLogs);
   whenShown("job", () => {
     stepsShown = STEPS_PER_PAGE;
+    logsShownFor = null;
+    latestLogsRequest += 1;
     showNote(byId("h-job"), "Job");
-    for (const id of ["job-summary", "job-result", "steps-panel", "undos-panel", "errors-panel"]) byId(id).hidden = true;
+    for (const id of ["job-summary", "job-result", "steps-panel", "undos-panel", "errors-panel", "logs-panel"]) byId(id).hidden = true;
     scrollTo(0, 0);
     refresh();
   });

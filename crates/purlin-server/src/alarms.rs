@@ -90,6 +90,7 @@ pub(crate) async fn everywhere(node: &Node) -> AlarmsReport {
         }
     }
     alarms.sort_by(|a, b| (a.severity, &a.node, &a.text).cmp(&(b.severity, &b.node, &b.text)));
+    alarms.dedup();
     AlarmsReport { node: node.id().name.to_string(), alarms, unanswered }
 }
 
@@ -114,6 +115,7 @@ struct LocalChecks {
     raft: Option<Raft>,
     clock: Arc<dyn Clock>,
     tokens: TokenAlarm,
+    jobs: purlin::work::Alarms,
 }
 
 impl LocalChecks {
@@ -125,6 +127,7 @@ impl LocalChecks {
             raft: node.raft().cloned(),
             clock: Arc::clone(node.clock()),
             tokens: TokenAlarm::of(node),
+            jobs: node.job_alarms().clone(),
         }
     }
 
@@ -143,6 +146,10 @@ impl LocalChecks {
         for text in crate::history_alarm::texts(&self.transport, self.raft.as_ref()) {
             alarms.push(alarm("other_history", Severity::Error, text));
         }
+        alarms.extend(self.jobs.current().into_iter().map(|it| match it.is_error {
+            true => alarm(it.code, Severity::Error, it.text),
+            false => cluster_alarm(it.code, Severity::Warning, it.text),
+        }));
         let now = self.clock.wall();
         let validity = self.transport.tls().validity();
         if let Some(text) = validity.warning(now) {

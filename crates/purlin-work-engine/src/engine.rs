@@ -16,6 +16,7 @@ mod index;
 mod invariants;
 mod journal;
 mod listing;
+mod logs;
 mod names;
 mod queues;
 mod record;
@@ -35,7 +36,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use minicbor::{Decode, Encode};
 
-pub use self::snapshot::{Restore, RestoreError};
+pub use self::{
+    backup::jobs_in_backup,
+    snapshot::{Restore, RestoreError},
+};
 use self::{
     cron_entries::CronEntry,
     enqueue::Outbox,
@@ -196,6 +200,10 @@ impl Engine {
             }
             Command::LoadBackup { page } => self.load_backup(&page),
             Command::Adopt { kind, jobs, publish } => self.adopt(*kind, jobs, publish),
+            Command::Log { id, log } => {
+                self.store_log(id, *log);
+                Ok(Reply::Done)
+            }
         }
     }
 
@@ -218,6 +226,8 @@ impl Engine {
             Query::Workflows => QueryResult::Workflows(self.workflow_groups()),
             Query::Violations => QueryResult::Violations(self.check_invariants()),
             Query::Backup { cursor } => self.backup(*cursor),
+            Query::Logs(id) => QueryResult::Logs(self.job(*id)?.logs().to_vec()),
+            Query::Outboxes => QueryResult::Outboxes(self.outbox_views()),
         })
     }
 }

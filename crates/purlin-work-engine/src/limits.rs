@@ -18,6 +18,10 @@ pub const TAGS_MAX: usize = 16;
 pub const PRIORITY_MAX: u8 = 9;
 /// The errors kept for a job. The oldest is dropped.
 pub const ERRORS_MAX: usize = 10;
+/// The output kept of one try. The runner drops the start of a longer output.
+pub const LOG_BYTES_MAX: usize = 16 * 1024;
+/// The tries of a job whose output is kept. The oldest is dropped.
+pub const LOGS_MAX: usize = 10;
 /// The jobs of one command or batch, and the dependencies of one job.
 pub const JOBS_PER_COMMAND_MAX: usize = 10_000;
 /// The jobs of one claim or page. The rest needs another request.

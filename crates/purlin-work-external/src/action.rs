@@ -157,7 +157,8 @@ impl Action {
         match &self.effect {
             Effect::Command(command) => command.run(runners, job, values, stop).await,
             Effect::Request(request) => {
-                request.send(runners, &**job.work().clock(), values, stop).await
+                let log = |bytes: &[u8]| job.log_bytes(bytes);
+                request.send(runners, &**job.work().clock(), values, stop, &log).await
             }
         }
     }

@@ -120,7 +120,9 @@ impl Command {
             stop.await;
             was_stopped = true;
         };
-        let exited = program.run_once(&variables, *pause_max, pin!(stop)).await;
+        let job = job.clone();
+        let log = Arc::new(move |bytes: &[u8]| job.log_bytes(bytes));
+        let exited = program.run_once_copying(&variables, *pause_max, pin!(stop), log).await;
         let exited = exited.map_err(not_done)?;
         let output = if exited.stderr.bytes.is_empty() { &exited.stdout } else { &exited.stderr };
         let why = action::with_excerpt(&exited.description, output);

@@ -34,6 +34,7 @@ const JOB_KEYS: &[&str] = &[
     "rate",
     "limit",
     "encrypted",
+    "outlive_lease",
 ];
 /// Marks the stored cron entries that came from a file, and so are removed with their table.
 pub(crate) const CRON_PREFIX: &str = "file.";
@@ -159,8 +160,8 @@ impl WorkFile {
     }
 
     /// Returns the task that registers all definitions and runs the triggers. It retries while the
-    /// store is unavailable. An entry that the store refuses is logged by name and tried again each
-    /// minute. It delays only the entries that depend on it.
+    /// store is unavailable. An entry that the store refuses raises the alarm `work_file`, and
+    /// is tried again each minute. It delays only the entries that depend on it.
     ///
     /// # Errors
     /// `host` does not run commands although the file has some, or a trigger cannot subscribe.
@@ -288,6 +289,9 @@ fn parse_kind(name: &str, table: &Table<'_>, action: &Action) -> Parsed<Kind> {
         kind = kind.rate(count, per);
     }
     kind = parse_unique(table)?.into_iter().fold(kind, Kind::unique);
+    if table.switch("outlive_lease")? {
+        kind = kind.outlive_lease();
+    }
     Ok(if table.switch("encrypted")? { kind.encrypted() } else { kind })
 }
 

@@ -16,6 +16,7 @@ use crate::{
     file::{CRON_PREFIX, CronEntry, Queue},
 };
 
+const ALARM: &str = "work_file";
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const REFUSED_RETRY_DELAY: Duration = Duration::from_secs(60);
 
@@ -52,7 +53,12 @@ pub(crate) async fn serve(
     let mut registration = Registration { work, runners, stored, has_refusal: false, kinds };
     let register = async {
         loop {
-            match Box::pin(registration.pass(&file)).await {
+            let passed = Box::pin(registration.pass(&file)).await;
+            let text = passed.as_ref().err().map(|error| {
+                format!("the work file is not loaded completely, so its jobs may not run: {error}")
+            });
+            registration.work.alarms().set(ALARM, "", text);
+            match passed {
                 Ok(()) if !registration.has_refusal => break,
                 Ok(()) => sleep(REFUSED_RETRY_DELAY).await,
                 Err(_) => sleep(RETRY_DELAY).await,
@@ -119,9 +125,16 @@ impl Registration {
             return Ok(true);
         }
         match request.await {
-            Ok(_) => Ok(self.stored.insert(entry)),
+            Ok(_) => {
+                self.work.alarms().set(ALARM, &entry, None);
+                Ok(self.stored.insert(entry))
+            }
             Err(error) if error.advice() == Advice::GiveUp => {
                 tracing::error!(entry, %error, "an entry of the work file is refused; retrying in a minute");
+                let text = format!(
+                    "{entry} of the work file is not loaded, nor is what depends on it: {error}"
+                );
+                self.work.alarms().set(ALARM, &entry, Some(text));
                 self.has_refusal = true;
                 Ok(false)
             }

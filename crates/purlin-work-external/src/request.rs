@@ -92,12 +92,14 @@ impl Request {
     }
 
     /// The status alone decides the outcome, even if the body breaks off or `stop` interrupts it.
+    /// `log` receives the status and the body.
     pub(crate) async fn send(
         &self,
         runners: &Runners,
         clock: &dyn Clock,
         values: &str,
         mut stop: Stop<'_>,
+        log: &(dyn Fn(&[u8]) + Sync),
     ) -> Result<Json, Failure> {
         let request = self.build(values).map_err(Failure::Refused)?;
         // Errors omit the path and the query, which may hold secrets.
@@ -112,6 +114,8 @@ impl Request {
             response = client.send(request) => response.map_err(incomplete)?.into_parts(),
             () = &mut stop => return Err(Failure::Unknown(format!("{server} did not answer"))),
         };
+        let answered = format!("{server} answered {}", head.status);
+        log(format!("{answered}\n").as_bytes());
         let mut output = Tail::default();
         let is_complete = loop {
             let chunk = tokio::select! {
@@ -120,7 +124,10 @@ impl Request {
                 () = &mut stop => break false,
             };
             match chunk {
-                Ok(Some(chunk)) if output.dropped == 0 => output.push(&chunk),
+                Ok(Some(chunk)) if output.dropped == 0 => {
+                    log(&chunk);
+                    output.push(&chunk);
+                }
                 Ok(None) => break true,
                 Ok(Some(_)) | Err(_) => break false,
             }
@@ -128,7 +135,7 @@ impl Request {
         if head.status.is_success() {
             return Ok(action::result(&output, is_complete));
         }
-        let why = action::with_excerpt(&format!("{server} answered {}", head.status), &output);
+        let why = action::with_excerpt(&answered, &output);
         Err(failure(head.status, retry_after(&head.headers, clock.wall()), why))
     }
 }

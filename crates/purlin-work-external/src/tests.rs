@@ -128,7 +128,7 @@ async fn a_response_is_done_not_done_refused_or_unknown() {
     let (runners, values) = (Runners::default(), r#"{"args": "END", "job": {"key": "k7"}}"#);
     let call = async |response: &str| {
         let (clock, stop) = (SystemClock::new(), pin!(pending::<()>()));
-        let sent = request.send(&runners, &clock, values, stop);
+        let sent = request.send(&runners, &clock, values, stop, &|_| {});
         let (result, received) = tokio::join!(sent, respond(&listener, response));
         assert!(received.contains("idempotency-key: k7\r\n"));
         result.map(|json| serde_json::from_str::<Value>(&json).unwrap())
@@ -261,16 +261,17 @@ fn a_file_name_is_never_empty() {
 }
 
 /// Serves `text` on a node without keys.
-fn serve(text: &str) -> (TestWork, PubSub) {
+fn serve(text: &str) -> (TestWork, PubSub, purlin_work::Alarms) {
     let (work, id) = (TestWork::live(), NodeId::new("n2".parse().unwrap(), Incarnation(1)));
     let pubsub = PubSub::on_one_node(id.clone(), Limits::default(), Arc::clone(work.clock()));
     // A second node on the same store, because a `TestWork` always has an encryption key.
     let rng = purlin_core::Rng::from_seed(1);
     let settings = purlin_work::Settings::new(id, Arc::clone(work.clock()), rng);
     let keyless = purlin_work::Work::start(Arc::clone(work.store()), settings);
+    let alarms = keyless.alarms().clone();
     let host = Host::new(keyless, pubsub.clone());
     tokio::spawn(parse(text).unwrap().serve(host).unwrap());
-    (work, pubsub)
+    (work, pubsub, alarms)
 }
 
 #[tokio::test]
@@ -278,7 +279,7 @@ async fn numbers_keep_their_digits_from_a_message_to_the_result_of_a_workflow() 
     const NUMBERS: &str = "[1.10,2500000000000000000001,51.248178375505404]";
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("url = 'http://{}'", listener.local_addr().unwrap());
-    let (work, pubsub) = serve(&format!(
+    let (work, pubsub, _) = serve(&format!(
         "triggers = [{{topic = 't', workflow = 'w', key = '0'}}]\nworkflows.w.steps = [\
          {{name = 'a', {url}, body = '{{args}}\"END\"'}},\
          {{name = 'b', {url}, body = '{{steps.a}}\"END\"'}}]"
@@ -296,7 +297,7 @@ async fn numbers_keep_their_digits_from_a_message_to_the_result_of_a_workflow() 
 async fn a_refused_entry_does_not_stop_the_others() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("url = 'http://{}'", listener.local_addr().unwrap());
-    let (work, pubsub) = serve(&format!(
+    let (work, pubsub, alarms) = serve(&format!(
         "jobs.a = {{{url}, encrypted = true}}\njobs.b = {{{url}}}\n\
          triggers = [{{topic = 'a', job = 'a'}}]\n\
          cron.a = {{schedule = '@daily', job = 'a'}}\n\
@@ -305,6 +306,8 @@ async fn a_refused_entry_does_not_stop_the_others() {
     pubsub.publish("a", "secret".to_owned()).unwrap();
     assert!(respond(&listener, "200 OK\r\n\r\n").await.contains("purlin-job-tick: "));
     assert_eq!(work.cron_entries().await.unwrap().len(), 1);
+    let alarms = alarms.current();
+    assert!(matches!(&alarms[..], [it] if it.text.starts_with("jobs.a of the work")), "{alarms:?}");
     assert!(
         !format!("{:?}", work.list(purlin_work::JobFilter::default(), None).await.unwrap())
             .contains("secret")
@@ -316,20 +319,23 @@ async fn a_call_whose_body_stalls_after_a_2xx_is_done_at_its_timeout() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let action = action(&format!("url = 'http://{}/'", listener.local_addr().unwrap()));
     let Effect::Request(request) = &action.effect else { panic!("not a request") };
-    let mut connection = None;
+    let (mut connection, has_status) = (None, tokio::sync::Notify::new());
     let stop = async {
         let stream = connection.insert(listener.accept().await.unwrap().0);
         stream.read_u8().await.unwrap();
         stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\n").await.unwrap();
-        // Paused time advances only after the client has handled all that it received.
-        tokio::time::pause();
-        for _ in 0..100 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        has_status.notified().await;
     };
     let (runners, clock) = (Runners::default(), SystemClock::new());
-    let result = request.send(&runners, &clock, r#"{"args":1}"#, pin!(stop)).await;
+    let log = |_: &[u8]| has_status.notify_one();
+    let result = request.send(&runners, &clock, r#"{"args":1}"#, pin!(stop), &log).await;
     assert!(result.unwrap().contains("truncated"));
+}
+
+#[test]
+fn a_job_may_outlive_its_lease() {
+    let kind = parse("jobs.a = {command = ['x'], outlive_lease = true}").unwrap().jobs.remove(0).0;
+    assert_eq!(kind, kind.clone().outlive_lease());
 }
 
 #[test]

@@ -195,6 +195,7 @@ async fn run_step(
 ) -> Result<Json, JobError> {
     let own = StepValues { original_key: step.original_key(), root, input: &input };
     let values = action::values(step.job(), step.key(), step.attempt(), Some(own));
+    step.job().log(format_args!("[{}, try {}]", step.name(), step.attempt()));
     let mut reason = None;
     let stop = async { reason = Some(until_stop(&action, &step).await) };
     let result = action.run(&runners, step.job(), &values, pin!(stop)).await;

@@ -71,6 +71,7 @@ impl<C> Batcher<C> {
             command,
             Command::Record { .. }
                 | Command::StartChild { .. }
+                | Command::Log { .. }
                 | Command::Finish { .. }
                 | Command::Leave { .. }
         );

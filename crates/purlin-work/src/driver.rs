@@ -31,6 +31,8 @@ use crate::{
 const HOLD_MAX: Duration = Duration::from_millis(1);
 /// Timers stop while the machine is suspended, so the clock is read at least this often.
 const SLEEP_MAX: Duration = Duration::from_millis(250);
+/// How often the output of running jobs is stored.
+const LOG_INTERVAL: Duration = Duration::from_secs(2);
 const MESSAGES_MAX: usize = 4096;
 
 pub(crate) enum Message {
@@ -57,7 +59,12 @@ pub(crate) struct Driver {
     runner: Runner,
     batcher: Batcher<Caller>,
     outputs: Vec<Output>,
+    /// By the token with which each started.
     tasks: BTreeMap<u64, Task>,
+    /// When the output of running jobs is next queued.
+    logs_at: Instant,
+    /// Whether no batch was stored since that output was last queued. An outage then adds no more.
+    awaits_logs: bool,
     batch: Option<BoxFuture<'static, Executed>>,
     /// The commands of `batch` that came from the batcher.
     batched: Range<usize>,
@@ -75,6 +82,8 @@ impl Driver {
             inbox,
             outputs: Vec::new(),
             tasks: BTreeMap::new(),
+            logs_at: Instant::ZERO,
+            awaits_logs: false,
             batch: None,
             batched: 0..0,
             heartbeats: FuturesUnordered::new(),
@@ -116,6 +125,7 @@ impl Driver {
             self.receive(now, message);
         }
         self.step(now, Input::TimerFired, &None);
+        self.queue_logs(now);
         self.batcher.expire(now).into_iter().for_each(reject);
         self.publish_status();
         if self.batch.is_none() && self.held.is_none() && self.batcher.may_send() {
@@ -129,6 +139,18 @@ impl Driver {
             }
         }
         now
+    }
+
+    /// Needs no timer of its own, because the driver wakes every [`SLEEP_MAX`] while jobs run.
+    fn queue_logs(&mut self, now: Instant) {
+        if now < self.logs_at || self.awaits_logs {
+            return;
+        }
+        self.logs_at = now + LOG_INTERVAL;
+        for command in self.tasks.values().filter_map(|task| task.job.take_log()) {
+            self.batcher.push(now, command, None);
+            self.awaits_logs = true;
+        }
     }
 
     fn receive(&mut self, now: Instant, message: Message) {
@@ -176,6 +198,7 @@ impl Driver {
             }
         };
         metrics::counter!("purlin_work_commands_total").increment(commands.len() as u64);
+        self.awaits_logs = false;
         let (hold, released) = oneshot::channel();
         let hold = Some(Arc::new(hold));
         let mut callers = self.batcher.stored().into_iter();
@@ -223,11 +246,17 @@ impl Driver {
             Output::NotifyCancelled(token) => with_task(token, Task::notify_cancelled),
             Output::Interrupt(token) => with_task(token, Task::interrupt),
             Output::Abort(token) => with_task(token, Task::abort),
+            Output::Reclaimed { handler, token } => {
+                self.tasks.get(&handler).into_iter().for_each(|task| task.job.set_token(token));
+            }
             Output::Queue(command) => {
                 if let Command::Finish { token, ending, .. } = &command
-                    && let Some(task) = self.tasks.get(token)
+                    && let Some(task) = task_with(&self.tasks, *token)
                 {
                     task.report(now, ending);
+                    if let Some(log) = task.job.take_log() {
+                        self.batcher.push(now, log, None);
+                    }
                 }
                 self.batcher.push(now, command, None);
             }
@@ -240,7 +269,7 @@ impl Driver {
                 metrics::counter!("purlin_work_leases_lost_total").increment(1);
                 tracing::warn!(
                     jobs,
-                    "the job lease was not renewed in time, so this node stops its running jobs"
+                    "the job lease was not renewed in time, so this node stops the jobs that need it"
                 );
             }
             Output::Stuck { id, kind } => {
@@ -266,6 +295,11 @@ impl Driver {
     fn now(&self) -> Instant {
         self.work.clock().continuous()
     }
+}
+
+/// Finds the task whose latest claim has `token`.
+fn task_with(tasks: &BTreeMap<u64, Task>, token: u64) -> Option<&Task> {
+    tasks.get(&token).or_else(|| tasks.values().find(|task| task.job.token() == token))
 }
 
 fn reject((caller, error): (Caller, WorkError)) {

@@ -3,17 +3,18 @@
 use std::{
     fmt,
     sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
+use parking_lot::Mutex;
 use purlin_core::WallTime;
 use purlin_work_engine::{Command, JobDetail, JobId};
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
-use crate::{JobError, Work, WorkError, error::Verdict};
+use crate::{JobError, Kind, Work, WorkError, error::Verdict, log::LogBuffer};
 
 /// One try of a job, as its handler sees it. Cheap to clone.
 #[derive(Clone)]
@@ -22,6 +23,11 @@ pub struct Job(Arc<Context>);
 struct Context {
     work: Work,
     claimed: JobDetail,
+    /// Set when the handler starts.
+    kind: OnceLock<Kind>,
+    /// The token of the latest claim. A try that outlives its lease may get several.
+    token: AtomicU64,
+    log: Mutex<LogBuffer>,
     decrypted: Result<Option<String>, String>,
     cancelled: CancellationToken,
     cancel_requested: AtomicBool,
@@ -61,10 +67,11 @@ impl Job {
 
     /// Returns the fencing token, which is greater than that of every earlier claim.
     ///
-    /// Store it with your writes, and refuse a write with a smaller token.
+    /// Store it with your writes, and refuse a write with a smaller token. It rises during a try
+    /// that [outlives its lease](Kind::outlive_lease).
     #[must_use]
     pub fn token(&self) -> u64 {
-        self.0.claimed.job.token
+        self.0.token.load(Ordering::Relaxed)
     }
 
     /// Returns an idempotency key that is the same at every try.
@@ -138,6 +145,21 @@ impl Job {
         Ok(())
     }
 
+    /// Adds a line to the output of this try, which `purlin jobs logs` and the console show.
+    ///
+    /// It does not wait. The output is stored every two seconds, and with the try's result.
+    ///
+    /// # Limits
+    /// The last 16 KiB of each of the last ten tries are kept, as plain text.
+    pub fn log(&self, line: impl fmt::Display) {
+        self.log_bytes(format!("{line}\n").as_bytes());
+    }
+
+    /// Like [`Job::log`], for output that need not be UTF-8 or end with a line.
+    pub fn log_bytes(&self, bytes: &[u8]) {
+        self.0.log.lock().push(bytes);
+    }
+
     /// Completes when the handler must stop: on cancellation, timeout, drain or a lost lease. It
     /// also completes after the handler has returned, for tasks that the handler spawned.
     ///
@@ -153,7 +175,7 @@ impl Job {
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.0.observes_cancellation.store(true, Ordering::Relaxed);
-        self.0.cancelled.is_cancelled() || self.work().is_past_lease()
+        self.0.cancelled.is_cancelled() || self.is_past_lease()
     }
 
     /// Returns whether a user cancelled the job, as opposed to a timeout, a drain or a lost lease.
@@ -171,6 +193,9 @@ impl Job {
     pub(crate) fn new(work: Work, claimed: JobDetail) -> Self {
         Self(Arc::new(Context {
             decrypted: work.open(&claimed.job.kind, &claimed.job.args),
+            kind: OnceLock::new(),
+            token: claimed.job.token.into(),
+            log: Mutex::default(),
             cancelled: CancellationToken::new(),
             cancel_requested: claimed.job.cancel_requested.into(),
             observes_cancellation: false.into(),
@@ -181,6 +206,27 @@ impl Job {
 
     pub(crate) fn claimed(&self) -> &JobDetail {
         &self.0.claimed
+    }
+
+    pub(crate) fn set_kind(&self, kind: Kind) {
+        self.0.kind.get_or_init(|| kind);
+    }
+
+    pub(crate) fn set_token(&self, token: u64) {
+        self.0.token.store(token, Ordering::Relaxed);
+    }
+
+    /// Returns whether the handler must not be polled again, because its lease may have expired.
+    pub(crate) fn is_past_lease(&self) -> bool {
+        self.work().is_past_lease() && !self.0.kind.get().is_some_and(Kind::outlives_lease)
+    }
+
+    /// Returns the command that stores the output, if that has changed since the last call.
+    pub(crate) fn take_log(&self) -> Option<Command> {
+        let output = self.0.log.lock().take_change()?;
+        let is_secret =
+            self.0.decrypted != Ok(None) || self.0.kind.get().is_some_and(Kind::is_encrypted);
+        self.work().log_command(&self.0.claimed.job, output, is_secret)
     }
 
     pub(crate) fn decryption_error(&self) -> Option<&String> {

@@ -28,6 +28,7 @@ struct Options {
     spec: KindSpec,
     rules: EnqueueRules,
     backoff: Backoff,
+    outlives_lease: bool,
 }
 
 /// The options that the enqueuing node applies. They are stored with the kind, for nodes without
@@ -81,7 +82,7 @@ impl Kind {
         self.with(|options| options.rules.tags.push(tag.into()))
     }
 
-    /// Encrypts the arguments with the node's [`Keys`](crate::Keys).
+    /// Encrypts the arguments and the [output](crate::Job::log) with the node's [`Keys`](crate::Keys).
     ///
     /// Results, errors, metadata and the [`per`](Self::per) argument stay readable. Unique
     /// arguments are stored as an unsalted hash, which does not hide a value that can be guessed.
@@ -110,6 +111,17 @@ impl Kind {
     /// Runs at most `limit` jobs at once, in the whole cluster.
     pub fn limit(self, limit: u32) -> Self {
         self.with(|options| options.spec.limit = Some(limit))
+    }
+
+    /// Lets a running job continue when its node cannot renew the lease, as in an outage of the
+    /// store. Another node may then start the job too, so two tries can overlap.
+    ///
+    /// When the store returns, the node claims the job again for the same try, and so keeps its
+    /// result. If the job has gone to another node, the result is refused, and the handler is
+    /// stopped after one more lease. [`Job::progress`](crate::Job::progress) fails in the meantime.
+    /// A workflow cannot have this option.
+    pub fn outlive_lease(self) -> Self {
+        self.with(|options| options.outlives_lease = true)
     }
 
     /// Marks the jobs as workflows. A cancellation only notifies their handler.
@@ -179,6 +191,10 @@ impl Kind {
         self.0.rules.encrypted
     }
 
+    pub(crate) fn outlives_lease(&self) -> bool {
+        self.0.outlives_lease
+    }
+
     pub(crate) fn retry_delay(&self, attempt: u32, random: u64) -> Duration {
         self.0.backoff.delay(attempt, random)
     }
@@ -189,7 +205,8 @@ impl Kind {
         KindSpec { options: options.into(), ..self.0.spec.clone() }
     }
 
-    /// Reads the options that a node has registered. They lack the backoff.
+    /// Reads the options that a node has registered. They lack the backoff and
+    /// [`outlive_lease`](Self::outlive_lease).
     ///
     /// # Errors
     /// The options are of a newer release.
@@ -197,7 +214,7 @@ impl Kind {
         let rules = serde_json::from_str::<Option<EnqueueRules>>(&spec.options);
         match rules.map(Option::unwrap_or_default) {
             Ok(rules) if rules.version <= RULES_VERSION => {
-                Ok(Self(Arc::new(Options { spec, rules, backoff: Backoff::default() })))
+                Ok(Self(Arc::new(Options { spec, rules, ..Options::default() })))
             }
             _ => Err(WorkError::Invalid(format!(
                 "kind {:?} has options of a newer release: enqueue it on an upgraded node",

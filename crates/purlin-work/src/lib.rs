@@ -32,6 +32,7 @@
 //! - [`store`]: the back ends, which store the commands of the [`engine`]
 
 mod adoption;
+mod alarms;
 mod archive;
 mod backoff;
 mod batcher;
@@ -49,9 +50,11 @@ mod job;
 mod json;
 mod keys;
 mod kind;
+mod log;
 #[cfg(feature = "postgres")]
 pub mod outbox;
 mod queue;
+mod restore;
 mod runner;
 pub mod store;
 mod task;
@@ -61,6 +64,7 @@ mod work;
 mod worker;
 pub mod workflow;
 
+pub use alarms::{Alarm, Alarms};
 pub use archive::Archive;
 pub use backoff::Backoff;
 pub use cron::Cron;
@@ -73,7 +77,7 @@ pub use kind::{Kind, Unique};
 pub use purlin_macros::{worker, workflow};
 pub use purlin_work_engine::{
     self as engine, CronView, JobDetail, JobFilter, JobId, JobPage, JobState, JobView,
-    MissedTicks as Missed, QueueView, RunIf, Why,
+    MissedTicks as Missed, QueueView, RunIf, TryLog, Why,
 };
 pub use queue::Queue;
 #[cfg(feature = "postgres")]

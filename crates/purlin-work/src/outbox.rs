@@ -31,6 +31,7 @@
 
 mod drain;
 mod link;
+mod monitor;
 
 use std::sync::Arc;
 

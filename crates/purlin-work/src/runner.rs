@@ -3,16 +3,20 @@
 //! A *session* is one registration with one lease, which follows the schedule of
 //! [`purlin_services::keeper`]. Unlike a keeper's lease, it is also renewed by each claim, and is
 //! not renewed while no job runs. After losing the lease, the runner stops all handlers and starts
-//! a new session.
+//! a new session. The exceptions are in [`detached`].
 //!
 //! No other node can claim the jobs of a store that belongs to this node. There the lease ends only
 //! when the store says so, and handlers keep running while it is unavailable.
 
 mod claim;
+mod detached;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use purlin_core::{Instant, Rng};
 use purlin_services::keeper::{grace_period, renewal_interval, usable_for};
@@ -66,6 +70,11 @@ pub(crate) enum Output {
     /// Ask the handler to return, or drop it if it does not observe cancellation.
     Interrupt(u64),
     Abort(u64),
+    /// The handler that started with the token `handler` continues under `token`.
+    Reclaimed {
+        handler: u64,
+        token: u64,
+    },
     /// Queue the command behind the node's earlier commands, and repeat it until it is stored.
     Queue(Command),
     /// Send the heartbeat once, outside the batches, because a batch may hang.
@@ -115,6 +124,10 @@ pub(crate) struct Runner {
     kinds: Vec<Kind>,
     /// The claims by fencing token, until their ending is stored.
     claims: BTreeMap<u64, Claim>,
+    /// The tokens of the claims that continue after their session has ended.
+    detached: BTreeSet<u64>,
+    /// When the claims that are still detached are stopped.
+    abandon_at: Option<Instant>,
     cancelling: Vec<u64>,
     /// The tokens and kinds of stuck handlers.
     stuck: Vec<(u64, Kind)>,
@@ -146,6 +159,8 @@ impl Runner {
             paused: false,
             kinds: Vec::new(),
             claims: BTreeMap::new(),
+            detached: BTreeSet::new(),
+            abandon_at: None,
             cancelling: Vec::new(),
             stuck: Vec::new(),
             settled: 0,
@@ -163,7 +178,7 @@ impl Runner {
     pub(crate) fn step(&mut self, now: Instant, input: Input, out: &mut Vec<Output>) {
         // This comes first, so that a late renewal cannot revive the lease.
         if self.needs_lease() && now >= self.usable_until {
-            self.lose_lease(now, out);
+            self.lease_lapsed(now, out);
         }
         match input {
             Input::Offered { kinds, queues } => {
@@ -177,7 +192,9 @@ impl Runner {
                 if self.stuck.extract_if(.., |(stuck, _)| *stuck == token).count() > 0 {
                     self.register_again(now);
                 }
-                self.finish(token, result, out);
+                let reclaimed = || self.claims.iter().find(|(_, claim)| claim.handler == token);
+                let claim = self.claims.get_key_value(&token).or_else(reclaimed);
+                self.finish(claim.map_or(token, |(token, _)| *token), result, out);
             }
             Input::CancelRequested(tokens) => self.cancel(now, &tokens, out),
             Input::Unregistered(session) if self.is_current(&session) => self.lose_lease(now, out),
@@ -204,8 +221,12 @@ impl Runner {
     pub(crate) fn claim_after(&mut self, batch: &[Command]) -> Option<Command> {
         let registers =
             matches!(batch.first(), Some(Command::Register(spec)) if spec.id == self.spec.id);
-        let frees_nothing =
-            |command| matches!(command, &Command::Record { .. } | &Command::Progress { .. });
+        let frees_nothing = |command: &Command| {
+            matches!(
+                command,
+                Command::Record { .. } | Command::Progress { .. } | Command::Log { .. }
+            )
+        };
         let is_useful = self.claim_sent || !batch.iter().all(frees_nothing);
         ((registers || self.phase == Phase::Registered) && is_useful).then(|| {
             self.claim_sent = true;
@@ -216,9 +237,10 @@ impl Runner {
 
     /// Returns when to send [`Input::TimerFired`].
     pub(crate) fn wake_at(&self, now: Instant) -> Option<Instant> {
-        let lease = self.needs_lease().then(|| self.heartbeat_at.min(self.usable_until));
+        let lapse = Some(self.usable_until).filter(|&at| at > now);
+        let lease = earliest(Some(self.heartbeat_at), lapse).filter(|_| self.needs_lease());
         let register = self.register_at.filter(|&at| at > now);
-        [lease, register, self.drain_at, self.check_at].into_iter().flatten().min()
+        [lease, register, self.drain_at, self.check_at, self.abandon_at].into_iter().flatten().min()
     }
 
     /// Returns the time after which no handler may run, unless the lease is renewed.
@@ -264,10 +286,14 @@ impl Runner {
                 let ending = Ending::Park { reason: refusal.message };
                 out.push(Output::Queue(Command::Finish { id, token, ending }));
             }
-            (Command::Finish { token, .. }, _) => {
-                self.claims.remove(&token);
-                self.cancelling.retain(|&cancelling| cancelling != token);
+            (Command::Finish { token, .. }, Reply::Refused(refusal))
+                if refusal.kind == RefusalKind::Fenced
+                    && !self.spec.draining
+                    && self.claims.get(&token).is_some_and(|claim| claim.outliving.is_some()) =>
+            {
+                self.detached.insert(token);
             }
+            (Command::Finish { token, .. }, _) => self.forget(token),
             (Command::Leave { .. }, _) => self.leaves_pending -= 1,
             (Command::Claim { runner, .. } | Command::Heartbeat { runner, .. }, reply)
                 if self.is_current(&runner) =>
@@ -289,6 +315,8 @@ impl Runner {
                 for job in jobs {
                     self.start(now, job, out);
                 }
+                let is_due = (!self.detached.is_empty()).then(|| now + self.lease);
+                self.abandon_at = is_due.map(|at| self.abandon_at.unwrap_or(at));
             }
             Reply::Renewed { cancel, lost } => {
                 self.cancel(now, &cancel, out);
@@ -302,6 +330,9 @@ impl Runner {
 
     fn start(&mut self, now: Instant, claimed: JobDetail, out: &mut Vec<Output>) {
         let (job, token) = (&claimed.job, claimed.job.token);
+        if self.reattach(job, out) {
+            return;
+        }
         let kind = self.kinds.iter().find(|kind| kind.name() == job.kind);
         let Some(kind) = kind.filter(|_| !self.spec.draining) else {
             return out.push(Output::Queue(Command::Finish {
@@ -322,7 +353,7 @@ impl Runner {
                 && !self.cancelling.contains(&token)
             {
                 self.cancelling.push(token);
-                out.push(Output::NotifyCancelled(token));
+                out.push(Output::NotifyCancelled(claim.handler));
                 // A workflow keeps running, because it has to compensate.
                 if !claim.kind.is_workflow() {
                     self.stop(now, &[token], StopReason::Cancelled, out);
@@ -337,9 +368,10 @@ impl Runner {
                 && claim.stage == Stage::Running
             {
                 claim.stage = Stage::Interrupted(reason);
+                claim.outliving.take_if(|_| reason == StopReason::Released);
                 claim.deadline = Some(now + grace_period(self.lease));
                 self.check_at = earliest(self.check_at, claim.deadline);
-                out.push(Output::Interrupt(*token));
+                out.push(Output::Interrupt(claim.handler));
             }
         }
     }
@@ -360,10 +392,14 @@ impl Runner {
             out.push(Output::Heartbeat(Command::Heartbeat {
                 runner,
                 settled,
-                held: self.tokens(),
+                held: self.attached().map(|(token, _)| *token).collect(),
             }));
         }
+        if self.abandon_at.take_if(|at| *at <= now).is_some() {
+            self.abandon_detached(now, out);
+        }
         if self.drain_at.take_if(|at| *at <= now).is_some() {
+            self.abandon_detached(now, out);
             self.stop(now, &self.tokens(), StopReason::Released, out);
         }
         if self.check_at.is_some_and(|at| at <= now) {
@@ -383,11 +419,11 @@ impl Runner {
             Stage::Interrupted(reason) => {
                 claim.stage = Stage::Aborted(reason);
                 claim.deadline = Some(now + grace_period(self.lease));
-                out.push(Output::Abort(token));
+                out.push(Output::Abort(claim.handler));
             }
             Stage::Aborted(_) => {
                 out.push(Output::Stuck { id: claim.id, kind: claim.kind.clone() });
-                self.stuck.push((token, claim.kind.clone()));
+                self.stuck.push((claim.handler, claim.kind.clone()));
                 self.register_again(now);
                 self.finish(token, None, out);
             }
@@ -397,16 +433,20 @@ impl Runner {
 
     fn lose_lease(&mut self, now: Instant, out: &mut Vec<Output>) {
         self.phase = Phase::Stopping;
-        if !self.claims.is_empty() {
-            out.push(Output::LeaseLost { jobs: self.claims.len() });
+        self.detach();
+        let tokens: Vec<u64> = self.attached().map(|(token, _)| *token).collect();
+        if !tokens.is_empty() {
+            out.push(Output::LeaseLost { jobs: tokens.len() });
         }
-        self.stop(now, &self.tokens(), StopReason::Released, out);
+        self.stop(now, &tokens, StopReason::Released, out);
     }
 
     /// `Leave` makes the session's jobs available, so it must follow the end of all handlers.
     fn end_session_if_idle(&mut self, now: Instant, out: &mut Vec<Output>) {
+        let has_ended = |claim: &Claim| claim.stage == Stage::Ended;
         let ends = match self.phase {
-            Phase::Stopping => self.claims.values().all(|claim| claim.stage == Stage::Ended),
+            Phase::Stopping if self.spec.draining => self.claims.values().all(has_ended),
+            Phase::Stopping => self.attached().map(|(_, claim)| claim).all(has_ended),
             Phase::Unregistered | Phase::Registered => self.spec.draining && self.claims.is_empty(),
             Phase::Drained => false,
         };
@@ -420,7 +460,7 @@ impl Runner {
         self.phase = if self.spec.draining { Phase::Drained } else { Phase::Unregistered };
         self.spec.id.session += 1;
         (self.settled, self.claim_sent, self.usable_until) = (0, false, Instant::ZERO);
-        self.claims.clear();
+        self.claims.retain(|token, _| self.detached.contains(token));
         self.cancelling.clear();
         self.register_again(now);
     }
@@ -437,6 +477,17 @@ impl Runner {
         self.claims.keys().copied().collect()
     }
 
+    /// Returns the claims of the current session.
+    fn attached(&self) -> impl Iterator<Item = (&u64, &Claim)> {
+        self.claims.iter().filter(|(token, _)| !self.detached.contains(token))
+    }
+
+    fn forget(&mut self, token: u64) {
+        self.claims.remove(&token);
+        self.detached.remove(&token);
+        self.cancelling.retain(|&cancelling| cancelling != token);
+    }
+
     fn is_in_session(&self) -> bool {
         matches!(self.phase, Phase::Unregistered | Phase::Registered)
     }
@@ -446,7 +497,7 @@ impl Runner {
     }
 
     fn needs_lease(&self) -> bool {
-        self.phase == Phase::Registered && !self.claims.is_empty()
+        self.phase == Phase::Registered && self.claims.len() > self.detached.len()
     }
 }
 

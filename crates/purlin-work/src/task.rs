@@ -25,7 +25,7 @@ pub(crate) fn is_in_handler() -> bool {
 
 /// A running handler. Dropping it aborts the handler.
 pub(crate) struct Task {
-    job: Job,
+    pub(crate) job: Job,
     started_at: Instant,
     handle: JoinHandle<()>,
 }
@@ -100,7 +100,7 @@ impl Completion {
         let mut running = pin!(run_handler(job));
         let within_lease = poll_fn(|cx| {
             // After a pause of the process, this task may run before the driver does.
-            if job.work().is_past_lease() {
+            if job.is_past_lease() {
                 return Poll::Ready(None);
             }
             let poll = running.poll_unpin(cx);
@@ -115,13 +115,14 @@ impl Completion {
 
 impl Drop for Completion {
     fn drop(&mut self) {
-        let (token, result) = (self.job.token(), self.result.take());
+        let (token, result) = (self.job.claimed().job.token, self.result.take());
         self.job.work().send(Message::Input(Input::HandlerEnded { token, result }));
     }
 }
 
 async fn run_handler(job: &Job) -> HandlerResult {
     let (kind, handler) = job.work().inner.worker.lock().find(job.kind()).cloned()?;
+    job.set_kind(kind.clone());
     let reason = match job.decryption_error() {
         Some(error) if kind.is_workflow() => error.clone(),
         // Another node may have the key.

@@ -25,7 +25,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Archive, Keys, WorkError, Worker,
+    Alarms, Archive, Keys, WorkError, Worker,
     backoff::millis,
     driver::{Delivery, Driver, Message},
     duties,
@@ -124,6 +124,7 @@ pub(crate) struct Inner {
     pub(crate) worker: Mutex<Worker>,
     pub(crate) workflows: crate::workflow::Registry,
     pub(crate) waiters: Waiters,
+    pub(crate) alarms: Alarms,
     pub(crate) status: watch::Sender<Status>,
     /// The continuous time after which no handler may be polled.
     pub(crate) must_stop_at_ms: AtomicU64,
@@ -177,6 +178,7 @@ impl Work {
             worker: Mutex::default(),
             workflows: crate::workflow::Registry::default(),
             waiters: Waiters::default(),
+            alarms: Alarms::default(),
             status: watch::Sender::new(Status::default()),
             must_stop_at_ms: AtomicU64::new(0),
             stopped: CancellationToken::new(),

@@ -1,12 +1,14 @@
 //! Handlers, and their registration on a node.
 
-use std::{fmt, future::Future, pin::Pin, sync::Arc};
+use std::{fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use purlin_core::Fnv1a;
 use purlin_work_engine::{Command, Engine, Now, RunnerSpec};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{Cron, Job, JobError, Kind, Work, WorkError, driver::Message, runner::Input};
+
+const ADOPTION_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// One try of a job. Its result is JSON text.
 pub type Running = Pin<Box<dyn Future<Output = Result<String, JobError>> + Send>>;
@@ -30,6 +32,8 @@ pub struct Worker {
     handlers: Vec<(Kind, Arc<dyn Handler>)>,
     queues: Vec<(String, u32)>,
     cron: Vec<Cron>,
+    /// The kinds that the node does not offer yet, because their early jobs are not adopted.
+    withheld: Vec<String>,
     /// How often the node has added handlers.
     registrations: u64,
 }
@@ -117,9 +121,15 @@ impl Work {
         self.validate(&worker)?;
         let cron = std::mem::take(&mut worker.cron);
         // No node may claim these jobs until they have the options of their kind.
-        let adopted = Box::pin(self.adopt_early_jobs(worker.kinds())).await;
-        self.add_handlers(worker)?;
-        adopted?;
+        let mut adopting = worker.kinds();
+        adopting.retain(Kind::changes_new_jobs);
+        if Box::pin(self.adopt_early_jobs(&adopting)).await.is_ok() {
+            self.add_handlers(worker)?;
+        } else {
+            worker.withheld = adopting.iter().map(|kind| kind.name().to_owned()).collect();
+            self.add_handlers(worker)?;
+            self.spawn(Box::pin(self.unowned().offer_after_adoption(adopting)));
+        }
         // The registration is stored at the latest with this command.
         Box::pin(self.tick_once_formed()).await?;
         let refusal = self.inner.status.borrow().refusal.clone();
@@ -145,6 +155,11 @@ impl Work {
                     "kind {name:?} has two handlers: rename one"
                 )));
             }
+            if kind.is_workflow() && kind.outlives_lease() {
+                return Err(WorkError::Invalid(format!(
+                    "workflow {name:?} cannot outlive its lease, because each step needs the store"
+                )));
+            }
             if kind.is_encrypted() {
                 self.inner.keys.require(name)?;
             }
@@ -162,6 +177,16 @@ impl Work {
         Ok(())
     }
 
+    /// Repeats an adoption for which the store was unreachable, and then offers its kinds.
+    async fn offer_after_adoption(self, kinds: Vec<Kind>) {
+        while Box::pin(self.adopt_early_jobs(&kinds)).await.is_err() {
+            tokio::time::sleep(ADOPTION_RETRY_DELAY).await;
+        }
+        let mut all = self.inner.worker.lock();
+        all.withheld.retain(|name| kinds.iter().all(|kind| kind.name() != name));
+        self.offer(&mut all);
+    }
+
     fn add_handlers(&self, new: Worker) -> Result<(), WorkError> {
         let mut all = self.inner.worker.lock();
         if self.inner.stopped.is_cancelled() {
@@ -169,20 +194,28 @@ impl Work {
         }
         let is_replaced = |(kind, _): &mut (Kind, _)| new.find(kind.name()).is_some();
         let _replaced: Vec<_> = all.handlers.extract_if(.., is_replaced).collect();
+        all.withheld.retain(|name| new.find(name).is_none());
+        all.withheld.extend(new.withheld);
         all.handlers.extend(new.handlers);
         all.queues.retain(|(old, _)| new.queues.iter().all(|(name, _)| name != old));
         all.queues.extend(new.queues);
+        self.offer(&mut all);
+        // Dropping a handler runs the application's code, which must not hold this lock.
+        drop(all);
+        Ok(())
+    }
+
+    fn offer(&self, all: &mut Worker) {
         all.registrations += 1;
         // No hash of the code covers the types inside the arguments. So each registration is its
         // own version, and a job that it cannot decode is offered to every other.
         let registration = format!("{:?} {}", self.inner.runner.id, all.registrations);
         let version = Fnv1a::hash(registration.as_bytes());
+        let mut kinds = all.kinds();
+        kinds.retain(|kind| all.withheld.iter().all(|name| name != kind.name()));
         self.send(Message::Input(Input::Offered {
-            kinds: all.kinds().into_iter().map(|kind| kind.or_version(version)).collect(),
+            kinds: kinds.into_iter().map(|kind| kind.or_version(version)).collect(),
             queues: all.queues.clone(),
         }));
-        // Dropping a handler runs the application's code, which must not hold this lock.
-        drop(all);
-        Ok(())
     }
 }

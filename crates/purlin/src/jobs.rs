@@ -172,17 +172,17 @@ impl JobService {
         }
     }
 
+    #[cfg(feature = "cluster")]
+    pub(crate) fn alarms(&self) -> &purlin_work::Alarms {
+        self.work.alarms()
+    }
+
     /// Describes why the outbox is not drained completely.
     #[cfg(all(feature = "postgres", feature = "review"))]
     pub(crate) fn outbox_problem(&self) -> Option<String> {
-        let status = match self.outbox.lock().as_ref()? {
-            Ok(outbox) => outbox.status(),
-            Err(error) => return Some(error.to_string()),
-        };
-        let count = status.failed_rows;
-        status
-            .error
-            .or_else(|| status.first_failure.map(|why| format!("{count} refused rows: {why}")))
+        let mut alarms = self.work.alarms().current().into_iter();
+        startup::outbox_problem(&self.outbox)
+            .or_else(|| alarms.find(|alarm| alarm.code == "outbox").map(|alarm| alarm.text))
     }
 
     /// Stops claiming jobs, waits for running jobs for up to `grace`, and releases the rest.

@@ -61,11 +61,24 @@ Examples:
         /// The job's id, or KIND:KEY
         id: String,
     },
+    /// Print the output of a job's latest tries
+    #[command(after_help = "\
+Examples:
+  purlin jobs logs 42
+  purlin jobs logs 42 --json | jq -r '.tries[-1].text'
+
+The last 16 KiB of each of the last ten tries are kept. A running try is stored every two seconds.
+Needs the token.")]
+    Logs {
+        /// The job's id, or KIND:KEY
+        id: String,
+    },
     /// Cancel jobs or workflows, even while they run
     #[command(after_help = "\
 Examples:
   purlin jobs cancel 42 43
   purlin jobs cancel --queue mail --state scheduled
+  purlin jobs cancel --kind receipt --arg order=7
 
 A workflow compensates its finished steps. `purlin jobs ls` shows what a filter selects.
 Needs the token. The exit code is 1 if none of the given ids can be cancelled.")]
@@ -399,9 +412,6 @@ pub(crate) struct ShowArgs {
 pub(crate) struct ListArgs {
     #[command(flatten)]
     pub(crate) filter: FilterArgs,
-    /// Only with this argument, such as order=7 or to.name=Ada; may be given several times
-    #[arg(long, value_name = "PATH=VALUE", value_parser = pair)]
-    pub(crate) arg: Vec<(String, String)>,
     /// Most rows
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) limit: u32,
@@ -445,6 +455,9 @@ pub(crate) struct FilterArgs {
     /// Only the jobs of this workflow or batch
     #[arg(long, value_name = "ID")]
     pub(crate) parent: Option<u64>,
+    /// Only with this argument, such as order=7 or to.name=Ada; may be given several times
+    #[arg(long, value_name = "PATH=VALUE", value_parser = pair)]
+    pub(crate) arg: Vec<(String, String)>,
 }
 
 fn state(text: &str) -> Result<String, String> {

@@ -1,7 +1,7 @@
 //! Prints jobs and journals as text.
 
 use purlin::work::engine::{
-    EntryKind, EntryState, JobDetail, JobState, JobView, JournalEntry, Json,
+    EntryKind, EntryState, JobDetail, JobState, JobView, JournalEntry, Json, TryLog,
 };
 use serde_json::{Value, json};
 
@@ -115,6 +115,31 @@ pub(super) fn detail(
     }
     output.line("")?;
     table(&["STEP", "STATE", "TYPE", "TRIES", "START", "TOOK", "RESULT"], &rows, output)
+}
+
+/// Prints the response of `GET /v1/jobs/{id}/logs`.
+pub(super) fn logs(response: &str, output: &mut Output) -> CommandResult {
+    #[derive(serde::Deserialize)]
+    struct Logs {
+        tries: Vec<TryLog>,
+    }
+    let Logs { tries } = parse(response)?;
+    if tries.is_empty() {
+        output.note("no output is stored: the job has written none, or it was dropped for space");
+    }
+    for log in tries {
+        let started = date_time(log.started_at);
+        let mut title = format!("--- try {} on {}, started {started}", log.attempt, log.node);
+        if log.dropped_bytes > 0 {
+            title += &format!(", without its first {} bytes", log.dropped_bytes);
+        }
+        output.line(&output.styled(Tone::Quiet, &title))?;
+        let no_key = "(encrypted with a key that is not in this node's work.key_file)";
+        for line in if log.encrypted { no_key } else { &log.text }.lines() {
+            output.line(&output.sanitize(line))?;
+        }
+    }
+    Ok(())
 }
 
 fn journal_row(entry: &JournalEntry, origin: u64) -> Row {

@@ -43,5 +43,6 @@ fn a_repeated_file_is_enqueued_once() {
     }
     let listed = user.expect_exit(0, "jobs ls --tag new --all --json");
     assert_eq!(listed.matches(r#""state":"scheduled""#).count(), 1_001);
+    assert_eq!(user.expect_exit(0, "jobs cancel --arg name=Bob"), "cancelled 0 jobs");
     assert_eq!(user.expect_exit(0, "jobs cancel --tag new"), "cancelled 1001 jobs");
 }

@@ -61,6 +61,7 @@ fn jobs_and_steps_that_time_out_are_terminated_and_keep_their_output() {
         cluster.sandbox.wait_for_output(&format!("jobs enqueue {kind}"), "");
         let show = format!("--output json jobs show {id}");
         cluster.sandbox.wait_for_output(&show, &format!("timed out after 3s: {end}: stopping"));
+        cluster.sandbox.wait_for_output(&format!("jobs logs {id}"), "stopping");
     }
 }
 

@@ -12,7 +12,8 @@ use super::{Grammar, handler::Handler, suggest};
 use crate::{method::parse_duration, server::Errors};
 
 /// The options that take no value. `unique` may have one, and all others need one.
-const FLAGS: [&str; 6] = ["skip_unfinished", "encrypted", "replace", "pivot", "strict", "by_key"];
+const FLAGS: [&str; 7] =
+    ["skip_unfinished", "encrypted", "outlive_lease", "replace", "pivot", "strict", "by_key"];
 
 #[derive(Default)]
 pub(super) struct Options {
@@ -105,7 +106,7 @@ impl Options {
         let call = |(name, value): &(Ident, Option<Expr>)| {
             let arguments = match (name.to_string().as_str(), value) {
                 ("queue" | "tries" | "backoff" | "priority" | "tag" | "limit", _) => quote!(#value),
-                ("encrypted" | "pivot" | "strict" | "by_key", _) => quote!(),
+                ("encrypted" | "outlive_lease" | "pivot" | "strict" | "by_key", _) => quote!(),
                 ("timeout", Some(value)) => duration(value)?,
                 ("rate", Some(value)) => rate(value)?,
                 ("per", Some(value)) => argument(handler, value)?.into_token_stream(),

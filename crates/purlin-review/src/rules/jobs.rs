@@ -1,7 +1,7 @@
 //! Rules on jobs and workflows.
 
 use super::{Evaluation, Rule};
-use crate::{Reply, WorkFacts, text};
+use crate::{WorkFacts, text};
 
 pub(super) const RULES: &[(&str, Rule)] = &[
     ("JOBS-001", unavailable),
@@ -25,7 +25,6 @@ fn each_store(run: &mut Evaluation<'_>, rule: fn(&mut Evaluation<'_>, &WorkFacts
 }
 
 fn unavailable(run: &mut Evaluation<'_>) {
-    unread_outbox(run);
     run.each_node(&|run, node| {
         let work = node.work.as_ref()?;
         for (part, problem) in [("job store", &work.error), ("outbox", &work.outbox)] {
@@ -35,26 +34,6 @@ fn unavailable(run: &mut Evaluation<'_>) {
         }
         Some(())
     });
-}
-
-/// Fails for each node that inserts into an outbox, if all members report that they drain none.
-fn unread_outbox(run: &mut Evaluation<'_>) {
-    let members = run.facts.members.iter().map(|member| match &member.reply {
-        Reply::Facts(node) => (&*member.name, node.work.as_ref()),
-        _ => (&*member.name, None),
-    });
-    if !members.clone().all(|(_, work)| work.is_some_and(|it| it.drains_outbox == Some(false))) {
-        return;
-    }
-    for (name, _) in members.filter(|(_, work)| work.is_some_and(|it| it.fills_outbox)) {
-        run.node = Some(name);
-        run.fail(
-            "outbox: this node uses enqueue_in, but no member reads the table: set \
-             work.outbox_url_file"
-                .to_owned(),
-        );
-    }
-    run.node = None;
 }
 
 fn violations(run: &mut Evaluation<'_>, work: &WorkFacts) {

@@ -110,7 +110,8 @@ pub struct RestoreRequest {
 pub struct RestoreReport {
     /// The number of records whose time to live has ended since the backup.
     pub expired: u64,
-    /// The values that were refused and the programs that failed to start, each with the reason.
+    /// The values that were refused, the jobs that are missing and the programs that failed to
+    /// start, each with the reason.
     pub failed: BTreeMap<String, String>,
 }
 

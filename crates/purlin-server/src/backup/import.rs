@@ -113,8 +113,10 @@ pub(crate) async fn write(
             }
             Record::Sequence { name, last } => sequences.push((name, last)),
             Record::Jobs { page, .. } => {
-                let refusal = load_jobs(host.node().jobs(), page.into()).await?;
-                report.failed.extend(refusal.map(|why| ("jobs".to_owned(), why)));
+                let work = host.node().jobs();
+                if let Some(why) = load_jobs(work, page.to_vec()).await? {
+                    report.failed.extend(missing_jobs(work, &page, why).await?);
+                }
             }
             Record::Crdt(entry) => crdts.push(entry),
             Record::Flag(entry) => flags.push(entry),
@@ -147,6 +149,19 @@ async fn load_jobs(work: &Work, page: Vec<u8>) -> Result<Option<String>, WorkErr
         Err(error @ StoreError::TooLarge(_)) => Ok(Some(error.to_string())),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Names each job of a refused page that the store does not have, with the reason.
+async fn missing_jobs(
+    work: &Work,
+    page: &[u8],
+    why: String,
+) -> Result<Vec<(String, String)>, WorkError> {
+    let named = |id| (format!("job {id}"), format!("its page of the backup was refused: {why}"));
+    Ok(match Box::pin(work.missing_jobs(page)).await? {
+        Some(ids) => ids.into_iter().map(named).collect(),
+        None => vec![("jobs".to_owned(), why)],
+    })
 }
 
 fn coordinator(host: &NodeAdapter) -> Result<Coordinator, Problem> {
@@ -249,6 +264,19 @@ mod tests {
     use purlin::work::testing::TestWork;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refused_page_reports_each_job_that_is_missing() {
+        let (old, new) = (TestWork::manual(), TestWork::manual());
+        for (work, kinds) in [(&old, &["a", "a", "a"][..]), (&new, &["a", "b"][..])] {
+            work.enqueue_all(kinds.iter().map(|kind| work.job(kind, &()))).await.unwrap();
+        }
+        let answer = old.query(Query::Backup { cursor: Some(0) }).await.unwrap();
+        let purlin::work::engine::QueryResult::Backup { page, .. } = answer else { panic!() };
+        let why = load_jobs(&new, page.to_vec()).await.unwrap().unwrap();
+        let missing = missing_jobs(&new, &page, why).await.unwrap();
+        assert_eq!(Vec::from_iter(missing.iter().map(|it| &it.0)), ["job 2", "job 3"]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_large_page_of_jobs_reaches_the_store_and_never_aborts_the_restore() {

@@ -11,8 +11,8 @@ use axum::{
 use purlin::work::{
     Work, WorkError,
     engine::{
-        Action, Command, Enqueued, JobDetail, JobEvent, JobFilter, JobPage, KindView, NewJob,
-        Query, QueryResult, Reply, Selection, Why,
+        Action, Command, Enqueued, JobDetail, JobEvent, JobFilter, JobPage, JobView, KindView,
+        NewJob, Query, QueryResult, RefusalKind, Reply, Selection, TryLog, Why,
     },
     store::StoreError,
 };
@@ -58,6 +58,13 @@ pub(super) struct EnqueueReport {
 pub(super) struct ChangedJobs {
     /// The number of selected jobs whose state allowed the action.
     changed: u64,
+}
+
+/// The output of a job.
+#[derive(Serialize, ToSchema)]
+pub(super) struct JobLogs {
+    /// The latest tries that wrote output, oldest first.
+    tries: Vec<TryLog>,
 }
 
 /// Enqueues jobs or starts workflows: all of them or none.
@@ -189,19 +196,23 @@ async fn search(
     cursor: Option<u64>,
     limit: usize,
 ) -> Result<JobPage, Problem> {
-    let text = |json: &str| serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
-    let wanted: Vec<(&str, String)> = wanted.iter().map(|it| (&*it.0, text(it.1))).collect();
     let QueryResult::List(mut page) =
         query(app, Query::List { filter, cursor, limit: u32::MAX }).await?
     else {
         return unexpected();
     };
-    page.jobs.retain(|job| wanted.iter().all(|(path, value)| job.has_argument(path, value)));
+    keep_matching(&mut page, wanted);
     if page.jobs.len() > limit {
         page.jobs.truncate(limit);
         page.next = page.jobs.last().map(|job| job.id);
     }
     Ok(page)
+}
+
+fn keep_matching(page: &mut JobPage, wanted: &[(String, &str)]) {
+    let text = |json: &str| serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
+    let wanted: Vec<(&str, String)> = wanted.iter().map(|it| (&*it.0, text(it.1))).collect();
+    page.jobs.retain(|job| wanted.iter().all(|(path, value)| job.has_argument(path, value)));
 }
 
 /// Returns a job with its result, errors and journal, and can wait for it to end.
@@ -249,6 +260,25 @@ pub(super) async fn why(
     }
 }
 
+/// Returns the last 16 KiB of output of each of a job's last ten tries, as plain text.
+///
+/// Output may hold secrets, so this needs a token that may change jobs. The output of an encrypted
+/// kind is decrypted if this node has its key.
+#[utoipa::path(
+    get, path = "/v1/jobs/{id}/logs", tag = "jobs", operation_id = "jobs_logs", security(("token" = [])),
+    params(("id" = String, Path, description = "The id, or `KIND:KEY`")),
+    responses((status = 200, body = JobLogs), ReadErrors),
+)]
+pub(super) async fn logs(
+    State(app): State<Arc<App>>,
+    Path(job): Path<String>,
+    uri: Uri,
+) -> Result<Json<JobLogs>, Problem> {
+    Params::read(&uri, &[])?;
+    let (work, id) = locate(&app, &job).await?;
+    Ok(Json(JobLogs { tries: Box::pin(work.handle::<()>(id).logs()).await? }))
+}
+
 /// Cancels unfinished jobs. A running job is stopped, and a workflow compensates its steps.
 #[utoipa::path(
     post, path = "/v1/jobs/cancel", tag = "jobs", operation_id = "jobs_cancel", security(("token" = [])),
@@ -288,13 +318,13 @@ type Changed = Result<Json<ChangedJobs>, Problem>;
 /// Applies `action` page by page.
 async fn act(app: &App, uri: &Uri, body: &WriteBody, action: Action) -> Changed {
     Params::read(uri, &[])?;
-    let mut jobs = selection(&body.text, action).map_err(invalid)?;
+    let (mut jobs, wanted) = selection(&body.text, action).map_err(invalid)?;
     let mut changed = 0;
     let Some(work) = service_if_used(app).await else { return Ok(Json(ChangedJobs { changed })) };
     let key = body.request_key(work);
     let mut request = key.clone();
     loop {
-        let next = match work.submit(Command::Act { request, action, jobs: jobs.clone() }).await {
+        let next = match Box::pin(act_on_page(work, request, action, &jobs, &wanted)).await {
             Ok(Reply::Changed { count, next }) => {
                 changed += count;
                 next
@@ -311,6 +341,38 @@ async fn act(app: &App, uri: &Uri, body: &WriteBody, action: Action) -> Changed 
         };
         *cursor = Some(next);
         request = format!("{next}/{key}");
+    }
+}
+
+/// Applies `action` to those jobs of one page of `jobs` that have all `wanted` arguments.
+async fn act_on_page(
+    work: &Work,
+    request: String,
+    action: Action,
+    jobs: &Selection,
+    wanted: &[(String, &str)],
+) -> Result<Reply, WorkError> {
+    let (Selection::Filter { filter, cursor }, [_, ..]) = (jobs, wanted) else {
+        return work.submit(Command::Act { request, action, jobs: jobs.clone() }).await;
+    };
+    // The engine does not parse arguments, so this node selects the jobs.
+    let list = Query::List { filter: (**filter).clone(), cursor: *cursor, limit: u32::MAX };
+    let QueryResult::List(mut page) = work.query(list).await? else { return Ok(Reply::Done) };
+    keep_matching(&mut page, wanted);
+    // As with any filter, a workflow that has run and ended does not start again.
+    let is_kept = |job: &&JobView| {
+        action != Action::Retry || !(job.workflow && job.token != 0 && job.state.is_ended())
+    };
+    let ids: Vec<u64> = page.jobs.iter().filter(is_kept).map(|job| job.id).collect();
+    let unchanged = Reply::Changed { count: 0, next: page.next };
+    if ids.is_empty() {
+        return Ok(unchanged);
+    }
+    match work.submit(Command::Act { request, action, jobs: Selection::Ids(ids) }).await {
+        Ok(Reply::Changed { count, .. }) => Ok(Reply::Changed { count, next: page.next }),
+        // The only job of the page was removed after the listing.
+        Err(WorkError::Refused(refusal)) if refusal.kind == RefusalKind::NotFound => Ok(unchanged),
+        other => other,
     }
 }
 

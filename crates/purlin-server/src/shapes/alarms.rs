@@ -20,7 +20,7 @@ pub struct AlarmReport {
     /// `no_majority`, `no_leader`, `voter_down`,
     /// `disk`, `certificate`, `group`, `program`, `slow_node`,
     /// `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
-    /// `metastable_overload`, `tokens`, `chaos_experiment` or `other_history`.
+    /// `metastable_overload`, `tokens`, `work_file`, `outbox`, `chaos_experiment` or `other_history`.
     #[schema(example = "no_majority")]
     pub code: String,
     /// Whether the alarm is an error or a warning.

@@ -209,8 +209,11 @@ impl EnqueueRequest {
 }
 
 /// Parses the body of a bulk action.
-pub(crate) fn selection(json: &str, action: Action) -> Parsed<Selection> {
-    let fields = Fields::parse(json, "ids all state queue kind tag tenant parent workflows")?;
+///
+/// Also returns the arguments that the selected jobs must have, each as a path and JSON text.
+pub(crate) fn selection(json: &str, action: Action) -> Parsed<(Selection, Vec<(String, &str)>)> {
+    let fields = Fields::parse(json, "ids all state queue kind tag tenant args parent workflows")?;
+    let args = entries(fields.raw("args").unwrap_or("{}")).map_err(|why| format!("args: {why}"))?;
     let mut filter = JobFilter {
         states: fields.states("state")?,
         queue: fields.text("queue")?,
@@ -224,17 +227,17 @@ pub(crate) fn selection(json: &str, action: Action) -> Parsed<Selection> {
         },
         workflows: fields.flag("workflows")?,
     };
-    let has_filter = fields.flag("all")? || filter != JobFilter::default();
+    let has_filter = fields.flag("all")? || !args.is_empty() || filter != JobFilter::default();
     if has_filter == fields.raw("ids").is_some() {
         return Err(r#"give either "ids", or a filter such as "queue", or "all": true"#.to_owned());
     }
     if !has_filter {
-        return fields.ids("ids").map(Selection::Ids);
+        return Ok((Selection::Ids(fields.ids("ids")?), args));
     }
     if action == Action::Retry && filter.states.is_empty() {
         filter.states = vec![JobState::Retrying, JobState::Parked, JobState::Discarded];
     }
-    Ok(Selection::Filter { filter: Box::new(filter), cursor: None })
+    Ok((Selection::Filter { filter: Box::new(filter), cursor: None }, args))
 }
 
 /// Parses the limits of a queue.
@@ -309,7 +312,8 @@ mod tests {
         for json in ["{}", r#"{"state": ""}"#, r#"{"queue": null}"#, r#"{"all": false}"#] {
             selection(json, Action::Cancel).unwrap_err();
         }
-        assert_eq!(selection(r#"{"ids": []}"#, Action::Cancel), Ok(Selection::Ids(Vec::new())));
+        let (jobs, _) = selection(r#"{"ids": []}"#, Action::Cancel).unwrap();
+        assert_eq!(jobs, Selection::Ids(Vec::new()));
     }
 
     #[test]

@@ -32,6 +32,7 @@ async fn an_operator_controls_jobs_and_follows_a_workflow_to_its_compensation() 
         page.click("#nav-cron");
         page.wait_for_text("#cron-table", "At 07:00, Monday to Friday");
         page.wait_for_text("#cron-table [data-label=next]", "07:00");
+        control_a_cron_entry(&page);
         assert_eq!(page.errors(), [""; 0]);
     });
     cluster.stop().await;
@@ -41,7 +42,10 @@ async fn enqueue_work(work: &Work) {
     let refuse = || async { Err::<(), _>(JobError::discard(MARKUP)) };
     let succeed = |_: Step, (): ()| async { Ok::<_, JobError>(()) };
     let worker = Worker::new()
-        .job(Kind::new("receipt").queue("mail"), move |_: Job, _: u64| refuse())
+        .job(Kind::new("receipt").queue("mail"), move |job: Job, _: u64| {
+            job.log(MARKUP);
+            refuse()
+        })
         .job(Kind::new("digest"), move |_: Job, (): ()| refuse())
         .cron(Cron::new("morning", "0 7 * * Mon-Fri", "digest").zone("Asia/Tokyo"));
     work.register(worker).await.unwrap();
@@ -81,6 +85,19 @@ fn retry_into_a_paused_queue(page: &Page) {
     page.click("#jobs-table a");
     page.wait_for_text("#job-why", "paused");
     page.wait_for_text("#job-errors", MARKUP);
+    page.wait_for_text("#job-logs", MARKUP);
+}
+
+fn control_a_cron_entry(page: &Page) {
+    confirm(page, "#cron-table", "Pause");
+    page.wait_for_text("#cron-table [data-label=next]", "paused");
+    confirm(page, "#cron-table", "'Run now'");
+    page.wait_for_text("#cron-table [data-label=last]", "ago");
+    confirm(page, "#cron-table", "Resume");
+    page.wait_for_text("#cron-table [data-label=next]", "07:00");
+    assert_fits(page);
+    confirm(page, "#cron-table", "Remove");
+    page.wait_for_text("#cron-empty:not([hidden])", "No cron entries yet");
 }
 
 fn signal_a_workflow_that_fails(page: &Page) {

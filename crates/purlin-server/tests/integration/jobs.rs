@@ -278,3 +278,15 @@ async fn a_search_by_argument_continues_after_a_full_page() {
     let second = api.get(&format!("{path}&after=2")).await;
     assert_eq!((&second["jobs"][0]["id"], &second["next"]), (&json!(1), &Value::Null));
 }
+
+#[tokio::test]
+async fn a_bulk_action_selects_by_argument_across_pages() {
+    let api = Api::start().await;
+    let job = |n| json!({"kind": "echo", "after": "1h", "args": {"order": n % 600}});
+    api.post("jobs", &json!({"jobs": Vec::from_iter((0..1_800).map(job))}).to_string()).await;
+    assert_eq!(api.send("jobs/cancel", None, r#"{"args": {}}"#).await.0, 422);
+    assert_eq!(api.post("jobs/cancel", r#"{"args": {"order": 7}}"#).await["changed"], 3);
+    assert_eq!(api.post("jobs/delete", r#"{"args": {"order": 8}}"#).await["changed"], 0);
+    assert_eq!(api.post("jobs/delete", r#"{"args": {"order": "7"}}"#).await["changed"], 3);
+    api.0.stop().await;
+}

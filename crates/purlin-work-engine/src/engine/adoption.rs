@@ -4,8 +4,8 @@ use purlin_core::Fnv1a;
 
 use super::{Engine, Result, index::paired_with, record::Job, validate};
 use crate::{
-    Adoption, JobId, JobState, KindSpec, NewJob, Reply, UniqueKey,
-    limits::{DEFAULT_QUEUE, PAGE_MAX},
+    Adoption, JobId, JobState, Json, KindSpec, NewJob, Reply, UniqueKey,
+    limits::{DEFAULT_QUEUE, JSON_BYTES_MAX, PAGE_MAX},
 };
 
 impl Engine {
@@ -17,16 +17,17 @@ impl Engine {
     ) -> Result<Reply> {
         validate::kind(&spec)?;
         validate::count("jobs in one request", jobs.len(), PAGE_MAX)?;
-        jobs.iter().try_for_each(|adoption| adoption.job.validate())?;
+        for Adoption { job, .. } in &jobs {
+            // Encryption adds a third, which must not keep large arguments readable.
+            validate::size("arguments", &job.args, JSON_BYTES_MAX * 3 / 2)?;
+            NewJob { args: Json::default(), ..job.clone() }.validate()?;
+        }
         let queues: Vec<&str> = jobs.iter().filter_map(|it| it.job.queue.as_deref()).collect();
         self.reserve_names(&[&spec.name], &queues)?;
         let (kind, mut count) = (self.intern_kind(&spec.name), 0);
         for Adoption { id, args_hash, job: new } in jobs {
-            let is_unchanged = |job: &Job| {
-                job.kind == kind
-                    && job.is_unstarted()
-                    && Fnv1a::hash(job.args.as_bytes()) == args_hash
-            };
+            let is_unchanged =
+                |job: &Job| job.kind == kind && Fnv1a::hash(job.args.as_bytes()) == args_hash;
             if self.job(id).is_ok_and(is_unchanged) {
                 self.adopt_job(id, new)?;
                 count += 1;
@@ -44,6 +45,10 @@ impl Engine {
         // `put` refreshes only the line that the job enters.
         self.refresh_tenant(&job.tenant_key());
         job.args = new.args;
+        if !job.is_unstarted() {
+            self.put(job);
+            return Ok(());
+        }
         job.workflow |= new.workflow;
         if job.priority == 0 {
             job.priority = new.priority.unwrap_or(0);

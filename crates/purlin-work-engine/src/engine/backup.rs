@@ -12,7 +12,7 @@ use super::{
     validate,
 };
 use crate::{
-    JobId, JobState, QueryResult, QueueSettings,
+    JobId, JobState, JobView, QueryResult, QueueSettings, Refusal,
     RefusalKind::{Conflict, Invalid},
     Reply,
     limits::TABLE_MAX,
@@ -68,7 +68,7 @@ impl Engine {
                 .collect();
             (page.cron, page.outboxes) = (self.cron.clone(), self.outboxes.clone());
         } else {
-            let mut fits = fits_page(Job::bytes);
+            let mut fits = fits_page(|job| job.bytes() + job.log_bytes());
             while let Some(job) = rest.next_if(&mut fits) {
                 page.jobs.push(SavedJob {
                     kind: self.kind_names.name(job.kind).to_owned(),
@@ -102,12 +102,14 @@ impl Engine {
             self.header.retention = page.header.retention;
             self.refresh_all_tenants();
         }
-        self.outboxes.extend(page.outboxes);
+        // The readers of the original cluster say nothing about this one.
+        self.outboxes.extend(page.outboxes.into_iter().map(|it| Outbox { read_at: None, ..it }));
         for entry in page.cron {
             self.put_cron(entry.spec, entry.next_at)?;
         }
         let count = page.jobs.len() as u64;
         page.jobs.into_iter().for_each(|saved| self.load_job(saved));
+        self.trim_logs();
         if page.is_last {
             // An awaited job may have been removed between two pages. It then counts as failed.
             let awaited = self.waiters.iter().map(|(id, _)| *id);
@@ -169,6 +171,21 @@ impl Engine {
         }
         self.put(job);
     }
+}
+
+/// Lists the jobs of a page of [`Query::Backup`](crate::Query::Backup), in order of id. Only `id`,
+/// `kind` and `created_at` are set, which together identify a job across stores.
+///
+/// # Errors
+/// The page is damaged, or of a newer release.
+pub fn jobs_in_backup(page: &[u8]) -> std::result::Result<Vec<JobView>, Refusal> {
+    let view = |SavedJob { kind, job, .. }| JobView {
+        id: job.id,
+        kind,
+        created_at: job.created_at,
+        ..JobView::default()
+    };
+    Ok(decode(page)?.jobs.into_iter().map(view).collect())
 }
 
 fn decode(bytes: &[u8]) -> Result<Page> {

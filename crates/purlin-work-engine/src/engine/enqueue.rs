@@ -8,7 +8,7 @@ use super::{
     validate,
 };
 use crate::{
-    Capacity, Enqueued, JobId, JobState, NewJob, Refusal,
+    Capacity, Enqueued, JobId, JobState, NewJob, OutboxView, Refusal,
     RefusalKind::{Conflict, Full, Invalid, NotFound},
     Reply,
     limits::{BATCH_KIND, DEFAULT_QUEUE, JOBS_PER_COMMAND_MAX, KEY_BYTES_MAX, TABLE_MAX},
@@ -23,6 +23,9 @@ pub(super) struct Outbox {
     pub(super) sequence: u64,
     #[n(2)]
     pub(super) refused: Vec<(u64, Refusal)>,
+    /// When a reader last sent sequence 0. No command reads it, and version 1 does not keep it.
+    #[n(3)]
+    pub(super) read_at: Option<u64>,
 }
 
 impl Engine {
@@ -80,7 +83,9 @@ impl Engine {
             validate::count("outboxes", at + 1, TABLE_MAX)?;
             self.outboxes.push(Outbox { source, ..Outbox::default() });
         }
-        if sequence > self.outboxes[at].sequence {
+        if sequence == 0 {
+            self.outboxes[at].read_at = Some(self.now().wall_ms);
+        } else if sequence > self.outboxes[at].sequence {
             let refused = jobs
                 .into_iter()
                 .filter_map(|(row, job)| Some((row, self.enqueue(vec![job]).err()?)));
@@ -89,6 +94,15 @@ impl Engine {
         }
         let outbox = &self.outboxes[at];
         Ok(Reply::Imported { sequence: outbox.sequence, refused: outbox.refused.clone() })
+    }
+
+    pub(super) fn outbox_views(&self) -> Vec<OutboxView> {
+        let view = |Outbox { source, sequence, read_at, .. }: &Outbox| OutboxView {
+            source: source.clone(),
+            sequence: *sequence,
+            read_at: *read_at,
+        };
+        self.outboxes.iter().map(view).collect()
     }
 
     /// Checks that all of the jobs can be inserted, and fills in their queues.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use minicbor::{Decode, Encode};
 use purlin_core::Fnv1a;
 
-use super::{Engine, Result, record::Job, retention::EndedJobs, validate};
+use super::{Engine, Result, logs::LoggedJobs, record::Job, retention::EndedJobs, validate};
 use crate::{
     JobId, JobRef, JobState, Refusal,
     RefusalKind::NotFound,
@@ -27,6 +27,7 @@ pub(super) struct Index {
     pub(super) version_bound: BTreeSet<JobId>,
     pub(super) long_journals: BTreeSet<JobId>,
     pub(super) ended: EndedJobs,
+    pub(super) logged: LoggedJobs,
 }
 
 /// The properties by which jobs are counted and filtered.
@@ -145,6 +146,7 @@ impl Engine {
     pub(super) fn update_indexes(&mut self, job: &Job, update: Update) {
         let (index, id, bytes) = (&mut self.index, job.id, job.bytes());
         update.sum(&mut index.bytes, bytes);
+        index.logged.update(job, update);
         let ids = index.by_class.entry(job.class()).or_default();
         update.set(ids, id);
         if ids.is_empty() {

@@ -51,6 +51,8 @@ impl Engine {
         compare("ended jobs", self.index.ended.counts().iter().sum(), ended);
         compare("timers", self.index.timers.len(), timers);
         compare("bytes", self.index.bytes, bytes);
+        let log_bytes = self.jobs.values().map(|job| job.log_bytes()).sum();
+        compare("bytes of logs", self.index.logged.bytes, log_bytes);
         let unnotified = self.waiters.iter().filter(|(id, _)| {
             !self.notifying.contains(id) && !self.job(*id).is_ok_and(|job| !job.state.is_ended())
         });

@@ -4,7 +4,8 @@ use minicbor::{Decode, Encode};
 
 use super::validate::truncate;
 use crate::{
-    FailedTry, JobId, JobProgress, JobState, JournalEntry, Json, PendingSignal, RunIf, Wait,
+    FailedTry, JobId, JobProgress, JobState, JournalEntry, Json, PendingSignal, RunIf, TryLog,
+    Wait,
     limits::{ERRORS_MAX, UNFIT_VERSIONS_MAX},
 };
 
@@ -98,6 +99,9 @@ pub(super) struct Run {
     pub(super) errors: Vec<FailedTry>,
     #[n(13)]
     pub(super) progress: Option<JobProgress>,
+    /// In order of token. They do not count in [`Job::bytes`].
+    #[n(14)]
+    pub(super) logs: Option<Vec<TryLog>>,
 }
 
 /// The labels of a job, and its relations to other jobs.

@@ -4,6 +4,7 @@ mod adoption;
 mod generator;
 mod jobs;
 mod leases;
+mod logs;
 mod properties;
 mod queues;
 mod stored;

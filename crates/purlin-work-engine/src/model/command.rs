@@ -6,6 +6,7 @@ use purlin_core::Fnv1a;
 use crate::{
     Capacity, CronSpec, Ending, Enqueued, JobDetail, JobFilter, JobId, JobRef, JobView,
     JournalEntry, Json, KindSpec, NewJob, QueueChange, Refusal, Retention, RunnerId, RunnerSpec,
+    TryLog,
 };
 
 /// The time of a command or query, as stamped by the back end.
@@ -70,7 +71,7 @@ pub enum Command {
         /// The name of the outbox.
         #[n(0)]
         source: String,
-        /// Rises from 1 with each set of rows.
+        /// Rises from 1 with each set of rows. 0 only reports that a node reads the outbox.
         #[n(1)]
         sequence: u64,
         /// The row numbers and their jobs.
@@ -321,17 +322,32 @@ pub enum Command {
         /// The kind.
         #[n(0)]
         kind: Box<KindSpec>,
-        /// The jobs, oldest first. A job that has started or ended is skipped.
+        /// The jobs, oldest first. A job that has started or ended takes only the arguments.
         #[n(1)]
         jobs: Vec<Adoption>,
         /// Whether to store `kind`, unless it is registered, so that later enqueues apply it.
         #[n(2)]
         publish: bool,
     },
+    /// Stores or replaces the output of a try. It is never refused: output that is too large, or
+    /// whose job does not exist, is dropped.
+    ///
+    /// For everything but the logs, it has the effect and the reply of [`Command::Tick`]. A back
+    /// end that may have replicas of version 1 must store it so that they read a tick.
+    #[n(24)]
+    Log {
+        /// The job.
+        #[n(0)]
+        id: JobId,
+        /// The output.
+        #[n(1)]
+        log: Box<TryLog>,
+    },
 }
 
 impl Command {
-    /// Returns the [`VERSION`](crate::VERSION) that introduced this command.
+    /// Returns the [`VERSION`](crate::VERSION) that a replica needs to agree with the others
+    /// after this command.
     #[must_use]
     pub fn since(&self) -> u32 {
         if matches!(self, Self::Adopt { .. }) { 2 } else { 1 }

@@ -4,7 +4,7 @@ use minicbor::{Decode, Encode, bytes::ByteVec};
 
 use crate::{
     CronView, EngineStatus, JobDetail, JobEvents, JobFilter, JobId, JobPage, JobRef, JobView,
-    KindView, Now, QueueView, Refusal, RunnerId, Why, WorkflowGroup,
+    KindView, Now, OutboxView, QueueView, Refusal, RunnerId, TryLog, Why, WorkflowGroup,
 };
 
 /// A read of the engine's state. The [`QueryResult`] has the same name, unless noted otherwise.
@@ -101,6 +101,12 @@ pub enum Query {
         #[n(0)]
         cursor: Option<u64>,
     },
+    /// Reads the output of a job's latest tries. Needs version 2.
+    #[n(15)]
+    Logs(#[n(0)] JobId),
+    /// Lists the outboxes that have fed this engine. Needs version 2.
+    #[n(16)]
+    Outboxes,
 }
 
 /// The result of a [`Query`].
@@ -173,6 +179,12 @@ pub enum QueryResult {
         #[n(1)]
         next: Option<u64>,
     },
+    /// The output of each try that had some, oldest first.
+    #[n(15)]
+    Logs(#[n(0)] Vec<TryLog>),
+    /// The outboxes.
+    #[n(16)]
+    Outboxes(#[n(0)] Vec<OutboxView>),
 }
 
 impl QueryResult {

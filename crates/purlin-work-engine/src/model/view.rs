@@ -160,6 +160,51 @@ pub struct FailedTry {
     pub error: String,
 }
 
+/// The end of the output of one try.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+#[non_exhaustive]
+pub struct TryLog {
+    /// The number of the try. A snooze, a drain or a lost lease repeats a number.
+    #[n(0)]
+    pub attempt: u32,
+    /// The fencing token with which the try started.
+    #[n(1)]
+    pub token: u64,
+    /// The node that ran the try.
+    #[n(2)]
+    pub node: String,
+    /// When the try started, in Unix milliseconds.
+    #[n(3)]
+    pub started_at: u64,
+    /// The output. It has no control characters except tabs and line feeds.
+    #[n(4)]
+    pub text: String,
+    /// The bytes of earlier output that were dropped.
+    #[n(5)]
+    pub dropped_bytes: u64,
+    /// Whether `text` is encrypted. A node that has the key returns it decrypted.
+    #[n(6)]
+    pub encrypted: bool,
+}
+
+/// An outbox that has fed the engine.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[non_exhaustive]
+pub struct OutboxView {
+    /// The name.
+    #[n(0)]
+    pub source: String,
+    /// The number of the latest import.
+    #[n(1)]
+    pub sequence: u64,
+    /// When a node last reported that it reads the outbox, in Unix milliseconds. The readers of
+    /// version 1 do not report.
+    #[n(2)]
+    pub read_at: Option<u64>,
+}
+
 /// The progress that a job reported.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -146,6 +146,11 @@ impl Drain {
             if is_check {
                 check_at = Instant::now() + CHECK_INTERVAL;
                 self.count_failed(&mut session.connection).await?;
+                // Shows the monitors of all nodes that the outbox has a reader. A failure of the
+                // store matters only when rows wait.
+                let source = session.source.clone();
+                let report = Command::Import { source, sequence: 0, jobs: Vec::new() };
+                drop(self.store.execute(&[report]).await);
             }
             // A set that this node has marked must be imported even if the poll sees no row.
             next = session.first_waiting(is_check).await?.into_iter().chain(next).min();

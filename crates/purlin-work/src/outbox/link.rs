@@ -1,10 +1,6 @@
 //! What a [`Work`] knows about the outbox that feeds its store.
 
-use std::{
-    collections::VecDeque,
-    sync::atomic::{AtomicBool, Ordering},
-    time::Duration,
-};
+use std::{collections::VecDeque, sync::OnceLock, time::Duration};
 
 use purlin_work_engine::{JobRef, Query, QueryResult, RefusalKind};
 use sqlx::Row as _;
@@ -28,7 +24,7 @@ pub(crate) struct Link {
     database: Option<Database>,
     /// Opened at the first lookup that finds no job.
     connection: Mutex<Option<Connection>>,
-    has_inserted: AtomicBool,
+    pub(super) first_insert_at: OnceLock<Instant>,
     /// The latest inserts with a unique key, oldest first. Kept only without `database`.
     recent: parking_lot::Mutex<VecDeque<(JobRef, Instant)>>,
 }
@@ -40,14 +36,14 @@ impl Link {
         Self {
             database,
             connection: Mutex::new(None),
-            has_inserted: AtomicBool::new(false),
+            first_insert_at: OnceLock::new(),
             recent: parking_lot::Mutex::default(),
         }
     }
 
     /// Records an insert, with the job's kind and unique key if it has one.
     pub(super) fn record_insert(&self, key: Option<(String, String)>) {
-        self.has_inserted.store(true, Ordering::Relaxed);
+        self.first_insert_at.get_or_init(Instant::now);
         let Some((kind, key)) = key.filter(|_| self.database.is_none()) else { return };
         let mut recent = self.recent.lock();
         if recent.len() == RECENT_KEYS_MAX {
@@ -103,13 +99,6 @@ impl Link {
 }
 
 impl Work {
-    /// Returns whether [`Enqueue::enqueue_in`](crate::Enqueue::enqueue_in) has inserted a row
-    /// since this service started. Some node must then drain the outbox.
-    #[must_use]
-    pub fn has_used_outbox(&self) -> bool {
-        self.inner.outbox.has_inserted.load(Ordering::Relaxed)
-    }
-
     /// Waits for the outbox if `answer` says that `job` was not found by its key. Returns whether
     /// the request must then be repeated.
     pub(crate) async fn await_outbox<T: Sync>(

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use purlin_core::{Instant, Rng};
+use purlin_core::{Fnv1a, Instant, Rng};
 use purlin_work_engine::{
-    Ending, JobDetail, JobId,
+    Ending, JobDetail, JobId, JobView,
     limits::{JSON_BYTES_MAX, TEXT_BYTES_MAX, UNFIT_VERSIONS_MAX},
 };
 
@@ -16,6 +16,10 @@ const CIRCULATION_PAUSE_MS: u64 = 5_000;
 pub(super) struct Claim {
     pub(super) id: JobId,
     pub(super) kind: Kind,
+    /// The token with which the handler started. It identifies the handler to the driver.
+    pub(super) handler: u64,
+    /// Set while the try may continue without its lease.
+    pub(super) outliving: Option<Box<Outliving>>,
     pub(super) stage: Stage,
     /// When the claim moves to its next stage.
     pub(super) deadline: Option<Instant>,
@@ -23,6 +27,13 @@ pub(super) struct Claim {
     timeout: Option<Duration>,
     /// Whether as many versions have declined the job as the engine remembers.
     has_circulated: bool,
+}
+
+/// What a try needs to continue under a later claim of its job.
+pub(super) struct Outliving {
+    args_hash: u64,
+    /// The ending, until the store has accepted it.
+    pub(super) ending: Option<Ending>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,8 +62,11 @@ impl Claim {
         // Each step of a workflow has its own timeout.
         let timeout = job.timeout_ms.filter(|_| !kind.is_workflow()).map(Duration::from_millis);
         let deadline = timeout.map(|timeout| now + timeout);
+        let outliving = || Box::new(Outliving { args_hash: args_hash(job), ending: None });
         Self {
             id: job.id,
+            handler: job.token,
+            outliving: kind.outlives_lease().then(outliving),
             kind,
             stage: Stage::Running,
             deadline,
@@ -106,7 +120,19 @@ impl Claim {
                     Ending::Snooze { delay_ms: millis(delay) }
                 }
             };
-        self.bounded(ending)
+        let ending = self.bounded(ending);
+        self.outliving.take_if(|_| ending == Ending::Release);
+        if let Some(outliving) = &mut self.outliving {
+            outliving.ending = Some(ending.clone());
+        }
+        ending
+    }
+
+    /// Returns whether `job` is a new claim of this try. Another try in between would have raised
+    /// the attempt, and a replacement would have changed the arguments.
+    pub(super) fn continues_as(&self, job: &JobView) -> bool {
+        (self.id, self.attempt) == (job.id, job.attempt)
+            && self.outliving.as_ref().is_some_and(|it| it.args_hash == args_hash(job))
     }
 
     /// Applies the engine's size limits early, because an oversized command could never be sent.
@@ -136,4 +162,8 @@ impl Claim {
         }
         ending
     }
+}
+
+fn args_hash(job: &JobView) -> u64 {
+    Fnv1a::hash(job.args.as_bytes())
 }

@@ -100,7 +100,7 @@ impl Store for EmbeddedStore {
 
     fn execute<'a>(&'a self, commands: &'a [Command]) -> StoreFuture<'a, Vec<Reply>> {
         Box::pin(async move {
-            let batch = format::encode_any_version(commands)?;
+            let batch = format::encode(commands)?;
             let mut files = Arc::clone(&self.files).lock_owned().await;
             self.replica.check()?;
             let (replica, clock) = (Arc::clone(&self.replica), Arc::clone(&self.clock));

@@ -5,11 +5,12 @@
 //! ```
 //!
 //! The engine version is the lowest that can apply the batch, so that older releases read every
-//! batch without a new command.
+//! batch without a new command. A [`Command::Log`] is stored as a field of a [`Command::Tick`],
+//! which those releases skip.
 
 use std::borrow::Borrow;
 
-use minicbor::Encode;
+use minicbor::{Decode, Decoder, Encode, Encoder, encode::Write};
 use purlin_work_engine::{Command, VERSION};
 
 use super::{BATCH_BYTES_MAX, StoreError};
@@ -19,6 +20,9 @@ pub(super) const FORMAT: u8 = 1;
 
 /// The engine version that every release has. It also reads the state after any later command.
 pub(super) const FIRST_VERSION: u32 = 1;
+
+/// The CBOR of a tick, up to its only field: an array of two, variant 0, and an array of one.
+const TICK_WITH_FIELD: [u8; 3] = [0x82, 0x00, 0x81];
 
 /// Returns the bytes with which a snapshot file begins.
 pub(super) fn header() -> Vec<u8> {
@@ -51,30 +55,46 @@ pub(super) fn check_version(name: &str, found: u32, known: u32) -> Result<(), St
     Err(format!("it has {name} {found}, and this release reads {known}: start a newer release"))
 }
 
-/// Encodes a batch for a log whose readers are unknown, and so may have any release.
-#[cfg(any(test, feature = "postgres"))]
-pub(super) fn encode(
-    commands: &[impl Borrow<Command> + Encode<()>],
-) -> Result<Vec<u8>, StoreError> {
-    match version_of(commands) {
-        FIRST_VERSION => encode_any_version(commands),
-        version => Err(StoreError::Unusable(format!(
-            "this store does not accept commands of engine version {version}, because they would \
-             stop the nodes of an older release"
-        ))),
-    }
-}
-
-pub(super) fn encode_any_version(
-    commands: &[impl Borrow<Command> + Encode<()>],
-) -> Result<Vec<u8>, StoreError> {
+pub(super) fn encode(commands: &[impl Borrow<Command>]) -> Result<Vec<u8>, StoreError> {
     let mut batch = header_of(version_of(commands));
-    minicbor::encode(commands, &mut batch).expect("encoding to memory cannot fail");
+    let stored: Vec<_> = commands.iter().map(|command| Stored(command.borrow())).collect();
+    minicbor::encode(stored, &mut batch).expect("encoding to memory cannot fail");
     if batch.len() > BATCH_BYTES_MAX { Err(StoreError::TooLarge(batch.len())) } else { Ok(batch) }
 }
 
 pub(super) fn decode(batch: &[u8]) -> Result<Vec<Command>, String> {
-    minicbor::decode(body(batch)?).map_err(|error| format!("its commands are invalid: {error}"))
+    let stored: Vec<Stored<Command>> = minicbor::decode(body(batch)?)
+        .map_err(|error| format!("its commands are invalid: {error}"))?;
+    Ok(stored.into_iter().map(|Stored(command)| command).collect())
+}
+
+/// A command in a batch. Its encoding is the number of its variant and an array of its fields.
+struct Stored<T>(T);
+
+impl Encode<()> for Stored<&Command> {
+    fn encode<W: Write>(
+        &self,
+        encoder: &mut Encoder<W>,
+        _: &mut (),
+    ) -> Result<(), minicbor::encode::Error<W::Error>> {
+        if matches!(self.0, Command::Log { .. }) {
+            encoder
+                .writer_mut()
+                .write_all(&TICK_WITH_FIELD)
+                .map_err(minicbor::encode::Error::write)?;
+        }
+        encoder.encode(self.0)?.ok()
+    }
+}
+
+impl<'b> Decode<'b, ()> for Stored<Command> {
+    fn decode(decoder: &mut Decoder<'b>, _: &mut ()) -> Result<Self, minicbor::decode::Error> {
+        let at = decoder.position();
+        if decoder.input().get(at..).is_some_and(|rest| rest.starts_with(&TICK_WITH_FIELD)) {
+            decoder.set_position(at + TICK_WITH_FIELD.len());
+        }
+        decoder.decode().map(Self)
+    }
 }
 
 #[cfg(test)]
@@ -84,9 +104,17 @@ mod tests {
     #[test]
     fn only_a_batch_with_a_new_command_needs_a_new_release() {
         let adopt = Command::Adopt { kind: Box::default(), jobs: Vec::new(), publish: false };
-        let new = [Command::Tick, adopt];
-        assert_eq!(encode(&[Command::Tick]).unwrap()[..5], [1, 1, 0, 0, 0]);
-        assert_eq!(encode_any_version(&new).unwrap()[..5], [1, 2, 0, 0, 0]);
-        assert!(matches!(encode(&new), Err(StoreError::Unusable(_))));
+        assert_eq!(encode(&[Command::Tick]).unwrap(), [1, 1, 0, 0, 0, 0x81, 0x82, 0, 0x80]);
+        assert_eq!(encode(&[Command::Tick, adopt]).unwrap()[..5], [1, 2, 0, 0, 0]);
+    }
+
+    #[test]
+    fn an_older_release_reads_a_log_as_a_tick() {
+        let leave = Command::Leave { runner: purlin_work_engine::RunnerId::default() };
+        let commands = [Command::Log { id: 7, log: Box::default() }, leave.clone()];
+        let batch = encode(&commands).unwrap();
+        assert_eq!(decode(&batch).unwrap(), commands);
+        assert_eq!(batch[..5], [1, 1, 0, 0, 0]);
+        assert_eq!(minicbor::decode::<Vec<Command>>(&batch[5..]).unwrap(), [Command::Tick, leave]);
     }
 }

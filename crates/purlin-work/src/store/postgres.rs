@@ -1,5 +1,6 @@
 //! The back end on PostgreSQL: a table of batches that every node applies to its own engine.
 
+mod rewrite;
 mod snapshot;
 mod tokens;
 
@@ -135,10 +136,16 @@ impl Store for PostgresStore {
         Box::pin(async move {
             let floor = tokens::floor(commands, self.inner.replica.now());
             let batch = format::encode(&Vec::from_iter(floor.iter().chain(commands)))?;
+            let is_for_all_releases = format::version_of(commands) == format::FIRST_VERSION;
             let mut session = self.inner.lock().await?;
             let inner = Arc::clone(&self.inner);
             // In a task, so that a caller that drops this future does not break the connection.
-            let task = tokio::spawn(async move { session.execute(&inner, &batch).await });
+            let task = tokio::spawn(async move {
+                match is_for_all_releases {
+                    true => session.execute(&inner, &batch).await,
+                    false => Box::pin(session.rewrite(&inner, batch)).await,
+                }
+            });
             let mut replies = task.await.map_err(|error| unknown(&error))??;
             replies.drain(..usize::from(floor.is_some()));
             Ok(replies)

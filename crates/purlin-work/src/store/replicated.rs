@@ -94,7 +94,7 @@ impl Store for ReplicatedStore {
             if self.closed.is_cancelled() {
                 return Err(StoreError::Closed);
             }
-            let batch = format::encode_any_version(commands)?;
+            let batch = format::encode(commands)?;
             let entry = (format::version_of(commands), self.wall_ms(), batch.into());
             let done = self.group.command(&entry, REQUEST_TIMEOUT).await;
             if matches!(done, Err(CommandError::TooNew { .. })) {

@@ -4,7 +4,9 @@ mod controls;
 mod enqueue;
 mod faults;
 mod handlers;
+mod logs;
 mod modes;
+mod outliving;
 
 use std::{
     sync::{

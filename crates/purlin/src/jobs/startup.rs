@@ -74,7 +74,11 @@ impl Startup {
                 sleep(RETRY_DELAY).await;
             }
             #[cfg(feature = "postgres")]
-            self.start_outbox().await;
+            {
+                let (work, outbox) = (self.work.clone(), Arc::clone(&self.outbox));
+                tasks.spawn(async move { work.monitor_outbox(|| outbox_problem(&outbox)).await });
+                self.start_outbox().await;
+            }
             while tasks.join_next().await.is_some() {}
         })
     }
@@ -124,6 +128,17 @@ impl Startup {
             wait_after("outbox", error, &mut last_error).await;
         }
     }
+}
+
+/// Describes why this node does not drain its outbox completely.
+#[cfg(feature = "postgres")]
+pub(super) fn outbox_problem(outbox: &OutboxState) -> Option<String> {
+    let status = match outbox.lock().as_ref()? {
+        Ok(outbox) => outbox.status(),
+        Err(error) => return Some(error.to_string()),
+    };
+    let count = status.failed_rows;
+    status.error.or_else(|| status.first_failure.map(|why| format!("{count} refused rows: {why}")))
 }
 
 /// Logs `error` unless it repeats the previous one, and waits until the next attempt is due.

@@ -50,6 +50,12 @@ impl Node {
         })
     }
 
+    /// Returns the alarms of [`Node::jobs`]. Does not start it.
+    #[must_use]
+    pub fn job_alarms(&self) -> &purlin_work::Alarms {
+        self.job_service().alarms()
+    }
+
     /// Lists the unfinished workflows that this node can finish and no other available member can.
     ///
     /// `purlin drain` refuses while there are any. [`Node::drain`] and SIGTERM do not check.

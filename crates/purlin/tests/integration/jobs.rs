@@ -44,12 +44,14 @@ async fn a_url_in_code_selects_postgres_and_is_not_shown() {
     if !TestPostgres::is_available() {
         return;
     }
-    let server = TestPostgres::start().await;
+    let mut server = TestPostgres::start().await;
     assert!(!format!("{:?}", node(&server.url())).contains(TestPostgres::PASSWORD));
     let node = node(&server.url()).start().await.unwrap();
     node.jobs().register(purlin_work::Worker::default()).await.unwrap();
     assert_eq!(node.jobs().store().name(), "postgres");
     node.shutdown(Duration::ZERO).await;
+    // Unlike a drop, this lets the aborted tasks close a connection that they were opening.
+    server.crash().await;
 }
 
 #[cfg(all(feature = "postgres", feature = "review"))]
@@ -57,7 +59,10 @@ async fn a_url_in_code_selects_postgres_and_is_not_shown() {
 async fn the_review_reports_an_outbox_that_no_node_reads() {
     use purlin::review::Outcome;
     use purlin_testkit::{TestPostgres, until_async};
-    use purlin_work::sqlx::{Connection as _, PgConnection};
+    use purlin_work::{
+        outbox::Outbox,
+        sqlx::{Connection as _, PgConnection},
+    };
 
     if !TestPostgres::is_available() {
         return;
@@ -65,16 +70,22 @@ async fn the_review_reports_an_outbox_that_no_node_reads() {
     let (server, authority) = (TestPostgres::start().await, DevAuthority::new().unwrap());
     let mut connection = Box::pin(PgConnection::connect(&server.url())).await.unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let node = || Node::builder().name("n1").dev(&authority).data_dir(dir.path());
-    for (node, expected) in
-        [(node().outbox_url(server.url()), Outcome::Pass), (node(), Outcome::Fail)]
-    {
-        let node = node.start().await.unwrap();
-        until_async("the table exists", async || {
-            node.jobs().job("mail", &()).enqueue_in(&mut connection).await.is_ok()
+    let node =
+        Node::builder().name("n1").dev(&authority).data_dir(dir.path()).start().await.unwrap();
+    let read =
+        async || Box::pin(Outbox::start(&server.url(), node.jobs().store().clone())).await.unwrap();
+    let reach = async |expected: Outcome| {
+        until_async("the review has the outcome", async || {
+            node.review().report().await.finding("JOBS-001").unwrap().outcome == expected
         })
         .await;
-        assert_eq!(node.review().report().await.finding("JOBS-001").unwrap().outcome, expected);
-        node.shutdown().await;
-    }
+    };
+    // Creates the table.
+    drop(read().await);
+    node.jobs().job("mail", &()).enqueue_in(&mut connection).await.unwrap();
+    reach(Outcome::Fail).await;
+    assert_eq!(node.job_alarms().current()[0].code, "outbox");
+    let _outbox = read().await;
+    reach(Outcome::Pass).await;
+    node.shutdown().await;
 }

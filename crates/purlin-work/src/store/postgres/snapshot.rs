@@ -10,6 +10,9 @@ use crate::store::{
     replica::{offload, snapshot_threshold},
 };
 
+/// The table. A node holds its advisory lock while it writes a snapshot.
+pub(super) const TABLE: &str = "purlin_work_snapshots";
+
 /// Reads the log row of the snapshot. Row 0 stands for the empty state.
 const FIND: &str = "
     SELECT number, wall_us, log_us FROM purlin_work_log
@@ -68,7 +71,7 @@ async fn find(connection: &mut Connection) -> Result<Position, StoreError> {
 
 async fn save_if_due(inner: &Inner) -> Result<(), StoreError> {
     let mut connection = inner.database.connect().await?;
-    if !connection.try_begin("purlin_work_snapshots").await? {
+    if !connection.try_begin(TABLE).await? {
         return Ok(());
     }
     let previous = find(&mut connection).await?.number;
@@ -85,22 +88,34 @@ async fn save(inner: &Inner, connection: &mut Connection, previous: i64) -> Resu
     let Some(at) = session.applied.filter(|at| at.number > previous) else { return Ok(()) };
     let engine = inner.replica.read().await?;
     drop(session);
-    let encoded = offload(true, move || {
-        let mut records = Vec::new();
-        let written = engine.snapshot(&mut |record| {
-            records.push(record.to_vec());
-            Ok(())
-        });
-        written.map(|()| records).map_err(|error| error.to_string())
-    });
+    let encoded = offload(true, move || encode(&engine));
     let records = encoded.await.map_err(StoreError::Unusable)?;
     if connection.rows(query(HAS_ROW).bind(at.number).bind(at.wall_us)).await?.is_empty() {
         // This state includes commits that the database has lost.
         return Ok(());
     }
-    for (part, record) in (0_i64..).zip(records) {
-        connection.rows(query(ADD_PART).bind(at.number).bind(part).bind(&*record)).await?;
-    }
+    insert(connection, at.number, records).await?;
     connection.rows(query(TRUNCATE).bind(previous)).await?;
+    Ok(())
+}
+
+pub(super) fn encode(engine: &Engine) -> Result<Vec<Vec<u8>>, String> {
+    let mut records = Vec::new();
+    let written = engine.snapshot(&mut |record| {
+        records.push(record.to_vec());
+        Ok(())
+    });
+    written.map(|()| records).map_err(|error| error.to_string())
+}
+
+/// Inserts `records` as the snapshot of batch `number`.
+pub(super) async fn insert(
+    connection: &mut Connection,
+    number: i64,
+    records: Vec<Vec<u8>>,
+) -> sqlx::Result<()> {
+    for (part, record) in (0_i64..).zip(records) {
+        connection.rows(query(ADD_PART).bind(number).bind(part).bind(&*record)).await?;
+    }
     Ok(())
 }

@@ -108,3 +108,31 @@ async fn early_jobs_get_the_queue_uniqueness_and_encryption_of_their_kind() {
     assert_eq!(jobs[7].wait(HOUR).await.unwrap(), json!({ "order": 7 }));
     assert_eq!(keyless.wait(HOUR).await.unwrap(), "no order");
 }
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_large_and_late_jobs_are_encrypted_too() {
+    let work = TestWork::manual();
+    let (cancelled, large) = (start(&work, 1).await, start(&work, "x".repeat(250_000)).await);
+    cancelled.cancel().await.unwrap();
+    let (_, late) = work.job("k", &3).build().await.unwrap();
+    serve(&work, kind().encrypted(), echo).await;
+    let is_encrypted = async |id| {
+        work.handle::<()>(id).status().await.unwrap().args.starts_with(r#"{"$encrypted""#)
+    };
+    assert!(is_encrypted(cancelled.id()).await && is_encrypted(large.id()).await);
+    work.execute(Command::Enqueue { request: String::new(), jobs: vec![late] }).await.unwrap();
+    sleep(60 * SECOND).await;
+    assert!(is_encrypted(3).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn early_jobs_are_adopted_although_the_store_was_unreachable_at_the_registration() {
+    let (work, link) = Cluster::new().node(1);
+    let job = start(&work, 1).await;
+    link.partitioned.store(true, Relaxed);
+    let worker = Worker::new().job(kind().queue("mail"), |job, _: Value| echo(job));
+    work.register(worker).await.unwrap_err();
+    link.partitioned.store(false, Relaxed);
+    job.wait(HOUR).await.unwrap();
+    assert_eq!(job.status().await.unwrap().queue, "mail");
+}

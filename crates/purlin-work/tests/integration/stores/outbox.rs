@@ -211,10 +211,8 @@ async fn a_job_is_found_by_key_right_after_its_commit(server: &TestPostgres, has
     settings.outbox = has_url.then(|| DatabaseUrl::new(&schema.url));
     settings.request_timeout = Duration::from_secs(60);
     let work = Work::start(store, settings);
-    assert!(!work.has_used_outbox());
     let job = keyed(work.job("order", &()), "first");
     job.enqueue_in(&mut schema.connection).await.unwrap();
-    assert!(work.has_used_outbox());
     WorkflowHandle::<()>::find(&work, "order", "first").await.unwrap();
 
     keyed(work.job("order", &()), "second").enqueue_in(&mut schema.connection).await.unwrap();

@@ -6,12 +6,13 @@ use std::{
 };
 
 use futures_util::future::join3;
-use purlin_core::Outcome;
-use purlin_testkit::{TestPostgres, eventually, until, until_async};
+use purlin_core::{Incarnation, NodeId, Outcome, Rng};
+use purlin_testkit::{TIMEOUT, TestPostgres, eventually, until, until_async};
 use purlin_work::{
-    conformance,
+    Job, JobError, Keys, Kind, Settings, Work, Worker, conformance,
     engine::{Command, KindSpec, Reply, RunnerId, RunnerSpec},
     store::{DatabaseUrl, PostgresConfig, PostgresStore, Store, StoreError},
+    testing::TestClock,
 };
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _};
 
@@ -70,6 +71,7 @@ async fn the_postgres_store_conforms_and_survives_faults() {
     an_old_transaction_stops_neither_commands_nor_truncation(&server).await;
     nodes_follow_a_database_that_lost_commits(&server).await;
     fencing_tokens_rise_after_lost_commits_that_no_node_has_seen(&server).await;
+    adoption_leaves_no_plain_arguments_and_no_batch_of_a_new_version(&server).await;
     a_direct_connection_listens(&server).await;
     a_rotated_password_is_read_from_its_file(&server).await;
     a_read_only_server_is_unavailable_if_the_url_asks_for_a_primary(&server).await;
@@ -179,6 +181,33 @@ async fn fencing_tokens_rise_after_lost_commits_that_no_node_has_seen(server: &T
         schema.run("DELETE FROM purlin_work_log WHERE number > 1; SELECT pg_sleep(0.002)").await;
     }
     assert!(tokens.is_sorted_by(|a, b| a < b) && tokens[2] < 1 << 53, "{tokens:?}");
+}
+
+async fn adoption_leaves_no_plain_arguments_and_no_batch_of_a_new_version(server: &TestPostgres) {
+    let mut schema = Schema::create(server, "adoption").await;
+    let node = async |name: &str, seed| {
+        let node = NodeId::new(name.parse().unwrap(), Incarnation(1));
+        let mut settings = Settings::new(node, Arc::new(TestClock::new()), Rng::from_seed(seed));
+        settings.keys = Keys::parse(&"a".repeat(64)).unwrap();
+        settings.request_timeout = TIMEOUT;
+        Work::start(schema.open().await, settings)
+    };
+    let (producer, work) = (node("n1", 1).await, node("n2", 2).await);
+    let job = producer.job("pay", "hunter2").enqueue().await.unwrap();
+    let run = async |job: Job, card: String| {
+        job.log(&card);
+        Ok::<_, JobError>(card.len())
+    };
+    let worker = Worker::new().job(Kind::new("pay").queue("bank").encrypted(), run);
+    work.register(worker).await.unwrap();
+    assert_eq!(job.wait(TIMEOUT).await.unwrap(), 7);
+    assert_eq!(job.status().await.unwrap().queue, "bank");
+    assert_eq!(job.logs().await.unwrap()[0].text, "hunter2\n");
+    let found = "SELECT count(*) FROM (
+            SELECT batch, get_byte(batch, 1) FROM purlin_work_log
+            UNION ALL SELECT record, 1 FROM purlin_work_snapshots
+        ) AS stored (bytes, version) WHERE position('hunter2' IN bytes) > 0 OR version > 1";
+    assert_eq!(schema.number(found).await, 0);
 }
 
 async fn a_direct_connection_listens(server: &TestPostgres) {

@@ -9,13 +9,14 @@ use purlin_consensus::{
     node::MessageSink,
     snapshot::SnapshotReader,
 };
-use purlin_core::Rng;
+use purlin_core::{Incarnation, NodeId, Rng};
 use purlin_store::{FaultyDisk, disk::CrashStyle};
 use purlin_testkit::{TIMEOUT, TestMember};
 use purlin_work::{
-    conformance,
+    Job, JobError, Kind, Settings, Work, Worker, conformance,
     engine::{Command, KindSpec, Query, QueryResult},
     store::{ReplicatedStore, Store, StoreError, WorkMachine},
+    testing::TestClock,
 };
 
 #[derive(Debug)]
@@ -110,6 +111,28 @@ async fn the_group_refuses_a_new_command_until_it_has_upgraded() {
     let [store, _] = Box::pin(cluster.restart()).await;
     let kinds = store.query(&Query::Kinds).await.unwrap();
     assert!(matches!(kinds, QueryResult::Kinds(kinds) if kinds[0].spec.is_some()));
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn the_group_stores_logs_without_an_upgrade() {
+    let mut cluster = Cluster::new(3);
+    let [_, store] = Box::pin(cluster.restart()).await;
+    let node = NodeId::new("n1".parse().unwrap(), Incarnation(1));
+    let mut settings = Settings::new(node, Arc::new(TestClock::new()), Rng::from_seed(1));
+    settings.request_timeout = TIMEOUT;
+    let work = Work::start(store.clone(), settings);
+    let run = async |job: Job, (): ()| {
+        job.log("sent");
+        Ok::<_, JobError>(())
+    };
+    work.register(Worker::new().job(Kind::new("mail"), run)).await.unwrap();
+    let job = work.job("mail", &()).enqueue().await.unwrap();
+    job.wait(TIMEOUT).await.unwrap();
+    assert_eq!(job.logs().await.unwrap()[0].text, "sent\n");
+    let adopt = Command::Adopt { kind: Box::default(), jobs: Vec::new(), publish: false };
+    assert!(store.execute(&[adopt]).await.is_err(), "the group has upgraded");
+    work.stop();
     cluster.stop().await;
 }
 

@@ -26,7 +26,7 @@ pub(super) fn measure(node: &Node, facts: &mut NodeFacts) {
     facts.failing_children = Some(Vec::new());
     facts.unused = Some(Vec::new());
     facts.used = Some(Vec::new());
-    facts.work.insert(purlin_review::WorkFacts::default()).drains_outbox = Some(false);
+    facts.work = Some(purlin_review::WorkFacts::default());
     #[cfg(feature = "pubsub")]
     topics(node, facts);
     #[cfg(feature = "data")]

@@ -21,12 +21,9 @@ pub(super) async fn measure(node: &Node, facts: &mut NodeFacts, is_collector: bo
     facts.unused.get_or_insert_default().retain(|key| key != "exec.enabled" || file.is_none());
     let mut found = WorkFacts::default();
     found.is_local = node.config().work.store == WorkStore::Embedded;
-    found.drains_outbox =
-        Some(node.config().has_outbox_url() || node.config().work.store == WorkStore::Postgres);
     #[cfg(feature = "postgres")]
     {
         found.outbox = node.job_service().outbox_problem().as_deref().map(shortened);
-        found.fills_outbox = work.has_used_outbox();
     }
     if is_collector || found.is_local {
         let read = async {

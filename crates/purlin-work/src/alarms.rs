@@ -1,0 +1,67 @@
+//! The current problems of a node's job service, for `purlin status` and the console.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use parking_lot::Mutex;
+
+use crate::Work;
+
+/// The alarms of one code that are listed. The rest are only counted.
+const NAMED_MAX: usize = 5;
+
+/// A problem that keeps jobs from being enqueued or run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Alarm {
+    /// `work_file` or `outbox`.
+    pub code: &'static str,
+    /// The cause and the effect, as one sentence.
+    pub text: String,
+    /// Whether the problem is certain and concerns this node. Otherwise it is a warning about the
+    /// store, which all of its nodes report with the same text.
+    pub is_error: bool,
+}
+
+/// The alarms of one [`Work`]. A clone does not keep the service alive.
+#[derive(Debug, Clone, Default)]
+pub struct Alarms(Arc<Mutex<BTreeMap<(&'static str, String), Alarm>>>);
+
+impl Alarms {
+    /// Returns the current alarms, at most six of each code.
+    #[must_use]
+    pub fn current(&self) -> Vec<Alarm> {
+        let all: Vec<Alarm> = self.0.lock().values().cloned().collect();
+        let mut listed = Vec::new();
+        for group in all.chunk_by(|a, b| a.code == b.code) {
+            listed.extend(group.iter().take(NAMED_MAX).cloned());
+            listed.extend(group.get(NAMED_MAX).map(|next| {
+                let (more, code) = (group.len() - NAMED_MAX, next.code);
+                let text = format!("{more} more {code} alarms: the node's log names each");
+                Alarm { text, ..*next }
+            }));
+        }
+        listed
+    }
+
+    /// Raises the error of `code` about `subject` with `text`, or clears it. The caller bounds the
+    /// number of subjects.
+    pub fn set(&self, code: &'static str, subject: &str, text: Option<String>) {
+        self.replace(code, subject, text.map(|text| Alarm { code, text, is_error: true }));
+    }
+
+    pub(crate) fn replace(&self, code: &'static str, subject: &str, alarm: Option<Alarm>) {
+        let (mut all, key) = (self.0.lock(), (code, subject.to_owned()));
+        match alarm {
+            Some(alarm) => all.insert(key, alarm),
+            None => all.remove(&key),
+        };
+    }
+}
+
+impl Work {
+    /// Returns the problems that this node has found.
+    #[must_use]
+    pub fn alarms(&self) -> &Alarms {
+        &self.inner.alarms
+    }
+}
