@@ -80,15 +80,19 @@ impl Checkout {
         // CI never reuses incremental state or runs a debugger. Panics still show their line.
         if env::var_os("CI").is_some() {
             command.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "false");
+            // The compiler's allocator then uses huge pages, which trades memory for fewer faults.
+            command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
         }
         command
     }
 
     /// Creates a `cargo test` command for the whole workspace. Every task uses these flags, because
     /// another selection of packages or features would compile the dependencies again.
+    ///
+    /// `bench` is left out: its peers would give rustls and tokio other features than users get.
     pub(crate) fn cargo_test(&self) -> Command {
         let mut command = self.cargo();
-        command.args(["test", "--workspace", "--all-features", "--locked"]);
+        command.args(["test", "--workspace", "--exclude=bench", "--all-features", "--locked"]);
         command
     }
 

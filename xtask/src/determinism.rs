@@ -124,7 +124,7 @@ fn leaks(checkout: &Checkout) -> Result<Vec<String>, Failure> {
     Ok(found)
 }
 
-fn is_test(path: &Path) -> bool {
+pub(crate) fn is_test(path: &Path) -> bool {
     path.components().any(|part| matches!(part.as_os_str().to_str(), Some("tests.rs" | "tests")))
 }
 

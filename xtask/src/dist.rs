@@ -22,14 +22,14 @@ pub(crate) struct Options {
     /// Packages this binary instead of building one. It must run on this machine.
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
-    /// Also installs the Debian package in a clean root under systemd, and builds the container
-    /// image. Needs root, and takes some minutes.
+    /// Also compiles each crate from its package, installs the Debian package in a clean root under
+    /// systemd, and builds the container image. Needs root, and takes some minutes.
     #[arg(long)]
     check: bool,
 }
 
-/// Receives the reason for each check that this machine cannot run.
-type Skip<'a> = &'a mut dyn FnMut(String);
+/// Receives the name and the reason of each check that this machine cannot run.
+type Skip<'a> = &'a mut dyn FnMut(&str, String);
 
 /// The inputs of all packages.
 #[derive(Debug)]
@@ -58,7 +58,9 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure>
         None => {
             let build = ["build", "--release", "--locked", "-p", "purlin-cli", "--all-features"];
             execute(checkout.cargo().args(build))?;
-            checkout.target().join("release/purlin")
+            let binary = checkout.target().join("release/purlin");
+            check::features(&binary)?;
+            binary
         }
     };
     let release = Release::new(checkout, &binary, 6)?;
@@ -70,9 +72,11 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure>
     if packages.deb.is_none() {
         println!("no Debian package was built: that needs the packages dpkg and dpkg-dev");
     }
+    let skip: Skip<'_> = &mut |name, why| println!("NOT CHECKED [{name}]: {why}");
+    check::files(&release, &packages, skip)?;
     if options.check {
-        let skip: Skip<'_> = &mut |why| println!("NOT CHECKED: {why}");
-        check::files(&release, &packages, skip)?;
+        check::dockerfile(checkout, skip)?;
+        crate::crates::compile(checkout)?;
         clean_root::check(checkout, &packages, skip)?;
         check::image(&release, skip)?;
     }
@@ -84,7 +88,9 @@ pub(crate) fn check_debug_build(checkout: &Checkout, skip: Skip<'_>) -> Result<(
     let binary = checkout.target().join("debug/purlin");
     let release = Release::new(checkout, &binary, 1)?;
     let dir = checkout.target().join("dist-debug");
+    check::features(&binary)?;
     check::files(&release, &package(&release, &dir)?, skip)?;
+    check::dockerfile(checkout, skip)?;
     remove_dir(&dir)
 }
 

@@ -304,6 +304,8 @@ fn documents(root: &Path) -> Result<Vec<PathBuf>, Failure> {
             .map(|entry| entry.path())
             .filter(|path| path.extension().is_some_and(|extension| extension == "md")),
     );
+    // The relative links of a linked page start from the folder of the original.
+    found.retain(|path| !path.is_symlink());
     found.sort();
     Ok(found)
 }

@@ -3,11 +3,61 @@
 //! Hundreds of tests use real clocks, sockets and processes. A rare failure of one of them is a
 //! fault to fix, so it is reported. It seldom comes from the commit under test, so it does not
 //! reject that commit.
+//!
+//! A rare failure of a simulation, a history check, or a test of durability or access is a broken
+//! guarantee. Only the tests that the [`Policy`] lists are therefore repeated.
+
+use std::collections::BTreeMap;
+
+use crate::checkout::{Checkout, Failure};
+
+const POLICY: &str = "xtask/repeats.toml";
+/// A test whose name contains one of these is never repeated, even in a listed module.
+const NEVER: &[&[&str]] = &[
+    &["simulat"],
+    &["history", "lineariz", "fenc", "_once", "twice"],
+    &["durab", "acknowledged", "surviv", "backup", "restor", "disk", "persist", "recover"],
+    &["access", "token", "grant", "secret", "certificate", "audit", "revo", "authent", "authori"],
+];
 
 /// If more tests than this fail in one run of the suite, none is repeated.
 const FAILURES_MAX: usize = 3;
 /// How many times in a row a failed test must pass alone.
 pub(crate) const REPEATS: usize = 5;
+
+/// The prefixes of the names of the tests that may be repeated, by the source file of their program.
+#[derive(Debug)]
+pub(crate) struct Policy(BTreeMap<String, Vec<String>>);
+
+impl Policy {
+    /// Reads the policy.
+    ///
+    /// # Errors
+    /// Lists the test programs of the workspace that have no entry.
+    pub(crate) fn read(checkout: &Checkout) -> Result<Self, Failure> {
+        let entries = toml::from_str(&checkout.read(POLICY)?);
+        let policy = Self(entries.map_err(|error| Failure(format!("{POLICY}: {error}")))?);
+        let packages = checkout.metadata.workspace_packages().into_iter();
+        let targets = packages.filter(|it| it.name != "bench").flat_map(|it| &it.targets);
+        let sources = targets.filter(|target| target.test).map(|target| &target.src_path);
+        let root = &checkout.metadata.workspace_root;
+        policy.covering(sources.map(|path| path.strip_prefix(root).unwrap_or(path).as_str()))
+    }
+
+    fn covering<'a>(self, programs: impl Iterator<Item = &'a str>) -> Result<Self, Failure> {
+        let missing = programs.filter(|program| !self.0.contains_key(*program));
+        let lines: Vec<String> = missing.map(|program| format!("{program:?} = []")).collect();
+        let headline = format!("say in {POLICY} which tests may be repeated; for none, add:");
+        if lines.is_empty() { Ok(self) } else { Err(Failure::list(&headline, &lines)) }
+    }
+
+    /// Whether a failed `test` of `program` may be repeated.
+    pub(crate) fn may_repeat(&self, program: &str, test: &str) -> bool {
+        let mut listed = self.0.get(program).into_iter().flatten();
+        listed.any(|prefix| test.starts_with(prefix))
+            && !NEVER.concat().iter().any(|word| test.contains(word))
+    }
+}
 
 /// Returns the failed tests in a test program's output, or `None` if they do not explain the
 /// program's failure, as after a crash.
@@ -48,6 +98,30 @@ mod tests {
             let mut runs = 0..;
             assert_eq!(are_flaky(&["a"], |_| runs.next() != Some(failing)), failing == REPEATS);
         }
+    }
+
+    fn policy() -> Policy {
+        Policy(toml::from_str("'a.rs' = ['console::']").unwrap())
+    }
+
+    #[test]
+    fn only_a_listed_module_is_repeated() {
+        assert!(policy().may_repeat("a.rs", "console::shows_a_page"));
+        assert!(!policy().may_repeat("a.rs", "new::shows_a_page"));
+        assert!(!policy().may_repeat("new.rs", "console::shows_a_page"));
+    }
+
+    #[test]
+    fn a_test_of_a_guarantee_is_not_repeated_in_a_listed_module() {
+        for test in ["needs_the_token", "writes_survive", "simulation::heals", "is_linearizable"] {
+            assert!(!policy().may_repeat("a.rs", &format!("console::{test}")), "{test}");
+        }
+    }
+
+    #[test]
+    fn a_program_without_an_entry_is_refused() {
+        let Failure(message) = policy().covering(["a.rs", "new.rs"].into_iter()).unwrap_err();
+        assert!(message.ends_with("add:\n  \"new.rs\" = []"), "{message}");
     }
 
     #[test]

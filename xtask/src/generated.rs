@@ -1,21 +1,22 @@
 //! `cargo xtask docs`: writes the pages that are derived from the code.
 //!
-//! This module renders the guarantees and copies example programs into the guide. The references for
-//! commands, configuration, routes and metrics need the compiled product, so the `reference` tests
-//! of `purlin-cli` render and check them.
+//! This module renders the guarantees and the crates' READMEs, and copies example programs into the
+//! guide. The references for commands, configuration, routes and metrics need the compiled product,
+//! so the `reference` tests of `purlin-cli` render and check them.
 
 use std::fs;
 use std::path::PathBuf;
 
 use crate::checkout::{Checkout, Failure, run as execute};
 use crate::docs::{files_below, read};
-use crate::guarantees;
+use crate::{crates, guarantees};
 
 /// Starts a comment that names the file shown by the next code block.
 const INCLUDE: &str = "<!-- include ";
 
 /// Rewrites every generated page.
 pub(crate) fn write(checkout: &Checkout) -> Result<(), Failure> {
+    crates::link(checkout)?;
     for (path, text) in pages(checkout)? {
         fs::write(&path, text)
             .map_err(|error| Failure(format!("cannot write {}: {error}", path.display())))?;
@@ -29,12 +30,15 @@ pub(crate) fn outdated(checkout: &Checkout) -> Result<Vec<String>, Failure> {
     Ok(pages(checkout)?
         .into_iter()
         .filter(|(path, text)| read(path).ok().as_ref() != Some(text))
-        .map(|(path, _)| format!("{} is out of date: run `cargo xtask docs`", path.display()))
+        .map(|(path, _)| path)
+        .chain(crates::missing_links(checkout))
+        .map(|path| format!("{} is out of date: run `cargo xtask docs`", path.display()))
         .collect())
 }
 
 fn pages(checkout: &Checkout) -> Result<Vec<(PathBuf, String)>, Failure> {
     let mut pages = guarantees::pages(checkout)?;
+    pages.extend(crates::readmes(checkout));
     for path in files_below(&checkout.root.join("docs/guide"), "md")? {
         let text = expand_includes(&read(&path)?, |file| checkout.read(file))?;
         pages.push((path, text));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use cargo_metadata::Package;
 use serde::Deserialize;
 
 use crate::checkout::{Checkout, Failure};
@@ -70,21 +71,41 @@ pub(crate) fn pages(checkout: &Checkout) -> Result<Vec<(PathBuf, String)>, Failu
     }
 }
 
+/// The tests and simulator scenarios that a crate's guarantees name.
+pub(crate) struct Named {
+    pub(crate) tests: Vec<String>,
+    pub(crate) scenarios: Vec<String>,
+}
+
+pub(crate) fn named_by(package: &Package) -> Result<Named, Failure> {
+    let rows: Vec<Row> = services_of(package)?.into_iter().flat_map(|it| it.rows).collect();
+    Ok(Named {
+        tests: rows.iter().filter_map(|row| row.test.clone()).collect(),
+        scenarios: rows.into_iter().filter_map(|row| row.scenario).collect(),
+    })
+}
+
 fn services(checkout: &Checkout) -> Result<Vec<Service>, Failure> {
     let mut services = Vec::new();
     for package in checkout.metadata.workspace_packages() {
-        let path = package.manifest_path.with_file_name("guarantees.toml");
-        if path.exists() {
-            let manifest: Manifest = toml::from_str(&read(path.as_std_path())?)
-                .map_err(|error| Failure(format!("{path}: {error}")))?;
-            services.extend(manifest.service);
-        }
+        services.extend(services_of(package)?);
     }
     services.sort_by(|a, b| a.title.cmp(&b.title));
     Ok(services)
 }
 
-fn scenarios(checkout: &Checkout) -> Result<BTreeMap<String, PathBuf>, Failure> {
+fn services_of(package: &Package) -> Result<Vec<Service>, Failure> {
+    let path = package.manifest_path.with_file_name("guarantees.toml");
+    if !path.exists() {
+        return Ok(Vec::new());
+    }
+    let manifest: Manifest = toml::from_str(&read(path.as_std_path())?)
+        .map_err(|error| Failure(format!("{path}: {error}")))?;
+    Ok(manifest.service)
+}
+
+/// Maps the name of each simulator scenario to its file.
+pub(crate) fn scenarios(checkout: &Checkout) -> Result<BTreeMap<String, PathBuf>, Failure> {
     let mut scenarios = BTreeMap::new();
     for file in files_below(&checkout.root.join("crates/purlin-sim/src"), "rs")? {
         let path = file.strip_prefix(&checkout.root).unwrap_or(&file);

@@ -2,12 +2,14 @@
 //!
 //! Read in this order: [`checkout`] locates the workspace and runs commands. [`suite`] implements
 //! `cargo xtask test`. The other modules are its steps ([`needs`], [`layers`], [`unused`],
-//! [`docs`], [`features`], [`test_binaries`],
-//! [`tools`]) and the long-running tasks ([`bench`], [`dist`], [`fuzz`], [`sim`]).
+//! [`docs`], [`features`], [`crates`], [`test_binaries`], [`tools`]), its rules ([`changed`],
+//! [`flaky`], [`timeout`]) and the long-running tasks ([`bench`], [`dist`], [`fuzz`], [`sim`]).
 #![expect(clippy::print_stdout, reason = "tasks print their results")]
 
 mod bench;
+mod changed;
 mod checkout;
+mod crates;
 #[cfg(test)]
 mod determinism;
 mod dist;
@@ -17,6 +19,8 @@ mod flaky;
 mod fuzz;
 mod generated;
 mod guarantees;
+#[cfg(test)]
+mod independence;
 mod layers;
 mod markdown;
 mod namespaces;
@@ -26,6 +30,7 @@ mod released;
 mod sim;
 mod suite;
 mod test_binaries;
+mod timeout;
 mod tools;
 mod unused;
 
@@ -55,7 +60,8 @@ enum Task {
     /// Checks that every crate depends only on crates in lower layers.
     #[command(alias = "floors")]
     Layers,
-    /// Regenerates docs/reference and the example programs shown in docs/guide.
+    /// Regenerates docs/reference, the programs shown in docs/guide, and each crate's README and
+    /// licences.
     Docs,
     /// Checks the paths, links, tests, dependencies and commands named in the documentation.
     DocsCheck,

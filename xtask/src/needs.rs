@@ -24,6 +24,14 @@ struct Need {
     probe: fn() -> Result<(), Failure>,
 }
 
+impl Need {
+    /// The name for `--allow-unchecked`, such as `client-tools`.
+    fn name(&self) -> String {
+        let name = self.variable.trim_start_matches("PURLIN_").trim_end_matches("_REQUIRED");
+        name.to_lowercase().replace('_', "-")
+    }
+}
+
 const fn need(checks: &'static str, variable: &'static str, debian: &'static [Package]) -> Need {
     Need { checks, variable, debian, conda: &[], probe: || Ok(()) }
 }
@@ -100,8 +108,8 @@ const NEEDS: &[Need] = &[
 pub(crate) struct Installed {
     /// The variables to set for the tests.
     pub(crate) environment: Vec<(&'static str, OsString)>,
-    /// What cannot be checked on this machine, each with its reason.
-    pub(crate) skipped: Vec<String>,
+    /// What cannot be checked on this machine, each with its name and its reason.
+    pub(crate) skipped: Vec<(String, String)>,
 }
 
 /// Installs what is missing, as far as this machine allows.
@@ -120,7 +128,9 @@ pub(crate) fn install(checkout: &Checkout) -> Installed {
         });
         match result {
             Ok(()) => installed.environment.push((need.variable, "1".into())),
-            Err(Failure(why)) => installed.skipped.push(format!("{}: {why}", need.checks)),
+            Err(Failure(why)) => {
+                installed.skipped.push((need.name(), format!("{}: {why}", need.checks)))
+            }
         }
     }
     installed.environment.extend(env::join_paths(path).map(|path| ("PATH", path)));

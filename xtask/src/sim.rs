@@ -6,6 +6,7 @@
 use clap::Args;
 
 use crate::checkout::{Checkout, Failure, capture, run as execute};
+use crate::test_binaries::run_command;
 
 /// The number of seeds from which a release build saves time overall.
 const RELEASE_FROM: u64 = 200;
@@ -98,6 +99,24 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure>
     run_seeds(checkout, release, &arguments)
 }
 
+/// Runs one seed of each of `scenarios`, with the binary of the suite's step `build`.
+pub(crate) fn once<'a>(
+    checkout: &Checkout,
+    scenarios: impl IntoIterator<Item = &'a String>,
+) -> Result<(), Failure> {
+    let run = |name: &String| {
+        run_command(name, built(checkout)?.args(["--scenario", name, "--seeds", "1"]))
+    };
+    scenarios.into_iter().try_for_each(run)
+}
+
+fn built(checkout: &Checkout) -> Result<std::process::Command, Failure> {
+    let xtask = std::env::current_exe().map_err(Failure::new)?;
+    let mut command = std::process::Command::new(xtask.with_file_name(PROGRAM));
+    command.current_dir(&checkout.root);
+    Ok(command)
+}
+
 /// Runs the simulations of `cargo xtask test`: the previously failing seeds, the fixed seeds, and
 /// one seed derived from the commit.
 ///
@@ -109,14 +128,7 @@ pub(crate) fn budget(checkout: &Checkout) -> Result<(), Failure> {
     );
     let fresh = commit.map_or_else(|_| "no commit".to_owned(), |hash| hash.trim().to_owned());
     let seeds = SEEDS_IN_TESTS.to_string();
-    let program = std::env::current_exe().map_err(Failure::new)?;
-    let mut command = std::process::Command::new(program.with_file_name(PROGRAM));
-    command.current_dir(&checkout.root).args([
-        "--offenders",
-        OFFENDERS,
-        "--seeds",
-        &seeds,
-        "--every-step",
-    ]);
-    execute(command.args(["--fresh", &fresh]))
+    let mut command = built(checkout)?;
+    command.args(["--offenders", OFFENDERS, "--seeds", &seeds, "--every-step"]);
+    run_command("simulations", command.args(["--fresh", &fresh]))
 }

@@ -5,6 +5,7 @@
 //! waiting tests leave.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard};
 use std::thread;
@@ -12,8 +13,10 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
+use crate::changed::{self, Selection};
 use crate::checkout::{Checkout, Failure, capture, run as execute};
-use crate::{docs, features, layers, needs, sim, test_binaries, tools, unused};
+use crate::flaky::Policy;
+use crate::{crates, docs, features, layers, needs, sim, test_binaries, tools, unused};
 
 /// The steps to run.
 #[derive(Debug, Args)]
@@ -24,13 +27,26 @@ pub(crate) struct Options {
     /// Fails on the first failure of a test, instead of repeating it to see whether it is flaky.
     #[arg(long)]
     strict: bool,
+    /// Runs only what the changes since this branch left BASE can affect, committed or not.
+    #[arg(long, value_name = "BASE", num_args = 0..=1, default_missing_value = "main")]
+    #[arg(conflicts_with = "only")]
+    changed: Option<String>,
+    /// Continues after a failure with the steps that do not need the failed one.
+    #[arg(long)]
+    keep_going: bool,
+    /// Fails if this machine cannot run a check, instead of printing NOT CHECKED.
+    #[arg(long)]
+    complete: bool,
+    /// Exempts the check of this name from --complete; may be given several times.
+    #[arg(long, value_name = "NAME", requires = "complete")]
+    allow_unchecked: Vec<String>,
 }
 
 /// A step of the suite: its command-line name, description and function.
 struct Step {
     name: &'static str,
     does: &'static str,
-    run: fn(&Checkout, &Suite) -> Result<(), Failure>,
+    run: fn(&Checkout, &Suite<'_>) -> Result<(), Failure>,
 }
 
 /// Two lists of steps that run at the same time, each in order.
@@ -46,6 +62,11 @@ const STAGES: &[Stage] = &[
             Step { name: "layers", does: "dependencies of crates", run: |it, _| layers::run(it) },
             Step { name: "unused", does: "unused dependencies", run: |it, _| unused::run(it) },
             Step {
+                name: "repeats",
+                does: "every test program says which tests may be repeated",
+                run: |it, _| Policy::read(it).map(drop),
+            },
+            Step {
                 name: "docs-check",
                 does: "links, paths and generated pages",
                 run: |it, _| docs::run(it),
@@ -58,7 +79,11 @@ const STAGES: &[Stage] = &[
         background: &[
             Step { name: "packages", does: "the programs that the tests run", run: packages },
             Step { name: "deny", does: "licences, bans, sources, advisories", run: deny },
-            Step { name: "package", does: "every published crate can be packaged", run: package },
+            Step {
+                name: "package",
+                does: "every published crate has its README and licences",
+                run: |it, _| crates::package(it).map(drop),
+            },
         ],
     },
     Stage {
@@ -67,32 +92,38 @@ const STAGES: &[Stage] = &[
             Step {
                 name: "sim",
                 does: "previously failing seeds, fixed seeds and one new seed per scenario",
-                run: |it, _| sim::budget(it),
+                run: simulate,
             },
             Step { name: "doc-tests", does: "code in doc comments and README.md", run: doc_tests },
             Step { name: "dist", does: "packages, unit file and Dockerfile", run: dist },
+            Step { name: ON_REQUEST, does: "the tests of the benchmark program", run: bench_tests },
         ],
+        // The feature matrix keeps only one processor busy, so it runs while the tests leave no more.
         background: &[
-            Step { name: "clippy", does: "lints, warnings are errors", run: clippy },
-            Step { name: "rustdoc", does: "doc comments and their links", run: rustdoc },
             Step {
                 name: "features",
                 does: "each feature of purlin alone, and its number of crates",
                 run: |it, _| features::run(it),
             },
+            Step { name: "clippy", does: "lints, warnings are errors", run: clippy },
+            Step { name: "rustdoc", does: "doc comments and their links", run: rustdoc },
         ],
     },
 ];
+
+/// This step compiles the workspace again with other features, so a full run leaves it out.
+const ON_REQUEST: &str = "bench-tests";
 
 /// Pairs of a step and an earlier step whose result it uses.
 const PREREQUISITES: &[(&str, &str)] =
     &[("tests", "build"), ("tests", "packages"), ("sim", "build"), ("dist", "build")];
 
 /// The state of one run.
-#[derive(Debug, Default)]
-struct Suite {
-    /// Whether a flaky test fails the suite.
-    is_strict: bool,
+#[derive(Debug)]
+struct Suite<'a> {
+    options: &'a Options,
+    /// What `--changed` has selected, unless that is everything.
+    selection: Option<Selection>,
     log: Mutex<Log>,
 }
 
@@ -111,40 +142,59 @@ struct Log {
     test_times: Vec<(Duration, String)>,
     /// The duration and name of each step that ran.
     step_times: Vec<(Duration, &'static str)>,
+    failed_steps: Vec<&'static str>,
     failures: Vec<String>,
 }
 
-impl Options {
-    fn includes(&self, step: &str) -> bool {
-        let selects = |only: &str| only == step || PREREQUISITES.contains(&(only, step));
-        self.only.is_empty() || self.only.iter().any(|only| selects(only))
+impl<'a> Suite<'a> {
+    fn new(options: &'a Options, selection: Option<Selection>) -> Self {
+        Self { options, selection, log: Mutex::default() }
     }
-}
 
-impl Suite {
     fn log(&self) -> MutexGuard<'_, Log> {
         self.log.lock().expect("no step panics")
     }
 
-    /// Prints a skipped check and records it for the summary.
-    fn skip(&self, message: String) {
-        println!("NOT CHECKED: {message}");
+    fn includes(&self, step: &str) -> bool {
+        let selects = |chosen: &str| chosen == step || PREREQUISITES.contains(&(chosen, step));
+        match &self.selection {
+            Some(selection) => selection.steps.iter().copied().any(selects),
+            None if self.options.only.is_empty() => step != ON_REQUEST,
+            None => self.options.only.iter().any(|only| selects(only)),
+        }
+    }
+
+    /// Whether the failures so far allow `step` to start.
+    fn may_start(&self, step: &str) -> bool {
+        let log = self.log();
+        let needs = |failed: &&str| PREREQUISITES.contains(&(step, failed));
+        log.failures.is_empty() || (self.options.keep_going && !log.failed_steps.iter().any(needs))
+    }
+
+    /// Prints a check that cannot run, and records it for the summary or as a failure.
+    fn skip(&self, name: &str, why: &str) {
+        let message = format!("NOT CHECKED [{name}]: {why}");
+        println!("{message}");
+        if self.options.complete && !self.options.allow_unchecked.iter().any(|it| it == name) {
+            self.log()
+                .failures
+                .push(format!("{message}; only --allow-unchecked {name} allows that"));
+        }
         self.log().skipped.push(message);
     }
 
-    /// Runs the chosen steps in order, until any step of the suite has failed.
-    fn run_steps(&self, checkout: &Checkout, options: &Options, steps: &[Step]) {
-        for step in steps.iter().filter(|step| options.includes(step.name)) {
-            if !self.log().failures.is_empty() {
-                return;
-            }
+    /// Runs the chosen steps in order, as far as failures allow.
+    fn run_steps(&self, checkout: &Checkout, steps: &[Step]) {
+        for step in steps.iter().filter(|it| self.includes(it.name) && self.may_start(it.name)) {
             println!("\n==> {}: {}", step.name, step.does);
             let started = Instant::now();
             let outcome = (step.run)(checkout, self);
-            self.log().step_times.push((started.elapsed(), step.name));
+            let mut log = self.log();
+            log.step_times.push((started.elapsed(), step.name));
             if let Err(Failure(why)) = outcome {
                 println!("\n==> {} FAILED", step.name);
-                self.log().failures.push(format!("step `{}` failed: {why}", step.name));
+                log.failed_steps.push(step.name);
+                log.failures.push(format!("step `{}` failed: {why}", step.name));
             }
         }
     }
@@ -155,16 +205,18 @@ fn step_names() -> Vec<&'static str> {
     steps.map(|step| step.name).collect()
 }
 
-/// Runs the chosen steps. After a failure, running steps finish and no other starts.
+/// Runs the chosen steps. After a failure, running steps finish, and others start only with
+/// `--keep-going`.
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure> {
-    let suite = Suite { is_strict: options.strict, ..Suite::default() };
+    let selection = options.changed.as_ref().map(|base| changed::since(checkout, base));
+    let suite = Suite::new(options, selection.transpose()?.flatten());
     let started = Instant::now();
     for stage in STAGES {
-        let is_shared = stage.foreground.iter().any(|step| options.includes(step.name));
+        let is_shared = stage.foreground.iter().any(|step| suite.includes(step.name));
         let background = if is_shared { checkout.in_background() } else { checkout.clone() };
         thread::scope(|scope| {
-            scope.spawn(|| suite.run_steps(&background, options, stage.background));
-            suite.run_steps(checkout, options, stage.foreground);
+            scope.spawn(|| suite.run_steps(&background, stage.background));
+            suite.run_steps(checkout, stage.foreground);
         });
     }
     let mut log = suite.log();
@@ -190,77 +242,65 @@ fn summarize(log: &mut Log, total: Duration) {
         println!("FLAKY: {test} failed (see above), then passed {} times", crate::flaky::REPEATS);
     }
     for message in &log.skipped {
-        println!("NOT CHECKED: {message}");
+        println!("{message}");
     }
 }
 
-fn packages(checkout: &Checkout, suite: &Suite) -> Result<(), Failure> {
+fn packages(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
     let installed = needs::install(checkout);
-    for message in installed.skipped {
-        suite.skip(message);
+    for (name, why) in installed.skipped {
+        suite.skip(&name, &why);
     }
     suite.log().environment = installed.environment;
     Ok(())
 }
 
-fn build(checkout: &Checkout, suite: &Suite) -> Result<(), Failure> {
-    let programs = test_binaries::build(checkout)?;
+fn build(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
+    let mut programs = test_binaries::build(checkout)?;
+    if let Some(selection) = &suite.selection {
+        programs.iter_mut().for_each(|program| program.restrict(selection));
+    }
     suite.log().programs = programs;
     Ok(())
 }
 
-fn fmt(checkout: &Checkout, _: &Suite) -> Result<(), Failure> {
+fn fmt(checkout: &Checkout, _: &Suite<'_>) -> Result<(), Failure> {
     execute(checkout.cargo().args(["fmt", "--all", "--check"]))
 }
 
-fn clippy(checkout: &Checkout, _: &Suite) -> Result<(), Failure> {
+fn clippy(checkout: &Checkout, _: &Suite<'_>) -> Result<(), Failure> {
     execute(checkout.cargo().args([
         "clippy",
         "--workspace",
         "--all-features",
         "--all-targets",
         "--locked",
+        "--keep-going",
         "--",
         "-D",
         "warnings",
     ]))
 }
 
-fn rustdoc(checkout: &Checkout, _: &Suite) -> Result<(), Failure> {
-    // `--lib`: the binary and the library are both named purlin, so their pages would collide.
-    execute(
-        checkout
-            .cargo()
-            .args([
-                "doc",
-                "--workspace",
-                "--all-features",
-                "--no-deps",
-                "--lib",
-                "--locked",
-                "--keep-going",
-            ])
-            // Module docs link to private modules. In the public docs these links become plain
-            // text.
-            .env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links"),
-    )
-}
-
-fn package(checkout: &Checkout, _: &Suite) -> Result<(), Failure> {
+fn rustdoc(checkout: &Checkout, _: &Suite<'_>) -> Result<(), Failure> {
     let mut command = checkout.cargo();
-    // Verifying would compile the workspace a second time.
-    command.args([
-        "package",
-        "--quiet",
-        "--workspace",
-        "--exclude=bench",
-        "--allow-dirty",
-        "--no-verify",
-    ]);
-    execute(&mut command)
+    // `--lib`: the binary and the library are both named purlin, so their pages would collide.
+    command.args(["doc", "--workspace", "--all-features", "--no-deps", "--lib"]);
+    // Module docs link to private modules. In the public docs these links become plain text.
+    command.env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links");
+    // Rustdoc needs every crate checked. Cargo reuses the results of the step `clippy` if the
+    // features and the compiler are the same: `--examples` adds the features of dev-dependencies,
+    // and `cargo clippy` sets these two variables. A mismatch costs only time.
+    let cargo = PathBuf::from(std::env::var_os("CARGO").unwrap_or_default());
+    let clippy = cargo.with_file_name("clippy-driver");
+    if clippy.is_file() {
+        command.env("RUSTC_WORKSPACE_WRAPPER", clippy);
+        command.env("CLIPPY_ARGS", "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__");
+    }
+    execute(command.args(["--examples", "--locked", "--keep-going"]))
 }
 
-fn deny(checkout: &Checkout, suite: &Suite) -> Result<(), Failure> {
+fn deny(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
     let binary = tools::cargo_deny(checkout)?;
     let deny = || {
         let mut command = Command::new(&binary);
@@ -272,46 +312,113 @@ fn deny(checkout: &Checkout, suite: &Suite) -> Result<(), Failure> {
         Ok(_) => execute(deny().args(["check", "--disable-fetch", "advisories"])),
         Err(Failure(stderr)) => {
             let why = stderr.lines().last().unwrap_or("no reason given");
-            suite.skip(format!(
-                "security advisories: the RustSec database cannot be fetched here ({why})"
-            ));
+            suite.skip(
+                "advisories",
+                &format!(
+                    "security advisories: the RustSec database cannot be fetched here ({why})"
+                ),
+            );
             Ok(())
         }
     }
 }
 
-fn tests(_: &Checkout, suite: &Suite) -> Result<(), Failure> {
+fn tests(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
     let programs = std::mem::take(&mut suite.log().programs);
     let mut environment = suite.log().environment.clone();
     // A commit must get the same verdict every time. Plain `cargo test` draws new cases.
     environment.push(("PROPTEST_RNG_SEED", "1".into()));
     let mut times = Vec::new();
-    let flaky = test_binaries::run(programs, &environment, &mut times, suite.is_strict);
+    let policy = Policy::read(checkout)?;
+    let policy = (!suite.options.strict).then_some(&policy);
+    let flaky = test_binaries::run(programs, &environment, &mut times, policy);
     suite.log().test_times = times;
     suite.log().flaky = flaky?;
     Ok(())
 }
 
-fn dist(checkout: &Checkout, suite: &Suite) -> Result<(), Failure> {
-    crate::dist::check_debug_build(checkout, &mut |why| suite.skip(why))
+fn dist(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
+    crate::dist::check_debug_build(checkout, &mut |name, why| suite.skip(name, &why))
 }
 
-fn doc_tests(checkout: &Checkout, _: &Suite) -> Result<(), Failure> {
-    execute(checkout.cargo_test().args(["--no-fail-fast", "--doc"]))
+fn doc_tests(checkout: &Checkout, _: &Suite<'_>) -> Result<(), Failure> {
+    test_binaries::run_command("doc tests", checkout.cargo_test().args(["--no-fail-fast", "--doc"]))
+}
+
+fn simulate(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
+    match suite.selection.as_ref().and_then(|selection| selection.scenarios.as_ref()) {
+        Some(scenarios) => sim::once(checkout, scenarios),
+        None => sim::budget(checkout),
+    }
+}
+
+fn bench_tests(checkout: &Checkout, _: &Suite<'_>) -> Result<(), Failure> {
+    execute(checkout.cargo().args(["test", "--locked", "--package", "bench"]))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use clap::Parser;
 
-    fn steps_of(only: &str) -> Vec<&'static str> {
-        let options = Options { only: vec![only.to_owned()], strict: false };
-        step_names().into_iter().filter(|step| options.includes(step)).collect()
+    use super::*;
+    use crate::{Arguments, Task};
+
+    fn options(line: &str) -> Options {
+        match Arguments::parse_from(line.split_whitespace()).task {
+            Task::Test(options) => options,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn steps_of(line: &str) -> Vec<&'static str> {
+        let options = options(line);
+        step_names().into_iter().filter(|step| Suite::new(&options, None).includes(step)).collect()
+    }
+
+    fn fails_without(check: &str, options: &Options) -> bool {
+        let suite = Suite::new(options, None);
+        suite.skip(check, "cannot install");
+        !suite.log().failures.is_empty()
     }
 
     #[test]
     fn a_chosen_step_runs_with_its_prerequisites() {
-        assert_eq!(steps_of("tests"), ["build", "packages", "tests"]);
-        assert_eq!(steps_of("clippy"), ["clippy"]);
+        assert_eq!(steps_of("xtask test --only tests"), ["build", "packages", "tests"]);
+        assert_eq!(steps_of("xtask test --only clippy"), ["clippy"]);
+    }
+
+    #[test]
+    fn a_full_run_leaves_out_only_the_tests_of_the_benchmarks() {
+        let mut steps = step_names();
+        steps.retain(|step| !steps_of("xtask test").contains(step));
+        assert_eq!(steps, ["bench-tests"]);
+    }
+
+    #[test]
+    fn ci_fails_without_any_check_but_the_advisories() {
+        let script = Checkout::find().unwrap().read(".ci/run").unwrap();
+        let (_, line) = script.split_once("exec cargo ").unwrap();
+        let options = options(&line.replace("\"$@\"", ""));
+        assert!(fails_without("etcd", &options));
+        assert!(!fails_without("advisories", &options));
+    }
+
+    #[test]
+    fn a_missing_check_is_only_a_notice_elsewhere() {
+        assert!(!fails_without("etcd", &options("xtask test --strict")));
+    }
+
+    #[test]
+    fn keep_going_starts_the_steps_that_do_not_need_the_failed_one() {
+        for (line, starts_clippy) in [("xtask test", false), ("xtask test --keep-going", true)] {
+            let options = options(line);
+            let suite = Suite::new(&options, None);
+            let build = Step { name: "build", does: "", run: |_, _| Err(Failure::new("broken")) };
+            suite.run_steps(&Checkout::find().unwrap(), &[build]);
+            assert_eq!(
+                (suite.may_start("tests"), suite.may_start("clippy")),
+                (false, starts_clippy)
+            );
+        }
     }
 }

@@ -7,15 +7,17 @@ use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::io::BufReader;
 use std::path::PathBuf;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use cargo_metadata::{Artifact, Message, Package};
 
+use crate::changed::Selection;
 use crate::checkout::{Checkout, Failure};
-use crate::flaky;
+use crate::flaky::{self, Policy};
+use crate::timeout::{self, Ended};
 
 /// A test executable, with the package details that cargo would pass in its environment.
 #[derive(Debug)]
@@ -25,6 +27,8 @@ pub(crate) struct Program {
     folder: PathBuf,
     package: String,
     version: String,
+    /// Parts of the names of the tests to run. If empty, all tests run.
+    filter: Vec<String>,
 }
 
 impl Program {
@@ -40,11 +44,20 @@ impl Program {
             folder: package.manifest_path.parent()?.as_std_path().to_owned(),
             package: package.name.to_string(),
             version: package.version.to_string(),
+            filter: Vec::new(),
         })
     }
 
-    fn run(&self, environment: &[(&str, OsString)], filter: &[&str]) -> std::io::Result<Output> {
-        Command::new(&self.path)
+    /// Leaves out the tests that are not in `selection`.
+    pub(crate) fn restrict(&mut self, selection: &Selection) {
+        if !selection.crates.contains(&self.package) {
+            self.filter = selection.tests.iter().cloned().collect();
+        }
+    }
+
+    fn run(&self, environment: &[(&str, OsString)], filter: &[String]) -> std::io::Result<Ended> {
+        let mut command = Command::new(&self.path);
+        command
             // The test harness reports the time per test only through an unstable option. The
             // variable unlocks it at run time; compilation stays on stable Rust.
             .args(["-Zunstable-options", "--report-time"])
@@ -54,24 +67,22 @@ impl Program {
             .env("CARGO_MANIFEST_DIR", &self.folder)
             .env("CARGO_PKG_NAME", &self.package)
             .env("CARGO_PKG_VERSION", &self.version)
-            .envs(environment.iter().cloned())
-            .stdin(Stdio::null())
-            .output()
+            .envs(environment.iter().cloned());
+        timeout::run(&mut command)
     }
 
     /// Runs only `test`, and returns whether it passed.
     fn passes(&self, environment: &[(&str, OsString)], test: &str) -> bool {
         println!("\nrepeating {test}");
         let started = Instant::now();
-        let output = self.run(environment, &["--exact", test]);
-        let has_run =
-            |output: Output| String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed");
-        report(self, &output, started) && output.is_ok_and(has_run)
+        let output = self.run(environment, &["--exact".to_owned(), test.to_owned()]);
+        let has_run = |output: Ended| output.stdout.contains("ok. 1 passed");
+        report(&self.title, &output, started) && output.is_ok_and(has_run)
     }
 }
 
 /// Runs `programs`, and appends the duration and name of each test to `times`. Returns the
-/// [`flaky`] tests; with `is_strict` they are failures.
+/// [`flaky`] tests. Without a `policy`, no test is repeated.
 ///
 /// # Errors
 /// Fails if any test program fails. A failing program does not stop the others.
@@ -79,7 +90,7 @@ pub(crate) fn run(
     mut programs: Vec<Program>,
     environment: &[(&str, OsString)],
     times: &mut Vec<(Duration, String)>,
-    is_strict: bool,
+    policy: Option<&Policy>,
 ) -> Result<Vec<String>, Failure> {
     // Programs that spawn processes take longest. Start them first, so that none runs alone at the
     // end.
@@ -97,40 +108,58 @@ pub(crate) fn run(
                 while let Some(program) = { waiting.lock().expect("no worker panics").pop_front() }
                 {
                     let started = Instant::now();
-                    let output = program.run(environment, &[]);
+                    let output = program.run(environment, &program.filter);
                     if let Ok(output) = &output {
-                        let text = String::from_utf8_lossy(&output.stdout);
-                        let timed = text
+                        let timed = output
+                            .stdout
                             .lines()
                             .filter_map(test_time)
                             .map(|(time, name)| (time, format!("{} {name}", program.package)));
                         times.lock().expect("no worker panics").extend(timed);
                     }
-                    let passed = report(&program, &output, started);
+                    let passed = report(&program.title, &output, started);
                     if !passed {
-                        let tests = output.ok().and_then(|output| {
-                            flaky::failed_tests(&String::from_utf8_lossy(&output.stdout))
-                        });
-                        failed.lock().expect("no worker panics").push((program, tests));
+                        failed.lock().expect("no worker panics").push((program, output.ok()));
                     }
                 }
             });
         }
     });
     let failed = failed.into_inner().expect("no worker panics");
-    let may_repeat = failed.iter().all(|(_, tests)| tests.is_some() && !is_strict);
-    let tests: Vec<(&Program, &String)> = failed
-        .iter()
-        .flat_map(|(program, tests)| tests.iter().flatten().map(move |test| (program, test)))
-        .collect();
+    let (mut tests, mut findings) = (Vec::new(), Vec::new());
+    let mut may_repeat = true;
+    for (program, output) in &failed {
+        let title = &program.title;
+        let Some(names) = output.as_ref().and_then(|it| flaky::failed_tests(&it.stdout)) else {
+            let timeout = output.as_ref().and_then(|it| it.timeout.as_deref());
+            findings.push(format!("{title}: {}", timeout.unwrap_or("the program crashed")));
+            may_repeat = false;
+            continue;
+        };
+        for test in names {
+            may_repeat &= policy.is_some_and(|policy| policy.may_repeat(title, &test));
+            findings.push(format!("{title}: {test}"));
+            tests.push((program, test));
+        }
+    }
     if may_repeat && flaky::are_flaky(&tests, |(program, test)| program.passes(environment, test)) {
         return Ok(tests
             .iter()
             .map(|(program, test)| format!("{} {test}", program.package))
             .collect());
     }
-    let titles: Vec<String> = failed.into_iter().map(|(program, _)| program.title).collect();
-    Err(Failure::list("test programs that failed:", &titles))
+    Err(Failure::list("tests that failed:", &findings))
+}
+
+/// Runs other tests, such as the doc tests, under the same [`timeout`].
+pub(crate) fn run_command(title: &str, command: &mut Command) -> Result<(), Failure> {
+    let started = Instant::now();
+    let output = timeout::run(command);
+    if report(title, &output, started) {
+        return Ok(());
+    }
+    let timeout = output.ok().and_then(|output| output.timeout);
+    Err(Failure(format!("{title}: {}", timeout.as_deref().unwrap_or("see the failures above"))))
 }
 
 /// Builds the workspace's binaries and tests, and returns the test programs.
@@ -160,24 +189,22 @@ pub(crate) fn build(checkout: &Checkout) -> Result<Vec<Program>, Failure> {
 }
 
 /// Prints a program's output as one block. Returns whether the program succeeded.
-fn report(program: &Program, output: &std::io::Result<Output>, started: Instant) -> bool {
+fn report(title: &str, output: &std::io::Result<Ended>, started: Instant) -> bool {
     // Hold the lock throughout, so that the output of two programs does not interleave.
     static PRINTING: Mutex<()> = Mutex::new(());
     let _alone = PRINTING.lock().expect("printing does not panic");
-    println!("\n{} ({:.1} s)", program.title, started.elapsed().as_secs_f64());
+    println!("\n{title} ({:.1} s)", started.elapsed().as_secs_f64());
     match output {
         Ok(output) => {
-            let text = String::from_utf8_lossy(&output.stdout);
             // Omit passed tests, so that failures are easy to find.
-            for line in text.lines().filter(|line| !line.is_empty() && !line.contains(" ... ok")) {
+            for line in
+                output.stdout.lines().filter(|line| !line.is_empty() && !line.contains(" ... ok"))
+            {
                 println!("{line}");
             }
             if !output.status.success() {
-                println!(
-                    "{}\nended with {}",
-                    String::from_utf8_lossy(&output.stderr),
-                    output.status
-                );
+                println!("{}\nended with {}", output.stderr, output.status);
+                output.timeout.iter().for_each(|timeout| println!("TIMEOUT: {timeout}"));
             }
             output.status.success()
         }
@@ -198,6 +225,38 @@ fn test_time(line: &str) -> Option<(Duration, &str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Runs a program whose `test` fails in the first run only.
+    fn fails_once(title: &str, test: &str, is_strict: bool) -> Result<Vec<String>, Failure> {
+        let folder = tempfile::tempdir().unwrap();
+        let script = format!(
+            "#!/bin/sh\n[ $3 = --exact ] && echo 'ok. 1 passed' && exit\n\
+             printf '\\nfailures:\\n {test}\\ntest result: FAILED. 0 passed; 1 failed;'; exit 1"
+        );
+        // A file that this process has opened for writing may be busy while another test forks.
+        let mut write = Command::new("sh");
+        write.args(["-c", "printf %s \"$0\" >program; chmod +x program", &script]);
+        crate::checkout::run(write.current_dir(&folder)).unwrap();
+        let program = Program {
+            title: title.to_owned(),
+            path: folder.path().join("program"),
+            folder: folder.path().to_owned(),
+            package: "a".to_owned(),
+            version: String::new(),
+            filter: Vec::new(),
+        };
+        let policy = Policy::read(&Checkout::find().unwrap()).unwrap();
+        run(vec![program], &[], &mut Vec::new(), (!is_strict).then_some(&policy))
+    }
+
+    #[test]
+    fn a_single_failure_is_forgiven_only_where_the_policy_allows_it() {
+        let processes = "crates/purlin-cli/tests/processes/main.rs";
+        assert_eq!(fails_once(processes, "up::starts", false).unwrap(), ["a up::starts"]);
+        assert!(fails_once(processes, "up::starts", true).is_err());
+        assert!(fails_once(processes, "stored::opens", false).is_err());
+        assert!(fails_once("crates/purlin-sim/src/lib.rs", "up::starts", false).is_err());
+    }
 
     #[test]
     fn only_result_lines_have_a_test_time() {

@@ -49,11 +49,16 @@ pub(crate) fn from_conda(checkout: &Checkout, package: &str) -> Result<PathBuf, 
         drop(std::fs::remove_dir_all(&prefix));
         let mut install = Command::new("micromamba");
         install.args(["create", "--quiet", "--yes", "--channel", "conda-forge", "--prefix"]);
-        capture(install.arg(&prefix).arg(package))
+        download(install.arg(&prefix).arg(package))
             .map_err(|Failure(why)| Failure(format!("cannot install {package}: {why}")))?;
         std::fs::write(complete, "").map_err(Failure::new)?;
     }
     Ok(prefix.join("bin"))
+}
+
+/// Runs an installer, and once more if it fails, because a failed download would reject the commit.
+pub(crate) fn download(command: &mut Command) -> Result<String, Failure> {
+    capture(command).or_else(|_| capture(command))
 }
 
 /// Whether `binary` is the pinned version.

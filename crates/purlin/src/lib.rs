@@ -248,5 +248,5 @@ pub mod prelude {
 
 /// The program in README.md compiles and runs.
 #[cfg(doctest)]
-#[doc = include_str!("../../../README.md")]
+#[doc = include_str!("../README.md")]
 struct Readme;

@@ -9,7 +9,29 @@ use crate::checkout::{Checkout, Failure, capture, on_path, run as execute};
 /// Update manually. A new version may add lints, and CI must not start failing without a commit.
 const DOCKERFILE_UTILS: &str = "0.16.3";
 
-/// Runs the checks that need neither root nor a container engine.
+/// A setting for each optional feature of the binary. A binary without the feature refuses it.
+const OPTIONAL: &[(&str, &str)] = &[
+    ("PURLIN_DISCOVERY__ETCD_ENDPOINTS", "http://etcd.invalid:2379"),
+    ("PURLIN_DISCOVERY__POSTGRES_URL_FILE", "/dev/null"),
+    ("PURLIN_DISCOVERY__REDIS_URL_FILE", "/dev/null"),
+];
+
+/// Checks that `binary` has the optional features. Every build of `purlin-cli` writes to one path.
+pub(super) fn features(binary: &Path) -> Result<(), Failure> {
+    for (variable, value) in OPTIONAL {
+        let mut show = Command::new(binary);
+        show.env_clear().env(variable, value).args(["config", "check", "--name", "probe"]);
+        let shown = show.output().map_err(super::cannot("run", binary))?;
+        let printed = [shown.stdout, shown.stderr].concat();
+        let printed = String::from_utf8_lossy(&printed);
+        if let Some(line) = printed.lines().find(|line| line.contains("needs the feature \"")) {
+            return Err(Failure(format!("{} lacks a feature: {line}", binary.display())));
+        }
+    }
+    Ok(())
+}
+
+/// Checks the content of the packages.
 pub(super) fn files(
     release: &Release<'_>,
     packages: &Packages,
@@ -29,9 +51,9 @@ pub(super) fn files(
             installed_files(release, &unpacked.join("usr"))?;
             remove_dir(&unpacked)?;
         }
-        None => skip("the Debian package: dpkg-deb or dpkg-shlibdeps is missing".to_owned()),
+        None => skip("deb", "the Debian package: dpkg-deb or dpkg-shlibdeps is missing".to_owned()),
     }
-    dockerfile(release.checkout, skip)
+    Ok(())
 }
 
 /// Checks that the binary below `prefix` runs, accepts the example configuration, and has its man
@@ -50,7 +72,7 @@ fn installed_files(release: &Release<'_>, prefix: &Path) -> Result<(), Failure> 
 
 fn unit(prefix: &Path, skip: Skip<'_>) -> Result<(), Failure> {
     if !on_path("systemd-analyze") {
-        skip("the unit file: systemd-analyze is missing".to_owned());
+        skip("unit-file", "the unit file: systemd-analyze is missing".to_owned());
         return Ok(());
     }
     // The program must exist, and it is not installed here.
@@ -68,11 +90,11 @@ fn unit(prefix: &Path, skip: Skip<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-fn dockerfile(checkout: &Checkout, skip: Skip<'_>) -> Result<(), Failure> {
+pub(super) fn dockerfile(checkout: &Checkout, skip: Skip<'_>) -> Result<(), Failure> {
     let linter = match dockerfile_linter(checkout) {
         Ok(linter) => linter,
         Err(Failure(why)) => {
-            skip(format!("the Dockerfile: cannot install dockerfile-utils: {why}"));
+            skip("dockerfile", format!("the Dockerfile: cannot install dockerfile-utils: {why}"));
             return Ok(());
         }
     };
@@ -95,7 +117,9 @@ fn dockerfile_linter(checkout: &Checkout) -> Result<PathBuf, Failure> {
     if !linter.exists() {
         let mut install = Command::new("npm");
         install.args(["install", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix"]);
-        capture(install.arg(&root).arg(format!("dockerfile-utils@{DOCKERFILE_UTILS}")))?;
+        crate::tools::download(
+            install.arg(&root).arg(format!("dockerfile-utils@{DOCKERFILE_UTILS}")),
+        )?;
     }
     Ok(linter)
 }
@@ -104,7 +128,10 @@ fn dockerfile_linter(checkout: &Checkout) -> Result<PathBuf, Failure> {
 pub(super) fn image(release: &Release<'_>, skip: Skip<'_>) -> Result<(), Failure> {
     let works = |engine: &&str| capture(Command::new(engine).arg("info")).is_ok();
     let Some(engine) = ["docker", "podman"].into_iter().find(works) else {
-        skip("building the container image: neither docker nor podman works here".to_owned());
+        skip(
+            "image",
+            "building the container image: neither docker nor podman works here".to_owned(),
+        );
         return Ok(());
     };
     let tag = format!("purlin:{}", release.version);

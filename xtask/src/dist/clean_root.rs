@@ -40,7 +40,7 @@ pub(super) fn check(
     let clean = match clean_root(checkout) {
         Ok(clean) => clean,
         Err(Failure(why)) => {
-            skip(format!("installing the Debian package under systemd: {why}"));
+            skip("clean-root", format!("installing the Debian package under systemd: {why}"));
             return Ok(());
         }
     };

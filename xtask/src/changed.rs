@@ -1,0 +1,209 @@
+//! `cargo xtask test --changed`: selects the steps and tests that a change can affect.
+//!
+//! A changed crate runs all its tests, and so does each crate that depends on it. The exception is
+//! the node and the crates above it, which contain every capability. For a change below the node
+//! they run only the tests that the affected crates' guarantees name, and those named after a crate.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use cargo_metadata::{DependencyKind, Package};
+
+use crate::checkout::{Checkout, Failure, capture};
+use crate::guarantees;
+
+const NODE: &str = "purlin";
+/// These take seconds.
+const STEPS_ALWAYS: &[&str] = &["fmt", "layers", "unused", "repeats", "docs-check"];
+const STEPS_FOR_CODE: &[&str] = &["tests", "doc-tests", "clippy", "rustdoc"];
+const STEPS_FOR_MANIFESTS: &[&str] = &["deny", "package", "features"];
+
+/// What reads the files outside the crates. A change of any other such file selects everything.
+struct Readers {
+    /// Prefixes of paths.
+    files: &'static [&'static str],
+    steps: &'static [&'static str],
+    crates: &'static [&'static str],
+    tests: &'static [&'static str],
+}
+
+const READERS: &[Readers] = &[
+    Readers {
+        files: &["docs/", "README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md"],
+        steps: &["tests", "doc-tests"],
+        crates: &["purlin-advise"],
+        tests: &["documents::", "tour::", "reference::", "clients::", "advise::", "policy::tests"],
+    },
+    Readers { files: &["clients/"], steps: &["tests"], crates: &[], tests: &["client"] },
+    Readers {
+        files: &["deploy/", "Dockerfile", ".dockerignore"],
+        steps: &["tests", "dist"],
+        crates: &[],
+        tests: &["chart::", "monitoring::"],
+    },
+    Readers { files: &["sim/"], steps: &["sim"], crates: &[], tests: &[] },
+];
+
+/// The part of the suite that a change can affect.
+#[derive(Debug, Default)]
+pub(crate) struct Selection {
+    pub(crate) steps: BTreeSet<&'static str>,
+    /// The crates that run all their tests.
+    pub(crate) crates: BTreeSet<String>,
+    /// The other crates run the tests whose name contains one of these.
+    pub(crate) tests: BTreeSet<String>,
+    /// The simulator's scenarios, or `None` for all.
+    pub(crate) scenarios: Option<BTreeSet<String>>,
+}
+
+/// Selects for the files that differ from the common ancestor of `HEAD` and `base`, committed or
+/// not. Returns `None` if the change can affect everything.
+pub(crate) fn since(checkout: &Checkout, base: &str) -> Result<Option<Selection>, Failure> {
+    let git = |arguments: &[&str]| {
+        capture(Command::new("git").current_dir(&checkout.root).args(arguments))
+            .map_err(|Failure(why)| Failure(format!("cannot compare with {base:?}: {why}")))
+    };
+    let ancestor = git(&["merge-base", "HEAD", base])?;
+    let files = git(&["diff", "--name-only", "--no-renames", "-z", ancestor.trim()])?
+        + &git(&["ls-files", "--others", "--exclude-standard", "-z"])?;
+    let files: Vec<&str> = files.split_terminator('\0').collect();
+    println!("{} files differ from {base}", files.len());
+    let selection = select(checkout, &files)?;
+    if let Some(Selection { crates, tests, .. }) = &selection {
+        println!("all tests of {crates:?} run, and elsewhere those that match {tests:?}");
+    }
+    Ok(selection)
+}
+
+fn select(checkout: &Checkout, files: &[&str]) -> Result<Option<Selection>, Failure> {
+    let packages = checkout.metadata.workspace_packages();
+    let mut selection = Selection::default();
+    let mut changed = BTreeSet::new();
+    selection.steps.extend(STEPS_ALWAYS);
+    for file in files {
+        let path = checkout.root.join(file);
+        let contains =
+            |it: &&&Package| it.manifest_path.parent().is_some_and(|dir| path.starts_with(dir));
+        let reads = |it: &&Readers| it.files.iter().any(|prefix| file.starts_with(prefix));
+        // The tasks define every step.
+        if let Some(package) = packages.iter().find(contains).filter(|it| it.name != "xtask") {
+            changed.insert(package.name.as_str());
+            selection.steps.extend(STEPS_FOR_CODE);
+            if file.ends_with("Cargo.toml") {
+                selection.steps.extend(STEPS_FOR_MANIFESTS);
+            } else if package.name == NODE {
+                selection.steps.insert("features");
+            }
+        } else if let Some(readers) = READERS.iter().find(reads) {
+            selection.steps.extend(readers.steps);
+            selection.crates.extend(readers.crates.iter().map(|it| (*it).to_owned()));
+            selection.tests.extend(readers.tests.iter().map(|it| (*it).to_owned()));
+        } else {
+            println!("{file} can affect every step");
+            return Ok(None);
+        }
+    }
+    if changed.contains("bench") {
+        selection.steps.insert("bench-tests");
+    }
+    let affected = affected(&packages, &changed);
+    let is_whole_sim = selection.steps.contains("sim") || affected.contains("purlin-sim");
+    let (all_scenarios, mut scenarios) = (guarantees::scenarios(checkout)?, BTreeSet::new());
+    for package in packages.iter().filter(|it| affected.contains(it.name.as_str())) {
+        let named = guarantees::named_by(package)?;
+        selection.tests.extend(named.tests);
+        if let Some(name) = package.name.strip_prefix("purlin-") {
+            selection.tests.insert(name.replace('-', "_"));
+            scenarios.extend(all_scenarios.keys().filter(|it| it.starts_with(name)).cloned());
+        }
+        selection.crates.insert(package.name.to_string());
+        scenarios.extend(named.scenarios);
+    }
+    if is_whole_sim || !scenarios.is_empty() {
+        selection.steps.insert("sim");
+    }
+    selection.scenarios = (!is_whole_sim).then_some(scenarios);
+    // These tests read the source and the generated pages of every crate.
+    selection.crates.insert("xtask".to_owned());
+    selection.tests.insert("reference::".to_owned());
+    Ok(Some(selection))
+}
+
+/// Returns the crates that run all their tests.
+fn affected<'a>(packages: &[&'a Package], changed: &BTreeSet<&'a str>) -> BTreeSet<&'a str> {
+    let from_node_up = with_dependents(packages, BTreeSet::from([NODE]));
+    let (upper, lower): (BTreeSet<_>, _) =
+        changed.iter().partition(|it| from_node_up.contains(*it));
+    let lower = &with_dependents(packages, lower) - &from_node_up;
+    let upper = with_dependents(packages, upper);
+    let tests_with = |package: &Package, crates: &BTreeSet<&str>| {
+        package.dependencies.iter().any(|it| crates.contains(it.name.as_str()))
+    };
+    let testers = packages.iter().filter(|it| {
+        tests_with(it, &upper)
+            || (tests_with(it, &lower) && !from_node_up.contains(it.name.as_str()))
+    });
+    testers.map(|it| it.name.as_str()).chain(&lower | &upper).collect()
+}
+
+/// Adds the crates that depend on `crates`, directly or not, except through dev-dependencies.
+fn with_dependents<'a>(
+    packages: &[&'a Package],
+    mut crates: BTreeSet<&'a str>,
+) -> BTreeSet<&'a str> {
+    while let Some(dependent) = packages.iter().find(|package| {
+        let mut used =
+            package.dependencies.iter().filter(|it| it.kind != DependencyKind::Development);
+        !crates.contains(package.name.as_str()) && used.any(|it| crates.contains(it.name.as_str()))
+    }) {
+        crates.insert(dependent.name.as_str());
+    }
+    crates
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn selected(file: &str) -> Option<Selection> {
+        select(&Checkout::find().unwrap(), &[file]).unwrap()
+    }
+
+    #[test]
+    fn a_capability_runs_its_own_tests_and_its_guarantees() {
+        let selection = selected("crates/purlin-work-engine/src/lib.rs").unwrap();
+        assert!(selection.crates.contains("purlin-work"));
+        assert!(
+            !selection.crates.contains("purlin-cli") && !selection.crates.contains("purlin-net")
+        );
+        assert!(selection.tests.iter().any(|test| test.starts_with("a_")));
+        assert!(selection.scenarios.unwrap().iter().any(|name| name.starts_with("work")));
+        assert!(selection.steps.contains("clippy") && !selection.steps.contains("features"));
+    }
+
+    #[test]
+    fn a_fixture_runs_the_tests_that_use_it() {
+        let selection = selected("crates/purlin-testkit/src/lib.rs").unwrap();
+        assert!(
+            selection.crates.contains("purlin-cli") && selection.crates.contains("purlin-names")
+        );
+    }
+
+    #[test]
+    fn a_manifest_runs_the_feature_matrix() {
+        assert!(selected("crates/purlin-cache/Cargo.toml").unwrap().steps.contains("features"));
+    }
+
+    #[test]
+    fn a_page_runs_no_lints() {
+        let selection = selected("docs/tour.md").unwrap();
+        assert!(selection.tests.contains("tour::") && !selection.steps.contains("clippy"));
+    }
+
+    #[test]
+    fn a_file_without_known_readers_selects_everything() {
+        for file in ["Cargo.lock", "xtask/src/main.rs", "new/file"] {
+            assert!(selected(file).is_none(), "{file}");
+        }
+    }
+}
