@@ -72,6 +72,16 @@ pub(crate) fn start(log: &LogSection, node: &str) -> Result<TraceGuard, Failure>
     };
     let started = tracing_subscriber::registry().with(layers).try_init();
     started.map_err(|error| Failure::NotDone(format!("cannot start logging: {error}")))?;
+    let is_endpoint =
+        |name: &str| name.starts_with("OTEL_EXPORTER_") && name.ends_with("_ENDPOINT");
+    if !cfg!(feature = "otel")
+        && std::env::vars_os().any(|(name, _)| is_endpoint(&name.to_string_lossy()))
+    {
+        tracing::warn!(
+            "an OTLP endpoint is set, but exporting needs the feature \"otel\"; build the purlin \
+             command with `cargo install --locked --path crates/purlin-cli --all-features`"
+        );
+    }
     Ok(TraceGuard {
         #[cfg(feature = "otel")]
         _exporter: exporter,

@@ -77,6 +77,9 @@ fn missing_feature(settings: &Settings, key: String) -> Option<Problem> {
     (origin != Origin::Default).then(|| Problem {
         origin,
         key,
-        text: format!("needs the feature \"{feature}\" of the purlin crate"),
+        text: format!(
+            "needs the feature \"{feature}\" of the purlin crate; build the purlin command with \
+             `cargo install --locked --path crates/purlin-cli --all-features`"
+        ),
     })
 }
