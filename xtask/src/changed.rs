@@ -85,8 +85,11 @@ fn select(checkout: &Checkout, files: &[&str]) -> Result<Option<Selection>, Fail
         let contains =
             |it: &&&Package| it.manifest_path.parent().is_some_and(|dir| path.starts_with(dir));
         let reads = |it: &&Readers| it.files.iter().any(|prefix| file.starts_with(prefix));
+        // A crate can lie in the folder of another.
+        let owner =
+            packages.iter().filter(contains).max_by_key(|it| it.manifest_path.as_str().len());
         // The tasks define every step.
-        if let Some(package) = packages.iter().find(contains).filter(|it| it.name != "xtask") {
+        if let Some(package) = owner.filter(|it| it.name != "xtask") {
             changed.insert(package.name.as_str());
             selection.steps.extend(STEPS_FOR_CODE);
             if file.ends_with("Cargo.toml") {
