@@ -453,6 +453,20 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn output_that_cannot_be_written_stays_in_memory() {
+        // No folder can be created below a file.
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let logs = logs(Some(file.path().join("exec")), 8);
+        let writer = logs.open("job").await;
+        for line in ["first", "second"] {
+            writer.push(LogStream::Out, false, line.to_owned());
+            logs.flushed().await;
+        }
+        let read = logs.read_local(&me(1), &request(ReadFrom::Last(10))).await;
+        assert_eq!(texts(&read), ["first", "second"]);
+    }
+
+    #[tokio::test]
     async fn nothing_is_written_to_disk_after_a_close() {
         let dir = tempfile::tempdir().unwrap();
         let logs = logs(Some(dir.path().join("exec")), 8);

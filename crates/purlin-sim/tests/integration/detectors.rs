@@ -95,6 +95,12 @@ fn slow_down_c(world: &mut World) -> Result<(), Failure> {
     raised(world, "SLOW-001 c")
 }
 
+#[test]
+fn a_slow_node_is_detected_with_full_disks() -> Result<(), Failure> {
+    let (mut world, _) = cluster(4, false)?;
+    slow_down_c(crate::full_disks::stay_full(&mut world))
+}
+
 fn start_children(
     world: &mut World,
     prefix: &'static str,

@@ -197,6 +197,17 @@ fn the_cluster_heals_when_the_driver_dies() -> Result<(), Failure> {
 }
 
 #[test]
+fn a_fault_begins_and_expires_with_full_disks() -> Result<(), Failure> {
+    let mut runner = without_raft()?;
+    crate::full_disks::stay_full(&mut runner.world);
+    begin(&mut runner, ISOLATE_N3, LEASE.as_secs() + 2)?;
+    assert!(is_n3_partitioned(&runner));
+    runner.world.run_for(LEASE + secs(1))?;
+    assert!(!is_n3_partitioned(&runner));
+    Ok(())
+}
+
+#[test]
 fn the_cluster_heals_when_the_relaying_node_dies() -> Result<(), Failure> {
     let mut runner = without_raft()?;
     let driver = begin(&mut runner, ISOLATE_N3, 1)?;

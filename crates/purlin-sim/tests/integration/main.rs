@@ -2,9 +2,11 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed set-up fails the test")]
 
+mod clock_jumps;
 mod detectors;
 mod determinism;
 mod experiments;
+mod full_disks;
 mod guards;
 mod history;
 mod job_service;

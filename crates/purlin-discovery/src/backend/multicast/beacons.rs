@@ -157,6 +157,13 @@ mod tests {
     }
 
     #[test]
+    fn a_beacon_from_a_clock_more_than_a_minute_off_is_refused() {
+        let accept = |sent_at| Senders::default().accept(at(100), &n1(1), 0, &beacon(sent_at, 15));
+        assert_eq!([40, 160].map(accept), [Ok(true); 2]);
+        assert_eq!([39, 161].map(accept), [Err(Refusal::Stale); 2]);
+    }
+
+    #[test]
     fn a_restart_replaces_the_earlier_incarnation() {
         let mut senders = Senders::default();
         assert_eq!(senders.accept(at(0), &n1(1), 9, &beacon(0, 15)), Ok(true));
