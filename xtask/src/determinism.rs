@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The highest layer that runs in a simulated node.
-const TOP: u64 = 9;
+const TOP: u64 = 10;
 
 /// The non-deterministic calls, each with the files that may contain it.
 const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
@@ -56,7 +56,7 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
     (
         "spawn_blocking",
         &[
-            "purlin/src/data_dir.rs",
+            "purlin-host/src/data_dir.rs",
             "purlin-consensus/src/engine/snapshots.rs",
             "purlin-work/src/archive.rs",
             "purlin-work/src/store/replica.rs",
@@ -64,6 +64,7 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
             "purlin-net/src/credentials.rs",
             // The URL files of PostgreSQL and Redis, which simulated nodes do not use.
             "purlin-discovery/src/backend.rs",
+            "purlin-backend/src/database.rs",
         ],
     ),
     ("block_in_place", &[]),
@@ -85,13 +86,13 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
             // Certificates for other servers, which simulated nodes do not call.
             "purlin-http/src/tls.rs",
             "purlin/src/config/check.rs",
-            "purlin/src/config/discovery.rs",
+            "purlin-discovery/src/capability/section.rs",
             "purlin/src/config/file.rs",
-            "purlin/src/config/work.rs",
+            "purlin-host/src/config/settings.rs",
             // Memory and the age of secrets, which a node on a simulated disk does not measure.
-            "purlin/src/node/review/machine.rs",
+            "purlin-reviewer/src/machine.rs",
             // Reads files only if a memory limit is set, which simulated nodes never have.
-            "purlin/src/memory.rs",
+            "purlin-host/src/memory.rs",
         ],
     ),
 ];

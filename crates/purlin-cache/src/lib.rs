@@ -30,6 +30,7 @@
 mod backend;
 pub mod cache;
 pub mod caches;
+mod capability;
 pub mod coherence;
 pub mod config;
 pub mod decorate;
@@ -53,6 +54,7 @@ pub mod wire;
 
 pub use cache::{Cache, RawCache, Ttl};
 pub use caches::Caches;
+pub use capability::CacheCapability;
 pub use config::{CacheConfig, ConfigError, Kind};
 pub use error::{CacheError, LoadError};
 pub use events::CacheEvent;

@@ -13,6 +13,7 @@
 //! - `agent`, `hooks`, `host`: injection and probes on a node
 
 mod agent;
+mod capability;
 mod driver;
 mod experiment;
 mod fault;
@@ -24,6 +25,7 @@ mod protocol;
 mod report;
 
 pub use agent::Chaos;
+pub use capability::{ChaosCapability, ChaosSection, ChaosService};
 pub use driver::{Driver, RunOptions};
 pub use experiment::{Experiment, FileError, SCENARIOS, scenario};
 pub use hooks::Hooks;

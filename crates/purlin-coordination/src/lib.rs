@@ -7,9 +7,11 @@
 //! - [`machine`]: the deterministic state machine, with its commands and queries
 //! - [`client`]: [`Coordinator`], which sends requests, waits for grants and renews leases
 
+mod capability;
 pub mod client;
 mod deprecated;
 pub mod machine;
 
+pub use capability::{CoordinationCapability, CoordinationService, RaftSection};
 pub use client::Coordinator;
 pub use machine::Coordination;

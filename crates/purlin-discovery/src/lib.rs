@@ -23,11 +23,13 @@
 //!   features `etcd`, `postgres` and `redis`.
 
 mod backend;
+mod capability;
 mod follower;
 mod source;
 mod tracker;
 
 pub use backend::{consul::ConsulConfig, kubernetes::KubernetesConfig};
+pub use capability::{DiscoveryCapability, Registrations};
 pub use follower::{Handle, Status};
 pub use purlin_http::Tls;
 pub use source::{ConfigError, LocalNode, Source};

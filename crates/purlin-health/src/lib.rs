@@ -13,6 +13,7 @@
 //! - `network`: detectors over links; `workload`: detectors over counters; `latch`: hysteresis
 //! - `finding`: one node's result and its text; `gossip`: spreads findings; `verdicts`: merges them
 
+mod capability;
 mod config;
 mod finding;
 mod gossip;
@@ -27,6 +28,7 @@ mod verdicts;
 mod wire;
 mod workload;
 
+pub use capability::HealthCapability;
 pub use config::DetectorConfig;
 pub use health::Health;
 pub use monitor::{Monitor, TICK};

@@ -18,6 +18,7 @@
 //!   data
 //! - [`dist`]: [`Dist`], which starts all of these on a node
 
+mod capability;
 mod config;
 mod conflict;
 mod cursor;
@@ -43,6 +44,7 @@ mod stats;
 mod store;
 mod timer;
 
+pub use capability::NamesCapability;
 pub use diffs::{Diff, Field, Update};
 pub use directory::{Change, ChangeReason};
 pub use dist::{Dependencies, Dist, DistConfig, DistStats, NameConflict, ROWS};

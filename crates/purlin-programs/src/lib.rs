@@ -26,6 +26,7 @@
 
 #![cfg(unix)]
 
+mod capability;
 mod deprecated;
 mod files;
 pub mod guard;
@@ -41,6 +42,7 @@ pub mod server;
 pub mod spec;
 mod wire;
 
+pub use capability::{ExecSection, ProgramsCapability};
 pub use guard::{GuardCommand, guarded};
 pub use lease::SingletonLeases;
 pub use log::{Line, LogLimits, LogStream, Page};

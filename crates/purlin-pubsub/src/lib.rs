@@ -22,6 +22,7 @@
     allow(dead_code, reason = "only the transport calls the code that handles peers")
 )]
 
+mod capability;
 mod delivery;
 mod deprecated;
 mod driver;
@@ -48,6 +49,7 @@ pub mod typed;
 mod window;
 mod wire;
 
+pub use capability::PubSubCapability;
 pub use delivery::{Delivery, Published};
 pub use error::{PublishError, SubscribeError};
 pub use limits::Limits;

@@ -17,6 +17,7 @@
 //! - [`collection`]: named maps and sets of any size, and a catalogue of names
 //! - [`flag`], [`flags`]: feature flag definitions and their replicated storage
 
+mod capability;
 pub mod cell;
 pub mod collection;
 pub mod context;
@@ -42,6 +43,9 @@ mod view;
 mod watch_stream;
 pub mod wire;
 
+pub use capability::{
+    DataCapability, DataSets, FlagsCapability, ReplicaCapability, ReplicaSection, ReplicaSets,
+};
 pub use cell::{Cell, Kind, Path, StampedValue, UnknownKind, Wins};
 pub use collection::{Map, NamedState, Set};
 pub use export::ExportedEntry;

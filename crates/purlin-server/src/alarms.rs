@@ -3,7 +3,7 @@
 //! `GET /v1/alarms`, the readiness check, `purlin status` and the console's first page show the
 //! same sentences. Local alarms, such as those for disks and certificates, are collected from every
 //! node. The others are derived from this node's view of the cluster, which includes the
-//! detectors' verdicts.
+//! detectors' verdicts. Capabilities raise alarms of both kinds through their `Service`.
 //!
 //! Voters that are alive may still be unable to vote, for example after they lost their disks. A
 //! group therefore counts as working only if a majority acknowledges its leader when asked.
@@ -19,15 +19,14 @@ use futures_util::future::join_all;
 use purlin::{
     Node,
     consensus::{GroupStatus, ManageError, Raft, Role},
-    health::{Detector, Verdict},
-    programs::PROGRAMS,
-    supervisor::{ChildStatus, ListedChild},
+    health::Detector,
+    host::Alarm,
 };
 use purlin_cluster::{
     swim::State,
     view::{Selector, View},
 };
-use purlin_core::{Clock, NodeName, WallTime};
+use purlin_core::{Clock, NodeName};
 use purlin_net::{
     Transport,
     policy::{Action, BuiltIn},
@@ -51,12 +50,6 @@ const FULL_BELOW_BYTES: u64 = 16 << 20;
 /// Free space below which an operator should act before the disk is full.
 const LOW_BELOW_BYTES: u64 = 512 << 20;
 
-/// The maximum number of programs that are checked.
-const PROGRAMS_READ_MAX: usize = 1_000;
-
-/// The maximum number of failing programs that get their own alarm. The rest are only counted.
-const PROGRAMS_NAMED_MAX: usize = 5;
-
 /// How long a group has to confirm its leader. This covers two elections at the default timing.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(1_500);
 
@@ -66,10 +59,16 @@ const GROUPS_ASKED_MAX: usize = 32;
 /// Registers the RPC handler that reports this node's local alarms to other nodes.
 pub(crate) fn register_rpc(node: &Node) {
     // The node owns the handler, so capturing the node would create a reference cycle.
-    let own = LocalChecks::of(node);
+    let (own, host) = (LocalChecks::of(node), node.host().downgrade());
     let served = node.rpc().serve(ALARMS, move |_, ()| {
-        let alarms = serde_json::to_vec(&own.alarms()).expect("alarms are plain data");
-        std::future::ready(Ok(alarms))
+        let (mut alarms, host) = (own.alarms(), host.upgrade());
+        async move {
+            if let Some(host) = host {
+                let local = host.alarms().await.into_iter().filter(|it| !it.is_cluster_wide);
+                alarms.extend(local.map(|alarm| report(&host.id().name, alarm)));
+            }
+            Ok(serde_json::to_vec(&alarms).expect("alarms are plain data"))
+        }
     });
     if let Err(error) = served {
         tracing::debug!(%error, "the alarms RPC is already registered");
@@ -79,8 +78,12 @@ pub(crate) fn register_rpc(node: &Node) {
 /// Collects the cluster-wide alarms and the local alarms of every member, errors first.
 pub(crate) async fn everywhere(node: &Node) -> AlarmsReport {
     let all = Selector::all();
-    let (mut alarms, replies) =
-        tokio::join!(cluster_alarms(node), node.rpc().multi_call(&all, ALARMS, &(), REPLY_TIMEOUT));
+    let (mut alarms, own, replies) = tokio::join!(
+        group_alarms(node),
+        node.host().alarms(),
+        node.rpc().multi_call(&all, ALARMS, &(), REPLY_TIMEOUT)
+    );
+    alarms.extend(own.into_iter().map(|alarm| report(&node.id().name, alarm)));
     alarms.extend(LocalChecks::of(node).alarms());
     let mut unanswered = Vec::new();
     for (id, reply) in replies {
@@ -150,9 +153,6 @@ impl LocalChecks {
                 if validity.certificate <= now { Severity::Error } else { Severity::Warning };
             alarms.push(alarm("certificate", severity, text));
         }
-        for text in self.raft.iter().flat_map(Raft::health_problems) {
-            alarms.push(alarm("group", Severity::Error, text));
-        }
         alarms
     }
 }
@@ -191,32 +191,13 @@ fn disk_alarm(_: &Path) -> Option<(Severity, String)> {
     None
 }
 
-/// Derives the cluster-wide alarms from this node's view of members, groups, programs and verdicts.
-async fn cluster_alarms(node: &Node) -> Vec<AlarmReport> {
-    let mut alarms = group_alarms(node).await;
-    alarms.extend(failing_programs(node));
-    let now = node.clock().wall();
-    alarms.extend(node.health().verdicts().iter().map(|verdict| verdict_alarm(now, verdict)));
-    alarms.extend(node.chaos().and_then(|chaos| chaos.active()).map(|text| AlarmReport {
-        code: "chaos_experiment".to_owned(),
-        severity: Severity::Warning,
-        text,
-        node: None,
-    }));
-    alarms
-}
-
-fn verdict_alarm(now: WallTime, verdict: &Verdict) -> AlarmReport {
-    let lasted = match now.as_millis().saturating_sub(verdict.since_ms) / 1_000 {
-        seconds @ ..120 => format!("{seconds} s"),
-        seconds @ 120..7_200 => format!("{} min", seconds / 60),
-        seconds => format!("{} h", seconds / 3_600),
-    };
+/// Converts an alarm of a capability on `node`.
+fn report(node: &NodeName, alarm: Alarm) -> AlarmReport {
     AlarmReport {
-        code: verdict.id.code().to_owned(),
-        severity: Severity::Warning,
-        text: format!("{} for {lasted}: {}", verdict.id.id(), verdict.text),
-        node: verdict.nodes.first().filter(|_| verdict.id != Detector::RepeatedElections).cloned(),
+        code: alarm.code.to_owned(),
+        severity: if alarm.is_error { Severity::Error } else { Severity::Warning },
+        text: alarm.text,
+        node: if alarm.is_cluster_wide { alarm.member } else { Some(node.to_string()) },
     }
 }
 
@@ -430,49 +411,6 @@ fn leaderless(
     })
 }
 
-fn does_not_run(status: &ChildStatus) -> bool {
-    !matches!(
-        status,
-        ChildStatus::Running(_)
-            | ChildStatus::Starting(_)
-            | ChildStatus::Asleep(_)
-            | ChildStatus::Unplaced
-    )
-}
-
-/// Returns alarms for programs that are not running, with the reason.
-fn failing_programs(node: &Node) -> Vec<AlarmReport> {
-    let Ok(programs) = node.supervisor(PROGRAMS) else { return Vec::new() };
-    let listed = programs.list("", None, PROGRAMS_READ_MAX);
-    program_alarms(listed.iter().map(|ListedChild { child, status, .. }| (&*child.id, status)))
-}
-
-/// Names the most severe of the `programs` that do not run, and counts the rest.
-fn program_alarms<'a>(
-    programs: impl Iterator<Item = (&'a str, &'a ChildStatus)>,
-) -> Vec<AlarmReport> {
-    let alarm = |(name, status): (&str, &ChildStatus)| AlarmReport {
-        code: "program".to_owned(),
-        severity: match status {
-            ChildStatus::Quarantined { .. }
-            | ChildStatus::NoNode { .. }
-            | ChildStatus::Blocked { .. } => Severity::Error,
-            _ => Severity::Warning,
-        },
-        text: format!("program {name} is not running: {status}"),
-        node: None,
-    };
-    let mut alarms: Vec<_> =
-        programs.filter(|(_, status)| does_not_run(status)).map(alarm).collect();
-    alarms.sort_by_key(|alarm| alarm.severity);
-    let count = alarms.len();
-    alarms.truncate(PROGRAMS_NAMED_MAX + 1);
-    if let Some(rest) = alarms.get_mut(PROGRAMS_NAMED_MAX) {
-        rest.text = format!("{count} programs are not running; `purlin ps` lists them");
-    }
-    alarms
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -504,17 +442,6 @@ mod tests {
             "no majority: 1 of 3 voters reachable (missing: n2, n3), so keys, locks, elections and leases \
              refuse writes until 1 more is back"
         );
-    }
-
-    #[test]
-    fn warnings_about_programs_do_not_hide_an_error() {
-        let interrupted =
-            ChildStatus::Interrupted { node: "n1@1".parse().unwrap(), why: "x".into() };
-        let unplaceable = ChildStatus::NoNode { missing: "no node in zone-2".into() };
-        let programs = std::iter::repeat_n(("job", &interrupted), 9).chain([("web", &unplaceable)]);
-        let alarms = program_alarms(programs);
-        assert_eq!(alarms[0].text, "program web is not running: no node in zone-2");
-        assert_eq!(alarms.len(), PROGRAMS_NAMED_MAX + 1);
     }
 
     #[test]

@@ -164,7 +164,7 @@ impl ApiBuilder {
         {
             tracing::info!(%error, "/metrics is disabled");
         }
-        telemetry::describe();
+        telemetry::describe(&node);
         let local_addr = self.config.bind;
         let app = Arc::new(App::new(node, self.config, local_addr, self.loopback, closing));
         app.host.register_rpcs();

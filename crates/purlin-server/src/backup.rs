@@ -7,6 +7,7 @@
 pub(crate) mod export;
 mod format;
 pub(crate) mod import;
+pub(crate) mod parts;
 
 pub(crate) use self::format::{BATCH_BYTES_MAX, decode_records};
 pub use self::format::{

@@ -1,4 +1,5 @@
-//! Refuses a drain that would leave a Raft group without a majority.
+//! Refuses a drain that would leave a Raft group without a majority, or to which a capability
+//! objects.
 //!
 //! A node announces its intent before it asks the others for theirs. Of two concurrent drains, at
 //! least one therefore sees the other. Gossip alone would be too slow for that.
@@ -64,9 +65,24 @@ impl DrainGuard {
     }
 }
 
+/// Refuses if a group needs this node, or else if a capability objects.
+pub(crate) async fn check_majority(node: &Node) -> Result<(), Problem> {
+    check_groups(node).await?;
+    check_objections(node).await
+}
+
+/// Refuses with the code of the first objection, and the texts of all.
+pub(crate) async fn check_objections(node: &Node) -> Result<(), Problem> {
+    let objections = node.host().objections().await;
+    let Some(first) = objections.first() else { return Ok(()) };
+    let texts: Vec<_> = objections.iter().map(|objection| objection.text.as_str()).collect();
+    let detail = format!("{}; to drain anyway, pass --force (force=true)", texts.join("; "));
+    Err(Problem::new(StatusCode::CONFLICT, first.code, "A capability needs this node", detail))
+}
+
 /// Refuses if a group has a majority with this node and none without it. The last running member
 /// may drain, and so may a node whose drain has already started.
-pub(crate) async fn check_majority(node: &Node) -> Result<(), Problem> {
+async fn check_groups(node: &Node) -> Result<(), Problem> {
     let (me, view) = (&node.id().name, node.cluster().view());
     let others = || view.members.iter().filter(|it| it.is_reachable() && it.name() != me);
     let is_serving = node.cluster().drain_progress().borrow().phase == Phase::Serving;

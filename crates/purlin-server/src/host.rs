@@ -183,6 +183,7 @@ impl NodeAdapter {
         processes::register_rpc(&self.node);
         raft_status::register_rpc(&self.node);
         alarms::register_rpc(&self.node);
+        crate::backup::parts::register_rpc(&self.node);
         self.drain_guard.register_rpc(&self.node);
     }
 
@@ -336,11 +337,6 @@ impl NodeAdapter {
         self.node.rpc().rpc().publish_metrics();
         self.node.remote().publish_metrics();
         self.node.guards().publish_metrics();
-        self.node.caches().publish_metrics();
-        self.node.dist().publish_metrics();
-        if let Some(raft) = self.node.raft() {
-            raft.publish_metrics();
-        }
         let view = self.node.cluster().view();
         let counts = member_counts(&view);
         let states = [

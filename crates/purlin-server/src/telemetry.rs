@@ -7,6 +7,7 @@ use std::{
 
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use purlin::Node;
+pub use purlin::host::Metric as MetricDescription;
 
 use crate::{host::NodeAdapter, shapes::ProcessCost, usage::UsageMeter};
 
@@ -23,30 +24,22 @@ pub enum MetricsError {
     NotInstalled,
 }
 
-/// The description of a metric that a node exports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct MetricDescription {
-    /// The metric's name, such as `purlin_raft_term`.
-    pub name: &'static str,
-    /// `counter`, `gauge` or `histogram`.
-    pub kind: &'static str,
-    /// The label names, separated by commas. Empty if the metric has no labels.
-    pub labels: &'static str,
-    /// The help text.
-    pub help: &'static str,
-}
-
-/// Lists the metrics of all Purlin crates.
+/// Lists the metrics of all Purlin crates, sorted by name.
 pub fn metric_descriptions() -> impl Iterator<Item = MetricDescription> {
-    include_str!("../metrics.tsv").lines().map(parse_description)
+    let own = include_str!("../metrics.tsv").lines().map(parse_description);
+    let mut all: Vec<_> = own.chain(purlin::built_in_metrics()).collect();
+    all.sort_by_key(|metric| metric.name);
+    all.into_iter()
 }
 
+/// Parses a line of `metrics.tsv`, which has the metrics that belong to no capability.
 fn parse_description(line: &'static str) -> MetricDescription {
     let mut columns = line.split('\t');
     let [name, kind, labels, help] =
         [(); 4].map(|()| columns.next().expect("metrics.tsv has four columns"));
-    MetricDescription { name, kind, labels, help }
+    let mut metric = MetricDescription::gauge(name, labels, help);
+    metric.kind = kind;
+    metric
 }
 
 /// Histogram bucket bounds in seconds, covering durations from an in-memory read to a drain.
@@ -84,6 +77,7 @@ impl MetricsSource {
     /// # Errors
     /// [`MetricsError`] unless [`install_metrics`] has succeeded.
     pub fn new(node: Node) -> Result<Self, MetricsError> {
+        describe(&node);
         Ok(Self { recorder: installed_recorder()?, host: Arc::new(NodeAdapter::new(node)) })
     }
 
@@ -100,10 +94,7 @@ pub(crate) async fn scrape(
     process: &ProcessCost,
     recorder: &PrometheusHandle,
 ) -> String {
-    if let Some(work) = host.node().jobs_if_started() {
-        // A scrape must succeed while the job store is down. The queue gauges are then stale.
-        drop(tokio::time::timeout(Duration::from_millis(500), work.publish_metrics()).await);
-    }
+    host.node().host().refresh_metrics().await;
     host.measure(process);
     recorder.render()
 }
@@ -120,16 +111,26 @@ fn install() -> Result<PrometheusHandle, MetricsError> {
         .build_recorder();
     let handle = recorder.handle();
     metrics::set_global_recorder(recorder).map_err(|_occupied| MetricsError::AnotherRecorder)?;
-    describe();
-    // Prometheus sees no increase in a counter that first appears with the value 1.
-    let counters = metric_descriptions().filter(|it| it.kind == "counter" && it.labels.is_empty());
-    counters.for_each(|counter| metrics::counter!(counter.name).increment(0));
+    describe_each(metric_descriptions());
+    export_zeros(metric_descriptions());
     Ok(handle)
 }
 
-/// Registers the help texts with the process's recorder.
-pub(crate) fn describe() {
-    for MetricDescription { name, kind, help, .. } in metric_descriptions() {
+/// Registers the metrics of Purlin and of the application's capabilities with the process's recorder.
+pub(crate) fn describe(node: &Node) {
+    let declared = || node.host().declarations().flat_map(|it| it.metrics).copied();
+    describe_each(metric_descriptions().chain(declared()));
+    export_zeros(declared());
+}
+
+/// Prometheus sees no increase in a counter that first appears with the value 1.
+fn export_zeros(metrics: impl Iterator<Item = MetricDescription>) {
+    let counters = metrics.filter(|it| it.kind == "counter" && it.labels.is_empty());
+    counters.for_each(|counter| metrics::counter!(counter.name).increment(0));
+}
+
+fn describe_each(metrics: impl Iterator<Item = MetricDescription>) {
+    for MetricDescription { name, kind, help, .. } in metrics {
         match kind {
             "counter" => metrics::describe_counter!(name, help),
             "gauge" => metrics::describe_gauge!(name, help),

@@ -20,6 +20,7 @@
 //! `core` and `shell` each begin with a list of their submodules. `children` is the map of children
 //! by id, and `waiters` tracks the tasks that wait for a child to change.
 
+mod capability;
 mod child_info;
 mod children;
 mod config;
@@ -39,6 +40,7 @@ pub mod split;
 mod status;
 mod waiters;
 
+pub use capability::SupervisorCapability;
 pub use config::{CHILDREN, Dependencies, SUPERVISORS_MAX, SupervisorConfig};
 pub use error::TooManySupervisors;
 pub use handle::{

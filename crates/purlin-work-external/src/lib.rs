@@ -15,6 +15,7 @@
 #![cfg(unix)]
 
 mod action;
+mod capability;
 mod command;
 mod file;
 mod json;
@@ -28,6 +29,7 @@ mod tests;
 mod topics;
 mod workflow;
 
+pub use self::capability::{ExternalCapability, ExternalService};
 pub use self::{
     action::Host,
     file::{FileError, WorkFile},

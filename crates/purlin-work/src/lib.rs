@@ -35,6 +35,7 @@ mod adoption;
 mod archive;
 mod backoff;
 mod batcher;
+mod capability;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 #[doc(hidden)]
@@ -63,6 +64,7 @@ pub mod workflow;
 
 pub use archive::Archive;
 pub use backoff::Backoff;
+pub use capability::{JobService, WorkCapability, WorkSection, WorkStore};
 pub use cron::Cron;
 pub use enqueue::{Batch, Enqueue, EnqueuedBatch};
 pub use error::{JobError, WaitError, WorkError};

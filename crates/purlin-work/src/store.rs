@@ -11,10 +11,8 @@
 //!
 //! Check another implementation with the module `conformance`, behind the feature of that name.
 
-#[cfg(feature = "postgres")]
-pub(crate) mod database;
 mod embedded;
-mod format;
+pub(crate) mod format;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod replica;
@@ -24,19 +22,18 @@ mod replicated;
 use std::{fmt, time::Duration};
 
 use futures_util::future::BoxFuture;
-use purlin_core::{Advice, Outcome};
+#[cfg(feature = "postgres")]
+pub(crate) use purlin_backend::database;
+pub use purlin_backend::{BATCH_BYTES_MAX, StoreError};
+#[cfg(feature = "postgres")]
+pub use purlin_backend::{DatabaseUrl, postgres_options};
 use purlin_work_engine::{Command, Query, QueryResult, Reply};
 
-#[cfg(feature = "postgres")]
-pub use self::database::{DatabaseUrl, postgres_options};
 pub use self::embedded::{EmbeddedConfig, EmbeddedStore};
 #[cfg(feature = "postgres")]
 pub use self::postgres::{PostgresConfig, PostgresStore};
 #[cfg(feature = "replicated")]
 pub use self::replicated::{ReplicatedStore, WorkMachine};
-
-/// The limit on the encoded commands of one batch, in bytes.
-pub const BATCH_BYTES_MAX: usize = 3 << 20;
 
 /// The result of a request to a [`Store`].
 pub type StoreFuture<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
@@ -78,45 +75,4 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
 
     /// Ends waiting polls, refuses further requests, and releases files and connections.
     fn close(&self) -> BoxFuture<'_, ()>;
-}
-
-/// Why a store did not open or did not answer.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum StoreError {
-    /// The disk is full, or the leader or the database is unreachable. Nothing was done. Retry.
-    #[error("{0}")]
-    Unavailable(String),
-    /// The batch may have been stored. Its commands are safe to repeat.
-    #[error("{0}{mark}", mark = self.outcome().mark())]
-    Unknown(String),
-    /// The batch has this many bytes, which is too large. Nothing was done. Split it.
-    #[error("batch of {0} bytes exceeds limit {BATCH_BYTES_MAX}")]
-    TooLarge(usize),
-    /// The configuration is wrong, or the data is damaged or too new. Nothing was done. An operator
-    /// must act.
-    #[error("{0}")]
-    Unusable(String),
-    /// The store was closed. Nothing was done.
-    #[error("the job store is closed")]
-    Closed,
-}
-
-impl StoreError {
-    /// Returns whether the batch may have been stored.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        if matches!(self, Self::Unknown(_)) { Outcome::Unknown } else { Outcome::NotDone }
-    }
-
-    /// Returns what the caller should do next.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::Unavailable(_) => Advice::Retry,
-            Self::Unknown(_) => Advice::SameRequestIdOnly,
-            Self::TooLarge(_) | Self::Unusable(_) => Advice::GiveUp,
-            Self::Closed => Advice::RetryElsewhere(None),
-        }
-    }
 }

@@ -5,6 +5,8 @@
 //! share one table of keys ([`Key::all`]), so the names correspond: `[http] bind` is
 //! `PURLIN_HTTP__BIND` and, for the binary, `--http-bind`.
 //!
+//! Each capability declares its own keys; [`Sources::capability`] adds those of yours.
+//!
 //! Reading TOML needs the feature `cluster`. A key of a capability that is not compiled is refused.
 
 #![cfg_attr(not(feature = "cluster"), expect(dead_code, reason = "TOML and lists need `cluster`"))]
@@ -12,69 +14,56 @@
 #[cfg(feature = "cluster")]
 mod check;
 mod conflicts;
-#[cfg(feature = "health")]
-mod detectors;
-#[cfg(feature = "discovery")]
-mod discovery;
-#[cfg(feature = "names")]
-mod dist;
-mod error;
-#[cfg(feature = "programs")]
-mod exec;
 #[cfg(feature = "cluster")]
 mod file;
 mod https;
 mod key;
 #[cfg(feature = "cluster")]
 mod live;
-mod log_filter;
 mod oidc;
-#[cfg(feature = "coordination")]
-mod raft;
 #[cfg(test)]
 mod released;
-#[cfg(feature = "data")]
-mod replica;
 #[cfg(feature = "cluster")]
 mod show;
 mod source;
 #[cfg(feature = "cluster")]
 mod trust;
-mod value;
-#[cfg(feature = "work")]
-mod work;
 
 #[cfg(test)]
 mod tests;
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
+#[cfg(feature = "chaos")]
+pub use purlin_chaos::ChaosSection;
+#[cfg(feature = "coordination")]
+pub use purlin_coordination::RaftSection;
 pub use purlin_core::text::parse_duration;
 use purlin_core::{ClusterName, NodeName};
-
+#[doc(inline)]
+pub use purlin_host::config::{
+    ConfigError, Kind, Origin, Problem,
+    log_filter::{LOG_LEVELS, expand_log_filter, parse_log_filter},
+};
+#[allow(unused_imports, reason = "the sections depend on features")]
+use purlin_host::node::config_of;
+use purlin_host::{
+    config::{
+        Settings,
+        value::{self, Value},
+    },
+    node::Declaration,
+};
 #[cfg(feature = "programs")]
-pub use self::exec::ExecSection;
-#[cfg(feature = "coordination")]
-pub use self::raft::RaftSection;
+pub use purlin_programs::ExecSection;
 #[cfg(feature = "data")]
-pub use self::replica::ReplicaSection;
+pub use purlin_replica::ReplicaSection;
+#[cfg(feature = "work")]
+pub use purlin_work::{WorkSection, WorkStore};
+
 #[cfg(feature = "cluster")]
 pub use self::show::EffectiveSetting;
-use self::source::Settings;
-#[cfg(feature = "cluster")]
-pub(crate) use self::value::Raw;
-#[cfg(feature = "work")]
-pub(crate) use self::work::WorkFiles;
-#[cfg(feature = "work")]
-pub use self::work::{WorkSection, WorkStore};
-pub use self::{
-    error::{ConfigError, Problem},
-    https::HTTP_URL_LABEL,
-    key::{Key, Kind},
-    log_filter::{LOG_LEVELS, expand_log_filter, parse_log_filter},
-    oidc::OidcSection,
-    source::{Origin, Sources},
-};
+pub use self::{https::HTTP_URL_LABEL, key::Key, oidc::OidcSection, source::Sources};
 #[cfg(feature = "cluster")]
 #[doc(hidden)]
 #[expect(deprecated, reason = "a released name")]
@@ -134,7 +123,9 @@ pub struct Config {
     pub chaos: ChaosSection,
     /// `[log]`: log level and format.
     pub log: LogSection,
-    settings: Settings,
+    pub(crate) settings: Settings,
+    /// The capabilities that the application has added.
+    pub(crate) capabilities: Vec<Declaration>,
 }
 
 /// The `[node]` section: identity and metadata of this node.
@@ -287,24 +278,6 @@ pub struct LimitsSection {
     pub processes_max: usize,
 }
 
-#[cfg(feature = "pubsub")]
-impl LimitsSection {
-    pub(crate) fn pubsub(&self) -> purlin_pubsub::Limits {
-        let message_bytes_max =
-            self.message_bytes_max.try_into().expect("the key's minimum is 1 KiB");
-        purlin_pubsub::Limits { message_bytes_max, ..purlin_pubsub::Limits::default() }
-    }
-}
-
-/// The `[chaos]` section: fault experiments on the running cluster.
-#[cfg(feature = "chaos")]
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ChaosSection {
-    /// Whether an experiment may inject faults on this node or relay through it.
-    pub allow: bool,
-}
-
 /// The `[log]` section: log level and format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -326,27 +299,29 @@ pub enum LogFormat {
 }
 
 impl Config {
-    /// Whether `exec.enabled` is set.
-    #[cfg(feature = "supervisor")]
-    pub(crate) fn runs_programs(&self) -> bool {
-        matches!(self.settings.get("exec.enabled"), Some(value::Value::Switch(true)))
-    }
-
     /// Builds a config from `settings` and adds conflicts between settings to `problems`. Missing
     /// or invalid values get placeholders so that validation can continue. Use the result only if
     /// `problems` is empty.
-    fn assemble(settings: Settings, problems: &mut Vec<Problem>) -> Self {
+    fn assemble(
+        settings: Settings,
+        capabilities: Vec<Declaration>,
+        problems: &mut Vec<Problem>,
+    ) -> Self {
         conflicts::check(&settings, problems);
         https::check(&settings, problems);
+        for capability in crate::capabilities::declarations().copied().chain(capabilities.clone()) {
+            (capability.configure)(&settings, problems);
+        }
         let rate =
             |key| u32::try_from(settings.count(key)).expect("the key's maximum is 10 million");
         Self {
             #[cfg(feature = "data")]
-            replica: replica::read(&settings, problems),
+            replica: config_of::<purlin_replica::ReplicaCapability>(&settings),
             node: NodeSection {
-                name: settings.node_name("node.name").unwrap_or_else(|| {
-                    NodeName::parse("unnamed").expect("the placeholder is a valid name")
-                }),
+                name: match settings.get("node.name") {
+                    Some(Value::NodeName(name)) => name.clone(),
+                    _ => NodeName::parse("unnamed").expect("the placeholder is a valid name"),
+                },
                 data_dir: settings.path("node.data_dir").expect("node.data_dir has a default"),
                 zone: settings.text("node.zone"),
                 region: settings.text("node.region"),
@@ -356,7 +331,10 @@ impl Config {
                 drain_deadline: settings.duration("node.drain_deadline"),
             },
             cluster: ClusterSection {
-                name: settings.cluster_name("cluster.name"),
+                name: match settings.get("cluster.name") {
+                    Some(Value::ClusterName(name)) => name.clone(),
+                    other => unreachable!("cluster.name has a default, found {other:?}"),
+                },
                 bind: settings.address("cluster.bind").expect("cluster.bind has a default"),
                 advertise: settings.address("cluster.advertise"),
                 seeds: settings.list("cluster.seeds"),
@@ -406,17 +384,17 @@ impl Config {
                 processes_max: settings.count("limits.processes_max"),
             },
             #[cfg(feature = "names")]
-            dist: dist::read(&settings),
+            dist: config_of::<purlin_names::NamesCapability>(&settings),
             #[cfg(feature = "coordination")]
-            raft: raft::read(&settings, problems),
+            raft: config_of::<purlin_coordination::CoordinationCapability>(&settings),
             #[cfg(feature = "programs")]
-            exec: exec::read(&settings, problems),
+            exec: config_of::<purlin_programs::ProgramsCapability>(&settings),
             #[cfg(feature = "work")]
-            work: work::read(&settings, problems),
+            work: config_of::<purlin_work::WorkCapability>(&settings),
             #[cfg(feature = "health")]
-            detectors: detectors::read(&settings),
+            detectors: config_of::<purlin_health::HealthCapability>(&settings),
             #[cfg(feature = "chaos")]
-            chaos: ChaosSection { allow: settings.switch("chaos.allow") },
+            chaos: config_of::<purlin_chaos::ChaosCapability>(&settings),
             log: LogSection {
                 level: settings.text("log.level").expect("log.level has a default"),
                 format: match settings.text("log.format").as_deref() {
@@ -425,6 +403,7 @@ impl Config {
                 },
             },
             settings,
+            capabilities,
         }
     }
 }

@@ -1,6 +1,8 @@
 //! Why a node did not start.
 
-use crate::{ConfigError, DataDirError};
+use purlin_host::{BoxError, Missing, node::Failure};
+
+use crate::{ConfigError, DataDirError, capabilities};
 
 /// Why a node did not start. Nothing is left running; an incarnation may have been used up.
 #[derive(Debug, thiserror::Error)]
@@ -54,4 +56,42 @@ pub enum StartError {
     #[error("cannot register an internal method: {0}")]
     #[cfg(feature = "cluster")]
     Calls(#[from] purlin_net::rpc::ServeError),
+    /// A capability did not start, for a reason that has no other variant.
+    #[error("{name}: {source}")]
+    Capability {
+        /// The name of the capability.
+        name: &'static str,
+        /// The capability's error.
+        source: BoxError,
+    },
+}
+
+impl StartError {
+    /// Gives the failure of one of Purlin's own capabilities its variant.
+    pub(crate) fn of(Failure { name, source }: Failure) -> Self {
+        fn typed<E: std::error::Error + Into<StartError> + 'static>(
+            error: BoxError,
+        ) -> Result<StartError, BoxError> {
+            error.downcast::<E>().map(|error| (*error).into())
+        }
+        let known = typed::<ConfigError>(source);
+        if !capabilities::declarations().any(|it| it.name == name) {
+            return known.unwrap_or_else(|source| Self::Capability { name, source });
+        }
+        #[cfg(feature = "cluster")]
+        let known = known.or_else(typed::<purlin_net::rpc::ServeError>);
+        #[cfg(all(feature = "cluster", feature = "pubsub"))]
+        let known = known.or_else(typed::<purlin_pubsub::StartError>);
+        #[cfg(feature = "data")]
+        let known = known.or_else(typed::<purlin_replica::replica::StartError>);
+        #[cfg(feature = "coordination")]
+        let known = known
+            .or_else(typed::<purlin_raft::node::StartError>)
+            .or_else(typed::<purlin_raft::node::GroupError>);
+        known.unwrap_or_else(|source| match (name, source.downcast_ref::<Missing>()) {
+            ("coordination", Some(Missing::DataDir)) => Self::RaftWithoutDisk,
+            ("programs" | "work-external", None) => Self::Exec(source.to_string()),
+            _ => Self::Capability { name, source },
+        })
+    }
 }

@@ -92,6 +92,7 @@
 //! # In reading order
 //! - [`Node`] and [`NodeBuilder`]; [`LocalNode`], the node without a network
 //! - [`Config`], [`Sources`]: `purlin.toml`, environment, flags
+//! - [`host`]: the traits with which you add a capability of your own
 //! - [`DataDir`]: the state that a node keeps across restarts
 //! - [`Environment`]: clock, randomness, network and disk, real or simulated
 //! - [`DevAuthority`]: certificates for tests and one machine
@@ -117,20 +118,15 @@
 #[cfg(not(unix))]
 compile_error!("Purlin supports only Unix systems. On Windows, build it under WSL 2.");
 
+mod capabilities;
 pub mod config;
-mod data_dir;
 #[cfg(feature = "cluster")]
 mod deprecated;
 #[cfg(feature = "cluster")]
 mod dev;
 mod environment;
 mod error;
-#[cfg(feature = "cluster")]
-mod high_water;
-#[cfg(feature = "work")]
-mod jobs;
 mod local;
-mod memory;
 #[cfg(feature = "cluster")]
 mod node;
 #[cfg(feature = "otel")]
@@ -138,19 +134,22 @@ pub mod otel;
 #[cfg(feature = "cluster")]
 pub mod settings;
 
+#[doc(hidden)]
+pub use capabilities::built_in_metrics;
 #[doc(inline)]
 pub use config::{Config, ConfigError, Sources};
-pub use data_dir::{DataDir, DataDirError};
 #[cfg(feature = "cluster")]
 pub use dev::DevAuthority;
 pub use environment::Environment;
 pub use error::StartError;
 pub use local::{LocalBuilder, LocalNode};
-pub use memory::resident_bytes;
-#[cfg(feature = "review")]
-pub use node::{DrillKind, RecordError, Review};
 #[cfg(feature = "cluster")]
 pub use node::{Node, NodeBuilder, Service, Stop};
+#[doc(inline)]
+pub use purlin_host::{DataDir, DataDirError, resident_bytes};
+#[cfg(feature = "review")]
+#[doc(inline)]
+pub use purlin_reviewer::{DrillKind, RecordError, Review};
 
 #[cfg(feature = "cache")]
 #[doc(inline)]
@@ -183,6 +182,8 @@ pub use purlin_guard as guard;
 #[cfg(feature = "health")]
 #[doc(inline)]
 pub use purlin_health as health;
+#[doc(inline)]
+pub use purlin_host as host;
 pub use purlin_macros::server;
 #[cfg(feature = "cache")]
 pub use purlin_macros::{cache_evict, cache_put, cached};

@@ -3,15 +3,15 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 #[cfg(feature = "cache")]
-use purlin_cache::{Cache, CacheConfig, CacheError, Caches};
+use purlin_cache::{Cache, CacheCapability, CacheConfig, CacheError, Caches};
 use purlin_core::{Incarnation, NodeId};
+use purlin_host::{
+    Capability, Host, high_water,
+    node::{Parts, Registration},
+};
 use purlin_process::{ProcessLimits, Processes, ShutdownReport};
-#[cfg(feature = "pubsub")]
-use purlin_pubsub::PubSub;
-#[cfg(feature = "postgres")]
-use purlin_work::store::DatabaseUrl;
 
-use crate::{Config, DataDir, Environment, Sources, StartError};
+use crate::{Config, DataDir, Environment, Sources, StartError, capabilities};
 
 /// Collects the settings of a [`LocalNode`]. Created by [`LocalNode::builder`].
 #[derive(Debug, Default)]
@@ -19,6 +19,7 @@ pub struct LocalBuilder {
     pub(crate) settings: Sources,
     pub(crate) has_data_dir: bool,
     pub(crate) environment: Option<Environment>,
+    pub(crate) capabilities: Vec<Registration>,
 }
 
 impl LocalBuilder {
@@ -57,7 +58,7 @@ impl LocalBuilder {
     #[cfg(feature = "postgres")]
     #[must_use]
     pub fn postgres_url(mut self, url: impl Into<String>) -> Self {
-        self.settings.database_urls.insert("work.postgres_url_file", DatabaseUrl::new(url));
+        self.settings.secrets.0.insert("work.postgres_url_file", url.into());
         self
     }
 
@@ -65,7 +66,15 @@ impl LocalBuilder {
     #[cfg(feature = "postgres")]
     #[must_use]
     pub fn outbox_url(mut self, url: impl Into<String>) -> Self {
-        self.settings.database_urls.insert("work.outbox_url_file", DatabaseUrl::new(url));
+        self.settings.secrets.0.insert("work.outbox_url_file", url.into());
+        self
+    }
+
+    /// Adds a capability of your own; see [`host`](crate::host). Its keys become valid settings, and
+    /// it starts after the built-in capabilities. It replaces an earlier value of the same type.
+    #[must_use]
+    pub fn capability(mut self, capability: impl Capability) -> Self {
+        self.capabilities.push(Registration::new(capability));
         self
     }
 
@@ -81,49 +90,41 @@ impl LocalBuilder {
     ///
     /// # Errors
     /// [`StartError`] if the name is invalid or the data dir is unusable.
-    // Async like the cluster node's `start`, so that moving to a cluster changes only the builder
-    // call.
-    #[expect(clippy::unused_async, reason = "matches the signature of NodeBuilder::start")]
     pub async fn start(self) -> Result<LocalNode, StartError> {
-        let config = self.settings.load()?;
+        let config = self.load()?;
         let environment = self.environment.unwrap_or_else(Environment::system);
         let (data, id) = identity(&config, self.has_data_dir, &environment)?;
-        let data = data.map(Arc::new);
-        let clock = environment.clock;
+        let (data, Environment { clock, rng, .. }) = (data.map(Arc::new), environment);
+        // A durable clock writes every few seconds. Of the built-in services, only caches use it.
+        let uses_hlc = cfg!(feature = "cache") || !self.capabilities.is_empty();
         let limits = ProcessLimits { processes_max: config.limits.processes_max };
-        #[cfg(any(feature = "cache", feature = "work"))]
-        let mut rng = environment.rng;
-        #[cfg(feature = "pubsub")]
-        let pubsub = PubSub::on_one_node(id.clone(), config.limits.pubsub(), Arc::clone(&clock));
-        Ok(LocalNode {
-            #[cfg(feature = "cache")]
-            caches: {
-                let hlc = crate::high_water::clock(&id, data.as_ref(), &clock)?;
-                Caches::on_one_node(id.clone(), hlc, Arc::clone(&clock), rng.fork())
-            },
-            #[cfg(feature = "work")]
-            jobs: {
-                let dependencies = crate::jobs::Dependencies {
-                    node: id.clone(),
-                    clock: Arc::clone(&clock),
-                    rng: rng.fork(),
-                    data: data.clone(),
-                    #[cfg(feature = "coordination")]
-                    group: None,
-                    #[cfg(feature = "work-external")]
-                    pubsub: pubsub.clone(),
-                    #[cfg(feature = "work-external")]
-                    url: None,
-                };
-                let config = config.without_raft()?;
-                let loaded = crate::jobs::load(&config, data.as_deref())?;
-                crate::jobs::JobService::new(&config, *loaded, dependencies)?
-            },
-            #[cfg(feature = "pubsub")]
-            pubsub,
-            processes: Processes::with_limits(id, clock, limits),
+        let host = Host::new(Parts {
+            settings: config.settings,
+            hlc: high_water::clock(&id, data.as_ref().filter(|_| uses_hlc), &clock)?,
+            processes: Processes::with_limits(id, Arc::clone(&clock), limits),
+            capabilities: capabilities::of_node(false, self.capabilities),
+            deferred: Vec::new(),
+            clock,
+            rng,
             data,
-        })
+        });
+        let host = host.map_err(StartError::of)?;
+        host.prepare().map_err(StartError::of)?;
+        host.start().await.map_err(StartError::of)?;
+        Ok(LocalNode { host: Arc::new(host) })
+    }
+
+    /// Reads the settings, with the keys of the registered capabilities.
+    pub(crate) fn load(&self) -> Result<Config, StartError> {
+        let registered = || self.capabilities.iter().map(|it| it.declaration);
+        let config = registered().fold(self.settings.clone(), Sources::declare).load()?;
+        match config.capabilities.iter().find(|it| !registered().any(|other| other.is(it))) {
+            Some(ignored) => {
+                let text = "is in the configuration, but is not registered with the builder";
+                Err(StartError::Capability { name: ignored.name, source: text.into() })
+            }
+            None => Ok(config),
+        }
     }
 }
 
@@ -163,14 +164,7 @@ pub(crate) fn identity(
 /// ```
 #[derive(Debug, Clone)]
 pub struct LocalNode {
-    processes: Processes,
-    #[cfg(feature = "pubsub")]
-    pubsub: PubSub,
-    #[cfg(feature = "cache")]
-    caches: Caches,
-    #[cfg(feature = "work")]
-    jobs: Arc<crate::jobs::JobService>,
-    data: Option<Arc<DataDir>>,
+    host: Arc<Host>,
 }
 
 impl LocalNode {
@@ -183,26 +177,38 @@ impl LocalNode {
     /// Returns the node's name and incarnation.
     #[must_use]
     pub fn id(&self) -> &NodeId {
-        self.processes.node()
+        self.host.id()
+    }
+
+    /// Returns the service of the capability `C`, or `None` if the node does not have it.
+    #[must_use]
+    pub fn capability<C: Capability>(&self) -> Option<&C::Service> {
+        self.host().get::<C>().ok()
+    }
+
+    /// Returns this node as its capabilities see it.
+    #[must_use]
+    pub fn host(&self) -> &Host {
+        &self.host
     }
 
     /// Level 0: the named guards of this node.
     #[must_use]
     pub fn guards(&self) -> &purlin_guard::Guards {
-        self.processes.guards()
+        self.processes().guards()
     }
 
     /// Level 0: processes, their registry and their supervisors.
     #[must_use]
     pub fn processes(&self) -> &Processes {
-        &self.processes
+        self.host.processes()
     }
 
     /// Publish and subscribe among the subscribers of this process.
     #[must_use]
     #[cfg(feature = "pubsub")]
-    pub fn pubsub(&self) -> &PubSub {
-        &self.pubsub
+    pub fn pubsub(&self) -> &purlin_pubsub::PubSub {
+        self.capability::<purlin_pubsub::PubSubCapability>().expect("pub/sub starts with the node")
     }
 
     /// Closes all subscriptions, then stops all processes, newest first, waiting at most `within`;
@@ -210,17 +216,8 @@ impl LocalNode {
     ///
     /// Before that, running jobs have `within` to finish. The rest run again after a restart.
     pub async fn shutdown(&self, within: Duration) -> ShutdownReport {
-        #[cfg(feature = "work")]
-        self.jobs.drain(within).await;
-        #[cfg(feature = "pubsub")]
-        self.pubsub.shut_down();
-        let report = self.processes.shutdown(within).await;
-        #[cfg(feature = "work")]
-        self.jobs.stop().await;
-        if let Some(data) = &self.data {
-            Arc::clone(data).close().await;
-        }
-        report
+        self.host.leave(within).await;
+        self.host.stop(within).await
     }
 }
 
@@ -230,7 +227,7 @@ impl LocalNode {
     /// without one, or in the database of `work.postgres_url_file`.
     #[must_use]
     pub fn jobs(&self) -> &purlin_work::Work {
-        self.jobs.start()
+        self.capability::<purlin_work::WorkCapability>().expect("jobs start with the node").start()
     }
 
     /// Durable workflows and sagas. Returns the same handle as [`LocalNode::jobs`].
@@ -258,6 +255,6 @@ impl LocalNode {
     /// All caches of this process.
     #[must_use]
     pub fn caches(&self) -> &Caches {
-        &self.caches
+        self.capability::<CacheCapability>().expect("caches start with the node")
     }
 }

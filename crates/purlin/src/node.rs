@@ -1,6 +1,6 @@
 //! A cluster node and the components that every cluster node has.
 //!
-//! Each optional capability has a submodule that is named after its cargo feature.
+//! Each optional capability has a submodule with its accessors, named after its cargo feature.
 
 mod builder;
 mod credentials;
@@ -36,8 +36,6 @@ mod names;
 mod programs;
 #[cfg(feature = "pubsub")]
 mod pubsub;
-#[cfg(feature = "data")]
-mod replicas;
 #[cfg(feature = "review")]
 mod review;
 #[cfg(feature = "supervisor")]
@@ -52,16 +50,13 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
 use purlin_cluster::{Cluster, DrainProgress, MembersRpc, Remote};
-use purlin_core::{Clock, Hlc, Instant, NodeId, Rng, watch};
+use purlin_core::{Clock, Hlc, Instant, NodeId, watch};
+use purlin_host::{Capability, Host};
 use purlin_net::Transport;
 use purlin_process::Processes;
 
-#[cfg(feature = "review")]
-pub use self::review::{DrillKind, RecordError, Review};
 pub use self::{builder::NodeBuilder, services::Service, signals::Stop};
-use self::{lifecycle::Stage, services::Services};
 use crate::{Config, DataDir};
 
 /// A node of a cluster. Clones refer to the same node.
@@ -90,28 +85,21 @@ pub struct Node {
 struct Inner {
     config: Config,
     settings: crate::settings::LiveSettings,
-    clock: Arc<dyn Clock>,
     transport: Transport,
     rpc: MembersRpc,
-    processes: Processes,
     remote: Remote,
     cluster: Cluster,
-    hlc: Arc<Hlc>,
-    services: Services,
-    data: Option<Arc<DataDir>>,
-    /// The stored members that this incarnation has not seen yet.
-    #[cfg(feature = "review")]
-    missing_members: known_members::MissingMembers,
+    #[cfg(feature = "data")]
+    access: access::Records,
     /// The tasks that store the history and the members. They end when the node is dropped.
     _recorders: tokio::task::JoinSet<()>,
-    /// Seeds each service when it starts.
-    rng: Mutex<Rng>,
-    /// The runtime on which deferred services start.
+    /// The runtime for tasks that an accessor starts.
     runtime: tokio::runtime::Handle,
     started: Instant,
     /// Set by the first call to `drain`. Later calls wait for the same result.
     drain_result: OnceLock<watch::Receiver<Option<DrainProgress>>>,
-    stage: watch::Sender<Stage>,
+    /// Owns the services and the data dir.
+    host: Host,
 }
 
 impl fmt::Debug for Node {
@@ -142,7 +130,19 @@ impl Node {
     /// Returns the node's data directory, if it has one.
     #[must_use]
     pub fn data_dir(&self) -> Option<&Arc<DataDir>> {
-        self.inner.data.as_ref()
+        self.inner.host.data_dir().ok()
+    }
+
+    /// Returns the service of the capability `C`, or `None` if the node does not have it.
+    #[must_use]
+    pub fn capability<C: Capability>(&self) -> Option<&C::Service> {
+        self.host().get::<C>().ok()
+    }
+
+    /// Returns this node as its capabilities see it.
+    #[must_use]
+    pub fn host(&self) -> &Host {
+        &self.inner.host
     }
 
     /// Returns the address advertised to other nodes.
@@ -154,19 +154,19 @@ impl Node {
     /// Returns the time since the node started.
     #[must_use]
     pub fn uptime(&self) -> Duration {
-        self.inner.clock.now().saturating_since(self.inner.started)
+        self.clock().now().saturating_since(self.inner.started)
     }
 
     /// Returns the clock that all components of this node use.
     #[must_use]
     pub fn clock(&self) -> &Arc<dyn Clock> {
-        &self.inner.clock
+        self.inner.host.clock()
     }
 
     /// Level 0: processes, supervisors, the local registry, timers. Guarantee: local.
     #[must_use]
     pub fn processes(&self) -> &Processes {
-        &self.inner.processes
+        self.inner.host.processes()
     }
 
     /// Level 1: this node's view of cluster membership. Guarantee: each side of a partition
@@ -197,7 +197,7 @@ impl Node {
     /// The node's hybrid logical clock; with a data dir no timestamp is ever issued twice.
     #[must_use]
     pub fn hlc(&self) -> &Arc<Hlc> {
-        &self.inner.hlc
+        self.inner.host.hlc()
     }
 
     /// Returns the network transport: channels, datagrams, statistics and fault injection.

@@ -126,7 +126,10 @@ impl LiveSettings {
 
     fn add_follower(&self, keys: &[&str], apply: Follower) {
         for key in keys {
-            assert!(Key::require(key).is_ok_and(Key::is_live), "{key} is not a live key");
+            assert!(
+                self.current().require_key(key).is_ok_and(Key::is_live),
+                "{key} is not a live key"
+            );
         }
         let mut hooks = self.0.hooks.lock();
         let state = self.snapshot().0.with_followed(keys);

@@ -253,6 +253,13 @@ fn the_catalogue_lists_exactly_the_metrics_that_the_source_records() {
     let literals = source.match_indices("\"purlin_").filter_map(|(at, _)| {
         let name = source[at + 1..].split('"').next()?;
         let before = source[..at].trim_end();
+        // A capability's declaration of a metric does not record it.
+        if ["counter", "gauge", "histogram"]
+            .iter()
+            .any(|it| before.ends_with(&format!("Metric::{it}(")))
+        {
+            return None;
+        }
         let is_macro =
             ["counter!(", "gauge!(", "histogram!("].iter().any(|it| before.ends_with(it));
         Some((name, is_macro || name.ends_with("_total")))
@@ -260,14 +267,14 @@ fn the_catalogue_lists_exactly_the_metrics_that_the_source_records() {
     let literals: BTreeSet<_> = literals.collect();
     let recorded = literals.iter().filter(|(_, is_metric)| *is_metric);
     let unlisted: Vec<_> = recorded.filter(|(name, _)| described(name).is_none()).collect();
-    assert!(unlisted.is_empty(), "add to metrics.tsv: {unlisted:?}");
+    assert!(unlisted.is_empty(), "add to METRICS or metrics.tsv: {unlisted:?}");
     // A macro builds the names of the cache's counters, so the test of a scrape checks those.
     let is_named = |metric: &&str| {
         metric.starts_with("purlin_cache_") || literals.iter().any(|(name, _)| name == metric)
     };
     let unused: Vec<_> =
         metric_descriptions().map(|it| it.name).filter(|it| !is_named(it)).collect();
-    assert!(unused.is_empty(), "remove from metrics.tsv: {unused:?}");
+    assert!(unused.is_empty(), "remove from METRICS or metrics.tsv: {unused:?}");
 }
 
 /// Returns the queries of the dashboard's panels.

@@ -1,12 +1,15 @@
 //! Applies a node's current policy, and counts and logs what it denies.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use purlin_core::NodeName;
 
 use super::{Action, MemberPolicy};
@@ -40,6 +43,8 @@ pub struct Authorizer(Option<Arc<Enforced>>);
 #[derive(Debug)]
 struct Enforced {
     policy: ArcSwap<MemberPolicy>,
+    /// The grants that capabilities have declared for their methods.
+    declared: RwLock<BTreeMap<&'static str, Action<'static>>>,
     denials: AtomicU64,
     logged: Mutex<LogOnce<String>>,
 }
@@ -48,7 +53,12 @@ impl Authorizer {
     pub(crate) fn new(policy: Option<MemberPolicy>) -> Self {
         Self(policy.map(|policy| {
             let policy = ArcSwap::from_pointee(policy);
-            Arc::new(Enforced { policy, denials: AtomicU64::new(0), logged: Mutex::default() })
+            Arc::new(Enforced {
+                policy,
+                declared: RwLock::default(),
+                denials: AtomicU64::new(0),
+                logged: Mutex::default(),
+            })
         }))
     }
 
@@ -69,7 +79,9 @@ impl Authorizer {
     #[inline]
     #[must_use]
     pub fn allows(&self, member: &NodeName, action: Action<'_>) -> bool {
-        self.0.as_ref().is_none_or(|enforced| enforced.policy.load().allows(member, action))
+        self.0
+            .as_ref()
+            .is_none_or(|enforced| enforced.policy.load().allows(member, enforced.needed(action)))
     }
 
     /// Checks a request of `member`, whose name must come from a connection.
@@ -87,6 +99,20 @@ impl Authorizer {
         self.0.as_ref().map_or(0, |enforced| enforced.denials.load(Ordering::Relaxed))
     }
 
+    /// Makes calls of `method` need `grant`. Returns `false` if the method needs another grant: the
+    /// reserved names keep theirs, which every release must apply alike.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn declare(&self, method: &'static str, grant: Action<'static>) -> bool {
+        match (super::built_in::of_method(method), &self.0) {
+            (Some(reserved), _) => reserved == grant,
+            (None, Some(enforced)) => {
+                *enforced.declared.write().entry(method).or_insert(grant) == grant
+            }
+            (None, None) => true,
+        }
+    }
+
     pub(crate) fn replace(&self, policy: MemberPolicy) {
         if let Some(enforced) = &self.0 {
             enforced.policy.store(Arc::new(policy));
@@ -96,7 +122,13 @@ impl Authorizer {
 }
 
 impl Enforced {
+    fn needed<'a>(&self, action: Action<'a>) -> Action<'a> {
+        let Action::Method(name) = action else { return action };
+        self.declared.read().get(name).copied().unwrap_or(action)
+    }
+
     fn check(&self, member: &NodeName, action: Action<'_>) -> Result<(), Denial> {
+        let action = self.needed(action);
         if self.policy.load().allows(member, action) {
             return Ok(());
         }

@@ -34,7 +34,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Copies the keys at one revision, then the jobs, CRDTs, flags and programs.
+    /// Copies the keys at one revision, then the jobs, CRDTs, flags, parts and programs.
     pub(crate) async fn take(host: &NodeAdapter) -> Result<Self, Problem> {
         let node = host.node().clone();
         let reports = host.raft_groups(true).await.nodes.into_iter();
@@ -56,6 +56,7 @@ impl Snapshot {
             Some(work) => read_jobs(work).await?,
             None => Vec::new(),
         };
+        let parts = super::parts::export(&node).await?;
         let summary = BackupSummary {
             cluster: node.config().cluster.name.to_string(),
             node: node.id().name.to_string(),
@@ -68,7 +69,11 @@ impl Snapshot {
             snapshot.add_coordination(&machine.unwrap_or_default());
             let crdts = node.crdt().export().into_iter().map(Record::Crdt);
             let flags = node.flags().set().export().into_iter().map(Record::Flag);
-            jobs.into_iter().chain(crdts).chain(flags).for_each(|record| snapshot.push(record));
+            jobs.into_iter()
+                .chain(crdts)
+                .chain(flags)
+                .chain(parts)
+                .for_each(|record| snapshot.push(record));
             snapshot.add_programs(&node)?;
             Ok(snapshot)
         });
@@ -177,7 +182,7 @@ pub(super) async fn read_machine<T>(
     }
 }
 
-fn partial_node(node: &Node, reason: &str) -> Problem {
+pub(super) fn partial_node(node: &Node, reason: &str) -> Problem {
     let detail = format!("{} {reason}: use a node that stores all data", node.id().name);
     let title = "This node stores only part of the cluster's data";
     Problem::new(StatusCode::CONFLICT, "partial_node", title, detail)

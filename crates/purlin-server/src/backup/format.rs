@@ -59,6 +59,9 @@ pub struct BackupCounts {
     /// The jobs and workflows that were stored when their copy began.
     #[serde(default)]
     pub jobs: u64,
+    /// The pages of all other capabilities, including those of the application.
+    #[serde(default)]
+    pub pages: u64,
 }
 
 impl BackupCounts {
@@ -69,6 +72,7 @@ impl BackupCounts {
             Record::Crdt(_) => &mut self.crdts,
             Record::Flag(_) => &mut self.flag_records,
             Record::Program { .. } => &mut self.programs,
+            Record::Part { .. } => &mut self.pages,
             Record::Jobs { count, .. } => return self.jobs = self.jobs.saturating_add(*count),
         } += 1;
     }
@@ -83,6 +87,7 @@ impl fmt::Display for BackupCounts {
             (self.flag_records, "flag record"),
             (self.programs, "program"),
             (self.jobs, "job"),
+            (self.pages, "capability page"),
         ];
         let parts: Vec<_> = counts
             .into_iter()
@@ -124,6 +129,8 @@ pub(crate) enum Record {
     Program { name: String, spec: Box<StoredSpec>, constraints: Box<Constraints> },
     // A page of the job store. The last page has the count of all, which reveals a truncation.
     Jobs { page: Bytes, count: u64 },
+    // A page of a capability's part. New capabilities need no further variant.
+    Part { capability: String, version: u32, bytes: Bytes },
 }
 
 /// Why bytes are not a complete backup.
@@ -155,7 +162,7 @@ pub enum FormatError {
 pub struct Backup {
     /// The origin and the contents.
     pub summary: BackupSummary,
-    /// Batches of keys, sequences, CRDTs, flags and jobs.
+    /// Batches of keys, sequences, CRDTs, flags, jobs and the pages of capabilities.
     pub data: Vec<Bytes>,
     /// One batch per program. Restore them last, so that the programs find their data.
     pub programs: Vec<Bytes>,
@@ -295,6 +302,12 @@ mod tests {
         records.iter().for_each(|record| summary.counts.add(record));
         let backup = Backup::parse(encode(&summary, records).flatten().collect()).unwrap();
         assert_eq!(backup.continuing, BTreeSet::from([1, 3]));
+    }
+
+    #[test]
+    fn the_encoding_of_a_page_is_fixed() {
+        let page = Record::Part { capability: "a".to_owned(), version: 2, bytes: "xy".into() };
+        assert_eq!(postcard::to_stdvec(&page).unwrap(), b"\x06\x01a\x02\x02xy");
     }
 
     #[test]

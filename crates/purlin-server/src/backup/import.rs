@@ -10,6 +10,7 @@ use purlin::{
         client::Coordinator,
         machine::{Operation, Txn, limits},
     },
+    host::Page,
     programs::programs::StoredSpec,
     work::{
         Work, WorkError,
@@ -101,7 +102,7 @@ pub(crate) async fn write(
     replace: Replace,
 ) -> Result<RestoreReport, Problem> {
     let (mut report, now_ms) = (RestoreReport::default(), host.wall().as_millis());
-    let (mut puts, mut sequences) = (Vec::new(), Vec::new());
+    let (mut puts, mut sequences, mut parts) = (Vec::new(), Vec::new(), Vec::new());
     let (mut crdts, mut flags, mut programs) = (Vec::new(), Vec::new(), Vec::new());
     for record in records {
         match record {
@@ -116,6 +117,9 @@ pub(crate) async fn write(
                 let refusal = load_jobs(host.node().jobs(), page.into()).await?;
                 report.failed.extend(refusal.map(|why| ("jobs".to_owned(), why)));
             }
+            Record::Part { capability, version, bytes } => {
+                parts.push((capability, Page::new(version, bytes)));
+            }
             Record::Crdt(entry) => crdts.push(entry),
             Record::Flag(entry) => flags.push(entry),
             Record::Program { name, spec, constraints } => programs.push((name, spec, constraints)),
@@ -129,6 +133,10 @@ pub(crate) async fn write(
         .await?;
     import_entries(host.crdt(), crdts, replace, &mut report).await?;
     import_entries(host.flags().set(), flags, Replace::None, &mut report).await?;
+    for (name, page) in parts {
+        let refusal = super::parts::restore(host.node(), &name, page).await?;
+        report.failed.extend(refusal.map(|why| (format!("capability {name}"), why)));
+    }
     for (name, spec, constraints) in programs {
         let StoredSpec::V1(spec) = *spec;
         if let Err(error) = host.programs().run(&name, spec, *constraints).await {

@@ -75,7 +75,9 @@ impl Session {
     /// Connects, and creates or upgrades the table.
     pub(super) async fn open(database: &Database) -> Result<Self, StoreError> {
         let mut connection = database.connect().await?;
-        let source = connection.install(TABLE, include_str!("schema.sql")).await?;
+        let source = connection
+            .install(TABLE, include_str!("schema.sql"), crate::store::format::FORMAT)
+            .await?;
         if let Err(error) = connection.transact(include_str!("upgrade.sql")).await {
             tracing::warn!(
                 %error,

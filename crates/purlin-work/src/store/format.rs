@@ -15,7 +15,7 @@ use purlin_work_engine::{Command, VERSION};
 use super::{BATCH_BYTES_MAX, StoreError};
 
 /// The version of the layout of batches, snapshot files and tables.
-pub(super) const FORMAT: u8 = 1;
+pub(crate) const FORMAT: u8 = 1;
 
 /// The engine version that every release has. It also reads the state after any later command.
 pub(super) const FIRST_VERSION: u32 = 1;

@@ -100,7 +100,7 @@ impl PostgresStore {
     pub async fn open(config: PostgresConfig) -> Result<Self, StoreError> {
         let database = Database::new(config.url)?;
         let mut connection = database.connect().await?;
-        connection.install(LOG, include_str!("postgres/schema.sql")).await?;
+        connection.install(LOG, include_str!("postgres/schema.sql"), format::FORMAT).await?;
         let reading = Arc::new(parking_lot::Mutex::new((Position::default(), Instant::now())));
         let session = Session { connection: Some(connection), ..Session::default() };
         let inner = Arc::new(Inner {

@@ -39,7 +39,7 @@ pub struct ReplicatedStore {
 
 impl ReplicatedStore {
     /// The name of the group in which a node keeps its jobs.
-    pub const GROUP: &str = "purlin.work";
+    pub const GROUP: &str = crate::capability::STORE.group;
 
     /// Creates a store in `group`. Closing the store does not stop the group.
     #[must_use]

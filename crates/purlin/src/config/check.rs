@@ -11,7 +11,7 @@ use purlin_core::{Clock as _, NameError, NodeName, SystemClock, WallTime, text};
 use purlin_net::{Authority, CertError, GossipKeys, TlsIdentity};
 
 use super::{Config, ConfigError, Problem, Sources};
-use crate::DataDirError;
+use crate::{DataDirError, capabilities};
 
 impl Sources {
     /// Reads all sources and the files they reference, and runs every check that is possible before
@@ -52,7 +52,7 @@ impl Config {
     /// application's own validation.
     #[must_use]
     pub fn problem(&self, key: &str, text: impl Into<String>) -> Problem {
-        Problem { origin: self.settings.origin(key), key: key.to_owned(), text: text.into() }
+        Problem::new(self.settings.origin(key), key, text.into())
     }
 
     fn problems(&self) -> Vec<Problem> {
@@ -67,13 +67,8 @@ impl Config {
         {
             problems.extend_from_slice(error.problems());
         }
-        #[cfg(feature = "discovery")]
-        if let Err(error) = self.discovery_sources() {
-            problems.extend_from_slice(error.problems());
-        }
-        #[cfg(feature = "work")]
-        if let Err(error) = self.work_files() {
-            problems.extend_from_slice(error.problems());
+        for capability in capabilities::declarations().copied().chain(self.capabilities.clone()) {
+            problems.extend((capability.check)(&self.settings));
         }
         if let Some(path) = &self.http.token_file {
             problems.extend(unreadable(path).map(|why| self.problem("http.token_file", why)));
@@ -98,13 +93,6 @@ impl Config {
             let source = io::ErrorKind::NotADirectory.into();
             let error = DataDirError::Io { dir, action: "create", path, source };
             problems.push(self.problem("node.data_dir", error.to_string()));
-        }
-        #[cfg(feature = "programs")]
-        if let Some(dir) = self.exec.cgroup.as_ref().filter(|_| self.exec.enabled)
-            && !dir.join("cgroup.controllers").exists()
-        {
-            let text = format!("{} is not a cgroup v2 directory", dir.display());
-            problems.push(self.problem("exec.cgroup", text));
         }
         problems
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Key, Origin, Problem, source::Settings, value::Value};
+use super::{Origin, Problem, Settings, value::Value};
 
 /// Key prefixes, the cargo feature that they need, and whether that feature is compiled.
 const FEATURES: [(&str, &str, bool); 17] = [
@@ -29,54 +29,41 @@ pub(super) fn check(settings: &Settings, problems: &mut Vec<Problem>) {
     let refused: BTreeSet<String> = problems.iter().map(|problem| problem.key.clone()).collect();
     let is_set = |key: &str| settings.get(key).is_some() || refused.contains(key);
     if !is_set("node.name") {
-        problems.push(Problem {
-            origin: Origin::Default,
-            key: "node.name".to_owned(),
-            text: "is required: set it in the file, in PURLIN_NODE__NAME or with --name".to_owned(),
-        });
+        problems.push(Problem::new(
+            Origin::Default,
+            "node.name",
+            "is required: set it in the file, in PURLIN_NODE__NAME or with --name",
+        ));
     }
     if let Some(Value::Address(bind)) = settings.get("cluster.bind")
         && bind.ip().is_unspecified()
         && !is_set("cluster.advertise")
     {
-        problems.push(Problem {
-            origin: settings.origin("cluster.bind"),
-            key: "cluster.bind".to_owned(),
-            text: format!(
-                "{bind} is a wildcard that other nodes cannot dial: set cluster.advertise too"
-            ),
-        });
+        problems.push(settings.problem(
+            "cluster.bind",
+            format!("{bind} is a wildcard that other nodes cannot dial: set cluster.advertise too"),
+        ));
     }
     if let Some(Value::Address(bind)) = settings.get("http.bind")
         && !bind.ip().is_loopback()
         && !is_set("http.token_file")
     {
-        problems.push(Problem {
-                origin: settings.origin("http.bind"),
-                key: "http.bind".to_owned(),
-                text: format!("{bind} can be reached from other machines: set http.token_file, or bind a loopback address"),
-            });
+        problems.push(settings.problem("http.bind", format!("{bind} can be reached from other machines: set http.token_file, or bind a loopback address")));
     }
     let (message, backlog) =
         (settings.count("limits.message_bytes_max"), settings.count("limits.backlog_bytes_max"));
     if message > backlog / 4 {
-        problems.push(Problem {
-                origin: settings.origin("limits.message_bytes_max"),
-                key: "limits.message_bytes_max".to_owned(),
-                text: format!("of {message} exceeds a quarter of limits.backlog_bytes_max, {backlog}: raise that too"),
-            });
+        problems.push(settings.problem("limits.message_bytes_max", format!("of {message} exceeds a quarter of limits.backlog_bytes_max, {backlog}: raise that too")));
     }
-    problems.extend(Key::all().iter().filter_map(|key| missing_feature(settings, key.path())));
+    // A capability may be compiled without the feature that one of its keys needs.
+    let given = settings.values.iter().filter(|(_, (_, origin))| *origin != Origin::Default);
+    problems
+        .extend(given.filter_map(|(key, _)| Some(settings.problem(key, missing_feature(key)?))));
 }
 
-/// Refuses a setting that this build would otherwise ignore.
-fn missing_feature(settings: &Settings, key: String) -> Option<Problem> {
+/// Returns the refusal of a setting that this build would otherwise ignore.
+pub(super) fn missing_feature(key: &str) -> Option<String> {
     let (_, feature, _) =
         FEATURES.iter().find(|(prefix, _, is_compiled)| !is_compiled && key.starts_with(prefix))?;
-    let origin = settings.origin(&key);
-    (origin != Origin::Default).then(|| Problem {
-        origin,
-        key,
-        text: format!("needs the feature \"{feature}\" of the purlin crate"),
-    })
+    Some(format!("needs the feature \"{feature}\" of the purlin crate"))
 }

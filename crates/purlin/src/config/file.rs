@@ -5,7 +5,7 @@ use std::{fmt, path::Path, sync::Arc};
 use purlin_core::text;
 use toml::de::{DeTable, DeValue};
 
-use super::{Config, ConfigError, Key, Origin, Problem, Sources, source::Loader, value::Raw};
+use super::{Config, ConfigError, Origin, Problem, Sources, conflicts, source::Loader, value::Raw};
 
 impl Config {
     /// Reads `path`, then applies overrides from the process environment.
@@ -44,11 +44,11 @@ impl Loader {
         if let Some(path) = file {
             let path: Arc<Path> = Arc::from(path);
             let unreadable = |error: &dyn fmt::Display| {
-                ConfigError::one(Problem {
-                    origin: Origin::Default,
-                    key: String::new(),
-                    text: format!("cannot read {}: {error}", path.display()),
-                })
+                ConfigError::one(Problem::new(
+                    Origin::Default,
+                    "",
+                    format!("cannot read {}: {error}", path.display()),
+                ))
             };
             let bytes = std::fs::read(&path).map_err(|error| unreadable(&error))?;
             let text = text::decode(&bytes).map_err(|error| unreadable(&error))?;
@@ -68,60 +68,49 @@ impl Loader {
             Err(error) => {
                 let origin = at(error.span().map_or(0, |span| span.start));
                 let text = format!("not TOML: {}", error.message());
-                self.problems.push(Problem { origin, key: String::new(), text });
+                self.problems.push(Problem::new(origin, "", text));
                 return;
             }
         };
         for (section, content) in table.get_ref() {
             let name = section.get_ref().as_ref();
-            if !Key::all().iter().any(|key| key.section == name) {
+            // The keys of a capability that is not compiled are refused one by one.
+            let is_uncompiled = conflicts::missing_feature(&format!("{name}.")).is_some();
+            if !is_uncompiled && !self.keys.iter().any(|key| key.section == name) {
                 let origin = at(section.span().start);
-                self.problems.push(Problem {
-                    origin,
-                    key: name.to_owned(),
-                    text: Key::suggest_section(name),
-                });
+                self.problems.push(Problem::new(origin, name, self.keys.suggest_section(name)));
                 continue;
             }
             let DeValue::Table(entries) = content.get_ref() else {
                 let origin = at(section.span().start);
-                let text = format!(
-                    "is {}, but must be a table: [{name}]",
-                    Raw::from_toml(content.get_ref())
-                );
-                self.problems.push(Problem { origin, key: name.to_owned(), text });
+                let text = format!("is {}, but must be a table: [{name}]", raw(content.get_ref()));
+                self.problems.push(Problem::new(origin, name, text));
                 continue;
             };
             for (key, value) in entries {
                 let path = format!("{name}.{}", key.get_ref());
-                self.setting(&path, &Raw::from_toml(value.get_ref()), at(key.span().start), base);
+                self.setting(&path, &raw(value.get_ref()), at(key.span().start), base);
             }
         }
     }
 }
 
-impl Raw {
-    fn from_toml(value: &DeValue<'_>) -> Self {
-        match value {
-            DeValue::String(text) => Self::Text(text.to_string()),
-            DeValue::Integer(number) => Self::Integer(
-                i128::from_str_radix(number.as_str(), number.radix())
-                    .map_or_else(|_| number.as_str().to_owned(), |number| number.to_string()),
-            ),
-            DeValue::Array(items) => {
-                Self::List(items.iter().map(|item| Self::from_toml(item.get_ref())).collect())
-            }
-            DeValue::Table(table) => Self::Table(
-                table
-                    .iter()
-                    .map(|(key, value)| {
-                        (key.get_ref().to_string(), Self::from_toml(value.get_ref()))
-                    })
-                    .collect(),
-            ),
-            DeValue::Boolean(is_on) => Self::Switch(*is_on),
-            DeValue::Float(_) | DeValue::Datetime(_) => Self::Other(value.type_str()),
-        }
+fn raw(value: &DeValue<'_>) -> Raw {
+    match value {
+        DeValue::String(text) => Raw::Text(text.to_string()),
+        DeValue::Integer(number) => Raw::Integer(
+            i128::from_str_radix(number.as_str(), number.radix())
+                .map_or_else(|_| number.as_str().to_owned(), |number| number.to_string()),
+        ),
+        DeValue::Array(items) => Raw::List(items.iter().map(|item| raw(item.get_ref())).collect()),
+        DeValue::Table(table) => Raw::Table(
+            table
+                .iter()
+                .map(|(key, value)| (key.get_ref().to_string(), raw(value.get_ref())))
+                .collect(),
+        ),
+        DeValue::Boolean(is_on) => Raw::Switch(*is_on),
+        DeValue::Float(_) | DeValue::Datetime(_) => Raw::Other(value.type_str()),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, path::Path};
 
-use super::{Config, Problem, source::Settings, value::Value};
+use super::{Config, Problem, Settings, value::Value};
 
 /// The member label that holds the URL of a node's HTTP API. A node without it serves plain HTTP at
 /// its announced HTTP address.
@@ -49,7 +49,7 @@ impl Config {
 /// Finds conflicts between the keys, and an invalid URL.
 pub(super) fn check(settings: &Settings, problems: &mut Vec<Problem>) {
     let mut refuse = |key: &str, text: String| {
-        problems.push(Problem { origin: settings.origin(key), key: key.to_owned(), text });
+        problems.push(settings.problem(key, text));
     };
     let is_on = settings.get("http.tls") == Some(&Value::Switch(true));
     for (key, other) in [("http.tls_cert", "http.tls_key"), ("http.tls_key", "http.tls_cert")] {

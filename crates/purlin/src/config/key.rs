@@ -1,8 +1,44 @@
+//! The keys that a configuration accepts.
+
 mod table;
 
-use std::time::Duration;
+use parking_lot::Mutex;
+use purlin_host::{config::KeySpec, node::Declaration};
 
 use self::table::KEYS;
+use super::Kind;
+use crate::capabilities::{self, BUILT_IN};
+
+const COUNT: usize = {
+    let (mut count, mut capabilities) = (KEYS.len(), BUILT_IN);
+    while let [capability, later @ ..] = capabilities {
+        count += capability.declaration.keys.len();
+        capabilities = later;
+    }
+    count
+};
+
+/// The keys of the node, and then those of the compiled capabilities.
+const ALL: &[Key] = &{
+    let mut all = [KEYS[0]; COUNT];
+    let (own, mut unfilled) = all.split_at_mut(KEYS.len());
+    own.copy_from_slice(KEYS);
+    let mut capabilities = BUILT_IN;
+    while let [capability, later @ ..] = capabilities {
+        let mut specs = capability.declaration.keys;
+        while let [spec, rest @ ..] = specs {
+            let (key, others) = unfilled.split_first_mut().expect("COUNT includes every key");
+            *key = Key::of(spec);
+            (unfilled, specs) = (others, rest);
+        }
+        capabilities = later;
+    }
+    all
+};
+
+/// The keys of the application's capabilities. An `EffectiveSetting` needs each as a static
+/// reference. They come from constants, so the program bounds their number.
+static ADDED: Mutex<Vec<(KeySpec, &'static Key)>> = Mutex::new(Vec::new());
 
 /// A key of `purlin.toml`: its name, the type and bounds of its value, and its default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,64 +56,11 @@ pub struct Key {
     pub doc: &'static str,
 }
 
-/// The type and bounds of a value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Kind {
-    /// A node's name: 1 to 63 letters, digits and inner `-`.
-    NodeName,
-    /// A cluster name, with the same allowed characters as a node name.
-    ClusterName,
-    /// Any text that is not empty.
-    Text,
-    /// A path. Relative paths are resolved against the config file's directory.
-    Path,
-    /// `IP:PORT`, or `localhost:PORT`.
-    Address,
-    /// A list of strings; comma-separated in an environment variable.
-    List,
-    /// A list of `HOST:PORT`.
-    HostPorts,
-    /// A table of strings; `key=value,key=value` in an environment variable.
-    Labels,
-    /// A whole number.
-    Count {
-        /// Smallest allowed.
-        min: usize,
-        /// Largest allowed.
-        max: usize,
-    },
-    /// Bytes: a whole number, or text with `KiB`, `MiB` or `GiB`.
-    Bytes {
-        /// Smallest allowed.
-        min: usize,
-        /// Largest allowed.
-        max: usize,
-    },
-    /// Text with a unit: `250ms`, `5s`, `2m`.
-    Duration {
-        /// Shortest allowed.
-        min: Duration,
-        /// Longest allowed.
-        max: Duration,
-    },
-    /// One of these words.
-    Choice(&'static [&'static str]),
-    /// `true` or `false`.
-    Switch,
-    /// A log level, or a filter with per-module levels: see
-    /// [`parse_log_filter`](super::parse_log_filter).
-    LogFilter,
-}
-
-/// The limit of `purlin-names`, which may not be compiled.
-pub(super) const METADATA_BYTES_LIMIT: usize = 64 << 10;
-
 impl Key {
-    /// Returns all keys, grouped by section.
+    /// Returns the keys of the node and of the compiled capabilities, grouped by section.
     #[must_use]
     pub const fn all() -> &'static [Self] {
-        KEYS
+        ALL
     }
 
     /// `section.key`, as error messages and [`Sources::set`](super::Sources::set) name it.
@@ -92,42 +75,78 @@ impl Key {
         format!("PURLIN_{}__{}", self.section.to_uppercase(), self.name.to_uppercase())
     }
 
-    pub(super) fn find(path: &str) -> Option<&'static Self> {
+    const fn of(spec: &KeySpec) -> Self {
+        let &KeySpec { section, name, kind, default, doc, .. } = spec;
+        Self { section, name, kind, default, doc }
+    }
+
+    /// Whether a capability declares this key as live.
+    pub(super) fn is_declared_live(&self) -> bool {
+        let is_this = |spec: &KeySpec| spec.is_live && Self::of(spec) == *self;
+        capabilities::declarations().flat_map(|it| it.keys).any(is_this)
+            || ADDED.lock().iter().any(|(spec, _)| is_this(spec))
+    }
+}
+
+/// The keys that one configuration accepts.
+#[derive(Debug)]
+pub(super) struct Keys(pub(super) Vec<&'static Key>);
+
+impl Keys {
+    /// Lists the built-in keys, and then those of `added`.
+    pub(super) fn with(added: &[Declaration]) -> Self {
+        let mut known = ADDED.lock();
+        let added = added.iter().flat_map(|it| it.keys).map(|spec| {
+            let found = known.iter().find(|(known, _)| known == spec).map(|(_, key)| *key);
+            found.unwrap_or_else(|| {
+                let key = &*Box::leak(Box::new(Key::of(spec)));
+                known.push((*spec, key));
+                key
+            })
+        });
+        Self(Key::all().iter().chain(added).collect())
+    }
+
+    pub(super) fn find(&self, path: &str) -> Option<&'static Key> {
         let (section, name) = path.split_once('.')?;
-        KEYS.iter().find(|key| key.section == section && key.name == name)
+        self.iter().find(|key| key.section == section && key.name == name)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &'static Key> {
+        self.0.iter().copied()
     }
 
     /// Builds the error text for an unknown key, suggesting the most similar known key.
-    pub(super) fn suggest(unknown: &str) -> String {
+    pub(super) fn suggest(&self, unknown: &str) -> String {
         let (section, name) = unknown.split_once('.').unwrap_or((unknown, ""));
         // A key in the wrong table matches by name, although its full path may resemble no key.
-        let misplaced = KEYS.iter().find(|key| key.name == name).map(Self::path);
+        let misplaced = self.iter().find(|key| key.name == name).map(Key::path);
         let nearest =
-            misplaced.or_else(|| nearest(unknown, KEYS.iter().map(Self::path))).or_else(|| {
-                let siblings = KEYS.iter().filter(|key| key.section == section);
+            misplaced.or_else(|| nearest(unknown, self.iter().map(Key::path))).or_else(|| {
+                let siblings = self.iter().filter(|key| key.section == section);
                 nearest(name, siblings.map(|key| key.name.to_owned()))
                     .map(|key| format!("{section}.{key}"))
             });
         match nearest {
             Some(nearest) => format!("is unknown; did you mean {nearest}?"),
-            None if KEYS.iter().any(|key| key.section == section) => {
+            None if self.iter().any(|key| key.section == section) => {
                 let known: Vec<_> =
-                    KEYS.iter().filter(|key| key.section == section).map(|key| key.name).collect();
+                    self.iter().filter(|key| key.section == section).map(|key| key.name).collect();
                 format!("is unknown; the keys of [{section}] are {}", known.join(", "))
             }
             None => {
-                let mut known: Vec<_> = KEYS.iter().map(|key| key.section).collect();
+                let mut known: Vec<_> = self.iter().map(|key| key.section).collect();
                 known.dedup();
                 format!("is unknown; sections are {}", known.join(", "))
             }
         }
     }
 
-    /// As [`Key::suggest`], for the name of a table.
-    pub(super) fn suggest_section(unknown: &str) -> String {
-        let mut known: Vec<_> = KEYS.iter().map(|key| key.section).collect();
+    /// As [`Keys::suggest`], for the name of a table.
+    pub(super) fn suggest_section(&self, unknown: &str) -> String {
+        let mut known: Vec<_> = self.iter().map(|key| key.section).collect();
         known.dedup();
-        if let Some(key) = KEYS.iter().find(|key| key.name == unknown) {
+        if let Some(key) = self.iter().find(|key| key.name == unknown) {
             return format!("must be inside a section; did you mean {}?", key.path());
         }
         match nearest(unknown, known.iter().map(|&section| section.to_owned())) {
@@ -144,30 +163,4 @@ fn nearest(word: &str, known: impl Iterator<Item = String>) -> Option<String> {
         .filter(|(similarity, _)| *similarity > 0.85)
         .max_by(|(one, _), (other, _)| one.total_cmp(other))
         .map(|(_, candidate)| candidate)
-}
-
-impl Kind {
-    pub(super) fn expected(self) -> String {
-        match self {
-            Self::NodeName | Self::ClusterName => {
-                "a name of 1 to 63 letters, digits and inner '-'".to_owned()
-            }
-            Self::Text => "a non-empty string".to_owned(),
-            Self::Path => "a path".to_owned(),
-            Self::Address => "an address such as \"127.0.0.1:7400\"".to_owned(),
-            Self::List => "a list of strings".to_owned(),
-            Self::HostPorts => "a list of \"host:port\"".to_owned(),
-            Self::Labels => "a table of strings".to_owned(),
-            Self::Count { min, max } => format!("a whole number from {min} to {max}"),
-            Self::Bytes { min, max } => {
-                format!("bytes from {min} to {max}, with a unit such as KiB or MiB")
-            }
-            Self::Duration { min, max } => {
-                format!("a duration from {min:?} to {max:?}, for instance \"250ms\"")
-            }
-            Self::Choice(words) => format!("one of {}", words.join(", ")),
-            Self::Switch => "true or false".to_owned(),
-            Self::LogFilter => format!("one of {}", super::LOG_LEVELS.join(", ")),
-        }
-    }
 }

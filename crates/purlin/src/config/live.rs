@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Config, ConfigError, Key, Origin, Problem, Sources, show::to_toml, value::Value};
 
-/// Each has a default and a scalar value, so that a change can be stored and undone as text.
-const LIVE: [&str; 13] = [
+/// The live keys of the node itself. Each has a default and a scalar value, so that a change can be stored and undone as text.
+const LIVE: [&str; 9] = [
     "node.drain_deadline",
     "http.connections_max",
     "http.streams_max",
@@ -14,10 +14,6 @@ const LIVE: [&str; 13] = [
     "http.requests_per_second",
     "http.stream_writes_per_second",
     "limits.processes_max",
-    "detectors.slow_factor",
-    "detectors.slow_floor",
-    "detectors.slow_for",
-    "detectors.clock_offset_max",
     "log.level",
 ];
 
@@ -29,19 +25,22 @@ impl Key {
     /// [`LiveSettings::is_live`](crate::settings::LiveSettings::is_live).
     #[must_use]
     pub fn is_live(&self) -> bool {
-        LIVE.contains(&self.path().as_str())
-    }
-
-    /// Finds the key `path`. The error suggests a similar key.
-    pub(crate) fn require(path: &str) -> Result<&'static Self, ConfigError> {
-        Self::find(path).ok_or_else(|| {
-            let (key, text) = (path.to_owned(), Self::suggest(path));
-            ConfigError::one(Problem { origin: Origin::Default, key, text })
-        })
+        LIVE.contains(&self.path().as_str()) || self.is_declared_live()
     }
 }
 
 impl Config {
+    /// Finds the key `path`. The error suggests a similar key.
+    pub(crate) fn require_key(&self, path: &str) -> Result<&'static Key, ConfigError> {
+        let keys = self.keys();
+        keys.find(path)
+            .ok_or_else(|| Problem::new(Origin::Default, path, keys.suggest(path)).into())
+    }
+
+    pub(crate) fn key_paths(&self) -> Vec<String> {
+        self.keys().iter().map(Key::path).collect()
+    }
+
     /// Returns the value of `key` as it would be written in an environment variable.
     pub(crate) fn text_of(&self, key: &str) -> Option<String> {
         self.settings.get(key).map(|value| match value {
@@ -68,7 +67,7 @@ impl Config {
         let (mut settings, mut problems) = (self.settings.clone(), Vec::new());
         let taken = other.settings.values.iter().filter(|(key, _)| keys.contains(*key));
         settings.values.extend(taken.map(|(key, value)| (key.clone(), value.clone())));
-        let config = Self::assemble(settings, &mut problems);
+        let config = Self::assemble(settings, self.capabilities.clone(), &mut problems);
         ConfigError::unless_empty(problems).map(|()| config)
     }
 }
@@ -80,11 +79,12 @@ mod tests {
     #[test]
     fn every_live_key_can_be_restored_from_its_text() {
         let config = Sources::new().text("[node]\nname = 'n1'").load().unwrap();
-        for key in LIVE {
+        for key in &Key::all().iter().filter(|key| key.is_live()).map(Key::path).collect::<Vec<_>>()
+        {
             let text = config.text_of(key).expect(key);
             let value = Value::read(
-                Key::require(key).unwrap().kind,
-                &super::super::Raw::Word(text),
+                config.require_key(key).unwrap().kind,
+                &super::super::value::Raw::Word(text),
                 "".as_ref(),
             );
             assert_eq!(value.as_ref().ok(), config.settings.get(key), "{key}");

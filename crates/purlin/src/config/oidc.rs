@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, path::PathBuf};
 
-use super::{Key, Origin, Problem, source::Settings};
+use super::{Key, Origin, Problem, Settings};
 
 /// The `[oidc]` section: the OpenID Connect provider whose tokens the HTTP API accepts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,8 +51,7 @@ impl OidcSection {
 
 pub(super) fn read(settings: &Settings, problems: &mut Vec<Problem>) -> Option<OidcSection> {
     let mut refuse = |key: &str, text: &str| {
-        let (origin, key) = (settings.origin(key), key.to_owned());
-        problems.push(Problem { origin, key, text: text.to_owned() });
+        problems.push(settings.problem(key, text));
     };
     let Some(issuer) = settings.text("oidc.issuer") else {
         let keys = Key::all().iter().filter(|key| key.section == "oidc");

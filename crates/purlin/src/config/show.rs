@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Config, Key, Origin, value::Value};
+use super::{Config, Key, Origin, key::Keys, value::Value};
 
 /// The effective value of one key after all sources are merged.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,13 +17,18 @@ pub struct EffectiveSetting {
 }
 
 impl Config {
+    pub(super) fn keys(&self) -> Keys {
+        Keys::with(&self.capabilities)
+    }
+
     /// Every key with its value and where the value came from, in the order of [`Key::all`].
+    /// The keys of your own capabilities follow.
     ///
     /// The result needs no redaction: secrets are stored in files, and settings hold only their
     /// paths.
     #[must_use]
     pub fn effective_settings(&self) -> Vec<EffectiveSetting> {
-        Key::all()
+        self.keys()
             .iter()
             .map(|key| EffectiveSetting {
                 key,

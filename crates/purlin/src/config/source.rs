@@ -1,54 +1,16 @@
 //! Configuration sources and their precedence.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    net::SocketAddr,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::path::{Path, PathBuf};
 
-use purlin_core::{ClusterName, NodeName, text};
+use purlin_core::text;
+use purlin_host::{Capability, config::Secrets, node::Declaration};
 
 use super::{
-    Config, ConfigError, Key, Problem,
+    Config, ConfigError, Origin, Problem, Settings, conflicts,
+    key::Keys,
     value::{Raw, Value},
 };
-
-/// The source of a setting.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Origin {
-    /// No source set the key.
-    Default,
-    /// A line of a file.
-    File {
-        /// The file.
-        path: Arc<Path>,
-        /// Its line, counted from 1.
-        line: usize,
-    },
-    /// An environment variable.
-    Env(String),
-    /// A command-line flag or a call in the program.
-    Flag(String),
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Default => f.write_str("default"),
-            Self::File { path, line } => write!(f, "{}:{line}", path.display()),
-            Self::Env(name) | Self::Flag(name) => f.write_str(name),
-        }
-    }
-}
-
-/// URLs that were given in code, by the key of the file that each replaces. They are not values of
-/// keys, so that no listing of the settings shows them.
-#[cfg(feature = "postgres")]
-type DatabaseUrls = BTreeMap<&'static str, purlin_work::store::DatabaseUrl>;
+use crate::capabilities;
 
 /// The sources of a [`Config`]. The environment overrides the file, and flags override both.
 #[derive(Debug, Clone, Default)]
@@ -59,8 +21,8 @@ pub struct Sources {
     base_settings: Option<Settings>,
     env: Vec<(String, String)>,
     flags: Vec<(String, Raw, String)>,
-    #[cfg(feature = "postgres")]
-    pub(crate) database_urls: DatabaseUrls,
+    pub(crate) secrets: Secrets,
+    capabilities: Vec<Declaration>,
 }
 
 impl Sources {
@@ -111,6 +73,20 @@ impl Sources {
         self
     }
 
+    /// Accepts the keys of the capability `C`, and includes it in the checks.
+    #[must_use]
+    pub fn capability<C: Capability>(self) -> Self {
+        self.declare(Declaration::of::<C>())
+    }
+
+    pub(crate) fn declare(mut self, added: Declaration) -> Self {
+        let is_added = |it: &Declaration| it.is(&added);
+        if !capabilities::declarations().any(is_added) && !self.capabilities.iter().any(is_added) {
+            self.capabilities.push(added);
+        }
+        self
+    }
+
     /// Like [`Sources::set`], but for structured values such as lists and tables.
     pub(crate) fn set_raw(&mut self, path: &str, value: Raw, by: &str) {
         self.flags.push((path.to_owned(), value, by.to_owned()));
@@ -118,7 +94,11 @@ impl Sources {
 
     /// Starts from a config that was read before instead of from the defaults.
     pub(crate) fn from_config(config: &Config) -> Self {
-        Self { base_settings: Some(config.settings.clone()), ..Self::default() }
+        Self {
+            base_settings: Some(config.settings.clone()),
+            capabilities: config.capabilities.clone(),
+            ..Self::default()
+        }
     }
 
     /// Whether `path` was set by a flag, or explicitly in the base config.
@@ -143,12 +123,13 @@ impl Sources {
 
     /// Returns a best-effort config and its problems.
     pub(super) fn read(self) -> Result<(Config, Vec<Problem>), ConfigError> {
-        let Loader { settings, mut problems } = self.settings()?;
+        let capabilities = self.capabilities.clone();
+        let Loader { settings, mut problems, .. } = self.settings()?;
         // Stop at invalid TOML, or its required keys would also be reported as missing.
         if problems.iter().any(|problem| problem.key.is_empty()) {
             return Err(ConfigError::of(problems));
         }
-        let config = Config::assemble(settings, &mut problems);
+        let config = Config::assemble(settings, capabilities, &mut problems);
         Ok((config, problems))
     }
 
@@ -160,11 +141,12 @@ impl Sources {
         };
         // Paths in flags and variables are relative to the working directory, unless a base is set.
         let here = self.base.clone().unwrap_or_default();
-        let mut loader = Loader::default();
-        match self.base_settings {
-            Some(settings) => loader.settings = settings,
-            None => loader.defaults(&base),
-        }
+        let (keys, settings) =
+            (Keys::with(&self.capabilities), self.base_settings.unwrap_or_default());
+        let mut loader = Loader { keys, settings, problems: Vec::new() };
+        loader.defaults(&base);
+        // A capability may rely on its defaults, so stop if one of them is invalid.
+        ConfigError::unless_empty(std::mem::take(&mut loader.problems))?;
         #[cfg(feature = "cluster")]
         loader.toml(self.file.as_deref(), self.text.as_deref(), &base)?;
         for (name, value) in self.env {
@@ -178,32 +160,43 @@ impl Sources {
         for (path, value, flag) in self.flags {
             loader.setting(&path, &value, Origin::Flag(flag), &here);
         }
-        #[cfg(feature = "postgres")]
-        loader.settings.database_urls.extend(self.database_urls);
+        loader.settings.secrets.0.extend(self.secrets.0);
         Ok(loader)
     }
 }
 
 /// Collects settings and their problems from one source after another.
-#[derive(Default)]
 pub(super) struct Loader {
+    pub(super) keys: Keys,
     settings: Settings,
     pub(super) problems: Vec<Problem>,
 }
 
 impl Loader {
+    /// Sets each key that has a default and no value, and refuses a key that is declared twice.
     fn defaults(&mut self, base: &Path) {
-        for key in Key::all() {
-            if let Some(default) = key.default {
-                self.setting(&key.path(), &Raw::Word(default.to_owned()), Origin::Default, base);
+        for key in self.keys.0.clone() {
+            let path = key.path();
+            if self
+                .keys
+                .iter()
+                .filter(|it| (it.section, it.name) == (key.section, key.name))
+                .count()
+                > 1
+            {
+                self.problems.push(Problem::new(Origin::Default, &path, "is declared twice"));
+            }
+            if let Some(default) = key.default.filter(|_| !self.settings.is_set(&path)) {
+                self.setting(&path, &Raw::Word(default.to_owned()), Origin::Default, base);
             }
         }
+        self.problems.dedup();
     }
 
     pub(super) fn setting(&mut self, path: &str, raw: &Raw, origin: Origin, base: &Path) {
-        let Some(key) = Key::find(path) else {
-            self.problems.push(Problem { origin, key: path.to_owned(), text: Key::suggest(path) });
-            return;
+        let Some(key) = self.keys.find(path) else {
+            let text = conflicts::missing_feature(path).unwrap_or_else(|| self.keys.suggest(path));
+            return self.problems.push(Problem::new(origin, path, text));
         };
         if let Raw::Text(text) | Raw::Word(text) = raw
             && (path.starts_with("tls.")
@@ -212,101 +205,13 @@ impl Loader {
             && !base.join(text).exists()
         {
             let text = "must be the path of a file, not its content".to_owned();
-            return self.problems.push(Problem { origin, key: path.to_owned(), text });
+            return self.problems.push(Problem::new(origin, path, text));
         }
         match Value::read(key.kind, raw, base) {
             Ok(value) => {
                 self.settings.values.insert(key.path(), (value, origin));
             }
-            Err(text) => self.problems.push(Problem { origin, key: path.to_owned(), text }),
-        }
-    }
-}
-
-/// The effective value and origin of every key that is set.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Settings {
-    pub(super) values: BTreeMap<String, (Value, Origin)>,
-    #[cfg(feature = "postgres")]
-    pub(super) database_urls: DatabaseUrls,
-}
-
-impl Settings {
-    pub(super) fn get(&self, path: &str) -> Option<&Value> {
-        self.values.get(path).map(|(value, _)| value)
-    }
-
-    pub(super) fn origin(&self, path: &str) -> Origin {
-        self.values.get(path).map_or(Origin::Default, |(_, origin)| origin.clone())
-    }
-
-    pub(super) fn text(&self, path: &str) -> Option<String> {
-        match self.get(path) {
-            Some(Value::Text(text)) => Some(text.clone()),
-            _ => None,
-        }
-    }
-
-    pub(super) fn path(&self, path: &str) -> Option<PathBuf> {
-        match self.get(path) {
-            Some(Value::Path(path)) => Some(path.clone()),
-            _ => None,
-        }
-    }
-
-    pub(super) fn address(&self, path: &str) -> Option<SocketAddr> {
-        match self.get(path) {
-            Some(Value::Address(address)) => Some(*address),
-            _ => None,
-        }
-    }
-
-    pub(super) fn list(&self, path: &str) -> Vec<String> {
-        match self.get(path) {
-            Some(Value::List(items)) => items.clone(),
-            _ => Vec::new(),
-        }
-    }
-
-    pub(super) fn labels(&self, path: &str) -> BTreeMap<String, String> {
-        match self.get(path) {
-            Some(Value::Labels(labels)) => labels.clone(),
-            _ => BTreeMap::new(),
-        }
-    }
-
-    pub(super) fn count(&self, path: &str) -> usize {
-        match self.get(path) {
-            Some(Value::Count(count)) => *count,
-            other => unreachable!("{path} is a count with a default, found {other:?}"),
-        }
-    }
-
-    pub(super) fn duration(&self, path: &str) -> Duration {
-        match self.get(path) {
-            Some(Value::Duration(duration)) => *duration,
-            other => unreachable!("{path} is a duration with a default, found {other:?}"),
-        }
-    }
-
-    pub(super) fn switch(&self, path: &str) -> bool {
-        match self.get(path) {
-            Some(Value::Switch(is_on)) => *is_on,
-            other => unreachable!("{path} is a switch with a default, found {other:?}"),
-        }
-    }
-
-    pub(super) fn node_name(&self, path: &str) -> Option<NodeName> {
-        match self.get(path) {
-            Some(Value::NodeName(name)) => Some(name.clone()),
-            _ => None,
-        }
-    }
-
-    pub(super) fn cluster_name(&self, path: &str) -> ClusterName {
-        match self.get(path) {
-            Some(Value::ClusterName(name)) => name.clone(),
-            other => unreachable!("{path} has a default, found {other:?}"),
+            Err(text) => self.problems.push(Problem::new(origin, path, text)),
         }
     }
 }

@@ -410,3 +410,35 @@ fn the_dist_section_has_the_library_defaults() {
         assert!(problems.contains(bound), "{bound} is not in {problems}");
     }
 }
+
+fn discovery_refusal(keys: &str) -> String {
+    let text = format!("[node]\nname = \"n1\"\n[discovery]\n{keys}");
+    match Sources::new().text(&text).load() {
+        Ok(config) => config.check().unwrap_err().to_string(),
+        Err(error) => error.to_string(),
+    }
+}
+
+#[test]
+fn a_wrong_discovery_setting_is_refused_with_its_key_and_cause() {
+    for (keys, expected) in [
+        ("consul_service = 'a'", "consul_service has no effect without discovery.consul_url"),
+        ("consul_url = 'consul:8500'", "consul_url cannot be used: the URL must be http://"),
+        ("consul_url = 'http://c'\ncert_file = 'a'", "without discovery.key_file"),
+        ("consul_url = 'http://c'\nconsul_token_file = 'none'", "must name a readable file"),
+        ("consul_url = 'http://c'\nca_file = 'a'", "has no effect without an https:// URL"),
+        ("kubernetes_service = 'a/b'", "service \"a/b\" may have only letters"),
+        ("multicast = '10.0.0.1:7399'", "is not an IPv4 multicast group"),
+    ] {
+        assert!(discovery_refusal(keys).contains(expected), "{}", discovery_refusal(keys));
+    }
+}
+
+#[test]
+fn a_key_of_a_source_that_is_not_compiled_names_its_feature() {
+    let expected = match cfg!(feature = "redis") {
+        true => "redis_url_file must name a readable file",
+        false => "redis_url_file needs the feature \"redis\"",
+    };
+    assert!(discovery_refusal("redis_url_file = 'none'").contains(expected));
+}

@@ -1,20 +1,20 @@
 //! Feature `data`: the replica set in which the HTTP server keeps its issued tokens.
 
 use std::{
-    sync::{Arc, Weak},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
 use purlin_cluster::{MemberCallError, swim::State, view::Selector};
-use purlin_core::NodeName;
+use purlin_core::{NodeName, watch};
+use purlin_host::BoxError;
 use purlin_net::{
     ServiceId,
     rpc::{CallError, Method},
 };
-use purlin_replica::{LateWrites, ReplicaConfig, ReplicaSet};
+use purlin_replica::{ReplicaConfig, ReplicaSet, ReplicaSets};
 
-use super::{Inner, Node, replicas};
-use crate::StartError;
+use super::{Inner, Node};
 
 const SERVICE: ServiceId = ServiceId(15);
 
@@ -24,6 +24,13 @@ const CONFIRM_WITHIN: Duration = Duration::from_secs(3);
 const PROBE_WITHIN: Duration = Duration::from_secs(4);
 const POLL_EVERY: Duration = Duration::from_millis(5);
 
+/// Each cell is empty until the server asks for it.
+#[derive(Default)]
+pub(super) struct Records {
+    set: OnceLock<Result<ReplicaSet, String>>,
+    alarm: OnceLock<watch::Sender<Option<(String, bool)>>>,
+}
+
 impl Node {
     /// Returns the set of issued tokens, and starts it on the first call. For `purlin-server` only.
     ///
@@ -31,7 +38,7 @@ impl Node {
     /// The reason why the set's directory cannot be read.
     #[doc(hidden)]
     pub fn access_records(&self) -> Result<&ReplicaSet, &str> {
-        let started = self.inner.services.access.get_or_init(|| {
+        let started = self.inner.access.set.get_or_init(|| {
             let _runtime = self.inner.runtime.enter();
             start(self).map_err(|error| error.to_string())
         });
@@ -42,8 +49,8 @@ impl Node {
     /// `purlin-server` only.
     #[doc(hidden)]
     #[must_use]
-    pub fn access_alarm(&self) -> &purlin_core::watch::Sender<Option<(String, bool)>> {
-        self.inner.services.access_alarm.get_or_init(|| purlin_core::watch::Sender::new(None))
+    pub fn access_alarm(&self) -> &watch::Sender<Option<(String, bool)>> {
+        self.inner.access.alarm.get_or_init(|| watch::Sender::new(None))
     }
 
     /// Checks that `member` shares [`Node::access_records`] with this node. For `purlin-server` only.
@@ -82,10 +89,9 @@ impl Node {
     }
 }
 
-fn start(node: &Node) -> Result<ReplicaSet, StartError> {
-    let config = replicas::durable(node, ReplicaConfig::new(SERVICE, "access"));
-    let set = replicas::start(node, config, LateWrites::Refused)?;
-    set.follow(node.cluster());
+fn start(node: &Node) -> Result<ReplicaSet, BoxError> {
+    let config = ReplicaSets::durable(node.host(), ReplicaConfig::new(SERVICE, "access"));
+    let set = ReplicaSets::start_following(node.host(), config)?;
     // The node owns the handler, so a strong reference would be a cycle.
     let inner = Arc::downgrade(&node.inner);
     let served = node.rpc().serve(CONFIRM, move |_, (key, field)| {
@@ -98,7 +104,7 @@ fn start(node: &Node) -> Result<ReplicaSet, StartError> {
 }
 
 async fn wait_until_stored(inner: Weak<Inner>, key: String, field: String) -> Option<()> {
-    let set = inner.upgrade()?.services.access.get()?.clone().ok()?;
+    let set = inner.upgrade()?.access.set.get()?.clone().ok()?;
     if key.is_empty() {
         return None;
     }

@@ -9,21 +9,22 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
 use purlin_cluster::{Cluster, MembersRpc, Remote, discovery::Discovery};
-use purlin_core::watch;
+use purlin_host::{
+    Capability, Host,
+    config::value::Raw,
+    high_water,
+    node::{Joined, Parts},
+};
 use purlin_net::{ChannelSpec, GossipKeys, Rpc, TlsIdentity, Transport};
 use purlin_process::{ProcessLimits, Processes};
 
 use super::{
     Inner, Node, history, known_members,
-    lifecycle::Stage,
-    network::{cluster_config, discovery, transport_config},
-    services::{Service, ServiceOptions, Services},
+    network::{cluster_config, discovery, local_url, transport_config},
+    services::{self, Service},
 };
-use crate::{
-    Config, DevAuthority, Environment, LocalBuilder, StartError, config::Raw, high_water, local,
-};
+use crate::{Config, DevAuthority, Environment, LocalBuilder, StartError, capabilities, local};
 
 /// Collects the settings of a node. Created by [`Node::builder`].
 ///
@@ -40,7 +41,9 @@ pub struct NodeBuilder {
     #[cfg(feature = "discovery")]
     pub(super) sources: Vec<purlin_discovery::Source>,
     channels: Vec<ChannelSpec>,
-    pub(super) options: ServiceOptions,
+    http_addr: Option<SocketAddr>,
+    /// The services that start with the node; `None` selects all.
+    selected: Option<Vec<Service>>,
 }
 
 impl NodeBuilder {
@@ -171,7 +174,7 @@ impl NodeBuilder {
     /// Announces the address of this node's HTTP API to other members.
     #[must_use]
     pub fn http_addr(mut self, addr: SocketAddr) -> Self {
-        self.options.http_addr = Some(addr);
+        self.http_addr = Some(addr);
         self
     }
 
@@ -180,6 +183,13 @@ impl NodeBuilder {
     pub fn channel(mut self, spec: ChannelSpec) -> Self {
         self.channels.push(spec);
         self
+    }
+
+    /// Adds a capability of your own; see [`host`](crate::host). Its keys become valid settings, and
+    /// it starts after the built-in capabilities. It replaces an earlier value of the same type.
+    #[must_use]
+    pub fn capability(self, capability: impl Capability) -> Self {
+        Self { base: self.base.capability(capability), ..self }
     }
 
     /// Sets the clock, random number generator, network and disk that the node uses exclusively.
@@ -204,7 +214,7 @@ impl NodeBuilder {
     /// A service that first starts during or after a drain or shutdown refuses writes.
     #[must_use]
     pub fn services(mut self, services: impl IntoIterator<Item = Service>) -> Self {
-        self.options.selected = Some(services.into_iter().collect());
+        self.selected = Some(services.into_iter().collect());
         self
     }
 
@@ -240,22 +250,32 @@ impl NodeBuilder {
         if self.dev.is_some() && !self.base.settings.is_set("cluster.bind") {
             self = self.set("cluster.bind", "127.0.0.1:0");
         }
-        let config = self.base.settings.clone().load()?;
+        let config = self.base.load()?;
         config.check_name()?;
         #[cfg(feature = "discovery")]
-        self.sources.extend(config.discovery_sources()?);
+        if !self.sources.is_empty() {
+            self.base =
+                self.base.capability(purlin_discovery::DiscoveryCapability::new(self.sources));
+        }
         config.check_policy()?;
-        let environment = self.base.environment.unwrap_or_else(Environment::system);
+        let environment = self.base.environment.take().unwrap_or_else(Environment::system);
         #[cfg(feature = "chaos")]
-        let (environment, hooks) = super::chaos::hook(&config, environment);
+        let environment = {
+            let mut hooked = environment;
+            let chaos = purlin_chaos::ChaosCapability::install(
+                &config.chaos,
+                &mut hooked.clock,
+                &mut hooked.disk,
+            );
+            self.base = self.base.capability(chaos);
+            hooked
+        };
         let (tls, gossip) = match (self.identity, &self.dev) {
             (Some(identity), _) => identity,
             (None, Some(dev)) => dev.identity(&config.node.name)?,
             (None, None) => config.identity(environment.clock.wall())?,
         };
         let (data, id) = local::identity(&config, self.base.has_data_dir, &environment)?;
-        #[cfg(feature = "work")]
-        let jobs = crate::jobs::load(&config, data.as_ref())?;
         let data = data.map(Arc::new);
         let Environment { clock, mut rng, network, .. } = environment;
         let settings =
@@ -267,41 +287,40 @@ impl NodeBuilder {
         transport_config.history = data.as_deref().map(history::load).transpose()?.flatten();
         let has_history = transport_config.history.is_some();
         super::credentials::set_store(&mut transport_config, data.as_deref());
+        // A backlog cannot outgrow its credit, which is the lower bound by default.
         #[cfg(feature = "review")]
-        {
-            let channels = transport_config.channels.iter();
-            // A backlog cannot outgrow its credit, which is the lower bound by default.
-            self.options.backlog_limits =
-                channels.map(|it| it.backlog_bytes_max.min(it.credit_bytes as usize)).collect();
-            self.options.has_custom_discovery = !self.discovery.is_empty();
-            #[cfg(feature = "discovery")]
-            {
-                self.options.has_custom_discovery |= !self.sources.is_empty();
-            }
-        }
+        let backlog_limits = (transport_config.channels.iter())
+            .map(|it| it.backlog_bytes_max.min(it.credit_bytes as usize))
+            .collect();
         let transport = Transport::bind(transport_config, Arc::clone(&clock), rng.fork()).await?;
         let limits = ProcessLimits { processes_max: config.limits.processes_max };
-        let processes = Processes::with_limits(id, Arc::clone(&clock), limits);
+        let host = Host::new(Parts {
+            settings: config.settings.clone(),
+            clock: Arc::clone(&clock),
+            hlc,
+            rng,
+            processes: Processes::with_limits(id, Arc::clone(&clock), limits),
+            data: data.clone(),
+            capabilities: capabilities::of_node(true, self.base.capabilities),
+            deferred: services::deferred(self.selected.as_deref(), &config, data.is_some()),
+        });
+        let host = host.map_err(StartError::of)?;
         // Register services immediately: a peer may send its first frame as soon as we listen.
         let rpc = Rpc::new(&transport);
-        let services = Services::new(self.options);
-        #[cfg(feature = "pubsub")]
-        super::pubsub::start(&services, &transport, &config)?;
-        let remote = Remote::start(&transport, &processes);
-        #[cfg(feature = "discovery")]
-        let mut services = services;
-        #[cfg(feature = "discovery")]
-        self.discovery.extend(services.registrations.start(self.sources, &transport, &mut rng));
+        host.listen(&transport).and_then(|()| host.prepare()).map_err(StartError::of)?;
+        let remote = Remote::start(&transport, host.processes());
+        self.discovery.append(&mut host.discovery().lock());
+        #[cfg(feature = "review")]
+        let has_custom_discovery = !self.discovery.is_empty();
         let (recorder, missing_members) = known_members::load(data.as_deref());
         if !missing_members.addresses().is_empty() {
             self.discovery.push(Box::new(missing_members.clone()));
         }
-        let discovery = discovery(&config, self.discovery, &clock, &mut rng)?;
-        let cluster_config = cluster_config(&config, &transport, services.options.http_addr);
-        let cluster = Cluster::start(cluster_config, transport.clone(), discovery, rng.fork())?;
+        let discovery = discovery(&config, self.discovery, &clock, || host.fork_rng())?;
+        let cluster_config = cluster_config(&config, &transport, self.http_addr);
+        let cluster =
+            Cluster::start(cluster_config, transport.clone(), discovery, host.fork_rng())?;
         cluster.add_intake(Arc::new(remote.clone()));
-        #[cfg(feature = "discovery")]
-        services.registrations.connect(&cluster);
         let mut recorders = tokio::task::JoinSet::new();
         if let Some(data) = &data {
             recorders.spawn(recorder.run(Arc::downgrade(data), cluster.watch()));
@@ -309,35 +328,33 @@ impl NodeBuilder {
                 recorders.spawn(history::store(Arc::downgrade(data), transport.history()));
             }
         }
+        let rpc = MembersRpc::new(cluster.clone(), transport.clone(), rpc);
+        let http_url = self.http_addr.map(|addr| local_url(&config, addr));
+        host.join(Joined { rpc: rpc.clone(), remote: remote.clone(), http_url });
         let inner = Inner {
-            #[cfg(feature = "review")]
-            missing_members,
+            #[cfg(feature = "data")]
+            access: super::access::Records::default(),
             _recorders: recorders,
-            rpc: MembersRpc::new(cluster.clone(), transport.clone(), rpc),
-            rng: Mutex::new(rng),
             runtime: tokio::runtime::Handle::current(),
             started: clock.now(),
             drain_result: OnceLock::new(),
-            stage: watch::Sender::new(Stage::Running),
             config,
             settings,
-            clock,
             transport,
-            processes,
+            rpc,
             remote,
             cluster,
-            hlc,
-            services,
-            data,
+            host,
         };
         let node = Node { inner: Arc::new(inner) };
         super::guards::start(&node);
-        node.start_services().await?;
         super::settings::start(&node);
-        #[cfg(feature = "work")]
-        super::work::start(&node, *jobs)?;
-        #[cfg(feature = "chaos")]
-        super::chaos::start(&node, hooks)?;
+        node.host().start().await.map_err(StartError::of)?;
+        #[cfg(feature = "review")]
+        super::review::add_facts(
+            &node,
+            super::review::Options { has_custom_discovery, backlog_limits, missing_members },
+        );
         Ok(node)
     }
 

@@ -1,24 +1,16 @@
 //! Feature `coordination`: Raft groups, and keys, locks and elections in the group `main`.
 
-mod delivery;
-mod leases;
-mod voters;
-
 use std::{sync::Arc, time::Duration};
 
-use purlin_consensus::{Dependencies, Group, Raft, RaftConfig};
+use purlin_consensus::{Group, Raft};
 use purlin_coordination::{
+    CoordinationCapability,
     client::{Coordinator, Elections, Kv, Locks},
     machine::Coordination,
 };
 use purlin_services::lease::{Fencing, Leases};
 
-use self::{delivery::TopicDelivery, leases::GroupLeases, voters::VoterCheck};
 use super::{Node, NodeBuilder};
-use crate::{Config, DataDir, StartError};
-
-/// The group that every cluster with voters has. It holds keys, locks and elections.
-const MAIN: &str = "main";
 
 impl NodeBuilder {
     /// Sets the initial voters of the Raft group `main` and enables Raft on this node; see
@@ -62,14 +54,14 @@ impl Node {
     /// ```
     #[must_use]
     pub fn raft(&self) -> Option<&Raft> {
-        self.inner.services.consensus.get().map(|consensus| &consensus.raft)
+        self.built_in::<CoordinationCapability>().raft()
     }
 
     /// Level 3: the Raft group `main`, which stores keys, locks and elections. Every cluster with
     /// voters has it. Guarantee: same as [`Node::raft`].
     #[must_use]
     pub fn coordination(&self) -> Option<&Group<Coordination>> {
-        self.inner.services.consensus.get().map(|consensus| &consensus.main)
+        self.built_in::<CoordinationCapability>().main()
     }
 
     /// Level 3: the key-value store; see [`Coordinator::kv`]. Guarantee: same as [`Node::raft`].
@@ -97,7 +89,7 @@ impl Node {
     /// and barriers. Guarantee: same as [`Node::raft`]. Returns `None` if `raft.voters` is empty.
     #[must_use]
     pub fn coordinator(&self) -> Option<&Coordinator> {
-        self.inner.services.consensus.get().map(|consensus| &consensus.coordinator)
+        self.built_in::<CoordinationCapability>().coordinator()
     }
 
     /// Level 3: leases for `Singleton::fenced` and for split policies. They stay exclusive across
@@ -105,7 +97,7 @@ impl Node {
     /// is empty.
     #[must_use]
     pub fn leases(&self) -> Option<Arc<dyn Leases>> {
-        self.inner.services.consensus.get().map(|consensus| Arc::clone(&consensus.fencing.leases))
+        self.fencing().map(|fencing| fencing.leases)
     }
 
     /// Level 3: the argument for `Singleton::fenced`. It combines [`Node::leases`] with the
@@ -113,75 +105,6 @@ impl Node {
     /// `raft.voters` is empty.
     #[must_use]
     pub fn fencing(&self) -> Option<Fencing> {
-        self.inner.services.consensus.get().map(|consensus| consensus.fencing.clone())
+        self.built_in::<CoordinationCapability>().fencing().cloned()
     }
-}
-
-/// A node's Raft service and the built-in group `main`.
-pub(super) struct Consensus {
-    raft: Raft,
-    main: Group<Coordination>,
-    coordinator: Coordinator,
-    /// The lease service of `main`, and the lease duration for singletons.
-    fencing: Fencing,
-    _voter_check: VoterCheck,
-}
-
-/// Starts Raft and the group `main`, unless `raft.voters` is empty.
-pub(super) async fn start(node: &Node) -> Result<(), StartError> {
-    let (config, rpc) = (node.config(), node.rpc());
-    let voters = &config.raft.voters;
-    let delivery = TopicDelivery::start(rpc, node.pubsub())?;
-    voters::serve(rpc, voters)?;
-    if voters.is_empty() {
-        return Ok(());
-    }
-    for voter in voters.iter().filter(|voter| voter.is_digits()) {
-        tracing::warn!(
-            %voter,
-            "this voter in raft.voters can never join, because an all-digit name is not valid in a \
-             certificate: rename the node"
-        );
-    }
-    let data = node.data_dir().ok_or(StartError::RaftWithoutDisk)?;
-    let dependencies = Dependencies {
-        cluster: node.cluster().clone(),
-        rpc: rpc.clone(),
-        clock: Arc::clone(node.clock()),
-        disk: Arc::clone(data.disk()),
-        courier: Arc::new(delivery),
-        remote: node.remote().clone(),
-        rng: node.fork_rng(),
-    };
-    let raft = Raft::start(raft_config(config, data), dependencies)?;
-    let main = raft.group(MAIN, voters).await?;
-    let coordinator = Coordinator::new(main.clone());
-    let leases = Arc::new(GroupLeases::new(&coordinator, node.cluster(), voters));
-    let fencing = Fencing { leases, ttl: config.raft.singleton_lease };
-    let _voter_check = VoterCheck::start(rpc, voters);
-    let consensus = Consensus { raft, main, coordinator, fencing, _voter_check };
-    node.inner.services.consensus.get_or_init(|| consensus);
-    tokio::spawn(super::history::found(Arc::downgrade(&node.inner), MAIN));
-    Ok(())
-}
-
-pub(super) async fn stop(node: &Node) {
-    if let Some(raft) = node.raft() {
-        raft.stop().await;
-    }
-}
-
-fn raft_config(config: &Config, data: &DataDir) -> RaftConfig {
-    let mut raft_config = RaftConfig::new(data.path().join("raft"));
-    raft_config.timing = config.raft.timing;
-    raft_config.snapshot_every = config.raft.snapshot_every;
-    raft_config.snapshot_every_bytes = config.raft.snapshot_every_bytes;
-    raft_config.keep_behind = config.raft.keep_behind;
-    raft_config.groups_max = config.raft.groups_max;
-    raft_config.leader_zones.clone_from(&config.raft.leader_zones);
-    raft_config.lasting = vec![MAIN.to_owned()];
-    #[cfg(feature = "work")]
-    raft_config.lasting.push(purlin_work::store::ReplicatedStore::GROUP.to_owned());
-    raft_config.log.segment_bytes = config.raft.segment_bytes;
-    raft_config
 }

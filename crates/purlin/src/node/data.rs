@@ -1,9 +1,8 @@
 //! Feature `data`: named CRDTs and ephemeral values.
 
-use purlin_replica::{LateWrites, ReplicaConfig, ReplicaSet, replica};
+use purlin_replica::{DataCapability, ReplicaSet};
 
-use super::{Node, replicas};
-use crate::StartError;
+use super::Node;
 
 impl Node {
     /// Level 4: named CRDTs, writable on every side of a partition. Guarantee: strong eventual
@@ -23,30 +22,13 @@ impl Node {
     /// | all | [`get`](ReplicaSet::get), [`remove`](ReplicaSet::remove), [`watch`](ReplicaSet::watch): changes in order, each with its previous value and origin |
     #[must_use]
     pub fn crdt(&self) -> &ReplicaSet {
-        &self.on_first_use(&self.inner.services.data, start).crdt
+        &self.built_in::<DataCapability>().crdt
     }
 
     /// Level 4: small replicated values with optional expiry. Guarantee: same as [`Node::crdt`],
     /// but in memory only. Of two concurrent writes, the later hybrid timestamp wins.
     #[must_use]
     pub fn ephemeral(&self) -> &ReplicaSet {
-        &self.on_first_use(&self.inner.services.data, start).ephemeral
+        &self.built_in::<DataCapability>().ephemeral
     }
-}
-
-/// The replica sets that hold the application's data.
-pub(super) struct DataSets {
-    crdt: ReplicaSet,
-    ephemeral: ReplicaSet,
-}
-
-pub(super) fn start(node: &Node) -> Result<DataSets, StartError> {
-    let start = |mut config: ReplicaConfig| {
-        config.interest = node.config().replica.interest.clone();
-        replicas::start(node, config, LateWrites::Refused).inspect(|set| set.follow(node.cluster()))
-    };
-    Ok(DataSets {
-        crdt: start(replicas::durable(node, ReplicaConfig::new(replica::CRDT, "crdt")))?,
-        ephemeral: start(ReplicaConfig::new(replica::EPHEMERAL, "ephemeral"))?,
-    })
 }

@@ -13,11 +13,12 @@ use parking_lot::Mutex;
 use purlin_cluster::{MemberCallError, MembersRpc, swim::State};
 use purlin_core::NodeName;
 use purlin_guard::{GuardSnapshot, Guards, RateUsage};
+use purlin_host::node::Stage;
 use purlin_net::rpc::{CallError, Method};
 use tokio::time::{Instant, sleep};
 
 use self::shares::{Usage, next_share};
-use super::{Inner, Node, lifecycle::Stage};
+use super::{Inner, Node};
 
 const SNAPSHOTS: Method<(), Vec<GuardSnapshot>> = Method::new("purlin.guard.snapshots");
 /// Returns the name, share and demand of each cluster-wide rate limit.
@@ -88,9 +89,9 @@ async fn divide_rates(node: Weak<Inner>, last_round: Arc<Mutex<Vec<Measured>>>) 
     let mut measured_at = Instant::now();
     loop {
         sleep(ROUND).await;
-        let running = node.upgrade().filter(|inner| *inner.stage.borrow() != Stage::Stopped);
+        let running = node.upgrade().filter(|inner| inner.host.stage() != Stage::Stopped);
         let Some((rpc, guards)) =
-            running.map(|inner| (inner.rpc.clone(), inner.processes.guards().clone()))
+            running.map(|inner| (inner.rpc.clone(), inner.host.processes().guards().clone()))
         else {
             return;
         };

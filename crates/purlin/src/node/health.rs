@@ -1,6 +1,6 @@
 //! Feature `health`: detectors.
 
-use purlin_health::Health;
+use purlin_health::{Health, HealthCapability};
 
 use super::Node;
 
@@ -9,18 +9,6 @@ impl Node {
     /// elections, growing queues and overload. Guarantee: connected members agree within seconds.
     #[must_use]
     pub fn health(&self) -> &Health {
-        self.inner.services.health.get().expect("the detectors start with the node")
+        self.built_in::<HealthCapability>()
     }
-}
-
-pub(super) fn start(node: &Node) {
-    let health = Health::start(
-        node.config().detectors.clone(),
-        node.rpc().clone(),
-        node.transport().clone(),
-        node.remote().clone(),
-        node.processes().clone(),
-        node.config().limits.backlog_bytes_max,
-    );
-    node.inner.services.health.get_or_init(|| health.expect("a node starts its detectors once"));
 }

@@ -38,30 +38,6 @@ pub(super) async fn store(data: Weak<DataDir>, mut known: watch::Receiver<Option
     }
 }
 
-/// Founds the history once this node leads `group`, unless a peer supplies one first.
-#[cfg(feature = "coordination")]
-pub(super) async fn found(node: Weak<super::Inner>, group: &'static str) {
-    /// How long a node waits for missing members, which may have a history. Without the wait, a
-    /// sole voter that lost its disk would refuse the rest of its cluster.
-    const MEMBER_WAIT: Duration = Duration::from_secs(5);
-
-    while let Some(node) = node.upgrade().map(|inner| super::Node { inner }) {
-        let is_known = node.transport().history().borrow().is_some();
-        if is_known || node.data_dir().is_none_or(|data| data.is_closed()) {
-            return;
-        }
-        let has_waited = node.uptime() >= MEMBER_WAIT;
-        let expected = node.config().cluster.seeds.len().max(2);
-        if (has_waited || node.cluster().view().alive().count() >= expected)
-            && let Some(history) = node.raft().and_then(|raft| raft.history_as_leader(group))
-        {
-            return node.transport().found_history(&history);
-        }
-        drop(node);
-        tokio::time::sleep(Duration::from_millis(if has_waited { 250 } else { 25 })).await;
-    }
-}
-
 fn encode(history: &History) -> String {
     let numbers: Vec<_> = history.numbers().map(|number| format!("{number:016x}")).collect();
     format!("{FORMAT} {}\n", numbers.join(" "))

@@ -4,19 +4,13 @@ use std::time::Duration;
 
 use purlin_cluster::DrainProgress;
 use purlin_core::watch;
+use purlin_host::node::Stage;
+use purlin_process::ShutdownReport;
 
 use super::Node;
 
-/// How far a node has progressed towards stopping. It never goes back.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Stage {
-    Running,
-    /// A stop was requested, but all services still work.
-    StopRequested,
-    /// A drain or a shutdown has begun.
-    Stopping,
-    Stopped,
-}
+/// How long processes may take to stop after the node has left. No caller waits for them by then.
+const PROCESS_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Node {
     /// Leaves the cluster without losing work. The node announces the drain, stops accepting work,
@@ -36,7 +30,7 @@ impl Node {
     /// Dropping the future does not stop the drain.
     pub async fn drain(&self, within: Option<Duration>) -> DrainProgress {
         let within = within.unwrap_or_else(|| self.settings().current().node.drain_deadline);
-        self.advance_to(Stage::Stopping);
+        self.host().advance_to(Stage::Stopping);
         let mut first = None;
         let mut drain_result = self
             .inner
@@ -55,7 +49,7 @@ impl Node {
                     let progress = node.cluster().drain(within).await;
                     node.stop_services().await;
                     drop(done.send_replace(Some(progress)));
-                    node.advance_to(Stage::Stopped);
+                    node.host().advance_to(Stage::Stopped);
                 });
             }
             None => drop(self.cluster().drain(within).await),
@@ -74,15 +68,11 @@ impl Node {
     /// half a second. After this method or [`Node::drain`] returns, the node no longer writes to
     /// the data dir, and another node may use it.
     pub async fn shutdown(&self) {
-        self.advance_to(Stage::Stopping);
-        #[cfg(feature = "work")]
-        self.job_service().drain(Duration::ZERO).await;
-        #[cfg(feature = "data")]
-        super::replicas::replicate_last_writes(self).await;
+        self.host().leave(Duration::ZERO).await;
         // An error means that membership has already stopped, so there is no leave to announce.
         self.cluster().leave().await.ok();
         self.stop_services().await;
-        self.advance_to(Stage::Stopped);
+        self.host().advance_to(Stage::Stopped);
     }
 
     /// Waits until a drain or shutdown has stopped the node, regardless of what requested it.
@@ -90,7 +80,7 @@ impl Node {
     /// # Cancel safety
     /// Cancel safe: waiting has no side effects.
     pub async fn stopped(&self) {
-        self.reached(Stage::Stopped).await;
+        self.host().reached(Stage::Stopped).await;
     }
 
     /// Returns a future that resolves as soon as a stop is requested, before the node has stopped.
@@ -102,22 +92,20 @@ impl Node {
     /// # Cancel safety
     /// Cancel safe: waiting has no side effects.
     pub fn stop_requested(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.reached(Stage::StopRequested)
+        self.host().reached(Stage::StopRequested)
     }
 
     /// Requests a stop, like SIGTERM. [`Node::stop_requested`] resolves, and a running
     /// [`Node::until_signal`] drains the node.
     pub fn request_stop(&self) {
-        self.advance_to(Stage::StopRequested);
+        self.host().advance_to(Stage::StopRequested);
     }
 
-    fn advance_to(&self, next: Stage) {
-        self.inner.stage.send_modify(|stage| *stage = next.max(*stage));
-    }
-
-    fn reached(&self, target: Stage) -> impl Future<Output = ()> + Send + use<> {
-        let mut stage = self.inner.stage.subscribe();
-        // Fails only if the node was dropped, which also stops it.
-        async move { drop(stage.wait_for(|stage| *stage >= target).await) }
+    /// Stops all processes and services and closes all connections. Runs after the node has left.
+    async fn stop_services(&self) {
+        let ShutdownReport { killed, stuck, .. } = self.host().stop(PROCESS_STOP_TIMEOUT).await;
+        if killed + stuck > 0 {
+            tracing::warn!(killed, stuck, "some processes did not stop in time");
+        }
     }
 }

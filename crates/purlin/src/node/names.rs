@@ -1,10 +1,8 @@
 //! Feature `names`: the cluster-wide registry, process groups and presence.
 
-use purlin_names::{Dependencies, Dist, DistConfig, Groups, Presence, Registry};
-use purlin_replica::LateWrites;
+use purlin_names::{Dist, Groups, NamesCapability, Presence, Registry};
 
-use super::{Node, replicas};
-use crate::StartError;
+use super::Node;
 
 impl Node {
     /// Level 2: the cluster-wide registry of process names. Guarantee: eventual consistency with
@@ -32,18 +30,6 @@ impl Node {
     /// Level 2: the service underlying names, groups and presence, with its statistics.
     #[must_use]
     pub fn dist(&self) -> &Dist {
-        self.on_first_use(&self.inner.services.names, start)
+        self.built_in::<NamesCapability>()
     }
-}
-
-pub(super) fn start(node: &Node) -> Result<Dist, StartError> {
-    let dependencies = Dependencies {
-        cluster: node.cluster().clone(),
-        rpc: node.rpc().clone(),
-        remote: node.remote().clone(),
-        processes: node.processes().clone(),
-        // A leaving node records removed names until its last process has exited.
-        rows: replicas::start(node, DistConfig::replica(), LateWrites::Taken)?,
-    };
-    Ok(Dist::start(node.config().dist, dependencies, node.fork_rng())?)
 }

@@ -1,6 +1,9 @@
 //! Derives the transport, membership and discovery settings from a node's configuration.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+};
 
 use purlin_cluster::{
     ClusterConfig,
@@ -60,21 +63,29 @@ pub(super) fn cluster_config(
     cluster
 }
 
+/// Returns the URL at which a program reaches its node's HTTP API, which listens at `addr`.
+pub(super) fn local_url(config: &Config, mut addr: SocketAddr) -> String {
+    if addr.ip().is_unspecified() {
+        addr.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
+    config.http_url(addr)
+}
+
 pub(super) fn discovery(
     config: &Config,
     mut sources: Vec<Box<dyn Discovery>>,
     clock: &Arc<dyn Clock>,
-    rng: &mut Rng,
+    fork_rng: impl Fn() -> Rng,
 ) -> Result<Box<dyn Discovery>, StartError> {
     let cluster = &config.cluster;
     if !cluster.seeds.is_empty() {
         let seeds =
-            StaticSeeds::parse(&cluster.seeds, Schedule::default(), Arc::clone(clock), rng.fork())?;
+            StaticSeeds::parse(&cluster.seeds, Schedule::default(), Arc::clone(clock), fork_rng())?;
         sources.push(Box::new(seeds));
     }
     if let Some(path) = &cluster.seed_file {
         let file =
-            SeedFile::watch(path.clone(), Schedule::default(), Arc::clone(clock), rng.fork());
+            SeedFile::watch(path.clone(), Schedule::default(), Arc::clone(clock), fork_rng());
         sources.push(Box::new(file));
     }
     #[cfg(feature = "dns")]
@@ -85,7 +96,7 @@ pub(super) fn discovery(
             name,
             &DnsConfig::default(),
             Arc::clone(clock),
-            rng.fork(),
+            fork_rng(),
         )?));
     }
     Ok(Box::new(Combined::new(sources)))

@@ -84,7 +84,7 @@ async fn report_stopping(manager: &SocketAddr, node: &Node) {
 
 #[cfg(feature = "programs")]
 fn longest_grace(node: &Node) -> Duration {
-    let programs = node.inner.services.programs.get();
+    let programs = node.host().started::<purlin_programs::ProgramsCapability>();
     programs.map_or(Duration::ZERO, |programs| programs.longest_local_grace())
 }
 

@@ -1,45 +1,16 @@
-//! Feature `review`: collects facts from all members, and keeps answers, drills and history.
-//!
-//! - `measure`, `capabilities`, `machine`: what one node reports about itself
-//! - `members`: the calls between members
-//! - `document`, `store`: the records, how two copies merge, and their file
-//! - `schedule`: the background task
+//! Feature `review`: the accessor, and the facts that only the node itself knows.
 
-mod capabilities;
-mod document;
-mod machine;
-mod measure;
-mod members;
-mod schedule;
-mod store;
-#[cfg(feature = "work")]
-mod work;
+use std::{net::SocketAddr, sync::Arc};
 
-use std::{sync::Arc, time::Duration};
+use purlin_host::measure::{ITEMS_MAX, NodeFacts, Usage, keep_worst, millis, usage};
+use purlin_reviewer::{Review, ReviewCapability};
 
-use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
-use purlin_core::{Advice, Outcome};
-use purlin_review::{
-    Check, ClusterFacts, Drill, NodeFacts, OperatorAnswer, Records, Report, Snapshot,
-};
-use tokio::{
-    sync::OnceCell,
-    time::{Instant, sleep_until},
-};
+use super::{Node, known_members::MissingMembers, network::cluster_config};
+use crate::config::Kind;
 
-use self::{document::Record, store::Store};
-use super::Node;
-use crate::StartError;
-
-/// The minimum time between the starts of two collections on one node.
-const COLLECTION_GAP: Duration = Duration::from_millis(250);
-/// How long a write waits for the disk.
-const WRITE_FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a review waits for the disk. A slow disk must not prevent its own diagnosis.
-const REVIEW_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-/// The number of members that get a copy of the records before the next review updates all.
-const EARLY_COPIES: usize = 3;
+/// The keys that checks read from every member, with their values in a build that lacks them.
+const KEYS_OF_ALL_BUILDS: [(&str, &str); 3] =
+    [("raft.voters", ""), ("raft.leader_zones", ""), ("detectors.enabled", "true")];
 
 impl Node {
     /// Checks whether the cluster is safe to run. Guarantee: needs no majority, and names each
@@ -54,237 +25,80 @@ impl Node {
     /// ```
     #[must_use]
     pub fn review(&self) -> Review<'_> {
-        Review { node: self }
+        self.built_in::<ReviewCapability>().on(self.host())
     }
 }
 
-/// Runs reviews and stores their records. Created by [`Node::review`].
-///
-/// Every member keeps a copy of the records, in its data dir if it has one. They are writable on
-/// each side of a partition. Of two concurrent writes to one record, the later wall time wins.
-#[derive(Debug, Clone, Copy)]
-pub struct Review<'a> {
-    node: &'a Node,
+/// What the builder knew at the start.
+pub(super) struct Options {
+    pub(super) has_custom_discovery: bool,
+    /// The backlog limit in bytes of each channel, by channel id.
+    pub(super) backlog_limits: Vec<usize>,
+    /// The stored members that this incarnation has not seen yet.
+    pub(super) missing_members: MissingMembers,
 }
 
-/// An exercise whose last run a review checks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum DrillKind {
-    /// A chaos experiment.
-    Chaos,
-    /// A backup.
-    Backup,
-    /// A restore of this cluster's backup, into this cluster or another.
-    RestoreTest,
-}
-
-impl DrillKind {
-    /// All kinds.
-    pub const ALL: &[Self] = &[Self::Chaos, Self::Backup, Self::RestoreTest];
-
-    /// Returns the name used in the HTTP API and in stored records.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Chaos => "chaos",
-            Self::Backup => "backup",
-            Self::RestoreTest => "restore-test",
-        }
-    }
-}
-
-/// Why the records of reviews were not read or stored.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum RecordError {
-    /// This node could not load its file at the start. Nothing was changed. Use another node.
-    #[error("this node cannot use its review records: {0}; use another node")]
-    Unavailable(String),
-    /// The record is in memory and was sent to the members, but is not on this node's disk.
-    #[error(
-        "the record is not on this node's disk: {0}; repeat the write on another node{mark}",
-        mark = self.outcome().mark()
-    )]
-    NotPersisted(String),
-}
-
-impl RecordError {
-    /// Returns whether the write was not done or may last (unknown).
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        match self {
-            Self::Unavailable(_) => Outcome::NotDone,
-            Self::NotPersisted(_) => Outcome::Unknown,
-        }
-    }
-
-    /// Always [`Advice::RetryElsewhere`]: repeating a write is safe.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        Advice::RetryElsewhere(None)
-    }
-}
-
-impl<'a> Review<'a> {
-    /// Evaluates all checks, and adds the outcomes to the history if they have changed.
-    ///
-    /// # Limits
-    /// A member has 2 s to reply, and all members together have 6 s. Concurrent callers share one
-    /// collection, and a node starts at most four a second.
-    ///
-    /// # Guarantees
-    /// All facts are measured after this call began. No deferred service is started.
-    ///
-    /// # Cancel safety
-    /// Safe: another waiting caller repeats the collection.
-    pub async fn report(self) -> Report {
-        self.shared_collection().await.report.clone()
-    }
-
-    /// Like [`Review::report`], but returns the input of the checks.
-    pub async fn facts(self) -> ClusterFacts {
-        self.shared_collection().await.facts.clone()
-    }
-
-    /// Like [`Review::report`], but returns the merged records of all members that replied.
-    ///
-    /// # Errors
-    /// [`RecordError::Unavailable`].
-    pub async fn records(self) -> Result<Records, RecordError> {
-        self.shared_collection().await;
-        self.state().store.records()
-    }
-
-    /// Stores `answer`, replacing the previous answer to its check.
-    ///
-    /// # Errors
-    /// [`RecordError`].
-    ///
-    /// # Guarantees
-    /// On success, the record is on this node's disk and was sent to all alive members.
-    pub async fn answer(self, answer: OperatorAnswer) -> Result<(), RecordError> {
-        self.write(answer.id.clone(), Record::Answer(answer)).await
-    }
-
-    /// Removes the answer to `check`, if there is one. The guarantees are those of
-    /// [`Review::answer`].
-    ///
-    /// # Errors
-    /// [`RecordError`].
-    pub async fn withdraw(self, check: &Check) -> Result<(), RecordError> {
-        self.write(check.id.to_owned(), Record::Withdrawn).await
-    }
-
-    /// Records that a drill has just ended. The guarantees are those of [`Review::answer`].
-    ///
-    /// # Errors
-    /// [`RecordError`].
-    pub async fn record(
-        self,
-        kind: DrillKind,
-        passed: bool,
-        what: &str,
-    ) -> Result<Drill, RecordError> {
-        let drill = Drill::new(self.node.clock().wall(), passed, what);
-        self.write(kind.as_str().to_owned(), Record::Drill(drill.clone())).await?;
-        Ok(drill)
-    }
-
-    /// Registers a function that adds to this node's facts at each review, as the HTTP server does.
-    ///
-    /// The node keeps `source` until it returns `false`. It must not block, own the node or call
-    /// this method.
-    pub fn add_source(self, source: impl Fn(&mut NodeFacts) -> bool + Send + 'static) {
-        self.state().sources.lock().push(Box::new(source));
-    }
-
-    fn state(self) -> &'a State {
-        self.node.inner.services.review.get().expect("reviews start with the node")
-    }
-
-    fn write(self, key: String, record: Record) -> BoxFuture<'a, Result<(), RecordError>> {
-        Box::pin(async move {
-            let (node, store) = (self.node, &self.state().store);
-            // The exchange can return an earlier write from a clock that was ahead. The second
-            // round has seen that write and supersedes it.
-            for is_first in [true, false] {
-                let (now, writer) = (node.clock().wall(), node.id().name.as_str());
-                if store.update(&mut |document| document.put(&key, &record, now, writer))?
-                    || is_first
-                {
-                    members::exchange(node, members::successors(&node.cluster().view())).await;
-                }
-            }
-            store.flush(WRITE_FLUSH_TIMEOUT).await
-        })
-    }
-
-    /// Joins the next collection that starts.
-    fn shared_collection(self) -> BoxFuture<'a, Arc<Collection>> {
-        Box::pin(async move {
-            let state = self.state();
-            let next = Arc::clone(&state.next_collection.lock());
-            let collection = next.get_or_init(|| async move {
-                let mut not_before = state.not_before.lock().await;
-                sleep_until(*not_before).await;
-                *not_before = Instant::now() + COLLECTION_GAP;
-                *state.next_collection.lock() = Arc::default();
-                Arc::new(self.collect().await)
-            });
-            Arc::clone(collection.await)
-        })
-    }
-
-    async fn collect(self) -> Collection {
-        let (node, store) = (self.node, &self.state().store);
-        let (mut facts, digests) = members::collect(node).await;
-        let own = store.digest();
-        let differing = digests.iter().filter(|(_, digest)| Some(*digest) != own);
-        members::exchange(node, differing.map(|(id, _)| id.clone()).collect()).await;
-        facts.records = store.records().ok();
-        let report = purlin_review::review(&facts);
-        let history = [Snapshot::of(&report)];
-        if store.update(&mut |document| document.merge_history(&history)) == Ok(true) {
-            let copies = digests.into_iter().take(EARLY_COPIES).map(|(id, _)| id);
-            members::exchange(node, copies.collect()).await;
-        }
-        // The store logs a failure, and the next review flushes again.
-        store.flush(REVIEW_FLUSH_TIMEOUT).await.ok();
-        Collection { facts, report }
-    }
-}
-
-/// The result of one review.
-struct Collection {
-    facts: ClusterFacts,
-    report: Report,
-}
-
-type Source = Box<dyn Fn(&mut NodeFacts) -> bool + Send>;
-
-/// A node's state for reviews.
-pub(super) struct State {
-    store: Store,
-    sources: Mutex<Vec<Source>>,
-    /// The collection that new callers wait for. Its result is freed with the last caller.
-    next_collection: Mutex<Arc<OnceCell<Arc<Collection>>>>,
-    /// The earliest start of the next collection. The running collection holds the lock.
-    not_before: tokio::sync::Mutex<Instant>,
-    /// When any member last asked for this node's facts, or else when the node started.
-    reviewed_at: Mutex<Instant>,
-}
-
-/// Must run after the other services have started, because members may ask for facts at once.
-pub(super) fn start(node: &Node) -> Result<(), StartError> {
-    node.inner.services.review.get_or_init(|| State {
-        store: Store::open(node.data_dir().cloned()),
-        sources: Mutex::default(),
-        next_collection: Mutex::default(),
-        not_before: Instant::now().into(),
-        reviewed_at: Mutex::new(Instant::now()),
+pub(super) fn add_facts(node: &Node, options: Options) {
+    let inner = Arc::downgrade(&node.inner);
+    node.review().add_source(move |facts| {
+        let Some(node) = inner.upgrade().map(|inner| Node { inner }) else { return false };
+        facts.uptime_ms = Some(millis(node.uptime()));
+        configuration(&node, &options, facts);
+        backlogs(&node, &options.backlog_limits, facts);
+        true
     });
-    members::serve(node)?;
-    schedule::spawn(node);
-    Ok(())
+}
+
+fn configuration(node: &Node, options: &Options, facts: &mut NodeFacts) {
+    let config = node.config();
+    let settings = config.effective_settings().into_iter().map(|setting| {
+        let value = match (setting.value, setting.key.kind) {
+            // A secret may have been pasted in place of its path, or into a label.
+            (Some(_), Kind::Path | Kind::Labels) => "\"(set)\"".to_owned(),
+            (value, _) => value.unwrap_or_default(),
+        };
+        (setting.key.path(), value)
+    });
+    let settings = facts.settings.insert(settings.collect());
+    for (key, value) in KEYS_OF_ALL_BUILDS {
+        if !settings.iter().any(|(known, _)| known == key) {
+            settings.push((key.to_owned(), value.to_owned()));
+        }
+    }
+    let cluster = &config.cluster;
+    let is_other = |seed: &&String| seed.parse::<SocketAddr>() != Ok(node.cluster_addr());
+    facts.seeds = Some(cluster.seeds.iter().filter(is_other).count() as u64);
+    facts.has_discovery = Some(
+        options.has_custom_discovery || cluster.seed_file.is_some() || !cluster.dns.is_empty(),
+    );
+    facts.dead_seeds = Some(dead_seeds(node, options, facts.has_discovery == Some(true)));
+    let swim = cluster_config(config, node.transport(), None).swim;
+    facts.timeouts.probe_interval_ms = Some(millis(swim.settings().probe_interval));
+    facts.timeouts.drain_ms = Some(millis(node.settings().current().node.drain_deadline));
+}
+
+/// Returns the addresses from `cluster.seeds` at which no node answers.
+fn dead_seeds(node: &Node, options: &Options, has_discovery: bool) -> Vec<String> {
+    let seeds = &node.config().cluster.seeds;
+    let literal: Vec<SocketAddr> = seeds.iter().filter_map(|seed| seed.parse().ok()).collect();
+    // An address that no other source can have supplied comes from a seed's host name.
+    let has_only_names = literal.len() < seeds.len() && !has_discovery;
+    let stored = options.missing_members.addresses();
+    let is_seed =
+        |addr: &SocketAddr| literal.contains(addr) || (has_only_names && !stored.contains(addr));
+    let dead = node.cluster().dead_seeds().into_iter().filter(is_seed);
+    dead.take(ITEMS_MAX).map(|addr| addr.to_string()).collect()
+}
+
+fn backlogs(node: &Node, bounds: &[usize], facts: &mut NodeFacts) {
+    let backlogs = facts.backlogs.insert(Vec::new());
+    for peer in node.transport().peers() {
+        let connections = peer.stats().into_iter().filter_map(|connection| {
+            let bound = *bounds.get(usize::from(connection.channel.0))?;
+            Some(usage(peer.name().as_str(), connection.backlog_bytes, bound as u64))
+        });
+        if let Some(fullest) = connections.max_by_key(Usage::percent) {
+            keep_worst(backlogs, fullest, Usage::percent);
+        }
+    }
 }

@@ -18,15 +18,14 @@ pub(super) fn start(node: &Node) {
     node.settings().follow(&["limits.processes_max"], move |config| {
         processes.set_processes_max(config.limits.processes_max);
     });
-    #[cfg(feature = "health")]
-    {
-        let health = node.health().clone();
-        let keys = [
-            "detectors.slow_factor",
-            "detectors.slow_floor",
-            "detectors.slow_for",
-            "detectors.clock_offset_max",
-        ];
-        node.settings().follow(&keys, move |it| health.set_thresholds(it.detectors.clone()));
-    }
+    // Each capability follows its own keys through the host.
+    let specs = node.host().declarations().flat_map(|it| it.keys).filter(|spec| spec.is_live);
+    let keys: Vec<_> = specs.map(|spec| format!("{}.{}", spec.section, spec.name)).collect();
+    let (keys, host) =
+        (keys.iter().map(String::as_str).collect::<Vec<_>>(), node.host().downgrade());
+    node.settings().follow(&keys, move |config| {
+        if let Some(host) = host.upgrade() {
+            host.set_settings(&config.settings);
+        }
+    });
 }

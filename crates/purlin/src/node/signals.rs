@@ -3,12 +3,13 @@
 use std::{io, time::Duration};
 
 use futures_util::future::{FutureExt as _, maybe_done};
+use purlin_host::node::Stage;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     time::{Instant, timeout},
 };
 
-use super::{Node, lifecycle::Stage, notify};
+use super::{Node, notify};
 
 /// Signals within this interval count as one request. `timeout` and some supervisors signal a
 /// process and then its process group. A user does not press Ctrl-C twice this quickly.
@@ -107,7 +108,7 @@ impl Node {
             let served = server.as_mut().take_output().unwrap_or(Ok(()));
             drop(server);
             // Only a signal may shorten a drain that another caller has started.
-            if is_signalled || *self.inner.stage.borrow() < Stage::Stopping {
+            if is_signalled || self.host().stage() < Stage::Stopping {
                 self.drain(Some(deadline.saturating_sub(started.elapsed()))).await;
             }
             self.stopped().await;

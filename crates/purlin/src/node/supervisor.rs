@@ -1,20 +1,17 @@
 //! Feature `supervisor`: distributed supervisors, singletons and virtual actors.
 
-use purlin_replica::LateWrites;
 use purlin_supervisor::{
-    Dependencies, Supervisor, SupervisorError, Supervisors, singleton::Singleton,
+    Supervisor, SupervisorCapability, SupervisorError, Supervisors, singleton::Singleton,
 };
 
-use super::{Node, NodeBuilder, replicas};
-use crate::{StartError, resident_bytes};
+use super::{Node, NodeBuilder};
 
 impl NodeBuilder {
-    /// Sets the memory use ([`resident_bytes`]) above which children that may sleep are put to
+    /// Sets the memory use ([`resident_bytes`](crate::resident_bytes)) above which children that may sleep are put to
     /// sleep earlier; see [`Supervisors::limit_memory`]. Default: no threshold.
     #[must_use]
-    pub fn memory_high(mut self, bytes: u64) -> Self {
-        self.options.memory_high = Some(bytes);
-        self
+    pub fn memory_high(self, bytes: u64) -> Self {
+        self.capability(SupervisorCapability::with_memory_high(bytes))
     }
 }
 
@@ -43,27 +40,6 @@ impl Node {
     /// Level 2: all supervisors that this node knows of.
     #[must_use]
     pub fn supervisors(&self) -> &Supervisors {
-        self.on_first_use(&self.inner.services.supervisors, |node| {
-            let supervisors = start(node)?;
-            #[cfg(feature = "programs")]
-            super::programs::start(node, &supervisors)?;
-            Ok(supervisors)
-        })
+        self.built_in::<SupervisorCapability>()
     }
-}
-
-pub(super) fn start(node: &Node) -> Result<Supervisors, StartError> {
-    let records = replicas::durable(node, Supervisors::replica());
-    let supervisors = Supervisors::start(Dependencies {
-        cluster: node.cluster().clone(),
-        rpc: node.rpc().clone(),
-        remote: node.remote().clone(),
-        processes: node.processes().clone(),
-        // A leaving node records stopped children until its last process has exited.
-        records: replicas::start(node, records, LateWrites::Taken)?,
-    })?;
-    if let Some(high) = node.inner.services.options.memory_high {
-        supervisors.limit_memory(high, resident_bytes);
-    }
-    Ok(supervisors)
 }

@@ -12,7 +12,7 @@ use super::{
     change::{Action, Change, ChangeReport, Difference, Revision, SettingsError, TEXT_BYTES_MAX},
     stored::Record,
 };
-use crate::{Config, ConfigError, config::Key};
+use crate::{Config, ConfigError};
 
 type Overrides = BTreeMap<String, String>;
 
@@ -115,7 +115,7 @@ impl State {
     fn edited(&self, values: &[(String, Option<String>)]) -> Result<Overrides, SettingsError> {
         let mut overrides = self.record.overrides.clone();
         for (key, value) in values {
-            let key = Key::require(&key.trim().to_ascii_lowercase())?.path();
+            let key = self.loaded.require_key(&key.trim().to_ascii_lowercase())?.path();
             match value {
                 None => drop(overrides.remove(&key)),
                 Some(value) if self.followed.contains(&key) => {
@@ -157,7 +157,7 @@ impl State {
             let differs = from != to || is_override != self.has_override(&key);
             differs.then_some(Difference { key, from, to, is_override })
         };
-        Key::all().iter().map(Key::path).filter_map(change).collect()
+        self.loaded.key_paths().into_iter().filter_map(change).collect()
     }
 }
 
@@ -166,7 +166,7 @@ fn differences(old: &Config, new: &Config, include: impl Fn(&str) -> bool) -> Ve
         let (from, to) = (old.text_of(&key), new.text_of(&key));
         (from != to && include(&key)).then_some(Difference { key, from, to, is_override: false })
     };
-    Key::all().iter().map(Key::path).filter_map(difference).collect()
+    old.key_paths().into_iter().filter_map(difference).collect()
 }
 
 /// Removes the quotes of a value that was copied from a TOML file.

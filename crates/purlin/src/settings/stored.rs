@@ -56,7 +56,7 @@ pub(super) fn load(config: &Config, data: &DataDir) -> Result<State, ConfigError
             "cannot use {}: {why}; correct the file, or delete it to drop all overrides",
             path.display()
         );
-        ConfigError::one(Problem { origin: Origin::Default, key: String::new(), text })
+        ConfigError::one(Problem::new(Origin::Default, "", text))
     };
     let record = match disk::read(&**data.disk(), &path) {
         Ok(Some(bytes)) => Record::decode(&bytes).map_err(unusable)?,

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a failed set-up fails the test")]
 
 mod cached;
+mod capability;
 mod coordination;
 mod deferred;
 mod discovery;

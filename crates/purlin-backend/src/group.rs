@@ -1,0 +1,207 @@
+//! Forms the Raft group of the replicated store, and keeps its members equal to those of `main`.
+//!
+//! A group forms only after all of its first voters have opened it, and can add only nodes that
+//! have opened it. So a node that uses the store starts the service on every other member.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use purlin_cluster::MembersRpc;
+use purlin_consensus::{Group, GroupStatus, Machine, Raft, Role};
+use purlin_coordination::{
+    CoordinationCapability,
+    client::{Kv, KvError},
+    machine::Coordination,
+};
+use purlin_core::{NodeId, NodeName};
+use purlin_host::Host;
+use purlin_net::rpc::{Method, Rejection, ServeError};
+use tokio::time::{Instant, sleep};
+
+use crate::{FirstUse, Founders, Record, StoreError, StoreSpec};
+
+/// Whether the member has started the service, and its committed index and voters of `main`.
+type MemberState = (bool, u64, BTreeSet<NodeName>);
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the first use waits for all voters of `main`. Afterwards a majority forms the group.
+const ALL_VOTERS_WITHIN: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The checks for which the members must differ. This lets `purlin forget` change both groups.
+const CHECKS_BEFORE_CHANGE: u32 = 3;
+/// The timeout of a membership change. A new voter may need a snapshot first.
+const CHANGE_WITHIN: Duration = Duration::from_secs(60);
+
+/// Opens and maintains the Raft group of one store.
+#[derive(Debug, Clone)]
+pub struct GroupManager {
+    spec: StoreSpec,
+    raft: Raft,
+    main: Group<Coordination>,
+    kv: Kv,
+    rpc: MembersRpc,
+}
+
+impl GroupManager {
+    /// Returns `None` if the node does not run Raft.
+    #[must_use]
+    pub fn new(host: &Host, spec: StoreSpec) -> Option<Self> {
+        let service = host.started::<CoordinationCapability>()?;
+        let (raft, main) = (service.raft()?.clone(), service.main()?.clone());
+        Some(Self {
+            spec,
+            raft,
+            main,
+            kv: service.coordinator()?.kv(),
+            rpc: host.rpc().ok()?.clone(),
+        })
+    }
+
+    /// Lets other members start `tasks`, and read whether they have started. The manager must live as
+    /// long as the node.
+    ///
+    /// # Errors
+    /// The method is already served.
+    pub fn serve(self: &Arc<Self>, tasks: &Arc<FirstUse>) -> Result<(), ServeError> {
+        // The manager owns the handler's table, so a strong reference would be a cycle.
+        let (manager, tasks) = (Arc::downgrade(self), Arc::downgrade(tasks));
+        self.rpc.serve(self.method(), move |_, starts| {
+            let state = manager.upgrade().zip(tasks.upgrade()).map(|(manager, tasks)| {
+                if starts {
+                    tasks.start();
+                }
+                manager.state(tasks.is_started())
+            });
+            std::future::ready(state.ok_or_else(|| Rejection::new("the node stopped")))
+        })
+    }
+
+    /// Whether any alive member has started the service.
+    pub async fn is_used(&self) -> bool {
+        self.call_members(false, &[]).await.iter().any(|(_, (is_started, ..))| *is_started)
+    }
+
+    /// Opens the group. If `founders` is empty, this reads or chooses them first.
+    ///
+    /// # Errors
+    /// Too few voters run, or the group's log cannot be used.
+    pub async fn open<M: Machine>(&self, founders: &mut Founders) -> Result<Group<M>, StoreError> {
+        if founders.is_empty() {
+            *founders = self.agree_on_founders().await.map_err(|why| {
+                let item = self.spec.item;
+                StoreError::Unavailable(format!("the Raft group for {item}s cannot form: {why}"))
+            })?;
+        }
+        let group = self.raft.group(self.spec.group, founders).await;
+        group.map_err(|error| StoreError::Unusable(error.to_string()))
+    }
+
+    /// Runs for as long as the node does. `record` holds the founders with which `group` was opened.
+    pub async fn maintain<M: Machine>(self: Arc<Self>, group: Group<M>, mut record: Record) {
+        // With the record, a restart does not wait for `main`. Until the group has formed, an
+        // operator may still replace the founders.
+        let founders = record.founders.clone().unwrap_or_default();
+        let record = async {
+            while group.leader().is_none() || record.write(founders.clone()).await.is_err() {
+                sleep(CHECK_INTERVAL).await;
+            }
+        };
+        tokio::join!(self.start_members(), self.follow_main(&group), record);
+    }
+
+    /// Returns the member's state. The request `true` starts the service first.
+    fn method(&self) -> Method<bool, MemberState> {
+        Method::new(self.spec.method)
+    }
+
+    /// Uses the key of `Coordinator::founders`, which backups omit.
+    async fn agree_on_founders(&self) -> Result<Founders, String> {
+        let key = format!("raft/founders/{}", self.spec.group);
+        let all_until = Instant::now() + ALL_VOTERS_WITHIN;
+        loop {
+            if let Some(entry) = self.kv.get(&key).await.map_err(|it| it.to_string())?.entry {
+                let text = String::from_utf8_lossy(&entry.value);
+                let names = text.split(',').map(NodeName::parse).collect::<Result<_, _>>();
+                return names.map_err(|error| format!("the key {key} is invalid: {error}"));
+            }
+            let (ready, missing) = self.start_voters().await;
+            if (ready.is_empty() || !missing.is_empty()) && Instant::now() < all_until {
+                sleep(ALL_VOTERS_WITHIN / 20).await;
+            } else if ready.len() <= missing.len() {
+                return Err(format!(
+                    "too many voters are down, run an older release or have another {}: {}",
+                    self.spec.key(),
+                    if ready.is_empty() { "all".to_owned() } else { missing.join(", ") }
+                ));
+            } else {
+                match self.kv.put_if(&key, ready.join(","), 0).await {
+                    Ok(_) | Err(KvError::Conflict { .. }) => {}
+                    Err(error) => return Err(error.to_string()),
+                }
+            }
+        }
+    }
+
+    /// Returns the voters of `main` that have started the service, and those that have not.
+    async fn start_voters(&self) -> (Vec<String>, Vec<String>) {
+        let mut states = self.call_members(true, &[]).await;
+        states.push((self.rpc.cluster().node().clone(), self.state(true)));
+        let newest = states.iter().map(|(_, state)| state).max_by_key(|(_, index, _)| *index);
+        let voters = newest.into_iter().flat_map(|(.., voters)| voters).map(ToString::to_string);
+        voters.partition(|voter| states.iter().any(|(id, _)| id.name.as_str() == voter))
+    }
+
+    async fn start_members(&self) {
+        let mut started = Vec::new();
+        loop {
+            // A member without the method is called again, because it may still be starting.
+            let replies = self.call_members(true, &started).await;
+            started.extend(replies.into_iter().map(|(id, _)| id));
+            sleep(CHECK_INTERVAL).await;
+            let view = self.rpc.cluster().view();
+            started.retain(|id| view.get(&id.name).is_some_and(|member| member.id == *id));
+        }
+    }
+
+    /// Only the leader of `main` acts, because its list of members is current.
+    async fn follow_main<M: Machine>(&self, group: &Group<M>) {
+        let members = |it: GroupStatus| (!it.is_joint).then_some((it.voters, it.learners));
+        let (item, mut checks) = (self.spec.item, 0);
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let wanted = self.main.status().filter(|it| it.role == Role::Leader).and_then(members);
+            let differs = wanted.is_some() && wanted != group.status().and_then(members);
+            checks = if differs { checks + 1 } else { 0 };
+            if let Some((voters, learners)) = wanted.filter(|_| checks >= CHECKS_BEFORE_CHANGE) {
+                checks = 0;
+                match self.raft.set_members(group.name(), &voters, &learners, CHANGE_WITHIN).await {
+                    Ok(()) => tracing::info!(?voters, "changed the voters of the {item} store"),
+                    // Expected while a member is down or runs an older release.
+                    Err(error) => {
+                        tracing::debug!(%error, "cannot change the {item} store's voters")
+                    }
+                }
+            }
+        }
+    }
+
+    fn state(&self, is_started: bool) -> MemberState {
+        let main = self.main.status().map(|main| (main.committed.unwrap_or(0), main.voters));
+        let (index, voters) = main.unwrap_or_default();
+        (is_started, index, voters)
+    }
+
+    /// Calls the other alive members that are not in `except`, and returns the replies.
+    async fn call_members(&self, starts: bool, except: &[NodeId]) -> Vec<(NodeId, MemberState)> {
+        let view = self.rpc.cluster().view();
+        let mut calls = Vec::new();
+        for member in view.alive().filter(|it| it.id != view.me && !except.contains(&it.id)) {
+            calls.push(async move {
+                let state =
+                    self.rpc.call(member.name(), self.method(), &starts, CALL_TIMEOUT).await;
+                Some((member.id.clone(), state.ok()?))
+            });
+        }
+        join_all(calls).await.into_iter().flatten().collect()
+    }
+}

@@ -1,0 +1,103 @@
+//! The file that records which store a node has used.
+//!
+//! It has one line: the format version, the store, and the first voters of the replicated store.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use purlin_core::NodeName;
+use purlin_host::{DataDir, Host, config::Problem};
+use purlin_store::disk;
+
+use crate::{StoreError, StoreKind, StoreSpec};
+
+const VERSION: &str = "1";
+
+/// The first voters of the Raft group. Empty for other stores, and until the group has formed.
+pub type Founders = BTreeSet<NodeName>;
+
+/// The file `SECTION_store` in the data dir. A node without a data dir records nothing.
+#[derive(Debug, Clone)]
+pub struct Record {
+    data: Option<Arc<DataDir>>,
+    file: String,
+    store: StoreKind,
+    /// The content of the file. `None` if the node has never used the store.
+    pub founders: Option<Founders>,
+}
+
+impl Record {
+    /// Reads the record.
+    ///
+    /// # Errors
+    /// The record is unreadable, or names a store other than `store`.
+    pub fn read(host: &Host, spec: &StoreSpec, store: StoreKind) -> Result<Self, Problem> {
+        let (data, file) = (host.data_dir().ok().cloned(), format!("{}_store", spec.section));
+        let founders = data.as_ref().map_or(Ok(None), |data| read(data, &file, spec, store));
+        let founders = founders.map_err(|why| host.settings().problem(&spec.key(), why))?;
+        Ok(Self { data, file, store, founders })
+    }
+
+    /// Records the store with `founders`, durably.
+    ///
+    /// # Errors
+    /// The file cannot be written now, or the node is stopping.
+    pub async fn write(&mut self, founders: Founders) -> Result<(), StoreError> {
+        if let Some(data) = self.data.clone() {
+            let (path, line) = (data.path().join(&self.file), format(self.store, &founders));
+            let written = data.without_blocking(move |data| data.replace(&path, &line)).await;
+            written
+                .ok_or(StoreError::Closed)?
+                .map_err(|error| StoreError::Unavailable(error.to_string()))?;
+        }
+        self.founders = Some(founders);
+        Ok(())
+    }
+}
+
+fn read(
+    data: &DataDir,
+    file: &str,
+    spec: &StoreSpec,
+    store: StoreKind,
+) -> Result<Option<Founders>, String> {
+    let (path, key, item) = (data.path().join(file), spec.key(), spec.item);
+    let bytes = disk::read(&**data.disk(), &path);
+    let path = path.display();
+    let bytes = bytes.map_err(|error| format!("cannot be compared with {path}: {error}"))?;
+    let Some(bytes) = bytes else { return Ok(None) };
+    match parse(&bytes) {
+        Some((used, founders)) if used == store.as_str() => Ok(Some(founders)),
+        Some((used, _)) => Err(format!(
+            "is {store}, but this node's {item}s are in the {used} store: set {key} = \
+             \"{used}\", or delete {path} to continue without those {item}s"
+        )),
+        None => Err(format!(
+            "cannot be compared with {path}, which is damaged or from a newer release: delete \
+             the file if this node's {item}s are in the {store} store"
+        )),
+    }
+}
+
+fn format(store: StoreKind, founders: &Founders) -> String {
+    let words = [VERSION, store.as_str()].into_iter().chain(founders.iter().map(NodeName::as_str));
+    words.collect::<Vec<_>>().join(" ") + "\n"
+}
+
+fn parse(bytes: &[u8]) -> Option<(&str, Founders)> {
+    let mut words = str::from_utf8(bytes).ok()?.split_whitespace();
+    words.next().filter(|version| *version == VERSION)?;
+    Some((words.next()?, words.map(|name| name.parse().ok()).collect::<Option<_>>()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_1_is_read_and_written_unchanged() {
+        let (store, founders) = parse(b"1 replicated n1 n2\n").unwrap();
+        assert_eq!(store, "replicated");
+        assert_eq!(format(StoreKind::Replicated, &founders), "1 replicated n1 n2\n");
+        assert_eq!(parse(b"2 replicated n1 n2\n"), None);
+    }
+}

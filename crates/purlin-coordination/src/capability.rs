@@ -1,0 +1,219 @@
+//! Raft and the group `main` as a capability of a node.
+
+mod delivery;
+mod facts;
+mod history;
+mod leases;
+mod metrics;
+mod section;
+mod voters;
+
+use std::{fmt, sync::Arc};
+
+use purlin_consensus::{Dependencies, Group, Raft, RaftConfig};
+use purlin_host::{
+    Alarm, Backup, BoxError, Capability, DataDir, Facts, Grant, Host, Metric, Objection, Service,
+    StopPhase,
+    config::{KeySpec, Problem, Settings},
+};
+use purlin_pubsub::PubSubCapability;
+use purlin_services::lease::Fencing;
+
+pub use self::section::RaftSection;
+use self::{delivery::TopicDelivery, leases::GroupLeases, voters::VoterCheck};
+use crate::{Coordination, Coordinator};
+
+/// The group that every cluster with voters has. It holds keys, locks and elections.
+const MAIN: &str = "main";
+
+/// The capability whose service is [`CoordinationService`].
+#[derive(Debug, Default)]
+pub struct CoordinationCapability {
+    lasting: Vec<String>,
+}
+
+/// A node's Raft service and the group `main`. Each method returns `None` if `raft.voters` is empty.
+pub struct CoordinationService(Option<Running>);
+
+struct Running {
+    section: RaftSection,
+    raft: Raft,
+    main: Group<Coordination>,
+    coordinator: Coordinator,
+    fencing: Fencing,
+    _voter_check: VoterCheck,
+}
+
+impl CoordinationCapability {
+    /// Names the groups of other capabilities, which last like `main`: see `RaftConfig::lasting`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_lasting(groups: &[&str]) -> Self {
+        Self { lasting: groups.iter().map(|&name| name.to_owned()).collect() }
+    }
+
+    fn raft_config(self, section: &RaftSection, data: &DataDir) -> RaftConfig {
+        let mut config = RaftConfig::new(data.path().join("raft"));
+        config.timing = section.timing;
+        config.snapshot_every = section.snapshot_every;
+        config.snapshot_every_bytes = section.snapshot_every_bytes;
+        config.keep_behind = section.keep_behind;
+        config.groups_max = section.groups_max;
+        config.leader_zones.clone_from(&section.leader_zones);
+        config.lasting = [vec![MAIN.to_owned()], self.lasting].concat();
+        config.log.segment_bytes = section.segment_bytes;
+        config
+    }
+}
+
+impl Capability for CoordinationCapability {
+    const NAME: &str = "coordination";
+    const KEYS: &[KeySpec] = section::KEYS;
+    const METRICS: &[Metric] = metrics::METRICS;
+    const METHODS: &[(&str, Grant)] = &[
+        ("purlin.voters", Grant::Member),
+        ("raft.propose", Grant::Coordination),
+        ("raft.turn", Grant::Coordination),
+        ("raft.read_index", Grant::Coordination),
+        ("raft.question", Grant::Coordination),
+        ("raft.room", Grant::Coordination),
+        ("raft.supported", Grant::Coordination),
+        ("raft.identify", Grant::Coordination),
+        ("raft.speak", Grant::Coordination),
+        ("raft.manage", Grant::Coordination),
+        ("raft.append", Grant::Vote),
+        ("raft.vote", Grant::Vote),
+        ("raft.transfer", Grant::Vote),
+        ("raft.snapshot", Grant::Vote),
+        ("raft.confirm", Grant::Vote),
+        ("raft.invite", Grant::Vote),
+        ("raft.epoch", Grant::Vote),
+        ("raft.ended", Grant::Vote),
+        ("raft.account", Grant::Vote),
+        ("raft.beat", Grant::Vote),
+        ("raft.silence", Grant::Vote),
+        ("purlin.mail", Grant::Vote),
+    ];
+    const AFTER: &[&str] = &[PubSubCapability::NAME];
+
+    type Config = RaftSection;
+    type Service = CoordinationService;
+
+    fn configure(settings: &Settings, problems: &mut Vec<Problem>) -> RaftSection {
+        section::read(settings, problems)
+    }
+
+    fn check(_: &Settings, _: &RaftSection) -> Vec<Problem> {
+        Vec::new()
+    }
+
+    async fn start(
+        self,
+        host: &Host,
+        section: RaftSection,
+    ) -> Result<CoordinationService, BoxError> {
+        let (rpc, voters, started) = (host.rpc()?, &section.voters, host.clock().now());
+        let delivery = TopicDelivery::start(rpc, host.get::<PubSubCapability>()?)?;
+        voters::serve(rpc, voters)?;
+        if voters.is_empty() {
+            return Ok(CoordinationService(None));
+        }
+        for voter in voters.iter().filter(|voter| voter.is_digits()) {
+            tracing::warn!(
+                %voter,
+                "this voter in raft.voters can never join, because an all-digit name is not valid in a \
+                     certificate: rename the node"
+            );
+        }
+        let data = host.data_dir()?;
+        let dependencies = Dependencies {
+            cluster: rpc.cluster().clone(),
+            rpc: rpc.clone(),
+            clock: Arc::clone(host.clock()),
+            disk: Arc::clone(data.disk()),
+            courier: Arc::new(delivery),
+            remote: host.remote()?.clone(),
+            rng: host.fork_rng(),
+        };
+        let raft = Raft::start(self.raft_config(&section, data), dependencies)?;
+        let main = raft.group(MAIN, voters).await?;
+        let coordinator = Coordinator::new(main.clone());
+        let leases = Arc::new(GroupLeases::new(&coordinator, rpc.cluster(), voters));
+        let fencing = Fencing { leases, ttl: section.singleton_lease };
+        let _voter_check = VoterCheck::start(rpc, voters);
+        tokio::spawn(history::found(host.downgrade(), started));
+        Ok(CoordinationService(Some(Running {
+            section,
+            raft,
+            main,
+            coordinator,
+            fencing,
+            _voter_check,
+        })))
+    }
+}
+
+impl CoordinationService {
+    /// Returns the Raft groups of this node.
+    #[must_use]
+    pub fn raft(&self) -> Option<&Raft> {
+        self.0.as_ref().map(|running| &running.raft)
+    }
+
+    /// Returns the group `main`.
+    #[must_use]
+    pub fn main(&self) -> Option<&Group<Coordination>> {
+        self.0.as_ref().map(|running| &running.main)
+    }
+
+    /// Returns the client for keys, locks and elections.
+    #[must_use]
+    pub fn coordinator(&self) -> Option<&Coordinator> {
+        self.0.as_ref().map(|running| &running.coordinator)
+    }
+
+    /// Returns the leases of `main`, with the lease duration of singletons.
+    #[must_use]
+    pub fn fencing(&self) -> Option<&Fencing> {
+        self.0.as_ref().map(|running| &running.fencing)
+    }
+}
+
+impl Service for CoordinationService {
+    async fn stop(&self, _: &Host, phase: StopPhase) {
+        if let (StopPhase::Services, Some(raft)) = (phase, self.raft()) {
+            raft.stop().await;
+        }
+    }
+
+    async fn may_drain(&self, _: &Host) -> Result<(), Objection> {
+        Ok(())
+    }
+
+    fn backup(&self) -> Backup<'_> {
+        Backup::Records
+    }
+
+    async fn alarms(&self, _: &Host) -> Vec<Alarm> {
+        let problems = self.raft().map(Raft::health_problems).unwrap_or_default();
+        problems.into_iter().map(|text| Alarm::error("group", text)).collect()
+    }
+
+    async fn facts(&self, _: &Host, facts: &mut Facts) {
+        if let Some(running) = &self.0 {
+            facts::measure(running, facts);
+        }
+    }
+
+    async fn refresh_metrics(&self, _: &Host) {
+        if let Some(raft) = self.raft() {
+            raft.publish_metrics();
+        }
+    }
+}
+
+impl fmt::Debug for CoordinationService {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("CoordinationService").field(&self.coordinator()).finish()
+    }
+}

@@ -1,0 +1,37 @@
+//! Founds the cluster's history from the logs of the group `main`.
+
+use std::time::Duration;
+
+use purlin_core::Instant;
+use purlin_host::{Host, WeakHost};
+
+use super::{CoordinationCapability, CoordinationService, MAIN};
+
+/// How long a node waits for missing members, which may have a history. Without the wait, a sole
+/// voter that lost its disk would refuse the rest of its cluster.
+const MEMBER_WAIT: Duration = Duration::from_secs(5);
+
+/// Founds the history once this node leads `main`, unless a peer supplies one first.
+pub(super) async fn found(host: WeakHost, started: Instant) {
+    while let Some(pause) = host.upgrade().and_then(|host| attempt(&host, started)) {
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Returns the pause before the next attempt, or `None` if there is nothing left to do.
+fn attempt(host: &Host, started: Instant) -> Option<Duration> {
+    let (transport, cluster) = (host.transport().ok()?, host.cluster().ok()?);
+    if transport.history().borrow().is_some() || host.data_dir().ok()?.is_closed() {
+        return None;
+    }
+    let has_waited = host.clock().now().saturating_since(started) >= MEMBER_WAIT;
+    let expected = host.settings().list("cluster.seeds").len().max(2);
+    let raft = host.started::<CoordinationCapability>().and_then(CoordinationService::raft);
+    if (has_waited || cluster.view().alive().count() >= expected)
+        && let Some(history) = raft.and_then(|raft| raft.history_as_leader(MAIN))
+    {
+        transport.found_history(&history);
+        return None;
+    }
+    Some(Duration::from_millis(if has_waited { 250 } else { 25 }))
+}

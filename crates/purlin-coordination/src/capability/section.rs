@@ -1,0 +1,139 @@
+//! The `[raft]` section.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use purlin_consensus::Timing;
+use purlin_core::NodeName;
+use purlin_host::config::{KeySpec, Kind, Problem, Settings};
+
+/// The `[raft]` section. Timing and voters must be the same on all nodes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RaftSection {
+    /// Initial voters of the group `main`. If empty, Raft is disabled on this node.
+    pub voters: BTreeSet<NodeName>,
+    /// Heartbeat and election timing.
+    pub timing: Timing,
+    /// Entries between two snapshots of a group.
+    pub snapshot_every: u64,
+    /// Maximum bytes of commands between two snapshots of a group.
+    pub snapshot_every_bytes: u64,
+    /// Number of log entries retained before a snapshot, so that slightly lagging members can catch
+    /// up from the log.
+    pub keep_behind: u64,
+    /// Maximum number of groups on this node.
+    pub groups_max: usize,
+    /// Preferred zones for leaders, in order of preference.
+    pub leader_zones: Vec<String>,
+    /// How long a singleton's lease lasts after each renewal.
+    pub singleton_lease: Duration,
+    /// Size of a log segment in bytes.
+    pub segment_bytes: u64,
+}
+
+pub(super) fn read(settings: &Settings, problems: &mut Vec<Problem>) -> RaftSection {
+    let voters = voters(settings).unwrap_or_else(|problem| {
+        problems.push(problem);
+        BTreeSet::new()
+    });
+    RaftSection {
+        voters,
+        timing: match settings.text("raft.timing").as_deref() {
+            Some("lan") => Timing::lan(),
+            Some("wan") => Timing::wan(),
+            _ => Timing::default(),
+        },
+        snapshot_every: settings.count("raft.snapshot_every") as u64,
+        snapshot_every_bytes: settings.count("raft.snapshot_every_bytes") as u64,
+        keep_behind: settings.count("raft.keep_behind") as u64,
+        groups_max: settings.count("raft.groups_max"),
+        leader_zones: settings.list("raft.leader_zones"),
+        singleton_lease: settings.duration("raft.singleton_lease"),
+        segment_bytes: settings.count("raft.segment_bytes") as u64,
+    }
+}
+
+/// Reads `raft.voters`. Earlier releases accepted all-digit names; the node warns about them.
+fn voters(settings: &Settings) -> Result<BTreeSet<NodeName>, Problem> {
+    let names = settings.list("raft.voters");
+    let parsed = names.into_iter().map(|name| {
+        NodeName::recorded(&name)
+            .map_err(|error| settings.problem("raft.voters", format!("contains {name:?}: {error}")))
+    });
+    parsed.collect()
+}
+
+pub(super) const KEYS: &[KeySpec] = &[
+    KeySpec::new(
+        "raft",
+        "voters",
+        Kind::List,
+        "initial voters of the group main, usually three or five; must be the same on all \
+         nodes; later changes are stored in the Raft log; Raft is disabled if unset",
+    ),
+    KeySpec::new(
+        "raft",
+        "timing",
+        Kind::Choice(&["default", "lan", "wan"]),
+        "time to replace a failed leader: default 600 ms, lan 300 ms (sensitive to pauses), \
+         wan 5 s; must be the same on all nodes",
+    )
+    .default("default"),
+    KeySpec::new(
+        "raft",
+        "snapshot_every",
+        Kind::Count { min: 10, max: 10_000_000 },
+        "log entries between two snapshots of a group; a lower value shortens restarts but \
+         writes more (default is an estimate)",
+    )
+    .default("20000"),
+    KeySpec::new(
+        "raft",
+        "snapshot_every_bytes",
+        Kind::Bytes { min: 1 << 20, max: 2048 << 20 },
+        "bytes of commands after which a group takes a snapshot, even before \
+         raft.snapshot_every (default is an estimate)",
+    )
+    .default("256MiB"),
+    KeySpec::new(
+        "raft",
+        "keep_behind",
+        Kind::Count { min: 0, max: 10_000_000 },
+        "log entries retained before a snapshot; a member that lags further receives the \
+         snapshot (default is an estimate)",
+    )
+    .default("5000"),
+    KeySpec::new(
+        "raft",
+        "groups_max",
+        Kind::Count { min: 1, max: 100_000 },
+        "maximum Raft groups on this node (default is an estimate)",
+    )
+    .default("10000"),
+    KeySpec::new(
+        "raft",
+        "leader_zones",
+        Kind::List,
+        "preferred zones for leaders, best first; must be the same on all nodes; a leader \
+         in another zone transfers leadership after 10 s; no preference if unset",
+    ),
+    // A program gets a heartbeat from its node every 500 ms, and stops if its lease may have
+    // expired in between.
+    KeySpec::new(
+        "raft",
+        "singleton_lease",
+        Kind::Duration { min: Duration::from_secs(2), max: Duration::from_secs(3600) },
+        "duration of a singleton's lease; must be the same on all nodes. After a crash, the \
+         singleton moves when the lease expires, or a second later if the node was the \
+         leader. A node that cannot reach a majority for half of this time may stop its \
+         singletons",
+    )
+    .default("3500ms"),
+    KeySpec::new(
+        "raft",
+        "segment_bytes",
+        Kind::Bytes { min: 16 << 10, max: 1024 << 20 },
+        "segment size of the log that all groups share; the log uses at least two segments",
+    )
+    .default("4MiB"),
+];

@@ -1,0 +1,91 @@
+//! Topics as a capability of a node.
+
+mod metrics;
+
+use std::sync::Arc;
+
+use purlin_host::{
+    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    config::{KeySpec, Problem, Settings},
+};
+
+use crate::{Limits, PubSub};
+
+/// The capability whose service is [`PubSub`]. Without a cluster it serves one node.
+#[derive(Debug, Default)]
+pub struct PubSubCapability {
+    connected: Option<PubSub>,
+}
+
+impl Capability for PubSubCapability {
+    const NAME: &str = "pubsub";
+    const KEYS: &[KeySpec] = &[];
+    const METRICS: &[Metric] = metrics::METRICS;
+    const METHODS: &[(&str, Grant)] = &[];
+    const AFTER: &[&str] = &[];
+
+    type Config = Limits;
+    type Service = PubSub;
+
+    fn configure(settings: &Settings, _: &mut Vec<Problem>) -> Limits {
+        let bytes = settings.count("limits.message_bytes_max");
+        Limits {
+            message_bytes_max: bytes.try_into().expect("the key's minimum is 1 KiB"),
+            ..Limits::default()
+        }
+    }
+
+    fn check(_: &Settings, _: &Limits) -> Vec<Problem> {
+        Vec::new()
+    }
+
+    /// A peer sends its subscriptions as soon as it connects, so the service must exist by then.
+    #[cfg(feature = "cluster")]
+    fn prepare(&mut self, host: &Host, limits: &Limits) -> Result<(), BoxError> {
+        if let Ok(transport) = host.transport() {
+            self.connected = Some(PubSub::start(transport, limits.clone())?);
+        }
+        Ok(())
+    }
+
+    async fn start(self, host: &Host, limits: Limits) -> Result<PubSub, BoxError> {
+        let alone = || PubSub::on_one_node(host.id().clone(), limits, Arc::clone(host.clock()));
+        Ok(self.connected.unwrap_or_else(alone))
+    }
+}
+
+impl Service for PubSub {
+    async fn stop(&self, _: &Host, phase: StopPhase) {
+        // Close subscriptions so that subscribers do not wait forever.
+        if phase == StopPhase::Left {
+            self.shut_down();
+        }
+    }
+
+    async fn may_drain(&self, _: &Host) -> Result<(), Objection> {
+        Ok(())
+    }
+
+    fn backup(&self) -> Backup<'_> {
+        Backup::Nothing("messages are not stored")
+    }
+
+    async fn alarms(&self, _: &Host) -> Vec<Alarm> {
+        Vec::new()
+    }
+
+    async fn facts(&self, _: &Host, facts: &mut Facts) {
+        let stats = self.stats();
+        if stats.published > 0 || stats.subscriptions > 0 {
+            facts.used(PubSubCapability::NAME);
+        }
+        #[cfg(feature = "cluster")]
+        for subscription in self.subscriptions(usize::MAX) {
+            use purlin_host::measure::{keep_worst, shortened};
+            let item = (shortened(subscription.pattern.as_str()), subscription.lagged);
+            keep_worst(facts.node.lost_messages.get_or_insert_default(), item, |item| item.1);
+        }
+    }
+
+    async fn refresh_metrics(&self, _: &Host) {}
+}

@@ -1,0 +1,99 @@
+//! Exports and restores the parts that capabilities declare.
+
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use futures_util::StreamExt as _;
+use purlin::{
+    Node,
+    host::{BackupError, Page},
+};
+use purlin_cluster::view::Selector;
+use purlin_core::{Advice, Outcome};
+use purlin_net::rpc::Method;
+
+use super::{export::partial_node, format::Record};
+use crate::problem::Problem;
+
+/// Returns the names of the member's capabilities that have a part. Older releases reject it.
+const PARTS: Method<(), Vec<String>> = Method::new("purlin.backup.parts");
+
+/// The timeout for replies from other nodes.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a capability may take for one page. It is below the client's limit for a batch.
+const PAGE_WITHIN: Duration = Duration::from_secs(60);
+
+/// Registers the RPC handler that reports this node's parts to other nodes.
+pub(crate) fn register_rpc(node: &Node) {
+    let names: Vec<_> =
+        node.host().backup_parts().iter().map(|(name, _)| (*name).to_owned()).collect();
+    if let Err(error) = node.rpc().serve(PARTS, move |_, ()| std::future::ready(Ok(names.clone())))
+    {
+        tracing::debug!(%error, "the backup RPC is already registered");
+    }
+}
+
+/// Copies all parts. Refuses if another member has a part that this node would leave out.
+pub(super) async fn export(node: &Node) -> Result<Vec<Record>, Problem> {
+    let parts = node.host().backup_parts();
+    for (member, reply) in node.rpc().multi_call(&Selector::all(), PARTS, &(), REPLY_TIMEOUT).await
+    {
+        let names = reply.unwrap_or_default();
+        if let Some(name) = names.iter().find(|name| !parts.iter().any(|(own, _)| own == name)) {
+            return Err(partial_node(
+                node,
+                &format!("lacks the capability {name} of {}", member.name),
+            ));
+        }
+    }
+    let mut records = Vec::new();
+    for (name, part) in parts {
+        let mut pages = part.export(node.host());
+        while let Some(page) = in_time(async { pages.next().await.transpose() })
+            .await
+            .map_err(|error| problem(node, name, &error))?
+        {
+            let (capability, version) = (name.to_owned(), page.version);
+            records.push(Record::Part { capability, version, bytes: page.bytes.into() });
+        }
+    }
+    Ok(records)
+}
+
+/// Restores one page. Returns a refusal as text, so that the rest of the backup is restored.
+pub(super) async fn restore(
+    node: &Node,
+    name: &str,
+    page: Page,
+) -> Result<Option<String>, Problem> {
+    let Some((_, part)) = node.host().backup_parts().into_iter().find(|(own, _)| *own == name)
+    else {
+        let node = &node.id().name;
+        return Ok(Some(format!(
+            "{node} lacks this capability: restore through a node that has it"
+        )));
+    };
+    match in_time(part.restore(node.host(), page)).await {
+        Ok(()) => Ok(None),
+        Err(BackupError::Refused(reason)) => Ok(Some(reason)),
+        Err(error) => Err(problem(node, name, &error)),
+    }
+}
+
+async fn in_time<T>(step: impl Future<Output = Result<T, BackupError>>) -> Result<T, BackupError> {
+    let late = |_| Err(BackupError::Unavailable(format!("a page took more than {PAGE_WITHIN:?}")));
+    tokio::time::timeout(PAGE_WITHIN, step).await.unwrap_or_else(late)
+}
+
+fn problem(node: &Node, name: &str, error: &BackupError) -> Problem {
+    let (status, advice) = match error {
+        BackupError::PartialNode(_) => {
+            return partial_node(node, &format!("has only some data of {name} ({error})"));
+        }
+        BackupError::Unavailable(_) => (StatusCode::SERVICE_UNAVAILABLE, Advice::Retry),
+        _ => (StatusCode::CONFLICT, Advice::GiveUp),
+    };
+    let title = "A capability cannot copy its data";
+    Problem::new(status, "part_failed", title, format!("{name}: {error}"))
+        .with_outcome(Outcome::NotDone, &advice)
+}

@@ -1,0 +1,107 @@
+//! `work.file` and `work.publish_endings` as a capability of a node.
+
+use std::sync::Arc;
+
+use purlin_host::{
+    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    config::{ConfigError, KeySpec, Problem, Settings},
+};
+use purlin_programs::{ExecHost, GuardCommand, LogLimits, Logs};
+use purlin_pubsub::PubSubCapability;
+use purlin_work::{WorkCapability, WorkSection, WorkStore};
+
+use crate::{WorkFile, publish_endings};
+
+/// The capability that runs the jobs of `work.file`. Its keys belong to the `[work]` section.
+#[derive(Debug, Default)]
+pub struct ExternalCapability {
+    file: Option<WorkFile>,
+}
+
+/// Has no state: its tasks start and stop with the job service.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ExternalService;
+
+impl Capability for ExternalCapability {
+    const NAME: &str = "work-external";
+    const KEYS: &[KeySpec] = &[];
+    const METRICS: &[Metric] = &[];
+    const METHODS: &[(&str, Grant)] = &[];
+    const AFTER: &[&str] = &[PubSubCapability::NAME, WorkCapability::NAME];
+
+    type Config = WorkSection;
+    type Service = ExternalService;
+
+    fn configure(settings: &Settings, _: &mut Vec<Problem>) -> WorkSection {
+        purlin_host::node::config_of::<WorkCapability>(settings)
+    }
+
+    fn check(settings: &Settings, section: &WorkSection) -> Vec<Problem> {
+        load(settings, section).err().into_iter().collect()
+    }
+
+    fn prepare(&mut self, host: &Host, section: &WorkSection) -> Result<(), BoxError> {
+        self.file = load(&host.settings(), section).map_err(ConfigError::from)?;
+        Ok(())
+    }
+
+    async fn start(self, host: &Host, section: WorkSection) -> Result<ExternalService, BoxError> {
+        let (work, store, tasks) = host.get::<WorkCapability>()?.parts();
+        let (pubsub, settings) = (host.get::<PubSubCapability>()?, host.settings());
+        if section.publish_endings {
+            tasks.add(publish_endings(work, pubsub, store != WorkStore::Embedded));
+        }
+        let Some(file) = self.file else { return Ok(ExternalService) };
+        let mut runner = crate::Host::new(work.clone(), pubsub.clone());
+        if file.has_commands() {
+            let exec = ExecHost {
+                node: host.id().clone(),
+                clock: Arc::clone(host.clock()),
+                guard: GuardCommand::this_program()?,
+                logs: Logs::new(LogLimits::default(), None, Arc::clone(host.clock())),
+                cgroup: settings.path("exec.cgroup"),
+                url: host.http_url(),
+                turns: None,
+            };
+            runner = runner.commands(exec, section.lease);
+        }
+        let served = file.serve(runner).map_err(|error| settings.problem("work.file", error));
+        tasks.add(served.map_err(ConfigError::from)?);
+        tasks.start();
+        Ok(ExternalService)
+    }
+}
+
+fn load(settings: &Settings, section: &WorkSection) -> Result<Option<WorkFile>, Problem> {
+    let Some(path) = &section.file else { return Ok(None) };
+    let file = WorkFile::load(path).map_err(|why| settings.problem("work.file", why))?;
+    if file.has_commands() && !settings.switch("exec.enabled") {
+        return Err(settings.problem("work.file", "defines commands: set exec.enabled = true"));
+    }
+    if let Some(kind) = file.encrypted_kinds().first().filter(|_| section.key_file.is_none()) {
+        let text = format!("encrypts the arguments of jobs.{kind}: set work.key_file");
+        return Err(settings.problem("work.file", text));
+    }
+    Ok(Some(file))
+}
+
+impl Service for ExternalService {
+    async fn stop(&self, _: &Host, _: StopPhase) {}
+
+    async fn may_drain(&self, _: &Host) -> Result<(), Objection> {
+        Ok(())
+    }
+
+    fn backup(&self) -> Backup<'_> {
+        Backup::Nothing("its jobs are in the job store")
+    }
+
+    async fn alarms(&self, _: &Host) -> Vec<Alarm> {
+        Vec::new()
+    }
+
+    async fn facts(&self, _: &Host, _: &mut Facts) {}
+
+    async fn refresh_metrics(&self, _: &Host) {}
+}

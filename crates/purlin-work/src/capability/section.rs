@@ -1,0 +1,86 @@
+//! The `[work]` section, and the files that it names.
+
+use std::{path::PathBuf, time::Duration};
+
+use purlin_host::config::{Problem, Settings};
+
+use super::{STORE, WorkStore};
+use crate::Keys;
+#[cfg(feature = "postgres")]
+use crate::store::DatabaseUrl;
+
+/// The `[work]` section: jobs, cron and workflows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WorkSection {
+    /// Where jobs are stored. The value `auto` is already resolved.
+    pub store: WorkStore,
+    /// How long a node keeps its running jobs without a heartbeat.
+    pub lease: Duration,
+    /// The TOML file that defines commands and HTTP calls as jobs and workflows.
+    pub file: Option<PathBuf>,
+    /// The file with the URL of the database of [`WorkStore::Postgres`].
+    pub postgres_url_file: Option<PathBuf>,
+    /// The file with the URL of the database whose outbox this node drains.
+    pub outbox_url_file: Option<PathBuf>,
+    /// The file with the keys for encrypted arguments.
+    pub key_file: Option<PathBuf>,
+    /// How long ended jobs are kept. `None` keeps the store's setting.
+    pub retention: Option<Duration>,
+    /// The directory to which ended jobs are written before they are deleted.
+    pub archive_dir: Option<PathBuf>,
+    /// The size of the archive above which its oldest files are deleted.
+    pub archive_bytes_max: u64,
+    /// The most stored jobs. `None` keeps the store's setting.
+    pub jobs_max: Option<u64>,
+    /// The most memory for stored jobs. `None` keeps the store's setting.
+    pub bytes_max: Option<u64>,
+    /// Bytes of commands between two snapshots of the embedded store.
+    pub snapshot_every_bytes: u64,
+    /// Whether this node publishes a message for each job that ends.
+    pub publish_endings: bool,
+}
+
+pub(super) fn read(settings: &Settings, problems: &mut Vec<Problem>) -> WorkSection {
+    let optional_count = |key| settings.is_set(key).then(|| settings.count(key) as u64);
+    WorkSection {
+        store: STORE.choose(settings, problems),
+        lease: settings.duration("work.lease"),
+        file: settings.path("work.file"),
+        postgres_url_file: settings.path("work.postgres_url_file"),
+        outbox_url_file: settings.path("work.outbox_url_file"),
+        key_file: settings.path("work.key_file"),
+        retention: settings.is_set("work.retention").then(|| settings.duration("work.retention")),
+        archive_dir: settings.path("work.archive_dir"),
+        archive_bytes_max: settings.count("work.archive_bytes_max") as u64,
+        jobs_max: optional_count("work.jobs_max"),
+        bytes_max: optional_count("work.bytes_max"),
+        snapshot_every_bytes: settings.count("work.snapshot_every_bytes") as u64,
+        publish_endings: settings.switch("work.publish_endings"),
+    }
+}
+
+/// The contents of the files that the section names.
+#[derive(Default)]
+pub(super) struct WorkFiles {
+    pub(super) keys: Keys,
+    #[cfg(feature = "postgres")]
+    pub(super) postgres_url: Option<DatabaseUrl>,
+    /// The database of the store, unless another is set.
+    #[cfg(feature = "postgres")]
+    pub(super) outbox_url: Option<DatabaseUrl>,
+}
+
+pub(super) fn files(settings: &Settings) -> Result<WorkFiles, Problem> {
+    let mut files = WorkFiles::default();
+    if let Some(text) = settings.secret("work.key_file")? {
+        files.keys = Keys::parse(&text).map_err(|why| settings.problem("work.key_file", why))?;
+    }
+    #[cfg(feature = "postgres")]
+    {
+        files.postgres_url = DatabaseUrl::from_settings(settings, "work.postgres_url_file")?;
+        let own = DatabaseUrl::from_settings(settings, "work.outbox_url_file")?;
+        files.outbox_url = own.or_else(|| files.postgres_url.clone());
+    }
+    Ok(files)
+}

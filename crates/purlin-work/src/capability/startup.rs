@@ -1,0 +1,132 @@
+//! The task of a started job service: it opens the store and runs what the settings ask for.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::BoxFuture;
+use purlin_backend::{Founders, Record, wait_after};
+use purlin_core::Clock;
+use purlin_host::DataDir;
+use tokio::time::sleep;
+
+use super::{DeferredStore, WorkSection, WorkStore};
+use crate::{
+    Work, WorkError,
+    engine::{Command, Query, QueryResult},
+    store::{EmbeddedConfig, EmbeddedStore, Store, StoreError},
+};
+
+/// The subdirectory of the data dir that holds the embedded store.
+const EMBEDDED_DIR: &str = "work";
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+type Task = BoxFuture<'static, ()>;
+
+/// The running outbox, or why it has not started.
+#[cfg(feature = "postgres")]
+pub(super) type OutboxState = parking_lot::Mutex<Option<Result<crate::outbox::Outbox, StoreError>>>;
+
+pub(super) struct Startup {
+    pub(super) section: WorkSection,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) data: Option<Arc<DataDir>>,
+    pub(super) work: Work,
+    pub(super) store: Arc<DeferredStore>,
+    pub(super) record: Record,
+    /// Set if the store is replicated.
+    #[cfg(feature = "replicated")]
+    pub(super) group: Option<Arc<purlin_backend::GroupManager>>,
+    #[cfg(feature = "postgres")]
+    pub(super) files: super::section::WorkFiles,
+    #[cfg(feature = "postgres")]
+    pub(super) outbox: Arc<OutboxState>,
+}
+
+impl Startup {
+    pub(super) fn run(mut self: Box<Self>) -> Task {
+        Box::pin(async move {
+            // Dropping the set aborts its tasks.
+            let mut tasks = tokio::task::JoinSet::new();
+            let mut last_error = None;
+            let (store, maintenance) = loop {
+                match self.open().await {
+                    Ok(opened) => break opened,
+                    Err(error) => {
+                        self.store.set_error(error.clone());
+                        wait_after("job store", error, &mut last_error).await;
+                    }
+                }
+            };
+            tracing::info!(store = store.name(), "opened the job store");
+            self.store.set_store(store);
+            self.work.activate();
+            if let Some(task) = maintenance {
+                tasks.spawn(task);
+            }
+            while set_capacity(&self.work, &self.section).await.is_err() {
+                sleep(RETRY_DELAY).await;
+            }
+            #[cfg(feature = "postgres")]
+            self.start_outbox().await;
+            while tasks.join_next().await.is_some() {}
+        })
+    }
+
+    /// Returns the store, and the task that maintains it.
+    async fn open(&mut self) -> Result<(Box<dyn Store>, Option<Task>), StoreError> {
+        if self.record.founders.is_none() {
+            self.record.write(Founders::new()).await?;
+        }
+        #[cfg(feature = "replicated")]
+        if let Some(manager) = &self.group {
+            let group = manager.open(self.record.founders.get_or_insert_default()).await?;
+            let store = crate::store::ReplicatedStore::new(group.clone());
+            let maintenance = Arc::clone(manager).maintain(group, self.record.clone());
+            return Ok((Box::new(store), Some(Box::pin(maintenance))));
+        }
+        #[cfg(feature = "postgres")]
+        if let Some(url) = &self.files.postgres_url {
+            use crate::store::{PostgresConfig, PostgresStore};
+            return Ok((
+                Box::new(PostgresStore::open(PostgresConfig::at(url.clone())).await?),
+                None,
+            ));
+        }
+        assert_eq!(
+            self.section.store,
+            WorkStore::Embedded,
+            "the settings of other stores are checked"
+        );
+        let clock = Arc::clone(&self.clock);
+        let Some(data) = &self.data else {
+            tracing::warn!("this node has no data dir, so its jobs are lost when it stops");
+            return Ok((Box::new(EmbeddedStore::in_memory(clock)), None));
+        };
+        let mut config = EmbeddedConfig::new(data.path().join(EMBEDDED_DIR));
+        config.snapshot_every_bytes = self.section.snapshot_every_bytes;
+        Ok((Box::new(EmbeddedStore::open(config, Arc::clone(data.disk()), clock).await?), None))
+    }
+
+    #[cfg(feature = "postgres")]
+    async fn start_outbox(&mut self) {
+        let Some(url) = self.files.outbox_url.take() else { return };
+        let mut last_error = None;
+        loop {
+            let started = crate::outbox::Outbox::start_at(url.clone(), self.store.clone()).await;
+            let error = self.outbox.lock().insert(started).as_ref().err().cloned();
+            let Some(error) = error else { return };
+            wait_after("outbox", error, &mut last_error).await;
+        }
+    }
+}
+
+async fn set_capacity(work: &Work, section: &WorkSection) -> Result<(), WorkError> {
+    if section.jobs_max.or(section.bytes_max).is_some()
+        && let QueryResult::Status(status) = work.query(Query::Status).await?
+    {
+        let mut capacity = status.capacity;
+        capacity.jobs_max = section.jobs_max.unwrap_or(capacity.jobs_max);
+        capacity.bytes_max = section.bytes_max.unwrap_or(capacity.bytes_max);
+        work.execute(Command::Configure { capacity: Some(capacity), retention: None }).await?;
+    }
+    Ok(())
+}

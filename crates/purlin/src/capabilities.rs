@@ -1,0 +1,92 @@
+//! The one list of Purlin's own capabilities. Each declares everything else in its own crate.
+
+use purlin_host::{
+    Capability, Metric,
+    node::{Declaration, Registration},
+};
+
+/// In start order. In a simulation, this order determines the seed of each service, so add new
+/// capabilities at the end.
+pub(crate) const BUILT_IN: &[BuiltIn] = &[
+    #[cfg(feature = "pubsub")]
+    any_node::<purlin_pubsub::PubSubCapability>(),
+    #[cfg(feature = "discovery")]
+    cluster_node::<purlin_discovery::DiscoveryCapability>(),
+    #[cfg(feature = "health")]
+    cluster_node::<purlin_health::HealthCapability>(),
+    #[cfg(feature = "data")]
+    cluster_node::<purlin_replica::ReplicaCapability>(),
+    #[cfg(feature = "flags")]
+    cluster_node::<purlin_replica::FlagsCapability>(),
+    #[cfg(feature = "data")]
+    cluster_node::<purlin_replica::DataCapability>(),
+    #[cfg(feature = "cache")]
+    any_node::<purlin_cache::CacheCapability>(),
+    #[cfg(feature = "names")]
+    cluster_node::<purlin_names::NamesCapability>(),
+    #[cfg(feature = "supervisor")]
+    cluster_node::<purlin_supervisor::SupervisorCapability>(),
+    #[cfg(feature = "coordination")]
+    BuiltIn {
+        create: coordination,
+        ..cluster_node::<purlin_coordination::CoordinationCapability>()
+    },
+    #[cfg(feature = "programs")]
+    cluster_node::<purlin_programs::ProgramsCapability>(),
+    #[cfg(feature = "review")]
+    cluster_node::<purlin_reviewer::ReviewCapability>(),
+    #[cfg(feature = "work")]
+    any_node::<purlin_work::WorkCapability>(),
+    #[cfg(feature = "work-external")]
+    any_node::<purlin_work_external::ExternalCapability>(),
+    #[cfg(feature = "chaos")]
+    cluster_node::<purlin_chaos::ChaosCapability>(),
+];
+
+pub(crate) struct BuiltIn {
+    pub(crate) declaration: Declaration,
+    create: fn() -> Registration,
+    needs_cluster: bool,
+}
+
+#[allow(dead_code, reason = "the list depends on features")]
+const fn any_node<C: Capability + Default>() -> BuiltIn {
+    let create = || Registration::new(C::default());
+    BuiltIn { declaration: Declaration::of::<C>(), create, needs_cluster: false }
+}
+
+#[allow(dead_code, reason = "the list depends on features")]
+const fn cluster_node<C: Capability + Default>() -> BuiltIn {
+    BuiltIn { needs_cluster: true, ..any_node::<C>() }
+}
+
+#[cfg(feature = "coordination")]
+fn coordination() -> Registration {
+    Registration::new(purlin_coordination::CoordinationCapability::with_lasting(&[
+        #[cfg(feature = "work")]
+        purlin_work::store::ReplicatedStore::GROUP,
+    ]))
+}
+
+/// Lists the capabilities of one node. A value in `given` replaces an earlier one of its type.
+pub(crate) fn of_node(has_cluster: bool, given: Vec<Registration>) -> Vec<Registration> {
+    let built_in = BUILT_IN.iter().filter(|it| has_cluster || !it.needs_cluster);
+    let mut all: Vec<_> = built_in.map(|it| (it.create)()).collect();
+    for registration in given {
+        match all.iter_mut().find(|it| it.declaration.is(&registration.declaration)) {
+            Some(earlier) => *earlier = registration,
+            None => all.push(registration),
+        }
+    }
+    all
+}
+
+pub(crate) fn declarations() -> impl Iterator<Item = &'static Declaration> {
+    BUILT_IN.iter().map(|it| &it.declaration)
+}
+
+/// Lists the metrics of the compiled capabilities. For `purlin-server` only.
+#[doc(hidden)]
+pub fn built_in_metrics() -> impl Iterator<Item = Metric> {
+    declarations().flat_map(|it| it.metrics).copied()
+}
