@@ -234,7 +234,7 @@ impl JobService {
 
 #[cfg_attr(
     not(feature = "cluster"),
-    expect(unused_variables, reason = "drains and reviews need a cluster")
+    allow(unused_variables, reason = "drains and reviews need a cluster")
 )]
 impl Service for JobService {
     async fn stop(&self, _: &Host, phase: StopPhase) {

@@ -101,7 +101,7 @@ pub(crate) trait Running: Any + Send + Sync {
     fn may_drain<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Result<(), Objection>>;
     fn backup(&self) -> Backup<'_>;
     fn alarms<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Vec<Alarm>>;
-    #[cfg_attr(not(feature = "cluster"), expect(dead_code, reason = "reviews need a cluster"))]
+    #[cfg_attr(not(feature = "cluster"), allow(dead_code, reason = "reviews need a cluster"))]
     fn facts<'a>(&'a self, host: &'a Host, facts: &'a mut Facts) -> BoxFuture<'a, ()>;
     fn refresh_metrics<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, ()>;
 }
