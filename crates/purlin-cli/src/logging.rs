@@ -48,6 +48,8 @@ pub(crate) struct TraceGuard {
 #[cfg_attr(not(feature = "otel"), expect(unused_variables, reason = "only spans name the node"))]
 pub(crate) fn start(log: &LogSection, node: &str) -> Result<TraceGuard, Failure> {
     let filter = filter(log).map_err(|why| Failure::NotDone(format!("log.level {why}")))?;
+    // The filter already hides these, and `log.level` can show them.
+    purlin::consensus::show_engine_logs();
     let logs = fmt::layer().with_writer(std::io::stderr);
     let logs = match log.format {
         LogFormat::Json => logs.json().flatten_event(true).boxed(),

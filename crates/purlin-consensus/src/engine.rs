@@ -4,6 +4,7 @@
 //! - one log shared by all groups of a node ([`log`]), snapshot files ([`snapshots`]), and
 //!   snapshots triggered by bytes as well as entry count ([`compaction`]);
 //! - seeded randomness and deterministic wake-ups ([`runtime`]);
+//! - a filter for its logs ([`logs`]);
 //! - members identified by their log instead of their node, which detects a lost disk
 //!   ([`identity`]) or a disk restored from a stale copy ([`watermarks`]);
 //! - a restarted member does not vote until any leader lease it may have acknowledged has expired,
@@ -29,6 +30,7 @@
 //!   [`gate`] tracks. Keep the code that stops a leader without a quorum from sending.
 //! - A purge no longer overtakes a replication task. Delete the check of the first index in
 //!   `Log::limited_get_log_entries`.
+//! - It creates no histograms without its feature `runtime-stats`. Delete `patches/base2histogram`.
 //! - Its idle groups are cheaper. Measure a thousand groups without [`quiet`] before deleting it.
 //! - It answers heartbeats early, installs a queued snapshot before applying entries, and refuses a
 //!   membership change until the leader's first entry is committed. Delete `Engine::append` (except
@@ -46,6 +48,7 @@ pub(crate) mod identity;
 mod inbox;
 mod leadership;
 mod log;
+pub(crate) mod logs;
 mod low_priority;
 mod machine;
 mod members;
@@ -102,6 +105,7 @@ use self::{
     confirm::{Rounds, VoteAndLogBounds},
     gate::LeaderGate,
     log::Log,
+    logs::{DropWithoutLogs, without_logs},
     low_priority::{PendingProposals, WAITERS_MAX},
     machine::{AppliedState, Machine},
     network::Network,
@@ -212,7 +216,7 @@ struct Inner {
     /// Whether this member once had a log that was discarded.
     was_discarded: bool,
     config: EngineConfig,
-    raft: Raft<Types, Machine>,
+    raft: DropWithoutLogs<Raft<Types, Machine>>,
     rpc: MembersRpc,
     clock: Arc<dyn Clock>,
     applied: Arc<AppliedState>,
@@ -333,7 +337,8 @@ impl Engine {
         };
         let state = Machine::new(Arc::clone(&applied), snapshots.clone());
         let start = Raft::new(id, engine, network, log, state);
-        let raft = seeded(seed, start).await.map_err(io::Error::other)?;
+        let raft = seeded(seed, without_logs(start)).await.map_err(io::Error::other)?;
+        let raft = DropWithoutLogs::new(raft);
         gate.watch(raft.metrics());
         if let Some(until) = abstain_until {
             let (raft, recovery_state) = (raft.clone(), Arc::clone(&recovery_state));
@@ -398,7 +403,7 @@ impl Engine {
     pub(crate) async fn begin(&self, voters: &BTreeMap<NodeName, u64>) -> Result<(), ProposeError> {
         let members: BTreeMap<u64, MemberNode> =
             voters.iter().map(|(name, id)| (*id, MemberNode(name.clone()))).collect();
-        match self.0.raft.initialize(members).await {
+        match without_logs(self.0.raft.initialize(members)).await {
             // An API error means that this member has entries or a vote, which take precedence.
             Ok(()) | Err(RaftError::APIError(_)) => Ok(()),
             Err(RaftError::Fatal(_)) => Err(ProposeError::Stopped),
@@ -670,7 +675,7 @@ impl Engine {
     /// Stops the group on this node and keeps its log.
     pub(crate) async fn stop(&self) {
         // An error is a task panic, which has already been reported.
-        drop(self.0.raft.shutdown().await);
+        drop(without_logs(self.0.raft.shutdown()).await);
         self.0.rounds.end();
         self.0.log.lock().take();
     }

@@ -43,6 +43,7 @@ mod quiet;
 pub mod replay;
 pub mod snapshot;
 
+pub use engine::logs::show_engine_logs;
 pub use erased::ErasedMachine;
 pub use error::{CommandError, ReadError};
 pub use group::{Committed, Group, GroupStatus, ReadResult, Role};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::{Request, Response};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
-    client::legacy::{self, connect::HttpConnector},
+    client::legacy,
     rt::{TokioExecutor, TokioTimer},
 };
 use rustls::ClientConfig;
@@ -17,6 +17,7 @@ use rustls::ClientConfig;
 use crate::{
     body::Body,
     error::{Error, cause},
+    proxy::Connector,
     tls::{self, Tls, TlsError},
     upload::Upload,
 };
@@ -24,15 +25,12 @@ use crate::{
 /// Shorter than that of common servers. A request on a closing connection has an unknown outcome.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// The idle time after which the kernel checks that the server of a long response still exists.
-const KEEPALIVE: Duration = Duration::from_secs(15);
-
-type Pool = legacy::Client<HttpsConnector<HttpConnector>, Upload>;
+type Pool = legacy::Client<HttpsConnector<Connector>, Upload>;
 
 /// A client for `http://` and `https://` URLs. Clones share their connections.
 #[derive(Debug, Clone)]
 pub struct Client {
-    connect_within: Duration,
+    connector: Connector,
     plain: Pool,
     /// Empty until the first HTTPS request, because reading the system's authorities is slow.
     encrypted: Arc<OnceLock<Pool>>,
@@ -43,8 +41,7 @@ impl Client {
     /// open a TCP connection.
     #[must_use]
     pub fn new(connect_within: Duration) -> Self {
-        let plain = pool(tls::untrusting(), connect_within);
-        Self { connect_within, plain, encrypted: Arc::default() }
+        Self::with_connector(Connector::from_env(connect_within), None)
     }
 
     /// Creates a client with the certificates of `tls`, which are read now.
@@ -55,8 +52,12 @@ impl Client {
         if *tls == Tls::default() {
             return Ok(Self::new(connect_within));
         }
-        let encrypted = Arc::new(OnceLock::from(pool(tls.load()?, connect_within)));
-        Ok(Self { encrypted, ..Self::new(connect_within) })
+        Ok(Self::with_connector(Connector::from_env(connect_within), Some(tls.load()?)))
+    }
+
+    pub(crate) fn with_connector(connector: Connector, tls: Option<ClientConfig>) -> Self {
+        let encrypted = tls.map_or_else(OnceLock::new, |tls| pool(tls, &connector).into());
+        Self { plain: pool(tls::untrusting(), &connector), encrypted: encrypted.into(), connector }
     }
 
     /// Sends `request` and waits for the head of the response. Every status counts as a response.
@@ -73,7 +74,7 @@ impl Client {
         let pool = match request.uri().scheme_str() {
             Some("https") => self.encrypted.get_or_init(|| {
                 let system = Tls::default().load().expect("the default names no file");
-                pool(system, self.connect_within)
+                pool(system, &self.connector)
             }),
             _ => &self.plain,
         };
@@ -87,17 +88,12 @@ impl Client {
     }
 }
 
-fn pool(tls: ClientConfig, connect_within: Duration) -> Pool {
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_nodelay(true);
-    tcp.set_keepalive(Some(KEEPALIVE));
-    tcp.set_connect_timeout(Some(connect_within));
+fn pool(tls: ClientConfig, tcp: &Connector) -> Pool {
     let connector = HttpsConnectorBuilder::new().with_tls_config(tls);
     legacy::Client::builder(TokioExecutor::new())
         .pool_timer(TokioTimer::new())
         .pool_idle_timeout(IDLE_TIMEOUT)
-        .build(connector.https_or_http().enable_http1().wrap_connector(tcp))
+        .build(connector.https_or_http().enable_http1().wrap_connector(tcp.clone()))
 }
 
 #[cfg(test)]

@@ -154,8 +154,8 @@ impl Engine {
                 let is_behind = vote_request.last_log_id < self.last_log();
                 poll_then_spawn(async move {
                     let response = match is_pre_vote {
-                        true => engine.0.raft.pre_vote(vote_request).await,
-                        false => engine.0.raft.vote(vote_request).await,
+                        true => super::without_logs(engine.0.raft.pre_vote(vote_request)).await,
+                        false => super::without_logs(engine.0.raft.vote(vote_request)).await,
                     };
                     match response {
                         Ok(response) => {
@@ -172,7 +172,8 @@ impl Engine {
                 let transfer = take!(wire::take_transfer(body));
                 self.wake();
                 poll_then_spawn(async move {
-                    match engine.0.raft.handle_transfer_leader(transfer).await {
+                    match super::without_logs(engine.0.raft.handle_transfer_leader(transfer)).await
+                    {
                         Ok(_) => reply(responder, |_| {}),
                         Err(_) => stopped(responder),
                     }
@@ -318,7 +319,8 @@ impl Engine {
         self.0.snapshot_write_failure.lock().take();
         let snapshot = machine::Snapshot { meta, snapshot: stored.bytes };
         let in_flight = self.0.appends.begin();
-        let installed = self.0.raft.install_full_snapshot(vote, snapshot).await;
+        let installed =
+            super::without_logs(self.0.raft.install_full_snapshot(vote, snapshot)).await;
         drop(in_flight);
         if installed.as_ref().is_ok_and(|response| response.vote == vote) {
             self.0.appends.confirm(vote, last);

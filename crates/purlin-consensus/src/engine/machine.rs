@@ -256,7 +256,7 @@ impl Machine {
                     bytes += body.len() as u64;
                     let at =
                         Position { group: self.applied.group, index: id.index, term: term_of(&id) };
-                    match state.machine.apply(at, &body) {
+                    match super::logs::with_logs(|| state.machine.apply(at, &body)) {
                         Ok(applied) => {
                             has_issued |= !applied.effects.is_empty();
                             has_ended |= applied.is_last;

@@ -112,7 +112,8 @@ impl Engine {
         let retain = !matches!(change, ChangeMembers::RemoveNodes(_));
         let committed_leader_id = CommittedLeaderId::new(term);
         let leads = Precondition::CommittedLeaderId { committed_leader_id };
-        let done = self.0.raft.change_membership_if(change, retain, [leads]).await?;
+        let done =
+            super::without_logs(self.0.raft.change_membership_if(change, retain, [leads])).await?;
         // openraft can reply before it updates its metrics, from which the next change starts.
         let mut metrics = self.0.raft.metrics();
         while *metrics.borrow_and_update().membership_config.log_id() < Some(done.log_id) {

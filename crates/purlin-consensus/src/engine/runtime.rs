@@ -81,7 +81,7 @@ impl AsyncRuntime for Runtime {
         T: Future + Send + 'static,
         T::Output: Send + 'static,
     {
-        tokio::spawn(seeded(draw(), future))
+        tokio::spawn(seeded(draw(), super::without_logs(future)))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

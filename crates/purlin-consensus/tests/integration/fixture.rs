@@ -76,6 +76,7 @@ impl Machine for Adder {
         if LAGS.load(Ordering::SeqCst) == self.instance || add.to == "slow" {
             std::thread::sleep(Duration::from_millis(2));
         }
+        tracing::info_span!("apply").in_scope(|| tracing::info!("added"));
         self.seen.push(add.by);
         let sum = self.sums.entry(add.to).or_default();
         *sum += add.by;

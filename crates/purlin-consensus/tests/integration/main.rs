@@ -4,6 +4,7 @@
 mod commands;
 mod disks;
 mod fixture;
+mod logs;
 mod members;
 mod quiet;
 mod upgrade;
