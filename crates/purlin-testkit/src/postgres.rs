@@ -4,7 +4,7 @@ use std::{
     env, fs,
     net::SocketAddr,
     os::unix::{
-        fs::{MetadataExt as _, chown},
+        fs::{MetadataExt as _, PermissionsExt as _, chown},
         process::CommandExt as _,
     },
     path::{Path, PathBuf},
@@ -113,6 +113,35 @@ impl TestPostgres {
         let command_line = format!("{} {user} pool.ini", debian.unwrap_or("pgbouncer"));
         let pooler = TestServer::start(dir, address, command_line).await;
         Some((pooler, format!("postgres://purlin:{password}@{address}/postgres")))
+    }
+
+    /// Restarts the server with a certificate for `name`, and makes it refuse unencrypted clients.
+    /// Returns the file of the self-signed certificate.
+    pub async fn require_tls(&mut self, name: &str) -> PathBuf {
+        let identity = rcgen::generate_simple_self_signed([name.to_owned()]).expect("it is a name");
+        let files = [
+            ("server.crt", identity.cert.pem()),
+            ("server.key", identity.signing_key.serialize_pem()),
+            ("pg_hba.conf", "hostssl all all all password".to_owned()),
+            ("postgresql.auto.conf", "ssl = on".to_owned()),
+        ];
+        let data = self.dir.path().join("data");
+        for (name, text) in files {
+            let path = data.join(name);
+            fs::write(&path, text).expect("the directory is writable");
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("the file exists");
+            if self.is_root {
+                chown(&path, Some(NOBODY), Some(NOBODY)).expect("root may change owners");
+            }
+        }
+        self.restart().await;
+        data.join("server.crt")
+    }
+
+    /// Returns the address for clients.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.address
     }
 
     /// Stops the server abruptly, so that its next start runs crash recovery.

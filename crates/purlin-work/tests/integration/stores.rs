@@ -7,6 +7,7 @@ mod outbox;
 mod pooler;
 mod postgres;
 mod replicated;
+mod tls;
 
 use std::sync::Arc;
 
