@@ -170,6 +170,9 @@ pub fn worker(options: TokenStream, block: TokenStream) -> TokenStream {
 /// - `name = "checkout"`: the kind.
 /// - `version = EXPR`: text that is hashed with the block and the package's version to identify the
 ///   code. Change it if a deploy changes only types or functions outside the block.
+/// - `pin = EXPR`: the name of this release. Its workflows run only on nodes of the same release.
+/// - `signals = [Approval, Refusal]`: the only types that `signal` sends and receives. `start` and
+///   `find` then return a `TypedHandle`.
 /// - `queue`, `at_once`, `priority`, `tag`, `encrypted`, `limit`, `rate`, `per` and `crate`: as for
 ///   [`macro@worker`].
 ///

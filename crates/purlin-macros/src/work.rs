@@ -52,7 +52,7 @@ pub(crate) const WORKER: Macro = Macro {
 pub(crate) const WORKFLOW: Macro = Macro {
     attribute: (
         "workflow",
-        "name version queue at_once priority tag encrypted limit rate per crate",
+        "name version pin signals queue at_once priority tag encrypted limit rate per crate",
     ),
     roles: &[
         ("run", ""),

@@ -163,6 +163,9 @@ impl Engine {
             Command::Enqueue { jobs, .. } => self.enqueue(jobs),
             Command::EnqueueBatch { jobs, callbacks, .. } => self.enqueue_batch(jobs, callbacks),
             Command::Import { source, sequence, jobs } => self.import(source, sequence, jobs),
+            Command::ImportRows { source, sequence, rows } => {
+                self.import_rows(&source, sequence, rows)
+            }
             Command::Register(spec) => self.register(spec),
             Command::Leave { runner } => Ok(self.leave(&runner)),
             Command::Claim { runner, number, max } => self.claim(&runner, number, max),
@@ -179,6 +182,7 @@ impl Engine {
             Command::MarkUnfit { version, jobs } => self.mark_unfit(version, jobs),
             Command::Fork { id, from, .. } => self.fork(id, from.as_deref()),
             Command::Resolve { id, entries, .. } => self.resolve(id, entries),
+            Command::Wake { id, token, entries } => self.wake_workflow(id, token, entries),
             Command::Act { action, jobs, .. } => self.act(action, jobs),
             Command::ChangeQueue { queue, changes } => self.change_queue(&queue, changes),
             Command::PutCron { cron, next_at } => self.put_cron(*cron, next_at),

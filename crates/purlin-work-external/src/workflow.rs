@@ -24,6 +24,8 @@ const REPORT_WITHIN: Duration = Duration::from_secs(5);
 pub(crate) struct Definition {
     pub(crate) name: String,
     pub(crate) queue: Option<String>,
+    /// The release to which new workflows are pinned.
+    pin: Option<String>,
     /// The TOML of the definition, so that each edit is a new version.
     version: String,
     steps: Vec<(String, StepKind)>,
@@ -38,7 +40,7 @@ enum StepKind {
 
 impl Definition {
     pub(crate) fn parse(name: &str, table: &Table<'_>, dir: &Path) -> Parsed<Arc<Self>> {
-        table.allow(&[&["queue", "steps"]])?;
+        table.allow(&[&["queue", "pin", "steps"]])?;
         let (mut scope, mut steps) = (action::SCOPE.map(String::from).to_vec(), Vec::new());
         let mut follows_pivot = false;
         for step in table.tables("steps")? {
@@ -58,7 +60,8 @@ impl Definition {
             return Err(table.error("steps", &"a workflow needs at least one step"));
         }
         let (queue, version) = (table.name("queue")?.map(str::to_owned), table.entries.to_string());
-        let definition = Arc::new(Self { name: name.to_owned(), queue, version, steps });
+        let pin = table.text("pin")?.map(str::to_owned);
+        let definition = Arc::new(Self { name: name.to_owned(), queue, pin, version, steps });
         let workflow = definition.workflow(&Arc::default());
         workflow.check().map_err(|error| table.error("", &error))?;
         Ok(definition)
@@ -87,6 +90,9 @@ impl Definition {
         let mut workflow = Workflow::new(&self.name, run).version(&self.version);
         if let Some(queue) = &self.queue {
             workflow = workflow.queue(queue);
+        }
+        if let Some(release) = &self.pin {
+            workflow = workflow.pin(release);
         }
         let handler = |action: &Arc<Action>, root: &'static str| {
             let (action, runners) = (Arc::clone(action), Arc::clone(runners));
@@ -213,17 +219,11 @@ async fn run_step(
 }
 
 async fn until_stop(action: &Action, step: &Step) -> StopReason {
-    let released = async {
-        step.job().cancelled().await;
-        if step.job().cancel_requested() {
-            pending::<()>().await;
-        }
-    };
     // Only the timeout interrupts a call, because its response shows whether it needs an undo.
     tokio::select! {
         biased;
         () = step.cancelled(), if action.is_command() => StopReason::Cancelled,
-        () = released, if action.is_command() => StopReason::Released,
+        () = step.interrupted(), if action.is_command() => StopReason::Released,
         () = tokio::time::sleep(action.timeout) => StopReason::TimedOut,
     }
 }

@@ -23,7 +23,9 @@ struct Context {
     work: Work,
     claimed: JobDetail,
     decrypted: Result<Option<String>, String>,
+    /// A child of `interrupted`. A cancelled workflow keeps running, so only this one fires for it.
     cancelled: CancellationToken,
+    interrupted: CancellationToken,
     cancel_requested: AtomicBool,
     observes_cancellation: AtomicBool,
 }
@@ -169,9 +171,11 @@ impl Job {
     }
 
     pub(crate) fn new(work: Work, claimed: JobDetail) -> Self {
+        let interrupted = CancellationToken::new();
         Self(Arc::new(Context {
             decrypted: work.open(&claimed.job.kind, &claimed.job.args),
-            cancelled: CancellationToken::new(),
+            cancelled: interrupted.child_token(),
+            interrupted,
             cancel_requested: claimed.job.cancel_requested.into(),
             observes_cancellation: false.into(),
             work,
@@ -197,12 +201,18 @@ impl Job {
 
     pub(crate) fn set_cancel_requested(&self) {
         self.0.cancel_requested.store(true, Ordering::Release);
-        self.interrupt();
+        self.0.cancelled.cancel();
+    }
+
+    /// Completes when the runner is about to drop the handler, and asks for the time to return.
+    pub(crate) async fn interrupted(&self) {
+        self.0.observes_cancellation.store(true, Ordering::Relaxed);
+        self.0.interrupted.cancelled().await;
     }
 
     /// Completes [`Job::cancelled`]. Returns whether the handler observes it.
     pub(crate) fn interrupt(&self) -> bool {
-        self.0.cancelled.cancel();
+        self.0.interrupted.cancel();
         self.0.observes_cancellation.load(Ordering::Relaxed)
     }
 }

@@ -81,6 +81,10 @@ impl Kind {
         self.with(|options| options.rules.tags.push(tag.into()))
     }
 
+    pub(crate) fn tags(&self) -> &[String] {
+        &self.0.rules.tags
+    }
+
     /// Encrypts the arguments with the node's [`Keys`](crate::Keys).
     ///
     /// Results, errors, metadata and the [`per`](Self::per) argument stay readable. Unique

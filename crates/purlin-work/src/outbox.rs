@@ -12,9 +12,13 @@
 //!
 //! # Guarantees
 //! Each committed row is enqueued exactly once, however long a node or the database is down. One
-//! table must feed only one store. If the database loses commits, as in a restore from a backup or
-//! a failover to an asynchronous standby, rows that were already moved are enqueued again. One node
-//! moves rows at a time. If that node hangs, another takes over within 35 seconds.
+//! table must feed only one store. One node moves rows at a time. If that node hangs, another
+//! takes over within 35 seconds.
+//!
+//! A failover to an asynchronous standby or a restore can bring back rows that were already moved.
+//! The embedded and replicated stores recognise them among their last 250,000 or so requests and
+//! rows, and enqueue an older row again. A PostgreSQL store on the same server goes back together
+//! with the outbox, but one on another server enqueues the rows again.
 //!
 //! The insert takes no lock that other transactions wait for. Nodes poll the table every 50 ms. On
 //! a node with [`Settings::outbox`](crate::Settings::outbox), a lookup or a signal by key finds a

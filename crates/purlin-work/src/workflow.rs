@@ -15,8 +15,10 @@
 //! - `journal` and `execution`: the pure core, which decides what runs next and how a claim ends
 //! - `run` and `driver`: the shell, which polls `run`, runs steps and stores the journal
 //! - `rehearsal`: the same core without the driver, and therefore without effects
-//! - `wake`: workflows that wait for a signal that new code lacks
+//! - `wake`: workflows that wait for a signal or a timer that new code lacks
+//! - `pin`: workflows that stay on the release that started them
 //! - `handle`: signals, queries and parked workflows
+//! - `signals`: the compile-time check of a workflow's signals
 
 mod call;
 mod definition;
@@ -25,8 +27,10 @@ mod execution;
 mod flow;
 mod handle;
 mod journal;
+mod pin;
 mod rehearsal;
 mod run;
+mod signals;
 mod step;
 mod wake;
 
@@ -41,6 +45,7 @@ pub use self::{
     flow::Flow,
     handle::{Resolution, WorkflowHandle, keyed},
     rehearsal::{Finding, Rehearsal, rehearse},
+    signals::{HasSignal, TypedHandle},
     step::Step,
 };
 use crate::{Job, Running, Work, WorkError, Worker};
@@ -72,30 +77,36 @@ impl Work {
     /// Rehearses the unfinished workflows of this kind, and then runs those that fit on this node.
     ///
     /// The others stay on nodes with another [version](Workflow::version). Without such a node they
-    /// are parked until one starts. A workflow that waits for other signals than this code is woken.
+    /// are parked until one starts. A workflow whose signal or `sleep` this code lacks is woken.
     ///
     /// # Errors
     /// [`WorkError::Invalid`] if names clash or an undo is missing. Safe to repeat after any error.
     pub async fn serve_workflow(&self, workflow: Workflow) -> Result<Rehearsal, WorkError> {
         workflow.validate().map_err(WorkError::Invalid)?;
-        let workflow = Arc::new(workflow);
+        let release = workflow.release().map(str::to_owned);
+        let workflow = Arc::new(release.as_deref().into_iter().fold(workflow, Workflow::version));
         // A changed type may leave the hash unchanged. Code that stops a workflow takes another
         // version, so that the old nodes are not excluded with it.
         let unfit = workflow.version.update(b"unfit");
         let nodes = Box::pin(self.serving_nodes(workflow.name())).await?;
-        let (rehearsal, stranded) = Box::pin(self.exclude_unfit(&workflow, unfit.finish())).await?;
-        let version = if rehearsal.stopped.is_empty() { workflow.version } else { unfit };
+        let (rehearsal, mut stranded) =
+            Box::pin(self.exclude_unfit(&workflow, unfit.finish())).await?;
+        let fits_all = rehearsal.stopped.is_empty() && rehearsal.pinned == 0;
+        let version = if fits_all { workflow.version } else { unfit }.finish();
         let served = Arc::clone(&workflow);
         let handler = move |job: Job| -> Running { Box::pin(driver::drive(served.clone(), job)) };
-        let kind = workflow.kind.clone().workflow().version(version.finish());
+        let kind = workflow.kind.clone().workflow().version(version);
         let mut worker = Worker::new();
         if let Some(limit) = workflow.at_once {
             worker =
                 worker.at_once(kind.to_spec().queue.as_deref().unwrap_or(DEFAULT_QUEUE), limit);
         }
         self.register(worker.handler(kind, Arc::new(handler))).await?;
-        Box::pin(self.wake(&stranded)).await?;
-        self.spawn(Box::pin(self.unowned().wake_after_deploys(Arc::downgrade(&workflow), nodes)));
+        Box::pin(self.wake_by_signal(&mut stranded)).await?;
+        let newest = (release.is_some() || rehearsal.pinned > 0).then_some(0);
+        let code = Arc::downgrade(&workflow);
+        let deploy = wake::Deploy { code, version, nodes, stranded, newest };
+        self.spawn(Box::pin(self.unowned().follow_deploy(deploy)));
         let mut registry = self.inner.workflows.0.lock();
         registry.retain(|other| other.name() != workflow.name());
         registry.push(workflow);

@@ -298,14 +298,15 @@ Prints the id of each copy. The originals do not change. Needs the token.")]
   purlin workflows resolve 42 done '{"id": 9}'   the same, with the step's result
   purlin workflows resolve 42 failed             the step had no effect
   purlin workflows resolve 42 abandon            discard it without further compensation
+  purlin workflows resolve 42 unpin              let nodes of any release continue it
 
-`abandon` also applies to a workflow that is waiting.
+`abandon` and `unpin` also apply to a workflow that is waiting.
 To try the step again instead, use `purlin jobs retry 42`. Needs the token."#)]
     Resolve {
         /// The workflow's id, or KIND:KEY
         id: String,
         /// The decision
-        #[arg(value_parser = ["done", "failed", "abandon"])]
+        #[arg(value_parser = ["done", "failed", "abandon", "unpin"])]
         action: String,
         /// With done: the step's result as JSON, or '-' for standard input
         #[arg(default_value = "null")]

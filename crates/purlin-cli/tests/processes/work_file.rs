@@ -64,6 +64,21 @@ fn jobs_and_steps_that_time_out_are_terminated_and_keep_their_output() {
     }
 }
 
+#[test]
+fn the_undo_of_a_cancelled_workflow_is_terminated_by_a_drain() {
+    let script = r#"trap "touch terminated; exit" TERM; touch undoing; sleep 1000 & wait"#;
+    let step = format!("name = 's', command = ['true'], undo.command = ['sh', '-c', '{script}']");
+    let cluster = start(&format!("workflows.w.steps = [{{{step}}}, {{signal = 'go'}}]"));
+    let user = &cluster.sandbox;
+    let wait_for = |file| wait_until(file, TIMEOUT, || user.path(file).exists().then_some(()));
+    user.wait_for_output("workflows start w", "");
+    user.wait_for_output("jobs why 1", "signal");
+    user.wait_for_output("jobs cancel 1", "");
+    wait_for("undoing");
+    user.wait_for_output("drain n1 --force --deadline 5s", "");
+    wait_for("terminated");
+}
+
 /// Starts one node with `text` as its work file, saved as Windows editors do.
 fn start(text: &str) -> Cluster {
     let sandbox = Sandbox::new();

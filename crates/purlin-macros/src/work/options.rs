@@ -61,6 +61,9 @@ impl Options {
             ("undo", Some(value)) if ident(value).is_none() => {
                 "needs the name of a method, as in `undo = release`"
             }
+            ("signals", Some(value)) if types(value).is_none() => {
+                "needs a list of type names, as in `signals = [Approval, Refusal]`"
+            }
             ("tries" | "limit", Some(value)) if number(value) == Some(0) => "must be at least 1",
             ("priority", Some(value)) if number(value) > Some(9) => "must be from 0 (first) to 9",
             _ => {
@@ -87,6 +90,10 @@ impl Options {
         ident(self.value("undo")?)
     }
 
+    pub(super) fn signals(&self) -> Option<Vec<&Path>> {
+        types(self.value("signals")?)
+    }
+
     pub(super) fn krate(&self) -> syn::Result<Option<TokenStream>> {
         let Some(value) = self.value("crate") else { return Ok(None) };
         Ok(Some(match text(value) {
@@ -104,7 +111,9 @@ impl Options {
     ) -> TokenStream {
         let call = |(name, value): &(Ident, Option<Expr>)| {
             let arguments = match (name.to_string().as_str(), value) {
-                ("queue" | "tries" | "backoff" | "priority" | "tag" | "limit", _) => quote!(#value),
+                ("queue" | "tries" | "backoff" | "priority" | "tag" | "limit" | "pin", _) => {
+                    quote!(#value)
+                }
                 ("encrypted" | "pivot" | "strict" | "by_key", _) => quote!(),
                 ("timeout", Some(value)) => duration(value)?,
                 ("rate", Some(value)) => rate(value)?,
@@ -163,6 +172,12 @@ fn number(value: &Expr) -> Option<u64> {
 fn ident(value: &Expr) -> Option<&Ident> {
     let Expr::Path(path) = ungroup(value) else { return None };
     path.path.get_ident()
+}
+
+fn types(value: &Expr) -> Option<Vec<&Path>> {
+    let Expr::Array(list) = ungroup(value) else { return None };
+    let path = |item| if let Expr::Path(it) = ungroup(item) { Some(&it.path) } else { None };
+    list.elems.iter().map(path).collect()
 }
 
 /// Returns the stored name of the argument that `value` names.

@@ -82,6 +82,16 @@ fn an_invalid_workflow_gives_one_error_with_the_remedy() {
 }
 
 #[test]
+fn signals_are_a_list_of_types_with_distinct_names() {
+    let block = format!("impl Shop {{ {RUN} }}").replace("BODY", "-> Result<(), E> {}");
+    for (list, expected) in [("Paid", "a list of type names"), ("[a::Go, b::Go]", "has this name")]
+    {
+        let options = format!("signals = {list}").parse().unwrap();
+        assert!(expand(&WORKFLOW, options, block.parse().unwrap()).to_string().contains(expected));
+    }
+}
+
+#[test]
 fn a_mistyped_duration_in_run_does_not_compile() {
     for call in [r#"flow.sleep("1 hour")"#, r#"flow.signal::<Go>().key(1).within("2w")"#] {
         let valid = r#"flow.sleep("1h30m"); flow.sleep("0s"); other.sleep("soon");"#;

@@ -24,6 +24,7 @@ pub(super) fn generate(block: &Block, errors: &mut Errors) -> TokenStream {
     let run = block.role("run").next();
     let definition = run.map(|run| definition(block, run, errors));
     let client = run.map(|run| client(block, run));
+    let signals = signals(block, errors);
     let flow_doc = format!("Calls the steps of `{}`, and stores their results.", block.name);
     let runs_doc = format!("Starts and finds the workflows of `{}`.", block.name);
     quote! {
@@ -48,6 +49,7 @@ pub(super) fn generate(block: &Block, errors: &mut Errors) -> TokenStream {
             }
 
             #(#steps)*
+            #signals
             #definition
             #client
         };
@@ -83,6 +85,32 @@ fn check(block: &Block, errors: &mut Errors) {
         };
         errors.add(name, format!("`{name}` {problem}"));
     }
+}
+
+/// Declares the signals, and hides `Flow::signal` behind a method that accepts only these.
+fn signals(block: &Block, errors: &mut Errors) -> Option<TokenStream> {
+    let types = block.options.signals()?;
+    let name = |path: &syn::Path| path.segments.last().map(|last| last.ident.clone());
+    for (position, path) in types.iter().enumerate() {
+        if types[..position].iter().any(|earlier| name(earlier) == name(path)) {
+            errors.add(path, "a signal is named after its type, and another signal has this name");
+        }
+    }
+    let (krate, vis, flow) = (&block.krate, block.visibility(), block.generated_name("Flow"));
+    Some(quote! {
+        #(impl #krate::workflow::HasSignal<#types> for #flow {})*
+
+        impl #flow {
+            /// Waits for one of the workflow's signals.
+            #vis fn signal<S: #krate::serde::de::DeserializeOwned>(&self)
+                -> #krate::workflow::Call<S, #krate::workflow::SignalCall>
+            where
+                Self: #krate::workflow::HasSignal<S>,
+            {
+                self.0.signal()
+            }
+        }
+    })
 }
 
 /// Generates a step's arguments and its method on the flow.
@@ -190,7 +218,13 @@ fn client(block: &Block, run: &Handler) -> TokenStream {
     // These must not clash with the arguments of `run`.
     let [key, parent] = ["key", "parent"].map(|name| Ident::new(name, Span::mixed_site()));
     let handle = quote!(#krate::workflow::WorkflowHandle);
-    let found = quote!(::core::result::Result<#handle<#output>, #krate::WorkError>);
+    let (flow, is_typed) = (block.generated_name("Flow"), block.options.signals().is_some());
+    let returned = match is_typed {
+        true => quote!(#krate::workflow::TypedHandle<#flow, #output>),
+        false => quote!(#handle<#output>),
+    };
+    let convert = is_typed.then(|| quote!(.map(::core::convert::From::from)));
+    let found = quote!(::core::result::Result<#returned, #krate::WorkError>);
     quote! {
         #define
 
@@ -203,7 +237,7 @@ fn client(block: &Block, run: &Handler) -> TokenStream {
             /// Starts a workflow, or returns the stored workflow that has the same key.
             #vis async fn start(&self, #key: impl ::core::fmt::Display, #parameters) -> #found {
                 let prepared = self.prepare(#key, #(#names),*);
-                #handle::start(prepared).await
+                #handle::start(prepared).await #convert
             }
 
             /// Prepares a start, to set options or to enqueue it in a transaction.
@@ -216,7 +250,7 @@ fn client(block: &Block, run: &Handler) -> TokenStream {
             /// Returns the workflow that was started with this key.
             #vis async fn find(&self, key: impl ::core::fmt::Display) -> #found {
                 let key = ::std::string::ToString::to_string(&key);
-                #handle::find(&self.0, #stored, &key).await
+                #handle::<#output>::find(&self.0, #stored, &key).await #convert
             }
 
             /// Runs the workflow as a child of another workflow.

@@ -114,7 +114,7 @@ pub(super) async fn fork(
 #[utoipa::path(
     post, path = "/v1/workflows/{id}/resolve", tag = "workflows", operation_id = "workflows_resolve", security(("token" = [])),
     params(("id" = String, Path, description = "The id, or `KIND:KEY`")),
-    request_body(content = Object, description = "`action`: `done` (the blocked step or compensation was done manually, with an optional `result`), `failed` (the step had no effect) or `abandon` (discard without further compensation)"),
+    request_body(content = Object, description = "`action`: `done` (the blocked step or compensation was done manually, with an optional `result`), `failed` (the step had no effect), `abandon` (discard without further compensation) or `unpin` (let any release continue it)"),
     responses((status = 200, body = WorkflowId), JobWriteErrors),
 )]
 pub(super) async fn resolve(
@@ -136,7 +136,9 @@ fn resolution(json: &str) -> Parsed<Resolution> {
         (Some("done"), result) => Ok(Resolution::Done(result.unwrap_or_default())),
         (Some("failed"), None) => Ok(Resolution::Failed),
         (Some("abandon"), None) => Ok(Resolution::Abandon),
-        _ => Err("action must be done, failed or abandon, and only done takes a result".to_owned()),
+        (Some("unpin"), None) => Ok(Resolution::Unpin),
+        _ => Err("action must be done, failed, abandon or unpin, and only done takes a result"
+            .to_owned()),
     }
 }
 
@@ -159,7 +161,8 @@ pub(super) async fn export(State(app): State<Arc<App>>, uri: Uri) -> Result<Resp
 ///
 /// `stopped` lists the workflows that the code cannot continue, and `changed` those whose steps
 /// differ. Each has `id`, `kind`, `reason`, and the step lists `stored` and `rehearsed`. `unchecked`
-/// counts the workflows for which this node lacks the code or the encryption key.
+/// counts the workflows for which this node lacks the code or the encryption key, and `pinned` those
+/// that are left to another release.
 #[utoipa::path(
     get, path = "/v1/workflows/check", tag = "workflows", operation_id = "workflows_check", security((), ("token" = [])),
     params(("kind" = Option<String>, Query)),

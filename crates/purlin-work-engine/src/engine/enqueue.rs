@@ -8,7 +8,7 @@ use super::{
     validate,
 };
 use crate::{
-    Capacity, Enqueued, JobId, JobState, NewJob, Refusal,
+    Capacity, Command, Enqueued, JobId, JobState, NewJob, Refusal,
     RefusalKind::{Conflict, Full, Invalid, NotFound},
     Reply,
     limits::{BATCH_KIND, DEFAULT_QUEUE, JOBS_PER_COMMAND_MAX, KEY_BYTES_MAX, TABLE_MAX},
@@ -69,6 +69,36 @@ impl Engine {
         sequence: u64,
         jobs: Vec<(u64, NewJob)>,
     ) -> Result<Reply> {
+        let enqueue = |job| Command::Enqueue { request: String::new(), jobs: vec![job] };
+        let rows = jobs.into_iter().map(|(row, job)| (row, enqueue(job))).collect();
+        self.import_set(source, sequence, rows)
+    }
+
+    pub(super) fn import_rows(
+        &mut self,
+        source: &str,
+        sequence: u64,
+        rows: Vec<(u64, i64, NewJob)>,
+    ) -> Result<Reply> {
+        let keyed = |(row, created_at, job)| {
+            let request = format!("{source}/{row}/{created_at}");
+            (row, Command::Enqueue { request, jobs: vec![job] })
+        };
+        let rows: Vec<_> = rows.into_iter().map(keyed).collect();
+        let newer = self.outboxes.iter().find(|it| it.source == source && it.sequence > sequence);
+        let Some(newer) = newer else { return self.import_set(source.to_owned(), sequence, rows) };
+        let refusal = Conflict.with("the row may have been enqueued earlier");
+        let unknown = rows.iter().filter(|(_, enqueue)| !self.requests.contains(enqueue));
+        let refused = unknown.map(|(row, _)| (*row, refusal.clone())).collect();
+        Ok(Reply::Imported { sequence: newer.sequence, refused })
+    }
+
+    fn import_set(
+        &mut self,
+        source: String,
+        sequence: u64,
+        jobs: Vec<(u64, Command)>,
+    ) -> Result<Reply> {
         validate::size("outbox name", &source, KEY_BYTES_MAX)?;
         validate::count("jobs in one request", jobs.len(), JOBS_PER_COMMAND_MAX)?;
         let at = self
@@ -83,7 +113,7 @@ impl Engine {
         if sequence > self.outboxes[at].sequence {
             let refused = jobs
                 .into_iter()
-                .filter_map(|(row, job)| Some((row, self.enqueue(vec![job]).err()?)));
+                .filter_map(|(row, enqueue)| Some((row, self.execute_once(enqueue).err()?)));
             self.outboxes[at].refused = refused.collect();
             self.outboxes[at].sequence = sequence;
         }

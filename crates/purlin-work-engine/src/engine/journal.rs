@@ -101,6 +101,31 @@ impl Engine {
         Ok(Reply::Done)
     }
 
+    pub(super) fn wake_workflow(
+        &mut self,
+        id: JobId,
+        token: u64,
+        mut entries: Vec<JournalEntry>,
+    ) -> Result<Reply> {
+        check_entries(&mut entries)?;
+        let job = self.workflow(&id.into())?;
+        if job.state == JobState::Running || job.state.is_ended() || job.token() != token {
+            let message = format!("workflow {id} has run meanwhile, and is {}", job.state);
+            return Err(Conflict.with(message));
+        }
+        check_journal_bounds(job, &entries)?;
+        let mut job = self.take(id)?;
+        if !entries.is_empty() {
+            write(&mut job, entries);
+            job.clear_unfit();
+        }
+        if job.state == JobState::Suspended || job.awaits_code() {
+            self.wake(&mut job);
+        }
+        self.put(job);
+        Ok(Reply::Done)
+    }
+
     pub(super) fn start_child(
         &mut self,
         id: JobId,

@@ -30,6 +30,10 @@ impl Requests {
         }
     }
 
+    pub(super) fn contains(&self, command: &Command) -> bool {
+        identify(command).is_some_and(|(hash, _)| self.replies.contains_key(&hash))
+    }
+
     /// Returns the entries, oldest first.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u128, &[u8])> {
         self.order.iter().filter_map(|hash| Some((*hash, &**self.replies.get(hash)?)))

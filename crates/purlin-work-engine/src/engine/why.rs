@@ -22,6 +22,11 @@ impl Engine {
             Some(ahead) => format!("; it is number {} in line", ahead + 1),
             None => String::new(),
         };
+        let lacks_code = job.state != JobState::Running && self.lacks_code(job);
+        let reason = match job.flow.as_ref().filter(|_| lacks_code && !job.awaits_code()) {
+            Some(flow) => format!("{reason}; no node can continue it: {}", flow.unfit_reason),
+            None => reason,
+        };
         let noun = if job.batch {
             "batch"
         } else if job.workflow {
@@ -33,7 +38,7 @@ impl Engine {
             id: job.id,
             state: job.state,
             text: format!("{noun} {} {reason}{line}", job.id),
-            blocked_by: block.map(|block| block.by),
+            blocked_by: block.map(|block| block.by).or(lacks_code.then_some(Blocker::NoRunner)),
             limit: block.and_then(|block| block.limit),
             tenant: Some(job.tenant().to_owned()).filter(|tenant| !tenant.is_empty()),
             position: ahead.map(|ahead| ahead as u64 + 1),

@@ -77,6 +77,21 @@ pub enum Command {
         #[n(2)]
         jobs: Vec<(u64, NewJob)>,
     },
+    /// As [`Command::Import`], but skips the rows that an earlier set has enqueued. They are
+    /// remembered like request keys. If `sequence` is older than the latest, nothing is enqueued,
+    /// and the rows that are not remembered are refused.
+    #[n(40)]
+    ImportRows {
+        /// The name of the outbox.
+        #[n(0)]
+        source: String,
+        /// Rises from 1 with each set of rows.
+        #[n(1)]
+        sequence: u64,
+        /// The number, creation time and job of each row. A failover can repeat a number.
+        #[n(2)]
+        rows: Vec<(u64, i64, NewJob)>,
+    },
     /// Adds or updates a runner, and removes idle runners of the node's earlier incarnations. A
     /// runner without jobs needs no heartbeat.
     #[n(4)]
@@ -233,6 +248,20 @@ pub enum Command {
         #[n(2)]
         entries: Vec<JournalEntry>,
     },
+    /// Ends the suspension of a workflow, so that its `run` decides again what to wait for. Refused
+    /// if the workflow is running, has ended, or was claimed again after `token`.
+    #[n(41)]
+    Wake {
+        /// The workflow.
+        #[n(0)]
+        id: JobId,
+        /// The token of its latest claim.
+        #[n(1)]
+        token: u64,
+        /// Entries to store first. With any, every code version may claim the workflow again.
+        #[n(2)]
+        entries: Vec<JournalEntry>,
+    },
     /// Applies an action to the selected jobs whose state permits it. Replies [`Reply::Changed`]. A
     /// selection of one unknown id is refused.
     #[n(16)]
@@ -334,7 +363,11 @@ impl Command {
     /// Returns the [`VERSION`](crate::VERSION) that introduced this command.
     #[must_use]
     pub fn since(&self) -> u32 {
-        if matches!(self, Self::Adopt { .. }) { 2 } else { 1 }
+        if matches!(self, Self::Adopt { .. } | Self::ImportRows { .. } | Self::Wake { .. }) {
+            2
+        } else {
+            1
+        }
     }
 }
 

@@ -3,6 +3,9 @@
 //! The database and the store cannot commit together. So one transaction marks a set of rows with a
 //! rising sequence number, and the next imports and deletes that set. Only one set exists at a time.
 //! The engine keeps the last number, so an import that is repeated or late enqueues nothing.
+//!
+//! A failover can lose the mark and the delete, so that a row joins a second set. The engine
+//! therefore also remembers recent rows.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -42,7 +45,8 @@ const MARK: &str = "
     SELECT max(id) + 1 FROM marked";
 
 const READ_MARKED: &str = "
-    SELECT import, id, CASE WHEN octet_length(job) <= $2 THEN job END
+    SELECT import, id, CASE WHEN octet_length(job) <= $2 THEN job END,
+        CASE WHEN isfinite(created_at) THEN extract(epoch FROM created_at) * 1e6 ELSE 0 END::bigint
     FROM purlin_outbox WHERE import > $1 ORDER BY import, id";
 
 /// Takes rows out of their set. A row without an error is marked again later.
@@ -206,14 +210,12 @@ impl Drain {
         for row in rows {
             let id = row.try_get::<i64, _>(1)?.cast_unsigned();
             match parse(row.try_get(2)?, &fields) {
-                Ok(job) => jobs.push((id, job)),
+                Ok(job) => jobs.push((id, row.try_get(3)?, job)),
                 Err(error) => kept.push(id, Some(&error)),
             }
         }
-        let ids: Vec<_> = jobs.iter().map(|(id, _)| *id).collect();
         let sequence = number.cast_unsigned();
-        let import = Command::Import { source: source.to_owned(), sequence, jobs };
-        match self.store.execute(&[import]).await?.pop() {
+        match self.send(source, sequence, jobs).await? {
             Some(Reply::Imported { sequence: latest, refused }) if latest == sequence => {
                 for (id, refusal) in refused {
                     if refusal.kind == RefusalKind::Full {
@@ -225,11 +227,11 @@ impl Drain {
                 }
             }
             // A node that was merely late has lost its transaction, and fails here.
-            Some(Reply::Imported { sequence: latest, .. }) => {
+            Some(Reply::Imported { sequence: latest, refused }) => {
                 const SKIP: &str = "SELECT setval('purlin_outbox_imports', $1)";
                 connection.rows(query(SKIP).bind(latest.cast_signed())).await?;
                 let error = "the database was restored or copied: check whether this job exists";
-                ids.into_iter().for_each(|id| kept.push(id, Some(error)));
+                refused.into_iter().for_each(|(id, _)| kept.push(id, Some(error)));
             }
             Some(Reply::Refused(refusal)) => return Err(StoreError::Unusable(refusal.message)),
             _ => return Err(StoreError::Unusable("unexpected reply to an import".to_owned())),
@@ -239,6 +241,33 @@ impl Drain {
         }
         connection.rows(query(DELETE).bind(number)).await?;
         Ok(kept)
+    }
+
+    /// Sends one set. The reply to an outdated set refuses the rows that may not be enqueued.
+    async fn send(
+        &self,
+        source: &str,
+        sequence: u64,
+        rows: Vec<(u64, i64, NewJob)>,
+    ) -> Result<Option<Reply>, StoreError> {
+        // A store in the outbox's database loses an import together with the row's mark.
+        if self.store.name() != "postgres" {
+            let (source, rows) = (source.into(), rows.clone());
+            match self.store.execute(&[Command::ImportRows { source, sequence, rows }]).await {
+                // The store may have replicas of a release without this command.
+                Err(StoreError::Unusable(_)) => {}
+                replies => return Ok(replies?.pop()),
+            }
+        }
+        let all = rows.iter().map(|(id, ..)| (*id, RefusalKind::Conflict.with(""))).collect();
+        let jobs = rows.into_iter().map(|(id, _, job)| (id, job)).collect();
+        let import = Command::Import { source: source.into(), sequence, jobs };
+        Ok(match self.store.execute(&[import]).await?.pop() {
+            Some(Reply::Imported { sequence: latest, .. }) if latest != sequence => {
+                Some(Reply::Imported { sequence: latest, refused: all })
+            }
+            reply => reply,
+        })
     }
 
     async fn count_failed(&self, connection: &mut Connection) -> Result<(), StoreError> {

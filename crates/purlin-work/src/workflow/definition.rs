@@ -10,6 +10,9 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{Flow, FlowError, Step, journal::RESERVED_PREFIX};
 use crate::{Backoff, JobError, Kind};
 
+/// Enough for a SHA-256 commit id, and short enough for a tag.
+const RELEASE_BYTES_MAX: usize = 64;
+
 /// Checks that JSON text decodes as some type.
 pub(super) type Accepts = fn(&str) -> serde_json::Result<()>;
 
@@ -138,6 +141,10 @@ impl Workflow {
     }
 
     pub(super) fn validate(&self) -> Result<(), String> {
+        if self.release().is_some_and(|it| it.is_empty() || it.len() > RELEASE_BYTES_MAX) {
+            let name = self.name();
+            return Err(format!("`pin` of workflow `{name}` needs 1 to {RELEASE_BYTES_MAX} bytes"));
+        }
         for (is_undo, list) in [(false, &self.steps), (true, &self.undos)] {
             for (position, code) in list.iter().enumerate() {
                 let StepOptions { name, undo, pivot, strict, by_key, .. } = &code.options;

@@ -48,10 +48,16 @@ struct Driver {
 /// Runs one claim of a workflow.
 pub(super) async fn drive(workflow: Arc<Workflow>, job: Job) -> Result<String, JobError> {
     let park = |reason| JobError::finish(Ending::Park { reason });
-    let mut detail = job.claimed().clone();
+    if let Some(reason) = workflow.foreign_pin(job.claimed()) {
+        return Err(JobError::finish(Ending::Decline { reason }));
+    }
+    let (mut detail, pin) = (job.claimed().clone(), workflow.new_pin(job.claimed()));
     let is_encrypted = journal::open(job.work(), &mut detail).map_err(park)?;
     let (args, generation) = (std::mem::take(&mut detail.job.args), detail.job.generation);
     let mut execution = Execution::new(workflow, detail, true);
+    if let Some(pin) = pin {
+        execution.journal.add(pin);
+    }
     execution.key_prefix = format!("{}.{generation}", job.key());
     execution.is_encrypted = is_encrypted;
     let mut driver = Driver {

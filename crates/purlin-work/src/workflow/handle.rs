@@ -112,6 +112,9 @@ pub enum Resolution {
     /// The workflow ends as discarded, and nothing more is undone. This needs no node with its code,
     /// and also applies to a waiting workflow that is not parked.
     Abandon,
+    /// Nodes of any release may continue a [pinned](super::Workflow::pin) workflow. This also
+    /// applies to a waiting workflow that is not parked.
+    Unpin,
 }
 
 impl Work {
@@ -149,6 +152,9 @@ impl Work {
         resolution: Resolution,
     ) -> Result<(), WorkError> {
         let detail = self.workflow_detail(id.into()).await?;
+        if resolution == Resolution::Unpin {
+            return Box::pin(self.unpin(&detail)).await;
+        }
         let entry =
             resolve(&detail, resolution, self.clock().wall().as_millis()).map_err(|problem| {
                 WorkError::Refused(
@@ -188,7 +194,7 @@ fn resolve(detail: &JobDetail, resolution: Resolution, now: u64) -> Result<Journ
         Resolution::Abandon => Ok(Json::default()),
         _ if entry.kind == EntryKind::Step && entry.state != EntryState::Done => Err(String::new()),
         _ if entry.input.is_none() && journal.iter().any(is_probed) => Ok(Json::default()),
-        Resolution::Failed => {
+        Resolution::Failed | Resolution::Unpin => {
             return Err(format!("{} can only be resolved as done, or abandoned", entry.label()));
         }
     };

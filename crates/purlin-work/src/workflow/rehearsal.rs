@@ -1,10 +1,14 @@
 //! Checks whether code can continue unfinished workflows. No step runs, and nothing is stored.
 
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
 
 use purlin_work_engine::{
     Command, Ending, EntryKind, EntryState, JobDetail, JobFilter, JobId, JobState, JournalEntry,
-    Query, QueryResult, RefusalKind,
+    Query, QueryResult, RefusalKind, Wait,
 };
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +46,8 @@ pub struct Rehearsal {
     pub checked: u64,
     /// The number of workflows whose code or encryption key is missing.
     pub unchecked: u64,
+    /// The number of checked workflows that are pinned to another release, and are left to it.
+    pub pinned: u64,
     /// The kinds whose code is missing.
     pub unknown_kinds: Vec<String>,
     /// The workflows that this code cannot continue.
@@ -82,16 +88,34 @@ pub async fn rehearse(workflows: &[Workflow], export: &str) -> Result<Rehearsal,
 }
 
 impl Work {
-    /// Rehearses the unfinished workflows, or those of one kind, against this node's code.
+    /// Rehearses the unfinished workflows, or those of one kind, against this node's code. A
+    /// workflow that is pinned to a release without a node is listed as stopped.
     ///
     /// # Errors
     /// The store cannot be read.
     pub async fn check_workflows(&self, kind: Option<&str>) -> Result<Rehearsal, WorkError> {
         let workflows = self.inner.workflows.0.lock().clone();
         let (mut pages, mut rehearsal) = (Pages::new(kind), Rehearsal::default());
+        // The answer is the same for all workflows of a kind that the same versions have declined.
+        let mut lacks_code = BTreeMap::new();
         while let Some(page) = pages.next(self).await? {
             for detail in page {
-                rehearsal.add(Some(self), &workflows, detail, &mut Vec::new());
+                let class = (detail.job.kind.clone(), detail.unfit_versions.clone());
+                let (pinned, is_running) =
+                    (rehearsal.pinned, detail.job.state == JobState::Running);
+                let left = rehearsal.add(Some(self), &workflows, detail, &mut Vec::new());
+                let Some((id, reason)) = left.filter(|_| rehearsal.pinned > pinned && !is_running)
+                else {
+                    continue;
+                };
+                if !lacks_code.contains_key(&class) {
+                    lacks_code.insert(class.clone(), self.lacks_code(id).await?);
+                }
+                if lacks_code[&class] {
+                    let reason = format!("no node can continue it: {reason}");
+                    rehearsal
+                        .list(true, Finding { id, kind: class.0, reason, ..Finding::default() });
+                }
             }
         }
         Ok(rehearsal)
@@ -157,6 +181,29 @@ impl Work {
             );
         }
         Ok((rehearsal, stranded))
+    }
+
+    /// Keeps `version` from claiming the workflows after `after` that are pinned to other releases.
+    /// Returns the newest workflow.
+    pub(super) async fn exclude_pinned(
+        &self,
+        code: &Workflow,
+        version: u64,
+        after: JobId,
+    ) -> Result<JobId, WorkError> {
+        let (mut pages, mut newest) = (Pages::new(Some(code.name())), after);
+        while let Some(page) = pages.next(self).await? {
+            newest = page.iter().map(|detail| detail.job.id).fold(newest, JobId::max);
+            let unmarked = page.iter().filter(|detail| !detail.unfit_versions.contains(&version));
+            let jobs: Vec<_> =
+                unmarked.filter_map(|it| Some((it.job.id, code.foreign_pin(it)?))).collect();
+            if !jobs.is_empty() {
+                self.execute(Command::MarkUnfit { version, jobs }).await?;
+            }
+            // Listings begin with the newest job.
+            pages.is_done |= pages.cursor.is_some_and(|cursor| cursor <= after);
+        }
+        Ok(newest)
     }
 
     /// Returns the workflows that must be woken for this code.
@@ -243,7 +290,7 @@ impl Rehearsal {
         self.stopped.is_empty() && self.unchecked == 0
     }
 
-    /// Rehearses one workflow. Returns its id and the reason if it would stop.
+    /// Rehearses one workflow. Returns its id and the reason if this code must not claim it.
     fn add(
         &mut self,
         work: Option<&Work>,
@@ -259,6 +306,10 @@ impl Rehearsal {
         {
             self.unknown_kinds.push(kind.clone());
         }
+        if let Some(reason) = code.and_then(|code| code.foreign_pin(&detail)) {
+            (self.checked, self.pinned) = (self.checked + 1, self.pinned + 1);
+            return Some((id, reason));
+        }
         let opened = match work {
             Some(work) => journal::open(work, &mut detail),
             None => {
@@ -272,7 +323,7 @@ impl Rehearsal {
         self.checked += 1;
         let was_waiting = state == JobState::Suspended || !detail.unfit_versions.is_empty();
         let wait = detail.waits_for.take().filter(|_| state == JobState::Suspended);
-        let (signals, token) = (wait.unwrap_or_default().signals, detail.job.token);
+        let (wait, token) = (wait.unwrap_or_default(), detail.job.token);
         let args = std::mem::take(&mut detail.job.args);
         let mut execution = Execution::new(Arc::clone(code), detail, state != JobState::Running);
         execution.is_encrypted = is_encrypted;
@@ -286,24 +337,31 @@ impl Rehearsal {
             (_, Some(Ending::Discard { error })) if was_waiting => {
                 (true, format!("run would fail: {error}"))
             }
-            _ if is_stranded(&execution, &signals) => {
-                stranded.push(Stranded { id, token, signal: signals[0].clone() });
-                let wake = format!("this code wakes it from its wait for {}", signals.join(", "));
+            _ if is_stranded(&execution, &wait) => {
+                let signal = wait.signals.first().cloned();
+                let awaited = signal.as_ref().map_or("a timer".into(), |_| wait.signals.join(", "));
+                stranded.push(Stranded { id, token, signal });
+                let wake = format!("this code wakes it from its wait for {awaited}");
                 let reasons: Vec<_> = difference(&execution).into_iter().chain([wake]).collect();
                 (false, reasons.join("; "))
             }
             _ => (false, difference(&execution)?),
         };
-        let list = if stops { &mut self.stopped } else { &mut self.changed };
+        let listed = if stops { self.stopped.len() } else { self.changed.len() };
         let mut finding = Finding { id, kind, reason: reason.clone(), ..Finding::default() };
-        if list.len() < DETAILED_MAX {
+        if listed < DETAILED_MAX {
             (finding.stored, finding.rehearsed) = step_lists(&execution);
         }
+        self.list(stops, finding);
+        stops.then_some((id, reason))
+    }
+
+    fn list(&mut self, stops: bool, finding: Finding) {
+        let list = if stops { &mut self.stopped } else { &mut self.changed };
         match list.len() < FINDINGS_MAX {
             true => list.push(finding),
             false => self.omitted += 1,
         }
-        stops.then_some((id, reason))
     }
 }
 
@@ -316,11 +374,13 @@ fn is_call(entry: &JournalEntry) -> bool {
     }
 }
 
-/// Returns whether the workflow is suspended for other `signals` than this code awaits.
-fn is_stranded(execution: &Execution, signals: &[String]) -> bool {
+/// Returns whether the workflow is suspended for other signals than this code awaits, or for a
+/// timer that this code lacks.
+fn is_stranded(execution: &Execution, wait: &Wait) -> bool {
     let awaited: BTreeSet<&String> = execution.awaited_signals().collect();
     let is_known = !execution.is_forward() || execution.has_open_calls();
-    is_known && !signals.is_empty() && awaited != signals.iter().collect::<BTreeSet<_>>()
+    let differs = !wait.signals.is_empty() && awaited != wait.signals.iter().collect();
+    is_known && (differs || wait.until.is_some_and(|time| execution.has_dropped_timer(time)))
 }
 
 fn difference(execution: &Execution) -> Option<String> {
@@ -362,6 +422,9 @@ impl fmt::Display for Rehearsal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (checked, stopped, changed) = (self.checked, self.stopped.len(), self.changed.len());
         writeln!(f, "workflows: {checked} checked, {stopped} would stop, {changed} changed")?;
+        if self.pinned > 0 {
+            writeln!(f, "pinned to other releases: {}", self.pinned)?;
+        }
         if self.omitted > 0 {
             writeln!(f, "{} further findings are not included", self.omitted)?;
         }

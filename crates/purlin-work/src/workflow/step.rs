@@ -105,6 +105,12 @@ impl Step {
         }
         std::future::pending().await
     }
+
+    /// Completes when a drain or a lost lease ends this try, also in an undo. The try is dropped an
+    /// eighth of the lease later, and is repeated on another node unless it has returned.
+    pub async fn interrupted(&self) {
+        self.0.job.interrupted().await;
+    }
 }
 
 pub(super) async fn perform(job: Job, attempt: &Attempt) -> AttemptOutcome {

@@ -4,6 +4,7 @@ mod deploys;
 mod faults;
 mod flushes;
 mod macros;
+mod pins;
 mod sagas;
 mod steps;
 

@@ -51,6 +51,13 @@ impl Execution {
         }
     }
 
+    /// Returns whether a timer ends at `time`, and `run` no longer waits for anything at that time.
+    pub(in crate::workflow) fn has_dropped_timer(&self, time: u64) -> bool {
+        let ends_then = |entry: &JournalEntry| !entry.is_ended() && entry.wake_at == Some(time);
+        self.journal.iter().any(|entry| entry.kind == EntryKind::Timer && ends_then(entry))
+            && !self.awaited().any(ends_then)
+    }
+
     /// Records the new timers, signal waits and values. Returns whether there was a value.
     fn add_waits(&mut self, now: u64, random: &dyn Fn() -> u64) -> bool {
         let mut has_value = false;

@@ -36,6 +36,8 @@ async fn each_committed_row_becomes_exactly_one_job() {
     }
     rows_wait_while_the_store_is_full(&server).await;
     a_restored_marked_row_waits_for_an_operator(&server).await;
+    rows_that_a_failover_brings_back_are_not_enqueued_again(&server).await;
+    a_store_of_engine_version_1_is_fed(&server).await;
     a_table_of_format_1_is_drained_and_loses_its_trigger(&server).await;
     a_role_that_cannot_drop_the_trigger_still_drains(&server).await;
     a_row_that_many_rows_overtook_is_drained(&server).await;
@@ -145,6 +147,38 @@ async fn a_restored_marked_row_waits_for_an_operator(server: &TestPostgres) {
     let outbox = schema.outbox(&store).await;
     schema.assert_drained(&store, 2).await;
     until("the row is reported", || outbox.status().failed_rows == 1).await;
+}
+
+async fn rows_that_a_failover_brings_back_are_not_enqueued_again(server: &TestPostgres) {
+    let (mut schema, store) = (Schema::create(server, "failover").await, in_memory());
+    drop(schema.outbox(&store).await);
+    schema.insert(1, 3).await;
+    schema.run("CREATE TABLE standby AS SELECT * FROM purlin_outbox").await;
+    let outbox = schema.outbox(&store).await;
+    schema.assert_drained(&store, 3).await;
+    drop(outbox);
+    // The standby has the mark of row 1 only. It lacks row 3, whose id a new row receives.
+    let failover = r#"UPDATE standby SET import = 1 WHERE id = 1;
+        UPDATE standby SET job = '{"kind": "number", "args": 4}', created_at = now() WHERE id = 3;
+        INSERT INTO purlin_outbox OVERRIDING SYSTEM VALUE SELECT * FROM standby"#;
+    schema.run(failover).await;
+    let _outbox = schema.outbox(&store).await;
+    schema.assert_drained(&store, 4).await;
+    assert_eq!(schema.number("SELECT count(*) FROM purlin_outbox").await, 0);
+}
+
+async fn a_store_of_engine_version_1_is_fed(server: &TestPostgres) {
+    let mut schema = Schema::create(server, "version_1").await;
+    let store: Arc<dyn Store> =
+        Arc::new(Intercepted(in_memory(), |store, commands| {
+            match commands.iter().all(|command| command.since() == 1) {
+                true => store.execute(commands),
+                false => Box::pin(async { Err(StoreError::Unusable("too new".into())) }),
+            }
+        }));
+    let _outbox = schema.outbox(&store).await;
+    schema.insert(1, 3).await;
+    schema.assert_drained(&store, 3).await;
 }
 
 async fn stored_table(server: &TestPostgres, name: &str) -> Schema {

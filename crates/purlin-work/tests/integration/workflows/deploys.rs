@@ -157,3 +157,39 @@ async fn a_renamed_signal_arrives_after_the_last_old_node_has_left() {
     world.work.drain(Duration::ZERO).await;
     assert_eq!(reaches(&run, Completed).await, "7");
 }
+
+#[tokio::test(start_paused = true)]
+async fn new_code_wakes_a_workflow_whose_sleep_it_has_dropped() {
+    let world = World::new();
+    let run = world.start(world.define(|flow| flow.sleep("30d"))).await;
+    reaches(&run, Suspended).await;
+    let kept = world.define(|flow| flow.sleep("30d")).version("2");
+    assert_eq!(world.work.serve_workflow(kept).await.unwrap().changed, []);
+    let dropped = world.define(|flow| sequence(flow, "a")).version("3");
+    let rehearsal = world.work.serve_workflow(dropped).await.unwrap();
+    assert_has(&rehearsal.changed[0].reason, "wakes it from its wait for a timer");
+    reaches(&run, Completed).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_undo_of_a_cancelled_workflow_learns_of_a_drain() {
+    let (world, notices) = (World::new(), Arc::new(Mutex::new(0)));
+    let counted = Arc::clone(&notices);
+    let undo = move |step: Step, _: Value| {
+        let counted = Arc::clone(&counted);
+        async move {
+            step.interrupted().await;
+            *counted.lock() += 1;
+            std::future::pending::<Result<(), JobError>>().await
+        }
+    };
+    let code = world.define(|flow| sequence(flow, "own go")).undo(StepOptions::new("-own"), undo);
+    let own = StepOptions::new("own").undo("-own");
+    let run = world.start(code.step(own, |_, input: u8| async move { Ok(input) })).await;
+    reaches(&run, Suspended).await;
+    run.cancel().await.unwrap();
+    reaches(&run, JobState::Running).await;
+    assert_eq!(*notices.lock(), 0);
+    world.work.drain(Duration::ZERO).await;
+    assert_eq!(*notices.lock(), 1);
+}

@@ -146,3 +146,33 @@ async fn a_workflow_runs_and_undoes_its_methods() {
     assert_eq!(*undone.lock(), ["repay 30 by bob", "release 20", "release 10"]);
     assert_eq!(checkout.start("second", 1, Vec::new()).await.unwrap().id(), run.id());
 }
+
+#[derive(Serialize, Deserialize)]
+struct Refusal;
+
+struct Review;
+
+#[purlin_macros::workflow(crate = purlin_work, signals = [Approval, Refusal], pin = "2.4")]
+impl Review {
+    #[run]
+    async fn run(&self, flow: &ReviewFlow) -> Result<String, FlowError> {
+        flow.signal::<Refusal>().await?;
+        let by: Approval = flow.signal().within("2d").await?;
+        Ok(by.0)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_declared_signal_has_the_name_of_an_untyped_one() {
+    let reviews = ReviewRuns::serve(&World::new().work, Review).await.unwrap();
+    let run = reviews.start(1).await.unwrap();
+    run.signal_named("Refusal", &()).await.unwrap();
+    reviews.find(1).await.unwrap().signal(Approval("ada".into())).await.unwrap();
+    assert_eq!(run.wait(MINUTE).await.unwrap(), "ada");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_without_the_code_pins_its_workflows() {
+    let run = ReviewRuns::client(&World::new().work).start(1).await.unwrap();
+    assert_eq!(run.status().await.unwrap().tags, ["purlin.release=2.4"]);
+}
