@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use purlin_core::text::{hex, parse_hex};
 use serde::{Deserialize, Serialize};
 
 /// A SHA-256 digest, written as 64 hexadecimal digits. Comparison takes constant time.
@@ -20,11 +21,7 @@ impl Digest {
     /// Parses 64 hexadecimal digits in either case.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        if !is_hex(text, 64) {
-            return None;
-        }
-        let byte = |at: usize| u8::from_str_radix(&text[2 * at..2 * at + 2], 16);
-        Some(Self(std::array::from_fn(|at| byte(at).expect("the text is hexadecimal"))))
+        parse_hex(text)?.try_into().ok().map(Self)
     }
 }
 
@@ -53,12 +50,4 @@ impl TryFrom<String> for Digest {
     fn try_from(text: String) -> Result<Self, Self::Error> {
         Self::parse(&text).ok_or("a digest must be 64 hexadecimal digits")
     }
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-pub(crate) fn is_hex(text: &str, digits: usize) -> bool {
-    text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

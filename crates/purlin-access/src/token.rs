@@ -5,14 +5,11 @@
 
 use std::borrow::Cow;
 
-use purlin_core::WallTime;
+use purlin_core::{WallTime, text::hex};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Digest, Permissions,
-    digest::{hex, is_hex},
-};
+use crate::{Digest, Permissions};
 
 const PREFIX: &str = "purlin_";
 const JOIN_PREFIX: &str = "purlin_join_";
@@ -66,6 +63,10 @@ pub fn join_id(text: &str) -> Option<&str> {
 fn id_in(text: &str) -> Option<&str> {
     let (id, secret) = text.split_once('_')?;
     (is_id(id) && is_hex(secret, SECRET_DIGITS)).then_some(id)
+}
+
+fn is_hex(text: &str, digits: usize) -> bool {
+    text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Replaces the secret of each issued token in `text` with `...`.

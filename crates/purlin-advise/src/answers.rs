@@ -1,5 +1,7 @@
 //! The answers to the questions, from prompts, flags or a TOML file.
 
+use purlin_core::text::{Nearness, nearest};
+
 use crate::{
     facts::Facts,
     question::{DATA_QUESTIONS, Question, SERVICE_QUESTIONS},
@@ -246,9 +248,6 @@ pub(crate) fn normalize(word: &str) -> String {
 
 /// Returns the end of an error message that names the most similar known word, if any is similar.
 pub(crate) fn suggestion(word: &str, known: &mut dyn Iterator<Item = &str>) -> String {
-    known
-        .map(|candidate| (strsim::jaro_winkler(word, candidate), candidate))
-        .filter(|(similarity, _)| *similarity > 0.8)
-        .max_by(|one, other| one.0.total_cmp(&other.0))
-        .map_or_else(String::new, |(_, nearest)| format!("; did you mean {nearest}?"))
+    nearest(word, known, Nearness::Similarity(0.8))
+        .map_or_else(String::new, |nearest| format!("; did you mean {nearest}?"))
 }

@@ -5,7 +5,6 @@
 //! caller, including the first, can cancel without affecting the others.
 
 use std::{
-    any::Any,
     collections::HashMap,
     future::Future,
     panic::AssertUnwindSafe,
@@ -18,7 +17,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use purlin_core::watch;
+use purlin_core::{error::panic_message, watch};
 
 use crate::error::LoadError;
 
@@ -94,8 +93,10 @@ impl Flights {
         drop(running);
         let (flights, key) = (Arc::clone(self), key.clone());
         tokio::spawn(async move {
-            let outcome =
-                load.await.unwrap_or_else(|panic| Err(LoadError::Panicked(panic_message(&*panic))));
+            let outcome = load.await.unwrap_or_else(|panic| {
+                let message = panic_message(&*panic).unwrap_or("no panic message");
+                Err(LoadError::Panicked(message.into()))
+            });
             // Unregister before publishing, so that new callers read the cache instead of joining
             // this load.
             flights.running.lock().remove(&key);
@@ -130,10 +131,4 @@ impl Flights {
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
-}
-
-fn panic_message(panic: &(dyn Any + Send)) -> Arc<str> {
-    let text = panic.downcast_ref::<&str>().copied();
-    let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    text.unwrap_or("no panic message").into()
 }

@@ -80,10 +80,6 @@ pub(crate) fn new_private_dir(parent: &Path, prefix: &str) -> io::Result<PathBuf
 
 /// Writes `content` to `path` atomically: readers see the old file or the new one.
 pub(crate) fn write(path: &Path, content: &[u8], access: Access) -> io::Result<()> {
-    let mode = match access {
-        Access::Private => 0o600,
-        Access::Public => 0o644,
-    };
     let aside = path.with_added_extension("new");
     // A temporary file left by a crash may have different permissions.
     match fs::remove_file(&aside) {
@@ -91,10 +87,26 @@ pub(crate) fn write(path: &Path, content: &[u8], access: Access) -> io::Result<(
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
-    let mut file = OpenOptions::new().create_new(true).write(true).mode(mode).open(&aside)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&aside, path)
+    write_through(&aside, path, content, access)
+}
+
+/// Creates the file `aside` with `content`, flushes it and renames it to `path`. The file has its
+/// final permissions before it has any content, and is removed after a failure.
+pub(crate) fn write_through(
+    aside: &Path,
+    path: &Path,
+    content: &[u8],
+    access: Access,
+) -> io::Result<()> {
+    let mode = match access {
+        Access::Private => 0o600,
+        Access::Public => 0o644,
+    };
+    let mut file = OpenOptions::new().create_new(true).write(true).mode(mode).open(aside)?;
+    file.write_all(content)
+        .and_then(|()| file.sync_all())
+        .and_then(|()| fs::rename(aside, path))
+        .inspect_err(|_| drop(fs::remove_file(aside)))
 }
 
 /// Returns `N` random bytes in hexadecimal, from the operating system. Fit for tokens.
@@ -102,7 +114,7 @@ pub(crate) fn random_hex<const N: usize>() -> String {
     use ring::rand::{SecureRandom as _, SystemRandom};
     let mut bytes = [0_u8; N];
     SystemRandom::new().fill(&mut bytes).expect("the operating system gives randomness after boot");
-    bytes.map(|byte| format!("{byte:02x}")).concat()
+    text::hex(&bytes)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use purlin::core::ClusterName;
+use purlin::core::{ClusterName, backoff::Backoff};
 use tokio::sync::mpsc;
 
 use self::{
@@ -44,6 +44,8 @@ const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(250);
 const FAILS_WITHIN: Duration = Duration::from_secs(5);
 /// With `--restart`: a node is no longer restarted after this many consecutive failures.
 const FAILURES_MAX: u32 = 5;
+/// The delay before a node that died is restarted.
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 pub(crate) async fn up(args: &UpArgs, context: Option<&str>, output: &mut Output) -> CommandResult {
     let started = Instant::now();
@@ -287,7 +289,7 @@ impl RunningCluster {
         output.line(&format!("{} died ({exit}); restarting it", exit.name))?;
         output.flush()?;
         // Back off exponentially, so that a node that cannot start does not cause a busy loop.
-        tokio::time::sleep(Duration::from_millis(100) * 2_u32.pow(node.failures)).await;
+        tokio::time::sleep(RESTART_BACKOFF.after(node.failures + 1)).await;
         self.restart(&exit.name)
     }
 

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use purlin_core::{Instant, Rng};
+use purlin_core::{Instant, Rng, backoff::Backoff};
 
 /// The initial retry delay after a contact that did not lead to a member.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -28,7 +28,7 @@ pub(crate) const SEEDS_MAX: usize = 1_024;
 #[derive(Debug)]
 struct Seed {
     next_at: Instant,
-    pause: Duration,
+    backoff: Backoff,
     in_progress: bool,
     /// When the first contact in the current series of failures ended.
     failing_since: Option<Instant>,
@@ -54,7 +54,7 @@ impl Seeding {
         for addr in addrs.iter().take(SEEDS_MAX) {
             self.seeds.entry(*addr).or_insert(Seed {
                 next_at: now,
-                pause: PAUSE_MIN,
+                backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
                 in_progress: false,
                 failing_since: None,
                 is_reported: false,
@@ -74,7 +74,7 @@ impl Seeding {
                 continue;
             }
             if occupied.contains(addr) {
-                seed.pause = PAUSE_MIN;
+                seed.backoff.reset();
                 seed.next_at = now + PAUSE_MAX;
                 (seed.failing_since, seed.is_reported) = (None, false);
             } else {
@@ -96,8 +96,8 @@ impl Seeding {
     pub(crate) fn contacted(&mut self, now: Instant, addr: SocketAddr, succeeded: bool) -> bool {
         let Some(seed) = self.seeds.get_mut(&addr) else { return false };
         seed.in_progress = false;
-        seed.next_at = now + seed.pause / 2 + self.rng.jitter(seed.pause / 2);
-        seed.pause = (seed.pause * 2).min(PAUSE_MAX);
+        let pause = seed.backoff.advance();
+        seed.next_at = now + pause / 2 + self.rng.jitter(pause / 2);
         if succeeded {
             (seed.failing_since, seed.is_reported) = (None, false);
             return false;

@@ -13,15 +13,15 @@
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
-use purlin_core::{NodeName, Rng};
+use purlin_core::{NodeName, Rng, backoff::Backoff};
 use tokio::time::Instant;
 
 /// Number of attempts without backoff. The first often fails only because other members still
 /// follow the failed leader.
 const ATTEMPTS_WITHOUT_BACKOFF: u32 = 2;
 
-/// Maximum number of times the timeout range is doubled.
-const DOUBLINGS_MAX: u32 = 5;
+/// The greatest factor by which the timeout range grows.
+const FACTOR_MAX: u32 = 32;
 
 /// One member's consecutive election attempts.
 #[derive(Debug)]
@@ -50,10 +50,10 @@ impl ElectionBackoff {
     pub(crate) fn record_attempt(&mut self, now: Instant, reachable: BTreeSet<NodeName>) {
         self.reachable = reachable;
         self.count = self.count.saturating_add(1);
-        let doublings = self.count.saturating_sub(ATTEMPTS_WITHOUT_BACKOFF).min(DOUBLINGS_MAX);
+        let failures = self.count.saturating_sub(ATTEMPTS_WITHOUT_BACKOFF - 1);
         let Range { start, end } = self.timeout;
         let drawn = start + self.rng.jitter(end - start);
-        self.not_before = Some(now + drawn * (1 << doublings));
+        self.not_before = Some(now + Backoff::new(drawn, drawn * FACTOR_MAX).after(failures));
     }
 
     /// Whether any voter in `reachable` was unreachable at the last attempt.

@@ -239,7 +239,7 @@ impl GroupState {
             tokio::select! {
                 biased;
                 () = engine.applied().reached(index) => return Ok(()),
-                () = engine.ended() => tokio::time::sleep(BACKOFF.1).await,
+                () = engine.ended() => tokio::time::sleep(BACKOFF.max()).await,
             }
         }
     }

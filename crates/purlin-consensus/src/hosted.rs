@@ -603,11 +603,7 @@ impl<M: Machine> ErasedMachine for Hosted<M> {
 
 /// Returns a panic's message, truncated to `REASON_BYTES_MAX`.
 fn panic_message(panic: &(dyn Any + Send)) -> String {
-    let text = panic
-        .downcast_ref::<&str>()
-        .copied()
-        .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("a panic without words");
+    let text = purlin_core::error::panic_message(panic).unwrap_or("a panic without words");
     truncate_reason(text).to_owned()
 }
 

@@ -7,7 +7,7 @@
 //!
 //! The text of each error whose outcome can be unknown contains an [`OutcomeMark`].
 
-use std::{cell::Cell, fmt};
+use std::{any::Any, cell::Cell, fmt};
 
 use serde::{Deserialize, Serialize};
 
@@ -121,4 +121,13 @@ impl fmt::Display for Advice {
             }
         }
     }
+}
+
+/// Returns the message of a caught panic, unless its payload is not text.
+///
+/// Pass `&*payload`: a reference to the `Box` is itself an `Any` without a message.
+#[must_use]
+pub fn panic_message(payload: &dyn Any) -> Option<&str> {
+    let literal = payload.downcast_ref::<&str>().copied();
+    literal.or_else(|| payload.downcast_ref::<String>().map(String::as_str))
 }

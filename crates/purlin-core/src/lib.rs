@@ -8,16 +8,18 @@
 //! - [`ids`]: [`NodeName`], [`Incarnation`], [`NodeId`], [`ClusterName`], [`Epoch`]
 //! - [`time`]: [`Instant`], [`WallTime`], [`Clock`], [`Deadline`]
 //! - [`rng`]: [`Rng`], the only source of randomness
+//! - [`backoff`]: delays that double after each failure
 //! - [`hlc`]: hybrid logical clocks, [`Hlc`] and [`HlcTimestamp`]
 //! - [`version`]: [`Dot`]s and [`VersionVector`]s
 //! - [`error`]: [`Outcome`] and [`Advice`]: done, not done, **unknown**
 //! - [`watch`]: a watch channel that wakes its waiters in FIFO order
 //! - [`event_log`]: [`EventLog`], a bounded, resumable in-memory log of numbered events
 //! - [`fnv`]: [`Fnv1a`], a hash that is stable across releases
-//! - [`text`]: decoding of text files written by operators
+//! - [`text`]: text files, durations and names written by operators; hexadecimal text
 //! - [`trace`]: [`TraceContext`], the W3C `traceparent` propagated with every call, and
 //!   [`TraceState`]
 
+pub mod backoff;
 mod deprecated;
 pub mod error;
 pub mod event_log;

@@ -1,11 +1,15 @@
-//! Decoding of text files written by operators.
+//! Text that operators read and write: files, durations, misspelt names and hexadecimal digits.
 //!
 //! Editors may add a byte-order mark, end lines with CR LF, leave trailing blank lines, or save as
 //! UTF-16. Every text file that an operator writes is read through [`decode`]. Certificates, keys,
 //! tokens, seeds, JSON and `purlin.toml` therefore accept the same encodings and report the same
 //! errors.
 
-use std::time::Duration;
+mod duration;
+
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
+
+pub use self::duration::parse_duration;
 
 /// The UTF-8 byte-order mark.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -77,34 +81,90 @@ pub fn looks_secret(text: &str) -> bool {
         || text.split_whitespace().any(|word| word.len() >= 32 && word.bytes().all(is_encoded))
 }
 
-/// Parses whole numbers with the units `d` (24 hours), `h`, `m`, `s` and `ms`, in that order, such
-/// as `250ms` or `1h30m`.
-#[must_use]
-pub fn parse_duration(text: &str) -> Option<Duration> {
-    const UNITS: [(&str, u64); 5] = [("d", 86_400), ("h", 3600), ("m", 60), ("s", 1), ("ms", 0)];
-    let (mut units, mut rest, mut total) = (UNITS.iter(), text, Duration::ZERO);
-    loop {
-        let (digits, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
-        let (unit, tail) =
-            tail.split_at(tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len()));
-        let number: u64 = digits.parse().ok()?;
-        // The search skips the larger units, so `30m1h` and `1m1m` are refused as typos.
-        total = total.checked_add(match units.find(|(name, _)| *name == unit.trim())? {
-            ("ms", _) => Duration::from_millis(number),
-            (_, seconds) => Duration::from_secs(number.checked_mul(*seconds)?),
-        })?;
-        if tail.is_empty() {
-            return Some(total);
-        }
-        rest = tail;
+/// How near a known name must be to count as the intended one.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub enum Nearness {
+    /// A Jaro-Winkler similarity above this value, between 0 and 1. It favours a common prefix, so
+    /// it also finds abbreviated and extended names. The last of equally similar names is chosen.
+    Similarity(f64),
+    /// At most this many inserted, deleted, replaced or swapped characters. The first of equally
+    /// distant names is chosen.
+    Edits(usize),
+}
+
+/// Returns the name in `known` that is nearest to the misspelt `word`, if it is near enough.
+///
+/// ```
+/// # use purlin_core::text::{Nearness, nearest};
+/// assert_eq!(nearest("timout", ["tries", "timeout"], Nearness::Edits(2)), Some("timeout"));
+/// ```
+pub fn nearest<T: AsRef<str>>(
+    word: &str,
+    known: impl IntoIterator<Item = T>,
+    nearness: Nearness,
+) -> Option<T> {
+    nearest_by(word, known, |name| name.as_ref().to_owned(), nearness)
+}
+
+/// Like [`nearest`], but compares `word` with the `spelling` of each item.
+pub fn nearest_by<T>(
+    word: &str,
+    known: impl IntoIterator<Item = T>,
+    spelling: impl Fn(&T) -> String,
+    nearness: Nearness,
+) -> Option<T> {
+    let known = known.into_iter();
+    match nearness {
+        Nearness::Similarity(min) => known
+            .map(|item| (strsim::jaro_winkler(word, &spelling(&item)), item))
+            .filter(|(similarity, _)| *similarity > min)
+            .max_by(|(one, _), (other, _)| one.total_cmp(other))
+            .map(|(_, item)| item),
+        Nearness::Edits(max) => known
+            .map(|item| (strsim::osa_distance(word, &spelling(&item)), item))
+            .filter(|(edits, _)| *edits <= max)
+            .min_by_key(|(edits, _)| *edits)
+            .map(|(_, item)| item),
     }
+}
+
+/// Writes `bytes` as lower-case hexadecimal digits.
+#[must_use]
+pub fn hex(bytes: &[u8]) -> String {
+    HEXLOWER.encode(bytes)
+}
+
+/// Parses pairs of hexadecimal digits in either case.
+#[must_use]
+pub fn parse_hex(text: &str) -> Option<Vec<u8>> {
+    HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn only_a_near_name_is_suggested() {
+        let known = ["timeout", "tries", "queue"];
+        for nearness in [Nearness::Similarity(0.85), Nearness::Edits(1)] {
+            assert_eq!(nearest("tiemout", known, nearness), Some("timeout"));
+            assert_eq!(nearest("priority", known, nearness), None);
+        }
+    }
+
+    #[test]
+    fn hexadecimal_text_is_whole_pairs_of_digits_in_either_case() {
+        assert_eq!(parse_hex("0aFf").as_deref().map(hex).as_deref(), Some("0aff"));
+        for text in ["a", "+a", "0g", "0a ", "é"] {
+            assert_eq!(parse_hex(text), None, "{text}");
+        }
+    }
 
     #[test]
     fn a_duration_is_the_sum_of_its_parts_in_falling_units() {

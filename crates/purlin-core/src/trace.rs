@@ -2,6 +2,7 @@
 
 use std::{fmt, str::FromStr};
 
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 
 /// The only flag that level 1 defines: the caller records this trace. Other flags must not be
@@ -31,33 +32,17 @@ pub struct TraceContextError;
 
 impl fmt::Display for TraceContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("00-")?;
-        for byte in self.trace_id {
-            write!(f, "{byte:02x}")?;
-        }
-        f.write_str("-")?;
-        for byte in self.parent_id {
-            write!(f, "{byte:02x}")?;
-        }
-        write!(f, "-{:02x}", self.flags & SAMPLED)
+        let digits = &HEXLOWER;
+        let trace_id = digits.encode_display(&self.trace_id);
+        let parent_id = digits.encode_display(&self.parent_id);
+        write!(f, "00-{trace_id}-{parent_id}-{:02x}", self.flags & SAMPLED)
     }
 }
 
 fn hex<const N: usize>(text: &str) -> Result<[u8; N], TraceContextError> {
-    let digits = text.as_bytes();
-    if digits.len() != 2 * N {
-        return Err(TraceContextError);
-    }
-    let nibble = |digit: u8| match digit {
-        b'0'..=b'9' => Ok(digit - b'0'),
-        b'a'..=b'f' => Ok(digit - b'a' + 10),
-        _ => Err(TraceContextError),
-    };
     let mut bytes = [0; N];
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-        *byte = nibble(pair[0])? << 4 | nibble(pair[1])?;
-    }
-    Ok(bytes)
+    let is_valid = text.len() == 2 * N && HEXLOWER.decode_mut(text.as_bytes(), &mut bytes).is_ok();
+    is_valid.then_some(bytes).ok_or(TraceContextError)
 }
 
 impl FromStr for TraceContext {

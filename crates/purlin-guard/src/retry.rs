@@ -8,6 +8,8 @@ use std::{
     time::Duration,
 };
 
+use purlin_core::backoff::Backoff;
+
 /// The number of attempts of a call, and the pauses between them.
 #[derive(Debug, Clone, Copy)]
 #[must_use]
@@ -32,7 +34,7 @@ impl Retry {
 
     /// Returns the longest pause after attempt number `attempt`, which counts from 1.
     pub(crate) fn pause_max(&self, attempt: u32) -> Duration {
-        self.first.saturating_mul(2_u32.saturating_pow(attempt - 1)).min(self.max)
+        Backoff::new(self.first, self.max).after(attempt)
     }
 }
 

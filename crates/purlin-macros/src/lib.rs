@@ -15,6 +15,8 @@
 
 mod cached;
 mod call_options;
+#[expect(unreachable_pub, reason = "the file is a link to a public part of purlin-core")]
+mod duration;
 mod expand;
 mod method;
 mod server;

@@ -253,28 +253,8 @@ fn read_timer(attr: &Attribute, name: &Ident) -> syn::Result<Option<Duration>> {
 
 /// Parses a duration above zero.
 pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
-    parse_delay(text).filter(|it| !it.is_zero() && u64::try_from(it.as_millis()).is_ok())
-}
-
-/// Repeats `purlin_core::text::parse_duration`, because both crates are in the lowest layer.
-pub(crate) fn parse_delay(text: &str) -> Option<Duration> {
-    const UNITS: [(&str, u64); 5] = [("d", 86_400), ("h", 3600), ("m", 60), ("s", 1), ("ms", 0)];
-    let (mut units, mut rest, mut total) = (UNITS.iter(), text, Duration::ZERO);
-    loop {
-        let (digits, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
-        let (unit, tail) =
-            tail.split_at(tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len()));
-        let number: u64 = digits.parse().ok()?;
-        // The search skips the larger units, so `30m1h` and `1m1m` are refused as typos.
-        total = total.checked_add(match units.find(|(name, _)| *name == unit.trim())? {
-            ("ms", _) => Duration::from_millis(number),
-            (_, seconds) => Duration::from_secs(number.checked_mul(*seconds)?),
-        })?;
-        if tail.is_empty() {
-            return Some(total);
-        }
-        rest = tail;
-    }
+    crate::duration::parse_duration(text)
+        .filter(|it| !it.is_zero() && u64::try_from(it.as_millis()).is_ok())
 }
 
 /// Suggests the attribute that `word` is probably a typo or synonym of.
@@ -286,23 +266,7 @@ fn suggestion(word: &str) -> Option<&'static str> {
     if let Some((_, ours)) = ATTRIBUTE_SYNONYMS.iter().find(|(other, _)| *other == word) {
         return Some(ours);
     }
-    ROLE_ATTRIBUTES.into_iter().find(|ours| distance(word, ours) <= 1 + ours.len() / 6)
-}
-
-/// Returns the Levenshtein distance between `a` and `b`.
-pub(crate) fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, to) in b.iter().enumerate() {
-            let swap = diagonal + usize::from(from != *to);
-            diagonal = row[j + 1];
-            row[j + 1] = swap.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
+    ROLE_ATTRIBUTES.into_iter().find(|ours| strsim::levenshtein(word, ours) <= 1 + ours.len() / 6)
 }
 
 fn check_receiver(role: &Role, method: &ImplItemFn) -> syn::Result<()> {

@@ -14,13 +14,11 @@ mod workflow;
 
 use proc_macro2::TokenStream;
 use quote::{ToTokens, format_ident, quote};
+use strsim::levenshtein;
 use syn::{Error, Ident, ImplItem, ImplItemFn, ItemImpl, Meta, Type, Visibility, ext::IdentExt};
 
 use self::{handler::Handler, options::Options};
-use crate::{
-    method::distance,
-    server::{Errors, most_visible},
-};
+use crate::server::{Errors, most_visible};
 
 /// An attribute's name, and its options separated by spaces.
 type Grammar = (&'static str, &'static str);
@@ -189,7 +187,8 @@ fn take_role(
     let (name, mut found) = (&method.sig.ident, None);
     method.attrs.retain(|attr| {
         let word = attr.path().get_ident().map(Ident::to_string).unwrap_or_default();
-        let Some(&grammar) = which.roles.iter().find(|(role, _)| distance(&word, role) <= 1) else {
+        let Some(&grammar) = which.roles.iter().find(|(role, _)| levenshtein(&word, role) <= 1)
+        else {
             return true;
         };
         let role = grammar.0;
@@ -226,8 +225,8 @@ fn check_distinct<'a>(names: impl Iterator<Item = (&'a Handler, String)>, errors
 
 /// Returns the end of a message about an unknown `word`: the nearest match, or all candidates.
 fn suggest(word: &str, candidates: &[String]) -> String {
-    match candidates.iter().min_by_key(|candidate| distance(word, candidate)) {
-        Some(nearest) if distance(word, nearest) <= 2 => format!("; did you mean `{nearest}`?"),
+    match candidates.iter().min_by_key(|candidate| levenshtein(word, candidate)) {
+        Some(nearest) if levenshtein(word, nearest) <= 2 => format!("; did you mean `{nearest}`?"),
         Some(_) => format!("; expected one of {}", candidates.join(", ")),
         None => String::new(),
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use purlin_core::Rng;
+use purlin_core::backoff::Backoff;
 
 /// How a lost connection is dialled again.
 ///
@@ -31,29 +31,11 @@ impl Default for Reconnect {
     }
 }
 
-/// Counts attempts and draws delays.
-#[derive(Debug)]
-pub(crate) struct Backoff {
-    reconnect: Reconnect,
-    attempt: u32,
-}
-
-impl Backoff {
-    pub(crate) fn new(reconnect: Reconnect) -> Self {
-        Self { reconnect, attempt: 0 }
-    }
-
-    pub(crate) fn reset(&mut self) {
-        self.attempt = 0;
-    }
-
-    pub(crate) fn next_delay(&mut self, rng: &mut Rng) -> Duration {
-        let ceiling = 2_u32
-            .checked_pow(self.attempt)
-            .and_then(|factor| self.reconnect.first.checked_mul(factor))
-            .map_or(self.reconnect.max, |delay| delay.min(self.reconnect.max));
-        self.attempt = self.attempt.saturating_add(1);
-        rng.jitter(ceiling)
+impl Reconnect {
+    /// Returns the upper bounds of the delays.
+    pub(crate) fn backoff(&self) -> Backoff {
+        // Zero never doubles, so an unreachable peer would be dialled in a busy loop.
+        Backoff::new(self.first.max(Duration::from_nanos(1)), self.max)
     }
 }
 
@@ -62,25 +44,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_grow_to_the_maximum_until_reset() {
-        let reconnect = Reconnect::default();
-        let mut backoff = Backoff::new(reconnect);
-        let mut rng = Rng::from_seed(1);
-        let mut longest = Duration::ZERO;
-        for attempt in 0..200 {
-            let delay = backoff.next_delay(&mut rng);
-            assert!(delay <= reconnect.max, "attempt {attempt}: {delay:?}");
-            longest = longest.max(delay);
+    fn delays_grow_to_the_maximum_even_from_zero() {
+        for first in [Duration::ZERO, Reconnect::default().first] {
+            let reconnect = Reconnect { first, ..Reconnect::default() };
+            assert_eq!(reconnect.backoff().after(32), reconnect.max);
         }
-        assert!(longest > reconnect.max / 2, "{longest:?}");
-        backoff.reset();
-        assert!(backoff.next_delay(&mut rng) <= reconnect.first);
-    }
-
-    #[test]
-    fn reconnect_delays_differ_between_nodes() {
-        let delay = |seed| Backoff::new(Reconnect::default()).next_delay(&mut Rng::from_seed(seed));
-        let distinct: std::collections::BTreeSet<_> = (0..100).map(delay).collect();
-        assert!(distinct.len() > 90);
     }
 }

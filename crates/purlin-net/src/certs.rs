@@ -336,13 +336,7 @@ fn write(path: &Path, text: &str) -> Result<(), CertError> {
 
 /// Replaces the file at `path` atomically and durably.
 pub(crate) fn replace(path: &Path, text: &str) -> Result<(), CertError> {
-    let temporary = path.with_extension("new");
-    write(&temporary, text)?;
-    let sync = |path: &Path| fs::File::open(path)?.sync_all();
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    sync(&temporary)
-        .and_then(|()| fs::rename(&temporary, path))
-        .and_then(|()| sync(dir.unwrap_or_else(|| Path::new("."))))
+    purlin_store::disk::replace(&purlin_store::RealDisk, path, text.as_bytes())
         .map_err(|error| CertError::Io { path: path.to_owned(), error })
 }
 

@@ -152,9 +152,7 @@ impl GossipKeys {
         ring::rand::SystemRandom::new()
             .fill(&mut key)
             .expect("the operating system provides random bytes after boot");
-        let mut text: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
-        text.push('\n');
-        text
+        purlin_core::text::hex(&key) + "\n"
     }
 }
 

@@ -12,11 +12,10 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
-use purlin_core::{Deadline, Instant, NodeId, NodeName, watch};
+use purlin_core::{Deadline, Instant, NodeId, NodeName, backoff::Backoff, watch};
 use tokio::sync::oneshot;
 
 use crate::{
-    backoff::Backoff,
     channel::{ChannelId, PartitionKey},
     config::TransportConfig,
     connection::{CloseObserver, Connection},
@@ -329,7 +328,7 @@ impl Peer {
                             undecided: Vec::new(),
                             is_dialling: false,
                             retry_at: None,
-                            backoff: Backoff::new(transport.config().reconnect),
+                            backoff: transport.config().reconnect.backoff(),
                         }),
                         established: watch::Sender::new(false),
                     })

@@ -5,8 +5,9 @@ use std::{
     time::Duration,
 };
 
+use purlin_core::backoff::Backoff;
+
 use crate::{
-    backoff::Backoff,
     channel::ChannelId,
     config::TransportConfig,
     connection::Connection,
@@ -35,7 +36,7 @@ impl PeerOwner for TransportState {
     }
 
     fn next_delay(&self, backoff: &mut Backoff) -> Duration {
-        self.with_rng(|rng| backoff.next_delay(rng))
+        self.with_rng(|rng| rng.jitter(backoff.advance()))
     }
 
     fn keep_connected(self: Arc<Self>, peer: Peer) {

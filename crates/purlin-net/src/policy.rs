@@ -111,7 +111,7 @@ impl MemberPolicy {
     #[must_use]
     pub fn digest(&self) -> String {
         let digest = ring::digest::digest(&ring::digest::SHA256, self.canonical().as_bytes());
-        digest.as_ref()[..6].iter().map(|byte| format!("{byte:02x}")).collect()
+        purlin_core::text::hex(&digest.as_ref()[..6])
     }
 
     fn canonical(&self) -> String {

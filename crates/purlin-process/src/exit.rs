@@ -5,7 +5,7 @@
 
 use std::{any::Any, fmt, sync::Arc};
 
-use purlin_core::NodeId;
+use purlin_core::{NodeId, error::panic_message};
 
 /// Why a process exited or is being asked to exit.
 ///
@@ -75,12 +75,7 @@ impl ExitReason {
     }
 
     pub(crate) fn from_panic(payload: &(dyn Any + Send)) -> Self {
-        let text = payload
-            .downcast_ref::<&'static str>()
-            .map(|text| (*text).to_owned())
-            .or_else(|| payload.downcast_ref::<String>().cloned())
-            .unwrap_or_else(|| "panic without a message".to_owned());
-        Self::Panicked(text.into())
+        Self::Panicked(panic_message(payload).unwrap_or("panic without a message").into())
     }
 }
 

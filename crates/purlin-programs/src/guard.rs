@@ -45,7 +45,10 @@ use std::{
 
 use nix::{sys::signal::Signal, unistd::Pid};
 use parking_lot::Mutex;
-use purlin_core::{Clock as _, Instant, SystemClock};
+use purlin_core::{
+    Clock as _, Instant, SystemClock,
+    text::{hex, parse_hex},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -362,13 +365,11 @@ struct Settings {
 impl Settings {
     fn encode(&self) -> io::Result<String> {
         let bytes = postcard::to_stdvec(self).map_err(io::Error::other)?;
-        Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+        Ok(hex(&bytes))
     }
 
     fn decode(text: &str) -> Option<Self> {
-        let digits = text.as_bytes().chunks(2);
-        let byte = |pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-        postcard::from_bytes(&digits.map(byte).collect::<Option<Vec<u8>>>()?).ok()
+        postcard::from_bytes(&parse_hex(text)?).ok()
     }
 }
 

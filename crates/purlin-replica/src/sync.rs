@@ -31,7 +31,7 @@ use std::{
     time::Duration,
 };
 
-use purlin_core::{Instant, NodeId, Rng, WallTime, hlc::NodeTag};
+use purlin_core::{Instant, NodeId, Rng, WallTime, backoff::Backoff, hlc::NodeTag};
 
 use self::{compare::Pull, delivery::MissedWrites, incarnations::Incarnations};
 pub use self::{
@@ -299,7 +299,7 @@ pub struct Sync {
     peers: BTreeMap<NodeId, Peer>,
     expiries: Expiries,
     compare_at: Instant,
-    compare_pause: Duration,
+    compare_backoff: Backoff,
     sessions: u32,
     rng: Rng,
     counters: Counters,
@@ -326,7 +326,7 @@ impl Sync {
             peers: BTreeMap::new(),
             expiries: Expiries::default(),
             compare_at: now + config.compare_every.0,
-            compare_pause: config.compare_every.0,
+            compare_backoff: Backoff::new(config.compare_every.0, config.compare_every.1),
             sessions: 0,
             rng,
             counters: Counters::default(),
@@ -614,11 +614,11 @@ impl Sync {
         }
         self.expire(wall, out);
         if self.compare_at <= now {
-            self.compare_at = now + self.compare_pause;
+            self.compare_at = now + self.compare_backoff.advance();
             // Compare often while unwanted keys wait for proof that another replica has them.
-            let is_leaving = self.keeps != self.wants;
-            let longer = (self.compare_pause * 2).min(self.config.compare_every.1);
-            self.compare_pause = if is_leaving { self.config.compare_every.0 } else { longer };
+            if self.keeps != self.wants {
+                self.compare_backoff.reset();
+            }
             let names: Vec<NodeId> = self.peers.keys().cloned().collect();
             if !names.is_empty() {
                 let with = names[self.rng.below(names.len())].clone();

@@ -1,6 +1,9 @@
 //! Formats the names, times and untrusted text in a report.
 
-use purlin_core::WallTime;
+use purlin_core::{
+    WallTime,
+    text::{self, Nearness},
+};
 use time::{Date, Month, UtcDateTime};
 
 pub(crate) const DAY_MS: u64 = 86_400_000;
@@ -64,8 +67,7 @@ pub(crate) fn shell_word(text: &str) -> String {
 
 /// Returns the candidate that is most similar to `word`.
 pub(crate) fn nearest<'a>(word: &str, candidates: &[&'a str]) -> &'a str {
-    let distance = |candidate: &&str| strsim::osa_distance(word, candidate);
-    candidates.iter().copied().min_by_key(distance).unwrap_or_default()
+    text::nearest(word, candidates.iter().copied(), Nearness::Edits(usize::MAX)).unwrap_or_default()
 }
 
 /// Groups the second item of each pair by the first. The largest group comes first.

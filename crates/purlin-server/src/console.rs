@@ -89,7 +89,7 @@ pub(crate) fn asset(name: &str, request: &HeaderMap) -> Response {
         .into_response();
     };
     let digest = ring::digest::digest(&ring::digest::SHA256, content.as_bytes());
-    let hash: String = digest.as_ref()[..12].iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash = purlin_core::text::hex(&digest.as_ref()[..12]);
     let tag = HeaderValue::try_from(format!("\"{hash}\""))
         .expect("hex digits in quotes are a header value");
     let is_known = has_tag(request, tag.as_bytes());

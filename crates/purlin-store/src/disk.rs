@@ -131,17 +131,32 @@ pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
 ///
 /// # Errors
 /// Returns the disk's I/O error. The file then holds either the old or the new contents.
+pub fn replace(disk: &dyn Disk, path: &Path, contents: &[u8]) -> io::Result<()> {
+    replace_with(disk, path, &path.with_extension("new"), |file| {
+        file.set_len(contents.len() as u64)?;
+        file.write_all_at(contents, 0)
+    })
+}
+
+/// Like [`replace`], but lets `write` fill the file `temporary`, which must be in the directory of
+/// `path`. That file may hold the remains of an earlier attempt, so `write` must set its length.
+///
+/// # Errors
+/// Returns the error of the disk or of `write`. The temporary file is not removed.
 ///
 /// # Source
 /// Pillai et al. 2014: write a temporary file, flush it, rename it, flush the directory.
-pub fn replace(disk: &dyn Disk, path: &Path, contents: &[u8]) -> io::Result<()> {
-    let temporary = path.with_extension("new");
-    let file = disk.open(&temporary, true)?;
-    file.set_len(contents.len() as u64)?;
-    file.write_all_at(contents, 0)?;
+pub fn replace_with<T>(
+    disk: &dyn Disk,
+    path: &Path,
+    temporary: &Path,
+    write: impl FnOnce(&dyn DiskFile) -> io::Result<T>,
+) -> io::Result<T> {
+    let file = disk.open(temporary, true)?;
+    let written = write(&*file)?;
     file.sync_data()?;
-    disk.rename(&temporary, path)?;
-    disk.sync_dir(&parent(path))
+    disk.rename(temporary, path)?;
+    disk.sync_dir(&parent(path)).map(|()| written)
 }
 
 fn parent(path: &Path) -> PathBuf {

@@ -9,7 +9,7 @@ use std::{fmt, future::Future, panic::AssertUnwindSafe, pin::Pin, sync::Arc, tim
 
 use bytes::Bytes;
 use postcard::ser_flavors::Flavor;
-use purlin_core::{Advice, Outcome};
+use purlin_core::{Advice, Outcome, error::panic_message};
 use purlin_process::{
     AnyProcess, CallError, ExitReason, Processes, RemoteServer, Server, SpawnError, SpawnOptions,
 };
@@ -387,9 +387,8 @@ impl<K: Kind> AnyKind for K {
         }));
         Box::pin(async move {
             let args = args.map_err(|panic| {
-                let text = panic.downcast_ref::<&'static str>().map(|text| (*text).to_owned());
-                let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
-                let error = KindError::Start(format!("panicked: {}", text.unwrap_or_default()));
+                let text = panic_message(&*panic).unwrap_or_default();
+                let error = KindError::Start(format!("panicked: {text}"));
                 StartFailure { error, is_fault: true }
             })??;
             let options = SpawnOptions { name: None, ..self.options() };

@@ -20,7 +20,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use purlin_core::{Instant, TraceContext};
+use purlin_core::{Instant, TraceContext, backoff::Backoff};
 use purlin_process::{
     CallError, Callee, CastError, DownSink, Encode, EncodeError, ExitReason, Inbound, MessageKind,
     MonitorId, Monitored, Outbound, Pid, RemoteTarget, ReplyRoute, ReplySlot, ReplyTo, Response,
@@ -222,7 +222,7 @@ impl Route {
         permit: OwnedSemaphorePermit,
     ) -> Result<Pid, ResolveError> {
         let permit = Arc::new(permit);
-        let mut backoff = ACTIVATE_RETRY;
+        let mut backoff = Backoff::new(ACTIVATE_RETRY, POLL_INTERVAL);
         loop {
             if self.service.has_left() {
                 return Err(ResolveError::Left);
@@ -248,8 +248,7 @@ impl Route {
                         // Back off and retry. Another caller may also activate the child meanwhile.
                         Ok(Err(why)) => {
                             *self.refusal.lock() = Some(why);
-                            tokio::time::sleep(left.min(backoff)).await;
-                            backoff = (backoff * 2).min(POLL_INTERVAL);
+                            tokio::time::sleep(left.min(backoff.advance())).await;
                         }
                         Err(_) => return Err(ResolveError::TimedOut),
                     }

@@ -14,6 +14,7 @@ use jiff::{
     Timestamp, ZonedDateTime,
     tz::{TimeZone, TimeZoneDatabase},
 };
+use purlin_core::text::{Nearness, nearest_by};
 
 /// The longest expression or zone name, in bytes.
 const TEXT_BYTES_MAX: usize = 512;
@@ -208,14 +209,11 @@ fn find_zone(name: &str) -> Result<TimeZone, ScheduleError> {
     zones.get(name).ok().filter(|zone| !zone.is_unknown()).ok_or_else(|| {
         let city = |name: &str| name.rsplit('/').next().unwrap_or(name).to_ascii_lowercase();
         let wanted = city(name);
-        let nearest = zones
-            .available()
-            .map(|known| (strsim::osa_distance(&wanted, &city(known.as_str())), known))
-            // A near miss of a short name such as `PST` or `UTC+2` is a different zone.
-            .filter(|(distance, _)| *distance <= wanted.len() / 5)
-            .filter(|(_, known)| !known.as_str().contains("GMT"))
-            .min_by_key(|(distance, _)| *distance);
-        let suggestion = nearest.as_ref().map_or("Europe/Berlin", |(_, known)| known.as_str());
+        let known = zones.available().filter(|known| !known.as_str().contains("GMT"));
+        // A near miss of a short name such as `PST` or `UTC+2` is a different zone.
+        let nearness = Nearness::Edits(wanted.len() / 5);
+        let nearest = nearest_by(&wanted, known, |known| city(known.as_str()), nearness);
+        let suggestion = nearest.as_ref().map_or("Europe/Berlin", |known| known.as_str());
         ScheduleError::Zone { zone: name.into(), suggestion: suggestion.into() }
     })
 }

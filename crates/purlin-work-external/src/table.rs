@@ -2,6 +2,7 @@
 
 use std::{fmt::Display, ops::RangeInclusive, time::Duration};
 
+use purlin_core::text::{Nearness, nearest};
 use toml::Value;
 
 use crate::{
@@ -171,11 +172,10 @@ impl<'a> Table<'a> {
 
 /// Returns the end of an error message: the nearest of `known`, or else all of them.
 pub(crate) fn suggestion(word: &str, known: &[&str]) -> String {
-    let scored = known.iter().map(|known| (strsim::jaro_winkler(word, known), known));
-    match scored.max_by(|a, b| a.0.total_cmp(&b.0)) {
-        Some((score, nearest)) if score > 0.8 => format!("; did you mean {nearest}?"),
-        Some(_) => format!("; use one of {}", known.join(", ")),
-        None => String::new(),
+    match nearest(word, known, Nearness::Similarity(0.8)) {
+        Some(nearest) => format!("; did you mean {nearest}?"),
+        None if known.is_empty() => String::new(),
+        None => format!("; use one of {}", known.join(", ")),
     }
 }
 

@@ -41,9 +41,10 @@ impl Backoff {
     /// Returns the delay after try number `attempt`, counted from 1. `random` selects the jitter.
     #[must_use]
     pub fn delay(self, attempt: u32, random: u64) -> Duration {
-        let factor =
-            if self.doubles { 2_u32.saturating_pow(attempt.saturating_sub(1)) } else { attempt };
-        let delay = self.first.saturating_mul(factor).min(self.max);
+        let delay = match self.doubles {
+            true => purlin_core::backoff::Backoff::new(self.first, self.max).after(attempt),
+            false => self.first.saturating_mul(attempt).min(self.max),
+        };
         let share = if self.jitter { (random % 1024) as u32 } else { 0 };
         delay.saturating_add(delay / 4096 * share)
     }

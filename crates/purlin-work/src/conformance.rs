@@ -127,10 +127,9 @@ impl Report {
         let case = AssertUnwindSafe(case).catch_unwind();
         let cause = match tokio::time::timeout(CASE_TIMEOUT, case).await {
             Ok(Ok(())) => return self.passed.push(name),
-            Ok(Err(panic)) => match panic.downcast::<String>() {
-                Ok(message) => *message,
-                Err(panic) => panic.downcast_ref::<&str>().unwrap_or(&"panicked").to_string(),
-            },
+            Ok(Err(panic)) => {
+                purlin_core::error::panic_message(&*panic).unwrap_or("panicked").to_owned()
+            }
             Err(_) => format!("timed out after {CASE_TIMEOUT:?}"),
         };
         self.failed.push((name, cause));

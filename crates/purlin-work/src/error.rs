@@ -231,6 +231,5 @@ impl<E: fmt::Display> From<E> for JobError {
 }
 
 pub(crate) fn panic_message(panic: &dyn Any) -> String {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message").to_owned()
+    purlin_core::error::panic_message(panic).unwrap_or("no message").to_owned()
 }

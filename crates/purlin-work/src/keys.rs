@@ -99,12 +99,8 @@ impl fmt::Debug for Keys {
 
 impl Key {
     fn parse(digits: &str) -> Option<Self> {
-        if digits.len() != 64 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-            return None;
-        }
-        let half = |digits| u128::from_str_radix(digits, 16).ok().map(u128::to_be_bytes);
-        let bytes = [half(&digits[..32])?, half(&digits[32..])?];
-        let secret = hmac::Key::new(hmac::HMAC_SHA256, bytes.as_flattened());
+        let bytes: [u8; 32] = purlin_core::text::parse_hex(digits)?.try_into().ok()?;
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, &bytes);
         let id = u32::from_be_bytes(*hmac::sign(&secret, b"key id").as_ref().first_chunk()?);
         Some(Self { id: format!("{id:08x}"), secret })
     }

@@ -2,6 +2,7 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
+use purlin_core::text::{Nearness, nearest};
 use toml::{
     Spanned,
     de::{DeTable, DeValue},
@@ -30,10 +31,9 @@ pub(super) fn normalize(word: &str) -> String {
 
 /// Names the nearest of the `known` words, or lists them if none is near.
 pub(crate) fn suggest(word: &str, known: &[&str]) -> String {
-    let scored = known.iter().map(|known| (strsim::jaro_winkler(&normalize(word), known), known));
-    match scored.max_by(|one, other| one.0.total_cmp(&other.0)) {
-        Some((similarity, nearest)) if similarity > 0.85 => format!("did you mean `{nearest}`?"),
-        _ => format!("use one of {}", known.join(", ")),
+    match nearest(&normalize(word), known, Nearness::Similarity(0.85)) {
+        Some(nearest) => format!("did you mean `{nearest}`?"),
+        None => format!("use one of {}", known.join(", ")),
     }
 }
 

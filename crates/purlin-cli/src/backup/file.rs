@@ -4,10 +4,9 @@
 //! damage and a wrong passphrase give different errors.
 
 use std::{
-    fs::{self, File, OpenOptions},
-    io::{self, Read as _, Write as _},
+    fs::{self, File},
+    io::{self, Read as _},
     num::NonZeroU32,
-    os::unix::fs::OpenOptionsExt as _,
     path::Path,
 };
 
@@ -110,11 +109,7 @@ pub(super) fn check_destination(path: &Path) -> io::Result<()> {
 /// Replaces `path` atomically and durably, even if another backup to the same path is running.
 pub(super) fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let partial = path.with_added_extension(format!("{}.partial", files::random_hex::<4>()));
-    let mut file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&partial)?;
-    file.write_all(bytes)
-        .and_then(|()| file.sync_all())
-        .and_then(|()| fs::rename(&partial, path))
-        .inspect_err(|_| drop(fs::remove_file(&partial)))?;
+    files::write_through(&partial, path, bytes, files::Access::Private)?;
     directory_of(path)?.sync_all()
 }
 

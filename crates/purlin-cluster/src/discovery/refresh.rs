@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
-use purlin_core::{Instant, Rng};
+use purlin_core::{Instant, Rng, backoff::Backoff};
 
 /// How often a source repeats its lookup, and how long it keeps the results.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,8 +37,7 @@ impl Schedule {
     /// Returns the delay after `failures` consecutive failures, which doubles from `refresh_min` to
     /// `refresh_max`. Half of it is random, so that nodes that failed together do not retry together.
     pub fn retry_delay(&self, failures: u32, rng: &mut Rng) -> Duration {
-        let doubled = self.refresh_min.saturating_mul(1 << failures.saturating_sub(1).min(16));
-        let full = self.clamp(doubled);
+        let full = self.clamp(Backoff::new(self.refresh_min, self.refresh_max).after(failures));
         full / 2 + rng.jitter(full / 2)
     }
 

@@ -9,10 +9,13 @@ use std::{
     time::Duration,
 };
 
-use purlin_core::{Incarnation, Instant, NodeId, NodeName};
+use purlin_core::{Incarnation, Instant, NodeId, NodeName, backoff::Backoff};
 use serde::{Deserialize, Serialize};
 
-use super::{config::TOMBSTONES_MAX, suspicion::Suspicion};
+use super::{
+    config::{Config, TOMBSTONES_MAX},
+    suspicion::Suspicion,
+};
 
 /// The maximum encoded size of a [`Meta`], chosen to fit into one datagram of the default size.
 pub const META_BYTES_MAX: usize = 700;
@@ -282,7 +285,15 @@ impl Member {
 #[derive(Debug, Clone)]
 pub(crate) struct Recontact {
     pub(crate) at: Instant,
-    pub(crate) pause: Duration,
+    pub(crate) backoff: Backoff,
+}
+
+impl Recontact {
+    /// Schedules the first contact.
+    pub(crate) fn new(now: Instant, config: &Config) -> Self {
+        let (first, max) = (config.settings().recontact_min, config.settings().recontact_max);
+        Self { at: now + first, backoff: Backoff::new(first, max) }
+    }
 }
 
 /// The last statuses of removed members, kept so that stale gossip cannot add them again.

@@ -11,7 +11,7 @@ use purlin_core::{Instant, NodeId, NodeName};
 use super::{
     Output, Path, Swim,
     config::SMALL_CLUSTER,
-    member::{DownReason, Recontact, Refutation, State, Status},
+    member::{DownReason, Refutation, State, Status},
     suspicion,
     wire::{Message, stable_hash},
 };
@@ -571,9 +571,10 @@ impl Swim {
         if let Some(member) = self.members.get_mut(&name)
             && let Some(recontact) = member.recontact.as_mut()
         {
-            let pause = (recontact.pause * 2).min(longest);
+            recontact.backoff.advance_up_to(longest);
+            let pause = recontact.backoff.delay();
             let jitter = self.rng.jitter(pause / 4);
-            *recontact = Recontact { at: now + pause.saturating_sub(jitter), pause };
+            recontact.at = now + pause.saturating_sub(jitter);
             out.push(Output::Recontact { node: member.id.clone(), addr: member.meta.cluster_addr });
         }
         let seq = self.next_seq();

@@ -181,10 +181,7 @@ impl Swim {
                 member.state = State::Down;
                 self.suspect_or_down.insert(name.clone());
                 member.why = why.or(Some(DownReason::Silent));
-                member.recontact = Some(Recontact {
-                    at: now + self.config.settings().recontact_min,
-                    pause: self.config.settings().recontact_min,
-                });
+                member.recontact = Some(Recontact::new(now, &self.config));
             }
             out.push(Output::Changed);
         } else {
@@ -291,9 +288,7 @@ impl Swim {
     ) {
         let longest = self.longest_suspicion();
         let probe_at = now + longest + self.rng.jitter(longest);
-        let settings = self.config.settings();
-        let recontact =
-            Recontact { at: now + settings.recontact_min, pause: settings.recontact_min };
+        let recontact = Recontact::new(now, &self.config);
         let Some(member) = self.members.get_mut(name) else { return };
         assert!(status > member.status(), "{status:?} overrides {:?}", member.status());
         let (was, node, addr) = (member.state, member.id.clone(), member.meta.cluster_addr);

@@ -25,9 +25,7 @@ use openraft::{
     RaftNetworkFactory,
     base::{BoxFuture, BoxStream},
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
-    network::{
-        Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
-    },
+    network::{NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption},
     raft::{
         AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult,
         TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -35,7 +33,7 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use purlin_cluster::{MemberCallError, MembersRpc, State};
-use purlin_core::NodeName;
+use purlin_core::{NodeName, backoff::Backoff};
 use purlin_net::{
     ChannelId, PartitionKey, PayloadBuf,
     rpc::{CallOptions, Method, PendingCall},
@@ -64,7 +62,7 @@ const PIPELINE_MAX: usize = 64;
 const COMMIT_UPDATE_DELAY: Duration = Duration::from_millis(1);
 
 /// Initial and maximum backoff after a failed append.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 /// Maximum backoff while the member is down. The backoff is reset when it returns.
 const DOWN_PAUSE_MAX: Duration = Duration::from_secs(30);
 
@@ -431,12 +429,13 @@ impl NetTransferLeader<Types> for Link {
 }
 
 impl NetBackoff<Types> for Link {
-    fn backoff(&self) -> Option<Backoff> {
+    fn backoff(&self) -> Option<openraft::network::Backoff> {
         let (rpc, to) = (self.rpc.clone(), self.to.clone());
-        let delays = std::iter::successors(Some(BACKOFF.0), move |delay| {
-            let most = if rpc.peer(&to).is_ok() { BACKOFF.1 } else { DOWN_PAUSE_MAX };
-            Some((*delay * 2).min(most))
+        let mut backoff = BACKOFF;
+        let delays = std::iter::from_fn(move || {
+            let max = if rpc.peer(&to).is_ok() { BACKOFF.max() } else { DOWN_PAUSE_MAX };
+            Some(backoff.advance_up_to(max))
         });
-        Some(Backoff::new(delays))
+        Some(openraft::network::Backoff::new(delays))
     }
 }

@@ -4,7 +4,7 @@ use std::{pin::pin, time::Duration};
 
 use bytes::Bytes;
 use purlin_cluster::MemberCallError;
-use purlin_core::{NodeName, Outcome};
+use purlin_core::{NodeName, Outcome, backoff::Backoff};
 use purlin_net::{policy::Denial, rpc::Method};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -21,8 +21,8 @@ use crate::{
 const SESSION_TTL: Duration = Duration::from_secs(300);
 
 /// Initial and maximum backoff for a command that found no leader.
-pub(crate) const BACKOFF: (Duration, Duration) =
-    (Duration::from_millis(5), Duration::from_millis(100));
+pub(crate) const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
 
 /// Timeout of one attempt, for requests that are safe to repeat.
 pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(5);
@@ -104,7 +104,7 @@ impl GroupState {
         deadline: Instant,
         is_repeatable: bool,
     ) -> Result<(u64, Response), CommandError> {
-        let mut pause = BACKOFF.0;
+        let mut backoff = BACKOFF;
         let mut is_unknown = false;
         let disk_full_deadline = Instant::now() + DISK_FULL_RETRY_WINDOW;
         for attempt in 0.. {
@@ -136,7 +136,7 @@ impl GroupState {
             };
             let is_full = matches!(last, CommandError::NoSpace { .. });
             let ends = if is_full { deadline.min(disk_full_deadline) } else { deadline };
-            if !self.pause_before(&mut pause, ends).await {
+            if !self.pause_before(&mut backoff, ends).await {
                 return Err(if is_unknown { CommandError::Unknown } else { last });
             }
         }
@@ -150,12 +150,11 @@ impl GroupState {
     }
 
     /// Backs off exponentially. Returns `false` without waiting if the wait would reach `deadline`.
-    pub(super) async fn pause_before(&self, pause: &mut Duration, deadline: Instant) -> bool {
-        if Instant::now() + *pause >= deadline {
+    pub(super) async fn pause_before(&self, backoff: &mut Backoff, deadline: Instant) -> bool {
+        if Instant::now() + backoff.delay() >= deadline {
             return false;
         }
-        self.pause(*pause).await;
-        *pause = (*pause * 2).min(BACKOFF.1);
+        self.pause(backoff.advance()).await;
         true
     }
 
@@ -255,7 +254,7 @@ impl GroupState {
 
     /// Waits until the leader admits a low-priority command.
     pub(super) async fn wait_for_turn(&self, deadline: Instant) -> Result<(), CommandError> {
-        let mut pause = BACKOFF.0;
+        let mut backoff = BACKOFF;
         for attempt in 0.. {
             if self.has_left() {
                 return Err(self.left());
@@ -267,7 +266,7 @@ impl GroupState {
                 // Only a turn was requested, so the command itself is not done.
                 Err(AttemptError::Unknown) => self.no_leader(),
             };
-            if !self.pause_before(&mut pause, deadline).await {
+            if !self.pause_before(&mut backoff, deadline).await {
                 return Err(last);
             }
         }

@@ -128,7 +128,7 @@ impl GroupState {
 
     /// The index that a linearizable read must see, asked of the leader.
     async fn read_index(&self, deadline: Instant) -> Result<u64, ReadError> {
-        let mut pause = BACKOFF.0;
+        let mut backoff = BACKOFF;
         for attempt in 0.. {
             if self.has_ended() {
                 return Err(self.not_member());
@@ -140,7 +140,7 @@ impl GroupState {
                 Ok(index) => return Ok(index),
                 Err(error) => error,
             };
-            if !self.pause_before(&mut pause, deadline).await {
+            if !self.pause_before(&mut backoff, deadline).await {
                 return Err(last);
             }
         }
@@ -198,7 +198,7 @@ impl GroupState {
         query: &[u8],
         deadline: Instant,
     ) -> Result<(u64, Vec<u8>), ReadError> {
-        let mut pause = BACKOFF.0;
+        let mut backoff = BACKOFF;
         for attempt in 0.. {
             if self.has_ended() {
                 return Err(self.not_member());
@@ -211,7 +211,7 @@ impl GroupState {
                 Err(error @ ReadError::NotMember { .. }) => return Err(error),
                 Err(error) => error,
             };
-            if !self.pause_before(&mut pause, deadline).await {
+            if !self.pause_before(&mut backoff, deadline).await {
                 return Err(last);
             }
         }

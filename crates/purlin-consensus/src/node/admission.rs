@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
-use purlin_core::NodeName;
+use purlin_core::{NodeName, backoff::Backoff};
 use purlin_net::policy::Action;
 use purlin_net::rpc::{RawRequest, Rejection};
 use tokio::{task::AbortHandle, time::Instant};
@@ -20,7 +20,7 @@ use crate::engine::{Engine, Identity};
 /// Timeout for asking another node to describe its log.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Initial and maximum backoff between attempts.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// Maximum backoff after the group has refused admission, because each attempt wakes a quiet group.
 /// A node that is added notices immediately.
 const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -126,7 +126,7 @@ impl Task {
     async fn enter_group(&self) {
         let first = self.founders.as_ref().and_then(BTreeSet::first);
         let begins = first == Some(self.engine.me());
-        let mut pause = BACKOFF.0;
+        let mut backoff = BACKOFF;
         let mut logged = None;
         if !begins {
             self.pause(LEADER_WAIT).await;
@@ -142,7 +142,7 @@ impl Task {
                 }
                 _ => NextStep::Readmit,
             };
-            let mut most = BACKOFF.1;
+            let mut most = BACKOFF.max();
             match &step {
                 // The authorizer logs the reason. The group starts when the policy is corrected.
                 NextStep::Initialize(logs)
@@ -161,8 +161,7 @@ impl Task {
                     }
                 }
             }
-            self.pause(pause).await;
-            pause = (pause * 2).min(most);
+            self.pause(backoff.advance_up_to(most)).await;
         }
     }
 

@@ -17,7 +17,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use purlin_core::WallTime;
+use purlin_core::{WallTime, backoff::Backoff};
 use purlin_net::{
     Peer,
     rpc::{CallOptions, RawRequest, Rejection},
@@ -36,7 +36,7 @@ use crate::{
 pub const ENDED_MAX: usize = 10_000;
 
 /// Initial and maximum backoff between attempts.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 
 /// The tombstone of an ended group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,7 +80,7 @@ fn evict_oldest(ended: &mut BTreeMap<u64, Tombstone>, most: usize) -> Option<u64
 /// Deletes `group` after its final entry is applied, and notifies the other nodes.
 pub(super) async fn end(of: Weak<Inner>, group: u64, engine: Engine) {
     let logs = engine.logs();
-    let mut pause = BACKOFF.0;
+    let mut backoff = BACKOFF;
     loop {
         // If the node is shutting down, its log still has the final entry for the next start.
         let Some(raft) = of.upgrade().map(Raft) else { return };
@@ -97,8 +97,7 @@ pub(super) async fn end(of: Weak<Inner>, group: u64, engine: Engine) {
             Err(error) => tracing::warn!(group, %error, "could not delete an ended group yet"),
         }
         drop(raft);
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(BACKOFF.1);
+        tokio::time::sleep(backoff.advance()).await;
     }
 }
 

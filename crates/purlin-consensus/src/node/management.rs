@@ -201,7 +201,7 @@ async fn transfer_leadership(engine: &Engine, to: &NodeName) -> ManageReply {
 /// Waits until the voter `name` replies to this leader.
 async fn wait_for_reply(engine: &Engine, name: &NodeName) -> Result<(), ProposeError> {
     while !engine.is_followed_by(name).await? {
-        tokio::time::sleep(BACKOFF.1).await;
+        tokio::time::sleep(BACKOFF.max()).await;
     }
     Ok(())
 }
@@ -349,21 +349,20 @@ impl Raft {
         let group_state = self.group_state(name)?;
         let body = postcard::to_stdvec(operation)
             .map_err(|error| ManageError::Refused(error.to_string()))?;
-        let mut pause = BACKOFF.0;
+        let mut backoff = BACKOFF;
         for attempt in 0.. {
             let manage_reply =
                 self.send_once(&group_state, attempt, operation, &body, deadline).await;
             let left = deadline.saturating_duration_since(tokio::time::Instant::now());
             match manage_reply {
                 // Not done, so retry. Another node may be the leader or know it.
-                ManageReply::NotLeader(_) | ManageReply::Stopped if left > pause => {}
+                ManageReply::NotLeader(_) | ManageReply::Stopped if left > backoff.delay() => {}
                 // A deposed leader also replies this way, so ask each voter for the leader once.
-                ManageReply::NoQuorum if left > pause && attempt < 2 * group_state.voters.len() => {
-                }
+                ManageReply::NoQuorum
+                    if left > backoff.delay() && attempt < 2 * group_state.voters.len() => {}
                 manage_reply => return Ok(manage_reply),
             }
-            group_state.pause(pause).await;
-            pause = (pause * 2).min(BACKOFF.1);
+            group_state.pause(backoff.advance()).await;
         }
         unreachable!("the retry loop exits only by returning")
     }

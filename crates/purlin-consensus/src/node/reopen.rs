@@ -8,6 +8,7 @@
 use std::{io, sync::Weak, time::Duration};
 
 use futures_util::future::BoxFuture;
+use purlin_core::backoff::Backoff;
 use purlin_store::{SharedLog, shared::GroupId};
 use tokio::{sync::oneshot, task::AbortHandle};
 
@@ -15,7 +16,7 @@ use super::{GroupError, Inner, Raft, ending};
 use crate::engine::{self, Engine};
 
 /// Initial and maximum delay between checks for free space and attempts to reopen.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 
 /// Handle to the task that reopens a stopped group or deletes an ended one.
 pub(super) struct ReopenTask(AbortHandle);
@@ -41,9 +42,9 @@ impl Drop for ReopenTask {
 }
 
 async fn reopen_when_possible(owner: Weak<Inner>, group: u64) {
-    let mut pause = BACKOFF.0;
+    let mut backoff = BACKOFF;
     loop {
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(backoff.delay()).await;
         // Stop if the node or its groups have shut down.
         let Some(raft) = owner.upgrade().map(Raft) else { return };
         let Some(disk_space) = raft.0.log.lock().as_ref().map(SharedLog::health) else {
@@ -64,7 +65,7 @@ async fn reopen_when_possible(owner: Weak<Inner>, group: u64) {
             Err(GroupError::Stopped) => return,
             Err(error) => tracing::warn!(group, %error, "could not reopen the group yet"),
         }
-        pause = (pause * 2).min(BACKOFF.1);
+        backoff.advance();
     }
 }
 

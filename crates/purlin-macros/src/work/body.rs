@@ -9,7 +9,7 @@ use syn::{
 };
 
 use super::options::text;
-use crate::{method::parse_delay, server::Errors};
+use crate::{duration::parse_duration, server::Errors};
 
 /// Returns a closure that converts an error to a `JobError` with its sources and its outcome.
 pub(super) fn converter(krate: &TokenStream, at: Span) -> TokenStream {
@@ -135,7 +135,7 @@ impl VisitMut for Calls<'_> {
             false => call.method == "within" && self.starts_at_flow(&call.receiver),
         };
         if let Some(literal) = call.args.first().and_then(text).filter(|_| takes_duration)
-            && parse_delay(&literal.value()).is_none()
+            && parse_duration(&literal.value()).is_none()
         {
             let message = r#"expected a duration, such as "250ms", "30s", "1h30m" or "2d""#;
             self.errors.add(literal, message);

@@ -7,7 +7,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use purlin_core::{NodeId, hlc::NodeTag};
+use purlin_core::{NodeId, backoff::Backoff, hlc::NodeTag};
 use purlin_net::{
     Method,
     rpc::{Rejection, ServeError},
@@ -37,7 +37,7 @@ pub(crate) fn serve(store: &Arc<RowStore>) -> Result<(), ServeError> {
         let weak = weak.clone();
         async move {
             let stopped = || Rejection::here("this node has shut down");
-            let mut pause = Duration::from_micros(250);
+            let mut backoff = Backoff::new(Duration::from_micros(250), Duration::from_millis(10));
             let mut waited = Duration::ZERO;
             loop {
                 let store = weak.upgrade().ok_or_else(stopped)?;
@@ -50,9 +50,9 @@ pub(crate) fn serve(store: &Arc<RowStore>) -> Result<(), ServeError> {
                     return Ok(false);
                 }
                 drop(store);
+                let pause = backoff.advance();
                 tokio::time::sleep(pause).await;
                 waited += pause;
-                pause = (pause * 2).min(Duration::from_millis(10));
             }
         }
     })

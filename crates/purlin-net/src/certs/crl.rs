@@ -15,7 +15,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use purlin_core::{NodeName, WallTime};
+use purlin_core::{NodeName, WallTime, text::hex};
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, SigningKey as _};
 use ring::digest;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, pem::PemObject as _};
@@ -176,8 +176,7 @@ impl RevocationList {
 
     /// The revoked serial numbers in hexadecimal, each with the time of its revocation.
     pub fn serials(&self) -> impl Iterator<Item = (String, WallTime)> {
-        let hex = |serial: &[u8]| serial.iter().map(|byte| format!("{byte:02X}")).collect();
-        self.serials.iter().map(move |(serial, at)| (hex(serial), *at))
+        self.serials.iter().map(|(serial, at)| (hex(serial).to_uppercase(), *at))
     }
 
     /// The number of revoked nodes and serial numbers.

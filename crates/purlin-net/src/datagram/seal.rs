@@ -59,16 +59,7 @@ impl GossipKey {
     }
 
     pub(crate) fn from_hex(text: &str) -> Option<Self> {
-        let digits = text.as_bytes();
-        if digits.len() != 64 {
-            return None;
-        }
-        let mut secret = [0; 32];
-        for (byte, pair) in secret.iter_mut().zip(digits.chunks_exact(2)) {
-            let nibble = |digit: u8| char::from(digit).to_digit(16);
-            *byte = u8::try_from(nibble(pair[0])? << 4 | nibble(pair[1])?).ok()?;
-        }
-        Some(Self::new(secret))
+        purlin_core::text::parse_hex(text)?.try_into().ok().map(Self::new)
     }
 
     fn derive(&self, cluster: &ClusterName, sender: &NodeId, salt: [u8; 8]) -> LessSafeKey {

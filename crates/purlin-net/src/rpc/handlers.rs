@@ -13,7 +13,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use purlin_core::{Clock, Deadline, NodeId, TraceContext};
+use purlin_core::{Clock, Deadline, NodeId, TraceContext, error::panic_message};
 use purlin_guard::{Completion, Guard, Permit};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::oneshot;
@@ -293,9 +293,7 @@ impl HandlerRunner {
     }
 
     fn on_panic(&self, panic: &(dyn Any + Send), request: &mut Admitted) {
-        let text = panic.downcast_ref::<&str>().copied();
-        let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-        let text = text.unwrap_or("panic without a message");
+        let text = panic_message(panic).unwrap_or("panic without a message");
         self.stats.panics.fetch_add(1, Ordering::Relaxed);
         tracing::error!(panic = text, "a handler panicked");
         if let Some(responder) = request.finish(Completion::Failure) {

@@ -77,7 +77,6 @@ impl Backoff {
     /// Returns the delay after `failures` consecutive failures. Zero is treated as one.
     #[must_use]
     pub fn after(&self, failures: u32) -> Duration {
-        let doubled = 2_u32.checked_pow(failures.saturating_sub(1)).unwrap_or(u32::MAX);
-        self.first.checked_mul(doubled).unwrap_or(Duration::MAX).min(self.most)
+        purlin_core::backoff::Backoff::new(self.first, self.most).after(failures)
     }
 }

@@ -443,7 +443,7 @@ impl Sync {
     }
 
     fn compare_soon(&mut self, now: Instant) {
-        self.compare_pause = self.config.compare_every.0;
-        self.compare_at = self.compare_at.min(now + self.compare_pause);
+        self.compare_backoff.reset();
+        self.compare_at = self.compare_at.min(now + self.compare_backoff.delay());
     }
 }

@@ -7,7 +7,7 @@
 use std::fmt;
 
 use purlin::work::engine::{JobState, Json, StartRate};
-use purlin_core::text::parse_duration;
+use purlin_core::text::{Nearness, nearest_by, parse_duration};
 use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
@@ -135,13 +135,13 @@ pub(crate) fn states(list: &str) -> Parsed<Vec<JobState>> {
 pub(crate) fn suggestion(name: &str, known: &[&str]) -> String {
     const LISTED_MAX: usize = 20;
     let name = format!("{name:.128}").to_lowercase();
-    let similarity = |other: &str| match other.rsplit_once('.') {
-        Some((_, method)) if method == name => 1.0,
-        _ => strsim::jaro_winkler(&name, &other.to_lowercase()),
-    };
-    match known.iter().map(|it| (similarity(it), it)).max_by(|a, b| a.0.total_cmp(&b.0)) {
-        Some((0.85.., nearest)) => format!("; did you mean {nearest:?}?"),
-        Some(_) if known.len() <= LISTED_MAX => format!("; choose from {}", known.join(", ")),
+    let is_method = |it: &&&str| it.rsplit_once('.').is_some_and(|(_, method)| method == name);
+    let similar = || nearest_by(&name, known, |it| it.to_lowercase(), Nearness::Similarity(0.85));
+    match known.iter().rfind(is_method).or_else(similar) {
+        Some(nearest) => format!("; did you mean {nearest:?}?"),
+        None if (1..=LISTED_MAX).contains(&known.len()) => {
+            format!("; choose from {}", known.join(", "))
+        }
         _ => String::new(),
     }
 }

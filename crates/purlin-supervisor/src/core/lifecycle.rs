@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use purlin_core::{Instant, NodeId};
+use purlin_core::{Instant, NodeId, backoff::Backoff};
 use purlin_process::{ExitReason, ProcessId, Restart};
 
 use super::{
@@ -16,8 +16,7 @@ use crate::{
 
 /// Returns the duration of the `nth` consecutive quarantine.
 pub(super) fn quarantined_for(nth: u32) -> Duration {
-    let doubled = 2_u32.checked_pow(nth.saturating_sub(1)).unwrap_or(u32::MAX);
-    QUARANTINE_FIRST.saturating_mul(doubled).min(QUARANTINE_MAX)
+    Backoff::new(QUARANTINE_FIRST, QUARANTINE_MAX).after(nth)
 }
 
 /// The processes of this node.

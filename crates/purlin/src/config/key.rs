@@ -138,12 +138,8 @@ impl Key {
 }
 
 fn nearest(word: &str, known: impl Iterator<Item = String>) -> Option<String> {
-    known
-        .map(|candidate| (strsim::jaro_winkler(word, &candidate), candidate))
-        // Below this threshold, unrelated keys of one section match (checked on all pairs).
-        .filter(|(similarity, _)| *similarity > 0.85)
-        .max_by(|(one, _), (other, _)| one.total_cmp(other))
-        .map(|(_, candidate)| candidate)
+    // Below this threshold, unrelated keys of one section match (checked on all pairs).
+    purlin_core::text::nearest(word, known, purlin_core::text::Nearness::Similarity(0.85))
 }
 
 impl Kind {

@@ -36,7 +36,7 @@ pub(super) fn save(
     last: Lsn,
 ) -> io::Result<u64> {
     let unfinished = dir.join(UNFINISHED);
-    let saved = disk.open(&unfinished, true).and_then(|file| {
+    let saved = purlin_store::disk::replace_with(disk, &dir.join(FILE), &unfinished, |file| {
         file.set_len(0)?;
         let (mut bytes, mut frame) = (0, Vec::new());
         let mut write = |payload: &[u8]| {
@@ -49,9 +49,7 @@ pub(super) fn save(
         write(&format::header())?;
         engine.snapshot(&mut write)?;
         drop(engine);
-        file.sync_data()?;
-        disk.rename(&unfinished, &dir.join(FILE))?;
-        disk.sync_dir(dir).map(|()| bytes)
+        Ok(bytes)
     });
     // On a full disk, the log needs the space of the partial file.
     saved.inspect_err(|_| drop(disk.remove(&unfinished)))

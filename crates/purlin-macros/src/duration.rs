@@ -1,0 +1,1 @@
+../../purlin-core/src/text/duration.rs
