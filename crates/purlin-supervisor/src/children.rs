@@ -27,6 +27,10 @@ impl<C> Default for Children<C> {
 }
 
 impl<C> Children<C> {
+    pub(crate) fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
     pub(crate) fn get(&self, id: &str) -> Option<&C> {
         self.by_id.get(id).map(|child| &**child)
     }

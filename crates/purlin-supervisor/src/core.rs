@@ -20,7 +20,11 @@
 //! with a still greater token. A winner that fails to hand off its state keeps running unchanged.
 //!
 //! # Where things are
-//! This file defines the core's inputs, outputs and state. The behaviour is in these submodules:
+//! The shell reports each event through `Core::step`. It calls a method directly only for a request
+//! that returns an answer, such as [`Core::start_here`].
+//!
+//! This file defines the core's outputs and state. The behaviour is in these submodules:
+//! - `input`: the inputs and `step`; `invariants`: what holds between steps
 //! - `records`: reading and writing specs and placements; `members`: live and lost nodes
 //! - `reconcile`: matching local processes to the records; `timers`: deadlines
 //! - `lifecycle`: starts, exits, restarts, quarantine and sleep; `memory`: earlier sleep under
@@ -40,6 +44,8 @@ mod conflict;
 mod drain;
 mod failover;
 mod hand_off;
+mod input;
+mod invariants;
 mod lifecycle;
 mod members;
 mod memory;
@@ -69,6 +75,7 @@ use std::{
 use purlin_core::{HlcTimestamp, Instant, NodeId, NodeName};
 use purlin_process::ProcessId;
 
+pub(crate) use input::{ChildInput, Input};
 pub(crate) use queries::RemainingWork;
 
 use purlin_names::directory::MemberStatus;
@@ -454,6 +461,7 @@ struct LocalChild {
     since: Instant,
     consecutive_failures: u32,
     failures: VecDeque<Instant>,
+    /// The process's count of handled messages at the last probe.
     handled: u64,
     handoffs: u32,
     /// Consecutive failed handoffs for a restart with a greater fencing token.
@@ -472,15 +480,15 @@ enum Stage {
     Starting,
     Running(ProcessId),
     /// Waiting for the restart backoff to elapse.
-    Waiting,
+    BackingOff,
     /// Waiting for the process to exit. `None` while its start is still in progress.
     Stopping(Option<ProcessId>),
     /// Waiting for a losing copy to be merged and to exit.
-    Losing(ProcessId),
+    Merging(ProcessId),
     /// Waiting for the process to hand off its state.
     HandingOff(ProcessId, AfterHandoff),
     /// Waiting for the process to exit after a failed handoff. The child then moves without state.
-    Leaving(ProcessId, NodeId, Cause),
+    StoppingToMove(ProcessId, NodeId, Cause),
     /// Waiting for the destination node to start the successor.
     Delivering(NodeId, Option<HandoffState>),
 }
@@ -491,33 +499,39 @@ pub struct Core {
     me: NodeId,
     config: CoreConfig,
     children: Children<Child>,
+    /// The `due` time of each child that has one, earliest first.
     timers: BTreeSet<(Instant, Arc<str>)>,
     members: BTreeMap<NodeName, MemberInfo>,
     departed_since: BTreeMap<NodeId, Instant>,
+    /// Since when records have named each node that is not in the member list.
     unknown_since: BTreeMap<NodeId, Instant>,
     hosts: BTreeMap<NodeId, Host>,
+    /// The node selection state of each kind.
     placers: BTreeMap<Arc<str>, Placer>,
     slow: slow::SlowNodes,
-    on_node: BTreeMap<NodeId, usize>,
+    children_per_node: BTreeMap<NodeId, usize>,
+    /// The children that the planner examines next.
     to_plan: BTreeSet<Arc<str>>,
+    /// The last spec version of each recently removed child, and the time of its removal.
     removed: BTreeMap<Arc<str>, (HlcTimestamp, Instant)>,
-    specs: usize,
+    spec_count: usize,
     gate: Gate,
     /// Whether this side was stopped by the split policy and still lacks the other side's
     /// placements.
-    behind: bool,
+    awaits_other_side: bool,
     /// Whether the records of all members have arrived. Until then, a missing record may be in
     /// transit.
-    complete: bool,
+    has_all_records: bool,
     draining: bool,
     paused: bool,
     /// Kinds whose temporary children are run-once.
-    once: BTreeSet<Arc<str>>,
+    run_once_kinds: BTreeSet<Arc<str>>,
+    /// When to check for the records of departed hosts.
     forget_at: Instant,
     /// When to rebalance after a host joined.
     rebalance_at: Option<Instant>,
     moves: VecDeque<placement::Move>,
-    moving: usize,
+    moves_in_progress: usize,
     next_move_at: Instant,
     /// The scan for idle children. Set only under memory pressure.
     idle_scan: Option<memory::IdleScan>,
@@ -538,20 +552,20 @@ impl Core {
             hosts: BTreeMap::new(),
             placers: BTreeMap::new(),
             slow: slow::SlowNodes::default(),
-            on_node: BTreeMap::new(),
+            children_per_node: BTreeMap::new(),
             to_plan: BTreeSet::new(),
             removed: BTreeMap::new(),
-            specs: 0,
+            spec_count: 0,
             gate: Gate::Open,
-            behind: false,
-            complete: true,
+            awaits_other_side: false,
+            has_all_records: true,
             draining: false,
             paused: false,
-            once: BTreeSet::new(),
+            run_once_kinds: BTreeSet::new(),
             forget_at: Instant::ZERO,
             rebalance_at: None,
             moves: VecDeque::new(),
-            moving: 0,
+            moves_in_progress: 0,
             next_move_at: Instant::ZERO,
             idle_scan: None,
         }

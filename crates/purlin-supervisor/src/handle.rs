@@ -13,6 +13,7 @@ use purlin_process::{AnyProcess, RemoteServer};
 
 use crate::{
     config::SupervisorConfig,
+    core::Input,
     events::Events,
     kind::{self, AnyKind, BoxFuture, KIND_BYTES_MAX, Kind},
     record::{ChildOptions, Placement, PlacementState, Spec},
@@ -92,7 +93,7 @@ impl Supervisor {
         self.shell.configure_split(config.split.clone())?;
         let core = config.core.clone();
         *self.shell.config.write() = config;
-        self.shell.step(&self.service, |it, now, _| it.configure(now, core));
+        self.shell.step(&self.service, Input::Configured(core));
         self.shell.evaluate_split(&self.service);
         Ok(())
     }
@@ -410,7 +411,7 @@ impl Supervisor {
         if self.which(&id).is_none() {
             return Err(SupervisorError::Absent(id.to_string()));
         }
-        let released = self.shell.step(&self.service, |core, now, out| core.release(now, &id, out));
+        let released = self.shell.ask(&self.service, |core, now, out| core.release(now, &id, out));
         if released { Ok(()) } else { Err(SupervisorError::NotReleased(id.to_string())) }
     }
 

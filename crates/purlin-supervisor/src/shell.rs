@@ -64,7 +64,7 @@ use self::{
 };
 use crate::{
     config::{CHILDREN, Dependencies, SUPERVISORS_MAX, SupervisorConfig},
-    core::{Core, Output},
+    core::{ChildInput, Core, Input, Output},
     error::TooManySupervisors,
     events::RecordedEvent,
     kind::AnyKind,
@@ -236,9 +236,9 @@ impl Service {
         shells.insert(name, Arc::clone(&shell));
         drop(shells);
         let is_complete = self.sync_progress.lock().is_complete;
-        shell.step(self, |core, now, out| core.records_complete(now, is_complete, out));
+        shell.step(self, Input::RecordsComplete(is_complete));
         let members = member_infos(&self.cluster.view());
-        shell.step(self, |core, now, out| core.members_changed(now, members, out));
+        shell.step(self, Input::MembersChanged(members));
         shell.apply_memory_pressure(self);
         self.apply_slow_members(&shell);
         Ok(shell)
@@ -263,24 +263,32 @@ impl Service {
 }
 
 impl Shell {
-    /// Steps the core once and performs its outputs.
-    pub(crate) fn step<T>(
-        &self,
-        service: &Service,
-        step: impl FnOnce(&mut Core, Instant, &mut Vec<Output>) -> T,
-    ) -> T {
-        let mut state = self.state.lock();
-        self.step_locked(service, &mut state, step)
+    /// Passes `input` to the core and performs the outputs.
+    pub(crate) fn step(&self, service: &Service, input: Input<'_>) {
+        self.step_locked(service, &mut self.state.lock(), input);
     }
 
-    pub(crate) fn step_locked<T>(
+    pub(crate) fn step_locked(&self, service: &Service, state: &mut State, input: Input<'_>) {
+        self.ask_locked(service, state, |core, now, out| core.step(now, input, out));
+    }
+
+    /// Makes a request of the core, performs the outputs and returns the core's answer.
+    pub(crate) fn ask<T>(
+        &self,
+        service: &Service,
+        request: impl FnOnce(&mut Core, Instant, &mut Vec<Output>) -> T,
+    ) -> T {
+        self.ask_locked(service, &mut self.state.lock(), request)
+    }
+
+    fn ask_locked<T>(
         &self,
         service: &Service,
         state: &mut State,
-        step: impl FnOnce(&mut Core, Instant, &mut Vec<Output>) -> T,
+        request: impl FnOnce(&mut Core, Instant, &mut Vec<Output>) -> T,
     ) -> T {
         let mut out = Vec::new();
-        let result = step(&mut state.core, service.clock.now(), &mut out);
+        let result = request(&mut state.core, service.clock.now(), &mut out);
         self.perform(service, state, out);
         service.wake_by(state.core.wake_at());
         result
@@ -346,7 +354,8 @@ impl Shell {
                         let (handled, waiting) = (info.handled, info.mailbox_messages);
                         let waiting = waiting + usize::from(info.handling.is_some());
                         let now = service.clock.now();
-                        state.core.probed(now, &id, handled, waiting, &mut more);
+                        let input = ChildInput::Probed { handled, waiting };
+                        state.core.step(now, Input::Child(&id, input), &mut more);
                         todo.extend(more);
                     }
                 }

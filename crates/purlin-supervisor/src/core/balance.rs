@@ -21,7 +21,7 @@ impl Core {
     /// Returns the number of queued and in-progress moves.
     #[must_use]
     pub fn pending_moves(&self) -> usize {
-        self.moves.len() + self.moving
+        self.moves.len() + self.moves_in_progress
     }
 
     /// Computes up to `limit` moves that would balance the load and satisfy placement constraints.
@@ -55,7 +55,7 @@ impl Core {
 
     /// Records that a requested move has finished, and requests further moves.
     pub fn move_done(&mut self, now: Instant, out: &mut Vec<Output>) {
-        self.moving = self.moving.saturating_sub(1);
+        self.moves_in_progress = self.moves_in_progress.saturating_sub(1);
         self.make_moves(now, out);
     }
 
@@ -64,16 +64,18 @@ impl Core {
         self.moves = self.plan(MOVES_MAX).into();
         self.rebalance_at = None;
         self.make_moves(now, out);
-        self.moves.len() + self.moving
+        self.moves.len() + self.moves_in_progress
     }
 
     /// Whether rebalancing may start now. Otherwise it is deferred.
     pub(super) fn may_rebalance(&self) -> bool {
-        !self.paused && self.complete && self.gate == Gate::Open
+        !self.paused && self.has_all_records && self.gate == Gate::Open
     }
 
     pub(super) fn can_move(&self) -> bool {
-        !self.paused && self.gate == Gate::Open && self.moving < self.config.moves_at_once.max(1)
+        !self.paused
+            && self.gate == Gate::Open
+            && self.moves_in_progress < self.config.moves_at_once.max(1)
     }
 
     /// Requests as many moves as the rate and concurrency limits allow.
@@ -88,7 +90,7 @@ impl Core {
             let is_current = self.node_of(&next.id) == Some(&next.from) && !self.is_slow(&next.to);
             if is_current && self.is_present(&next.from) && self.is_present(&next.to) {
                 self.next_move_at = self.next_move_at + pause;
-                self.moving += 1;
+                self.moves_in_progress += 1;
                 out.push(Output::RequestMove(next));
             }
         }

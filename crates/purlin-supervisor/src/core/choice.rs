@@ -123,10 +123,10 @@ impl Core {
             if let Some(placer) = self.placers.get_mut(&spec.kind) {
                 placer.remove(&node, &spec.options.wish);
             }
-            if let Some(count) = self.on_node.get_mut(&node) {
+            if let Some(count) = self.children_per_node.get_mut(&node) {
                 *count -= 1;
                 if *count == 0 {
-                    self.on_node.remove(&node);
+                    self.children_per_node.remove(&node);
                 }
             }
         }
@@ -134,7 +134,7 @@ impl Core {
             if let Some(placer) = self.placers.get_mut(&spec.kind) {
                 placer.add(&node, &spec.options.wish);
             }
-            *self.on_node.entry(node).or_default() += 1;
+            *self.children_per_node.entry(node).or_default() += 1;
         }
     }
 

@@ -14,7 +14,7 @@ impl Core {
     /// Whether a process of the child runs here although it is placed elsewhere.
     pub(super) fn is_contested(&self, id: &str) -> bool {
         let local = self.children.get(id).and_then(|child| child.local.as_ref());
-        let runs = |stage: &Stage| matches!(stage, Stage::Running(_) | Stage::Losing(_));
+        let runs = |stage: &Stage| matches!(stage, Stage::Running(_) | Stage::Merging(_));
         local.is_some_and(|local| runs(&local.stage)) && !self.is_placed_here(id)
     }
 
@@ -84,7 +84,7 @@ impl Core {
         let me = self.me.clone();
         let Some(local) = self.local_mut(id) else { return };
         let Stage::Running(process) = local.stage else { return };
-        local.stage = Stage::Losing(process);
+        local.stage = Stage::Merging(process);
         let fence = local.fence;
         out.push(event_here(&me, id, EventKind::Lost, fence));
         out.push(Output::Lose { id: Arc::clone(id), process, winner: winner.clone() });

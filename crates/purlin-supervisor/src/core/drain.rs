@@ -44,8 +44,9 @@ impl Core {
     /// This applies to all kinds that support running once. Other children keep answering calls
     /// until the node has left.
     pub(crate) fn stop_stranded(&mut self, out: &mut Vec<Output>) {
-        let is_program =
-            |id: &&Arc<str>| self.child(id).is_some_and(|(spec, _)| self.once.contains(&spec.kind));
+        let is_program = |id: &&Arc<str>| {
+            self.child(id).is_some_and(|(spec, _)| self.run_once_kinds.contains(&spec.kind))
+        };
         let ids: Vec<Arc<str>> = self.children.ids().filter(is_program).cloned().collect();
         for id in ids {
             let Some(local) = self.local_mut(&id) else { continue };
@@ -87,7 +88,7 @@ impl Core {
                 local.handoffs += 1;
                 out.push(local.hand_off(id, process, AfterHandoff::Move { to, cause }));
             }
-            Stage::Waiting => {
+            Stage::BackingOff => {
                 self.forget_local(id);
                 self.reassign(id, out);
             }

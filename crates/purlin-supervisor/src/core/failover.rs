@@ -22,7 +22,7 @@ impl Core {
     }
 
     pub(super) fn may_plan(&self) -> bool {
-        self.complete && self.gate == Gate::Open && self.planner() == Some(&self.me)
+        self.has_all_records && self.gate == Gate::Open && self.planner() == Some(&self.me)
     }
 
     /// Queues the children that are unplaced, refused or on a lost node.
@@ -75,86 +75,100 @@ impl Core {
         };
         let placement = child.placement.as_ref().map(|(_, placement)| placement.clone());
         let Some(placement) = placement.filter(|placement| placement.spec == version) else {
-            if self.is_once(&spec) {
-                // It may have started on a node that could not publish the placement.
-                if waited >= UNPLACED_FOR {
-                    self.interrupt(id, "unknown whether it started", out);
-                }
-            } else if waited >= self.config.orphan_after {
-                self.assign_to_eligible(id, &spec, 0, Vec::new(), Cause::Asked, out);
-            }
-            return;
+            return self.plan_unplaced(id, &spec, waited, out);
         };
+        let is_lost = self.lost_from(&placement.node).is_some_and(|from| from <= now);
         match placement.state {
-            PlacementState::Refused { refused } => {
-                let quarantines = self.extras(id).map_or(0, |extras| extras.quarantines);
-                if self.assign_to_eligible(
-                    id,
-                    &spec,
-                    placement.restarts,
-                    refused,
-                    placement.cause.clone(),
-                    out,
-                ) {
-                    self.set_extras(
-                        id,
-                        PlacementExtras { quarantines, ..PlacementExtras::default() },
-                    );
-                } else {
-                    let Placement { node, fence, restarts, cause, .. } = placement;
-                    self.quarantine(id, node, fence, restarts, cause, quarantines, out);
-                }
+            PlacementState::Refused { .. } => self.plan_refused(id, &spec, placement, out),
+            PlacementState::Running(_) | PlacementState::Assigned { .. } if is_lost => {
+                self.fail_over(now, id, &spec, placement, out);
             }
-            PlacementState::Running(_) | PlacementState::Assigned { .. } => {
-                if self.lost_from(&placement.node).is_none_or(|from| from > now) {
-                    return;
-                }
-                if self.is_once(&spec) {
-                    let why = format!("{} {}", placement.node.name, self.absence(&placement.node));
-                    return self.interrupt(id, &why, out);
-                }
-                if spec.options.restart == Restart::Temporary {
-                    self.remove_finished(now, id, Cause::NodeLost(placement.node), out);
-                    self.erase(id, out);
-                    return;
-                }
-                let refused = match placement.state {
-                    PlacementState::Assigned { refused } => refused,
-                    _ => Vec::new(),
-                };
-                let (restarts, cause) = (placement.restarts + 1, Cause::NodeLost(placement.node));
-                self.assign_to_eligible(id, &spec, restarts, refused, cause, out);
+            // Each node counts its own failures, so a quarantine ends with its node.
+            PlacementState::Quarantined if is_lost => self.replace_node(id, &spec, placement, out),
+            PlacementState::Quarantined if waited >= child.quarantined_for() => {
+                self.end_quarantine(id, &spec, placement.restarts, out);
             }
-            PlacementState::Quarantined => {
-                if self.lost_from(&placement.node).is_some_and(|from| from <= now) {
-                    // Each node counts its own failures.
-                    let cause = Cause::NodeLost(placement.node);
-                    self.assign_to_eligible(
-                        id,
-                        &spec,
-                        placement.restarts + 1,
-                        Vec::new(),
-                        cause,
-                        out,
-                    );
-                } else if waited >= self.children[id].quarantined_for() {
-                    let quarantines = self.extras(id).map_or(1, |extras| extras.quarantines);
-                    if self.assign_to_eligible(
-                        id,
-                        &spec,
-                        placement.restarts,
-                        Vec::new(),
-                        Cause::Released,
-                        out,
-                    ) {
-                        self.set_extras(
-                            id,
-                            PlacementExtras { quarantines, ..PlacementExtras::default() },
-                        );
-                    }
-                }
+            PlacementState::Running(_)
+            | PlacementState::Assigned { .. }
+            | PlacementState::Quarantined
+            | PlacementState::Asleep(_)
+            | PlacementState::Interrupted => {}
+        }
+    }
+
+    /// Places a child that has had no placement for `waited`.
+    fn plan_unplaced(
+        &mut self,
+        id: &Arc<str>,
+        spec: &Spec,
+        waited: Duration,
+        out: &mut Vec<Output>,
+    ) {
+        if self.is_once(spec) {
+            // It may have started on a node that could not publish the placement.
+            if waited >= UNPLACED_FOR {
+                self.interrupt(id, "unknown whether it started", out);
             }
-            PlacementState::Asleep(_) | PlacementState::Interrupted => {}
+        } else if waited >= self.config.orphan_after {
+            self.assign_to_eligible(id, spec, 0, Vec::new(), Cause::Asked, out);
+        }
+    }
+
+    /// Assigns a refused child to a node that has not refused it, or else quarantines it.
+    fn plan_refused(
+        &mut self,
+        id: &Arc<str>,
+        spec: &Spec,
+        placement: Placement,
+        out: &mut Vec<Output>,
+    ) {
+        let Placement { node, fence, restarts, state, cause, .. } = placement;
+        let quarantines = self.extras(id).map_or(0, |extras| extras.quarantines);
+        if self.assign_to_eligible(id, spec, restarts, refused_by(state), cause.clone(), out) {
+            self.set_extras(id, PlacementExtras { quarantines, ..PlacementExtras::default() });
+        } else {
+            self.quarantine(id, node, fence, restarts, cause, quarantines, out);
+        }
+    }
+
+    /// Applies the restart policy of a child that ran or was starting on a lost node.
+    fn fail_over(
+        &mut self,
+        now: Instant,
+        id: &Arc<str>,
+        spec: &Spec,
+        placement: Placement,
+        out: &mut Vec<Output>,
+    ) {
+        if self.is_once(spec) {
+            let why = format!("{} {}", placement.node.name, self.absence(&placement.node));
+            self.interrupt(id, &why, out);
+        } else if spec.options.restart == Restart::Temporary {
+            self.remove_finished(now, id, Cause::NodeLost(placement.node), out);
+            self.erase(id, out);
+        } else {
+            self.replace_node(id, spec, placement, out);
+        }
+    }
+
+    /// Assigns the child of a lost node to another node.
+    fn replace_node(
+        &mut self,
+        id: &Arc<str>,
+        spec: &Spec,
+        placement: Placement,
+        out: &mut Vec<Output>,
+    ) {
+        let (restarts, cause) = (placement.restarts + 1, Cause::NodeLost(placement.node));
+        self.assign_to_eligible(id, spec, restarts, refused_by(placement.state), cause, out);
+    }
+
+    /// Starts a child whose quarantine has expired. It keeps its count of quarantines, so that the
+    /// next one is longer.
+    fn end_quarantine(&mut self, id: &Arc<str>, spec: &Spec, restarts: u32, out: &mut Vec<Output>) {
+        let quarantines = self.extras(id).map_or(1, |extras| extras.quarantines);
+        if self.assign_to_eligible(id, spec, restarts, Vec::new(), Cause::Released, out) {
+            self.set_extras(id, PlacementExtras { quarantines, ..PlacementExtras::default() });
         }
     }
 
@@ -198,5 +212,13 @@ impl Core {
         let Ok(to) = chosen else { return false };
         self.assign(id, to, restarts, refused, cause, out);
         true
+    }
+}
+
+/// Returns the nodes that have refused the start in progress.
+fn refused_by(state: PlacementState) -> Vec<NodeName> {
+    match state {
+        PlacementState::Refused { refused } | PlacementState::Assigned { refused } => refused,
+        _ => Vec::new(),
     }
 }

@@ -37,7 +37,7 @@ impl Core {
                 match then {
                     _ if !is_alive => self.failed(now, id, Cause::Ended(why), true, out),
                     AfterHandoff::Move { to, cause } if draining || !keep => {
-                        local.stage = Stage::Leaving(process, to, cause);
+                        local.stage = Stage::StoppingToMove(process, to, cause);
                         out.push(Output::Stop(Arc::clone(id), process, StopReason::Fresh));
                     }
                     AfterHandoff::Move { .. } => {}

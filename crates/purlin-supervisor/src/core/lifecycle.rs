@@ -136,10 +136,10 @@ impl Core {
                 self.raise_token(id, fence, out);
             }
             Stage::Running(_)
-            | Stage::Waiting
-            | Stage::Losing(_)
+            | Stage::BackingOff
+            | Stage::Merging(_)
             | Stage::HandingOff(..)
-            | Stage::Leaving(..)
+            | Stage::StoppingToMove(..)
             | Stage::Delivering(..) => {
                 out.push(Output::Stop(Arc::clone(id), process, StopReason::Elsewhere));
             }
@@ -171,7 +171,7 @@ impl Core {
         self.not_started(now, id, fence, error, false, out);
     }
 
-    fn not_started(
+    pub(super) fn not_started(
         &mut self,
         now: Instant,
         id: &Arc<str>,
@@ -210,10 +210,10 @@ impl Core {
             }
             Stage::Stopping(_) => self.forget_local(id),
             Stage::Running(_)
-            | Stage::Waiting
-            | Stage::Losing(_)
+            | Stage::BackingOff
+            | Stage::Merging(_)
             | Stage::HandingOff(..)
-            | Stage::Leaving(..)
+            | Stage::StoppingToMove(..)
             | Stage::Delivering(..) => {}
         }
         self.reconcile(now, id, out);
@@ -254,10 +254,10 @@ impl Core {
                     self.remove_finished(now, id, Cause::Ended(Cause::truncated(reason)), out);
                 }
             }
-            Stage::Stopping(Some(it)) | Stage::Losing(it) if *it == process => {
+            Stage::Stopping(Some(it)) | Stage::Merging(it) if *it == process => {
                 self.forget_local(id);
             }
-            Stage::Leaving(it, to, cause) if *it == process => {
+            Stage::StoppingToMove(it, to, cause) if *it == process => {
                 let (to, cause) = (to.clone(), cause.clone());
                 match self.is_placed_here(id) {
                     true => self.deliver(id, to, cause, None, out),
@@ -374,7 +374,7 @@ impl Core {
             self.quarantine(id, me, fence, restarts, cause, quarantines, out);
         } else {
             let pause = options.backoff.after(local.consecutive_failures);
-            local.stage = Stage::Waiting;
+            local.stage = Stage::BackingOff;
             local.since = now + pause;
             if is_placed_here {
                 // Publish the restart, so that callers wait for the successor instead of calling

@@ -57,7 +57,7 @@ impl Core {
         self.departed_since = departed_since;
         self.unknown_since.retain(|node, _| !self.members.contains_key(&node.name));
         let unknown_nodes: Vec<NodeId> =
-            self.on_node.keys().filter(|node| !self.is_known(node)).cloned().collect();
+            self.children_per_node.keys().filter(|node| !self.is_known(node)).cloned().collect();
         for node in unknown_nodes {
             self.track_unknown(now, &node);
         }
@@ -81,8 +81,8 @@ impl Core {
         }
         self.gate = gate;
         match self.gate {
-            Gate::Shut(_) => self.behind = true,
-            Gate::Open if self.complete => self.behind = false,
+            Gate::Shut(_) => self.awaits_other_side = true,
+            Gate::Open if self.has_all_records => self.awaits_other_side = false,
             Gate::Open | Gate::Waiting => {}
         }
         self.reconcile_all(now, out);
@@ -95,10 +95,10 @@ impl Core {
     /// Without this, a new node that has a child's spec but not yet its placement would start a
     /// second copy, without state.
     pub fn records_complete(&mut self, now: Instant, complete: bool, out: &mut Vec<Output>) {
-        let was = std::mem::replace(&mut self.complete, complete);
+        let was = std::mem::replace(&mut self.has_all_records, complete);
         if complete && !was {
-            if self.behind && self.gate == Gate::Open {
-                self.behind = false;
+            if self.awaits_other_side && self.gate == Gate::Open {
+                self.awaits_other_side = false;
                 self.reconcile_all(now, out);
             }
             self.plan_lost();

@@ -19,7 +19,7 @@ pub(super) const UNPLACED_FOR: Duration = Duration::from_secs(60);
 impl Core {
     /// Marks the temporary children of `kind` as run-once.
     pub fn set_runs_once(&mut self, kind: &Arc<str>) {
-        self.once.insert(Arc::clone(kind));
+        self.run_once_kinds.insert(Arc::clone(kind));
     }
 
     /// Returns the ids of the local run-once children that a drain waits for.
@@ -33,7 +33,7 @@ impl Core {
 
     /// Whether a child started from `spec` is run-once.
     pub(super) fn is_once(&self, spec: &Spec) -> bool {
-        spec.options.restart == Restart::Temporary && self.once.contains(&spec.kind)
+        spec.options.restart == Restart::Temporary && self.run_once_kinds.contains(&spec.kind)
     }
 
     pub(super) fn runs_once(&self, id: &str) -> bool {

@@ -85,13 +85,13 @@ impl Core {
     /// Returns the number of children.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.specs
+        self.spec_count
     }
 
     /// Returns the number of running or assigned children on each node.
     #[must_use]
     pub fn counts(&self) -> &BTreeMap<NodeId, usize> {
-        &self.on_node
+        &self.children_per_node
     }
 
     /// Returns the number of children that have a local process or are waiting for one.
@@ -107,7 +107,7 @@ impl Core {
         local.is_some_and(|local| {
             matches!(
                 local.stage,
-                Stage::HandingOff(..) | Stage::Leaving(..) | Stage::Delivering(..)
+                Stage::HandingOff(..) | Stage::StoppingToMove(..) | Stage::Delivering(..)
             )
         })
     }
@@ -115,7 +115,7 @@ impl Core {
     /// Whether `process` lost a conflict with another copy of the child.
     pub(crate) fn is_losing(&self, id: &str, process: ProcessId) -> bool {
         let local = self.children.get(id).and_then(|child| child.local.as_ref());
-        local.is_some_and(|local| local.stage == Stage::Losing(process))
+        local.is_some_and(|local| local.stage == Stage::Merging(process))
     }
 
     /// Whether a process of the child is being started here.
@@ -153,7 +153,7 @@ impl Core {
     /// absent.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        self.complete
+        self.has_all_records
     }
 
     /// Returns the spec version of the child's local process, also while a removed child stops.
@@ -165,14 +165,14 @@ impl Core {
     pub(crate) fn remaining_work(&self, id: &str, version: HlcTimestamp) -> RemainingWork {
         let local = self.children.get(id).and_then(|child| child.local.as_ref());
         match local.filter(|local| local.spec <= version).map(|local| &local.stage) {
-            None | Some(Stage::Waiting) => RemainingWork::Nothing,
+            None | Some(Stage::BackingOff) => RemainingWork::Nothing,
             Some(Stage::Starting | Stage::Stopping(None)) => RemainingWork::Start,
             Some(
                 Stage::Running(process)
                 | Stage::Stopping(Some(process))
-                | Stage::Losing(process)
+                | Stage::Merging(process)
                 | Stage::HandingOff(process, _)
-                | Stage::Leaving(process, ..),
+                | Stage::StoppingToMove(process, ..),
             ) => RemainingWork::Process(*process),
             Some(Stage::Delivering(..)) => RemainingWork::Successor,
         }
@@ -180,7 +180,7 @@ impl Core {
 
     pub(super) fn is_stopping(&self, id: &str) -> bool {
         let local = self.children.get(id).and_then(|child| child.local.as_ref());
-        local.is_some_and(|local| matches!(local.stage, Stage::Stopping(_) | Stage::Losing(_)))
+        local.is_some_and(|local| matches!(local.stage, Stage::Stopping(_) | Stage::Merging(_)))
     }
 
     pub(super) fn is_running(&self, id: &str) -> bool {

@@ -38,7 +38,7 @@ impl Core {
         let version = child.spec.as_ref().map(|(version, _)| *version);
         let placement = child.placement.as_ref().map(|(_, placement)| placement.clone());
         // Do not start a child before its placement is written and can reach other nodes.
-        let may_begin = self.gate == Gate::Open && !self.behind && !child.unwritten;
+        let may_begin = self.gate == Gate::Open && !self.awaits_other_side && !child.unwritten;
         let Some(local) = &mut child.local else {
             let has_ended = version.is_none() && self.removed.contains_key(id);
             if has_ended && placement.is_some_and(|placement| placement.node == self.me) {
@@ -106,11 +106,11 @@ impl Core {
                     local.stage = Stage::Stopping(None);
                 }
             }
-            Stage::Waiting if !is_current || !mine => {
+            Stage::BackingOff if !is_current || !mine => {
                 self.abandon(id, out);
                 self.reconcile_process(now, id, out);
             }
-            Stage::Waiting => {
+            Stage::BackingOff => {
                 let fence = local.fence;
                 let newer = placement.is_some_and(|placement| placement.fence > fence);
                 if newer && open {
@@ -118,19 +118,19 @@ impl Core {
                     self.start_assigned(now, id, out);
                 }
             }
-            Stage::Losing(process) if is_current && mine => {
+            Stage::Merging(process) if is_current && mine => {
                 // The winning copy was lost, so this copy continues.
                 out.push(local.hand_off(id, process, AfterHandoff::Again));
             }
-            Stage::Losing(_) if is_current && is_placed => {
+            Stage::Merging(_) if is_current && is_placed => {
                 let placement = placement.expect("checked by is_placed").clone();
                 self.resolve_conflict(now, id, placement, out);
             }
             Stage::Running(_)
-            | Stage::Losing(_)
+            | Stage::Merging(_)
             | Stage::Stopping(_)
             | Stage::HandingOff(..)
-            | Stage::Leaving(..)
+            | Stage::StoppingToMove(..)
             | Stage::Delivering(..) => {}
         }
     }

@@ -15,7 +15,7 @@ use crate::{
 const REMOVED_MAX: usize = 100_000;
 
 /// The contents of a placement record: the placement and its extra fields.
-type PlacementRecord = (Placement, Option<Box<PlacementExtras>>);
+pub(crate) type PlacementRecord = (Placement, Option<Box<PlacementExtras>>);
 
 /// Records.
 impl Core {
@@ -263,7 +263,7 @@ impl Core {
                     None,
                 ));
             }
-            None => self.specs += 1,
+            None => self.spec_count += 1,
         }
         child.spec = Some((version, Arc::clone(spec)));
         self.count_child(id);
@@ -288,7 +288,7 @@ impl Core {
             child.placement.as_ref().map(|(_, placement)| placement),
             cause,
         ));
-        self.specs -= 1;
+        self.spec_count -= 1;
         self.count_child(id);
         if !was_provisional {
             self.prune_removed(now);

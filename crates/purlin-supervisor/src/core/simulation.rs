@@ -204,11 +204,7 @@ impl World {
         let me = self.nodes[n].id.clone();
         let key = RecordKey::Host("s".into(), me.clone());
         self.put(n, &key, record::encode(&host));
-        let now = self.now;
-        self.step(n, |core, out| {
-            core.host_changed(now, &me, Some(host));
-            core.handle_timers(now, out);
-        });
+        self.step(n, Input::HostChanged(&me, Some(host)));
     }
 
     /// Returns the wall time of node `n`. Clocks differ by up to 2 s.
@@ -273,8 +269,7 @@ impl World {
             MemberInfo { node: id.clone(), standing: *standing, candidate }
         });
         let members = members.collect();
-        let now = self.now;
-        self.step(n, |core, out| core.members_changed(now, members, out));
+        self.step(n, Input::MembersChanged(members));
     }
 
     fn step_replica(&mut self, n: usize, input: sync::Input) {
@@ -336,13 +331,12 @@ impl World {
     fn reload(&mut self, n: usize, key: &[u8]) {
         let key = RecordKey::from_bytes(key).expect("only records are written");
         let held = self.held(n, &key);
-        let now = self.now;
         match key {
             RecordKey::Spec(_, id) => {
                 let spec = held.map(|(version, value)| {
                     (version, Arc::new(self.nodes[n].reader.read(&value).unwrap()))
                 });
-                self.step(n, |core, out| core.spec_changed(now, &id, spec, out));
+                self.step(n, Input::Child(&id, ChildInput::SpecChanged(spec)));
             }
             RecordKey::Place(_, id) => {
                 let placement =
@@ -353,15 +347,12 @@ impl World {
                 {
                     return;
                 }
-                self.step(n, |core, out| core.placement_read(now, &id, placement, out));
+                self.step(n, Input::Child(&id, ChildInput::PlacementChanged(placement)));
             }
             RecordKey::Host(_, node) => {
                 let host = held.map(|(_, value)| record::decode(&value).unwrap());
                 let lost_since = host.is_none() && node == self.nodes[n].id;
-                self.step(n, |core, out| {
-                    core.host_changed(now, &node, host);
-                    core.handle_timers(now, out);
-                });
+                self.step(n, Input::HostChanged(&node, host));
                 if lost_since {
                     self.announce(n);
                 }
@@ -402,9 +393,14 @@ impl World {
         }
     }
 
-    fn step<T>(&mut self, n: usize, step: impl FnOnce(&mut Core, &mut Vec<Output>) -> T) -> T {
+    fn step(&mut self, n: usize, input: Input<'_>) {
+        let now = self.now;
+        self.ask(n, |core, out| core.step(now, input, out));
+    }
+
+    fn ask<T>(&mut self, n: usize, request: impl FnOnce(&mut Core, &mut Vec<Output>) -> T) -> T {
         let mut out = Vec::new();
-        let result = step(&mut self.nodes[n].core, &mut out);
+        let result = request(&mut self.nodes[n].core, &mut out);
         self.perform(n, out);
         result
     }
@@ -429,7 +425,8 @@ impl World {
                         }
                     }
                     let core = &mut self.nodes[n].core;
-                    core.placement_written(now, &id, version, placement, &mut more);
+                    let input = ChildInput::PlacementWritten(version, placement);
+                    core.step(now, Input::Child(&id, input), &mut more);
                 }
                 Output::Erase(id) => self.remove(n, &RecordKey::Place("s".into(), id)),
                 Output::Remove(id, version) => {
@@ -473,23 +470,25 @@ impl World {
                             let core = &mut self.nodes[n].core;
                             core.move_here(now, &id, &plan.to, &mut more);
                         } else {
-                            self.step(m, |core, out| core.move_here(now, &id, &plan.to, out));
+                            self.ask(m, |core, out| core.move_here(now, &id, &plan.to, out));
                         }
                     }
-                    self.nodes[n].core.move_done(now, &mut more);
+                    self.nodes[n].core.step(now, Input::MoveDone, &mut more);
                 }
                 Output::AskAbout { id, version, asker: requester } => {
                     let pending = self.find(&requester).filter(|&m| m != n && self.reaches(n, m));
                     let known = pending.map(|m| self.nodes[m].core.version(&id));
                     let known = known.map(|known| known.is_some_and(|known| known >= version));
-                    self.nodes[n].core.spec_checked(now, &id, version, known, &mut more);
+                    let input = ChildInput::SpecChecked { version, is_known: known };
+                    self.nodes[n].core.step(now, Input::Child(&id, input), &mut more);
                 }
                 Output::Adopt(id, version, spec) => {
                     let key = RecordKey::Spec("s".into(), Arc::clone(&id));
                     if self.held(n, &key).is_none_or(|(held, _)| held < version) {
                         let version = self.put(n, &key, spec.to_bytes());
                         let core = &mut self.nodes[n].core;
-                        core.spec_changed(now, &id, Some((version, spec)), &mut more);
+                        let input = ChildInput::SpecChanged(Some((version, spec)));
+                        core.step(now, Input::Child(&id, input), &mut more);
                     }
                 }
                 Output::Forget(node) => self.remove(n, &RecordKey::Host("s".into(), node)),
@@ -560,7 +559,7 @@ impl World {
                 let waiting = self.nodes[n].requesters.entry(Arc::clone(&id)).or_default();
                 waiting.push((from.clone(), number));
                 let result =
-                    self.step(n, |core, out| core.start_here(now, &id, request, requester, out));
+                    self.ask(n, |core, out| core.start_here(now, &id, request, requester, out));
                 let outcome = match result {
                     StartResponse::Starting => return,
                     StartResponse::At(placement) => {
@@ -579,7 +578,7 @@ impl World {
                 if self.held(n, &key).is_some_and(|(held, _)| held == version) {
                     self.remove(n, &key);
                 }
-                self.step(n, |core, out| core.removed(now, &id, version, out));
+                self.step(n, Input::Child(&id, ChildInput::Removed(version)));
             }
         }
     }
@@ -590,16 +589,15 @@ impl World {
         number: u64,
         outcome: Result<(HlcTimestamp, Placement), String>,
     ) {
-        let now = self.now;
         let Some(pending) = self.nodes[n].pending.remove(&number) else { return };
         let (id, version) = (pending.id, pending.version);
         match outcome {
             outcome if pending.is_move => {
                 let outcome = outcome.map_err(Arc::from);
-                self.step(n, |core, out| core.delivered(now, &id, outcome, out));
+                self.step(n, Input::Child(&id, ChildInput::Delivered(outcome)));
             }
-            Ok(placement) => {
-                self.step(n, |core, out| core.placement_replied(now, &id, placement, out));
+            Ok((version, placement)) => {
+                self.step(n, Input::Child(&id, ChildInput::PlacementReplied(version, placement)));
             }
             Err(why) if why == "late" => {}
             // The caller gets an error, so the child is removed.
@@ -608,7 +606,6 @@ impl World {
     }
 
     fn work(&mut self, n: usize, task: Task) {
-        let now = self.now;
         match task {
             Task::Start { id, spec, fence, state } => {
                 let name = self.nodes[n].id.name.as_str().to_owned();
@@ -626,10 +623,9 @@ impl World {
                     }
                     let is_needy = &*spec.kind == "needy";
                     self.coverage.unavailable += u64::from(is_needy);
-                    self.step(n, |core, out| match is_needy {
-                        true => core.start_unavailable(now, &id, fence, &error, out),
-                        false => core.start_failed(now, &id, fence, &error, out),
-                    });
+                    let input =
+                        ChildInput::StartFailed { fence, error: &error, is_fault: !is_needy };
+                    self.step(n, Input::Child(&id, input));
                     return;
                 }
                 self.coverage.starts += 1;
@@ -641,12 +637,12 @@ impl World {
                     .insert(process, Process { id: Arc::clone(&id), fence, moves, late: 0 });
                 let greatest = self.fences.entry(Arc::clone(&id)).or_default();
                 *greatest = fence.max(*greatest);
-                self.step(n, |core, out| core.started(now, &id, fence, process, out));
+                self.step(n, Input::Child(&id, ChildInput::Started(fence, process)));
             }
             Task::Stop(process) => {
                 let reason = ExitReason::Shutdown;
                 let Some(it) = self.nodes[n].processes.remove(&process) else { return };
-                self.step(n, |core, out| core.ended(now, &it.id, process, &reason, out));
+                self.step(n, Input::Child(&it.id, ChildInput::Ended(process, &reason)));
             }
             Task::HandOff { id, process, fence } => {
                 let late = self.rng.chance(0.1);
@@ -663,10 +659,10 @@ impl World {
                 if handoff.is_ok() {
                     self.nodes[n].processes.remove(&process);
                 }
-                self.step(n, |core, out| core.handoff_finished(now, &id, fence, handoff, out));
+                self.step(n, Input::Child(&id, ChildInput::HandoffFinished(fence, handoff)));
                 if !self.nodes[n].processes.contains_key(&process) {
                     let reason = ExitReason::Shutdown;
-                    self.step(n, |core, out| core.ended(now, &id, process, &reason, out));
+                    self.step(n, Input::Child(&id, ChildInput::Ended(process, &reason)));
                 }
             }
             Task::Timeout(number) => self.handle_reply(n, number, Err("late".to_owned())),
@@ -674,13 +670,12 @@ impl World {
     }
 
     fn stop_child(&mut self, n: usize, id: &Arc<str>, version: HlcTimestamp) {
-        let now = self.now;
         if self.nodes[n].core.version(id) != Some(version) {
             return;
         }
         let at = self.nodes[n].core.child(id).and_then(|(_, placement)| placement.cloned());
         self.remove(n, &RecordKey::Spec("s".into(), Arc::clone(id)));
-        self.step(n, |core, out| core.removed(now, id, version, out));
+        self.step(n, Input::Child(id, ChildInput::Removed(version)));
         if let Some(placement) = at {
             self.send_rpc(n, &placement.node, Rpc::Removed { id: Arc::clone(id), version });
         }
@@ -702,9 +697,8 @@ impl World {
         let spec = Arc::new(spec);
         let key = RecordKey::Spec("s".into(), Arc::clone(&id));
         let version = self.put(n, &key, spec.to_bytes());
-        let now = self.now;
         let known = Some((version, Arc::clone(&spec)));
-        self.step(n, |core, out| core.spec_changed(now, &id, known, out));
+        self.step(n, Input::Child(&id, ChildInput::SpecChanged(known)));
         // Let the planner start failing kinds. A direct start would return the error instead.
         if kind != "plain" {
             return;
@@ -752,7 +746,7 @@ impl World {
                 }
             } else if let Some((_, n)) = due.filter(|(at, _)| *at <= next) {
                 let now = self.now;
-                self.step(n, |core, out| core.handle_timers(now, out));
+                self.step(n, Input::Woke);
                 let again = self.nodes[n].core.wake_at();
                 let is_due = again.is_some_and(|at| at <= now && at != Instant::ZERO);
                 let is_same = is_due && again == due.map(|(at, _)| at);
@@ -820,12 +814,12 @@ impl World {
                 let process = processes[self.rng.below(processes.len())];
                 let it = self.nodes[n].processes.remove(&process).unwrap();
                 self.coverage.crashes += 1;
-                let (now, reason) = (self.now, ExitReason::Panicked("boom".into()));
-                self.step(n, |core, out| core.ended(now, &it.id, process, &reason, out));
+                let reason = ExitReason::Panicked("boom".into());
+                self.step(n, Input::Child(&it.id, ChildInput::Ended(process, &reason)));
             }
             11 => {
                 let now = self.now;
-                self.step(n, |core, out| core.rebalance(now, out));
+                self.ask(n, |core, out| core.rebalance(now, out));
             }
             _ => {}
         }
@@ -887,8 +881,7 @@ impl World {
                 self.notify_members(m);
             }
         }
-        let now = self.now;
-        self.step(n, |core, out| core.drain(now, out));
+        self.step(n, Input::DrainBegan);
     }
 
     /// Drained nodes leave when they run nothing and the others have their records; sometimes
@@ -936,6 +929,7 @@ impl World {
     /// Checks the safety invariants.
     fn check(&self, seed: u64) {
         for node in self.nodes.iter().filter(|node| node.is_up) {
+            node.core.assert_all();
             let mut running: BTreeMap<&Arc<str>, usize> = BTreeMap::new();
             for process in node.processes.values() {
                 *running.entry(&process.id).or_default() += 1;

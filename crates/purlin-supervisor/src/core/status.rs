@@ -40,15 +40,15 @@ impl Core {
             }
             (Stage::Running(_) | Stage::HandingOff(..), _) => ChildStatus::Running(node),
             (Stage::Starting, None) if !local.cause.is_failure() => ChildStatus::Starting(node),
-            (Stage::Starting | Stage::Waiting, _) => {
+            (Stage::Starting | Stage::BackingOff, _) => {
                 let after = local.since.saturating_since(now);
                 ChildStatus::Restarting { node, after, why: local.cause.reason() }
             }
-            (Stage::Leaving(_, to, _) | Stage::Delivering(to, _), _) => {
+            (Stage::StoppingToMove(_, to, _) | Stage::Delivering(to, _), _) => {
                 ChildStatus::Starting(to.clone())
             }
             // The local process is stopping, so the placement determines the status.
-            (Stage::Stopping(_) | Stage::Losing(_), _) => return None,
+            (Stage::Stopping(_) | Stage::Merging(_), _) => return None,
         })
     }
 

@@ -71,7 +71,7 @@ impl Core {
         }
         if let Some(local) = &child.local {
             match &local.stage {
-                Stage::Waiting => sooner(local.since),
+                Stage::BackingOff => sooner(local.since),
                 Stage::Starting if local.has_requester => sooner(local.since + SLOW_START),
                 Stage::Running(_) => {
                     if let Some(idle_for) = self.idle_for(id) {
@@ -117,11 +117,11 @@ impl Core {
         let needs_planner_since = child.needs_planner_since;
         if let Some(local) = &mut child.local {
             match local.stage.clone() {
-                Stage::Waiting if local.since <= now && open => {
+                Stage::BackingOff if local.since <= now && open => {
                     let (cause, handoff) = (local.cause.clone(), local.handoff.take());
                     self.restart_local(now, id, Some(cause), handoff, out);
                 }
-                Stage::Waiting if local.since <= now => local.since = now + SLOW_START,
+                Stage::BackingOff if local.since <= now => local.since = now + SLOW_START,
                 Stage::Starting if local.has_requester && now >= local.since + SLOW_START => {
                     let (fence, restarts) = (local.fence, local.restarts);
                     let cause = local.cause.clone();

@@ -6,6 +6,7 @@ use purlin_core::NodeId;
 
 use super::Supervisor;
 use crate::{
+    core::Input,
     error::SupervisorError,
     placement::Move,
     record::{self, Control, RecordKey},
@@ -23,7 +24,7 @@ impl Supervisor {
     /// moves. While rebalancing is paused, the moves stay queued.
     #[expect(clippy::must_use_candidate, reason = "called for its effect")]
     pub fn rebalance(&self) -> usize {
-        self.shell.step(&self.service, |core, now, out| core.rebalance(now, out))
+        self.shell.ask(&self.service, |core, now, out| core.rebalance(now, out))
     }
 
     /// How many moves of this node's plan are still to be made.
@@ -58,10 +59,7 @@ impl Supervisor {
         self.service.records.check_open()?;
         let key = RecordKey::Control(Arc::clone(&self.shell.name)).to_bytes();
         self.service.records.put(key, record::encode(&Control { paused }), None)?;
-        self.shell.step(&self.service, |core, now, out| {
-            core.set_paused(paused);
-            core.handle_timers(now, out);
-        });
+        self.shell.step(&self.service, Input::Paused(paused));
         Ok(())
     }
 

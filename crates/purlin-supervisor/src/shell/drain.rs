@@ -9,7 +9,7 @@ use purlin_cluster::drain::{DrainHook, Stage};
 use purlin_core::Deadline;
 
 use super::{Service, Shell};
-use crate::kind::BoxFuture;
+use crate::{core::Input, kind::BoxFuture};
 
 /// The part of the drain deadline reserved for later stages.
 const DRAIN_RESERVE: Duration = Duration::from_millis(500);
@@ -33,7 +33,7 @@ impl DrainHook for HandoffHook {
         Box::pin(async move {
             let Some(service) = self.0.upgrade() else { return Ok(()) };
             for shell in service.all() {
-                shell.step(&service, |core, now, out| core.drain(now, out));
+                shell.step(&service, Input::DrainBegan);
             }
             let finishing = || {
                 let all = service.all();
@@ -49,7 +49,7 @@ impl DrainHook for HandoffHook {
             }
             let stop_stranded = || {
                 for shell in service.all() {
-                    shell.step(&service, |core, _, out| core.stop_stranded(out));
+                    shell.step(&service, Input::DrainEnded);
                 }
             };
             let mut emptied_at = service.clock.now();

@@ -8,7 +8,11 @@ use purlin_core::Instant;
 use purlin_replica::follower::{ChangedKey, Follower};
 
 use super::{Service, Shell};
-use crate::{core::MemberInfo, placement::Candidate, record::RecordKey};
+use crate::{
+    core::{Input, MemberInfo},
+    placement::Candidate,
+    record::RecordKey,
+};
 
 /// Polling interval while members' records are still arriving.
 const RECORDS_EVERY: Duration = Duration::from_millis(20);
@@ -40,7 +44,7 @@ impl Follower for Service {
             let members = members.clone();
             // Apply the split policy before the members, so that a losing side starts no failover.
             shell.evaluate_split(self);
-            shell.step(self, |core, now, out| core.members_changed(now, members, out));
+            shell.step(self, Input::MembersChanged(members));
         }
     }
 
@@ -85,7 +89,10 @@ impl Service {
 
     pub(super) fn apply_slow_members(&self, shell: &Arc<Shell>) {
         let slow = self.cluster.slow_members();
-        shell.step(self, |core, now, _| core.slow_changed(now, slow.borrow().clone()));
+        // Read under the lock, so that a concurrent call cannot apply an older list last.
+        let mut state = shell.state.lock();
+        let names = slow.borrow().clone();
+        shell.step_locked(self, &mut state, Input::SlowChanged(names));
     }
 
     fn handle_timers(&self) {
@@ -101,7 +108,7 @@ impl Service {
             };
             if is_due {
                 shell.retry_writes(self);
-                shell.step(self, |core, now, out| core.handle_timers(now, out));
+                shell.step(self, Input::Woke);
             }
         }
     }

@@ -10,7 +10,7 @@ use super::{
     wire::{IfSlow, MOVE, StartAtError},
 };
 use crate::{
-    core::{AfterHandoff, StartRequest},
+    core::{AfterHandoff, ChildInput, Input, StartRequest},
     kind::FencingToken,
     placement,
     record::{self, Cause},
@@ -45,7 +45,7 @@ impl Shell {
         id: &Arc<str>,
         to: &NodeId,
     ) -> bool {
-        if !self.step(service, |core, now, out| core.move_here(now, id, to, out)) {
+        if !self.ask(service, |core, now, out| core.move_here(now, id, to, out)) {
             return false;
         }
         loop {
@@ -113,7 +113,7 @@ impl Shell {
             (_, None) => Err((Cause::truncated(&"its process has ended"), false)),
         };
         drop(permit);
-        self.step(service, |core, now, out| core.handoff_finished(now, &id, fence, given, out));
+        self.step(service, Input::Child(&id, ChildInput::HandoffFinished(fence, given)));
     }
 
     pub(super) async fn deliver(
@@ -147,7 +147,7 @@ impl Shell {
                 Err(Cause::truncated(&error))
             }
         };
-        self.step(service, |core, now, out| core.delivered(now, &id, outcome, out));
+        self.step(service, Input::Child(&id, ChildInput::Delivered(outcome)));
     }
 
     pub(super) async fn request_move(
@@ -159,6 +159,6 @@ impl Shell {
         if !veto.is_some_and(|veto| veto(service, &self, &plan)) {
             self.move_from(service, &plan.from, &plan.id.as_str().into(), &plan.to).await;
         }
-        self.step(service, |core, now, out| core.move_done(now, out));
+        self.step(service, Input::MoveDone);
     }
 }

@@ -6,6 +6,7 @@ use std::{
 };
 
 use super::{Service, Shell};
+use crate::core::Input;
 
 /// Polling interval for memory usage.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,6 +39,6 @@ impl Service {
 impl Shell {
     pub(super) fn apply_memory_pressure(&self, service: &Service) {
         let is_low_on_memory = service.is_low_on_memory.load(Ordering::SeqCst);
-        self.step(service, |core, now, _| core.set_short_of_memory(now, is_low_on_memory));
+        self.step(service, Input::ShortOfMemory(is_low_on_memory));
     }
 }

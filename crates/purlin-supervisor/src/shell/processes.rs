@@ -16,7 +16,10 @@ use super::{
     wire::{IfSlow, StartRejection, StartResult},
 };
 use crate::{
-    core::{Output, Refusal, RemainingWork, SLOW_START, StartRequest, StartResponse, StopReason},
+    core::{
+        ChildInput, Input, Output, Refusal, RemainingWork, SLOW_START, StartRequest, StartResponse,
+        StopReason,
+    },
     kind::{FencingToken, HandoffState, KindError, StartContext, StartFailure},
     record::{RecordKey, Spec},
 };
@@ -112,9 +115,7 @@ impl Shell {
                 // If the spec was overwritten meanwhile, it belongs to a new child and must stay.
                 service.records.remove_if(key, held).ok();
             }
-            self.step_locked(service, &mut state, |core, now, out| {
-                core.removed(now, id, version, out)
-            });
+            self.step_locked(service, &mut state, Input::Child(id, ChildInput::Removed(version)));
             state.changes.notify(id, &());
         }
         let mut ended_here = false;
@@ -183,9 +184,8 @@ impl Shell {
                 {
                     let mut state = self.state.lock();
                     state.watched.insert(number, Arc::clone(&id));
-                    self.step_locked(&service, &mut state, |core, now, out| {
-                        core.started(now, &id, fence, number, out);
-                    });
+                    let input = ChildInput::Started(fence, number);
+                    self.step_locked(&service, &mut state, Input::Child(&id, input));
                     state.reply_to_starters(&id);
                     state.changes.notify(&id, &());
                 }
@@ -202,10 +202,8 @@ impl Shell {
                     return state.starting.notify(&id, &Err(Refusal::Draining.into()));
                 }
                 state.starting.notify(&id, &Err(error.clone().into()));
-                self.step_locked(&service, &mut state, |core, now, out| match is_fault {
-                    true => core.start_failed(now, &id, fence, &error, out),
-                    false => core.start_unavailable(now, &id, fence, &error, out),
-                });
+                let input = ChildInput::StartFailed { fence, error: &error, is_fault };
+                self.step_locked(&service, &mut state, Input::Child(&id, input));
                 state.changes.notify(&id, &());
             }
         }
@@ -220,9 +218,8 @@ impl Shell {
         }
         let mut state = self.state.lock();
         let Some(id) = state.watched.remove(&process) else { return };
-        self.step_locked(&service, &mut state, |core, now, out| {
-            core.ended(now, &id, process, reason, out);
-        });
+        let input = ChildInput::Ended(process, reason);
+        self.step_locked(&service, &mut state, Input::Child(&id, input));
         state.changes.notify(&id, &());
     }
 

@@ -7,7 +7,7 @@ use purlin_replica::{Cell, StateError, WriteError};
 
 use super::{STOP_WITHIN, Service, Shell, State, wire::HAS_SPEC};
 use crate::{
-    core::Output,
+    core::{ChildInput, Input, Output},
     record::{self, Control, Host, Placement, PlacementState, RecordKey, Spec},
 };
 
@@ -41,10 +41,7 @@ impl Shell {
         let key = RecordKey::Host(Arc::clone(&self.name), service.me.clone()).to_bytes();
         service.records.put(key, record::encode(&host), None)?;
         state.host = Some(host.clone());
-        self.step_locked(service, state, |core, now, out| {
-            core.host_changed(now, &service.me, Some(host));
-            core.handle_timers(now, out);
-        });
+        self.step_locked(service, state, Input::HostChanged(&service.me, Some(host)));
         Ok(())
     }
 
@@ -79,7 +76,8 @@ impl Shell {
                         state.starting.notify(id, &Ok((version, placement.clone())));
                     }
                     let now = service.clock.now();
-                    state.core.placement_written(now, id, version, placement, &mut more);
+                    let input = ChildInput::PlacementWritten(version, placement);
+                    state.core.step(now, Input::Child(id, input), &mut more);
                     state.changes.notify(id, &());
                     break;
                 }
@@ -139,9 +137,7 @@ impl Shell {
                     Some((version, value)) => Some((version, Arc::new(state.reader.read(value)?))),
                     None => None,
                 };
-                self.step_locked(service, state, |core, now, out| {
-                    core.spec_changed(now, id, spec, out);
-                });
+                self.step_locked(service, state, Input::Child(id, ChildInput::SpecChanged(spec)));
                 state.changes.notify(id, &());
             }
             RecordKey::Place(_, id) => {
@@ -150,9 +146,8 @@ impl Shell {
                     Some((version, value)) => Some((version, record::decode_placement(value)?)),
                     None => None,
                 };
-                self.step_locked(service, state, |core, now, out| {
-                    core.placement_read(now, id, placement, out);
-                });
+                let input = ChildInput::PlacementChanged(placement);
+                self.step_locked(service, state, Input::Child(id, input));
                 state.changes.notify(id, &());
             }
             RecordKey::Host(_, node) => {
@@ -161,10 +156,7 @@ impl Shell {
                     None => None,
                 };
                 let is_me = *node == service.me;
-                self.step_locked(service, state, |core, now, out| {
-                    core.host_changed(now, node, host.clone());
-                    core.handle_timers(now, out);
-                });
+                self.step_locked(service, state, Input::HostChanged(node, host.clone()));
                 if is_me && host.is_none() && state.host.is_some() {
                     // Another node considered this node departed and removed its host record.
                     self.announce(service, state).ok();
@@ -175,10 +167,7 @@ impl Shell {
                     Some((_, value)) => record::decode::<Control>(value)?,
                     None => Control::default(),
                 };
-                self.step_locked(service, state, |core, now, out| {
-                    core.set_paused(control.paused);
-                    core.handle_timers(now, out);
-                });
+                self.step_locked(service, state, Input::Paused(control.paused));
             }
         }
         Ok(())
@@ -203,7 +192,7 @@ impl Shell {
                 .filter(|(responder, _)| *responder == requester)
                 .map(|(_, is_known)| is_known)
         };
-        self.step(service, |core, now, out| core.spec_checked(now, &id, version, is_known, out));
+        self.step(service, Input::Child(&id, ChildInput::SpecChecked { version, is_known }));
     }
 
     pub(super) fn adopt(
@@ -223,9 +212,7 @@ impl Shell {
         match service.records.put_if(key, spec.to_bytes(), None, held) {
             Ok(version) => {
                 let spec = Some((version, Arc::clone(spec)));
-                self.step_locked(service, state, |core, now, out| {
-                    core.spec_changed(now, id, spec, out)
-                });
+                self.step_locked(service, state, Input::Child(id, ChildInput::SpecChanged(spec)));
             }
             // A concurrent write arrives as a change. Any other failure is retried by the timer.
             Err(error) => tracing::debug!(%id, %error, "cannot write a spec"),

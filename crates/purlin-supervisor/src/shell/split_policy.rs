@@ -11,7 +11,7 @@ use purlin_services::{
 
 use super::{Service, Shell};
 use crate::{
-    core::Gate,
+    core::{Gate, Input},
     split::{Connectivity, LeaseStatus, Policy, SplitConfig, SplitError, SplitResolver, Verdict},
 };
 
@@ -70,7 +70,7 @@ impl Shell {
             );
             let Some(split) = &mut split_state.split else {
                 drop(split_state);
-                self.step(service, |core, now, out| core.gate_changed(now, Gate::Open, out));
+                self.step(service, Input::GateChanged(Gate::Open));
                 return;
             };
             let verdict = split.step(now, &connectivity);
@@ -98,7 +98,7 @@ impl Shell {
                 shell.request_lease(&service, leases, is_first).await;
             });
         }
-        self.step(service, |core, now, out| core.gate_changed(now, gate, out));
+        self.step(service, Input::GateChanged(gate));
     }
 
     async fn request_lease(

@@ -11,7 +11,7 @@ use super::{
     wire::{IfSlow, StartAtError, StartRejection},
 };
 use crate::{
-    core::{Gate, Refusal, StartRequest},
+    core::{ChildInput, Gate, Input, Refusal, StartRequest},
     error::StartChildError,
     kind::KindError,
     placement::Unplaceable,
@@ -90,9 +90,7 @@ impl Shell {
             service.records.check_open()?;
             let version = service.records.put(key, value, None)?;
             let known = Some((version, Arc::clone(&spec)));
-            self.step_locked(service, &mut state, |core, now, out| {
-                core.spec_changed(now, id, known, out)
-            });
+            self.step_locked(service, &mut state, Input::Child(id, ChildInput::SpecChanged(known)));
             let fence = state.core.next_token(id);
             (spec, version, fence, first)
         };
@@ -128,10 +126,8 @@ impl Shell {
             }
             let refusal: StartChildError = match outcome {
                 Ok((version, placement)) => {
-                    let known = (version, placement.clone());
-                    self.step(service, |core, now, out| {
-                        core.placement_replied(now, id, known, out)
-                    });
+                    let input = ChildInput::PlacementReplied(version, placement.clone());
+                    self.step(service, Input::Child(id, input));
                     return Ok(placement);
                 }
                 Err(StartAtError::Rejected(StartRejection::Refused(Refusal::Busy))) => {

@@ -11,7 +11,7 @@ use purlin_net::policy::{Action, BuiltIn};
 use purlin_replica::ReplicaSet;
 
 use super::Service;
-use crate::record::RecordKey;
+use crate::{core::Input, record::RecordKey};
 
 /// How long to wait for a member's records before proceeding without them. The member may be
 /// reachable from other nodes but not from this one.
@@ -69,7 +69,7 @@ impl Service {
             complete
         };
         for shell in self.all() {
-            shell.step(self, |core, now, out| core.records_complete(now, complete, out));
+            shell.step(self, Input::RecordsComplete(complete));
         }
     }
 }

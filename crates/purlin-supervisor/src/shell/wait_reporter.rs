@@ -3,7 +3,10 @@
 use std::{fmt, sync::Weak};
 
 use super::{Service, Shell};
-use crate::record::Cause;
+use crate::{
+    core::{ChildInput, Input},
+    record::Cause,
+};
 
 /// Lets a supervisor's local children report what they are waiting for, such as a lease. All nodes
 /// show the report as [`ChildStatus::Waiting`](crate::ChildStatus::Waiting).
@@ -34,6 +37,6 @@ impl WaitReporter {
             return;
         };
         let (id, reason) = (id.into(), reason.map(|reason| Cause::truncated(&reason)));
-        shell.step(&service, |core, now, out| core.set_waiting_for(now, &id, reason, out));
+        shell.step(&service, Input::Child(&id, ChildInput::WaitingFor(reason)));
     }
 }
