@@ -2,7 +2,7 @@
 
 use std::{error::Error, sync::Arc};
 
-use purlin_core::{Advice, HlcError, Outcome};
+use purlin_core::{HlcError, Outcome};
 use purlin_replica::StateError;
 
 use crate::config::{ConfigError, KEY_BYTES_MAX, NAME_BYTES_MAX};
@@ -83,45 +83,13 @@ pub enum CacheError {
     State(#[from] StateError),
 }
 
-impl CacheError {
-    /// Returns whether the operation was not done or has an unknown outcome.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        match self {
-            Self::Unknown { .. } => Outcome::Unknown,
-            Self::Key(_)
-            | Self::Name(_)
-            | Self::TooLarge { .. }
-            | Self::Config(_)
-            | Self::Differs(_)
-            | Self::TooManyCaches { .. }
-            | Self::NotANumber { .. }
-            | Self::Overflow { .. }
-            | Self::Clock(_)
-            | Self::Encode(_)
-            | Self::Unreachable(_)
-            | Self::State(_) => Outcome::NotDone,
-        }
-    }
-
-    /// Returns what the caller should do about the error.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::Clock(_) | Self::Unreachable(_) | Self::Unknown { .. } => Advice::Retry,
-            Self::State(error) => error.advice(),
-            Self::Key(_)
-            | Self::Name(_)
-            | Self::TooLarge { .. }
-            | Self::Config(_)
-            | Self::Differs(_)
-            | Self::TooManyCaches { .. }
-            | Self::NotANumber { .. }
-            | Self::Overflow { .. }
-            | Self::Encode(_) => Advice::GiveUp,
-        }
-    }
-}
+purlin_core::outcomes!(CacheError {
+    Unknown => Unknown, Retry;
+    Clock | Unreachable => NotDone, Retry;
+    State(error) => NotDone, error.advice();
+    Key | Name | TooLarge | Config | Differs | TooManyCaches | NotANumber | Overflow | Encode
+        => NotDone, GiveUp;
+});
 
 /// Why [`get_or_load`](crate::Cache::get_or_load) failed. All callers that waited for the same load
 /// get the same error.

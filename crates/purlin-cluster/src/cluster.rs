@@ -6,9 +6,7 @@ use std::{
     time::Duration,
 };
 
-use purlin_core::{
-    Advice, Clock, Deadline, EventLog, Instant, NodeId, NodeName, Outcome, Rng, watch,
-};
+use purlin_core::{Clock, Deadline, EventLog, Instant, NodeId, NodeName, Rng, watch};
 use purlin_net::Transport;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -69,19 +67,7 @@ pub enum StartError {
 #[error("membership has stopped")]
 pub struct Stopped;
 
-impl Stopped {
-    /// Always [`Outcome::NotDone`].
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        Outcome::NotDone
-    }
-
-    /// Always [`Advice::GiveUp`]: this node is shutting down.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        Advice::GiveUp
-    }
-}
+purlin_core::outcomes!(Stopped => NotDone, GiveUp);
 
 /// Why [`Cluster::update_meta`] changed nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -130,19 +116,7 @@ impl fmt::Display for TooFewMembers {
 
 impl std::error::Error for TooFewMembers {}
 
-impl TooFewMembers {
-    /// Always [`Outcome::NotDone`].
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        Outcome::NotDone
-    }
-
-    /// Always [`Advice::Retry`]: members may still join.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        Advice::Retry
-    }
-}
+purlin_core::outcomes!(TooFewMembers => NotDone, Retry);
 
 struct Shared {
     node: NodeId,

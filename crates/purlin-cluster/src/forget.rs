@@ -1,6 +1,6 @@
 //! Removes a down member from the views of all members before `forget_down_after` has passed.
 
-use purlin_core::{Advice, NodeId, NodeName, Outcome};
+use purlin_core::{NodeId, NodeName};
 use purlin_net::{Method, Rejection, Rpc};
 use tokio::sync::{mpsc, oneshot};
 
@@ -42,19 +42,9 @@ pub enum ForgetError {
     Stopped(#[from] Stopped),
 }
 
-impl ForgetError {
-    /// Always [`Outcome::NotDone`].
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        Outcome::NotDone
-    }
-
-    /// Always [`Advice::GiveUp`].
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        Advice::GiveUp
-    }
-}
+purlin_core::outcomes!(ForgetError {
+    NoMember | NotDown | Stopped => NotDone, GiveUp;
+});
 
 /// Serves [`FORGET`] for the other members.
 pub(crate) fn serve(rpc: &Rpc, commands: mpsc::WeakSender<Command>) {

@@ -6,7 +6,7 @@
 
 use std::{fmt, future::Future, sync::Arc, time::Duration};
 
-use purlin_core::{Advice, Clock, NodeId, NodeName, Outcome};
+use purlin_core::{Clock, NodeId, NodeName};
 use purlin_net::{
     Peer, SendError, Transport,
     rpc::{CallError, CallOptions, Method, Rejection, Rpc, RpcContext, ServeError},
@@ -44,26 +44,11 @@ pub enum MemberCallError {
     Call(#[from] CallError),
 }
 
-impl MemberCallError {
-    /// Returns whether the request was not done or may have run (unknown).
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        match self {
-            Self::NoMember(_) | Self::Gone { .. } | Self::Myself(_) => Outcome::NotDone,
-            Self::Call(error) => error.outcome(),
-        }
-    }
-
-    /// Returns whether and where the caller should retry.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::NoMember(_) | Self::Gone { .. } => Advice::RetryElsewhere(None),
-            Self::Myself(_) => Advice::GiveUp,
-            Self::Call(error) => error.advice(),
-        }
-    }
-}
+purlin_core::outcomes!(MemberCallError {
+    NoMember | Gone => NotDone, RetryElsewhere(None);
+    Myself => NotDone, GiveUp;
+    Call(error) => error.outcome(), error.advice();
+});
 
 impl From<SendError> for MemberCallError {
     fn from(error: SendError) -> Self {

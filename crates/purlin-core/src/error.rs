@@ -3,9 +3,12 @@
 //! A timeout after a request left this node does not show whether the request ran. Treating that
 //! case as "failed" can make a payment run twice. Every Purlin error therefore has an [`Outcome`]
 //! (whether anything may have been done) and an [`Advice`] (what the caller may do next). Each
-//! operation family has its own error enum with `outcome()` and `advice()`.
+//! operation family has its own error enum with `outcome()` and `advice()`, usually generated from
+//! one table by the macro `outcomes!`.
 //!
 //! The text of each error whose outcome can be unknown contains an [`OutcomeMark`].
+
+mod table;
 
 use std::{any::Any, cell::Cell, fmt};
 

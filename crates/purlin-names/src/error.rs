@@ -1,6 +1,6 @@
 //! Errors of the registry, groups and presence.
 
-use purlin_core::{Advice, HlcTimestamp, NodeId, Outcome};
+use purlin_core::{HlcTimestamp, NodeId};
 use purlin_process::{Pid, ProcessId};
 use purlin_replica::StateError;
 
@@ -107,33 +107,13 @@ pub enum DistError {
     State(#[from] StateError),
 }
 
-impl DistError {
-    /// Always "not done".
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        Outcome::NotDone
-    }
-
-    /// Returns the recommended next action.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::Overwritten { .. } => Advice::Retry,
-            Self::Elsewhere { node, .. } => Advice::RetryElsewhere(Some(node.name.clone())),
-            Self::State(error) => error.advice(),
-            Self::Length { .. }
-            | Self::ZeroByte { .. }
-            | Self::Metadata { .. }
-            | Self::TooMany { .. }
-            | Self::TooManyOfKey { .. }
-            | Self::TooManyScopes { .. }
-            | Self::ScopeFull { .. }
-            | Self::NameTaken { .. }
-            | Self::NoProcess(_)
-            | Self::Absent(_) => Advice::GiveUp,
-        }
-    }
-}
+purlin_core::outcomes!(DistError {
+    Overwritten => NotDone, Retry;
+    Elsewhere { node, .. } => NotDone, RetryElsewhere(Some(node.name.clone()));
+    State(error) => NotDone, error.advice();
+    Length | ZeroByte | Metadata | TooMany | TooManyOfKey | TooManyScopes | ScopeFull | NameTaken
+        | NoProcess | Absent => NotDone, GiveUp;
+});
 
 /// Checks a key of any kind.
 #[doc(hidden)]
@@ -171,19 +151,8 @@ pub struct SyncError {
     pub wanted: usize,
 }
 
-impl SyncError {
-    /// Always "unknown": nodes that did not confirm may have received the writes.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        Outcome::Unknown
-    }
-
-    /// Always "retry": waiting again is safe.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        Advice::Retry
-    }
-}
+// Nodes that did not confirm may have received the writes. Waiting again is safe.
+purlin_core::outcomes!(SyncError => Unknown, Retry);
 
 /// The registered process is not of the requested kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

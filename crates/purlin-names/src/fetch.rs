@@ -20,7 +20,7 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
-use purlin_core::{Advice, Clock, Instant, Outcome};
+use purlin_core::{Clock, Instant};
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinSet,
@@ -90,22 +90,11 @@ pub enum FetchError {
     Over,
 }
 
-impl FetchError {
-    /// Always "not done": a fetch only reads.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        Outcome::NotDone
-    }
-
-    /// Returns the recommended next action.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::Full { .. } | Self::Failed(_) | Self::Late(_) | Self::Panicked => Advice::Retry,
-            Self::Over => Advice::GiveUp,
-        }
-    }
-}
+purlin_core::outcomes!(FetchError {
+    // A fetch only reads.
+    Full | Failed | Late | Panicked => NotDone, Retry;
+    Over => NotDone, GiveUp;
+});
 
 /// Loads and caches external data by key. Cheap to clone. Stops when the last clone is dropped.
 pub struct Fetcher<V> {

@@ -24,7 +24,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use purlin_core::{Advice, NodeId, Outcome, watch};
+use purlin_core::{NodeId, watch};
 use purlin_process::{AnyProcess, ExitReason, Metadata};
 use purlin_services::{
     keeper::usable_for,
@@ -141,27 +141,12 @@ pub enum LeaseNameError {
     },
 }
 
-impl LeaseNameError {
-    /// Whether the service may have changed something.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        match self {
-            Self::Refused(_) | Self::Taken { .. } => Outcome::NotDone,
-            Self::Unknown { .. } => Outcome::Unknown,
-        }
-    }
-
-    /// Returns the recommended next action.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::Refused(error) => error.advice(),
-            Self::Taken { .. } => Advice::GiveUp,
-            // If the lease was granted, a retry from this node gets the same lease.
-            Self::Unknown { .. } => Advice::Retry,
-        }
-    }
-}
+purlin_core::outcomes!(LeaseNameError {
+    Refused(error) => NotDone, error.advice();
+    Taken => NotDone, GiveUp;
+    // If the lease was granted, a retry from this node gets the same lease.
+    Unknown => Unknown, Retry;
+});
 
 impl Registry {
     /// Returns this scope's leased names, a separate namespace in which each name has one holder at

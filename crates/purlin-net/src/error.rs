@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use purlin_core::{Advice, NodeId, Outcome};
+use purlin_core::NodeId;
 
 use crate::{ChannelId, handshake::Refusal};
 
@@ -76,23 +76,12 @@ pub enum SendError {
     },
 }
 
-impl SendError {
-    /// Always [`Outcome::NotDone`]: the message never left this node.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        Outcome::NotDone
-    }
-
-    /// Returns whether and where the caller should retry.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::Full { .. } | Self::Deadline { .. } => Advice::Retry,
-            Self::NotConnected { .. } | Self::NotAPeer(_) => Advice::RetryElsewhere(None),
-            Self::TooLarge { .. } | Self::UnknownChannel(_) | Self::Encode(_) => Advice::GiveUp,
-        }
-    }
-}
+purlin_core::outcomes!(SendError {
+    // The message never left this node.
+    Full | Deadline => NotDone, Retry;
+    NotConnected | NotAPeer => NotDone, RetryElsewhere(None);
+    TooLarge | UnknownChannel | Encode => NotDone, GiveUp;
+});
 
 /// Why a connection ended, was not made, or a peer is down.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -124,62 +124,14 @@ pub enum CallError {
     Denied(String),
 }
 
-impl CallError {
-    /// Whether the callee may have acted.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        match self {
-            Self::NoProcess(_)
-            | Self::NotRunning { .. }
-            | Self::Stale { .. }
-            | Self::Overloaded { .. }
-            | Self::Full(_)
-            | Self::Expired(_)
-            | Self::ExitedBefore(_)
-            | Self::CallsItself
-            | Self::UnknownMessage { .. }
-            | Self::Undecodable { .. }
-            | Self::Unencodable(_)
-            | Self::TooLarge { .. }
-            | Self::Unreachable(_)
-            | Self::Refused(_)
-            | Self::Denied(_)
-            | Self::Draining => Outcome::NotDone,
-            Self::NoReply(_)
-            | Self::ExitedDuring(_)
-            | Self::ReplyUndecodable(_)
-            | Self::Disconnected(_) => Outcome::Unknown,
-        }
-    }
-
-    /// Returns whether and how the caller may retry.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::Overloaded { .. }
-            | Self::Full(_)
-            | Self::Expired(_)
-            | Self::Unreachable(_)
-            | Self::Refused(_) => Advice::Retry,
-            // A supervisor starts a successor under the same name: a fresh lookup finds it.
-            Self::NoProcess(_)
-            | Self::NotRunning { .. }
-            | Self::Stale { .. }
-            | Self::ExitedBefore(_) => Advice::Retry,
-            Self::Draining => Advice::RetryElsewhere(None),
-            Self::NoReply(_)
-            | Self::ExitedDuring(_)
-            | Self::ReplyUndecodable(_)
-            | Self::Disconnected(_) => Advice::SameRequestIdOnly,
-            Self::CallsItself
-            | Self::Denied(_)
-            | Self::UnknownMessage { .. }
-            | Self::Undecodable { .. }
-            | Self::Unencodable(_)
-            | Self::TooLarge { .. } => Advice::GiveUp,
-        }
-    }
-}
+purlin_core::outcomes!(CallError {
+    Overloaded | Full | Expired | Unreachable | Refused => NotDone, Retry;
+    // A supervisor starts a successor under the same name: a fresh lookup finds it.
+    NoProcess | NotRunning | Stale | ExitedBefore => NotDone, Retry;
+    Draining => NotDone, RetryElsewhere(None);
+    CallsItself | Denied | UnknownMessage | Undecodable | Unencodable | TooLarge => NotDone, GiveUp;
+    NoReply | ExitedDuring | ReplyUndecodable | Disconnected => Unknown, SameRequestIdOnly;
+});
 
 impl AttemptError for CallError {
     fn outcome(&self) -> Outcome {
@@ -283,28 +235,11 @@ pub enum CastError {
     Draining,
 }
 
-impl CastError {
-    /// Always [`Outcome::NotDone`]: a refused cast has no effect.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        Outcome::NotDone
-    }
-
-    /// Returns whether and how the sender may retry.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::Overloaded { .. }
-            | Self::Full(_)
-            | Self::Unreachable(_)
-            | Self::NoProcess(_)
-            | Self::NotRunning { .. }
-            | Self::Stale { .. } => Advice::Retry,
-            Self::Draining => Advice::RetryElsewhere(None),
-            Self::Unencodable(_) | Self::TooLarge { .. } => Advice::GiveUp,
-        }
-    }
-}
+purlin_core::outcomes!(CastError {
+    Overloaded | Full | Unreachable | NoProcess | NotRunning | Stale => NotDone, Retry;
+    Draining => NotDone, RetryElsewhere(None);
+    Unencodable | TooLarge => NotDone, GiveUp;
+});
 
 impl From<CastError> for CallError {
     fn from(error: CastError) -> Self {
@@ -363,27 +298,10 @@ pub enum SpawnError {
     ShuttingDown,
 }
 
-impl SpawnError {
-    /// Returns unknown if `init` ran, because it may have had side effects, otherwise not done.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        match self {
-            Self::NameTaken { .. }
-            | Self::Name { .. }
-            | Self::TooMany { .. }
-            | Self::ShuttingDown => Outcome::NotDone,
-            Self::Init(_) | Self::InitTooSlow(_) => Outcome::Unknown,
-        }
-    }
-
-    /// Returns whether and how the caller may retry.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::NameTaken { .. } | Self::Name { .. } => Advice::GiveUp,
-            Self::TooMany { .. } => Advice::Retry,
-            Self::ShuttingDown => Advice::RetryElsewhere(None),
-            Self::Init(_) | Self::InitTooSlow(_) => Advice::SameRequestIdOnly,
-        }
-    }
-}
+purlin_core::outcomes!(SpawnError {
+    NameTaken | Name => NotDone, GiveUp;
+    TooMany => NotDone, Retry;
+    ShuttingDown => NotDone, RetryElsewhere(None);
+    // `init` ran, and may have had side effects.
+    Init | InitTooSlow => Unknown, SameRequestIdOnly;
+});

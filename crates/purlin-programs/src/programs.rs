@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use purlin_cluster::{MemberCallError, MembersRpc, Selector};
-use purlin_core::{Advice, Clock, NodeId, NodeName, Outcome};
+use purlin_core::{Clock, NodeId, NodeName};
 use purlin_net::rpc::ServeError;
 use purlin_process::{Backoff, ExitReason, Intensity, Restart, SpawnOptions};
 use purlin_supervisor::{
@@ -155,30 +155,12 @@ pub enum RunError {
     Start(#[from] StartChildError),
 }
 
-impl RunError {
-    /// Returns whether the program may have been started.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        match self {
-            // The guard cleans up a program that failed during startup.
-            Self::Start(StartChildError::Kind(_))
-            | Self::Spec(_)
-            | Self::NoHost
-            | Self::Stopping => Outcome::NotDone,
-            Self::Start(error) => error.outcome(),
-        }
-    }
-
-    /// Returns the recommended next action.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::Start(StartChildError::Kind(_)) | Self::Spec(_) | Self::NoHost => Advice::GiveUp,
-            Self::Stopping => Advice::Retry,
-            Self::Start(error) => error.advice(),
-        }
-    }
-}
+purlin_core::outcomes!(RunError {
+    // The guard cleans up a program that failed during startup.
+    Start(StartChildError::Kind(_)) | Spec | NoHost => NotDone, GiveUp;
+    Stopping => NotDone, Retry;
+    Start(error) => error.outcome(), error.advice();
+});
 
 /// Why a log was not read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

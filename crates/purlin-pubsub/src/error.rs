@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use purlin_core::{Advice, NodeId, Outcome};
+use purlin_core::NodeId;
 
 use crate::{
     delivery::Published, message::HeadersError, options::METADATA_BYTES_MAX, topic::TopicError,
@@ -33,22 +33,10 @@ pub enum SubscribeError {
     ShutDown,
 }
 
-impl SubscribeError {
-    /// Always [`Outcome::NotDone`].
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        Outcome::NotDone
-    }
-
-    /// Returns what the caller should do about the error.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::Topic(_) | Self::Metadata { .. } => Advice::GiveUp,
-            Self::TooMany { .. } | Self::ShutDown => Advice::RetryElsewhere(None),
-        }
-    }
-}
+purlin_core::outcomes!(SubscribeError {
+    Topic | Metadata => NotDone, GiveUp;
+    TooMany | ShutDown => NotDone, RetryElsewhere(None);
+});
 
 /// Why a publish was refused or did not reach all receivers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -98,34 +86,11 @@ pub enum PublishError {
     ShutDown,
 }
 
-impl PublishError {
-    /// [`Outcome::Unknown`] if some receivers may have the message, else [`Outcome::NotDone`].
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        match self {
-            Self::Full { published, .. } if published.subscribers + published.nodes > 0 => {
-                Outcome::Unknown
-            }
-            Self::Full { .. }
-            | Self::Topic(_)
-            | Self::Headers(_)
-            | Self::TooLarge { .. }
-            | Self::Encode { .. }
-            | Self::NotAPeer(_)
-            | Self::ShutDown => Outcome::NotDone,
-        }
-    }
-
-    /// Returns what the caller should do about the error.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::Full { .. } if self.outcome() == Outcome::Unknown => Advice::SameRequestIdOnly,
-            Self::Full { .. } | Self::NotAPeer(_) => Advice::Retry,
-            Self::ShutDown => Advice::RetryElsewhere(None),
-            Self::Topic(_) | Self::Headers(_) | Self::TooLarge { .. } | Self::Encode { .. } => {
-                Advice::GiveUp
-            }
-        }
-    }
-}
+purlin_core::outcomes!(PublishError {
+    // Some receivers may have the message.
+    Full { published, .. } if published.subscribers + published.nodes > 0
+        => Unknown, SameRequestIdOnly;
+    Full | NotAPeer => NotDone, Retry;
+    ShutDown => NotDone, RetryElsewhere(None);
+    Topic | Headers | TooLarge | Encode => NotDone, GiveUp;
+});

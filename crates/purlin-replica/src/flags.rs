@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use purlin_core::{Advice, Clock, HlcTimestamp, NodeName, Outcome, WallTime};
+use purlin_core::{Clock, HlcTimestamp, NodeName, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -72,22 +72,10 @@ pub enum FlagsError {
     Unknown(String),
 }
 
-impl FlagsError {
-    /// Always "not done".
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        Outcome::NotDone
-    }
-
-    /// Returns what the caller should do about the error.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::State(error) => error.advice(),
-            Self::Flag(_) | Self::Unknown(_) => Advice::GiveUp,
-        }
-    }
-}
+purlin_core::outcomes!(FlagsError {
+    State(error) => NotDone, error.advice();
+    Flag | Unknown => NotDone, GiveUp;
+});
 
 /// A flag with its name and the version of its definition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

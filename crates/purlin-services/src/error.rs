@@ -19,26 +19,6 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    /// Returns whether the operation may have taken effect.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        match self {
-            Self::Command(error) => error.outcome(),
-            Self::Read(error) => error.outcome(),
-            Self::Service(error) => error.outcome,
-        }
-    }
-
-    /// Returns what the caller should do next.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::Command(error) => error.advice(),
-            Self::Read(error) => error.advice(),
-            Self::Service(error) => error.advice.clone(),
-        }
-    }
-
     /// Returns the reason if the machine refused the command.
     #[must_use]
     pub fn refused(&self) -> Option<&Refused> {
@@ -48,6 +28,12 @@ impl RequestError {
         }
     }
 }
+
+purlin_core::outcomes!(RequestError {
+    Command(error) => error.outcome(), error.advice();
+    Read(error) => error.outcome(), error.advice();
+    Service(error) => error.outcome, error.advice.clone();
+});
 
 /// An error from an external service that implements the traits of this crate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -209,43 +195,13 @@ pub enum CommandError {
     Denied(String),
 }
 
-impl CommandError {
-    /// Returns whether the command may have been applied.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        match self {
-            Self::NoLeader { .. }
-            | Self::NoQuorum { .. }
-            | Self::Refused(_)
-            | Self::Full { .. }
-            | Self::NoSpace { .. }
-            | Self::Denied(_)
-            | Self::Stopped { .. }
-            | Self::Left { .. }
-            | Self::Halted { .. }
-            | Self::TooNew { .. }
-            | Self::Undecodable(_)
-            | Self::SessionsFull(_) => Outcome::NotDone,
-            Self::Poisoned { .. } | Self::Unknown | Self::ReplyLost(_) => Outcome::Unknown,
-        }
-    }
-
-    /// Returns what the caller should do next.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::NoLeader { .. } | Self::NoQuorum { .. } | Self::Full { .. } => Advice::Retry,
-            Self::TooNew { .. } | Self::SessionsFull(_) | Self::NoSpace { .. } => Advice::Retry,
-            Self::Stopped { .. } | Self::Left { .. } => Advice::RetryElsewhere(None),
-            Self::Unknown | Self::ReplyLost(_) => Advice::SameRequestIdOnly,
-            Self::Refused(_)
-            | Self::Denied(_)
-            | Self::Halted { .. }
-            | Self::Poisoned { .. }
-            | Self::Undecodable(_) => Advice::GiveUp,
-        }
-    }
-}
+purlin_core::outcomes!(CommandError {
+    NoLeader | NoQuorum | Full | TooNew | SessionsFull | NoSpace => NotDone, Retry;
+    Stopped | Left => NotDone, RetryElsewhere(None);
+    Refused | Denied | Halted | Undecodable => NotDone, GiveUp;
+    Unknown | ReplyLost => Unknown, SameRequestIdOnly;
+    Poisoned => Unknown, GiveUp;
+});
 
 /// Why nothing was read. A read changes nothing, so it may always be repeated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -317,23 +273,9 @@ pub enum ReadError {
     },
 }
 
-impl ReadError {
-    /// Always returns "not done", because reads change nothing.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        Outcome::NotDone
-    }
-
-    /// Returns what the caller should do next.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::NoLeader { .. } | Self::NoQuorum { .. } | Self::Behind { .. } => Advice::Retry,
-            Self::NotLeader { leader, .. } => Advice::RetryElsewhere(leader.clone()),
-            Self::NotMember { .. }
-            | Self::TooOld { .. }
-            | Self::Stopped { .. }
-            | Self::Left { .. } => Advice::RetryElsewhere(None),
-        }
-    }
-}
+purlin_core::outcomes!(ReadError {
+    // Reads change nothing.
+    NoLeader | NoQuorum | Behind => NotDone, Retry;
+    NotLeader { leader, .. } => NotDone, RetryElsewhere(leader.clone());
+    NotMember | TooOld | Stopped | Left => NotDone, RetryElsewhere(None);
+});

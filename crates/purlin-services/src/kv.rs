@@ -7,7 +7,6 @@ use std::future::Future;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use purlin_core::Advice;
 
 pub use self::{
     entry::{Change, Compacted, Entry, GetResult, Listing, Page, Versioned, Written},
@@ -187,26 +186,11 @@ impl From<ReadError> for KvError {
     }
 }
 
-impl KvError {
-    /// Returns whether the operation may have taken effect.
-    #[must_use]
-    pub fn outcome(&self) -> purlin_core::Outcome {
-        match self {
-            Self::Conflict { .. } | Self::Compacted(_) => purlin_core::Outcome::NotDone,
-            Self::Ask(error) => error.outcome(),
-        }
-    }
-
-    /// Returns what the caller should do next.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            // The caller must read the current state before it tries again.
-            Self::Conflict { .. } | Self::Compacted(_) => Advice::GiveUp,
-            Self::Ask(error) => error.advice(),
-        }
-    }
-}
+purlin_core::outcomes!(KvError {
+    // The caller must read the current state before it tries again.
+    Conflict | Compacted => NotDone, GiveUp;
+    Ask(error) => error.outcome(), error.advice();
+});
 
 /// Borrows text or bytes as a key. Every method takes its key as `&str`, because keys are UTF-8.
 ///

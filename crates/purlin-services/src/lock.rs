@@ -4,7 +4,6 @@ use std::{future::Future, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use purlin_core::{Advice, Outcome};
 
 use crate::{
     error::{ReadError, RequestError},
@@ -146,6 +145,9 @@ impl Default for LockOptions {
 }
 
 /// Why a lock, permit or leadership is not held.
+///
+/// If the outcome is unknown, the resource may have been granted anyway. Such a grant lasts until
+/// its lease expires.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockError {
@@ -181,26 +183,10 @@ impl From<ReadError> for LockError {
     }
 }
 
-impl LockError {
-    /// Returns whether the resource may have been granted anyway. Such a grant lasts until its
-    /// lease expires.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        match self {
-            Self::Taken { .. } | Self::TimedOut { .. } | Self::Lost(_) => Outcome::NotDone,
-            Self::Ask(error) => error.outcome(),
-        }
-    }
-
-    /// Returns what the caller should do next.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::Taken { .. } | Self::TimedOut { .. } | Self::Lost(_) => Advice::Retry,
-            Self::Ask(error) => error.advice(),
-        }
-    }
-}
+purlin_core::outcomes!(LockError {
+    Taken | TimedOut | Lost => NotDone, Retry;
+    Ask(error) => error.outcome(), error.advice();
+});
 
 /// The lease has ended or may have ended. Another client may now hold what it protected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

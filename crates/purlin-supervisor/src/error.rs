@@ -1,6 +1,6 @@
 //! Errors of supervisor operations.
 
-use purlin_core::{Advice, NodeId, Outcome};
+use purlin_core::NodeId;
 use purlin_names::error::DistError;
 use purlin_replica::StateError;
 
@@ -101,41 +101,14 @@ pub enum StartChildError {
     },
 }
 
-impl StartChildError {
-    /// Returns whether the child may have been started.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        match self {
-            Self::Unknown { .. } => Outcome::Unknown,
-            Self::Kind(error) => error.outcome(),
-            Self::Id(_)
-            | Self::Wish(_)
-            | Self::Exists { .. }
-            | Self::ArgsTooLarge { .. }
-            | Self::TooMany { .. }
-            | Self::Unplaceable(_)
-            | Self::Refused(_)
-            | Self::State(_) => Outcome::NotDone,
-        }
-    }
-
-    /// Returns the recommended next action.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            // A retry with the same id reports whether the child exists.
-            Self::Unknown { .. } => Advice::SameRequestIdOnly,
-            Self::Unplaceable(_) | Self::Refused(_) => Advice::Retry,
-            Self::Kind(error) => error.advice(),
-            Self::State(error) => error.advice(),
-            Self::Id(_)
-            | Self::Wish(_)
-            | Self::Exists { .. }
-            | Self::ArgsTooLarge { .. }
-            | Self::TooMany { .. } => Advice::GiveUp,
-        }
-    }
-}
+purlin_core::outcomes!(StartChildError {
+    // A retry with the same id reports whether the child exists.
+    Unknown => Unknown, SameRequestIdOnly;
+    Unplaceable | Refused => NotDone, Retry;
+    Kind(error) => error.outcome(), error.advice();
+    State(error) => NotDone, error.advice();
+    Id | Wish | Exists | ArgsTooLarge | TooMany => NotDone, GiveUp;
+});
 
 /// The node has reached its limit on supervisors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -9,7 +9,7 @@ use std::{fmt, future::Future, panic::AssertUnwindSafe, pin::Pin, sync::Arc, tim
 
 use bytes::Bytes;
 use postcard::ser_flavors::Flavor;
-use purlin_core::{Advice, Outcome, error::panic_message};
+use purlin_core::error::panic_message;
 use purlin_process::{
     AnyProcess, CallError, ExitReason, Processes, RemoteServer, Server, SpawnError, SpawnOptions,
 };
@@ -237,26 +237,14 @@ impl KindError {
             | Self::NoRoom(_) => false,
         }
     }
-
-    /// Returns whether the failed start may have had side effects.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        if self.is_transient() { Outcome::Unknown } else { Outcome::NotDone }
-    }
-
-    /// Returns the recommended next action.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::Unknown(_) | Self::NoRoom(_) => Advice::RetryElsewhere(None),
-            Self::Args { .. }
-            | Self::StateVersion { .. }
-            | Self::State { .. }
-            | Self::Refused(_) => Advice::GiveUp,
-            Self::Start(_) => Advice::SameRequestIdOnly,
-        }
-    }
 }
+
+purlin_core::outcomes!(KindError {
+    Unknown | NoRoom => NotDone, RetryElsewhere(None);
+    Args | StateVersion | State | Refused => NotDone, GiveUp;
+    // The failed start may have had side effects.
+    Start => Unknown, SameRequestIdOnly;
+});
 
 impl From<SpawnError> for KindError {
     fn from(error: SpawnError) -> Self {

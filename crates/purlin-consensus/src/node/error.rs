@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-use purlin_core::{Advice, NodeName, Outcome};
+use purlin_core::NodeName;
 use purlin_net::rpc::ServeError;
 use purlin_store::shared::SharedOpenError;
 
@@ -121,30 +121,11 @@ pub enum ManageError {
     },
 }
 
-impl ManageError {
-    /// Returns whether the operation may have taken effect.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        match self {
-            Self::Unknown(_) | Self::Kept { .. } => Outcome::Unknown,
-            Self::NoGroup(_)
-            | Self::NotLeader { .. }
-            | Self::NoQuorum(_)
-            | Self::Refused(_)
-            | Self::Stopped(_) => Outcome::NotDone,
-        }
-    }
-
-    /// Returns what the caller should do next.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::NotLeader { leader, .. } => Advice::RetryElsewhere(leader.clone()),
-            Self::NoQuorum(_) => Advice::Retry,
-            // Management requests specify a target state, so they are safe to repeat.
-            Self::Unknown(_) | Self::Kept { .. } => Advice::Retry,
-            Self::Stopped(_) => Advice::RetryElsewhere(None),
-            Self::NoGroup(_) | Self::Refused(_) => Advice::GiveUp,
-        }
-    }
-}
+purlin_core::outcomes!(ManageError {
+    NotLeader { leader, .. } => NotDone, RetryElsewhere(leader.clone());
+    NoQuorum => NotDone, Retry;
+    Stopped => NotDone, RetryElsewhere(None);
+    NoGroup | Refused => NotDone, GiveUp;
+    // Management requests specify a target state, so they are safe to repeat.
+    Unknown | Kept => Unknown, Retry;
+});

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use purlin_cluster::Selector;
 use purlin_consensus::placement::{PlacementError, choose};
-use purlin_core::{Advice, NameError, NodeName, Outcome};
+use purlin_core::{NameError, NodeName, Outcome};
 
 use super::{Coordinator, KvError};
 
@@ -31,28 +31,17 @@ pub enum FoundersError {
     },
 }
 
-impl FoundersError {
-    /// Returns whether a choice may have been stored.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        match self {
-            Self::Placement(_) | Self::Kept { .. } => Outcome::NotDone,
-            Self::Kv(error) => error.outcome(),
-        }
-    }
+purlin_core::outcomes!(FoundersError {
+    // More nodes may join.
+    Placement(PlacementError::TooMany { .. }) => NotDone, Retry;
+    Placement | Kept => NotDone, GiveUp;
+    // A retry finds the key if it was written.
+    Kv(error) if is_unknown(error) => Unknown, Retry;
+    Kv(error) => error.outcome(), error.advice();
+});
 
-    /// Returns what the caller should do next.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            // More nodes may join.
-            Self::Placement(PlacementError::TooMany { .. }) => Advice::Retry,
-            Self::Placement(_) | Self::Kept { .. } => Advice::GiveUp,
-            // A retry finds the key if it was written.
-            Self::Kv(error) if error.outcome() == Outcome::Unknown => Advice::Retry,
-            Self::Kv(error) => error.advice(),
-        }
-    }
+fn is_unknown(error: &KvError) -> bool {
+    error.outcome() == Outcome::Unknown
 }
 
 impl Coordinator {

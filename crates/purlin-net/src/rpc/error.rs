@@ -104,56 +104,17 @@ impl CallError {
             FailureCode::Other => Self::Other(text),
         }
     }
-
-    /// Returns whether the request was not done or may have run (unknown).
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        match self {
-            Self::NotSent(_)
-            | Self::TooMany { .. }
-            | Self::Refused(_)
-            | Self::NoService(_)
-            | Self::NoMethod(_)
-            | Self::Undecodable(_)
-            | Self::Rejected { .. }
-            | Self::Overloaded(_)
-            | Self::Draining(_)
-            | Self::NoProcess(_)
-            | Self::Stale(_) => Outcome::NotDone,
-            Self::Deadline
-            | Self::Lost { .. }
-            | Self::Panicked(_)
-            | Self::Abandoned(_)
-            | Self::ReplyUnsendable(_)
-            | Self::BadReply(_)
-            | Self::Other(_) => Outcome::Unknown,
-        }
-    }
-
-    /// Returns whether and where the caller should retry.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::NotSent(error) => error.advice(),
-            Self::TooMany { .. } | Self::Refused(_) => Advice::Retry,
-            Self::NoService(_)
-            | Self::NoMethod(_)
-            | Self::Overloaded(_)
-            | Self::Draining(_)
-            | Self::Rejected { elsewhere: true, .. } => Advice::RetryElsewhere(None),
-            Self::Deadline | Self::Lost { .. } | Self::Panicked(_) | Self::Abandoned(_) => {
-                Advice::SameRequestIdOnly
-            }
-            Self::Undecodable(_)
-            | Self::Rejected { elsewhere: false, .. }
-            | Self::ReplyUnsendable(_)
-            | Self::BadReply(_)
-            | Self::NoProcess(_)
-            | Self::Stale(_)
-            | Self::Other(_) => Advice::GiveUp,
-        }
-    }
 }
+
+purlin_core::outcomes!(CallError {
+    NotSent(error) => NotDone, error.advice();
+    TooMany | Refused => NotDone, Retry;
+    NoService | NoMethod | Overloaded | Draining | Rejected { elsewhere: true, .. }
+        => NotDone, RetryElsewhere(None);
+    Undecodable | NoProcess | Stale | Rejected { elsewhere: false, .. } => NotDone, GiveUp;
+    Deadline | Lost | Panicked | Abandoned => Unknown, SameRequestIdOnly;
+    ReplyUnsendable | BadReply | Other => Unknown, GiveUp;
+});
 
 impl AttemptError for CallError {
     fn outcome(&self) -> Outcome {

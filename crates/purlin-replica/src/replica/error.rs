@@ -37,27 +37,11 @@ pub enum StateError {
     Leaving,
 }
 
-impl StateError {
-    /// Always "not done".
-    #[must_use]
-    pub fn outcome(&self) -> purlin_core::Outcome {
-        purlin_core::Outcome::NotDone
-    }
-
-    /// Returns what the caller should do about the error.
-    #[must_use]
-    pub fn advice(&self) -> purlin_core::Advice {
-        match self {
-            Self::Write(WriteError::Overwritten { .. }) | Self::Clock(_) => {
-                purlin_core::Advice::Retry
-            }
-            Self::Leaving => purlin_core::Advice::RetryElsewhere(None),
-            Self::Key(_) | Self::Name | Self::Write(_) | Self::Full { .. } => {
-                purlin_core::Advice::GiveUp
-            }
-        }
-    }
-}
+purlin_core::outcomes!(StateError {
+    Write(WriteError::Overwritten { .. }) | Clock => NotDone, Retry;
+    Leaving => NotDone, RetryElsewhere(None);
+    Key | Name | Write | Full => NotDone, GiveUp;
+});
 
 /// Why a set was not started.
 #[derive(Debug, thiserror::Error)]

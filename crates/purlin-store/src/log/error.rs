@@ -5,8 +5,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use purlin_core::{Advice, Outcome};
-
 use crate::{
     record::{Lsn, RECORD_BYTES_MAX},
     segment::HeaderError,
@@ -52,31 +50,13 @@ pub enum AppendError {
     Closed,
 }
 
-impl AppendError {
-    /// Returns unknown if the record may be in the log despite the error, otherwise not done.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        match self {
-            Self::Flush(_) => Outcome::Unknown,
-            Self::Size(_)
-            | Self::Busy { .. }
-            | Self::Write(_)
-            | Self::Index { .. }
-            | Self::Closed => Outcome::NotDone,
-        }
-    }
-
-    /// Returns what the caller should do next.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::Busy { .. } | Self::Write(_) => Advice::Retry,
-            Self::Flush(_) => Advice::SameRequestIdOnly,
-            Self::Size(_) | Self::Index { .. } => Advice::GiveUp,
-            Self::Closed => Advice::RetryElsewhere(None),
-        }
-    }
-}
+purlin_core::outcomes!(AppendError {
+    Busy | Write => NotDone, Retry;
+    Size | Index => NotDone, GiveUp;
+    Closed => NotDone, RetryElsewhere(None);
+    // The record may be in the log despite the error.
+    Flush => Unknown, SameRequestIdOnly;
+});
 
 /// Why a log could not be opened. No valid record was changed on disk.
 #[derive(Debug, thiserror::Error)]
