@@ -5,9 +5,9 @@
 
 use std::io::{self, BufWriter, IsTerminal, Stderr, Stdout, Write};
 
+use jiff::civil::{DateTime, date};
 use serde::Serialize;
 use serde_json::json;
-use time::UtcDateTime;
 
 use crate::{
     args::OutputForm,
@@ -325,8 +325,7 @@ pub(crate) fn human_micros(micros: u64) -> String {
 
 /// Formats Unix milliseconds like `06:46:03Z`. UTC makes times comparable across machines.
 pub(crate) fn time_of_day(ms: u64) -> String {
-    let (hour, minute, second) = utc(ms).as_hms();
-    format!("{hour:02}:{minute:02}:{second:02}Z")
+    utc(ms).strftime("%H:%M:%SZ").to_string()
 }
 
 /// Formats Unix milliseconds like `2026-11-20 06:46:03Z`.
@@ -334,8 +333,8 @@ pub(crate) fn date_time(ms: u64) -> String {
     format!("{} {}", utc(ms).date(), time_of_day(ms))
 }
 
-fn utc(ms: u64) -> UtcDateTime {
-    UtcDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000).unwrap_or(UtcDateTime::MAX)
+fn utc(ms: u64) -> DateTime {
+    date(1970, 1, 1).at(0, 0, 0, 0).saturating_add(std::time::Duration::from_millis(ms))
 }
 
 /// Formats a size like `512 B`, `12.3 kB` or `4.5 MB`.

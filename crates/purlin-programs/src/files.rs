@@ -11,8 +11,8 @@ use std::{
     time::Duration,
 };
 
+use jiff::civil::{DateTime, date};
 use purlin_core::WallTime;
-use time::{Date, Month, OffsetDateTime};
 use tokio::{
     fs::{self, File, OpenOptions},
     io::AsyncWriteExt as _,
@@ -164,24 +164,18 @@ fn read_line(text: &str) -> Option<(WallTime, LogStream, bool, String)> {
     Some((parse_utc(at)?, stream, word.ends_with('+'), text.to_owned()))
 }
 
+const UNIX_EPOCH: DateTime = date(1970, 1, 1).at(0, 0, 0, 0);
+
 /// Formats `at` as RFC 3339 in UTC with milliseconds.
 fn utc(at: WallTime) -> String {
-    // 9999 is the last year that has four digits.
-    let millis = at.as_millis().min(253_402_300_799_999);
-    let at = OffsetDateTime::UNIX_EPOCH + Duration::from_millis(millis);
-    let (year, month, day) = (at.year(), u8::from(at.month()), at.day());
-    let (hour, minute, second, ms) = at.to_hms_milli();
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
+    // Saturates in 9999, the last year that has four digits.
+    format!("{:.3}Z", UNIX_EPOCH.saturating_add(Duration::from_millis(at.as_millis())))
 }
 
 /// Reads what [`utc`] wrote, to the millisecond.
 fn parse_utc(text: &str) -> Option<WallTime> {
-    let two_digits = |start: usize| text.get(start..start + 2)?.parse::<u8>().ok();
-    let (year, ms) = (text.get(..4)?.parse().ok()?, text.get(20..23)?.parse().ok()?);
-    let month = Month::try_from(two_digits(5)?).ok()?;
-    let date = Date::from_calendar_date(year, month, two_digits(8)?).ok()?;
-    let time = date.with_hms_milli(two_digits(11)?, two_digits(14)?, two_digits(17)?, ms).ok()?;
-    let millis = time.assume_utc().unix_timestamp_nanos() / 1_000_000;
+    let time: DateTime = text.strip_suffix('Z')?.parse().ok()?;
+    let millis = time.duration_since(UNIX_EPOCH).as_millis();
     let at = WallTime::from_millis(u64::try_from(millis).ok()?);
     (utc(at) == text).then_some(at)
 }

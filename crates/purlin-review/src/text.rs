@@ -1,12 +1,15 @@
 //! Formats the names, times and untrusted text in a report.
 
+use std::time::Duration;
+
+use jiff::civil::Date;
 use purlin_core::{
     WallTime,
     text::{self, Nearness},
 };
-use time::{Date, Month, UtcDateTime};
 
 pub(crate) const DAY_MS: u64 = 86_400_000;
+const UNIX_EPOCH: Date = Date::constant(1970, 1, 1);
 const LINE_CHARS_MAX: usize = 400;
 const NAMES_MAX: usize = 8;
 
@@ -14,16 +17,13 @@ const NAMES_MAX: usize = 8;
 #[must_use]
 pub fn parse_date(text: &str) -> Option<WallTime> {
     let mut parts = text.trim().splitn(3, '-');
-    let year = parts.next()?.parse().ok()?;
-    let month = Month::try_from(parts.next()?.parse::<u8>().ok()?).ok()?;
-    let date = Date::from_calendar_date(year, month, parts.next()?.parse().ok()?).ok()?;
-    let seconds = u64::try_from(date.midnight().as_utc().unix_timestamp()).ok()?;
-    Some(WallTime::from_millis(seconds * 1_000))
+    let (year, month, day) = (parts.next()?, parts.next()?, parts.next()?);
+    let date = Date::new(year.parse().ok()?, month.parse().ok()?, day.parse().ok()?).ok()?;
+    date.duration_since(UNIX_EPOCH).as_millis().try_into().ok().map(WallTime::from_millis)
 }
 
 pub(crate) fn date(at: WallTime) -> Date {
-    let nanos = i128::from(at.as_millis()) * 1_000_000;
-    UtcDateTime::from_unix_timestamp_nanos(nanos).unwrap_or(UtcDateTime::MAX).date()
+    UNIX_EPOCH.saturating_add(Duration::from_millis(at.as_millis()))
 }
 
 pub(crate) fn duration(ms: u64) -> String {
@@ -83,4 +83,19 @@ pub(crate) fn grouped<'a>(pairs: &[(&'a str, &'a str)]) -> Vec<(&'a str, Vec<&'a
         groups[..=largest].rotate_right(1);
     }
     groups
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dates_cover_the_years_1970_to_9999() {
+        for text in ["1970-01-01", "2028-02-29", "9999-12-31"] {
+            let last_ms = parse_date(text).unwrap().as_millis() + DAY_MS - 1;
+            assert_eq!(date(WallTime::from_millis(last_ms)).to_string(), text);
+        }
+        assert_eq!(date(WallTime::from_millis(u64::MAX)).to_string(), "9999-12-31");
+        assert_eq!(["1969-12-31", "2027-02-29", "10000-01-01"].map(parse_date), [None; 3]);
+    }
 }
