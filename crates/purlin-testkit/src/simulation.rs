@@ -1,7 +1,7 @@
-//! The network, membership view and seed selection for seeded simulations of pure cores.
+//! The event loop, network, membership view and seed selection for seeded simulations of pure cores.
 //!
-//! Each simulation owns its clock, random number generator and event loop. Changing the order of
-//! the random draws here changes the scenario of every seed.
+//! Each simulation owns its clock and random number generator. Changing the order of the events or
+//! of the random draws here changes the scenario of every seed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,6 +15,68 @@ const DELAY_MAX: Duration = Duration::from_millis(40);
 /// How long a view keeps a down node. Short, so that nodes are dropped during a partition.
 const FORGET_AFTER: Duration = Duration::from_secs(15);
 
+/// A simulated world with a virtual clock.
+pub trait EventLoop {
+    /// A source of events, such as the network or one node's timer.
+    type Source;
+
+    /// Returns the virtual clock.
+    fn clock(&mut self) -> &mut Instant;
+
+    /// Returns each source with the time of its next event, or `None` for a source without one.
+    /// Among events that are due together, the first source in this list wins.
+    fn sources(&self) -> impl IntoIterator<Item = Option<(Instant, Self::Source)>>;
+
+    /// Handles the next event of `source`.
+    fn handle(&mut self, source: Self::Source);
+
+    /// Handles all events up to and including `until` in order, then sets the clock to `until`.
+    fn advance_to(&mut self, until: Instant) {
+        loop {
+            let now = *self.clock();
+            let due =
+                self.sources().into_iter().flatten().map(|(at, source)| (at.max(now), source));
+            let next = due.min_by_key(|(at, _)| *at).filter(|(at, _)| *at <= until);
+            let Some((at, source)) = next else { break };
+            *self.clock() = at;
+            self.handle(source);
+        }
+        *self.clock() = until;
+    }
+}
+
+/// Scheduled events, ordered by their time and then by the order of scheduling.
+#[derive(Debug)]
+pub struct Timeline<E> {
+    events: BTreeMap<(Instant, u64), E>,
+    scheduled: u64,
+}
+
+impl<E> Default for Timeline<E> {
+    fn default() -> Self {
+        Self { events: BTreeMap::new(), scheduled: 0 }
+    }
+}
+
+impl<E> Timeline<E> {
+    /// Adds an event.
+    pub fn schedule(&mut self, at: Instant, event: E) {
+        self.scheduled += 1;
+        self.events.insert((at, self.scheduled), event);
+    }
+
+    /// Returns the time of the next event.
+    #[must_use]
+    pub fn next_at(&self) -> Option<Instant> {
+        self.events.first_key_value().map(|(&(at, _), _)| at)
+    }
+
+    /// Removes the next event.
+    pub fn pop(&mut self) -> Option<E> {
+        self.events.pop_first().map(|(_, event)| event)
+    }
+}
+
 /// A virtual network that drops, delays, reorders and duplicates messages of type `M`.
 ///
 /// Links are directed. They identify nodes by index, so a partition outlasts a restart.
@@ -23,14 +85,13 @@ pub struct Network<M> {
     /// The probability that a message is dropped. Duplication is a quarter as likely.
     pub loss: f64,
     blocked_links: BTreeSet<(usize, usize)>,
-    /// Sender, receiver and message, ordered by arrival time and then by sequence number.
-    in_flight: BTreeMap<(Instant, u64), (NodeId, NodeId, M)>,
-    sequence: u64,
+    /// Sender, receiver and message.
+    in_flight: Timeline<(NodeId, NodeId, M)>,
 }
 
 impl<M> Default for Network<M> {
     fn default() -> Self {
-        Self { loss: 0.0, blocked_links: BTreeSet::new(), in_flight: BTreeMap::new(), sequence: 0 }
+        Self { loss: 0.0, blocked_links: BTreeSet::new(), in_flight: Timeline::default() }
     }
 }
 
@@ -82,19 +143,18 @@ impl<M: Clone> Network<M> {
         message: M,
     ) {
         let arrives = now + rng.jitter(DELAY_MAX);
-        self.sequence += 1;
-        self.in_flight.insert((arrives, self.sequence), (from.clone(), to.clone(), message));
+        self.in_flight.schedule(arrives, (from.clone(), to.clone(), message));
     }
 
     /// Returns when the next message arrives.
     #[must_use]
     pub fn next_arrival(&self) -> Option<Instant> {
-        self.in_flight.first_key_value().map(|(&(at, _), _)| at)
+        self.in_flight.next_at()
     }
 
     /// Removes the next message to arrive. Returns its sender, its receiver and the message.
     pub fn receive(&mut self) -> Option<(NodeId, NodeId, M)> {
-        self.in_flight.pop_first().map(|(_, delivery)| delivery)
+        self.in_flight.pop()
     }
 }
 

@@ -5,8 +5,7 @@
 #![expect(clippy::print_stderr, reason = "a failing seed prints how to replay it")]
 
 use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet, BinaryHeap},
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     time::Duration,
@@ -17,6 +16,7 @@ use purlin_cluster::swim::{
     Swim,
 };
 use purlin_core::{Incarnation, Instant, NodeId, NodeName, Rng};
+use purlin_testkit::simulation::{EventLoop, Timeline, replay_seed, seed_count};
 
 /// IPv4 and UDP headers, and what sealing adds: version, key, sender, nonce, tag.
 pub(crate) const DATAGRAM_OVERHEAD: u64 = 28 + 60;
@@ -35,7 +35,7 @@ pub(crate) fn name(n: usize) -> NodeName {
     NodeName::parse(&format!("n{n}")).unwrap()
 }
 
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug)]
 enum Action {
     Deliver { to: usize, to_id: NodeId, from: NodeId, control: bool, bytes: Vec<u8> },
     Contacted { at: usize, peer: usize },
@@ -81,8 +81,7 @@ pub(crate) struct World {
     pub(crate) steps: u64,
     config: ConfigBuilder,
     rng: Rng,
-    queue: BinaryHeap<Reverse<(Instant, u64, Action)>>,
-    order: u64,
+    actions: Timeline<Action>,
 }
 
 impl World {
@@ -103,8 +102,7 @@ impl World {
             steps: 0,
             config,
             rng: Rng::from_seed(seed),
-            queue: BinaryHeap::new(),
-            order: 0,
+            actions: Timeline::default(),
         };
         for n in 0..count {
             world.start(n, 1_000);
@@ -244,9 +242,7 @@ impl World {
     }
 
     pub(crate) fn run_for(&mut self, time: Duration) {
-        let end = self.now + time;
-        while self.step_before(end) {}
-        self.now = end;
+        self.advance_to(self.now + time);
     }
 
     /// Runs until `done` is true and returns the elapsed simulated time.
@@ -259,64 +255,10 @@ impl World {
         let start = self.now;
         let end = start + within;
         while !done(self) {
-            let next = (self.now + ms(5)).min(end);
-            while self.step_before(next) {}
-            self.now = next;
+            self.advance_to((self.now + ms(5)).min(end));
             assert!(self.now < end, "not within {within:?}: {what}\n{}", self.describe());
         }
         self.now - start
-    }
-
-    fn step_before(&mut self, end: Instant) -> bool {
-        match self.queue.peek() {
-            Some(Reverse((at, ..))) if *at <= end => {}
-            _ => return false,
-        }
-        let Some(Reverse((at, order, action))) = self.queue.pop() else { return false };
-        self.now = self.now.max(at);
-        self.note(order, &action);
-        match action {
-            Action::Wake { node, plan } => {
-                let n = &self.nodes[&node];
-                if n.running && !n.paused && n.plan == plan {
-                    self.input(node, Input::Woke);
-                }
-            }
-            Action::Contacted { at, peer } => {
-                if self.is_up(at) && self.is_up(peer) {
-                    let node = self.nodes[&peer].swim.node().clone();
-                    self.input(at, Input::Contacted { node, addr: addr(peer) });
-                }
-            }
-            Action::Met { at, peer } => {
-                if self.is_up(at) && self.is_up(peer) {
-                    let node = self.nodes[&peer].swim.node().clone();
-                    self.input(at, Input::Met { node });
-                }
-            }
-            Action::Refused { at, peer } => {
-                if self.is_up(at) {
-                    self.input(at, Input::Refused { node: peer });
-                }
-            }
-            Action::Deliver { to, to_id, from, control, bytes } => {
-                let node = self.nodes.get_mut(&to).unwrap();
-                if !node.running || *node.swim.node() != to_id {
-                    return true;
-                }
-                if node.paused {
-                    // A socket buffer holds a few hundred packets of this size.
-                    if node.missed.len() < 400 {
-                        node.missed.push(Action::Deliver { to, to_id, from, control, bytes });
-                    }
-                    return true;
-                }
-                let path = if control { Path::Control } else { Path::Datagram };
-                let addr = (!control).then(|| addr(number(&from)));
-                self.input(to, Input::Packet { from, addr, path, bytes: &bytes });
-            }
-        }
-        true
     }
 
     fn apply(&mut self, n: usize, output: Output) {
@@ -384,11 +326,10 @@ impl World {
     }
 
     fn push(&mut self, delay: Duration, action: Action) {
-        self.order += 1;
-        self.queue.push(Reverse((self.now + delay, self.order, action)));
+        self.actions.schedule(self.now + delay, action);
     }
 
-    fn note(&mut self, order: u64, action: &Action) {
+    fn note(&mut self, action: &Action) {
         let size = match action {
             Action::Deliver { bytes, to, .. } => bytes.len() + to * 7,
             Action::Contacted { at, peer } | Action::Met { at, peer } => at * 31 + peer,
@@ -396,7 +337,7 @@ impl World {
             Action::Wake { node, .. } => *node,
         };
         let at = u64::try_from(self.now.since_start().as_nanos()).unwrap();
-        let word = at ^ order.rotate_left(40) ^ u64::try_from(size).unwrap().rotate_left(20);
+        let word = at ^ u64::try_from(size).unwrap().rotate_left(20);
         self.trace = (self.trace ^ word).wrapping_mul(0x100_0000_01b3).rotate_left(5);
     }
 
@@ -494,6 +435,64 @@ impl World {
     }
 }
 
+impl EventLoop for World {
+    type Source = ();
+
+    fn clock(&mut self) -> &mut Instant {
+        &mut self.now
+    }
+
+    fn sources(&self) -> impl IntoIterator<Item = Option<(Instant, ())>> {
+        [self.actions.next_at().map(|at| (at, ()))]
+    }
+
+    fn handle(&mut self, (): ()) {
+        let action = self.actions.pop().unwrap();
+        self.note(&action);
+        match action {
+            Action::Wake { node, plan } => {
+                let n = &self.nodes[&node];
+                if n.running && !n.paused && n.plan == plan {
+                    self.input(node, Input::Woke);
+                }
+            }
+            Action::Contacted { at, peer } => {
+                if self.is_up(at) && self.is_up(peer) {
+                    let node = self.nodes[&peer].swim.node().clone();
+                    self.input(at, Input::Contacted { node, addr: addr(peer) });
+                }
+            }
+            Action::Met { at, peer } => {
+                if self.is_up(at) && self.is_up(peer) {
+                    let node = self.nodes[&peer].swim.node().clone();
+                    self.input(at, Input::Met { node });
+                }
+            }
+            Action::Refused { at, peer } => {
+                if self.is_up(at) {
+                    self.input(at, Input::Refused { node: peer });
+                }
+            }
+            Action::Deliver { to, to_id, from, control, bytes } => {
+                let node = self.nodes.get_mut(&to).unwrap();
+                if !node.running || *node.swim.node() != to_id {
+                    return;
+                }
+                if node.paused {
+                    // A socket buffer holds a few hundred packets of this size.
+                    if node.missed.len() < 400 {
+                        node.missed.push(Action::Deliver { to, to_id, from, control, bytes });
+                    }
+                    return;
+                }
+                let path = if control { Path::Control } else { Path::Datagram };
+                let addr = (!control).then(|| addr(number(&from)));
+                self.input(to, Input::Packet { from, addr, path, bytes: &bytes });
+            }
+        }
+    }
+}
+
 pub(crate) fn addr(n: usize) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], u16::try_from(n).unwrap()))
 }
@@ -504,12 +503,11 @@ fn number(node: &NodeId) -> usize {
 
 /// Runs `scenario` for many seeds; `PURLIN_SIM_SEED` replays one, `PURLIN_SIM_SEEDS` sets how many.
 pub(crate) fn sweep(seeds: u64, scenario: impl Fn(u64)) {
-    let env = |key| std::env::var(key).ok().and_then(|text| text.parse::<u64>().ok());
-    if let Some(seed) = env("PURLIN_SIM_SEED") {
+    if let Some(seed) = replay_seed() {
         scenario(seed);
         return;
     }
-    for seed in 0..env("PURLIN_SIM_SEEDS").unwrap_or(seeds) {
+    for seed in 0..seed_count(seeds) {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| scenario(seed))) {
             let test = std::thread::current().name().unwrap_or_default().to_owned();
             eprintln!(

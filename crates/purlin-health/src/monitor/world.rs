@@ -1,7 +1,7 @@
 //! Monitors in a simulated network, with a membership that probes as SWIM does and never changes
 //! its view. The unit tests and the benchmark use it.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use purlin_cluster::{
     Member, Meta, State, View,
@@ -9,6 +9,7 @@ use purlin_cluster::{
     swim::SMALL_CLUSTER,
 };
 use purlin_core::{Epoch, Instant, NodeId, Rng, WallTime};
+use purlin_testkit::simulation::{EventLoop, Timeline};
 
 use super::{DetectorConfig, Monitor, TICK};
 
@@ -35,8 +36,7 @@ pub(crate) struct World {
     /// The traffic that the monitors added to the membership's.
     pub(crate) extra_bytes: usize,
     pub(crate) extra_datagrams: usize,
-    events: BTreeMap<(Instant, u64), (usize, Event)>,
-    scheduled: u64,
+    events: Timeline<(usize, Event)>,
     rng: Rng,
 }
 
@@ -63,8 +63,7 @@ impl World {
             now: Instant::from_start(Duration::from_secs(4_280)),
             extra_bytes: 0,
             extra_datagrams: 0,
-            events: BTreeMap::new(),
-            scheduled: 0,
+            events: Timeline::default(),
             rng: Rng::from_seed(1),
         };
         for node in 0..nodes {
@@ -76,22 +75,14 @@ impl World {
         world
     }
 
+    /// Lets `duration` pass. Events at its very end wait for the next call.
     pub(crate) fn run(&mut self, duration: Duration) {
         let end = self.now + duration;
-        while let Some(next) = self.events.first_entry().filter(|next| next.key().0 < end) {
-            let ((at, _), (node, event)) = next.remove_entry();
-            self.now = at;
-            match self.paused {
-                (paused, until) if paused == node && at < until => {
-                    self.schedule(until - at, node, event)
-                }
-                _ => self.handle(node, event),
-            }
-        }
+        self.advance_to(self.now + duration.saturating_sub(Duration::from_nanos(1)));
         self.now = end;
     }
 
-    fn handle(&mut self, node: usize, event: Event) {
+    fn apply(&mut self, node: usize, event: Event) {
         let (wall, nodes) = (self.wall(node), self.monitors.len());
         match event {
             Event::Tick => {
@@ -152,8 +143,7 @@ impl World {
     }
 
     fn schedule(&mut self, after: Duration, node: usize, event: Event) {
-        self.scheduled += 1;
-        self.events.insert((self.now + after, self.scheduled), (node, event));
+        self.events.schedule(self.now + after, (node, event));
     }
 
     fn index(&self, node: &NodeId) -> usize {
@@ -164,5 +154,27 @@ impl World {
         let elapsed_ms = u64::try_from(self.now.since_start().as_millis()).expect("a short run");
         let true_ms = 1_800_000_000_000 + elapsed_ms;
         WallTime::from_millis(true_ms.saturating_add_signed((self.clock_ahead_ms)(node)))
+    }
+}
+
+impl EventLoop for World {
+    type Source = ();
+
+    fn clock(&mut self) -> &mut Instant {
+        &mut self.now
+    }
+
+    fn sources(&self) -> impl IntoIterator<Item = Option<(Instant, ())>> {
+        [self.events.next_at().map(|at| (at, ()))]
+    }
+
+    fn handle(&mut self, (): ()) {
+        let (node, event) = self.events.pop().expect("an event is due");
+        match self.paused {
+            (paused, until) if paused == node && self.now < until => {
+                self.events.schedule(until, (node, event))
+            }
+            _ => self.apply(node, event),
+        }
     }
 }

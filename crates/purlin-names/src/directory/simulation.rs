@@ -16,7 +16,7 @@ use purlin_replica::{
     sync::{self, Sync, SyncConfig},
     wire::Message,
 };
-use purlin_testkit::simulation::{Network, View, replay_seed, seed_count};
+use purlin_testkit::simulation::{EventLoop, Network, View, replay_seed, seed_count};
 
 use super::*;
 use crate::row;
@@ -58,6 +58,7 @@ struct Coverage {
 struct World {
     rng: Rng,
     now: Instant,
+    update_views_at: Instant,
     nodes: Vec<Node>,
     network: Network<Vec<u8>>,
     /// The reference model: each row's space, key, precedence and how it ended.
@@ -71,6 +72,7 @@ impl World {
         let mut world = Self {
             rng: Rng::from_seed(seed),
             now: at_start(),
+            update_views_at: at_start(),
             nodes: Vec::new(),
             network: Network::default(),
             rows: BTreeMap::new(),
@@ -296,45 +298,10 @@ impl World {
         reported.extend(change.now.map(|it| (key, it.at.clone())));
     }
 
-    /// Lets time pass until `until`, delivering and waking in order.
+    /// Lets time pass until `until`, starting with an update of the views.
     fn run(&mut self, until: Instant) {
-        let mut update_views_at = self.now;
-        loop {
-            let wall = self.wall();
-            let wake = (0..self.nodes.len())
-                .filter(|&n| self.nodes[n].is_up)
-                .map(|n| (self.nodes[n].sync.wake_at(self.now, wall), n))
-                .min();
-            let arrival = self.network.next_arrival();
-            let times = arrival.into_iter().chain(wake.map(|(at, _)| at)).chain([update_views_at]);
-            let next = times.min().unwrap().max(self.now);
-            if next > until {
-                self.now = until;
-                return;
-            }
-            self.now = next;
-            if arrival.is_some_and(|at| at <= next) {
-                let (from, to, bytes) = self.network.receive().unwrap();
-                let n = self.nodes.iter().position(|node| node.id == to && node.is_up);
-                if let Some(n) = n {
-                    self.step_replica(
-                        n,
-                        sync::Input::Heard(from, Message::decode(&bytes).unwrap()),
-                    );
-                }
-            } else if update_views_at <= next {
-                update_views_at = self.now + Duration::from_millis(100);
-                self.update_views(false);
-                for n in 0..self.nodes.len() {
-                    let due = self.nodes[n].directory.wake_at();
-                    if self.nodes[n].is_up && due.is_some_and(|at| at <= self.now) {
-                        self.step(n, Input::Woke);
-                    }
-                }
-            } else if let Some((_, n)) = wake {
-                self.step_replica(n, sync::Input::Woke);
-            }
-        }
+        self.update_views_at = self.now;
+        self.advance_to(until);
     }
 
     fn random_node(&mut self) -> usize {
@@ -497,6 +464,53 @@ impl World {
             }
         }
         Ok(())
+    }
+}
+
+enum Due {
+    Message,
+    Views,
+    Replica(usize),
+}
+
+impl EventLoop for World {
+    type Source = Due;
+
+    fn clock(&mut self) -> &mut Instant {
+        &mut self.now
+    }
+
+    fn sources(&self) -> impl IntoIterator<Item = Option<(Instant, Due)>> {
+        let up = (0..self.nodes.len()).filter(|&n| self.nodes[n].is_up);
+        let wake = up.map(|n| (self.nodes[n].sync.wake_at(self.now, self.wall()), n)).min();
+        [
+            self.network.next_arrival().map(|at| (at, Due::Message)),
+            Some((self.update_views_at, Due::Views)),
+            wake.map(|(at, n)| (at, Due::Replica(n))),
+        ]
+    }
+
+    fn handle(&mut self, due: Due) {
+        match due {
+            Due::Message => {
+                let (from, to, bytes) = self.network.receive().unwrap();
+                if let Some(n) = self.nodes.iter().position(|node| node.id == to && node.is_up) {
+                    let message = Message::decode(&bytes).unwrap();
+                    self.step_replica(n, sync::Input::Heard(from, message));
+                }
+            }
+            Due::Views => {
+                self.update_views_at = self.now + Duration::from_millis(100);
+                self.update_views(false);
+                for n in 0..self.nodes.len() {
+                    let due = self.nodes[n].directory.wake_at();
+                    if self.nodes[n].is_up && due.is_some_and(|at| at <= self.now) {
+                        self.step(n, Input::Woke);
+                    }
+                }
+            }
+            Due::Replica(n) => self.step_replica(n, sync::Input::Woke),
+        }
     }
 }
 

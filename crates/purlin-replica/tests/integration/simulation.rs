@@ -21,7 +21,7 @@ use purlin_replica::{
     sync::{Counters, Input, Membership, Output, Sync, SyncConfig},
     wire::Message,
 };
-use purlin_testkit::simulation::{Network, replay_seed, seed_count};
+use purlin_testkit::simulation::{EventLoop, Network, replay_seed, seed_count};
 
 struct Node {
     id: NodeId,
@@ -235,36 +235,6 @@ impl World {
         }
     }
 
-    /// Lets time pass until `until`, delivering and waking in order.
-    fn run(&mut self, until: Instant) {
-        loop {
-            let wall = self.wall();
-            let wake = (0..self.nodes.len())
-                .filter(|&n| self.nodes[n].away_until.is_none())
-                .map(|n| (self.nodes[n].sync.wake_at(self.now, wall), n))
-                .min()
-                .unwrap();
-            let arrival = self.network.next_arrival();
-            let next = arrival.map_or(wake.0, |at| at.min(wake.0)).max(self.now);
-            if next > until {
-                self.now = until;
-                return;
-            }
-            self.now = next;
-            if arrival.is_some_and(|at| at <= next) {
-                let (from, to, bytes) = self.network.receive().unwrap();
-                let here = |node: &Node| node.id == to && node.away_until.is_none();
-                let n = self.nodes.iter().position(here);
-                if let Some(n) = n {
-                    let message = Message::decode(&bytes).unwrap();
-                    self.input(n, Input::Heard(from, message));
-                }
-            } else {
-                self.input(wake.1, Input::Woke);
-            }
-        }
-    }
-
     /// Writes to or removes `key` on the node `n`. A write's value is its number in the history.
     fn write(&mut self, n: usize, key: &str, wrote: bool) {
         let (now, wall) = (self.now, self.wall());
@@ -325,7 +295,7 @@ impl World {
                 let key = format!("removed:{}", self.next_key);
                 self.write(n, &key, true);
                 let until = self.now + self.rng.jitter(Duration::from_millis(100));
-                self.run(until);
+                self.advance_to(until);
                 self.write(n, &key, false);
             }
             // Keys that all nodes write concurrently.
@@ -532,7 +502,7 @@ impl World {
                 panic!("seed {seed}: {within:?} after the heal: {difference}\n{nodes}");
             }
             let until = self.now + Duration::from_millis(50);
-            self.run(until);
+            self.advance_to(until);
         }
     }
 
@@ -553,6 +523,41 @@ impl World {
         });
         if let Err(violation) = updates::check(&did, &read.collect(), Concurrent::Kept) {
             panic!("seed {seed}: {violation}");
+        }
+    }
+}
+
+enum Due {
+    Message,
+    Replica(usize),
+}
+
+impl EventLoop for World {
+    type Source = Due;
+
+    fn clock(&mut self) -> &mut Instant {
+        &mut self.now
+    }
+
+    fn sources(&self) -> impl IntoIterator<Item = Option<(Instant, Due)>> {
+        let present = (0..self.nodes.len()).filter(|&n| self.nodes[n].away_until.is_none());
+        let wake = present.map(|n| (self.nodes[n].sync.wake_at(self.now, self.wall()), n)).min();
+        [
+            self.network.next_arrival().map(|at| (at, Due::Message)),
+            wake.map(|(at, n)| (at, Due::Replica(n))),
+        ]
+    }
+
+    fn handle(&mut self, due: Due) {
+        match due {
+            Due::Message => {
+                let (from, to, bytes) = self.network.receive().unwrap();
+                let is_receiver = |node: &Node| node.id == to && node.away_until.is_none();
+                if let Some(n) = self.nodes.iter().position(is_receiver) {
+                    self.input(n, Input::Heard(from, Message::decode(&bytes).unwrap()));
+                }
+            }
+            Due::Replica(n) => self.input(n, Input::Woke),
         }
     }
 }
@@ -581,7 +586,7 @@ fn scenario(seed: u64) -> World {
             world.fault();
         }
         let until = world.now + world.rng.jitter(Duration::from_millis(200));
-        world.run(until);
+        world.advance_to(until);
     }
     world.heal();
     world.until_converged(Duration::from_secs(120), seed);
@@ -622,7 +627,7 @@ fn retransmission_alone_delivers_writes_over_a_lossy_network() {
             ..config
         });
         // Let all nodes exchange greetings and run their initial comparison.
-        world.run(world.now + Duration::from_secs(10));
+        world.advance_to(world.now + Duration::from_secs(10));
         let compared = |world: &World| world.counters().map(|all| all.compared).sum::<u64>();
         let before = compared(&world);
         world.network.loss = 0.4;
@@ -630,7 +635,7 @@ fn retransmission_alone_delivers_writes_over_a_lossy_network() {
             let (n, key) = (world.rng.below(3), world.rng.below(9));
             world.write(n, &format!("shared:{key}"), true);
             let until = world.now + world.rng.jitter(Duration::from_millis(200));
-            world.run(until);
+            world.advance_to(until);
         }
         world.network.loss = 0.0;
         world.until_converged(Duration::from_secs(30), seed);
@@ -647,7 +652,7 @@ fn contexts_do_not_grow_with_restarts() {
             for n in 0..3 {
                 world.write(n, &format!("shared:{n}"), true);
                 let until = world.now + Duration::from_millis(200);
-                world.run(until);
+                world.advance_to(until);
             }
             let n = world.rng.below(3);
             world.restart(n, true);
@@ -656,7 +661,7 @@ fn contexts_do_not_grow_with_restarts() {
         world.heal();
         world.until_converged(Duration::from_secs(120), seed);
         let until = world.now + Duration::from_secs(1_800);
-        world.run(until);
+        world.advance_to(until);
         for node in &world.nodes {
             let size = node.sync.context_size();
             // The three current incarnations, plus those whose writes are still stored.
@@ -675,7 +680,7 @@ fn the_same_seed_ends_in_the_same_state() {
             world.act();
             world.fault();
             let until = world.now + world.rng.jitter(Duration::from_millis(200));
-            world.run(until);
+            world.advance_to(until);
         }
         let states: Vec<String> =
             world.nodes.iter().map(|node| format!("{:?}", node.sync.store())).collect();

@@ -16,7 +16,7 @@ use purlin_replica::{
     sync::{self, Sync, SyncConfig},
     wire::Message,
 };
-use purlin_testkit::simulation::{Network, View, replay_seed, seed_count};
+use purlin_testkit::simulation::{EventLoop, Network, View, replay_seed, seed_count};
 
 use super::*;
 use crate::{
@@ -120,6 +120,8 @@ enum Frame {
 struct World {
     rng: Rng,
     now: Instant,
+    update_views_at: Instant,
+    repeated_wakes: u32,
     nodes: Vec<Node>,
     network: Network<Frame>,
     tasks: BTreeMap<(Instant, u64), (NodeId, Task)>,
@@ -142,6 +144,8 @@ impl World {
         let mut world = Self {
             rng: Rng::from_seed(seed),
             now: Instant::from_start(Duration::from_secs(1)),
+            update_views_at: Instant::ZERO,
+            repeated_wakes: 0,
             nodes: Vec::new(),
             network: Network::default(),
             tasks: BTreeMap::new(),
@@ -710,60 +714,21 @@ impl World {
         self.request(n, &to, id, request, pending);
     }
 
-    /// Lets time pass until `until`, delivering and waking in order.
+    /// Lets time pass until `until`, starting with an update of the views.
     fn run(&mut self, until: Instant) {
-        let (mut update_views_at, mut repeats) = (self.now, 0);
-        loop {
-            let up = || (0..self.nodes.len()).filter(|&n| self.nodes[n].is_up);
-            let wake = up().map(|n| (self.nodes[n].sync.wake_at(self.now, self.wall(n)), n)).min();
-            let due = up().filter_map(|n| Some((self.nodes[n].core.wake_at()?, n))).min();
-            let arrival = self.network.next_arrival();
-            let task = self.tasks.first_key_value().map(|(&(at, _), _)| at);
-            let times = [arrival, wake.map(|(at, _)| at), due.map(|(at, _)| at), task];
-            let next = times.into_iter().flatten().chain([update_views_at]).min().unwrap();
-            let next = next.max(self.now);
-            if next > until {
-                self.now = until;
-                return;
-            }
-            self.now = next;
-            if arrival.is_some_and(|at| at <= next) {
-                let (from, to, frame) = self.network.receive().unwrap();
-                let Some(n) = self.find(&to) else { continue };
-                match frame {
-                    Frame::Record(bytes) => {
-                        self.step_replica(
-                            n,
-                            sync::Input::Heard(from, Message::decode(&bytes).unwrap()),
-                        );
-                    }
-                    Frame::Rpc(rpc) => self.handle_rpc(n, &from, rpc),
-                }
-            } else if task.is_some_and(|at| at <= next) {
-                let (_, (id, task)) = self.tasks.pop_first().unwrap();
-                if let Some(n) = self.find(&id) {
-                    self.work(n, task);
-                }
-            } else if let Some((_, n)) = due.filter(|(at, _)| *at <= next) {
-                let now = self.now;
-                self.step(n, Input::Woke);
-                let again = self.nodes[n].core.wake_at();
-                let is_due = again.is_some_and(|at| at <= now && at != Instant::ZERO);
-                let is_same = is_due && again == due.map(|(at, _)| at);
-                // A wake-up may schedule another for the same instant, but not indefinitely.
-                repeats = if is_same { repeats + 1 } else { 0 };
-                assert!(
-                    repeats < 10,
-                    "{n} spins: {:?}",
-                    self.nodes[n].core.children.iter().find(|(_, child)| child.due == again)
-                );
-            } else if update_views_at <= next {
-                update_views_at = self.now + Duration::from_millis(100);
-                self.update_views(false);
-            } else if let Some((_, n)) = wake {
-                self.step_replica(n, sync::Input::Woke);
-            }
-        }
+        self.update_views_at = self.now;
+        self.advance_to(until);
+    }
+
+    fn wake(&mut self, n: usize) {
+        let due = self.nodes[n].core.wake_at();
+        self.step(n, Input::Woke);
+        let core = &self.nodes[n].core;
+        let is_same = core.wake_at() == due && due != Some(Instant::ZERO);
+        // A wake-up may schedule another for the same instant, but not indefinitely.
+        self.repeated_wakes = if is_same { self.repeated_wakes + 1 } else { 0 };
+        let spinning = || core.children.iter().find(|(_, child)| child.due == due);
+        assert!(self.repeated_wakes < 10, "{n} spins: {:?}", spinning());
     }
 
     fn random_node(&mut self) -> usize {
@@ -1023,6 +988,63 @@ impl World {
         match running.keys().find(|id| !specs.contains_key(**id)) {
             Some(id) => Err(format!("{id} was removed and runs")),
             None => Ok(()),
+        }
+    }
+}
+
+enum Due {
+    Message,
+    Task,
+    Core(usize),
+    Views,
+    Replica(usize),
+}
+
+impl EventLoop for World {
+    type Source = Due;
+
+    fn clock(&mut self) -> &mut Instant {
+        &mut self.now
+    }
+
+    fn sources(&self) -> impl IntoIterator<Item = Option<(Instant, Due)>> {
+        let up = || (0..self.nodes.len()).filter(|&n| self.nodes[n].is_up);
+        let core = up().filter_map(|n| Some((self.nodes[n].core.wake_at()?, n))).min();
+        let replica = up().map(|n| (self.nodes[n].sync.wake_at(self.now, self.wall(n)), n)).min();
+        [
+            self.network.next_arrival().map(|at| (at, Due::Message)),
+            self.tasks.first_key_value().map(|(&(at, _), _)| (at, Due::Task)),
+            core.map(|(at, n)| (at, Due::Core(n))),
+            Some((self.update_views_at, Due::Views)),
+            replica.map(|(at, n)| (at, Due::Replica(n))),
+        ]
+    }
+
+    fn handle(&mut self, due: Due) {
+        match due {
+            Due::Message => {
+                let (from, to, frame) = self.network.receive().unwrap();
+                let Some(n) = self.find(&to) else { return };
+                match frame {
+                    Frame::Record(bytes) => {
+                        let message = Message::decode(&bytes).unwrap();
+                        self.step_replica(n, sync::Input::Heard(from, message));
+                    }
+                    Frame::Rpc(rpc) => self.handle_rpc(n, &from, rpc),
+                }
+            }
+            Due::Task => {
+                let (_, (id, task)) = self.tasks.pop_first().unwrap();
+                if let Some(n) = self.find(&id) {
+                    self.work(n, task);
+                }
+            }
+            Due::Core(n) => self.wake(n),
+            Due::Views => {
+                self.update_views_at = self.now + Duration::from_millis(100);
+                self.update_views(false);
+            }
+            Due::Replica(n) => self.step_replica(n, sync::Input::Woke),
         }
     }
 }
