@@ -1,9 +1,8 @@
 //! The answers to the questions, from prompts, flags or a TOML file.
 
-use purlin_core::text::{Nearness, nearest};
-
 use crate::{
     facts::Facts,
+    input::{InputError, normalize, suggestion},
     question::{DATA_QUESTIONS, Question, SERVICE_QUESTIONS},
     report::{Input, Report, Source},
     value::Value,
@@ -12,11 +11,6 @@ use crate::{
 
 const DATA_SETS_MAX: usize = 64;
 const NAME_CHARS_MAX: usize = 64;
-
-/// An invalid answer, key or rule id. The text says what is accepted.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct InputError(pub(crate) String);
 
 /// The requirements of one service. A question without an answer gets its default.
 ///
@@ -239,15 +233,4 @@ fn plain(value: &toml::Value) -> String {
         toml::Value::Array(items) => items.iter().map(plain).collect::<Vec<_>>().join(", "),
         other => other.to_string(),
     }
-}
-
-/// Folds letter case and word separators.
-pub(crate) fn normalize(word: &str) -> String {
-    word.trim().to_lowercase().replace(['_', ' '], "-")
-}
-
-/// Returns the end of an error message that names the most similar known word, if any is similar.
-pub(crate) fn suggestion(word: &str, known: &mut dyn Iterator<Item = &str>) -> String {
-    nearest(word, known, Nearness::Similarity(0.8))
-        .map_or_else(String::new, |nearest| format!("; did you mean {nearest}?"))
 }

@@ -13,6 +13,7 @@
 //!
 //! In reading order:
 //! - `question`: the table behind the prompts, the file and the flags; `value`: numbers and words
+//! - `input`: spelling, and [`InputError`]
 //! - `answers`: [`Answers`]; `observation`: an [`Observation`] of a running cluster
 //! - `facts`: named values, and conditions on them; `sizing`: thresholds and arithmetic
 //! - `rule`: the format of the decision trees in `rules/`; `walk`: their evaluation
@@ -20,6 +21,7 @@
 
 mod answers;
 mod facts;
+mod input;
 mod observation;
 mod question;
 mod report;
@@ -30,7 +32,8 @@ mod tests;
 mod value;
 mod walk;
 
-pub use answers::{Answers, InputError};
+pub use answers::Answers;
+pub use input::InputError;
 pub use observation::Observation;
 pub use question::{DATA_QUESTIONS, Question, SERVICE_QUESTIONS};
 pub use report::{Input, Recommendation, Report, Section, Source, Step};

@@ -1,8 +1,8 @@
 //! The questions. Prompts, flags, the keys of the file and their help all come from these tables.
 
 use crate::{
-    answers::{InputError, normalize, suggestion},
     facts::Facts,
+    input::{InputError, normalize, suggestion},
     value::{Unit, Value},
 };
 

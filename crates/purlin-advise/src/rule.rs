@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use serde::Deserialize;
 
 use crate::{
-    answers::{InputError, normalize, suggestion},
+    input::{InputError, normalize, suggestion},
     report::{Section, wrap},
 };
 

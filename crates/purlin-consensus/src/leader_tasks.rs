@@ -23,7 +23,7 @@ use crate::{
     group::{GroupState, PROBE_TIMEOUT},
     hosted::{OUTBOX_COUNT_MAX, Request, Response, tick_delay},
     machine::{Effect, EffectKey, LogTime, NodeStatus, Process, ProcessExit},
-    node::MessageSink,
+    message_sink::MessageSink,
     preference,
 };
 

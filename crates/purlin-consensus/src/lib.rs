@@ -7,7 +7,7 @@
 //!
 //! In reading order:
 //! - [`machine`]: the state machine that a user writes: [`Machine`], [`Meta`] and [`Effects`]
-//! - [`snapshot`]: state as a sequence of records, written and read back
+//! - [`snapshot`]: state as a sequence of records, written and read back; `stored`: their bound
 //! - [`hosted`]: the pure wrapper around a user's machine, which adds sessions, timers, monitors,
 //!   an outbox, versions and panic handling
 //! - [`erased`]: the type-erased hosted machine that the engine drives
@@ -20,7 +20,7 @@
 //! - `election_backoff`: backoff after a failed election
 //! - `preference`: the preferred zone for a leader
 //! - `effect_queues`: the order in which a machine's effects may run
-//! - `leader_tasks`: the leader's background work
+//! - `leader_tasks`: the leader's background work; `message_sink`: where it sends messages
 //!
 //! # Source
 //! Ongaro and Ousterhout 2014 (Raft), Ongaro 2014 §6.3 (sessions); Schneider 1990 (the state
@@ -36,12 +36,14 @@ pub mod group;
 pub mod hosted;
 mod leader_tasks;
 pub mod machine;
+mod message_sink;
 pub mod node;
 pub mod placement;
 mod preference;
 mod quiet;
 pub mod replay;
 pub mod snapshot;
+mod stored;
 
 pub use erased::ErasedMachine;
 pub use error::{CommandError, ReadError};

@@ -20,6 +20,7 @@ pub use purlin_services::{LogTime, error::Refused};
 pub use self::effects::{Destination, Effect, EffectError, EffectKey, Effects};
 pub(crate) use self::effects::{EffectCapacity, EffectRequest};
 use crate::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter};
+pub use crate::stored::Stored;
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "released names")]
@@ -30,13 +31,6 @@ pub const TIMER_NAME_BYTES_MAX: usize = 256;
 /// Maximum size of a machine's message, in bytes. A node's own message limit may be configured
 /// lower, or higher for other senders.
 pub const MESSAGE_BYTES_MAX: usize = 1024 * 1024;
-
-/// A type that can be stored on disk. Its fields are numbered, so a later release can add more.
-///
-/// Implemented by everything that has `minicbor`'s `Encode` and `Decode`; usually derived.
-pub trait Stored: Encode<()> + for<'b> Decode<'b, ()> + Send + 'static {}
-
-impl<T: Encode<()> + for<'b> Decode<'b, ()> + Send + 'static> Stored for T {}
 
 /// A deterministic state machine that a group replicates.
 ///

@@ -22,13 +22,10 @@ mod voter_choice;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    future::Future,
-    pin::Pin,
     sync::Arc,
     time::Duration,
 };
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use purlin_cluster::{Cluster, MembersRpc, Remote};
@@ -48,7 +45,7 @@ use crate::{
     },
     hosted::Hosted,
     leader_tasks,
-    machine::{Destination, EffectKey, Machine},
+    machine::Machine,
     quiet::LeaderLiveness,
 };
 
@@ -62,30 +59,14 @@ use management::{MANAGE, TransferOnDrain, into_result};
 pub use recovery::Recovery;
 use reopen::{ReopenMode, ReopenTask};
 
+pub use crate::message_sink::MessageSink;
+
 #[doc(hidden)]
 #[allow(deprecated, reason = "released names")]
 pub use crate::deprecated::node::{Courier, Ground};
 
 /// Maximum size of a group's name, in bytes.
 pub const GROUP_NAME_BYTES_MAX: usize = 63;
-
-/// Delivers the messages that machines send with [`Effects::send`](crate::Effects::send).
-pub trait MessageSink: Send + Sync + fmt::Debug + 'static {
-    /// Delivers one message, retrying until all current receivers have it.
-    ///
-    /// The future is dropped on timeout ([`Effects::send`](crate::Effects::send)) or when the
-    /// leader changes. The next leader delivers the message again, with the same key.
-    ///
-    /// # Errors
-    /// A human-readable reason if the message can never be delivered. It is not retried.
-    fn carry(
-        &self,
-        group: &str,
-        key: EffectKey,
-        to: &Destination,
-        body: &Bytes,
-    ) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>>;
-}
 
 /// The dependencies of a node's groups.
 #[derive(Debug)]

@@ -6,7 +6,7 @@
 
 use std::io::{self, Read, Write};
 
-use crate::machine::Stored;
+use crate::stored::Stored;
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "released names")]

@@ -35,11 +35,12 @@ use tokio::time::sleep;
 use crate::{
     Etcd,
     connection::{RETRY_DELAY, RetryPolicy},
-    kv::{prefix_end, refusal, revision, unexpected_reply},
+    kv::{refusal, unexpected_reply},
     watch::EventStream,
     wire::{
         Compare, CompareOperand, CompareResult, Empty, KeyValue, LeaseRequest, LeaseResponse,
-        PutRequest, RangeRequest, Request, Response, SortOrder, SortTarget, TxnRequest,
+        PutRequest, RangeRequest, Request, Response, SortOrder, SortTarget, TxnRequest, prefix_end,
+        revision,
     },
 };
 

@@ -19,38 +19,15 @@ use crate::{
     claims::ClaimQueue,
     connection::RetryPolicy,
     wire::{
-        Compare, CompareOperand, CompareResult, DeleteRequest, Header, KeyValue, LeaseGrantRequest,
+        Compare, CompareOperand, CompareResult, DeleteRequest, KeyValue, LeaseGrantRequest,
         LeaseResponse, PutRequest, RangeRequest, RangeResponse, Request, RequestOp, Response,
-        ResponseOp, TxnRequest, TxnResponse,
+        ResponseOp, TxnRequest, TxnResponse, prefix_end, revision, text,
     },
 };
-
-/// Returns etcd's `range_end` for the keys that begin with `prefix`. An empty prefix means all
-/// keys.
-pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < u8::MAX {
-            end.push(last + 1);
-            return end.into();
-        }
-    }
-    // To etcd, a single zero byte means that the range has no upper bound.
-    Bytes::from_static(&[0])
-}
 
 /// Returns the first possible key with `prefix`. etcd does not allow an empty key.
 fn range_start(prefix: &str) -> Bytes {
     if prefix.is_empty() { Bytes::from_static(&[0]) } else { prefix.to_owned().into() }
-}
-
-pub(crate) fn revision(header: Option<&Header>) -> u64 {
-    header.map_or(0, |header| header.revision)
-}
-
-/// Decodes a key as UTF-8, which all of Purlin's keys are.
-pub(crate) fn text(key: &[u8]) -> Option<String> {
-    std::str::from_utf8(key).ok().map(str::to_owned)
 }
 
 fn entry(kv: KeyValue) -> Entry {

@@ -21,8 +21,7 @@ use tonic::Streaming;
 use crate::{
     Etcd,
     connection::{ERROR_PREFIX, RETRY_DELAY},
-    kv::{revision, text},
-    wire::{Event, WatchCreateRequest, WatchRequest, WatchResponse},
+    wire::{Event, WatchCreateRequest, WatchRequest, WatchResponse, revision, text},
 };
 
 /// A watch's position across connections. Drops duplicate events and joins fragmented revisions.

@@ -321,3 +321,26 @@ pub(crate) struct AuthenticateResponse {
     #[prost(string, tag = "2")]
     pub(crate) token: String,
 }
+
+/// Returns etcd's `range_end` for the keys that begin with `prefix`. An empty prefix means all
+/// keys.
+pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
+    let mut end = prefix.to_vec();
+    while let Some(last) = end.pop() {
+        if last < u8::MAX {
+            end.push(last + 1);
+            return end.into();
+        }
+    }
+    // To etcd, a single zero byte means that the range has no upper bound.
+    Bytes::from_static(&[0])
+}
+
+pub(crate) fn revision(header: Option<&Header>) -> u64 {
+    header.map_or(0, |header| header.revision)
+}
+
+/// Decodes a key as UTF-8, which all of Purlin's keys are.
+pub(crate) fn text(key: &[u8]) -> Option<String> {
+    std::str::from_utf8(key).ok().map(str::to_owned)
+}

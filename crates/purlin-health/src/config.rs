@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+/// The interval between two calls of [`Monitor::tick`](crate::Monitor::tick).
+pub const TICK: Duration = Duration::from_millis(500);
+
 /// The `[detectors]` section of `purlin.toml`. Use the same values on all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]

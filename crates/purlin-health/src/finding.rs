@@ -3,7 +3,7 @@
 use purlin_core::{Instant, NodeName};
 use serde::{Deserialize, Serialize};
 
-use crate::{Detector, Measurement, wire::millis};
+use crate::{Detector, Measurement};
 
 /// The most members that a finding names.
 pub(crate) const PEERS_MAX: usize = 8;
@@ -95,4 +95,8 @@ impl Finding {
 /// Converts a count to a value of a finding.
 pub(crate) fn number(count: impl TryInto<i64>) -> i64 {
     count.try_into().unwrap_or(i64::MAX)
+}
+
+pub(crate) fn millis(duration: std::time::Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

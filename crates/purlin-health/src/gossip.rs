@@ -9,8 +9,8 @@ use purlin_cluster::View;
 use purlin_core::{Instant, NodeId};
 
 use crate::{
-    finding::Finding,
-    wire::{RECORD_BYTES_MAX, Record, millis},
+    finding::{Finding, millis},
+    wire::{RECORD_BYTES_MAX, Record},
 };
 
 /// How long a record is used and forwarded after its origin wrote it.

@@ -27,7 +27,7 @@ mod verdicts;
 mod wire;
 mod workload;
 
-pub use config::DetectorConfig;
+pub use config::{DetectorConfig, TICK};
 pub use health::Health;
-pub use monitor::{Monitor, TICK};
+pub use monitor::Monitor;
 pub use report::{Detector, Link, Measurement, Reach, Report, Row, Verdict};

@@ -1,7 +1,5 @@
 //! The pure core: takes attachments, counters and time, and returns attachments and verdicts.
 
-use std::time::Duration;
-
 use purlin_cluster::{
     State, View,
     piggyback::{Attachment, space_beside},
@@ -9,7 +7,7 @@ use purlin_cluster::{
 use purlin_core::{Instant, NodeId, WallTime};
 
 use crate::{
-    DetectorConfig, Row, Verdict,
+    DetectorConfig, Row, TICK, Verdict,
     finding::Finding,
     gossip::Gossip,
     link::LinkState,
@@ -19,8 +17,6 @@ use crate::{
     workload::{Sample, Workload},
 };
 
-/// The interval between two calls of [`Monitor::tick`].
-pub const TICK: Duration = Duration::from_millis(500);
 /// The most probes in a tick to members that do not answer.
 const LOSS_PROBES_MAX: usize = 4;
 /// The most probes in a tick while this node may be slow or have a wrong clock.

@@ -9,10 +9,9 @@ use purlin_core::{Instant, NodeName};
 
 use crate::{
     Detector, DetectorConfig, TICK,
-    finding::{Finding, PEERS_MAX, number},
+    finding::{Finding, PEERS_MAX, millis, number},
     latch::{Latch, Streaks},
     link::LinkState,
-    wire::millis,
 };
 
 /// In a large cluster, this many members stand in for a majority.

@@ -75,10 +75,6 @@ pub(crate) fn timestamp(at: Instant) -> u32 {
     at.since_start().as_micros() as u32
 }
 
-pub(crate) fn millis(duration: std::time::Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

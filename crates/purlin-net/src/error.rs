@@ -4,7 +4,7 @@ use std::fmt;
 
 use purlin_core::NodeId;
 
-use crate::{ChannelId, handshake::Refusal};
+use crate::{ChannelId, refusal::Refusal};
 
 /// Which bound a sender ran into.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

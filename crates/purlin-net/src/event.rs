@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use purlin_core::NodeId;
 
-use crate::{ChannelId, error::Cause, handshake::Refusal, peer::Peer};
+use crate::{ChannelId, error::Cause, peer::Peer, refusal::Refusal};
 
 /// A change in the state of a peer or a connection; see
 /// [`Transport::events`](crate::Transport::events).

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use purlin_core::{Instant, NodeId, NodeName, watch};
 
 use crate::{
-    handshake::{Refusal, RefusalCode},
+    refusal::{Refusal, RefusalCode},
     state::TransportState,
 };
 

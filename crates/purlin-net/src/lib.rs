@@ -48,6 +48,7 @@
 //! - [`network`]: the socket abstraction
 //! - [`datagram`]: small encrypted messages that bypass the channel queues
 //! - [`handshake`], `link`, `dial`: connection setup and the tie-break for simultaneous dials
+//! - `refusal`: [`Refusal`], the reason why a connection was refused
 //! - [`frame`], `outbox`, `connection`, `reader`, [`reassembly`]: the send and receive paths
 //! - [`tls`], [`certs`], `credentials`, `expiry`: authentication, reloading and certificate expiry
 //! - [`policy`], `revocation`, `trust`: what a member may do, and which nodes are excluded
@@ -84,6 +85,7 @@ mod peer_owner;
 pub mod policy;
 mod reader;
 pub mod reassembly;
+mod refusal;
 mod return_path;
 mod revocation;
 pub mod rpc;

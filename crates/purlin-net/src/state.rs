@@ -23,10 +23,10 @@ use crate::{
     error::Cause,
     event::PeerEvent,
     frame::ServiceId,
-    handshake::{Refusal, RefusalCode},
     log_once::LogOnce,
     network::BoxFuture,
     peer::{Peer, PeerOwner},
+    refusal::{Refusal, RefusalCode},
     service::{Service, Services, no_services},
     stats::{ChannelStats, Counters, TransportStats},
 };

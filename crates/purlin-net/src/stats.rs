@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::{CertificateFault, ChannelName, handshake::RefusalCode};
+use crate::{CertificateFault, ChannelName, refusal::RefusalCode};
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident => $metric:literal,)*) => {

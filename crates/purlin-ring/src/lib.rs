@@ -6,6 +6,7 @@
 //!
 //! In reading order:
 //! - [`hash`]: [`key_hash`], the stable hash function for keys
+//! - `bucket`: [`Bucket`], a node with its weight and zone
 //! - [`ring`]: [`Ring`], consistent hashing with virtual nodes, weights, zones and bounded loads
 //! - [`jump`](mod@jump): [`jump()`], for numbered buckets that are added and removed only at the
 //!   end
@@ -28,6 +29,7 @@
 //! Karger et al. 1997 (consistent hashing); Lamping and Veach 2014 (jump); Thaler and Ravishankar
 //! 1998 (rendezvous); Mirrokni et al. 2018 (bounded loads).
 
+mod bucket;
 pub mod hash;
 pub mod jump;
 pub mod ketama;

@@ -8,8 +8,8 @@
 
 use crate::{
     KeyHash,
+    bucket::Bucket,
     hash::{key_hash, mix},
-    ring::Bucket,
 };
 
 /// Returns the `replicas` best nodes for `key`, best first, spread over zones as evenly as

@@ -2,6 +2,7 @@
 
 use std::num::NonZeroUsize;
 
+pub use crate::bucket::Bucket;
 use crate::{
     KeyHash,
     hash::{key_hash, mix},
@@ -15,24 +16,6 @@ pub const VIRTUAL_NODES_DEFAULT: u32 = 128;
 /// The maximum number of points on a ring: enough for 256 nodes of weight 128. These 4 Mi points
 /// take 48 MiB, plus 32 MiB for the index.
 pub const POINTS_MAX: usize = 4 << 20;
-
-/// A node on a ring.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Bucket<N> {
-    /// The node. Its name determines its points on the ring.
-    pub node: N,
-    /// The node's share of the keys, relative to the other nodes. Use 0 to drain a node.
-    pub weight: u32,
-    /// The node's failure domain. Replicas are placed in different zones where possible.
-    pub zone: Option<String>,
-}
-
-impl<N> Bucket<N> {
-    /// Creates a bucket for `node` with weight 1 and no zone.
-    pub fn new(node: N) -> Self {
-        Self { node, weight: 1, zone: None }
-    }
-}
 
 /// The reason why a ring could not be built. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

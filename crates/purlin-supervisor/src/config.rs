@@ -15,6 +15,9 @@ use crate::{
 /// The service id of the replica set that holds all children's records.
 pub const CHILDREN: ServiceId = ServiceId(13);
 
+/// The supervisor that singletons are children of.
+pub const SINGLETONS: &str = "purlin.singletons";
+
 /// Maximum supervisors per node. Records of further supervisors are counted and ignored.
 pub const SUPERVISORS_MAX: usize = 1_024;
 

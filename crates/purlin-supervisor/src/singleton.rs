@@ -27,10 +27,9 @@ use crate::{
     lease_wait::report_lease_waits,
 };
 
+pub use crate::config::SINGLETONS;
 pub use purlin_services::lease::Fencing;
 
-/// The supervisor that singletons are children of.
-pub const SINGLETONS: &str = "purlin.singletons";
 /// How long stopped work waits for its lease to be released. After that, the lease is left to
 /// expire.
 const RELEASE_WITHIN: Duration = Duration::from_secs(1);

@@ -7,7 +7,11 @@ use purlin_net::rpc::ServeError;
 use purlin_replica::{ReplicaConfig, ReplicaSet};
 
 use super::Supervisor;
-use crate::{config::Dependencies, error::SupervisorError, shell::Service, singleton::SINGLETONS};
+use crate::{
+    config::{Dependencies, SINGLETONS},
+    error::SupervisorError,
+    shell::Service,
+};
 
 /// The supervisors of a cluster, as this node sees them. Cheap to clone.
 #[derive(Clone)]
