@@ -89,8 +89,30 @@ pub(crate) fn violations(metadata: &Metadata) -> Vec<String> {
             }
         }
     }
+    broken.extend(node_in_client(metadata));
     broken.sort();
     broken
+}
+
+/// Reports if `purlin-client` compiles the node. Its layer allows that, because it is above
+/// `purlin-api`, whose feature `node` needs the node.
+fn node_in_client(metadata: &Metadata) -> Option<String> {
+    let packages = metadata.workspace_packages();
+    let mut names = vec!["purlin-client"];
+    while let Some(name) = names.pop() {
+        let package = packages.iter().find(|package| package.name.as_str() == name);
+        let dependencies = package.into_iter().flat_map(|package| &package.dependencies);
+        for it in dependencies.filter(|it| it.kind == DependencyKind::Normal && !it.optional) {
+            if it.name == "purlin" || it.features.iter().any(|feature| feature == "node") {
+                return Some(format!(
+                    "{name} -> {}: the client must not compile the node",
+                    it.name
+                ));
+            }
+            names.push(&it.name);
+        }
+    }
+    None
 }
 
 /// Returns the reason if this dependency is forbidden.
@@ -228,5 +250,18 @@ mod tests {
         let broken = violations(&metadata);
         assert_eq!(broken.len(), 1);
         assert!(broken[0].starts_with("stray declares no position"), "{broken:?}");
+    }
+
+    #[test]
+    fn the_client_may_not_reach_the_node() {
+        let metadata = workspace(&[
+            ("purlin", json!({ "layer": 1 }), &[]),
+            ("purlin-api", json!({ "layer": 2 }), &[("purlin", None)]),
+            ("purlin-client", json!({ "layer": 3 }), &[("purlin-api", None)]),
+        ]);
+        assert_eq!(
+            violations(&metadata),
+            ["purlin-api -> purlin: the client must not compile the node"]
+        );
     }
 }

@@ -79,9 +79,11 @@ pub enum Service {
     Members,
     /// Prometheus metrics. Takes no prefix.
     Metrics,
+    /// The endpoints that a program adds to its server, by `MODULE/NAME`.
+    Modules,
 }
 
-const SERVICES: [(Service, &str); 16] = [
+const SERVICES: [(Service, &str); 17] = [
     (Service::Topics, "topics"),
     (Service::State, "state"),
     (Service::Ephemeral, "ephemeral"),
@@ -98,6 +100,7 @@ const SERVICES: [(Service, &str); 16] = [
     (Service::Jobs, "jobs"),
     (Service::Members, "members"),
     (Service::Metrics, "metrics"),
+    (Service::Modules, "modules"),
 ];
 
 impl Service {

@@ -5,7 +5,7 @@
 //! - `identity`: checks a token against `admin` (the token file), `store` (issued tokens) and `oidc`
 //! - `contact`: whether this node can receive revocations
 //! - `ending`: stops the bodies of a request and its response when the token ends
-//! - `rules`: the role and the grant that each route needs
+//! - `rules`: checks the role and the grant that an endpoint declares
 //! - `audit`: the log of administrative requests, from which `secrets` removes tokens
 //!
 //! This file has the [`Gate`], which decides on requests without a token.
@@ -60,7 +60,7 @@ pub(crate) use self::{
 };
 use crate::problem::{Problem, TOKEN_WRONG};
 
-/// The access level that a route requires. Every route has one.
+/// What the [`Gate`] serves without a token: the declared access of an endpoint, without its role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     /// Reveals nothing about the cluster: health checks and the console's static files. Also the
@@ -72,6 +72,17 @@ pub(crate) enum Access {
     Write,
     /// Changes the cluster itself: drains, programs, children, members of groups.
     Admin,
+}
+
+impl From<purlin_endpoint::Access> for Access {
+    fn from(declared: purlin_endpoint::Access) -> Self {
+        match declared {
+            purlin_endpoint::Access::Open => Self::Open,
+            purlin_endpoint::Access::Read => Self::Read,
+            purlin_endpoint::Access::Write(_) => Self::Write,
+            _ => Self::Admin,
+        }
+    }
 }
 
 /// The parts of a request that the access check uses.

@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     app::App,
+    bodies::build,
     shapes::{ActivityReport, ActivitySample, NodeActivity},
     telemetry::UPKEEP,
     usage,
@@ -112,12 +113,12 @@ pub(crate) async fn everywhere(app: &App, window_s: u32) -> ActivityReport {
     let called = node.rpc().multi_call(&Selector::all(), ACTIVITY, &window_s, REPLY_TIMEOUT).await;
     replies.extend(called.into_iter().map(|(id, reply)| (id, decode(reply))));
     let members = view.members.iter().filter(|member| member.state != State::Left);
-    ActivityReport {
+    build!(ActivityReport {
         node: node.id().name.to_string(),
         cluster: node.config().cluster.name.to_string(),
         at_ms,
         nodes: members.map(|member| of_member(member, replies.remove(&member.id))).collect(),
-    }
+    })
 }
 
 fn decode(reply: Result<Vec<u8>, MemberCallError>) -> Result<Reply, String> {
@@ -137,14 +138,14 @@ fn of_member(member: &Member, reply: Option<Result<Reply, String>>) -> NodeActiv
     let reply = reply.unwrap_or_else(|| Err(format!("it is {state}")));
     let problem = reply.as_ref().err().cloned();
     let Reply { leads, samples } = reply.unwrap_or_default();
-    NodeActivity {
+    build!(NodeActivity {
         node: member.id.name.to_string(),
         incarnation: member.id.incarnation.0,
         state: state.to_owned(),
         leads,
         samples,
         problem,
-    }
+    })
 }
 
 fn here(app: &App, window_s: u32) -> Reply {
@@ -162,7 +163,7 @@ fn sample(app: &App, groups: &[GroupStatus]) -> ActivitySample {
     let node = app.host.node();
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let (topics, channels) = (node.pubsub().stats(), node.transport().stats().channels);
-    ActivitySample {
+    build!(ActivitySample {
         uptime_ms: millis(node.uptime()),
         cpu_ms: usage::processor_seconds().map(Duration::from_secs_f64).map(millis),
         rss_bytes: purlin::resident_bytes(),
@@ -173,7 +174,7 @@ fn sample(app: &App, groups: &[GroupStatus]) -> ActivitySample {
         raft_entries: groups.iter().filter_map(|group| group.applied).sum(),
         sent_bytes: channels.iter().map(|channel| channel.bytes_sent).sum(),
         received_bytes: channels.iter().map(|channel| channel.bytes_received).sum(),
-    }
+    })
 }
 
 #[cfg(test)]
@@ -181,7 +182,7 @@ mod tests {
     use super::*;
 
     fn at(seconds: u64) -> ActivitySample {
-        ActivitySample { uptime_ms: seconds * 1_000, ..ActivitySample::default() }
+        build!(ActivitySample { uptime_ms: seconds * 1_000, ..ActivitySample::default() })
     }
 
     /// Returns the history of a node that has run for a day.

@@ -2,6 +2,7 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
+    panic::AssertUnwindSafe,
     sync::Arc,
 };
 
@@ -16,7 +17,6 @@ use tokio_util::{
     sync::{CancellationToken, DropGuard},
     task::TaskTracker,
 };
-use utoipa::OpenApi as _;
 
 use crate::{
     app::{App, harden_headers},
@@ -24,6 +24,7 @@ use crate::{
     console, edge,
     limits::Limits,
     listen::PeerAddr,
+    module::Module,
     routes, telemetry,
 };
 
@@ -90,6 +91,7 @@ impl Api {
             installs_recorder: true,
             follows_settings: false,
             has_tls: false,
+            modules: AssertUnwindSafe(Module::new()),
         }
     }
 
@@ -116,6 +118,8 @@ pub struct ApiBuilder {
     installs_recorder: bool,
     pub(crate) follows_settings: bool,
     pub(crate) has_tls: bool,
+    /// Asserted to keep the builder unwind safe: it only stores the handlers.
+    modules: AssertUnwindSafe<Module>,
 }
 
 impl ApiBuilder {
@@ -135,10 +139,17 @@ impl ApiBuilder {
         self
     }
 
+    /// Also serves the endpoints of `module`.
+    pub fn module(mut self, module: Module) -> Self {
+        self.modules.0 = self.modules.0.merge(module);
+        self
+    }
+
     /// Starts the API for `node`.
     ///
     /// # Panics
-    /// If called outside a tokio runtime.
+    /// If called outside a tokio runtime, or if an endpoint of a module has the path, the operation
+    /// id or a schema name of another.
     #[must_use]
     pub fn start(self, node: Node) -> Api {
         let closing = CancellationToken::new();
@@ -177,16 +188,16 @@ impl ApiBuilder {
         if self.follows_settings {
             app.limits.follow(app.host.node().settings());
         }
-        let router = routes::router(&app);
+        let router = routes::router(&app, self.modules.0);
         tasks.spawn(crate::relay::register_rpc(&app, router.clone()));
         (router, Arc::clone(&app.limits))
     }
 }
 
-/// Returns the OpenAPI 3.1 document that a node serves at `/openapi.json`.
+/// Returns the OpenAPI 3.1 document that a node serves at `/openapi.json`, without added modules.
 #[must_use]
 pub fn openapi_json() -> String {
-    serde_json::json!(routes::Description::openapi()).to_string()
+    routes::description().to_json().to_string()
 }
 
 async fn run_background(app: Arc<App>) {

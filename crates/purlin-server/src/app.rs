@@ -1,12 +1,15 @@
-//! The state that all handlers share, and the middleware that runs before them.
+//! The state that all handlers share, and the security headers of their responses.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, OnceLock},
+};
 
 use axum::{
-    extract::{Request, State},
-    http::{HeaderMap, HeaderValue, Method, header},
+    extract::Request,
+    http::{HeaderMap, HeaderValue, header},
     middleware::Next,
-    response::{IntoResponse as _, Response},
+    response::Response,
 };
 use metrics_exporter_prometheus::PrometheusHandle;
 use purlin::{Node, config::Loopback};
@@ -14,13 +17,14 @@ use purlin_core::{Clock, SystemClock};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    access::{self, Access, AuditLog, Authenticator, Gate},
+    access::{AuditLog, Authenticator, Gate},
     config::HttpConfig,
     console::CONTENT_POLICY,
     host::NodeAdapter,
     limits::Limits,
     live::Sampler,
     problem::Problem,
+    routes::Description,
     shapes::ProcessCost,
     shedding,
     sse::EventStream,
@@ -45,6 +49,8 @@ pub(crate) struct App {
     pub(crate) closing: CancellationToken,
     pub(crate) recorder: Result<&'static PrometheusHandle, MetricsError>,
     pub(crate) limits: Arc<Limits>,
+    /// Set when the router is built.
+    pub(crate) description: OnceLock<Description>,
 }
 
 impl App {
@@ -80,6 +86,7 @@ impl App {
             closing: closing.clone(),
             recorder: telemetry::installed_recorder(),
             limits: Arc::new(Limits::new(&config)),
+            description: OnceLock::new(),
             config,
         }
     }
@@ -92,44 +99,6 @@ impl App {
     /// Opens an event stream, or returns 503 at the limit.
     pub(crate) fn open_stream(&self) -> Result<EventStream, Problem> {
         EventStream::open(&self.limits, &self.closing)
-    }
-}
-
-/// The per-route state of the guard middleware.
-#[derive(Debug, Clone)]
-pub(crate) struct RouteState {
-    pub(crate) app: Arc<App>,
-    pub(crate) template: &'static str,
-    pub(crate) access: Access,
-}
-
-/// Checks access, runs the handler and records metrics. The labels are route templates, so their
-/// cardinality does not grow with the topics or nodes that clients request.
-pub(crate) async fn admit(
-    State(route): State<RouteState>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let started = route.app.clock.now();
-    let method = method_label(request.method());
-    let response = access::serve(&route, request, next).await.into_response();
-    let elapsed = route.app.clock.now().saturating_since(started);
-    let route = route.template;
-    metrics::histogram!("purlin_server_request_seconds", "method" => method, "route" => route)
-        .record(elapsed.as_secs_f64());
-    let status = response.status().as_str().to_owned();
-    metrics::counter!("purlin_server_requests_total", "method" => method, "route" => route, "status" => status).increment(1);
-    response
-}
-
-fn method_label(method: &Method) -> &'static str {
-    match *method {
-        Method::GET => "GET",
-        Method::HEAD => "HEAD",
-        Method::POST => "POST",
-        Method::PUT => "PUT",
-        Method::DELETE => "DELETE",
-        _ => "other",
     }
 }
 

@@ -7,15 +7,16 @@ use std::{fmt::Display, ops::RangeInclusive, str::FromStr, time::Duration};
 use axum::{
     body::{Body, HttpBody as _},
     extract::FromRequestParts,
-    http::{HeaderMap, StatusCode, Uri, header, request::Parts},
+    http::{Extensions, HeaderMap, StatusCode, Uri, header, request::Parts},
 };
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use percent_encoding::percent_decode_str;
 use purlin_core::{Advice, Outcome};
+use purlin_endpoint::{Declaration, ParameterKind};
 use serde::de::DeserializeOwned;
 
-use crate::problem::Problem;
+use crate::{problem::Problem, routes::Admitted};
 
 /// Extracts decoded path parameters. Invalid UTF-8 is refused with a problem document.
 #[derive(Debug)]
@@ -35,46 +36,97 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Path<T>
     }
 }
 
-/// The query of one request.
-#[derive(Debug)]
-pub(crate) struct Params(Vec<(String, String)>);
+/// The decoded names and values of a request's query.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Query(Vec<(String, String)>);
 
-impl Params {
-    /// Reads the query of `uri`, which may hold only `known` parameters, each at most once.
-    pub(crate) fn read(uri: &Uri, known: &[&str]) -> Result<Self, Problem> {
+impl Query {
+    /// Reads the query of `uri`, which may hold only the parameters that `endpoint` declares.
+    pub(crate) fn read(uri: &Uri, endpoint: &Declaration) -> Result<Self, Problem> {
+        let known = || {
+            endpoint.parameters.iter().filter_map(|it| match it.kind {
+                ParameterKind::Query { is_list, .. } => Some((it.name, is_list)),
+                _ => None,
+            })
+        };
         let mut params = Vec::new();
         for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            if endpoint.ignores_query && known().all(|(known, _)| known != name) {
+                continue;
+            }
             let (name, value) = (decode_query("query", name)?, decode_query(name, value)?);
-            if !known.contains(&name.as_str()) {
+            let Some((_, is_list)) = known().find(|(known, _)| *known == name) else {
+                let names: Vec<_> = known().map(|(name, _)| name).collect();
                 let bound =
-                    if known.is_empty() { "no parameters".to_owned() } else { known.join(", ") };
+                    if names.is_empty() { "no parameters".to_owned() } else { names.join(", ") };
                 let detail = format!("unknown query parameter {name:?}; this route takes {bound}");
                 return Err(Problem::bad_input(&name, &value, &bound, detail));
-            }
-            if params.iter().any(|(other, _)| *other == name) {
-                return Err(Problem::bad_input(
-                    &name,
-                    &value,
-                    "once",
-                    format!("query parameter {name:?} is given twice"),
-                ));
+            };
+            if !is_list && params.iter().any(|(other, _)| *other == name) {
+                let detail = format!("query parameter {name:?} is given twice");
+                return Err(Problem::bad_input(&name, &value, "once", detail));
             }
             params.push((name, value));
         }
         Ok(Self(params))
     }
+}
 
-    pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
+/// The path and query parameters of a request, by their declared names.
+///
+/// The server has already refused unknown and repeated query parameters. The handler checks the
+/// values, and that required parameters are present.
+#[derive(Debug)]
+pub struct Params {
+    endpoint: &'static Declaration,
+    uri: Uri,
+    query: Query,
+}
+
+impl<S: Sync> FromRequestParts<S> for Params {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
+        Self::of(&parts.uri, &parts.extensions)
+    }
+}
+
+impl Params {
+    pub(crate) fn of(uri: &Uri, extensions: &Extensions) -> Result<Self, Problem> {
+        let Admitted { endpoint, query, .. } = Admitted::of(extensions)?;
+        Ok(Self { endpoint, uri: uri.clone(), query: query.clone() })
     }
 
-    /// A number within `bound`, if given.
-    pub(crate) fn number<N>(
-        &self,
-        name: &str,
-        bound: &RangeInclusive<N>,
-    ) -> Result<Option<N>, Problem>
+    /// Returns the decoded path parameter `name`. It is the value that the grant rule has checked.
+    ///
+    /// # Errors
+    /// 422 if the value is not UTF-8, and 500 if the endpoint declares no such parameter.
+    pub fn path(&self, name: &str) -> Result<String, Problem> {
+        path_argument(self.endpoint, &self.uri, name)
+    }
+
+    /// Returns the path parameter `name` without decoding it, if the endpoint declares it.
+    pub(crate) fn encoded_path(&self, name: &str) -> Option<&str> {
+        self.endpoint.argument(name, self.uri.path())
+    }
+
+    /// Returns the query parameter `name`, if it is given.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.query.0.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Returns all values of a query parameter that is declared as a list.
+    pub fn all(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.query.0.iter().filter(move |(other, _)| other == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Returns the query parameter `name` as a number, if it is given.
+    ///
+    /// # Errors
+    /// 422 if it is not a number within `bound`.
+    pub fn number<N>(&self, name: &str, bound: &RangeInclusive<N>) -> Result<Option<N>, Problem>
     where
         N: FromStr + PartialOrd + Display,
     {
@@ -93,8 +145,11 @@ impl Params {
         }
     }
 
-    /// `true` or `false`, if given.
-    pub(crate) fn flag(&self, name: &str) -> Result<Option<bool>, Problem> {
+    /// Returns the query parameter `name` as a boolean, if it is given.
+    ///
+    /// # Errors
+    /// 422 if it is neither `true` nor `false`.
+    pub fn flag(&self, name: &str) -> Result<Option<bool>, Problem> {
         self.get(name)
             .map(|text| match text {
                 "true" => Ok(true),
@@ -110,19 +165,16 @@ impl Params {
     }
 }
 
-/// Returns all values of the repeatable query parameter `name`. Other parameters are refused.
-pub(crate) fn repeated(uri: &Uri, name: &str) -> Result<Vec<String>, Problem> {
-    let mut values = Vec::new();
-    for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
-        let (given, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let value = decode_query(name, value)?;
-        if given != name {
-            let detail = format!("unknown query parameter {given:?}; this route takes {name}");
-            return Err(Problem::bad_input(given, &value, name, detail));
-        }
-        values.push(value);
+/// Decodes a path parameter. The access check and the handler both use this, so they agree.
+pub(crate) fn path_argument(
+    endpoint: &Declaration,
+    uri: &Uri,
+    name: &str,
+) -> Result<String, Problem> {
+    match endpoint.argument(name, uri.path()) {
+        Some(encoded) => decode_path(name, encoded),
+        None => Err(Problem::misdeclared(format!("{} has no parameter {name}", endpoint.path))),
     }
-    Ok(values)
 }
 
 fn decode_query(field: &str, text: &str) -> Result<String, Problem> {
@@ -209,14 +261,16 @@ mod tests {
     use super::*;
 
     fn read(query: &str) -> Result<Params, Problem> {
-        Params::read(&format!("/x?{query}").parse().unwrap(), &["buffer", "policy"])
+        let endpoint = <purlin_api::topics::Subscribe as purlin_endpoint::Endpoint>::DECLARATION;
+        let uri = format!("/x?{query}").parse().unwrap();
+        Ok(Params { endpoint, query: Query::read(&uri, endpoint)?, uri })
     }
 
     #[test]
     fn an_unknown_or_repeated_parameter_is_refused_by_name() {
         let unknown = read("bufer=1").unwrap_err();
         assert_eq!(unknown.document().field.as_deref(), Some("bufer"));
-        assert_eq!(unknown.document().bound.as_deref(), Some("buffer, policy"));
+        assert_eq!(unknown.document().bound.as_deref(), Some("policy, buffer"));
         assert_eq!(
             read("buffer=1&buffer=2").unwrap_err().document().bound.as_deref(),
             Some("once")

@@ -4,7 +4,7 @@
 //! input file is missing, and it must not overwrite anything. It also includes arrays, although
 //! serde can read structs from them.
 
-use std::{fmt, sync::Arc};
+use std::fmt;
 
 use axum::{
     extract::{FromRequest, OptionalFromRequest, Request},
@@ -21,9 +21,9 @@ use serde::{
 use serde_json::{Map, Value};
 
 use crate::{
-    app::App,
     input::{media_type, read_body, refuse_encoded, unsupported},
     problem::Problem,
+    routes::Admitted,
 };
 
 /// The size limit of a JSON body. It allows for escapes in a string of 1 MiB.
@@ -35,35 +35,36 @@ const EXCERPT_BYTES: usize = 512;
 /// The UTF-8 byte-order mark, which is skipped.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// A request body that is a JSON object. Use `Option<JsonObject>` if the body is optional.
+/// A request body that is a JSON object of at most 2 MiB. Use `Option<JsonObject>` if the body is optional.
 #[derive(Debug)]
-pub(crate) struct JsonObject {
+pub struct JsonObject {
     fields: Map<String, Value>,
     excerpt: String,
 }
 
-impl FromRequest<Arc<App>> for JsonObject {
+impl<S: Sync> FromRequest<S> for JsonObject {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, app: &Arc<App>) -> Result<Self, Problem> {
+    async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
         let detail = "the body is empty; this route needs a JSON object";
-        receive(request, app)
+        receive(request)
             .await?
             .ok_or_else(|| Problem::bad_input("body", "", "a JSON object", detail))
     }
 }
 
-impl OptionalFromRequest<Arc<App>> for JsonObject {
+impl<S: Sync> OptionalFromRequest<S> for JsonObject {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, app: &Arc<App>) -> Result<Option<Self>, Problem> {
-        receive(request, app).await
+    async fn from_request(request: Request, _: &S) -> Result<Option<Self>, Problem> {
+        receive(request).await
     }
 }
 
-async fn receive(request: Request, app: &App) -> Result<Option<JsonObject>, Problem> {
+async fn receive(request: Request) -> Result<Option<JsonObject>, Problem> {
     check_media(request.headers())?;
-    let (body, within) = (request.into_body(), app.limits.body_within());
+    let within = Admitted::of(request.extensions())?.app.limits.body_within();
+    let body = request.into_body();
     JsonObject::parse(&read_body("the request", body, BODY_BYTES_MAX, within).await?)
 }
 
@@ -119,7 +120,10 @@ impl JsonObject {
     }
 
     /// Deserializes the object as `T`. `bound` describes the expected body in the error.
-    pub(crate) fn read<T: DeserializeOwned>(self, bound: &str) -> Result<T, Problem> {
+    ///
+    /// # Errors
+    /// 422 if the object is not a `T`.
+    pub fn read<T: DeserializeOwned>(self, bound: &str) -> Result<T, Problem> {
         T::deserialize(StrictDeserializer(Value::Object(self.fields))).map_err(|error| {
             let detail = format!("invalid body: {error}");
             Problem::bad_input("body", &self.excerpt, bound, detail)

@@ -7,9 +7,9 @@
 //!
 //! [`serve()`] runs the server on its own port. [`Api`] mounts it in your axum service.
 //!
-//! Start reading at the table in [`routes`], which lists every route with its required access level
-//! ([`access`]). [`shapes`] defines the JSON bodies, except the views of the job engine. Errors are
-//! [`problem`] documents that distinguish "not done" from "unknown".
+//! Start reading at [`module`], which pairs endpoints with handlers and serves your own. The crate
+//! [`purlin_api`] declares each endpoint with its rules and bodies. Errors are
+//! [problem documents](ProblemDocument) that distinguish "not done" from "unknown".
 //!
 //! - This crate makes no decisions about the cluster. It calls the node and converts the results.
 //! - Sampling of rates and links starts with the first watching client and stops with the last. The
@@ -22,12 +22,14 @@ mod alarms;
 mod api;
 mod app;
 pub mod backup;
+mod bodies;
 mod config;
 mod console;
 mod coordination;
 mod drain_guard;
 mod edge;
 mod encoded;
+pub mod endpoints;
 mod history_alarm;
 mod host;
 mod input;
@@ -38,6 +40,7 @@ mod lines;
 mod links;
 mod listen;
 mod live;
+pub mod module;
 mod nesting;
 mod origins;
 mod pacer;

@@ -16,8 +16,9 @@ use purlin::{
     settings::LiveSettings,
 };
 use purlin_core::{Advice, Outcome};
+use purlin_endpoint::Traffic;
 
-use crate::{access::Access, config::HttpConfig, pacer::Pacer, problem::Problem, shedding};
+use crate::{config::HttpConfig, pacer::Pacer, problem::Problem};
 
 /// The default of `http.stream_writes_per_second`.
 const STREAM_WRITES_PER_SECOND: u32 = 30_000;
@@ -103,10 +104,10 @@ impl Limits {
 
     /// Counts a request against `http.requests_per_second`. Monitoring and administration are
     /// exempt.
-    pub(crate) fn check_rate(&self, template: &str, access: Access) -> Result<(), Problem> {
+    pub(crate) fn check_rate(&self, traffic: Traffic) -> Result<(), Problem> {
         let requests = self.requests.lock();
         let Some((rate, guard)) = &*requests else { return Ok(()) };
-        if shedding::is_critical(template, access) {
+        if traffic.is_critical() {
             return Ok(());
         }
         guard.admit().map(|permit| permit.finish(Completion::Success)).map_err(|_refusal| {

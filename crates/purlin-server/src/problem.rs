@@ -5,75 +5,17 @@
 //! `retry_elsewhere`, `same_request_id_only` or `give_up`). For an invalid input it also has the
 //! `field`, its `value` and the violated `bound`.
 
-use std::collections::BTreeMap;
-
 use axum::{
     body::Body,
     http::{HeaderValue, Response, StatusCode, header},
     response::IntoResponse,
 };
+pub use purlin_api::{PROBLEM_JSON, ProblemDocument};
 use purlin_core::{Advice, Outcome};
-use serde::{Deserialize, Serialize};
-use utoipa::{
-    ToSchema,
-    openapi::{ContentBuilder, RefOr, ResponseBuilder},
-};
-
-/// The media type of a problem document (RFC 9457, section 6.1).
-pub const PROBLEM_JSON: &str = "application/problem+json";
-
-/// The body of an error response (RFC 9457).
-///
-/// Clients branch on `code`, `outcome` and `advice`; `title` and `detail` are for people and may
-/// be reworded.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct ProblemDocument {
-    /// A URI that names the kind of problem: `urn:purlin:problem:` and the `code`.
-    #[serde(rename = "type")]
-    pub kind: String,
-    /// What `code` means, in words; the same for every occurrence.
-    pub title: String,
-    /// The HTTP status, repeated for readers that see only the body.
-    pub status: u16,
-    /// What happened this time, with the values and bounds involved.
-    pub detail: String,
-    /// A stable, machine-readable error code, such as `token_required`.
-    pub code: String,
-    /// `not_done`: nothing was changed. `unknown`: the request may have taken effect.
-    #[schema(example = "not_done")]
-    pub outcome: String,
-    /// `retry`, `retry_elsewhere`, `same_request_id_only` or `give_up`.
-    #[schema(example = "give_up")]
-    pub advice: String,
-    /// With `retry_elsewhere`: the node to retry on, if a better one is known.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub advice_node: Option<String>,
-    /// The input at fault: a query parameter, header, path segment or body field.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub field: Option<String>,
-    /// The offending value, shortened to 120 characters; never a secret.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub value: Option<String>,
-    /// The violated constraint: a limit with its unit, or the allowed values.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub bound: Option<String>,
-    /// For a body of many messages: how many were published before the problem.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub published: Option<u64>,
-    /// With `version_mismatch`: the current version. Omitted if there is no value.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub version: Option<String>,
-    /// With `wrong_kind`: the kind that the name holds.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub kind_held: Option<String>,
-    /// With `wrong_kind`: the kind that the request is for.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub kind_asked: Option<String>,
-}
 
 /// An error returned by a handler. It is sent as a [`ProblemDocument`].
 #[derive(Debug, Clone)]
-pub(crate) struct Problem {
+pub struct Problem {
     status: StatusCode,
     document: Box<ProblemDocument>,
 }
@@ -94,12 +36,8 @@ const VALUE_CHARS_MAX: usize = 120;
 
 impl Problem {
     /// Creates a problem with the outcome `not_done` and the advice `give_up`.
-    pub(crate) fn new(
-        status: StatusCode,
-        code: &str,
-        title: &str,
-        detail: impl Into<String>,
-    ) -> Self {
+    #[must_use]
+    pub fn new(status: StatusCode, code: &str, title: &str, detail: impl Into<String>) -> Self {
         let document = ProblemDocument {
             kind: format!("urn:purlin:problem:{code}"),
             title: title.to_owned(),
@@ -121,14 +59,17 @@ impl Problem {
     }
 
     /// 422: an input is invalid.
-    pub(crate) fn bad_input(
-        field: &str,
-        value: &str,
-        bound: &str,
-        detail: impl Into<String>,
-    ) -> Self {
+    #[must_use]
+    pub fn bad_input(field: &str, value: &str, bound: &str, detail: impl Into<String>) -> Self {
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, "bad_input", "Invalid input", detail)
             .with_field(field, value, bound)
+    }
+
+    /// 500: a handler needs something that its endpoint does not declare.
+    pub(crate) fn misdeclared(detail: impl Into<String>) -> Self {
+        let title = "The handler does not match its endpoint";
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, "misdeclared", title, detail)
+            .with_outcome(Outcome::Unknown, &Advice::GiveUp)
     }
 
     /// 413: a body or message exceeds its limit. No part of it was used.
@@ -145,7 +86,8 @@ impl Problem {
     }
 
     /// Sets the outcome and the retry advice.
-    pub(crate) fn with_outcome(mut self, outcome: Outcome, advice: &Advice) -> Self {
+    #[must_use]
+    pub fn with_outcome(mut self, outcome: Outcome, advice: &Advice) -> Self {
         outcome.as_str().clone_into(&mut self.document.outcome);
         advice.as_str().clone_into(&mut self.document.advice);
         self.document.advice_node = match advice {
@@ -159,7 +101,8 @@ impl Problem {
     }
 
     /// Sets the invalid field, its value and the violated bound.
-    pub(crate) fn with_field(mut self, field: &str, value: &str, bound: &str) -> Self {
+    #[must_use]
+    pub fn with_field(mut self, field: &str, value: &str, bound: &str) -> Self {
         self.document.field = Some(field.to_owned());
         self.document.value = Some(value.chars().take(VALUE_CHARS_MAX).collect());
         self.document.bound = Some(bound.to_owned());
@@ -194,136 +137,6 @@ impl Problem {
     pub(crate) fn document(&self) -> &ProblemDocument {
         &self.document
     }
-}
-
-/// Defines types that list a family of routes' error responses in the API description.
-macro_rules! error_responses {
-    ($($(#[$doc:meta])* $name:ident: $statuses:expr;)*) => {$(
-        $(#[$doc])*
-        pub(crate) struct $name;
-
-        impl utoipa::IntoResponses for $name {
-            fn responses() -> BTreeMap<String, RefOr<utoipa::openapi::Response>> {
-                described(&$statuses)
-            }
-        }
-    )*};
-}
-
-error_responses! {
-    /// Requests for tokens and the audit log.
-    AccessErrors: [
-        ("404", "This node has no such token"),
-        ("409", "This node has no data dir, or cannot issue certificates"),
-        ("500", "Applied in memory, but not confirmed on disk: outcome `unknown`"),
-        ("503", "This node is draining, or cannot read its tokens or its audit log"),
-        ("507", "The limit of active tokens is reached"),
-    ];
-    /// Reads from this node.
-    ReadErrors: [
-        ("404", "Not found"),
-        ("503", "This node is temporarily unable to serve the request"),
-    ];
-    /// Reads of a replicated value.
-    StateReadErrors: [
-        ("404", "Not found"),
-        ("409", "The name holds another kind of value"),
-    ];
-    /// Writes to the records of reviews.
-    ReviewWriteErrors: [
-        ("404", "Check not found"),
-        ("408", "The body did not arrive"),
-        ("413", "The body is too large"),
-        ("500", "Sent to the members, but not on this node's disk: outcome `unknown`"),
-        ("503", "This node could not load its records"),
-    ];
-    /// Writes to replicated state.
-    WriteErrors: [
-        ("404", "Not found"),
-        ("408", "The body did not arrive"),
-        ("409", "The name holds another kind of value, or the version does not match"),
-        ("413", "The body is too large"),
-        ("500", "Applied in memory, but not confirmed on disk: outcome `unknown`"),
-        ("503", "The node is draining, or its clock cannot issue a timestamp"),
-        ("507", "The key limit is reached"),
-    ];
-    /// Reads of keys, locks and elections.
-    CoordinationReadErrors: [
-        ("404", "Not found"),
-        ("503", "There is no leader or no majority, or consensus is disabled on this node"),
-    ];
-    /// Writes to keys, leases, locks and elections.
-    CoordinationWriteErrors: [
-        ("408", "The body did not arrive"),
-        ("409", "The version does not match, or another client is the holder"),
-        ("413", "The body is too large"),
-        ("502", "The Raft group failed to process the request"),
-        ("503", "There is no leader, majority or disk space, or consensus is disabled"),
-        ("504", "The request timed out and may have taken effect: outcome `unknown`"),
-        ("507", "A quota of the group is exceeded"),
-    ];
-    /// Changes to presences.
-    PresenceWriteErrors: [
-        ("408", "The body did not arrive"),
-        ("413", "The body is too large"),
-        ("503", "This node is temporarily unable to write"),
-        ("507", "The presence limit of the node or key is reached"),
-    ];
-    /// Starts and stops of programs.
-    ProgramErrors: [
-        ("404", "Program not found"),
-        ("408", "The body did not arrive"),
-        ("409", "The name is in use with other settings, or no node runs programs"),
-        ("413", "The body is too large"),
-        ("503", "No node can handle the request now"),
-        ("504", "The chosen node did not respond: outcome `unknown`"),
-        ("507", "The program limit is reached"),
-    ];
-    /// Releases and moves of children.
-    ChildErrors: [
-        ("404", "Supervisor or child not found"),
-        ("409", "The child's state does not allow the operation"),
-        ("503", "No node can start the child, or its move is unconfirmed"),
-    ];
-    /// Changes to jobs, queues and workflows.
-    JobWriteErrors: [
-        ("404", "Not found"),
-        ("408", "The body did not arrive"),
-        ("409", "The state of the job or queue does not allow the operation"),
-        ("413", "The body is too large"),
-        ("503", "The job store is unavailable"),
-        ("504", "The request may have taken effect: outcome `unknown`"),
-        ("507", "The job store or the workflow's inbox is full"),
-    ];
-    /// Management of Raft groups.
-    GroupErrors: [
-        ("404", "This node is not a member of the group"),
-        ("408", "The body did not arrive"),
-        ("409", "The group refuses the operation, or Raft is disabled on this node"),
-        ("413", "The body is too large"),
-        ("503", "The leader is unreachable or has no majority"),
-        ("504", "The outcome is unknown"),
-    ];
-}
-
-/// Builds the responses for `statuses` and for the errors that every route can return.
-fn described(statuses: &[(&str, &str)]) -> BTreeMap<String, RefOr<utoipa::openapi::Response>> {
-    let schema = utoipa::openapi::Ref::from_schema_name("ProblemDocument");
-    let content = ContentBuilder::new().schema(Some(schema)).build();
-    let response = |what: &str| {
-        ResponseBuilder::new().description(what).content(PROBLEM_JSON, content.clone()).build()
-    };
-    let common = [
-        ("401", "The token is missing or wrong"),
-        ("403", "The token lacks the role or a grant, or a request without a token is foreign"),
-        ("422", "Invalid input"),
-        ("429", "The token exceeds its rate limit"),
-    ];
-    common
-        .iter()
-        .chain(statuses)
-        .map(|&(status, what)| (status.to_owned(), response(what).into()))
-        .collect()
 }
 
 impl IntoResponse for Problem {

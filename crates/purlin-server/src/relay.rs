@@ -15,9 +15,8 @@ use std::{io, sync::Arc, time::Duration};
 
 use axum::{
     body::Body,
-    extract::{Request, State},
+    extract::Request,
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header},
-    middleware::Next,
     response::{IntoResponse as _, Response},
 };
 use bytes::Bytes;
@@ -34,6 +33,7 @@ use crate::{
     app::App,
     input::{decode_path, read_body},
     problem::{PROBLEM_JSON, Problem, ProblemDocument, ProblemSummary},
+    routes::Route,
     sse,
 };
 
@@ -106,14 +106,10 @@ struct Piece {
 }
 
 /// Sends an admitted request to the member that it names, or else runs its handler here.
-pub(crate) async fn forward(
-    State(app): State<Arc<App>>,
-    mut request: Request,
-    next: Next,
-) -> Response {
+pub(crate) async fn forward(route: &Route, mut request: Request) -> Response {
     let identity = request.extensions().get::<Identity>();
     let Some((identity, (member, uri))) = identity.zip(split_member(request.uri())) else {
-        return next.run(request).await;
+        return route.call(request).await;
     };
     let sender = identity.as_sender();
     let member = match member_name(&member) {
@@ -121,10 +117,10 @@ pub(crate) async fn forward(
         Err(problem) => return problem.into_response(),
     };
     *request.uri_mut() = uri;
-    if member == app.host.id().name {
-        return next.run(request).await;
+    if member == route.app.host.id().name {
+        return route.call(request).await;
     }
-    Box::pin(relay(app, member, sender, request)).await.into_response()
+    Box::pin(relay(Arc::clone(&route.app), member, sender, request)).await.into_response()
 }
 
 /// Returns the value of [`PARAMETER`], and the URI without it.

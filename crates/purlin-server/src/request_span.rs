@@ -1,22 +1,25 @@
 //! The span of an HTTP request. It is the parent of the calls and Raft commands that the handler makes.
 
-use axum::{extract::Request, middleware::Next, response::Response};
+use axum::{extract::Request, response::Response};
+use purlin_endpoint::Declaration;
 use purlin_net::rpc::tracer;
 use purlin_process::{current_trace, with_trace};
 use tracing::{Instrument as _, Span, field::Empty};
 
-use crate::app::App;
+use crate::{relay, routes::Route};
 
 /// Counts an admitted request and runs its handler, in a span if the request is sampled. The span ends
 /// with the response head.
-pub(crate) async fn run(app: &App, template: &str, request: Request, next: Next) -> Response {
-    app.history.count_request();
-    let Some(span) = open(template, &request) else { return next.run(request).await };
-    Box::pin(run_in_span(span, request, next)).await
+pub(crate) async fn run(route: &Route, request: Request) -> Response {
+    route.app.history.count_request();
+    let Some(span) = open(route.endpoint, &request) else {
+        return relay::forward(route, request).await;
+    };
+    Box::pin(run_in_span(span, route, request)).await
 }
 
-async fn run_in_span(span: Span, request: Request, next: Next) -> Response {
-    let handling = next.run(request).instrument(span.clone());
+async fn run_in_span(span: Span, route: &Route, request: Request) -> Response {
+    let handling = relay::forward(route, request).instrument(span.clone());
     let response = match tracer::context(&span) {
         Some(trace) => with_trace(trace, handling).await,
         None => handling.await,
@@ -29,8 +32,9 @@ async fn run_in_span(span: Span, request: Request, next: Next) -> Response {
 }
 
 /// The span names the route's template, because a path contains keys and other user data.
-fn open(template: &str, request: &Request) -> Option<Span> {
-    let sampled = tracer::sample(current_trace().as_ref(), &|| may_start_trace(template))?;
+fn open(endpoint: &Declaration, request: &Request) -> Option<Span> {
+    let template = endpoint.path;
+    let sampled = tracer::sample(current_trace().as_ref(), &|| endpoint.traffic.starts_traces())?;
     let span = tracing::debug_span!(
         target: "purlin::span",
         "http_request",
@@ -43,11 +47,4 @@ fn open(template: &str, request: &Request) -> Option<Span> {
         traceparent = sampled.parent.map(|parent| parent.to_string()),
     );
     (!span.is_disabled()).then_some(span)
-}
-
-/// Probes, scrapes and the console's files would use up the sample.
-fn may_start_trace(template: &str) -> bool {
-    template.starts_with("/v1/")
-        && !template.starts_with("/v1/health/")
-        && template != "/v1/activity"
 }

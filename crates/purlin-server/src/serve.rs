@@ -11,6 +11,7 @@ use crate::{
     api::{Api, ApiBuilder},
     config::HttpConfig,
     listen::{self, Port, Shutdown, tls},
+    module::Module,
 };
 
 /// Why HTTP cannot be served. Nothing was started.
@@ -121,7 +122,17 @@ impl Bound {
         self
     }
 
+    /// Also serves the endpoints of `module`.
+    #[must_use]
+    pub fn module(mut self, module: Module) -> Self {
+        self.api = self.api.module(module);
+        self
+    }
+
     /// Serves `node` until [`Server::shutdown`], which does not stop the node.
+    ///
+    /// # Panics
+    /// If an endpoint of a module has the path, the operation id or a schema name of another.
     #[must_use]
     pub fn serve(self, node: Node) -> Server {
         let (shutdown, tasks) = (Shutdown::default(), TaskTracker::new());

@@ -10,30 +10,14 @@ use axum::{
 };
 use purlin::guard::{Completion, Guard, Guards, Permit, Policy, Priority, Refusal, Shedding};
 use purlin_core::{Advice, Outcome};
+use purlin_endpoint::Traffic;
 
-use crate::{access::Access, problem::Problem};
+use crate::problem::Problem;
 
 /// The latency above which the concurrency limit falls (not measured).
 const LATENCY_TARGET: Duration = Duration::from_secs(1);
 /// Fewer concurrent requests are never shed, however slow the node is.
 const LIMIT_MIN: u32 = 256;
-
-/// The routes that show the node's health. They are shed last, like administration.
-const MONITORING: [&str; 10] = [
-    "/v1/health/live",
-    "/v1/health/ready",
-    "/metrics",
-    "/v1/node",
-    "/v1/members",
-    "/v1/alarms",
-    "/v1/activity",
-    "/v1/detectors",
-    "/v1/guards",
-    "/v1/settings",
-];
-
-/// The routes that need the token but carry application traffic. They are shed like other writes.
-pub(crate) const JOB_TRAFFIC: [&str; 2] = ["/v1/jobs", "/v1/workflows/{id}/signals/{name}"];
 
 /// Returns the guard of the HTTP API. A service can register its own under this name first.
 pub(crate) fn http_guard(guards: &Guards, connections_max: usize) -> Guard {
@@ -47,12 +31,11 @@ pub(crate) fn http_guard(guards: &Guards, connections_max: usize) -> Guard {
 /// with the response head, so an event stream holds none.
 pub(crate) async fn run<F: Future<Output = Response>>(
     guard: &Guard,
-    template: &str,
-    access: Access,
+    traffic: Traffic,
     request: Request,
     handler: impl FnOnce(Request) -> F,
 ) -> Response {
-    let permit = match admit(guard, template, access, &request) {
+    let permit = match admit(guard, traffic, &request) {
         Ok(permit) => permit,
         Err(refusal) => return overloaded(&refusal).into_response(),
     };
@@ -66,13 +49,8 @@ pub(crate) async fn run<F: Future<Output = Response>>(
 
 /// Returns no permit for a request whose duration does not measure load: administration,
 /// monitoring, long polls and streamed uploads.
-fn admit(
-    guard: &Guard,
-    template: &str,
-    access: Access,
-    request: &Request,
-) -> Result<Option<Permit>, Refusal> {
-    if is_critical(template, access) {
+fn admit(guard: &Guard, traffic: Traffic, request: &Request) -> Result<Option<Permit>, Refusal> {
+    if traffic.is_critical() {
         return guard.priority(Priority::Critical).check_limits().map(|()| None);
     }
     let mut params = request.uri().query().unwrap_or_default().split('&');
@@ -84,14 +62,6 @@ fn admit(
     guard.admit().map(Some)
 }
 
-/// Whether the route is refused last, and is exempt from the request rate.
-pub(crate) fn is_critical(template: &str, access: Access) -> bool {
-    // A shed renewal would cost the client its lease.
-    (matches!(access, Access::Admin) && !JOB_TRAFFIC.contains(&template))
-        || MONITORING.contains(&template)
-        || template.ends_with("/renew")
-}
-
 fn overloaded(refusal: &Refusal) -> Problem {
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", "Overloaded", refusal.to_string())
         .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None))
@@ -100,6 +70,8 @@ fn overloaded(refusal: &Refusal) -> Problem {
 #[cfg(test)]
 mod tests {
     use axum::body::Body;
+    use purlin_api::{cluster, jobs, kv, locks, operate};
+    use purlin_endpoint::Endpoint as _;
     use purlin_process::Processes;
 
     use super::*;
@@ -118,27 +90,25 @@ mod tests {
         (0..100).for_each(|_| guard.admit().unwrap().finish(Completion::Late));
         let running: Vec<_> = std::iter::from_fn(|| guard.admit().ok()).collect();
         assert_eq!(running.len(), 513);
-        for (path, access, status) in [
-            ("/v1/kv", Access::Read, 503),
-            ("/v1/health/live", Access::Open, 200),
-            ("/metrics", Access::Read, 200),
-            ("/v1/locks/a/renew", Access::Write, 200),
-            ("/v1/drain", Access::Admin, 200),
-            ("/v1/jobs", Access::Admin, 503),
-            ("/v1/jobs/cancel", Access::Admin, 200),
+        for (endpoint, status) in [
+            (kv::List::DECLARATION, 503),
+            (operate::CheckLive::DECLARATION, 200),
+            (operate::GetMetrics::DECLARATION, 200),
+            (locks::Renew::DECLARATION, 200),
+            (cluster::Drain::DECLARATION, 200),
+            (jobs::Enqueue::DECLARATION, 503),
+            (jobs::Cancel::DECLARATION, 200),
         ] {
-            let response = run(&guard, path, access, request(path), async |_| Response::default());
-            assert_eq!(response.await.status(), status, "{path}");
+            let response =
+                run(&guard, endpoint.traffic, request("/"), async |_| Response::default());
+            assert_eq!(response.await.status(), status, "{}", endpoint.path);
         }
     }
 
     #[test]
     fn a_long_poll_holds_no_permit() {
-        let holds_permit = |uri| {
-            admit(&default_guard(), "/v1/locks/{name}", Access::Write, &request(uri))
-                .unwrap()
-                .is_some()
-        };
+        let holds_permit =
+            |uri| admit(&default_guard(), Traffic::Application, &request(uri)).unwrap().is_some();
         assert!(!holds_permit("/v1/locks/a?ttl_ms=1000&wait_ms=5000"));
         assert!(holds_permit("/v1/locks/a?wait_ms=0"));
     }

@@ -123,16 +123,6 @@ impl Frames {
     }
 }
 
-impl End {
-    pub(crate) fn new(reason: &str, detail: impl Into<String>) -> Self {
-        Self { reason: reason.to_owned(), detail: detail.into() }
-    }
-
-    pub(crate) fn finished() -> Self {
-        Self::new("finished", "nothing more to send")
-    }
-}
-
 /// Whether a [`Source`] continues or has ended.
 #[derive(Debug)]
 pub(crate) enum Next {

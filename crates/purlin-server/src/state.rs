@@ -1,8 +1,10 @@
 //! Pagination, JSON conversion and errors for replicated state, used by handlers and the console's
 //! stream.
 
+use axum::http::StatusCode;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+pub(crate) use purlin_api::text_or_base64;
 use purlin_core::{Advice, Outcome, WallTime};
 use purlin_replica::{
     Interest, KEY_BYTES_MAX, NamedState, PATH_KEYS_MAX, ReplicaSet, StampedValue, StateError,
@@ -19,7 +21,6 @@ use crate::{
         ReplicaSetReport,
     },
 };
-use axum::http::StatusCode;
 
 /// The maximum and the default number of rows per page.
 pub(crate) const PAGE_MAX: u32 = 10_000;
@@ -30,15 +31,6 @@ const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// The prefix of a cursor whose key is encoded in base64.
 const BASE64: &str = "base64:";
-
-/// Returns `bytes` as text if they are UTF-8, otherwise as base64. Exactly one of the pair is
-/// `Some`.
-pub(crate) fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => (Some(text.to_owned()), None),
-        Err(_) => (None, Some(STANDARD.encode(bytes))),
-    }
-}
 
 /// The cursor and row limit of a requested page.
 #[derive(Debug)]

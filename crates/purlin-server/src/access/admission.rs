@@ -6,20 +6,22 @@ use axum::{
     body::Body,
     extract::Request,
     http::{HeaderValue, StatusCode, Uri, header, request::Parts},
-    middleware::Next,
     response::{IntoResponse as _, Response},
 };
 use purlin::guard::Completion;
 use purlin_access::token;
 use purlin_core::{Advice, Outcome};
+use purlin_endpoint::Traffic;
 
 use super::{Access, Caller, Identity, ending, query_pairs, refused, rules};
 use crate::{
-    app::{App, RouteState},
+    app::App,
     input::read_body,
     listen::{Eviction, PeerAddr},
     problem::Problem,
-    request_span, shedding,
+    request_span,
+    routes::Route,
+    shedding,
 };
 
 /// The query parameters in which clients send tokens to other services.
@@ -31,36 +33,29 @@ const TOKEN_PARAMETERS: [&str; 7] =
 const ABORTABLE_AFTER: Duration = Duration::from_secs(2);
 
 /// Runs the handler of `route` if the sender may use it.
-pub(crate) async fn serve(
-    route: &RouteState,
-    request: Request,
-    next: Next,
-) -> Result<Response, Problem> {
-    let &RouteState { ref app, template, access } = route;
+pub(crate) async fn serve(route: &Route, request: Request) -> Result<Response, Problem> {
+    let &Route { ref app, endpoint, .. } = route;
+    let (access, traffic) = (Access::from(endpoint.access), endpoint.traffic);
     let run = |request| {
-        shedding::run(&app.http_guard, template, access, request, |it| {
-            request_span::run(app, template, it, next)
-        })
+        shedding::run(&app.http_guard, traffic, request, |it| request_span::run(route, it))
     };
     let (mut head, body) = request.into_parts();
-    if !template.starts_with("/v1/health/") {
+    if traffic != Traffic::Probe {
         refuse_token_in_query(&head.uri)?;
     }
     if access == Access::Open {
         return Ok(run(Request::from_parts(head, body)).await);
     }
     let identity = identify(app, access, &mut head).await?;
-    let act = app.audit.act_of_route((template, access), &identity, &head);
+    let act = app.audit.act_of_route(endpoint, &identity, &head);
     let permissions = identity.permissions();
-    if let Err(problem) = rules::authorize(permissions, (template, access), &head.method, &head.uri)
-    {
+    if let Err(problem) = rules::authorize(permissions, endpoint, &head.uri) {
         app.audit.record_refusal(act, &problem).await;
         return Err(problem);
     }
-    // Only the inner requests of this route count towards the rates.
-    if template != "/v1/streams" {
+    if traffic != Traffic::Multiplexed {
         check_token_rate(&identity)?;
-        app.limits.check_rate(template, access)?;
+        app.limits.check_rate(traffic)?;
     }
     let (body, upload) = ending::guard_upload(app, &identity, body);
     let upload_refusal = || upload.as_ref()?.take();

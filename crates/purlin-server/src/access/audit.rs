@@ -8,6 +8,7 @@ mod budgets;
 mod files;
 
 use std::{
+    collections::BTreeMap,
     path::PathBuf,
     sync::{
         Arc,
@@ -28,18 +29,19 @@ use purlin_access::{
     audit::{Act, Head, Outcome},
 };
 use purlin_core::Clock;
+use purlin_endpoint::{Audit, Declaration};
 use tokio::{
     sync::{Semaphore, watch},
     time::Instant,
 };
 
 use self::budgets::{Budget, Budgets};
-use super::{Access, Authenticator, Identity, Token, admin::AdminToken, secrets};
+use super::{Authenticator, Identity, Token, admin::AdminToken, secrets};
 use crate::{
+    bodies::build,
     listen::PeerAddr,
     problem::{Problem, ProblemSummary},
     shapes::AuditLogPage,
-    shedding::JOB_TRAFFIC,
 };
 
 /// How long a request waits for an entry to reach the disk. The write then continues without it.
@@ -50,10 +52,6 @@ const QUEUED_MAX: usize = 1_024;
 /// The longest text in an entry of a caller with [`Budgets`].
 const LIMITED_TEXT_BYTES_MAX: usize = 256;
 
-/// An experiment calls this route four times a second to renew its faults.
-const CHAOS_RELAY: &str = "/v1/chaos/relay";
-const CHAOS_RELAY_EVERY: Duration = Duration::from_secs(10);
-
 /// A response extension: one line that the audit entry of this request includes. No secrets.
 #[derive(Debug, Clone)]
 pub(crate) struct AuditDetail(pub(crate) String);
@@ -63,8 +61,8 @@ pub(crate) struct AuditDetail(pub(crate) String);
 pub(crate) struct AuditLog {
     writer: Arc<Writer>,
     budgets: Mutex<Budgets>,
-    /// The caller and time of the last recorded request to [`CHAOS_RELAY`].
-    last_relay: Mutex<Option<(String, Instant)>>,
+    /// The caller and time of the last recorded request, for each endpoint with [`Audit::OncePer`].
+    last_recorded: Mutex<BTreeMap<&'static str, (String, Instant)>>,
 }
 
 #[derive(Debug)]
@@ -109,28 +107,30 @@ impl AuditLog {
             turn: tokio::sync::Mutex::default(),
             lost: AtomicU64::new(0),
         };
-        Self { writer: Arc::new(writer), budgets: Mutex::default(), last_relay: Mutex::default() }
+        Self {
+            writer: Arc::new(writer),
+            budgets: Mutex::default(),
+            last_recorded: Mutex::default(),
+        }
     }
 
     /// Describes a request, or returns `None` if its route is not recorded.
     pub(super) fn act_of_route(
         &self,
-        (template, access): (&str, Access),
+        endpoint: &Declaration,
         identity: &Identity,
         head: &Parts,
     ) -> Option<Act> {
-        // Applications enqueue at rates that would rotate every other entry out within seconds.
-        if access != Access::Admin || JOB_TRAFFIC.contains(&template) || template == "/v1/audit" {
+        if endpoint.audit == Audit::Never {
             return None;
         }
         let who = identity.who();
-        if template == CHAOS_RELAY {
-            let mut last = self.last_relay.lock();
-            if last.as_ref().is_some_and(|(by, at)| *by == who && at.elapsed() < CHAOS_RELAY_EVERY)
-            {
+        if let Audit::OncePer(period) = endpoint.audit {
+            let mut last = self.last_recorded.lock();
+            if last.get(endpoint.id).is_some_and(|(by, at)| *by == who && at.elapsed() < period) {
                 return None;
             }
-            *last = Some((who.clone(), Instant::now()));
+            last.insert(endpoint.id, (who.clone(), Instant::now()));
         }
         Some(self.act(who, head))
     }
@@ -265,7 +265,7 @@ impl AuditLog {
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "audit_unreadable", title, detail)
         })?;
         let next = next.map(|number| number.to_string());
-        Ok(AuditLogPage { node: self.writer.node.clone(), lines, next })
+        Ok(build!(AuditLogPage { node: self.writer.node.clone(), lines, next }))
     }
 }
 

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use axum::{Extension, Json, extract::State, http::Uri};
+use axum::{Extension, Json, extract::State};
 use purlin_access::{
     Digest, GRANTS_MAX, Grant, Permissions, Role,
     token::{self, Purpose, Record},
 };
+use purlin_api::access as api;
 use purlin_core::WallTime;
 use ring::rand::SystemRandom;
 
@@ -14,10 +15,12 @@ use super::raft::node_name;
 use crate::{
     access::{AuditDetail, Identity, StoredToken, TokenState},
     app::App,
+    bodies::build,
     input::{Params, Path},
     join::issuer::{cannot_issue, join_text},
     json::JsonObject,
-    problem::{AccessErrors, Problem},
+    problem::Problem,
+    routes::Routes,
     shapes::{AuditLogPage, TokenCreated, TokenReport, TokenRequest, TokenRevoked, TokensReport},
     state::absent,
 };
@@ -33,35 +36,25 @@ const JOIN: &str = "join";
 
 type Audited<T> = (Extension<AuditDetail>, Json<T>);
 
-/// Lists the issued tokens, including ended ones, without their secrets.
-#[utoipa::path(
-    get, path = "/v1/tokens", tag = "access", operation_id = "tokens_list", security(("token" = [])),
-    responses((status = 200, body = TokensReport), AccessErrors),
-)]
-pub(super) async fn list(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-) -> Result<Json<TokensReport>, Problem> {
-    Params::read(&uri, &[])?;
-    let tokens = app.authenticator.tokens.list()?.into_iter().map(report).collect();
-    Ok(Json(TokensReport { tokens }))
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::ListTokens, _>(list)
+        .serve::<api::CreateToken, _>(create)
+        .serve::<api::RevokeToken, _>(revoke)
+        .serve::<api::ReadAuditLog, _>(audit)
 }
 
-/// Creates a token that every node accepts, or a join token that this node accepts once.
-///
-/// The token is on this node's disk before the response. It needs no majority.
-#[utoipa::path(
-    post, path = "/v1/tokens", tag = "access", operation_id = "tokens_create", security(("token" = [])),
-    request_body = TokenRequest,
-    responses((status = 200, body = TokenCreated), AccessErrors),
-)]
-pub(super) async fn create(
+async fn list(State(app): State<Arc<App>>) -> Result<Json<TokensReport>, Problem> {
+    let tokens = app.authenticator.tokens.list()?.into_iter().map(report).collect();
+    Ok(Json(build!(TokensReport { tokens })))
+}
+
+async fn create(
     State(app): State<Arc<App>>,
     Extension(identity): Extension<Identity>,
-    uri: Uri,
+
     body: JsonObject,
 ) -> Result<Audited<TokenCreated>, Problem> {
-    Params::read(&uri, &[])?;
     let request: TokenRequest = body.read("an object with name and role")?;
     let id = token::new_id(random());
     let (secret, purpose, lifetime_ms) = match request.role.trim().eq_ignore_ascii_case(JOIN) {
@@ -74,21 +67,13 @@ pub(super) async fn create(
         Record { name: request.name, created_at, created_by: identity.who(), expires_at, purpose };
     let unconfirmed = app.authenticator.tokens.create(&id, &record).await?;
     let token = report(StoredToken { id, record: Some(record), state: TokenState::Active });
-    Ok((audit_detail(&token), Json(TokenCreated { secret, token, unconfirmed })))
+    Ok((audit_detail(&token), Json(build!(TokenCreated { secret, token, unconfirmed }))))
 }
 
-/// Revokes a token and ends its open streams, on every node. Safe to repeat.
-#[utoipa::path(
-    delete, path = "/v1/tokens/{id}", tag = "access", operation_id = "tokens_revoke", security(("token" = [])),
-    params(("id" = String, Path, description = "The token's id")),
-    responses((status = 200, body = TokenRevoked), AccessErrors),
-)]
-pub(super) async fn revoke(
+async fn revoke(
     State(app): State<Arc<App>>,
     Path(id): Path<String>,
-    uri: Uri,
 ) -> Result<Audited<TokenRevoked>, Problem> {
-    Params::read(&uri, &[])?;
     let tokens = &app.authenticator.tokens;
     // Any other text may be a secret.
     let shown = if token::is_id(&id) { id.as_str() } else { "..." };
@@ -96,20 +81,11 @@ pub(super) async fn revoke(
     find()?;
     let unconfirmed = tokens.revoke(&id).await?;
     let token = report(find()?);
-    Ok((audit_detail(&token), Json(TokenRevoked { token, unconfirmed })))
+    Ok((audit_detail(&token), Json(build!(TokenRevoked { token, unconfirmed }))))
 }
 
-/// Reads this node's audit log, from its newest page to its oldest.
-#[utoipa::path(
-    get, path = "/v1/audit", tag = "access", operation_id = "audit_list", security(("token" = [])),
-    params(("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page")),
-    responses((status = 200, body = AuditLogPage), AccessErrors),
-)]
-pub(super) async fn audit(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-) -> Result<Json<AuditLogPage>, Problem> {
-    let cursor = Params::read(&uri, &["after"])?.number("after", &(0..=u64::MAX))?;
+async fn audit(State(app): State<Arc<App>>, params: Params) -> Result<Json<AuditLogPage>, Problem> {
+    let cursor = params.number("after", &(0..=u64::MAX))?;
     app.audit.page(cursor).await.map(Json)
 }
 
@@ -177,24 +153,25 @@ fn random<const N: usize>() -> [u8; N] {
 }
 
 fn report(StoredToken { id, record, state }: StoredToken) -> TokenReport {
-    let report = TokenReport { id, state: state.as_str().to_owned(), ..TokenReport::default() };
+    let report =
+        build!(TokenReport { id, state: state.as_str().to_owned(), ..TokenReport::default() });
     let Some(Record { name, created_at, created_by, expires_at, purpose }) = record else {
         return report;
     };
     let (created_at_ms, expires_at_ms) =
         (created_at.as_millis(), expires_at.map(WallTime::as_millis));
-    let report = TokenReport { name, created_at_ms, created_by, expires_at_ms, ..report };
+    let report = build!(TokenReport { name, created_at_ms, created_by, expires_at_ms, ..report });
     match purpose {
         Purpose::Join { issuer } => {
-            TokenReport { role: JOIN.to_owned(), issuer: Some(issuer), ..report }
+            build!(TokenReport { role: JOIN.to_owned(), issuer: Some(issuer), ..report })
         }
-        Purpose::Bearer { permissions, rate_max, body_bytes_max, .. } => TokenReport {
+        Purpose::Bearer { permissions, rate_max, body_bytes_max, .. } => build!(TokenReport {
             role: permissions.role.as_str().to_owned(),
             grants: permissions.grants.iter().map(ToString::to_string).collect(),
             rate_max,
             body_bytes_max,
             ..report
-        },
+        }),
     }
 }
 

@@ -6,23 +6,23 @@ use axum::{
     Json,
     body::Body,
     extract::State,
-    http::{HeaderMap, HeaderValue, StatusCode, Uri, header},
+    http::{HeaderMap, HeaderValue, StatusCode, header},
     response::Response,
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD as STANDARD};
 use purlin::cache::{
     CacheConfig, CacheError, CacheStats, Kind, RawCache, cache::Ttl, config::VALUE_BYTES_LIMIT,
 };
+use purlin_api::caches as api;
 use purlin_core::Outcome;
 
 use crate::{
     app::App,
-    input::{Params, decode_path, read_body, refuse_encoded},
-    problem::{Problem, ProblemDocument},
-    shapes::{Binary, CacheAnswer, CacheReport, CacheWritten, CachesReport, NodeCachesReport},
+    input::{Params, read_body, refuse_encoded},
+    problem::Problem,
+    routes::Routes,
+    shapes::{CacheAnswer, CacheReport, CacheWritten, CachesReport, NodeCachesReport},
 };
-
-const PREFIX: &str = "/v1/caches/";
 
 /// The longest time to live: a year.
 const TTL_MS_MAX: u64 = 366 * 24 * 3_600_000;
@@ -30,21 +30,18 @@ const TTL_MS_MAX: u64 = 366 * 24 * 3_600_000;
 /// The timeout for members to report their caches.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Lists this node's caches, including those in which it only stores entries for other nodes.
-#[utoipa::path(
-    get, path = "/v1/caches", tag = "caches", operation_id = "caches_list", security((), ("token" = [])),
-    params(("everywhere" = Option<bool>, Query, description = "`true`: also query every member, with a timeout of 2 s")),
-    responses(
-        (status = 200, body = CachesReport),
-        (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
-    ),
-)]
-pub(super) async fn list(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-) -> Result<Json<CachesReport>, Problem> {
-    let params = Params::read(&uri, &["everywhere"])?;
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::List, _>(list)
+        .serve::<api::GetStats, _>(stats)
+        .serve::<api::Get, _>(get)
+        .serve::<api::Put, _>(put)
+        .serve::<api::Change, _>(change)
+        .serve::<api::Remove, _>(remove)
+        .serve::<api::Clear, _>(clear)
+}
+
+async fn list(State(app): State<Arc<App>>, params: Params) -> Result<Json<CachesReport>, Problem> {
     let all = app.host.caches();
     let reports = |stats: Vec<CacheStats>| stats.into_iter().map(CacheReport::from).collect();
     let mut nodes = Vec::new();
@@ -60,48 +57,14 @@ pub(super) async fn list(
     Ok(Json(CachesReport { caches: reports(all.stats()), nodes }))
 }
 
-/// Returns the statistics of a cache on this node.
-#[utoipa::path(
-    get, path = "/v1/caches/{cache}", tag = "caches", security((), ("token" = [])),
-    params(("cache" = String, Path, description = "The name")),
-    responses(
-        (status = 200, body = CacheReport),
-        (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The cache is not open on this node", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
-    ),
-)]
-pub(super) async fn stats(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-) -> Result<Json<CacheReport>, Problem> {
-    Params::read(&uri, &[])?;
-    let raw = uri.path().strip_prefix(PREFIX).expect("the router matched the prefix");
-    let name = decode_path("cache", raw)?;
+async fn stats(State(app): State<Arc<App>>, params: Params) -> Result<Json<CacheReport>, Problem> {
+    let name = params.path("cache")?;
     let cache = app.host.caches().get(&name).ok_or_else(|| absent("cache", &name))?;
     Ok(Json(cache.stats().into()))
 }
 
-/// Returns the raw value of a key. `Purlin-Expires-In-Ms` gives its remaining time to live.
-///
-/// If the cache is not open on this node, the key is looked up on the other nodes.
-#[utoipa::path(
-    get, path = "/v1/caches/{cache}/{key}", tag = "caches", operation_id = "caches_get", security((), ("token" = [])),
-    params(
-        ("cache" = String, Path, description = "The name"),
-        ("key" = String, Path, description = "Slashes may be literal or %2F"),
-    ),
-    responses(
-        (status = 200, description = "The value", content_type = "application/octet-stream", body = Binary),
-        (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "No replica responded", body = ProblemDocument, content_type = "application/problem+json"),
-    ),
-)]
-pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Response, Problem> {
-    Params::read(&uri, &[])?;
-    let (name, key) = name_and_key(&uri)?;
+async fn get(State(app): State<Arc<App>>, params: Params) -> Result<Response, Problem> {
+    let (name, key) = name_and_key(&params)?;
     let cache = app.host.caches().look_up(&name).map_err(|error| refused(&error))?;
     let value = cache.get(&key).await.map_err(|error| refused(&error))?;
     let value = value.ok_or_else(|| absent("key", &key))?;
@@ -116,38 +79,13 @@ pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Respons
     Ok(response)
 }
 
-/// Stores the body as the value of a key. If needed, opens the cache with the default bounds.
-#[utoipa::path(
-    put, path = "/v1/caches/{cache}/{key}", tag = "caches", operation_id = "caches_put", security((), ("token" = [])),
-    params(
-        ("cache" = String, Path, description = "1 to 64 letters, digits, '.', '_' or '-'"),
-        ("key" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
-        ("ttl_ms" = Option<u64>, Query, description = "Time to live in milliseconds, from 1 ms to a year; default: the cache's setting"),
-        ("if_absent" = Option<bool>, Query, description = "`true`: only if there is no value"),
-        ("if_present" = Option<bool>, Query, description = "`true`: only if there is a value"),
-        ("kind" = Option<String>, Query, description = "The kind of cache to open, if it is not open yet: `partitioned` (default), `replicated`, `near` or `local`"),
-    ),
-    request_body(content = Binary, description = "At most 1 MiB", content_type = "application/octet-stream"),
-    responses(
-        (status = 200, body = CacheWritten),
-        (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "A request without a token has a foreign Host or Origin", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 408, description = "The body did not arrive", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 413, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 415, description = "The content encoding is not supported", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The write did not reach all replicas; with outcome `unknown` it may have reached some", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 507, description = "The cache limit is reached", body = ProblemDocument, content_type = "application/problem+json"),
-    ),
-)]
-pub(super) async fn put(
+async fn put(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<CacheWritten>, Problem> {
-    let params = Params::read(&uri, &["ttl_ms", "if_absent", "if_present", "kind"])?;
-    let (name, key) = name_and_key(&uri)?;
+    let (name, key) = name_and_key(&params)?;
     let ttl = ttl(&params)?;
     let if_absent = params.flag("if_absent")?.unwrap_or(false);
     let if_present = params.flag("if_present")?.unwrap_or(false);
@@ -170,33 +108,8 @@ pub(super) async fn put(
     Ok(Json(CacheWritten { written: written.map_err(|error| refused(&error))? }))
 }
 
-/// Increments a value, removes and returns it, or resets its time to live, on the node that stores
-/// it. A request applies once, but a retry after an unknown outcome may apply it again.
-#[utoipa::path(
-    post, path = "/v1/caches/{cache}/{key}", tag = "caches", security((), ("token" = [])),
-    params(
-        ("cache" = String, Path, description = "1 to 64 letters, digits, '.', '_' or '-'; opened with the default limits if necessary"),
-        ("key" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
-        ("op" = String, Query, description = "`increment`: adds `by` to a decimal value, where a missing key counts as 0; `take`: removes and returns the value; `touch`: restarts the time to live"),
-        ("by" = Option<i64>, Query, description = "For `increment`; default 1"),
-        ("ttl_ms" = Option<u64>, Query, description = "Time to live in milliseconds for `touch` or a newly created number, from 1 ms to a year; default: the cache's setting"),
-    ),
-    responses(
-        (status = 200, body = CacheAnswer),
-        (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "A request without a token has a foreign Host or Origin", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 409, description = "The value is not a number, or the sum exceeds 64 bits", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The write did not reach all replicas; with outcome `unknown` it may have reached some", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 507, description = "The cache limit is reached", body = ProblemDocument, content_type = "application/problem+json"),
-    ),
-)]
-pub(super) async fn change(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-) -> Result<Json<CacheAnswer>, Problem> {
-    let params = Params::read(&uri, &["op", "by", "ttl_ms"])?;
-    let (name, key) = name_and_key(&uri)?;
+async fn change(State(app): State<Arc<App>>, params: Params) -> Result<Json<CacheAnswer>, Problem> {
+    let (name, key) = name_and_key(&params)?;
     let ttl = ttl(&params)?;
     let by = params.number("by", &(i64::MIN..=i64::MAX))?.unwrap_or(1);
     let op = op(params.get("op").unwrap_or_default())?;
@@ -263,61 +176,25 @@ fn open(app: &App, name: &str, wanted: Option<Kind>) -> Result<RawCache, Problem
     }
 }
 
-/// Removes a key. Succeeds even if the key is absent.
-#[utoipa::path(
-    delete, path = "/v1/caches/{cache}/{key}", tag = "caches", operation_id = "caches_remove", security((), ("token" = [])),
-    params(
-        ("cache" = String, Path, description = "The name"),
-        ("key" = String, Path, description = "Slashes may be literal or %2F"),
-    ),
-    responses(
-        (status = 200, body = CacheWritten),
-        (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "A request without a token has a foreign Host or Origin", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "The write did not reach all replicas; with outcome `unknown` it may have reached some", body = ProblemDocument, content_type = "application/problem+json"),
-    ),
-)]
-pub(super) async fn remove(
+async fn remove(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
 ) -> Result<Json<CacheWritten>, Problem> {
-    Params::read(&uri, &[])?;
-    let (name, key) = name_and_key(&uri)?;
+    let (name, key) = name_and_key(&params)?;
     let cache = app.host.caches().look_up(&name).map_err(|error| refused(&error))?;
     cache.remove(&key).await.map_err(|error| refused(&error))?;
     Ok(Json(CacheWritten { written: true }))
 }
 
-/// Clears a cache on all reachable nodes.
-#[utoipa::path(
-    delete, path = "/v1/caches/{cache}", tag = "caches", security((), ("token" = [])),
-    params(("cache" = String, Path, description = "The name")),
-    responses(
-        (status = 200, body = CacheWritten),
-        (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "A request without a token has a foreign Host or Origin", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "A node did not confirm; with outcome `unknown` others may have been cleared", body = ProblemDocument, content_type = "application/problem+json"),
-    ),
-)]
-pub(super) async fn clear(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-) -> Result<Json<CacheWritten>, Problem> {
-    Params::read(&uri, &[])?;
-    let raw = uri.path().strip_prefix(PREFIX).expect("the router matched the prefix");
-    let name = decode_path("cache", raw)?;
+async fn clear(State(app): State<Arc<App>>, params: Params) -> Result<Json<CacheWritten>, Problem> {
+    let name = params.path("cache")?;
     let cache = app.host.caches().look_up(&name).map_err(|error| refused(&error))?;
     cache.clear().await.map_err(|error| refused(&error))?;
     Ok(Json(CacheWritten { written: true }))
 }
 
-/// Splits the path into the cache name (one segment) and the key, which may contain slashes.
-fn name_and_key(uri: &Uri) -> Result<(String, String), Problem> {
-    let raw = uri.path().strip_prefix(PREFIX).expect("the router matched the prefix");
-    let (name, key) = raw.split_once('/').expect("the router matched two segments");
-    Ok((decode_path("cache", name)?, decode_path("key", key)?))
+fn name_and_key(params: &Params) -> Result<(String, String), Problem> {
+    Ok((params.path("cache")?, params.path("key")?))
 }
 
 fn kind(text: &str) -> Result<Kind, Problem> {

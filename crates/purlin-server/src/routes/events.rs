@@ -2,48 +2,35 @@
 
 use std::sync::Arc;
 
+use axum::{
+    extract::State,
+    http::{HeaderMap, StatusCode},
+    response::{IntoResponse as _, Response},
+};
+use purlin_api::cluster as api;
+use purlin_cluster::timeline::{Timeline, TimelineEntry};
+
 use crate::{
     app::App,
     input::Params,
     live::LiveSource,
-    problem::{Problem, ProblemDocument},
+    problem::Problem,
     resume::{LAST_EVENT_ID, Resumable, ResumeFrom},
+    routes::Routes,
     shapes::End,
     sse::{Frames, Next, Source},
     timeline::event_report,
 };
-use axum::{
-    extract::State,
-    http::{HeaderMap, StatusCode, Uri},
-    response::{IntoResponse as _, Response},
-};
-use purlin_cluster::timeline::{Timeline, TimelineEntry};
 
-/// Streams membership changes, verdicts and chaos faults: first the retained events, then new ones.
-///
-/// Each event is named by its `kind` and has an id. A client that reconnects with `Last-Event-ID`
-/// receives exactly the events after that id. If the node no longer retains them all, it first
-/// sends a `gap` event.
-#[utoipa::path(
-    get, path = "/v1/events", tag = "cluster", operation_id = "cluster_events", security((), ("token" = [])),
-    params(
-        ("follow" = Option<bool>, Query, description = "`false`: end after the retained events; default true"),
-        ("Last-Event-ID" = Option<String>, Header, description = "The id of the last event seen"),
-    ),
-    responses(
-        (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = crate::shapes::EventReport),
-        (status = 204, description = "With `follow=false`: there is no event after `Last-Event-ID`"),
-        (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "Too many streams", body = ProblemDocument, content_type = "application/problem+json"),
-    ),
-)]
-pub(super) async fn events(
+pub(super) fn routes() -> Routes {
+    Routes::new().serve::<api::WatchEvents, _>(events).serve::<api::WatchLive, _>(live)
+}
+
+async fn events(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let params = Params::read(&uri, &["follow"])?;
     let follow = params.flag("follow")?.unwrap_or(true);
     let mut stream = app.open_stream()?;
     let from = ResumeFrom::read(&app, &headers)?;
@@ -59,27 +46,7 @@ pub(super) async fn events(
     Ok(stream.respond(RetainedEvents(source)))
 }
 
-/// Streams the console's data. `node` and `topics` are sent every second. `alarms`, `links` and
-/// `state` are sent when they change, at most once a second. `members` and `flags` are sent when
-/// they change. Each event of `/v1/events` is sent as `event`, with its id.
-///
-/// The node samples only while a client is connected to this stream.
-#[utoipa::path(
-    get, path = "/v1/live", tag = "console", operation_id = "console_live", security((), ("token" = [])),
-    params(("Last-Event-ID" = Option<String>, Header, description = "The id of the last `event` seen")),
-    responses(
-        (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = String),
-        (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "Too many streams", body = ProblemDocument, content_type = "application/problem+json"),
-    ),
-)]
-pub(super) async fn live(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Result<Response, Problem> {
-    Params::read(&uri, &[])?;
+async fn live(State(app): State<Arc<App>>, headers: HeaderMap) -> Result<Response, Problem> {
     let mut stream = app.open_stream()?;
     let from = ResumeFrom::read(&app, &headers)?;
     stream.frames.json("node", None, &app.host.node_report(app.resource_usage()));

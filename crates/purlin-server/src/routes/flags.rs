@@ -7,8 +7,9 @@ use axum::{
     Extension, Json,
     extract::State,
     http::{HeaderMap, StatusCode, Uri},
-    response::{IntoResponse, Response},
+    response::Response,
 };
+use purlin_api::flags as api;
 use purlin_core::{Advice, HlcTimestamp};
 use purlin_replica::{
     flag::{EvaluationContext, EvaluationReason, Flag, FlagError, Rollout},
@@ -16,37 +17,33 @@ use purlin_replica::{
 };
 use serde_json::Value;
 
-use super::state::{path_suffix, written_response};
+use super::{dispatch::no_such_route, state::written_response};
 use crate::{
     access::Identity,
     app::App,
-    input::{Params, decode_path},
+    input::Params,
     json::JsonObject,
-    problem::{Problem, ReadErrors, WriteErrors},
+    problem::Problem,
+    routes::Routes,
     shapes::{
         AskerRequest, AuditReport, EvaluationReport, FlagDefinition, FlagReport, FlagsReport,
-        KillRequest, RemovedReport, RolloutDefinition, RuleDefinition, WrittenReport,
+        KillRequest, RemovedReport, RolloutDefinition, RuleDefinition,
     },
     state::{Page, absent, persisted, refused},
 };
 
-const PREFIX: &str = "/v1/flags/";
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::List, _>(list)
+        .serve::<api::Get, _>(get)
+        .serve::<api::Put, _>(put)
+        .serve::<api::Remove, _>(remove)
+        .serve::<api::Kill, _>(kill)
+        .serve::<api::Evaluate, _>(evaluate)
+        .with_schema::<api::FlagsChanged>()
+}
 
-/// Lists flags in name order, each with its definition and last change.
-#[utoipa::path(
-    get, path = "/v1/flags", tag = "flags", operation_id = "flags_list", security((), ("token" = [])),
-    params(
-        ("prefix" = Option<String>, Query, description = "Only names with this prefix"),
-        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
-        ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
-    ),
-    responses((status = 200, body = FlagsReport), ReadErrors),
-)]
-pub(super) async fn list(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-) -> Result<Json<FlagsReport>, Problem> {
-    let params = Params::read(&uri, &["prefix", "after", "limit"])?;
+async fn list(State(app): State<Arc<App>>, params: Params) -> Result<Json<FlagsReport>, Problem> {
     let page = Page::read(&params)?;
     let prefix = params.get("prefix").unwrap_or_default();
     let flags = app.host.flags();
@@ -58,20 +55,12 @@ pub(super) async fn list(
     Ok(Json(FlagsReport { flags: found.iter().map(report).collect(), next }))
 }
 
-/// Returns a flag's definition and its audit trail, newest change first. The audit trail needs the
-/// token. Without the token, the response has `audit_note` instead of `audit`.
-#[utoipa::path(
-    get, path = "/v1/flags/{name}", tag = "flags", operation_id = "flags_get", security((), ("token" = [])),
-    params(("name" = String, Path, description = "Letters, digits, `-`, `_`, `.` and `/`")),
-    responses((status = 200, body = FlagReport), ReadErrors),
-)]
-pub(super) async fn get(
+async fn get(
     State(app): State<Arc<App>>,
     Extension(identity): Extension<Identity>,
-    uri: Uri,
+    params: Params,
 ) -> Result<Json<FlagReport>, Problem> {
-    Params::read(&uri, &[])?;
-    let name = path_suffix(&uri, PREFIX)?;
+    let name = params.path("name")?;
     let flags = app.host.flags();
     let flag = flags.get(&name).ok_or_else(|| absent("flag", &name))?;
     let audit: Vec<AuditReport> = flags.audit(&name).iter().map(audit_report).collect();
@@ -88,28 +77,14 @@ pub(super) async fn get(
     Ok(Json(report))
 }
 
-/// Creates or replaces a flag's definition. The change is on this node's disk before the response,
-/// and reaches every connected node one round trip later.
-#[utoipa::path(
-    put, path = "/v1/flags/{name}", tag = "flags", operation_id = "flags_put", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "1 to 256 letters, digits, `-`, `_`, `.` and `/`"),
-        ("if_version" = Option<String>, Query, description = "Only if the flag has this version on this node"),
-        ("Purlin-Who" = Option<String>, Header, description = "The author of the change, unless the body has `who`"),
-        ("Purlin-Why" = Option<String>, Header, description = "The reason for the change, unless the body has `why`"),
-    ),
-    request_body(content = FlagDefinition, content_type = "application/json"),
-    responses((status = 200, body = WrittenReport), WriteErrors),
-)]
-pub(super) async fn put(
+async fn put(
     State(app): State<Arc<App>>,
     Extension(identity): Extension<Identity>,
-    uri: Uri,
+    params: Params,
     headers: HeaderMap,
     mut body: JsonObject,
 ) -> Result<Response, Problem> {
-    let params = Params::read(&uri, &["if_version"])?;
-    let name = path_suffix(&uri, PREFIX)?;
+    let name = params.path("name")?;
     let reason = reason(&identity, &headers, &mut body)?;
     let sets_killed = body.has("killed");
     let mut flag: Flag =
@@ -147,25 +122,14 @@ fn check_version(expected: &str, is: Option<HlcTimestamp>) -> Result<(), Problem
         .with_version(now))
 }
 
-/// Removes a flag, which then evaluates to off. Its audit trail is kept.
-#[utoipa::path(
-    delete, path = "/v1/flags/{name}", tag = "flags", operation_id = "flags_remove", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "The flag"),
-        ("Purlin-Who" = Option<String>, Header, description = "The author of the change"),
-        ("Purlin-Why" = Option<String>, Header, description = "The reason for the change"),
-    ),
-    responses((status = 200, body = RemovedReport), WriteErrors),
-)]
-pub(super) async fn remove(
+async fn remove(
     State(app): State<Arc<App>>,
     Extension(identity): Extension<Identity>,
-    uri: Uri,
+    params: Params,
     headers: HeaderMap,
     body: Option<JsonObject>,
 ) -> Result<Json<RemovedReport>, Problem> {
-    Params::read(&uri, &[])?;
-    let name = path_suffix(&uri, PREFIX)?;
+    let name = params.path("name")?;
     let reason = reason(&identity, &headers, &mut body.unwrap_or_default())?;
     let flags = app.host.flags();
     // Audit trails are stored in the same set. Validate the name so that they cannot be removed.
@@ -175,21 +139,16 @@ pub(super) async fn remove(
     Ok(Json(RemovedReport { removed }))
 }
 
-/// Turns the kill switch on or off. While it is on, the flag is off for all actors.
-#[utoipa::path(
-    post, path = "/v1/flags/{name}/kill", tag = "flags", security((), ("token" = [])),
-    params(("name" = String, Path, description = "The flag")),
-    request_body(content = KillRequest, content_type = "application/json"),
-    responses((status = 200, body = FlagReport), WriteErrors),
-)]
-pub(super) async fn kill(
-    app: &App,
-    identity: &Identity,
-    name: &str,
-    headers: &HeaderMap,
+async fn kill(
+    State(app): State<Arc<App>>,
+    Extension(identity): Extension<Identity>,
+    uri: Uri,
+    params: Params,
+    headers: HeaderMap,
     mut body: JsonObject,
 ) -> Result<Json<FlagReport>, Problem> {
-    let reason = reason(identity, headers, &mut body)?;
+    let name = &name_before_action(&params, &uri)?;
+    let reason = reason(&identity, &headers, &mut body)?;
     let request: KillRequest = body.read("{\"killed\": true or false, \"who\", \"why\"}")?;
     let flags = app.host.flags();
     flags.kill(name, request.killed, &reason).map_err(|error| flag_problem(&error))?;
@@ -198,19 +157,13 @@ pub(super) async fn kill(
     Ok(Json(flag_report(&flag, flags.audit(name).first().map(audit_report))))
 }
 
-/// Evaluates a flag for an actor and explains the result. Contacts no other node. An unknown flag
-/// is off.
-#[utoipa::path(
-    post, path = "/v1/flags/{name}/evaluate", tag = "flags", security((), ("token" = [])),
-    params(("name" = String, Path, description = "The flag")),
-    request_body(content = AskerRequest, content_type = "application/json"),
-    responses((status = 200, body = EvaluationReport), ReadErrors),
-)]
-pub(super) fn evaluate(
-    app: &App,
-    name: &str,
+async fn evaluate(
+    State(app): State<Arc<App>>,
+    uri: Uri,
+    params: Params,
     body: JsonObject,
 ) -> Result<Json<EvaluationReport>, Problem> {
+    let name = &name_before_action(&params, &uri)?;
     let request: AskerRequest = body.read("{\"actor\", \"groups\", \"attributes\"}")?;
     let asker = EvaluationContext {
         actor: request.actor,
@@ -223,31 +176,13 @@ pub(super) fn evaluate(
     Ok(Json(explain(evaluation.on, evaluation.because, flag.as_deref(), &asker)))
 }
 
-/// Dispatches a `POST` to `kill` or `evaluate` by the last segment, as flag names may contain
-/// slashes.
-pub(super) async fn act(
-    State(app): State<Arc<App>>,
-    Extension(identity): Extension<Identity>,
-    uri: Uri,
-    headers: HeaderMap,
-    body: JsonObject,
-) -> Result<Response, Problem> {
-    Params::read(&uri, &[])?;
-    let raw = uri.path().strip_prefix(PREFIX).expect("the router matched the prefix");
-    match raw.rsplit_once('/') {
-        Some((name, "kill")) if !name.is_empty() => {
-            let name = decode_path("name", name)?;
-            kill(&app, &identity, &name, &headers, body).await.map(IntoResponse::into_response)
-        }
-        Some((name, "evaluate")) if !name.is_empty() => {
-            let name = decode_path("name", name)?;
-            evaluate(&app, &name, body).map(IntoResponse::into_response)
-        }
-        _ => {
-            let detail = format!("{} must end in NAME/kill or NAME/evaluate", uri.path());
-            let title = "No such route";
-            Err(Problem::new(StatusCode::NOT_FOUND, "no_such_route", title, detail))
-        }
+/// Returns the flag before `/kill` or `/evaluate`. The router also matches an empty name there.
+fn name_before_action(params: &Params, uri: &Uri) -> Result<String, Problem> {
+    let name = params.path("name")?;
+    if name.is_empty() {
+        Err(no_such_route(uri.path(), "the flag's name is missing"))
+    } else {
+        Ok(name)
     }
 }
 

@@ -2,28 +2,24 @@
 
 use std::{sync::Arc, time::Duration};
 
-use axum::{
-    Json,
-    extract::State,
-    http::{HeaderMap, Uri},
-    response::Response,
-};
+use axum::{Json, extract::State, http::HeaderMap, response::Response};
 use purlin::work::{
     Work, WorkError,
     engine::{
-        Action, Command, Enqueued, JobDetail, JobEvent, JobFilter, JobPage, KindView, NewJob,
-        Query, QueryResult, Reply, Selection, Why,
+        Action, Command, JobDetail, JobFilter, JobPage, KindView, NewJob, Query, QueryResult,
+        Reply, Selection, Why,
     },
     store::StoreError,
 };
-use serde::Serialize;
-use utoipa::ToSchema;
+use purlin_api::jobs::{self as api, ChangedJobs, EnqueueReport};
 
 use crate::{
     app::App,
+    bodies::build,
     input::{Params, Path},
-    problem::{JobWriteErrors, Problem, ReadErrors},
+    problem::Problem,
     resume::last_event_id,
+    routes::Routes,
     shapes::{End, ReadyReport},
     sse::{Frames, Next, Source},
     work::{
@@ -42,39 +38,24 @@ const UNUSED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The length of a stream's long poll.
 const POLL_WITHIN: Duration = Duration::from_secs(10);
 
-/// The result of an enqueue.
-#[derive(Serialize, ToSchema)]
-pub(super) struct EnqueueReport {
-    /// The jobs in the order of the request, followed by the callbacks.
-    jobs: Vec<Enqueued>,
-    /// The id of the batch, if the request had `callbacks`.
-    batch: Option<u64>,
-    /// A sentence for each kind that no node runs.
-    warnings: Vec<String>,
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::Enqueue, _>(enqueue)
+        .serve::<api::List, _>(list)
+        .serve::<api::Get, _>(get)
+        .serve::<api::Explain, _>(why)
+        .serve::<api::Cancel, _>(cancel)
+        .serve::<api::Retry, _>(retry)
+        .serve::<api::Delete, _>(remove)
+        .serve::<api::Watch, _>(watch)
+        .with_schema::<EnqueueRequest>()
 }
 
-/// The result of a bulk action.
-#[derive(Serialize, ToSchema)]
-pub(super) struct ChangedJobs {
-    /// The number of selected jobs whose state allowed the action.
-    changed: u64,
-}
-
-/// Enqueues jobs or starts workflows: all of them or none.
-///
-/// A job of a kind that no node runs is stored with a warning, and waits for such a node.
-#[utoipa::path(
-    post, path = "/v1/jobs", tag = "jobs", operation_id = "jobs_enqueue", security(("token" = [])),
-    params(("Idempotency-Key" = Option<String>, Header, description = "A repetition with the same key and body returns the same ids. With another body it is refused")),
-    request_body(content = EnqueueRequest, description = "At most 2 MiB"),
-    responses((status = 200, body = EnqueueReport), JobWriteErrors),
-)]
-pub(super) async fn enqueue(
+async fn enqueue(
     State(app): State<Arc<App>>,
-    uri: Uri,
+
     body: WriteBody,
 ) -> Result<Json<EnqueueReport>, Problem> {
-    Params::read(&uri, &[])?;
     let EnqueueRequest { jobs, callbacks } = EnqueueRequest::parse(&body.text).map_err(invalid)?;
     let work = app.host.node().jobs();
     let QueryResult::Kinds(kinds) = query(&app, Query::Kinds).await? else { return unexpected() };
@@ -91,7 +72,7 @@ pub(super) async fn enqueue(
         Reply::Batch { id, jobs, callbacks } => ([jobs, callbacks].concat(), Some(id)),
         _ => return unexpected(),
     };
-    Ok(Json(EnqueueReport { jobs, batch, warnings }))
+    Ok(Json(build!(EnqueueReport { jobs, batch, warnings })))
 }
 
 async fn build(
@@ -125,37 +106,7 @@ fn unknown_kinds(kinds: &[KindView], jobs: &[JobRequest], callbacks: &[JobReques
     unknown.into_iter().map(warning).collect()
 }
 
-/// Lists a page of jobs, newest first.
-///
-/// A page can be short or empty although more jobs match. Continue until `next` is null.
-#[utoipa::path(
-    get, path = "/v1/jobs", tag = "jobs", operation_id = "jobs_list", security((), ("token" = [])),
-    params(
-        ("state" = Option<String>, Query, description = "States, separated by commas"),
-        ("queue" = Option<String>, Query), ("kind" = Option<String>, Query),
-        ("tag" = Option<String>, Query), ("tenant" = Option<String>, Query),
-        ("args" = Option<String>, Query, description = "A JSON object of argument paths and their values, such as `{\"order\": 7, \"to.name\": \"Ada\"}`"),
-        ("parent" = Option<u64>, Query, description = "Only the jobs of this workflow or batch"),
-        ("workflows" = Option<bool>, Query, description = "`true`: only workflows"),
-        ("after" = Option<u64>, Query, description = "Cursor: the `next` value of the previous page"),
-        ("limit" = Option<u32>, Query, description = "1 to 1,000; default 100"),
-    ),
-    responses((status = 200, body = JobPage), ReadErrors),
-)]
-pub(super) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<JobPage>, Problem> {
-    let known = [
-        "state",
-        "queue",
-        "kind",
-        "tag",
-        "tenant",
-        "args",
-        "parent",
-        "workflows",
-        "after",
-        "limit",
-    ];
-    let params = Params::read(&uri, &known)?;
+async fn list(State(app): State<Arc<App>>, params: Params) -> Result<Json<JobPage>, Problem> {
     let text = |name| params.get(name).filter(|it| !it.is_empty()).map(str::to_owned);
     let state = params.get("state").unwrap_or_default();
     let filter = JobFilter {
@@ -204,21 +155,12 @@ async fn search(
     Ok(page)
 }
 
-/// Returns a job with its result, errors and journal, and can wait for it to end.
-#[utoipa::path(
-    get, path = "/v1/jobs/{id}", tag = "jobs", operation_id = "jobs_get", security((), ("token" = [])),
-    params(
-        ("id" = String, Path, description = "The id, or the kind and unique key as `KIND:KEY`"),
-        ("wait_ms" = Option<u64>, Query, description = "The longest wait, at most 300,000. Check `job.state` afterwards"),
-    ),
-    responses((status = 200, body = JobDetail), ReadErrors),
-)]
-pub(super) async fn get(
+async fn get(
     State(app): State<Arc<App>>,
     Path(job): Path<String>,
-    uri: Uri,
+    params: Params,
 ) -> Result<Json<JobDetail>, Problem> {
-    let wait_ms = Params::read(&uri, &["wait_ms"])?.number("wait_ms", &(0..=300_000))?;
+    let wait_ms = params.number("wait_ms", &(0..=300_000))?;
     let (work, id) = locate(&app, &job).await?;
     if let Some(ms @ 1..) = wait_ms {
         let job = work.handle::<()>(id);
@@ -231,66 +173,34 @@ pub(super) async fn get(
     }
 }
 
-/// Explains what a job waits for, with the limit, its key and the place in line.
-#[utoipa::path(
-    get, path = "/v1/jobs/{id}/why", tag = "jobs", operation_id = "jobs_why", security((), ("token" = [])),
-    params(("id" = String, Path, description = "The id, or `KIND:KEY`")),
-    responses((status = 200, body = Why), ReadErrors),
-)]
-pub(super) async fn why(
-    State(app): State<Arc<App>>,
-    Path(job): Path<String>,
-    uri: Uri,
-) -> Result<Json<Why>, Problem> {
-    Params::read(&uri, &[])?;
+async fn why(State(app): State<Arc<App>>, Path(job): Path<String>) -> Result<Json<Why>, Problem> {
     match query(&app, Query::Why(locate(&app, &job).await?.1)).await? {
         QueryResult::Why(why) => Ok(Json(why)),
         _ => unexpected(),
     }
 }
 
-/// Cancels unfinished jobs. A running job is stopped, and a workflow compensates its steps.
-#[utoipa::path(
-    post, path = "/v1/jobs/cancel", tag = "jobs", operation_id = "jobs_cancel", security(("token" = [])),
-    request_body(content = Object, description = "`{\"ids\": [7, 8]}`, or the filters of `GET /v1/jobs` as fields, or `{\"all\": true}`"),
-    responses((status = 200, body = ChangedJobs), JobWriteErrors),
-)]
-pub(super) async fn cancel(State(app): State<Arc<App>>, uri: Uri, body: WriteBody) -> Changed {
-    act(&app, &uri, &body, Action::Cancel).await
+async fn cancel(State(app): State<Arc<App>>, body: WriteBody) -> Changed {
+    act(&app, &body, Action::Cancel).await
 }
 
-/// Makes jobs available now, and resumes parked workflows.
-///
-/// A filter without `state` selects only retrying, parked and discarded jobs. A compensated
-/// workflow starts again only by id. A completed or abandoned workflow needs a fork.
-#[utoipa::path(
-    post, path = "/v1/jobs/retry", tag = "jobs", operation_id = "jobs_retry", security(("token" = [])),
-    params(("Idempotency-Key" = Option<String>, Header, description = "As for `POST /v1/jobs`")),
-    request_body(content = Object, description = "As for `/v1/jobs/cancel`"),
-    responses((status = 200, body = ChangedJobs), JobWriteErrors),
-)]
-pub(super) async fn retry(State(app): State<Arc<App>>, uri: Uri, body: WriteBody) -> Changed {
-    act(&app, &uri, &body, Action::Retry).await
+async fn retry(State(app): State<Arc<App>>, body: WriteBody) -> Changed {
+    act(&app, &body, Action::Retry).await
 }
 
-/// Deletes jobs that have ended, without archiving them.
-#[utoipa::path(
-    post, path = "/v1/jobs/delete", tag = "jobs", operation_id = "jobs_delete", security(("token" = [])),
-    request_body(content = Object, description = "As for `/v1/jobs/cancel`"),
-    responses((status = 200, body = ChangedJobs), JobWriteErrors),
-)]
-pub(super) async fn remove(State(app): State<Arc<App>>, uri: Uri, body: WriteBody) -> Changed {
-    act(&app, &uri, &body, Action::Delete).await
+async fn remove(State(app): State<Arc<App>>, body: WriteBody) -> Changed {
+    act(&app, &body, Action::Delete).await
 }
 
 type Changed = Result<Json<ChangedJobs>, Problem>;
 
 /// Applies `action` page by page.
-async fn act(app: &App, uri: &Uri, body: &WriteBody, action: Action) -> Changed {
-    Params::read(uri, &[])?;
+async fn act(app: &App, body: &WriteBody, action: Action) -> Changed {
     let mut jobs = selection(&body.text, action).map_err(invalid)?;
     let mut changed = 0;
-    let Some(work) = service_if_used(app).await else { return Ok(Json(ChangedJobs { changed })) };
+    let Some(work) = service_if_used(app).await else {
+        return Ok(Json(build!(ChangedJobs { changed })));
+    };
     let key = body.request_key(work);
     let mut request = key.clone();
     loop {
@@ -307,31 +217,19 @@ async fn act(app: &App, uri: &Uri, body: &WriteBody, action: Action) -> Changed 
             }
         };
         let (Selection::Filter { cursor, .. }, Some(next)) = (&mut jobs, next) else {
-            return Ok(Json(ChangedJobs { changed }));
+            return Ok(Json(build!(ChangedJobs { changed })));
         };
         *cursor = Some(next);
         request = format!("{next}/{key}");
     }
 }
 
-/// Streams the changes of all jobs, in order.
-///
-/// Events: `ready` once, then `change`. After a `gap` event, list the jobs again. A client can
-/// resume with `Last-Event-ID` on any node that uses the same job store.
-#[utoipa::path(
-    get, path = "/v1/jobs-watch", tag = "jobs", operation_id = "jobs_watch", security((), ("token" = [])),
-    params(
-        ("from" = Option<u64>, Query, description = "Start after this event; default: the latest event"),
-        ("Last-Event-ID" = Option<String>, Header, description = "The id of the last event seen"),
-    ),
-    responses((status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = JobEvent), ReadErrors),
-)]
-pub(super) async fn watch(
+async fn watch(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let from = Params::read(&uri, &["from"])?.number("from", &(0..=u64::MAX))?;
+    let from = params.number("from", &(0..=u64::MAX))?;
     let from = last_event_id(&headers, "an event number", |id| id.parse().ok())?.or(from);
     let mut stream = app.open_stream()?;
     let QueryResult::Events(page) = query(&app, Query::Events { after: None, limit: 1 }).await?

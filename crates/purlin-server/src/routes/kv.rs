@@ -6,7 +6,7 @@ use axum::{
     Extension, Json,
     body::Body,
     extract::State,
-    http::{HeaderMap, HeaderValue, Uri, header},
+    http::{HeaderMap, HeaderValue, header},
     response::Response,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -19,26 +19,27 @@ use purlin::{
     },
 };
 use purlin_access::Service;
+use purlin_api::kv as api;
 
-use super::state::{path_suffix, value};
+use super::state::value;
 use crate::{
     access::Identity,
     app::App,
     coordination::{entry, kv_problem, lease_ended, request_problem},
     input::{Params, Path},
     json::JsonObject,
-    problem::{CoordinationReadErrors, CoordinationWriteErrors, Problem},
+    problem::Problem,
     reserved,
     resume::last_event_id,
+    routes::Routes,
     shapes::{
-        Binary, KvChange, KvDeleted, KvPage, KvWritten, LeaseReport, ReadyReport, ReleasedReport,
+        KvChange, KvDeleted, KvPage, KvWritten, LeaseReport, ReadyReport, ReleasedReport,
         TxnCondition, TxnOperation, TxnReport, TxnRequest, TxnResult,
     },
     sse::{Frames, Next, Source},
     state::{absent, text_or_base64},
 };
 
-const PREFIX: &str = "/v1/kv/";
 /// The default time to live of a lease.
 const LEASE_TTL_MS: u64 = 10_000;
 
@@ -47,6 +48,19 @@ enum ReadConsistency {
     Linearizable,
     Lease,
     Stale,
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::Get, _>(get)
+        .serve::<api::Put, _>(put)
+        .serve::<api::Remove, _>(remove)
+        .serve::<api::List, _>(list)
+        .serve::<api::Transact, _>(txn)
+        .serve::<api::GrantLease, _>(grant)
+        .serve::<api::RenewLease, _>(renew)
+        .serve::<api::RevokeLease, _>(revoke)
+        .serve::<api::Watch, _>(watch)
 }
 
 fn consistency(params: &Params) -> Result<ReadConsistency, Problem> {
@@ -66,22 +80,8 @@ fn consistency(params: &Params) -> Result<ReadConsistency, Problem> {
     }
 }
 
-/// Returns the raw value of a key, with the headers `Purlin-Version` and `Purlin-Revision`.
-///
-/// `read=linearizable` (default) sees every write acknowledged before the read began. `lease` gives
-/// the same guarantee if clocks run at nearly the same rate, and is cheaper on the leader. `stale`
-/// reads this node's copy, and is the only mode available on the minority side of a partition.
-#[utoipa::path(
-    get, path = "/v1/kv/{key}", tag = "kv", operation_id = "kv_get", security((), ("token" = [])),
-    params(
-        ("key" = String, Path, description = "Slashes may be literal or %2F"),
-        ("read" = Option<String>, Query, description = "`linearizable` (default), `lease` or `stale`"),
-    ),
-    responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), CoordinationReadErrors),
-)]
-pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Response, Problem> {
-    let params = Params::read(&uri, &["read"])?;
-    let key = path_suffix(&uri, PREFIX)?;
+async fn get(State(app): State<Arc<App>>, params: Params) -> Result<Response, Problem> {
+    let key = params.path("key")?;
     let kv = app.host.coordinator()?.kv();
     let got = match consistency(&params)? {
         ReadConsistency::Linearizable => kv.get(&key).await,
@@ -99,26 +99,13 @@ pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Respons
     Ok(response)
 }
 
-/// Stores the body as the value of a key.
-#[utoipa::path(
-    put, path = "/v1/kv/{key}", tag = "kv", operation_id = "kv_put", security((), ("token" = [])),
-    params(
-        ("key" = String, Path, description = "1 to 512 bytes; slashes may be literal or %2F"),
-        ("if_version" = Option<u64>, Query, description = "Only if the key currently has this version; 0: only if it is absent"),
-        ("ttl_ms" = Option<u64>, Query, description = "Time to live in milliseconds, from 100 ms to 30 days"),
-        ("lease" = Option<String>, Query, description = "Remove the key when this lease ends. Leases come from `/v1/kv-leases`, locks and elections. Excludes `ttl_ms`"),
-    ),
-    request_body(content = Binary, description = "At most 1 MiB", content_type = "application/octet-stream"),
-    responses((status = 200, body = KvWritten), CoordinationWriteErrors),
-)]
-pub(super) async fn put(
+async fn put(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<KvWritten>, Problem> {
-    let params = Params::read(&uri, &["if_version", "ttl_ms", "lease"])?;
-    let key = path_suffix(&uri, PREFIX)?;
+    let key = params.path("key")?;
     reserved::check_key(&key)?;
     let if_version = params.number("if_version", &(0..=u64::MAX))?;
     let (least, most) = limits::TTL_MS;
@@ -131,21 +118,8 @@ pub(super) async fn put(
     Ok(Json(KvWritten { version: written.version, revision: written.revision }))
 }
 
-/// Removes a key.
-#[utoipa::path(
-    delete, path = "/v1/kv/{key}", tag = "kv", operation_id = "kv_remove", security((), ("token" = [])),
-    params(
-        ("key" = String, Path, description = "Slashes may be literal or %2F"),
-        ("if_version" = Option<u64>, Query, description = "Only if the key currently has this version"),
-    ),
-    responses((status = 200, body = KvDeleted), CoordinationWriteErrors),
-)]
-pub(super) async fn remove(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-) -> Result<Json<KvDeleted>, Problem> {
-    let params = Params::read(&uri, &["if_version"])?;
-    let key = path_suffix(&uri, PREFIX)?;
+async fn remove(State(app): State<Arc<App>>, params: Params) -> Result<Json<KvDeleted>, Problem> {
+    let key = params.path("key")?;
     reserved::check_key(&key)?;
     let if_version = params.number("if_version", &(0..=u64::MAX))?;
     let kv = app.host.coordinator()?.kv();
@@ -153,19 +127,7 @@ pub(super) async fn remove(
     Ok(Json(KvDeleted { removed: done.0, revision: done.1 }))
 }
 
-/// Lists a page of the keys that start with a prefix, in order. Each page is a consistent snapshot.
-#[utoipa::path(
-    get, path = "/v1/kv", tag = "kv", operation_id = "kv_list", security((), ("token" = [])),
-    params(
-        ("prefix" = Option<String>, Query, description = "Only keys with this prefix"),
-        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
-        ("limit" = Option<u32>, Query, description = "1 to 1,000 (default); a page also ends at about 1 MiB"),
-        ("read" = Option<String>, Query, description = "`linearizable` (default; `lease` is the same here) or `stale`"),
-    ),
-    responses((status = 200, body = KvPage), CoordinationReadErrors),
-)]
-pub(super) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<KvPage>, Problem> {
-    let params = Params::read(&uri, &["prefix", "after", "limit", "read"])?;
+async fn list(State(app): State<Arc<App>>, params: Params) -> Result<Json<KvPage>, Problem> {
     let limit = params.number("limit", &(1..=limits::PAGE_MAX))?.unwrap_or(limits::PAGE_MAX);
     let prefix = params.get("prefix").unwrap_or_default();
     let after = params.get("after");
@@ -183,20 +145,12 @@ pub(super) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<K
     Ok(Json(KvPage { entries, next: last.filter(|_| page.has_more), revision: page.revision }))
 }
 
-/// Runs a transaction atomically: the `then` operations if all `if` conditions hold, otherwise the
-/// `else` operations.
-#[utoipa::path(
-    post, path = "/v1/kv-txn", tag = "kv", security((), ("token" = [])),
-    request_body(content = TxnRequest, description = "At most 2 MiB"),
-    responses((status = 200, body = TxnReport), CoordinationWriteErrors),
-)]
-pub(super) async fn txn(
+async fn txn(
     State(app): State<Arc<App>>,
     Extension(identity): Extension<Identity>,
-    uri: Uri,
+
     body: JsonObject,
 ) -> Result<Json<TxnReport>, Problem> {
-    Params::read(&uri, &[])?;
     let request: TxnRequest = body.read("an object with if, then and else")?;
     check_conditions(&identity, &request.conditions)?;
     let txn = Txn {
@@ -342,22 +296,7 @@ fn operation(request: TxnOperation) -> Result<Operation, Problem> {
     }
 }
 
-/// Grants a lease. Keys written with the lease are removed when it ends.
-///
-/// The client must renew the lease well before `expires_in_ms` has elapsed.
-#[utoipa::path(
-    post, path = "/v1/kv-leases", tag = "kv", security((), ("token" = [])),
-    params(
-        ("ttl_ms" = Option<u64>, Query, description = "Lease duration in milliseconds, from 100 ms to 30 days; default 10,000"),
-        ("owner" = Option<String>, Query, description = "A display name for the client, at most 256 bytes"),
-    ),
-    responses((status = 200, body = LeaseReport), CoordinationWriteErrors),
-)]
-pub(super) async fn grant(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-) -> Result<Json<LeaseReport>, Problem> {
-    let params = Params::read(&uri, &["ttl_ms", "owner"])?;
+async fn grant(State(app): State<Arc<App>>, params: Params) -> Result<Json<LeaseReport>, Problem> {
     let (least, most) = limits::TTL_MS;
     let ttl_ms = params.number("ttl_ms", &(least..=most))?.unwrap_or(LEASE_TTL_MS);
     let owner = params.get("owner").unwrap_or_default();
@@ -366,22 +305,10 @@ pub(super) async fn grant(
     Ok(Json(LeaseReport { lease: lease.to_string(), expires_in_ms: ttl_ms }))
 }
 
-/// Renews a lease for its full time to live, counted from now.
-#[utoipa::path(
-    post, path = "/v1/kv-leases/{lease}/renew", tag = "kv", operation_id = "kv_renew", security((), ("token" = [])),
-    params(("lease" = String, Path, description = "The lease")),
-    responses(
-        (status = 200, body = LeaseReport),
-        (status = 410, description = "The lease has ended, and its keys were removed", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
-        CoordinationWriteErrors,
-    ),
-)]
-pub(super) async fn renew(
+async fn renew(
     State(app): State<Arc<App>>,
     Path(lease): Path<String>,
-    uri: Uri,
 ) -> Result<Json<LeaseReport>, Problem> {
-    Params::read(&uri, &[])?;
     reserved::check_lease(app.host.coordinator()?, lease_number(&lease)?).await?;
     let renewed = app.host.coordinator()?.renew_lease(lease_number(&lease)?).await;
     match renewed.map_err(|error| request_problem(&error))? {
@@ -393,48 +320,20 @@ pub(super) async fn renew(
     }
 }
 
-/// Revokes a lease and removes its keys.
-#[utoipa::path(
-    delete, path = "/v1/kv-leases/{lease}", tag = "kv", security((), ("token" = [])),
-    params(("lease" = String, Path, description = "The lease")),
-    responses((status = 200, body = ReleasedReport), CoordinationWriteErrors),
-)]
-pub(super) async fn revoke(
+async fn revoke(
     State(app): State<Arc<App>>,
     Path(lease): Path<String>,
-    uri: Uri,
 ) -> Result<Json<ReleasedReport>, Problem> {
-    Params::read(&uri, &[])?;
     reserved::check_lease(app.host.coordinator()?, lease_number(&lease)?).await?;
     let revoked = app.host.coordinator()?.revoke_lease(lease_number(&lease)?).await;
     Ok(Json(ReleasedReport { released: revoked.map_err(|error| request_problem(&error))? }))
 }
 
-/// Streams every change to the keys that start with a prefix, in order.
-///
-/// Events: `ready` once, then `change`. A `gap` event means that changes were compacted before they
-/// could be sent: read the keys again. Ids are revisions, which are the same on every node, so a
-/// client can resume on any node with `Last-Event-ID`. A partly received revision is sent again in
-/// full.
-#[utoipa::path(
-    get, path = "/v1/kv-watch", tag = "kv", operation_id = "kv_watch", security((), ("token" = [])),
-    params(
-        ("prefix" = Option<String>, Query, description = "Only keys with this prefix"),
-        ("from" = Option<u64>, Query, description = "Start after this revision; default: the current revision"),
-        ("Last-Event-ID" = Option<String>, Header, description = "The id of the last event seen"),
-    ),
-    responses(
-        (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = KvChange),
-        (status = 410, description = "The requested revision was compacted", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
-        CoordinationReadErrors,
-    ),
-)]
-pub(super) async fn watch(
+async fn watch(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let params = Params::read(&uri, &["prefix", "from"])?;
     let mut stream = app.open_stream()?;
     let from = params.number("from", &(0..=u64::MAX))?;
     let from = last_event_id(&headers, "a revision", |id| id.parse().ok())?.or(from);

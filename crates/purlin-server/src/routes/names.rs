@@ -2,20 +2,16 @@
 
 use std::sync::Arc;
 
-use axum::{
-    Json,
-    extract::State,
-    http::{HeaderMap, Uri},
-    response::Response,
-};
+use axum::{Json, extract::State, http::HeaderMap, response::Response};
 use purlin::names::{Cursor, DistError, Event, Groups, Registry};
+use purlin_api::names as api;
 
-use super::state::path_suffix;
 use crate::{
     app::App,
     input::Params,
-    problem::{Problem, ReadErrors},
+    problem::Problem,
     resume::follow,
+    routes::Routes,
     shapes::{
         GroupMember, GroupMembersReport, GroupReport, GroupsReport, NameChange, RegistryEntry,
         RegistryReport, ScopesReport,
@@ -31,31 +27,21 @@ const PAGE: usize = 1_000;
 /// The maximum number of past events that a new client may request.
 const RECENT_MAX: u64 = 10_000;
 
-const REGISTRY: &str = "/v1/registry/";
-const GROUPS: &str = "/v1/groups/";
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::ListNames, _>(registry)
+        .serve::<api::ListScopes, _>(scopes)
+        .serve::<api::GetName, _>(name)
+        .serve::<api::WatchNames, _>(watch_registry)
+        .serve::<api::ListGroups, _>(groups)
+        .serve::<api::ListGroupMembers, _>(members)
+        .serve::<api::WatchGroups, _>(watch_groups)
+}
 
-/// Lists the cluster's process names that start with `prefix`, in this node's view.
-///
-/// `shared=true` lists the processes registered under shared keys. `local=true` lists this node's
-/// local names.
-#[utoipa::path(
-    get, path = "/v1/registry", tag = "names", security((), ("token" = [])),
-    params(
-        ("prefix" = Option<String>, Query, description = "Only names with this prefix; default: all"),
-        ("scope" = Option<String>, Query, description = "Names of this scope; default `default`"),
-        ("shared" = Option<bool>, Query, description = "`true`: shared keys instead of unique names"),
-        ("local" = Option<bool>, Query, description = "`true`: this node's local names and keys, at most 10,000"),
-        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
-        ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
-    ),
-    responses((status = 200, body = RegistryReport), ReadErrors),
-)]
-pub(super) async fn registry(
+async fn registry(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
 ) -> Result<Json<RegistryReport>, Problem> {
-    let known = ["prefix", "scope", "shared", "local", "after", "limit"];
-    let params = Params::read(&uri, &known)?;
     let prefix = params.get("prefix").unwrap_or_default();
     if params.flag("local")?.unwrap_or(false) {
         if let Some(other) = ["scope", "shared", "after", "limit"]
@@ -89,21 +75,10 @@ pub(super) async fn registry(
     }))
 }
 
-/// Lists the scopes that contain names, in name order.
-#[utoipa::path(
-    get, path = "/v1/registry-scopes", tag = "names", security((), ("token" = [])),
-    params(
-        ("prefix" = Option<String>, Query, description = "Only scopes with this prefix; default: all"),
-        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
-        ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
-    ),
-    responses((status = 200, body = ScopesReport), ReadErrors),
-)]
-pub(super) async fn scopes(
+async fn scopes(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
 ) -> Result<Json<ScopesReport>, Problem> {
-    let params = Params::read(&uri, &["prefix", "after", "limit"])?;
     let limit = limit(&params)?;
     let prefix = params.get("prefix").unwrap_or_default();
     let mut found = app.host.dist().registry().scopes(prefix, params.get("after"), limit + 1);
@@ -111,54 +86,17 @@ pub(super) async fn scopes(
     Ok(Json(ScopesReport { scopes: found.iter().map(ToString::to_string).collect(), next }))
 }
 
-/// Looks up the process registered under a name, in this node's view.
-#[utoipa::path(
-    get, path = "/v1/registry/{name}", tag = "names", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "Slashes may be literal or %2F"),
-        ("scope" = Option<String>, Query, description = "A name of this scope; default `default`"),
-    ),
-    responses(
-        (status = 200, body = RegistryEntry),
-        ReadErrors,
-        (status = 404, description = "The name is not registered", body = crate::problem::ProblemDocument, content_type = "application/problem+json"),
-    ),
-)]
-pub(super) async fn name(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-) -> Result<Json<RegistryEntry>, Problem> {
-    let params = Params::read(&uri, &["scope"])?;
-    let name = path_suffix(&uri, REGISTRY)?;
+async fn name(State(app): State<Arc<App>>, params: Params) -> Result<Json<RegistryEntry>, Problem> {
+    let name = params.path("name")?;
     let found = names_of(&app, &params)?.lookup(&name);
     found.map(|entry| Json(RegistryEntry::from(&*entry))).ok_or_else(|| absent("name", &name))
 }
 
-/// Streams changes to names and shared keys.
-///
-/// Events: `ready` once, then `change` with an id. A client that reconnects with `Last-Event-ID`
-/// receives exactly the events after that id. If the node no longer retains them all, it first
-/// sends a `gap` event: list the names again. Changes before the first `ready` are sent only with
-/// `recent`, so list the names after `ready`.
-#[utoipa::path(
-    get, path = "/v1/registry-watch", tag = "names", security((), ("token" = [])),
-    params(
-        ("prefix" = Option<String>, Query, description = "Only names with this prefix"),
-        ("scope" = Option<String>, Query, description = "Names of this scope; default `default`"),
-        ("recent" = Option<u64>, Query, description = "Without `Last-Event-ID`: start this many changes back, counted over all scopes; 0 to 10,000, default 0"),
-        ("Last-Event-ID" = Option<String>, Header, description = "The id of the last event seen"),
-    ),
-    responses(
-        (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = NameChange),
-        ReadErrors,
-    ),
-)]
-pub(super) async fn watch_registry(
+async fn watch_registry(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let params = Params::read(&uri, &["prefix", "scope", "recent"])?;
     let registry = names_of(&app, &params)?;
     let prefix = params.get("prefix").unwrap_or_default();
     let watch = |after| registry.watch(prefix, after);
@@ -167,22 +105,10 @@ pub(super) async fn watch_registry(
     follow(&app, &headers, begin..=registry.revision(), watch, write_name)
 }
 
-/// Lists the process groups whose names start with `prefix`, in this node's view.
-#[utoipa::path(
-    get, path = "/v1/groups", tag = "names", operation_id = "names_groups", security((), ("token" = [])),
-    params(
-        ("prefix" = Option<String>, Query, description = "Only groups with this prefix; default: all"),
-        ("scope" = Option<String>, Query, description = "Groups of this scope; default `default`"),
-        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
-        ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
-    ),
-    responses((status = 200, body = GroupsReport), ReadErrors),
-)]
-pub(super) async fn groups(
+async fn groups(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
 ) -> Result<Json<GroupsReport>, Problem> {
-    let params = Params::read(&uri, &["prefix", "scope", "after", "limit"])?;
     let groups = groups_of(&app, &params)?;
     let limit = limit(&params)?;
     let prefix = params.get("prefix").unwrap_or_default();
@@ -196,23 +122,11 @@ pub(super) async fn groups(
     Ok(Json(GroupsReport { scope, groups: groups_found, next }))
 }
 
-/// Lists the members of a process group, in this node's view. An unknown group is empty.
-#[utoipa::path(
-    get, path = "/v1/groups/{group}", tag = "names", operation_id = "names_members", security((), ("token" = [])),
-    params(
-        ("group" = String, Path, description = "Slashes may be literal or %2F"),
-        ("scope" = Option<String>, Query, description = "A group of this scope; default `default`"),
-        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
-        ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
-    ),
-    responses((status = 200, body = GroupMembersReport), ReadErrors),
-)]
-pub(super) async fn members(
+async fn members(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
 ) -> Result<Json<GroupMembersReport>, Problem> {
-    let params = Params::read(&uri, &["scope", "after", "limit"])?;
-    let name = path_suffix(&uri, GROUPS)?;
+    let name = params.path("group")?;
     let groups = groups_of(&app, &params)?;
     let limit = limit(&params)?;
     let after = cursor(params.get("after"))?;
@@ -223,25 +137,11 @@ pub(super) async fn members(
     Ok(Json(GroupMembersReport { name, count, members, next }))
 }
 
-/// Streams the joins and leaves of process groups. Events work as in `/v1/registry-watch`.
-#[utoipa::path(
-    get, path = "/v1/groups-watch", tag = "names", security((), ("token" = [])),
-    params(
-        ("prefix" = Option<String>, Query, description = "Only groups with this prefix"),
-        ("scope" = Option<String>, Query, description = "Groups of this scope; default `default`"),
-        ("Last-Event-ID" = Option<String>, Header, description = "The id of the last event seen"),
-    ),
-    responses(
-        (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = NameChange),
-        ReadErrors,
-    ),
-)]
-pub(super) async fn watch_groups(
+async fn watch_groups(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let params = Params::read(&uri, &["prefix", "scope"])?;
     let groups = groups_of(&app, &params)?;
     let prefix = params.get("prefix").unwrap_or_default();
     let watch = |after| groups.watch(prefix, after);

@@ -8,34 +8,29 @@ use axum::{
     http::{HeaderMap, HeaderValue, StatusCode, header},
     response::{IntoResponse as _, Response},
 };
+use purlin_api::operate as api;
 use purlin_core::{Advice, Outcome};
-use utoipa::OpenApi as _;
 
 use super::Description;
 use crate::{
-    app::App,
-    console,
-    input::Path,
-    problem::{Problem, ProblemDocument},
-    shapes::HealthReport,
+    app::App, console, input::Path, problem::Problem, routes::Routes, shapes::HealthReport,
 };
 
-/// Checks liveness. Restart the process if it does not respond.
-///
-/// The check does not depend on the cluster: a partitioned node is still live.
-#[utoipa::path(get, path = "/v1/health/live", tag = "operate", operation_id = "operate_live", responses((status = 200, body = HealthReport)))]
-pub(super) async fn live() -> Json<HealthReport> {
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::CheckLive, _>(live)
+        .serve::<api::CheckReady, _>(ready)
+        .serve::<api::GetMetrics, _>(metrics)
+        .serve::<api::GetOpenApi, _>(openapi)
+        .serve::<api::GetConsole, _>(console)
+        .serve::<api::GetConsoleFile, _>(asset)
+}
+
+async fn live() -> Json<HealthReport> {
     Json(HealthReport { status: "live".to_owned() })
 }
 
-/// Checks readiness for new work. Responds with 503 if the node is draining, has left or is
-/// stopping, if no majority acknowledges a leader within 1.5 s, if the disk is full, or if one of
-/// its Raft groups has stopped locally or is far behind.
-#[utoipa::path(
-    get, path = "/v1/health/ready", tag = "operate",
-    responses((status = 200, body = HealthReport), (status = 503, body = ProblemDocument, content_type = "application/problem+json")),
-)]
-pub(super) async fn ready(State(app): State<Arc<App>>) -> Result<Json<HealthReport>, Problem> {
+async fn ready(State(app): State<Arc<App>>) -> Result<Json<HealthReport>, Problem> {
     let state = if app.closing.is_cancelled() { "stopping" } else { app.host.state() };
     let reasons = if state == "running" { app.host.unready_reasons().await } else { Vec::new() };
     if state == "running" && reasons.is_empty() {
@@ -54,16 +49,7 @@ pub(super) async fn ready(State(app): State<Arc<App>>) -> Result<Json<HealthRepo
     .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None)))
 }
 
-/// Returns all metrics of the process in the Prometheus text format.
-#[utoipa::path(
-    get, path = "/metrics", tag = "operate", security((), ("token" = [])),
-    responses(
-        (status = 200, body = String, content_type = "text/plain"),
-        (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 501, description = "The program exports its metrics elsewhere", body = ProblemDocument, content_type = "application/problem+json"),
-    ),
-)]
-pub(super) async fn metrics(State(app): State<Arc<App>>) -> Result<Response, Problem> {
+async fn metrics(State(app): State<Arc<App>>) -> Result<Response, Problem> {
     let recorder = app.recorder.map_err(|error| {
         Problem::new(
             StatusCode::NOT_IMPLEMENTED,
@@ -79,33 +65,14 @@ pub(super) async fn metrics(State(app): State<Arc<App>>) -> Result<Response, Pro
     Ok(response)
 }
 
-/// Returns this OpenAPI description.
-#[utoipa::path(
-    get, path = "/openapi.json", tag = "operate", security((), ("token" = [])),
-    responses(
-        (status = 200, description = "An OpenAPI 3.1 document", content_type = "application/json"),
-        (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-    ),
-)]
-pub(super) async fn openapi() -> Json<utoipa::openapi::OpenApi> {
-    Json(Description::openapi())
+async fn openapi(State(app): State<Arc<App>>) -> Json<Option<serde_json::Value>> {
+    Json(app.description.get().map(Description::to_json))
 }
 
-/// Returns the web console's page.
-#[utoipa::path(get, path = "/", tag = "console", responses((status = 200, content_type = "text/html", body = String)))]
-pub(super) async fn console() -> Response {
+async fn console() -> Response {
     console::page()
 }
 
-/// Returns a static file of the web console.
-#[utoipa::path(
-    get, path = "/console/{file}", tag = "console", params(("file" = String, Path, description = "File name")),
-    responses(
-        (status = 200, description = "A style sheet, module or image"),
-        (status = 304, description = "The browser's copy is current"),
-        (status = 404, body = ProblemDocument, content_type = "application/problem+json"),
-    ),
-)]
-pub(super) async fn asset(Path(file): Path<String>, headers: HeaderMap) -> Response {
+async fn asset(Path(file): Path<String>, headers: HeaderMap) -> Response {
     console::asset(&file, &headers)
 }

@@ -5,21 +5,23 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use axum::{
     Json,
     extract::State,
-    http::{HeaderMap, StatusCode, Uri},
+    http::{HeaderMap, StatusCode},
     response::Response,
 };
 use purlin::names::{
     CountFeed, Cursor, DRAIN_LEAVE_DELAY, DistError, Event, Feed, FeedItem, FeedOptions,
 };
+use purlin_api::presence as api;
 use purlin_core::{Advice, Incarnation, Outcome};
 
 use super::names::{cursor, cut, limit};
 use crate::{
     app::App,
-    input::{Params, decode_path},
+    input::Params,
     json::JsonObject,
-    problem::{PresenceWriteErrors, Problem, ReadErrors},
+    problem::Problem,
     resume::{ResumeFrom, event_id, follow},
+    routes::Routes,
     shapes::{
         PresenceChange, PresenceCounts, PresenceDiff, PresenceEntry, PresencePage, PresenceReport,
         PresenceTopic, PresenceTracked, PresencesReport, RemovedReport,
@@ -27,8 +29,6 @@ use crate::{
     sse::{Frames, Next, Source},
     state::absent,
 };
-
-const PREFIX: &str = "/v1/presence/";
 
 /// The allowed range and the default of a lease's time to live.
 const LEASE_MS: std::ops::RangeInclusive<u64> = 100..=24 * 3_600_000;
@@ -42,21 +42,23 @@ const LEAVE_DELAY_MS: std::ops::RangeInclusive<u64> = 0..=60_000;
 const EVERY_MS: std::ops::RangeInclusive<u64> = 10..=60_000;
 const EVERY_MS_DEFAULT: u64 = 100;
 
-/// Lists the topics that have presences, with their counts.
-#[utoipa::path(
-    get, path = "/v1/presence", tag = "presence", security((), ("token" = [])),
-    params(
-        ("prefix" = Option<String>, Query, description = "Only topics with this prefix; default: all"),
-        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
-        ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
-    ),
-    responses((status = 200, body = PresencesReport), ReadErrors),
-)]
-pub(super) async fn topics(
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::ListTopics, _>(topics)
+        .serve::<api::List, _>(list)
+        .serve::<api::Get, _>(get)
+        .serve::<api::Track, _>(put)
+        .serve::<api::Untrack, _>(remove)
+        .serve::<api::Watch, _>(watch)
+        .serve::<api::Synchronize, _>(sync)
+        .serve::<api::WatchCounts, _>(counts)
+        .with_schema::<PresenceDiff>()
+}
+
+async fn topics(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
 ) -> Result<Json<PresencesReport>, Problem> {
-    let params = Params::read(&uri, &["prefix", "after", "limit"])?;
     let limit = limit(&params)?;
     let prefix = params.get("prefix").unwrap_or_default();
     let presence = app.host.dist().presence();
@@ -69,23 +71,11 @@ pub(super) async fn topics(
     Ok(Json(PresencesReport { topics, next }))
 }
 
-/// Lists the presences in a topic, in this node's view. An unknown topic is empty.
-#[utoipa::path(
-    get, path = "/v1/presence/{topic}", tag = "presence", operation_id = "presence_list", security((), ("token" = [])),
-    params(
-        ("topic" = String, Path, description = "Slashes as %2F"),
-        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
-        ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
-    ),
-    responses((status = 200, body = PresenceReport), ReadErrors),
-)]
-pub(super) async fn list(
+async fn list(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
 ) -> Result<Json<PresenceReport>, Problem> {
-    let params = Params::read(&uri, &["after", "limit"])?;
-    let raw = uri.path().strip_prefix(PREFIX).expect("the router matched the prefix");
-    let topic = decode_path("topic", raw)?;
+    let topic = params.path("topic")?;
     let limit = limit(&params)?;
     let after = cursor(params.get("after"))?;
     let presence = app.host.dist().presence();
@@ -96,21 +86,8 @@ pub(super) async fn list(
     Ok(Json(PresenceReport { topic, count, entries, next }))
 }
 
-/// Lists the presences of one key in a topic.
-#[utoipa::path(
-    get, path = "/v1/presence/{topic}/{key}", tag = "presence", operation_id = "presence_get", security((), ("token" = [])),
-    params(
-        ("topic" = String, Path, description = "Slashes as %2F"),
-        ("key" = String, Path, description = "Slashes may be literal or %2F"),
-    ),
-    responses((status = 200, body = PresenceReport), ReadErrors),
-)]
-pub(super) async fn get(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-) -> Result<Json<PresenceReport>, Problem> {
-    Params::read(&uri, &[])?;
-    let (topic, key) = topic_and_key(&uri)?;
+async fn get(State(app): State<Arc<App>>, params: Params) -> Result<Json<PresenceReport>, Problem> {
+    let (topic, key) = topic_and_key(&params)?;
     let presence = app.host.dist().presence();
     let found = presence.get(&topic, &key);
     if found.is_empty() {
@@ -121,29 +98,12 @@ pub(super) async fn get(
     Ok(Json(PresenceReport { topic, count, entries, next: None }))
 }
 
-/// Tracks a key in a topic for `ttl_ms`. Repeat the request before then to renew the presence.
-///
-/// The optional body is the metadata, a JSON object of strings. This node owns the presence, so
-/// renew it on the same node. `session` distinguishes several presences of one key, such as a
-/// user's devices.
-#[utoipa::path(
-    put, path = "/v1/presence/{topic}/{key}", tag = "presence", operation_id = "presence_put", security((), ("token" = [])),
-    params(
-        ("topic" = String, Path, description = "1 to 255 bytes; slashes as %2F"),
-        ("key" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
-        ("session" = Option<String>, Query, description = "Distinguishes presences of one key; at most 255 bytes, default empty"),
-        ("ttl_ms" = Option<u64>, Query, description = "100 to 86,400,000, default 30,000"),
-    ),
-    request_body(content = Option<BTreeMap<String, String>>, description = "At most 4 KiB of names and values", content_type = "application/json"),
-    responses((status = 200, body = PresenceTracked), PresenceWriteErrors),
-)]
-pub(super) async fn put(
+async fn put(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
     body: Option<JsonObject>,
 ) -> Result<Json<PresenceTracked>, Problem> {
-    let params = Params::read(&uri, &["session", "ttl_ms"])?;
-    let (topic, key) = topic_and_key(&uri)?;
+    let (topic, key) = topic_and_key(&params)?;
     let ttl_ms = params.number("ttl_ms", &LEASE_MS)?.unwrap_or(LEASE_MS_DEFAULT);
     let metadata: BTreeMap<String, String> =
         body.unwrap_or_default().read("a JSON object of strings")?;
@@ -156,75 +116,32 @@ pub(super) async fn put(
     Ok(Json(PresenceTracked { entry: PresenceEntry::from(&*entry), expires_in_ms: ttl_ms }))
 }
 
-/// Removes the presence of a key and session from a topic, if this node owns it.
-#[utoipa::path(
-    delete, path = "/v1/presence/{topic}/{key}", tag = "presence", operation_id = "presence_remove", security((), ("token" = [])),
-    params(
-        ("topic" = String, Path, description = "Slashes as %2F"),
-        ("key" = String, Path, description = "Slashes may be literal or %2F"),
-        ("session" = Option<String>, Query, description = "The session given when the presence was tracked; default empty"),
-    ),
-    responses((status = 200, body = RemovedReport), PresenceWriteErrors),
-)]
-pub(super) async fn remove(
+async fn remove(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
 ) -> Result<Json<RemovedReport>, Problem> {
-    let params = Params::read(&uri, &["session"])?;
-    let (topic, key) = topic_and_key(&uri)?;
+    let (topic, key) = topic_and_key(&params)?;
     let session = params.get("session").unwrap_or_default();
     let removed = app.host.dist().presence().release(&topic, &key, session);
     Ok(Json(RemovedReport { removed }))
 }
 
-/// Streams the presence changes of a topic. Events work as in `/v1/registry-watch`.
-#[utoipa::path(
-    get, path = "/v1/presence-watch", tag = "presence", operation_id = "presence_watch", security((), ("token" = [])),
-    params(
-        ("topic" = String, Query, description = "The topic"),
-        ("Last-Event-ID" = Option<String>, Header, description = "The id of the last event seen"),
-    ),
-    responses(
-        (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = PresenceChange),
-        ReadErrors,
-    ),
-)]
-pub(super) async fn watch(
+async fn watch(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let params = Params::read(&uri, &["topic"])?;
     let topic = topic_of(&params)?;
     let presence = app.host.dist().presence();
     let revision = presence.revision();
     follow(&app, &headers, revision..=revision, |after| presence.watch(topic, after), write)
 }
 
-/// Streams all presences of a topic in `page` events, then their changes in `diff` events.
-///
-/// Diffs may also arrive between pages, so none is missed. A client that reconnects to the same
-/// node with `Last-Event-ID` receives the changes after that id. If the node no longer retains
-/// them, or the id is from another node, the stream restarts with a `first` page. Leaves caused by
-/// a drain are delayed by `calm_ms`, so that clients can reconnect to another node.
-#[utoipa::path(
-    get, path = "/v1/presence-sync", tag = "presence", security((), ("token" = [])),
-    params(
-        ("topic" = String, Query, description = "The topic"),
-        ("calm_ms" = Option<u64>, Query, description = "Delay for leaves caused by a drain: 0 to 60,000, default 5,000"),
-        ("Last-Event-ID" = Option<String>, Header, description = "The last id seen"),
-    ),
-    responses(
-        (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = PresencePage),
-        ReadErrors,
-    ),
-)]
-pub(super) async fn sync(
+async fn sync(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let params = Params::read(&uri, &["topic", "calm_ms"])?;
     let topic = topic_of(&params)?;
     let calm_for =
         params.number("calm_ms", &LEAVE_DELAY_MS)?.map_or(DRAIN_LEAVE_DELAY, Duration::from_millis);
@@ -265,29 +182,11 @@ impl Source for SyncSource {
     }
 }
 
-/// Streams presence counts, in total and per node, for the topics that start with `prefix`. Sends
-/// all topics first, then those that change. Individual presences are not sent.
-///
-/// A client that reconnects to the same node with `Last-Event-ID` receives the topics that changed
-/// after that id.
-#[utoipa::path(
-    get, path = "/v1/presence-counts", tag = "presence", security((), ("token" = [])),
-    params(
-        ("prefix" = Option<String>, Query, description = "Only topics with this prefix; default: all"),
-        ("every_ms" = Option<u64>, Query, description = "Minimum interval between events: 10 to 60,000, default 100"),
-        ("Last-Event-ID" = Option<String>, Header, description = "The last id seen"),
-    ),
-    responses(
-        (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = PresenceCounts),
-        ReadErrors,
-    ),
-)]
-pub(super) async fn counts(
+async fn counts(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let params = Params::read(&uri, &["prefix", "every_ms"])?;
     let prefix = params.get("prefix").unwrap_or_default();
     let every_ms = params.number("every_ms", &EVERY_MS)?.unwrap_or(EVERY_MS_DEFAULT);
     let after = ResumeFrom::read(&app, &headers)?.seq();
@@ -324,10 +223,8 @@ fn write(frames: &mut Frames, id: &str, event: &Event) {
     frames.json("change", Some(id), &PresenceChange::from(event));
 }
 
-fn topic_and_key(uri: &Uri) -> Result<(String, String), Problem> {
-    let raw = uri.path().strip_prefix(PREFIX).expect("the router matched the prefix");
-    let (topic, key) = raw.split_once('/').expect("the router matched two segments");
-    Ok((decode_path("topic", topic)?, decode_path("key", key)?))
+fn topic_and_key(params: &Params) -> Result<(String, String), Problem> {
+    Ok((params.path("topic")?, params.path("key")?))
 }
 
 fn refused(error: &DistError) -> Problem {

@@ -2,18 +2,19 @@
 
 use std::sync::Arc;
 
-use axum::{Json, extract::State, http::Uri};
+use axum::{Json, extract::State};
 use purlin::work::engine::{
-    Command, CronView, KindView, Query, QueryResult, QueueChange, QueueView, limits::DEFAULT_QUEUE,
+    Command, Query, QueryResult, QueueChange, QueueView, limits::DEFAULT_QUEUE,
 };
+use purlin_api::jobs::{self as api, CronChangeReport, CronReport, KindsReport, QueuesReport};
 use purlin_core::{Advice, Outcome};
-use serde::Serialize;
-use utoipa::ToSchema;
 
 use crate::{
     app::App,
+    bodies::build,
     input::{Params, Path},
-    problem::{JobWriteErrors, Problem, ReadErrors},
+    problem::Problem,
+    routes::Routes,
     work::{
         WriteBody,
         fields::{entries, suggestion},
@@ -23,69 +24,26 @@ use crate::{
     },
 };
 
-/// The queues, in order of name.
-#[derive(Serialize, ToSchema)]
-pub(super) struct QueuesReport {
-    queues: Vec<QueueView>,
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::ListQueues, _>(list)
+        .serve::<api::ChangeQueue, _>(change)
+        .serve::<api::ListKinds, _>(kinds)
+        .serve::<api::ListCron, _>(cron)
+        .serve::<api::ChangeCron, _>(change_cron)
 }
 
-/// The kinds of jobs, in order of name.
-#[derive(Serialize, ToSchema)]
-pub(super) struct KindsReport {
-    kinds: Vec<KindView>,
+async fn list(State(app): State<Arc<App>>) -> Result<Json<QueuesReport>, Problem> {
+    Ok(Json(build!(QueuesReport { queues: queues(&app).await? })))
 }
 
-/// The cron entries, in order of name.
-#[derive(Serialize, ToSchema)]
-pub(super) struct CronReport {
-    cron: Vec<CronView>,
-}
-
-/// The result of an action on a cron entry.
-#[derive(Serialize, ToSchema)]
-pub(super) struct CronChangeReport {
-    /// The entry's name.
-    name: String,
-    /// The next tick. Null if the entry is paused or removed.
-    next_at: Option<u64>,
-    /// The job that `run` enqueued, or the existing job of which it was a duplicate.
-    job: Option<u64>,
-}
-
-/// Lists the queues with their limits, job counts and nodes.
-#[utoipa::path(
-    get, path = "/v1/queues", tag = "jobs", operation_id = "queues_list", security((), ("token" = [])),
-    responses((status = 200, body = QueuesReport), ReadErrors),
-)]
-pub(super) async fn list(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-) -> Result<Json<QueuesReport>, Problem> {
-    Params::read(&uri, &[])?;
-    Ok(Json(QueuesReport { queues: queues(&app).await? }))
-}
-
-/// Pauses, resumes, drains or scales a queue on all nodes. Safe to repeat.
-///
-/// `pause` starts no more jobs. `drain` refuses new jobs and runs the stored ones. `resume` ends
-/// both. `scale` sets limits.
-#[utoipa::path(
-    post, path = "/v1/queues/{name}/{action}", tag = "jobs", operation_id = "queues_change", security(("token" = [])),
-    params(
-        ("name" = String, Path),
-        ("action" = String, Path, description = "`pause`, `resume`, `drain` or `scale`"),
-        ("create" = Option<bool>, Query, description = "`true`: create the queue if it does not exist"),
-    ),
-    request_body(content = Option<Object>, description = "Only for `scale`: the numbers `local_limit`, `global_limit` and `tenant_limit`; `rate` and `tenant_rate`, such as `10/s`; `weights` by tenant. `null` removes a limit"),
-    responses((status = 200, body = QueueView), JobWriteErrors),
-)]
-pub(super) async fn change(
+async fn change(
     State(app): State<Arc<App>>,
     Path((name, action)): Path<(String, String)>,
-    uri: Uri,
+    params: Params,
     body: WriteBody,
 ) -> Result<Json<QueueView>, Problem> {
-    let may_create = Params::read(&uri, &["create"])?.flag("create")?.unwrap_or(false);
+    let may_create = params.flag("create")?.unwrap_or(false);
     let json = body.text_or("{}");
     let changes = match &*action {
         "pause" => vec![QueueChange::Pause],
@@ -110,54 +68,22 @@ pub(super) async fn change(
     queue.map(Json).map_err(|problem| problem.with_outcome(Outcome::Unknown, &Advice::Retry))
 }
 
-/// Lists the kinds of jobs and workflows, with their defaults and the nodes that run them.
-#[utoipa::path(
-    get, path = "/v1/job-kinds", tag = "jobs", operation_id = "jobs_kinds", security((), ("token" = [])),
-    responses((status = 200, body = KindsReport), ReadErrors),
-)]
-pub(super) async fn kinds(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-) -> Result<Json<KindsReport>, Problem> {
-    Params::read(&uri, &[])?;
+async fn kinds(State(app): State<Arc<App>>) -> Result<Json<KindsReport>, Problem> {
     let QueryResult::Kinds(kinds) = query(&app, Query::Kinds).await? else { return unexpected() };
-    Ok(Json(KindsReport { kinds }))
+    Ok(Json(build!(KindsReport { kinds })))
 }
 
-/// Lists the cron entries in plain words, with their next runs.
-#[utoipa::path(
-    get, path = "/v1/cron", tag = "jobs", operation_id = "cron_list", security((), ("token" = [])),
-    responses((status = 200, body = CronReport), ReadErrors),
-)]
-pub(super) async fn cron(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-) -> Result<Json<CronReport>, Problem> {
-    Params::read(&uri, &[])?;
+async fn cron(State(app): State<Arc<App>>) -> Result<Json<CronReport>, Problem> {
     let QueryResult::Cron(cron) = query(&app, Query::Cron).await? else { return unexpected() };
-    Ok(Json(CronReport { cron }))
+    Ok(Json(build!(CronReport { cron })))
 }
 
-/// Runs, pauses, resumes or removes a cron entry.
-///
-/// `run` enqueues the entry's job now, again with each request. `pause` lasts across restarts.
-/// `resume` continues with the next tick. After `remove`, a node that still defines the entry adds
-/// it again when it starts.
-#[utoipa::path(
-    post, path = "/v1/cron/{name}/{action}", tag = "jobs", operation_id = "cron_change", security(("token" = [])),
-    params(
-        ("name" = String, Path),
-        ("action" = String, Path, description = "`run`, `pause`, `resume` or `remove`"),
-    ),
-    responses((status = 200, body = CronChangeReport), JobWriteErrors),
-)]
-pub(super) async fn change_cron(
+async fn change_cron(
     State(app): State<Arc<App>>,
     Path((name, action)): Path<(String, String)>,
-    uri: Uri,
+
     body: WriteBody,
 ) -> Result<Json<CronChangeReport>, Problem> {
-    Params::read(&uri, &[])?;
     if !["run", "pause", "resume", "remove"].contains(&&*action) {
         let bound = "run, pause, resume or remove";
         let detail = format!("action must be {bound}, not {action:?}");
@@ -179,7 +105,7 @@ pub(super) async fn change_cron(
         "resume" => (Box::pin(work.resume_cron(&name)).await?.next_at, None),
         _ => work.remove_cron(&name).await.map(|()| (None, None))?,
     };
-    Ok(Json(CronChangeReport { name, next_at, job }))
+    Ok(Json(build!(CronChangeReport { name, next_at, job })))
 }
 
 async fn queues(app: &App) -> Result<Vec<QueueView>, Problem> {

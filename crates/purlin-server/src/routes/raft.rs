@@ -5,12 +5,13 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use axum::{
     Json,
     extract::{FromRequest, Request, State},
-    http::{StatusCode, Uri},
+    http::StatusCode,
 };
 use purlin::{
     consensus::{ManageError, Raft, placement::Members},
     work::store::ReplicatedStore,
 };
+use purlin_api::raft as api;
 use purlin_core::{Advice, NodeName, Outcome};
 use serde::de::DeserializeOwned;
 
@@ -18,7 +19,8 @@ use crate::{
     app::App,
     input::Params,
     json::JsonObject,
-    problem::{GroupErrors, Problem, ReadErrors},
+    problem::Problem,
+    routes::Routes,
     shapes::{
         RaftEndRequest, RaftGroupsReport, RaftLeaveRequest, RaftMembersRequest, RaftRecoverRequest,
         RaftRecoveryReport, RaftResumeRequest, RaftTransferRequest,
@@ -30,32 +32,26 @@ const TRANSFER_WITHIN: Duration = Duration::from_secs(10);
 /// The timeout of a membership change. A new member may need a snapshot first.
 const MEMBERS_WITHIN: Duration = Duration::from_secs(60);
 
-/// Lists the Raft groups that this node is a member of. With `everywhere`, also lists the groups of
-/// every other node. Only a leader reports its followers' progress.
-#[utoipa::path(
-    get, path = "/v1/raft/groups", tag = "raft", operation_id = "raft_groups", security((), ("token" = [])),
-    params(("everywhere" = Option<bool>, Query, description = "`true`: include the groups of every member that responds within 2 s")),
-    responses((status = 200, body = RaftGroupsReport), ReadErrors),
-)]
-pub(super) async fn groups(
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::ListGroups, _>(groups)
+        .serve::<api::Transfer, _>(transfer)
+        .serve::<api::ChangeMembers, _>(members)
+        .serve::<api::Resume, _>(resume)
+        .serve::<api::Recover, _>(recover)
+        .serve::<api::Leave, _>(leave)
+        .serve::<api::EndGroup, _>(end)
+}
+
+async fn groups(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
-    let everywhere = Params::read(&uri, &["everywhere"])?.flag("everywhere")?.unwrap_or(false);
+    let everywhere = params.flag("everywhere")?.unwrap_or(false);
     Ok(Json(app.host.raft_groups(everywhere).await))
 }
 
-/// Transfers the leadership of a group to another voter. Any member forwards the request to the
-/// leader.
-#[utoipa::path(
-    post, path = "/v1/raft/transfer", tag = "raft", security(("token" = [])),
-    request_body = RaftTransferRequest,
-    responses(
-        (status = 200, description = "The target is the leader", body = RaftGroupsReport),
-        GroupErrors,
-    ),
-)]
-pub(super) async fn transfer(
+async fn transfer(
     ManageRequest { app, raft, request }: ManageRequest<RaftTransferRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
     let to = node_name("to", &request.to)?;
@@ -63,19 +59,7 @@ pub(super) async fn transfer(
     Ok(Json(app.host.raft_groups(false).await))
 }
 
-/// Replaces the voters and learners of a group, which may change several members at once. With
-/// `spread`, the leader chooses that many voters so that a majority survives the loss of one zone,
-/// if there are enough zones. New members catch up before they vote. Any member forwards the
-/// request to the leader.
-#[utoipa::path(
-    post, path = "/v1/raft/members", tag = "raft", operation_id = "raft_members", security(("token" = [])),
-    request_body = RaftMembersRequest,
-    responses(
-        (status = 200, description = "The new members, or the proposed members of a dry run", body = RaftGroupsReport),
-        GroupErrors,
-    ),
-)]
-pub(super) async fn members(
+async fn members(
     ManageRequest { app, raft, request }: ManageRequest<RaftMembersRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
     let names = |field, texts: &[String]| -> Result<BTreeSet<NodeName>, Problem> {
@@ -112,70 +96,28 @@ pub(super) async fn members(
     Ok(Json(app.host.raft_members(group, &members, done).await))
 }
 
-/// Resumes a group's state machine after a panicking command halted it on all members. That command
-/// is skipped. Any member forwards the request to the leader.
-#[utoipa::path(
-    post, path = "/v1/raft/resume", tag = "raft", operation_id = "raft_resume", security(("token" = [])),
-    request_body = RaftResumeRequest,
-    responses(
-        (status = 200, description = "The state machine has resumed", body = RaftGroupsReport),
-        GroupErrors,
-    ),
-)]
-pub(super) async fn resume(
+async fn resume(
     ManageRequest { app, raft, request }: ManageRequest<RaftResumeRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
     raft.resume(&request.group, TRANSFER_WITHIN).await.map_err(manage_problem)?;
     Ok(Json(app.host.raft_groups(false).await))
 }
 
-/// Recovers a group that has permanently lost its majority: this node becomes the only member, with
-/// its own log. Without `yes_lose`, only reports what would be kept and lost. If a recovery on
-/// another node excluded this node, discards this node's log so that it can be added again.
-#[utoipa::path(
-    post, path = "/v1/raft/recover", tag = "raft", security(("token" = [])),
-    request_body = RaftRecoverRequest,
-    responses(
-        (status = 200, description = "What the recovery keeps and discards", body = RaftRecoveryReport),
-        GroupErrors,
-    ),
-)]
-pub(super) async fn recover(
+async fn recover(
     ManageRequest { raft, request, .. }: ManageRequest<RaftRecoverRequest>,
 ) -> Result<Json<RaftRecoveryReport>, Problem> {
     let recovery = raft.recover(&request.group, request.yes_lose).await.map_err(manage_problem)?;
     Ok(Json(RaftRecoveryReport::from(&recovery)))
 }
 
-/// Removes this node from a group and deletes its copy of the group's data. The other members
-/// continue.
-#[utoipa::path(
-    post, path = "/v1/raft/leave", tag = "raft", security(("token" = [])),
-    request_body = RaftLeaveRequest,
-    responses(
-        (status = 200, description = "This node has left the group", body = RaftGroupsReport),
-        GroupErrors,
-    ),
-)]
-pub(super) async fn leave(
+async fn leave(
     ManageRequest { app, raft, request }: ManageRequest<RaftLeaveRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
     raft.leave(&request.group, MEMBERS_WITHIN).await.map_err(manage_problem)?;
     Ok(Json(app.host.raft_groups(false).await))
 }
 
-/// Deletes a group permanently. Every member deletes the group's data; unreachable members do so
-/// when they return. Any node with a handle to the group forwards the request to the leader. `main`
-/// cannot be deleted.
-#[utoipa::path(
-    post, path = "/v1/raft/end", tag = "raft", security(("token" = [])),
-    request_body = RaftEndRequest,
-    responses(
-        (status = 200, description = "The group was deleted", body = RaftGroupsReport),
-        GroupErrors,
-    ),
-)]
-pub(super) async fn end(
+async fn end(
     ManageRequest { app, raft, request }: ManageRequest<RaftEndRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
     if !request.yes_lose {
@@ -199,7 +141,6 @@ impl<T: DeserializeOwned> FromRequest<Arc<App>> for ManageRequest<T> {
     type Rejection = Problem;
 
     async fn from_request(http_request: Request, app: &Arc<App>) -> Result<Self, Problem> {
-        Params::read(http_request.uri(), &[])?;
         let body = <JsonObject as FromRequest<_>>::from_request(http_request, app).await?;
         let request = body.read("the fields that /openapi.json has for this route")?;
         let raft = app.host.raft().ok_or_else(|| {

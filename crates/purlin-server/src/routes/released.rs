@@ -3,9 +3,6 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use utoipa::OpenApi as _;
-
-use super::Description;
 
 /// The nesting limit. It is deeper than any response and stops recursive schemas.
 const DEPTH_MAX: usize = 6;
@@ -36,7 +33,7 @@ fn fields(all: &Value, schema: &Value, path: &str, depth: usize, into: &mut BTre
 
 /// Lists every operation, query parameter and body field, one per line.
 fn offered() -> BTreeSet<String> {
-    let all = serde_json::to_value(Description::openapi()).unwrap();
+    let all = super::description().to_json();
     let mut offered = BTreeSet::new();
     for (path, methods) in all["paths"].as_object().unwrap() {
         for (method, operation) in methods.as_object().unwrap() {

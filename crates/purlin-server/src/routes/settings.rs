@@ -2,110 +2,71 @@
 
 use std::sync::Arc;
 
-use axum::{
-    Extension, Json,
-    extract::State,
-    http::{StatusCode, Uri},
-};
+use axum::{Extension, Json, extract::State, http::StatusCode};
 use purlin::{
     config::EffectiveSetting,
     settings::{Change, SettingsError},
 };
+use purlin_api::{settings as api, settings::SettingsRequest};
 use serde_json::Value;
 
 use crate::{
     access::{AuditDetail, Identity},
     app::App,
+    bodies::build,
     input::Params,
     json::JsonObject,
-    problem::{Problem, ProblemDocument, ReadErrors},
+    problem::Problem,
+    routes::Routes,
     settings_audit::describe,
     shapes::{
         SettingDifference, SettingReport, SettingsChangeReport, SettingsHistory, SettingsReport,
-        SettingsRequest,
     },
 };
 
-/// The query parameters of every change.
-#[derive(utoipa::IntoParams)]
-#[into_params(parameter_in = Query)]
-struct ChangeOptions {
-    /// `true`: validate the change and report its effect, but do not apply it
-    preview: Option<bool>,
-    /// Refuse the change unless the node is at this revision
-    if_revision: Option<u64>,
-    /// The reason, for the history
-    why: Option<String>,
-}
-
 type Changed = (Extension<AuditDetail>, Json<SettingsChangeReport>);
 
-const OPTIONS: [&str; 3] = ["preview", "if_revision", "why"];
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::List, _>(list)
+        .serve::<api::GetHistory, _>(history)
+        .serve::<api::Change, _>(change)
+        .serve::<api::Rollback, _>(rollback)
+        .serve::<api::Reload, _>(reload)
+}
 
-/// Lists the settings that can change while this node runs. `/v1/config` lists all keys.
-#[utoipa::path(
-    get, path = "/v1/settings", tag = "settings", operation_id = "settings_list", security((), ("token" = [])),
-    responses((status = 200, body = SettingsReport), ReadErrors),
-)]
-pub(super) async fn list(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-) -> Result<Json<SettingsReport>, Problem> {
-    Params::read(&uri, &[])?;
+async fn list(State(app): State<Arc<App>>) -> Result<Json<SettingsReport>, Problem> {
     let snapshot = app.host.node().settings().snapshot();
     let report = |setting: EffectiveSetting| {
         let key = Some(setting.key.path()).filter(|key| snapshot.is_live(key))?;
-        Some(SettingReport {
+        Some(build!(SettingReport {
             value: snapshot.value(&key),
             origin: setting.origin.to_string(),
             configured: snapshot.configured_value(&key).filter(|_| snapshot.is_overridden(&key)),
             doc: setting.key.doc.to_owned(),
             key,
-        })
+        }))
     };
-    Ok(Json(SettingsReport {
+    Ok(Json(build!(SettingsReport {
         node: app.host.id().name.to_string(),
         revision: snapshot.revision(),
         settings: snapshot.config().effective_settings().into_iter().filter_map(report).collect(),
         needs_restart: SettingDifference::all(&snapshot.needs_restart()),
-    }))
+    })))
 }
 
-/// Lists the latest changes of this node's settings, oldest first.
-#[utoipa::path(
-    get, path = "/v1/settings/history", tag = "settings", operation_id = "settings_history", security((), ("token" = [])),
-    responses((status = 200, body = SettingsHistory), ReadErrors),
-)]
-pub(super) async fn history(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-) -> Result<Json<SettingsHistory>, Problem> {
-    Params::read(&uri, &[])?;
+async fn history(State(app): State<Arc<App>>) -> Result<Json<SettingsHistory>, Problem> {
     let revisions =
         app.host.node().settings().snapshot().history().iter().map(Into::into).collect();
-    Ok(Json(SettingsHistory { node: app.host.id().name.to_string(), revisions }))
+    Ok(Json(build!(SettingsHistory { node: app.host.id().name.to_string(), revisions })))
 }
 
-/// Sets or removes overrides on this node, all or none.
-///
-/// An override takes precedence over the file, the environment and the flags, and survives a
-/// restart. Other nodes are not affected.
-#[utoipa::path(
-    post, path = "/v1/settings", tag = "settings", operation_id = "settings_change", security(("token" = [])),
-    params(ChangeOptions), request_body = SettingsRequest,
-    responses(
-        (status = 200, body = SettingsChangeReport),
-        (status = 409, description = "A key needs a restart, or the revision does not match", body = ProblemDocument, content_type = "application/problem+json"),
-        ReadErrors,
-    ),
-)]
-pub(super) async fn change(
+async fn change(
     State(app): State<Arc<App>>,
     Extension(caller): Extension<Identity>,
-    uri: Uri,
+    params: Params,
     body: JsonObject,
 ) -> Result<Changed, Problem> {
-    let params = Params::read(&uri, &OPTIONS)?;
     let request: SettingsRequest = body.read("{\"values\": {KEY: VALUE or null}}")?;
     let values = request.values.into_iter().map(|(key, value)| match value {
         Value::Null => (key, None),
@@ -115,45 +76,20 @@ pub(super) async fn change(
     apply(&app, &caller, &params, Change::edit(values)).await
 }
 
-/// Restores the values that this node had at an earlier revision.
-///
-/// The rollback is a new revision. A value that a reload has changed is restored as an override.
-#[utoipa::path(
-    post, path = "/v1/settings/rollback", tag = "settings", operation_id = "settings_rollback", security(("token" = [])),
-    params(("to" = Option<u64>, Query, description = "The revision to restore; by default the latest change is undone"), ChangeOptions),
-    responses(
-        (status = 200, body = SettingsChangeReport),
-        (status = 409, description = "The history is empty, or the revision does not match", body = ProblemDocument, content_type = "application/problem+json"),
-        ReadErrors,
-    ),
-)]
-pub(super) async fn rollback(
+async fn rollback(
     State(app): State<Arc<App>>,
     Extension(caller): Extension<Identity>,
-    uri: Uri,
+    params: Params,
 ) -> Result<Changed, Problem> {
-    let params = Params::read(&uri, &[&OPTIONS[..], &["to"]].concat())?;
     apply(&app, &caller, &params, Change::rollback(params.number("to", &(0..=u64::MAX))?)).await
 }
 
-/// Reads this node's configuration file again, as SIGHUP does, and applies its live keys.
-///
-/// An invalid file changes nothing.
-#[utoipa::path(
-    post, path = "/v1/settings/reload", tag = "settings", operation_id = "settings_reload", security(("token" = [])),
-    params(ChangeOptions),
-    responses(
-        (status = 200, body = SettingsChangeReport),
-        (status = 409, description = "The node cannot reload, or the revision does not match", body = ProblemDocument, content_type = "application/problem+json"),
-        ReadErrors,
-    ),
-)]
-pub(super) async fn reload(
+async fn reload(
     State(app): State<Arc<App>>,
     Extension(caller): Extension<Identity>,
-    uri: Uri,
+    params: Params,
 ) -> Result<Changed, Problem> {
-    apply(&app, &caller, &Params::read(&uri, &OPTIONS)?, Change::reload()).await
+    apply(&app, &caller, &params, Change::reload()).await
 }
 
 async fn apply(
@@ -162,14 +98,10 @@ async fn apply(
     params: &Params,
     change: Change,
 ) -> Result<Changed, Problem> {
-    let options = ChangeOptions {
-        preview: params.flag("preview")?,
-        if_revision: params.number("if_revision", &(0..=u64::MAX))?,
-        why: params.get("why").map(str::to_owned),
-    };
-    let is_preview = options.preview == Some(true);
-    let mut change = change.by(caller.who()).because(options.why.unwrap_or_default());
-    if let Some(revision) = options.if_revision {
+    let is_preview = params.flag("preview")? == Some(true);
+    let mut change =
+        change.by(caller.who()).because(params.get("why").unwrap_or_default().to_owned());
+    if let Some(revision) = params.number("if_revision", &(0..=u64::MAX))? {
         change = change.if_revision(revision);
     }
     if is_preview {
@@ -177,14 +109,14 @@ async fn apply(
     }
     let report = app.host.node().settings().change(change).await.map_err(|it| refused(&it))?;
     let detail = if is_preview { "preview".to_owned() } else { describe(&report) };
-    let report = SettingsChangeReport {
+    let report = build!(SettingsChangeReport {
         node: app.host.id().name.to_string(),
         revision: report.revision,
         is_preview,
         changes: SettingDifference::all(&report.changes),
         needs_restart: SettingDifference::all(&report.needs_restart),
         overridden: SettingDifference::all(&report.overridden),
-    };
+    });
     Ok((Extension(AuditDetail(detail)), Json(report)))
 }
 

@@ -12,26 +12,23 @@ pub(super) mod texts;
 
 use std::sync::Arc;
 
-use axum::{
-    Json,
-    extract::State,
-    http::{StatusCode, Uri},
-    response::Response,
-};
+use axum::{Json, extract::State, http::StatusCode, response::Response};
+use purlin_api::state as api;
 use purlin_replica::{
     Cell, Change, Kind, ReplicaSet, Splice, Wins,
     collection::{entry_of, is_present},
 };
 
 pub(super) use self::{
-    body::{path_suffix, value, value_response, written_response},
+    body::{value, value_response, written_response},
     target::{Family, Target},
 };
 use super::watch::{cause, watch as stream};
 use crate::{
     app::App,
     input::Params,
-    problem::{Problem, ReadErrors},
+    problem::Problem,
+    routes::Routes,
     shapes::{CatalogueReport, SpliceReport, StateChange, StateReport, ValueReport},
     state::{Page, entry, named, text_or_base64},
 };
@@ -39,39 +36,30 @@ use crate::{
 /// The maximum number of rows per catalogue page. Each row may scan a thousand entries.
 const CATALOGUE_MAX: u32 = 500;
 
-/// Lists this node's replica sets, with key counts, the lag of each neighbour and replication
-/// counters.
-#[utoipa::path(
-    get, path = "/v1/state", tag = "state", security((), ("token" = [])),
-    responses((status = 200, body = StateReport), ReadErrors),
-)]
-pub(super) async fn status(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-) -> Result<Json<StateReport>, Problem> {
-    Params::read(&uri, &[])?;
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::GetStatus, _>(status)
+        .serve::<api::ListKeys, _>(catalogue)
+        .serve::<api::Watch, _>(watch)
+        .merge(counters::routes())
+        .merge(sets::routes())
+        .merge(maps::routes())
+        .merge(registers::routes())
+        .merge(switches::routes())
+        .merge(texts::routes())
+        .with_schema::<api::WatchReport>()
+}
+
+async fn status(State(app): State<Arc<App>>) -> Result<Json<StateReport>, Problem> {
     Ok(Json(app.host.state_report()))
 }
 
-/// Lists the names in a replica set, each with its kind, size, last writer and time of the last
-/// write.
-#[utoipa::path(
-    get, path = "/v1/state/{set}/keys", tag = "state", security((), ("token" = [])),
-    params(
-        ("set" = String, Path, description = "`crdt` or `ephemeral`; flags are at /v1/flags"),
-        ("prefix" = Option<String>, Query, description = "Only names with this prefix"),
-        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
-        ("limit" = Option<u32>, Query, description = "1 to 500, default 500"),
-    ),
-    responses((status = 200, body = CatalogueReport), ReadErrors),
-)]
-pub(super) async fn catalogue(
+async fn catalogue(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
 ) -> Result<Json<CatalogueReport>, Problem> {
-    let params = Params::read(&uri, &["prefix", "after", "limit"])?;
     let page = Page::read_up_to(&params, CATALOGUE_MAX)?;
-    let (name, set) = set_of(&app, &uri, "/keys")?;
+    let (name, set) = set_of(&app, &params)?;
     let prefix = params.get("prefix").unwrap_or_default().as_bytes();
     let mut rows = set.catalogue(prefix, page.after.as_deref(), page.limit + 1);
     let next = page.cut(&mut rows, |row| &row.name, |row| row.name.len());
@@ -79,10 +67,9 @@ pub(super) async fn catalogue(
     Ok(Json(CatalogueReport { set: name.to_owned(), rows, next }))
 }
 
-/// The replica set named between `/v1/state/` and `end`.
-fn set_of<'a>(app: &'a App, uri: &'a Uri, end: &str) -> Result<(&'a str, &'a ReplicaSet), Problem> {
-    let path = uri.path().strip_prefix("/v1/state/").and_then(|path| path.strip_suffix(end));
-    match path.expect("the router matched the path") {
+/// Returns the replica set that the path names.
+fn set_of<'a>(app: &'a App, params: &'a Params) -> Result<(&'a str, &'a ReplicaSet), Problem> {
+    match params.encoded_path("set").unwrap_or_default() {
         name @ "crdt" => Ok((name, app.host.crdt())),
         name @ "ephemeral" => Ok((name, app.host.ephemeral())),
         other => {
@@ -97,25 +84,8 @@ fn set_of<'a>(app: &'a App, uri: &'a Uri, end: &str) -> Result<(&'a str, &'a Rep
     }
 }
 
-/// Streams the changes to a replica set, each with its origin.
-///
-/// Events: `ready` once, then `change`. A `lag` event means that the client was too slow and missed
-/// changes: read the state again. Changes before `ready` are not sent, so read the initial state
-/// separately.
-#[utoipa::path(
-    get, path = "/v1/state/{set}/watch", tag = "state", operation_id = "state_watch", security((), ("token" = [])),
-    params(
-        ("set" = String, Path, description = "`crdt` or `ephemeral`"),
-        ("prefix" = Option<String>, Query, description = "Only names with this prefix"),
-    ),
-    responses(
-        (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = StateChange),
-        ReadErrors,
-    ),
-)]
-pub(super) async fn watch(State(app): State<Arc<App>>, uri: Uri) -> Result<Response, Problem> {
-    let params = Params::read(&uri, &["prefix"])?;
-    let set = set_of(&app, &uri, "/watch")?.1.clone();
+async fn watch(State(app): State<Arc<App>>, params: Params) -> Result<Response, Problem> {
+    let set = set_of(&app, &params)?.1.clone();
     let prefix = params.get("prefix").unwrap_or_default().to_owned();
     stream(app, &set, prefix, change_report)
 }

@@ -17,13 +17,15 @@ use futures_util::{
     Stream, StreamExt as _,
     stream::{self, SelectAll},
 };
+use purlin_api::streams as api;
 use tower::ServiceExt as _;
 
 use crate::{
     app::App,
-    input::repeated,
-    problem::{Problem, ReadErrors},
+    input::Params,
+    problem::Problem,
     resume::LAST_EVENT_ID,
+    routes::Routes,
     shapes::{End, RefusedStream},
     sse::{self, EventStream, Frames, Next, Source},
 };
@@ -38,25 +40,23 @@ const REFUSAL_BYTES_MAX: usize = 64 << 10;
 #[derive(Clone)]
 pub(super) struct Streams(pub(super) Router);
 
-/// Multiplexes several event streams, for clients with a connection limit, such as browsers.
-///
-/// The events of the first `open` are named `0/NAME`, those of the second `1/NAME`, and so on.
-/// Their ids are unchanged. A refused stream sends one `N/refused` event, and the others continue.
-/// Each stream needs the access level of its own route and counts towards the stream limit.
-#[utoipa::path(
-    get, path = "/v1/streams", tag = "console", security((), ("token" = [])),
-    params(("open" = Vec<String>, Query, description = "Path and query of a stream, such as `/v1/events`, optionally followed by `#` and the last event id. Give it 1 to 16 times")),
-    responses(
-        (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = String),
-        ReadErrors,
-    ),
-)]
-pub(super) async fn streams(
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::Multiplex, _>(streams)
+        .with_schema::<End>()
+        .with_schema::<api::GapReport>()
+        .with_schema::<api::LagReport>()
+        .with_schema::<api::ReadyReport>()
+        .with_schema::<RefusedStream>()
+}
+
+async fn streams(
     State(app): State<Arc<App>>,
     Extension(Streams(router)): Extension<Streams>,
+    params: Params,
     request: Request,
 ) -> Result<Response, Problem> {
-    let paths = repeated(request.uri(), "open")?;
+    let paths = params.all("open").collect::<Vec<_>>();
     if !(1..=STREAMS_MAX).contains(&paths.len()) {
         let (count, bound) = (paths.len().to_string(), format!("1 to {STREAMS_MAX} streams"));
         let detail = format!("open is given {count} times; one connection carries {bound}");

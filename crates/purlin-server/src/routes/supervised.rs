@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use axum::{
     Json,
     extract::State,
-    http::{HeaderMap, StatusCode, Uri},
+    http::{HeaderMap, StatusCode},
     response::{IntoResponse as _, Response},
 };
 use futures_util::{StreamExt as _, stream};
@@ -18,6 +18,7 @@ use purlin::{
         placement::{CONSTRAINT_BYTES_MAX, Constraints},
     },
 };
+use purlin_api::programs as api;
 use purlin_core::{Advice, Incarnation, NodeId, NodeName, Outcome};
 
 use super::names::{cut, limit};
@@ -25,8 +26,9 @@ use crate::{
     app::App,
     input::{Params, Path},
     json::JsonObject,
-    problem::{Problem, ProgramErrors, ReadErrors},
+    problem::Problem,
     resume::last_event_id,
+    routes::Routes,
     shapes::{
         End, LogLineReport, LogSourceReport, ProgramReport, RanReport, RunRequest, StoppedReport,
         SupervisedReport,
@@ -48,21 +50,20 @@ const RETRY: Duration = Duration::from_millis(250);
 /// The maximum number of bytes per log read.
 const PAGE_BYTES: u32 = 64 << 10;
 
-/// Lists the cluster's supervised programs, in this node's view.
-#[utoipa::path(
-    get, path = "/v1/supervised", tag = "programs", operation_id = "programs_list", security((), ("token" = [])),
-    params(
-        ("prefix" = Option<String>, Query, description = "Only names with this prefix; default: all"),
-        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
-        ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
-    ),
-    responses((status = 200, body = SupervisedReport), ReadErrors),
-)]
-pub(super) async fn list(
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::List, _>(list)
+        .serve::<api::Get, _>(get)
+        .serve::<api::Run, _>(put)
+        .serve::<api::Stop, _>(remove)
+        .serve::<api::ReadLogs, _>(logs)
+        .with_schema::<LogSourceReport>()
+}
+
+async fn list(
     State(app): State<Arc<App>>,
-    uri: Uri,
+    params: Params,
 ) -> Result<Json<SupervisedReport>, Problem> {
-    let params = Params::read(&uri, &["prefix", "after", "limit"])?;
     let limit = limit(&params)?;
     let prefix = params.get("prefix").unwrap_or_default();
     let programs = app.host.programs();
@@ -75,43 +76,19 @@ pub(super) async fn list(
     Ok(Json(SupervisedReport { programs, next }))
 }
 
-/// Returns a program's placement and status.
-#[utoipa::path(
-    get, path = "/v1/supervised/{name}", tag = "programs", operation_id = "programs_get", security((), ("token" = [])),
-    params(("name" = String, Path, description = "The name")),
-    responses((status = 200, body = ProgramReport), ReadErrors),
-)]
-pub(super) async fn get(
+async fn get(
     State(app): State<Arc<App>>,
     Path(name): Path<String>,
-    uri: Uri,
 ) -> Result<Json<ProgramReport>, Problem> {
-    Params::read(&uri, &[])?;
     report(app.host.programs(), &name).await.map(Json)
 }
 
-/// Starts a supervised program on a node of the cluster, and waits until it runs.
-///
-/// If its node goes down, the program is restarted on another node. Repeating an identical request
-/// changes nothing, except that it restarts a quarantined program. The program runs as the node's
-/// user unless `user` is set. Needs the token.
-#[utoipa::path(
-    put, path = "/v1/supervised/{name}", tag = "programs", operation_id = "programs_put", security(("token" = [])),
-    params(("name" = String, Path, description = "1 to 128 of a-z, A-Z, 0-9, '.', '_' and '-', the first a letter or digit")),
-    request_body(content = RunRequest, content_type = "application/json"),
-    responses(
-        (status = 200, description = "An identical program already exists", body = RanReport),
-        (status = 201, description = "The program is running", body = RanReport),
-        ProgramErrors,
-    ),
-)]
-pub(super) async fn put(
+async fn put(
     State(app): State<Arc<App>>,
     Path(name): Path<String>,
-    uri: Uri,
+
     body: JsonObject,
 ) -> Result<(StatusCode, Json<RanReport>), Problem> {
-    Params::read(&uri, &[])?;
     check(&name)?;
     let request: RunRequest = body.read("{\"command\": [PROGRAM, ARGUMENT, ...]} and settings")?;
     let programs = app.host.programs();
@@ -130,19 +107,10 @@ pub(super) async fn put(
     Ok((status, Json(RanReport { ran: ran.to_owned(), program })))
 }
 
-/// Stops a program permanently. Sends its stop signal, kills it after the grace period if needed,
-/// and waits for it to exit. Its output remains readable.
-#[utoipa::path(
-    delete, path = "/v1/supervised/{name}", tag = "programs", operation_id = "programs_remove", security(("token" = [])),
-    params(("name" = String, Path, description = "The name")),
-    responses((status = 200, body = StoppedReport), ProgramErrors),
-)]
-pub(super) async fn remove(
+async fn remove(
     State(app): State<Arc<App>>,
     Path(name): Path<String>,
-    uri: Uri,
 ) -> Result<Json<StoppedReport>, Problem> {
-    Params::read(&uri, &[])?;
     let before = app.host.programs().which(&name).map(|program| program.child);
     match app.host.programs().stop(&name).await {
         Ok(stopped) => Ok(Json(StoppedReport::of(before.as_ref(), stopped))),
@@ -151,35 +119,12 @@ pub(super) async fn remove(
     }
 }
 
-/// Streams a program's output from the node that runs it, or that has its latest output.
-///
-/// Events: `source` names the node of the following lines, `line` carries a line and has an id, and
-/// `gap` marks missing lines. A client can resume with `Last-Event-ID`. If the program restarts on
-/// another node, the stream continues from that node. The stream ends after the last line of a
-/// stopped program or, with `follow=false`, after the last existing line. Needs the token, because
-/// output may contain secrets.
-#[utoipa::path(
-    get, path = "/v1/supervised/{name}/logs", tag = "programs", security(("token" = [])),
-    params(
-        ("name" = String, Path, description = "The name"),
-        ("follow" = Option<bool>, Query, description = "`false`: end after the last existing line; default true"),
-        ("tail" = Option<u32>, Query, description = "Start with this many of the last lines, 0 to 1,000,000; default: all lines in memory"),
-        ("node" = Option<String>, Query, description = "Read the output stored on this node; default: the node with the latest output"),
-        ("Last-Event-ID" = Option<String>, Header, description = "The id of the last line seen"),
-    ),
-    responses(
-        (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = LogLineReport),
-        (status = 204, description = "With `follow=false`: no line follows `Last-Event-ID`"),
-        ReadErrors,
-    ),
-)]
-pub(super) async fn logs(
+async fn logs(
     State(app): State<Arc<App>>,
     Path(name): Path<String>,
-    uri: Uri,
+    params: Params,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let params = Params::read(&uri, &["follow", "tail", "node"])?;
     check(&name)?;
     let follow = params.flag("follow")?.unwrap_or(true);
     let tail = params.number("tail", &(0..=TAIL_MAX))?.unwrap_or(TAIL_MAX);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::{
     Json,
     extract::{FromRequestParts, State},
-    http::{HeaderMap, StatusCode, Uri, request::Parts},
+    http::{HeaderMap, StatusCode, request::Parts},
     response::Response,
 };
 use purlin::{
@@ -13,14 +13,16 @@ use purlin::{
     programs::PROGRAMS,
     supervisor::{Cause, ChildInfo, Supervisor, SupervisorError, core::Gate},
 };
+use purlin_api::supervisors as api;
 use purlin_core::{Advice, Outcome};
 
 use super::names::{cut, limit};
 use crate::{
     app::App,
-    input::{Params, Path, decode_path},
-    problem::{ChildErrors, Problem, ReadErrors},
+    input::{Params, Path},
+    problem::Problem,
     resume::follow,
+    routes::Routes,
     shapes::{
         ChildEvent, ChildReport, ChildrenReport, MoveReport, PlanReport, RebalanceReport,
         StoppedReport, SupervisorNode, SupervisorReport, SupervisorsReport,
@@ -34,16 +36,21 @@ const MOVES: usize = 1_000;
 /// The maximum number of past events that a new client may request.
 const RECENT_MAX: u64 = 10_000;
 
-/// Lists the cluster's supervisors, in this node's view.
-#[utoipa::path(
-    get, path = "/v1/supervisors", tag = "supervisors", operation_id = "supervisors_list", security((), ("token" = [])),
-    responses((status = 200, body = SupervisorsReport), ReadErrors),
-)]
-pub(super) async fn list(
-    State(app): State<Arc<App>>,
-    uri: Uri,
-) -> Result<Json<SupervisorsReport>, Problem> {
-    Params::read(&uri, &[])?;
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::List, _>(list)
+        .serve::<api::ListChildren, _>(children)
+        .serve::<api::ReleaseChild, _>(release)
+        .serve::<api::StopChild, _>(stop)
+        .serve::<api::MoveChild, _>(move_child)
+        .serve::<api::GetPlan, _>(plan)
+        .serve::<api::Rebalance, _>(rebalance)
+        .serve::<api::Pause, _>(pause)
+        .serve::<api::Resume, _>(resume)
+        .serve::<api::Watch, _>(events)
+}
+
+async fn list(State(app): State<Arc<App>>) -> Result<Json<SupervisorsReport>, Problem> {
     let all = app.host.supervisors();
     let known = all.names().into_iter().filter_map(|name| all.get(&name).ok());
     Ok(Json(SupervisorsReport { supervisors: known.map(|it| report(&it)).collect() }))
@@ -71,23 +78,11 @@ fn report(supervisor: &Supervisor) -> SupervisorReport {
     }
 }
 
-/// Lists a supervisor's children in id order.
-#[utoipa::path(
-    get, path = "/v1/supervisors/{name}/children", tag = "supervisors", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "The supervisor"),
-        ("prefix" = Option<String>, Query, description = "Only ids with this prefix; default: all"),
-        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
-        ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000"),
-    ),
-    responses((status = 200, body = ChildrenReport), ReadErrors),
-)]
-pub(super) async fn children(
+async fn children(
     State(app): State<Arc<App>>,
     Path(name): Path<String>,
-    uri: Uri,
+    params: Params,
 ) -> Result<Json<ChildrenReport>, Problem> {
-    let params = Params::read(&uri, &["prefix", "after", "limit"])?;
     let supervisor = known(&app, &name)?;
     let limit = limit(&params)?;
     let prefix = params.get("prefix").unwrap_or_default();
@@ -111,16 +106,7 @@ async fn with_program_token(app: &App, supervisor: &str, mut report: ChildReport
     report
 }
 
-/// Restarts a quarantined or interrupted child and clears its failure history.
-#[utoipa::path(
-    post, path = "/v1/supervisors/{name}/children/{id}/release", tag = "supervisors", operation_id = "supervisors_release", security(("token" = [])),
-    params(
-        ("name" = String, Path, description = "The supervisor"),
-        ("id" = String, Path, description = "The child's id, with slashes as %2F"),
-    ),
-    responses((status = 200, description = "The child is starting", body = ChildReport), ChildErrors),
-)]
-pub(super) async fn release(
+async fn release(
     SupervisorPath(supervisor): SupervisorPath,
     Path((_name, id)): Path<(String, String)>,
 ) -> Result<Json<ChildReport>, Problem> {
@@ -131,16 +117,7 @@ pub(super) async fn release(
     Ok(Json(ChildReport::of(&child, &status)))
 }
 
-/// Stops a child permanently. It is not restarted on any node.
-#[utoipa::path(
-    delete, path = "/v1/supervisors/{name}/children/{id}", tag = "supervisors", security(("token" = [])),
-    params(
-        ("name" = String, Path, description = "The supervisor"),
-        ("id" = String, Path, description = "The child's id, with slashes as %2F"),
-    ),
-    responses((status = 200, body = StoppedReport), ReadErrors),
-)]
-pub(super) async fn stop(
+async fn stop(
     State(app): State<Arc<App>>,
     SupervisorPath(supervisor): SupervisorPath,
     Path((_name, id)): Path<(String, String)>,
@@ -158,23 +135,11 @@ pub(super) async fn stop(
     Ok(Json(StoppedReport::of(before.as_ref(), stopped)))
 }
 
-/// Moves a child to another node and waits for the move to finish. Its state is handed off if its
-/// kind supports that.
-#[utoipa::path(
-    post, path = "/v1/supervisors/{name}/children/{id}/move", tag = "supervisors", security(("token" = [])),
-    params(
-        ("name" = String, Path, description = "The supervisor"),
-        ("id" = String, Path, description = "The child's id, with slashes as %2F"),
-        ("to" = String, Query, description = "The destination node"),
-    ),
-    responses((status = 200, description = "The child has moved", body = MoveReport), ChildErrors),
-)]
-pub(super) async fn move_child(
+async fn move_child(
     State(app): State<Arc<App>>,
     Path((name, id)): Path<(String, String)>,
-    uri: Uri,
+    params: Params,
 ) -> Result<Json<MoveReport>, Problem> {
-    let params = Params::read(&uri, &["to"])?;
     let supervisor = known(&app, &name)?;
     let child = child(&supervisor, &id)?;
     let hosts = supervisor.hosts(&child.kind);
@@ -213,94 +178,44 @@ pub(super) async fn move_child(
     Ok(Json(MoveReport { id, from, to, why: Cause::Asked.to_string() }))
 }
 
-/// Lists the moves that would balance the load and satisfy all placement constraints. Moves
-/// nothing.
-#[utoipa::path(
-    get, path = "/v1/supervisors/{name}/plan", tag = "supervisors", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "The supervisor"),
-        ("limit" = Option<u32>, Query, description = "1 to 100,000 moves, default 1,000"),
-    ),
-    responses((status = 200, body = PlanReport), ReadErrors),
-)]
-pub(super) async fn plan(
+async fn plan(
     State(app): State<Arc<App>>,
     Path(name): Path<String>,
-    uri: Uri,
+    params: Params,
 ) -> Result<Json<PlanReport>, Problem> {
-    let params = Params::read(&uri, &["limit"])?;
     let limit = params.number("limit", &(1..=MOVES_MAX))?.unwrap_or(MOVES);
     let mut moves = known(&app, &name)?.plan(limit + 1);
     let truncated = cut(&mut moves, limit).is_some();
     Ok(Json(PlanReport { moves: moves.iter().map(MoveReport::from).collect(), truncated }))
 }
 
-/// Starts rebalancing now, at the configured rate.
-#[utoipa::path(
-    post, path = "/v1/supervisors/{name}/rebalance", tag = "supervisors", security(("token" = [])),
-    params(("name" = String, Path, description = "The supervisor")),
-    responses(
-        (status = 202, description = "Rebalancing has started", body = RebalanceReport),
-        ReadErrors,
-    ),
-)]
-pub(super) async fn rebalance(
+async fn rebalance(
     SupervisorPath(supervisor): SupervisorPath,
 ) -> (StatusCode, Json<RebalanceReport>) {
     let (moves, paused) = (supervisor.rebalance() as u64, supervisor.is_paused());
     (StatusCode::ACCEPTED, Json(RebalanceReport { moves, paused }))
 }
 
-/// Pauses rebalancing on all nodes. Failover and drains continue.
-#[utoipa::path(
-    post, path = "/v1/supervisors/{name}/pause", tag = "supervisors", security(("token" = [])),
-    params(("name" = String, Path, description = "The supervisor")),
-    responses((status = 200, body = SupervisorReport), ReadErrors),
-)]
-pub(super) async fn pause(
+async fn pause(
     SupervisorPath(supervisor): SupervisorPath,
 ) -> Result<Json<SupervisorReport>, Problem> {
     supervisor.pause().map_err(|error| refused(supervisor.name(), &error))?;
     Ok(Json(report(&supervisor)))
 }
 
-/// Resumes rebalancing after a pause.
-#[utoipa::path(
-    post, path = "/v1/supervisors/{name}/resume", tag = "supervisors", operation_id = "supervisors_resume", security(("token" = [])),
-    params(("name" = String, Path, description = "The supervisor")),
-    responses((status = 200, body = SupervisorReport), ReadErrors),
-)]
-pub(super) async fn resume(
+async fn resume(
     SupervisorPath(supervisor): SupervisorPath,
 ) -> Result<Json<SupervisorReport>, Problem> {
     supervisor.resume().map_err(|error| refused(supervisor.name(), &error))?;
     Ok(Json(report(&supervisor)))
 }
 
-/// Streams the events of a supervisor's children, as this node observes them.
-///
-/// Events: `ready` once, then `child` with an id. A client that reconnects with `Last-Event-ID`
-/// receives exactly the events after that id. If the node no longer retains them all, it first
-/// sends a `gap` event.
-#[utoipa::path(
-    get, path = "/v1/supervisors/{name}/events", tag = "supervisors", operation_id = "supervisors_events", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "The supervisor"),
-        ("recent" = Option<u64>, Query, description = "Without `Last-Event-ID`: start with this many recent events; 0 to 10,000, default 0"),
-        ("Last-Event-ID" = Option<String>, Header, description = "The id of the last event seen"),
-    ),
-    responses(
-        (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = ChildEvent),
-        ReadErrors,
-    ),
-)]
-pub(super) async fn events(
+async fn events(
     State(app): State<Arc<App>>,
     Path(name): Path<String>,
-    uri: Uri,
+    params: Params,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let params = Params::read(&uri, &["recent"])?;
     let recent = params.number("recent", &(0..=RECENT_MAX))?.unwrap_or(0);
     let supervisor = known(&app, &name)?;
     let last = supervisor.events().revision();
@@ -310,16 +225,14 @@ pub(super) async fn events(
     })
 }
 
-/// Extracts the supervisor named in the path, for routes without query parameters.
+/// Extracts the supervisor named in the path.
 pub(super) struct SupervisorPath(Supervisor);
 
 impl FromRequestParts<Arc<App>> for SupervisorPath {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, Problem> {
-        Params::read(&parts.uri, &[])?;
-        let name = parts.uri.path().split('/').nth(3).expect("the router matched its segment");
-        known(app, &decode_path("name", name)?).map(Self)
+        known(app, &Params::of(&parts.uri, &parts.extensions)?.path("name")?).map(Self)
     }
 }
 

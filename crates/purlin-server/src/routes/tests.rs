@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::{
     body::Body,
-    http::{Request, header},
+    http::{Request, StatusCode, header},
 };
 use purlin::{DevAuthority, Node, config::Loopback};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::{HttpConfig, Token, edge, listen::PeerAddr};
+use crate::{HttpConfig, Token, access::Access, edge, listen::PeerAddr};
 
 const TOKEN: &str = "test-token-0123456789-abcdef";
 
@@ -38,7 +38,7 @@ impl TestApi {
         let config = HttpConfig::new(addr).with_token(Token::new(TOKEN).unwrap());
         let closing = CancellationToken::new();
         let app = Arc::new(App::new(node.clone(), config, addr, Loopback::Auto, &closing));
-        let api = Self { node, router: router(&app), _dir: dir };
+        let api = Self { node, router: router(&app, Module::new()), _dir: dir };
         while api.request("PUT", "/v1/kv/ready", "").await.0 != StatusCode::OK {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
@@ -68,7 +68,7 @@ impl TestApi {
 }
 
 fn description() -> Value {
-    serde_json::to_value(Description::openapi()).unwrap()
+    super::description().to_json()
 }
 
 /// Every operation with its path and method.
@@ -175,8 +175,25 @@ async fn an_oversized_join_request_is_refused() {
 #[test]
 fn operator_routes_need_the_admin_token() {
     let prefixes = ["/v1/backup", "/v1/restore", "/v1/members/"];
-    let rows = TABLE.iter().filter(|row| prefixes.iter().any(|it| row.template.starts_with(it)));
-    assert_eq!(rows.map(|row| row.access).collect::<Vec<_>>(), [Access::Admin; 5]);
+    let endpoints = built_in().handlers.into_iter().map(|(endpoint, _)| endpoint);
+    let endpoints =
+        endpoints.filter(|it| prefixes.iter().any(|prefix| it.path.starts_with(prefix)));
+    assert_eq!(endpoints.map(|it| Access::from(it.access)).collect::<Vec<_>>(), [Access::Admin; 5]);
+}
+
+#[test]
+fn only_job_traffic_and_reads_of_the_audit_log_need_a_token_and_are_not_audited() {
+    let endpoints = built_in().handlers.into_iter().map(|(endpoint, _)| endpoint);
+    let unaudited = endpoints.filter(|it| {
+        Access::from(it.access) == Access::Admin && it.audit == purlin_endpoint::Audit::Never
+    });
+    let paths: Vec<_> = unaudited.map(|it| it.path).collect();
+    assert_eq!(paths, ["/v1/audit", "/v1/jobs", "/v1/workflows/{id}/signals/{name}"]);
+}
+
+#[test]
+fn the_access_rules_know_the_supervisor_of_programs() {
+    assert_eq!(purlin_api::supervisors::PROGRAMS, purlin::programs::PROGRAMS);
 }
 
 #[tokio::test]
@@ -258,17 +275,13 @@ fn raw_bodies_are_not_described_as_lists_of_numbers() {
 }
 
 #[test]
-fn the_description_lists_exactly_the_served_routes() {
-    let json = serde_json::to_value(Description::openapi()).unwrap();
-    let described: BTreeSet<String> = json["paths"].as_object().unwrap().keys().cloned().collect();
-    let templates = TABLE.iter().map(|row| row.template).chain(SHARED_ROUTES.iter().copied());
-    let served: BTreeSet<String> = templates.map(str::to_owned).collect();
-    assert_eq!(described, served);
+fn no_two_schemas_have_the_same_name() {
+    super::description().assert_no_conflicts();
 }
 
 #[test]
 fn every_operation_describes_its_responses() {
-    let json = serde_json::to_value(Description::openapi()).unwrap();
+    let json = description();
     for (path, methods) in json["paths"].as_object().unwrap() {
         for (method, operation) in methods.as_object().unwrap() {
             let at = format!("{method} {path}");
@@ -305,7 +318,7 @@ fn every_reference_in_the_description_resolves() {
             _ => {}
         }
     }
-    let json = serde_json::to_value(Description::openapi()).unwrap();
+    let json = description();
     let mut found = BTreeSet::new();
     references(&json, &mut found);
     assert!(!found.is_empty());

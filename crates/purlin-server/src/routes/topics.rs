@@ -6,13 +6,14 @@ use axum::{
     Extension, Json,
     body::Body,
     extract::State,
-    http::{HeaderMap, StatusCode, Uri, header},
+    http::{HeaderMap, StatusCode, header},
     response::Response,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use purlin_access::{Role, Service};
+use purlin_api::topics as api;
 use purlin_core::{Advice, Outcome};
 use purlin_pubsub::{
     Closed, Delivery, Overflow, Pattern, Publication, PublishError, Published, SubscribeOptions,
@@ -23,11 +24,12 @@ use serde::Serialize;
 use crate::{
     access::Identity,
     app::App,
-    input::{Params, decode_path, incomplete_body, media_type, read_body, refuse_encoded},
+    input::{Params, incomplete_body, media_type, read_body, refuse_encoded},
     lines::LineSplitter,
-    problem::{Problem, ProblemDocument},
+    problem::Problem,
     reserved::JOB_ENDINGS,
-    shapes::{Binary, End, LagReport, PublishReport, StreamReport, TopicsReport},
+    routes::Routes,
+    shapes::{End, LagReport, PublishReport, StreamReport, TopicsReport},
     sse::{Frames, Next, Source},
     trace_headers::TraceHeaders,
 };
@@ -56,21 +58,17 @@ const LINE_WITHIN: Duration = Duration::from_secs(30);
 /// to resend a lost announcement and the time to declare an unresponsive member down.
 const PROPAGATE_WITHIN: Duration = Duration::from_secs(5);
 
-/// Lists this node's topics, with message rates and subscriber counts.
-#[utoipa::path(
-    get, path = "/v1/topics", tag = "topics", operation_id = "topics_list", security((), ("token" = [])),
-    responses(
-        (status = 200, body = TopicsReport),
-        (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
-    ),
-)]
-pub(super) async fn list(
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::List, _>(list)
+        .serve::<api::Publish, _>(publish)
+        .serve::<api::Subscribe, _>(stream)
+}
+
+async fn list(
     State(app): State<Arc<App>>,
     Extension(identity): Extension<Identity>,
-    uri: Uri,
 ) -> Result<Json<TopicsReport>, Problem> {
-    Params::read(&uri, &[])?;
     let mut report = app.host.topics_report();
     if !identity.covers(Service::Jobs) {
         report.topics.retain(|it| !it.topic.starts_with(JOB_ENDINGS));
@@ -79,43 +77,14 @@ pub(super) async fn list(
     Ok(Json(report))
 }
 
-/// Publishes the body: as one message, or as one message per line.
-///
-/// By default the whole body is the payload, and its `content-type` is passed on unless it is a
-/// form or `application/octet-stream`. With `content-type: text/x-lines` or `application/x-ndjson`,
-/// or with `?split=lines`, the body is streamed and each line, without its line feed, is one
-/// message. Empty lines are empty messages. Push-back subscribers on any node slow the upload.
-/// Delivery is at most once. The response reports where messages were sent, not whether they were
-/// handled.
-#[utoipa::path(
-    post, path = "/v1/topics/{topic}", tag = "topics", security((), ("token" = [])),
-    params(
-        ("topic" = String, Path, description = "Slashes may be literal or %2F"),
-        ("split" = Option<String>, Query, description = "`lines`: one message per line"),
-        ("key" = Option<String>, Query, description = "For subscribers that conflate: only the newest message of a key is kept"),
-    ),
-    request_body(description = "The payload, or lines", content((String = "text/plain"), (Binary = "application/octet-stream"), (String = "text/x-lines"), (String = "application/x-ndjson"))),
-    responses(
-        (status = 200, body = PublishReport),
-        (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 403, description = "A request without a token has a foreign Host or Origin", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 408, description = "The body is incomplete; `published` counts the lines already published", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 413, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 415, description = "The content encoding is not supported", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "Subscribers are full; `published` counts the lines already published", body = ProblemDocument, content_type = "application/problem+json"),
-    ),
-)]
-pub(super) async fn publish(
+async fn publish(
     State(app): State<Arc<App>>,
     Extension(identity): Extension<Identity>,
-    uri: Uri,
+    params: Params,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<PublishReport>, Problem> {
-    let params = Params::read(&uri, &["split", "key"])?;
-    let raw = uri.path().strip_prefix(PREFIX).expect("the router matched the prefix");
-    let text = decode_path("topic", raw)?;
+    let text = params.path("topic")?;
     let topic =
         app.host.pubsub().topic(&text).map_err(|error| bad_topic("topic", &text, &error))?;
     check_job_topics(&identity, &text)?;
@@ -154,8 +123,6 @@ pub(super) async fn publish(
     counts.publish(&topic, stamp.on(payload), MESSAGE_WITHIN).await?;
     Ok(Json(counts.report(&topic)))
 }
-
-const PREFIX: &str = "/v1/topics/";
 
 /// Requires the grant `jobs` for a topic or pattern that names the endings of jobs.
 fn check_job_topics(identity: &Identity, text: &str) -> Result<(), Problem> {
@@ -344,42 +311,12 @@ fn refused(error: &PublishError) -> Problem {
     problem.with_outcome(error.outcome(), &error.advice())
 }
 
-/// Subscribes to a topic or pattern. `*` matches one level, and a final `**` any number of levels.
-///
-/// Events: `ready` once, then `message`, `lag` where messages are missing, and `end`. Messages are
-/// not retained for disconnected clients, so a stream cannot be resumed. When the buffer is full,
-/// the default policy `push-back` loses nothing and slows publishers down for a bounded time,
-/// `drop-oldest` drops the oldest message, and `disconnect` ends the stream. `conflate` keeps only
-/// the newest message per key. A token with the role read cannot use `push-back`, and its default is
-/// `drop-oldest`. Topics under `purlin/jobs/` need the grant `jobs`.
-#[utoipa::path(
-    get, path = "/v1/topics/{pattern}/stream", tag = "topics", security((), ("token" = [])),
-    params(
-        ("pattern" = String, Path, description = "Slashes may be literal or %2F"),
-        ("policy" = Option<String>, Query, description = "`push-back` (default), `drop-oldest`, `conflate` or `disconnect`"),
-        ("buffer" = Option<u32>, Query, description = "Buffer size in messages: 1 to 65536, default 1024"),
-    ),
-    responses(
-        (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = crate::shapes::MessageReport),
-        (status = 401, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 404, description = "The path does not end in /stream", body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 422, body = ProblemDocument, content_type = "application/problem+json"),
-        (status = 503, description = "Too many streams", body = ProblemDocument, content_type = "application/problem+json"),
-    ),
-)]
-pub(super) async fn stream(
+async fn stream(
     State(app): State<Arc<App>>,
     Extension(identity): Extension<Identity>,
-    uri: Uri,
+    params: Params,
 ) -> Result<Response, Problem> {
-    let raw = uri.path().strip_prefix(PREFIX).expect("the router matched the prefix");
-    let Some(raw) = raw.strip_suffix("/stream") else {
-        let detail =
-            "a topic has no value to read; its messages are at /v1/topics/{pattern}/stream";
-        return Err(Problem::new(StatusCode::NOT_FOUND, "no_such_route", "No such route", detail));
-    };
-    let params = Params::read(&uri, &["policy", "buffer"])?;
-    let text = decode_path("pattern", raw)?;
+    let text = params.path("pattern")?;
     Pattern::parse(&text).map_err(|error| bad_topic("pattern", &text, &error))?;
     check_job_topics(&identity, &text)?;
     let default = if identity.has_role(Role::Operate) { "push-back" } else { "drop-oldest" };

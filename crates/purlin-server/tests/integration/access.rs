@@ -4,6 +4,7 @@ mod audit;
 mod grants;
 mod join;
 mod matrix;
+mod modules;
 mod oidc;
 mod relay;
 mod reserved;

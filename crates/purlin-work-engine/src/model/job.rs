@@ -251,7 +251,7 @@ pub enum RunIf {
 }
 
 /// The result of enqueuing one job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Enqueued {
     /// The new job, or the existing job if `duplicate` is set.

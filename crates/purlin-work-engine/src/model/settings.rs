@@ -41,7 +41,7 @@ pub struct RunnerSpec {
 }
 
 /// The defaults and limits of a kind. The latest registration applies to the whole cluster.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct KindSpec {
     /// The name.
@@ -91,7 +91,7 @@ pub struct StartRate {
 }
 
 /// The run-time settings of a queue.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct QueueSettings {
@@ -122,7 +122,7 @@ pub struct QueueSettings {
 }
 
 /// A tenant's share of a queue.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TenantWeight {
     /// The tenant.

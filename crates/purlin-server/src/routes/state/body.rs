@@ -3,7 +3,7 @@
 use axum::{
     Json,
     body::Body,
-    http::{HeaderMap, HeaderValue, Uri, header},
+    http::{HeaderMap, HeaderValue, header},
     response::{IntoResponse as _, Response},
 };
 use bytes::Bytes;
@@ -12,16 +12,10 @@ use purlin_replica::{StampedValue, VALUE_BYTES_MAX};
 
 use crate::{
     app::App,
-    input::{decode_path, read_body, refuse_encoded},
+    input::{read_body, refuse_encoded},
     problem::Problem,
     shapes::WrittenReport,
 };
-
-/// Decodes the part of the path after `prefix`, including slashes.
-pub(in crate::routes) fn path_suffix(uri: &Uri, prefix: &str) -> Result<String, Problem> {
-    let raw = uri.path().strip_prefix(prefix).expect("the router matched the prefix");
-    decode_path("name", raw)
-}
 
 /// Reads the request body as a raw value.
 pub(in crate::routes) async fn value(

@@ -1,13 +1,15 @@
 //! Routes for replicated counters.
 
 use axum::Json;
+use purlin_api::state as api;
 use purlin_core::Advice;
 use purlin_replica::Kind;
 
 use super::{Family, Target};
 use crate::{
     json::JsonObject,
-    problem::{Problem, StateReadErrors, WriteErrors},
+    problem::Problem,
+    routes::Routes,
     shapes::{CounterReport, CounterRequest, RemovedReport},
 };
 
@@ -15,21 +17,17 @@ use crate::{
 pub(in crate::routes) struct Counters;
 
 impl Family for Counters {
-    const PREFIX: &'static str = "/v1/counters/";
     const KINDS: &'static [Kind] = &[Kind::Counter, Kind::GrowCounter, Kind::ResettableCounter];
 }
 
-/// Returns a counter's value: the sum of all increments that this node has received. An unknown
-/// counter is 0.
-#[utoipa::path(
-    get, path = "/v1/counters/{name}", tag = "state", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
-        ("type" = Option<String>, Query, description = "`counter`, `grow_counter` or `resettable_counter`; default: the existing type, else `counter`"),
-    ),
-    responses((status = 200, body = CounterReport), StateReadErrors),
-)]
-pub(in crate::routes) async fn counter(target: Target<Counters>) -> Json<CounterReport> {
+pub(in crate::routes) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::GetCounter, _>(counter)
+        .serve::<api::AddToCounter, _>(add)
+        .serve::<api::RemoveCounter, _>(remove_counter)
+}
+
+async fn counter(target: Target<Counters>) -> Json<CounterReport> {
     report(&target)
 }
 
@@ -48,23 +46,7 @@ pub(in crate::routes) fn count(cell: &purlin_replica::Cell, kind: Kind) -> i128 
     }
 }
 
-/// Adds to a counter, or resets a `resettable_counter` to zero. The change is on this node's disk
-/// before the response, and is sent to the other nodes immediately.
-///
-/// Adding is not idempotent: when the outcome is `unknown`, read the counter before repeating.
-#[utoipa::path(
-    post, path = "/v1/counters/{name}", tag = "state", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
-        ("type" = Option<String>, Query, description = "`counter`, `grow_counter` or `resettable_counter`; default: the existing type, else `counter`"),
-    ),
-    request_body(content = CounterRequest, content_type = "application/json"),
-    responses((status = 200, body = CounterReport), WriteErrors),
-)]
-pub(in crate::routes) async fn add(
-    target: Target<Counters>,
-    body: JsonObject,
-) -> Result<Json<CounterReport>, Problem> {
+async fn add(target: Target<Counters>, body: JsonObject) -> Result<Json<CounterReport>, Problem> {
     let bound = "{\"by\": a number of 64 bits} or {\"reset\": true}";
     let (set, name) = (target.set(), target.name.clone());
     match (body.read(bound)?, target.kind) {
@@ -97,17 +79,6 @@ pub(in crate::routes) async fn add(
     Ok(report(&target))
 }
 
-/// Removes a counter. Increments that this node has not yet received survive.
-#[utoipa::path(
-    delete, path = "/v1/counters/{name}", tag = "state", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
-        ("type" = Option<String>, Query, description = "`counter`, `grow_counter` or `resettable_counter`; default: the existing type, else `counter`"),
-    ),
-    responses((status = 200, body = RemovedReport), WriteErrors),
-)]
-pub(in crate::routes) async fn remove_counter(
-    target: Target<Counters>,
-) -> Result<Json<RemovedReport>, Problem> {
+async fn remove_counter(target: Target<Counters>) -> Result<Json<RemovedReport>, Problem> {
     target.remove().await
 }

@@ -3,6 +3,7 @@
 use axum::{Json, body::Body, http::HeaderMap, response::Response};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use purlin_api::state as api;
 use purlin_core::Advice;
 use purlin_replica::Kind;
 
@@ -11,8 +12,9 @@ use super::{
     body::{value, value_response, written_response},
 };
 use crate::{
-    problem::{Problem, StateReadErrors, WriteErrors},
-    shapes::{Binary, RemovedReport, ValuesReport, WrittenReport},
+    problem::Problem,
+    routes::Routes,
+    shapes::{RemovedReport, ValuesReport, WrittenReport},
     state::absent,
 };
 
@@ -20,7 +22,6 @@ use crate::{
 pub(in crate::routes) struct Registers;
 
 impl Family for Registers {
-    const PREFIX: &'static str = "/v1/registers/";
     const KINDS: &'static [Kind] = &[Kind::Register];
 }
 
@@ -28,20 +29,20 @@ impl Family for Registers {
 pub(in crate::routes) struct Values;
 
 impl Family for Values {
-    const PREFIX: &'static str = "/v1/values/";
     const KINDS: &'static [Kind] = &[Kind::MultiValue];
 }
 
-/// Returns a register's raw value, with the headers `Purlin-Version` and `Purlin-Origin`.
-#[utoipa::path(
-    get, path = "/v1/registers/{name}", tag = "state", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
-        ("type" = Option<String>, Query, description = "Always `register`"),
-    ),
-    responses((status = 200, description = "The value", content_type = "application/octet-stream", body = Binary), StateReadErrors),
-)]
-pub(in crate::routes) async fn register(target: Target<Registers>) -> Result<Response, Problem> {
+pub(in crate::routes) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::GetRegister, _>(register)
+        .serve::<api::PutRegister, _>(put_register)
+        .serve::<api::RemoveRegister, _>(remove_register)
+        .serve::<api::GetValues, _>(values)
+        .serve::<api::PutValue, _>(put_value)
+        .serve::<api::RemoveValues, _>(remove_values)
+}
+
+async fn register(target: Target<Registers>) -> Result<Response, Problem> {
     let cell = target.set().get(target.name.as_bytes());
     let written = cell.as_ref().and_then(|cell| cell.register());
     written
@@ -49,18 +50,7 @@ pub(in crate::routes) async fn register(target: Target<Registers>) -> Result<Res
         .ok_or_else(|| absent("register", &target.name))
 }
 
-/// Stores the body as a register's value. Of two concurrent writes, the later hybrid timestamp
-/// wins.
-#[utoipa::path(
-    put, path = "/v1/registers/{name}", tag = "state", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
-        ("type" = Option<String>, Query, description = "Always `register`"),
-    ),
-    request_body(content = Binary, description = "At most 1 MiB", content_type = "application/octet-stream"),
-    responses((status = 200, body = WrittenReport), WriteErrors),
-)]
-pub(in crate::routes) async fn put_register(
+async fn put_register(
     target: Target<Registers>,
     headers: HeaderMap,
     body: Body,
@@ -70,34 +60,11 @@ pub(in crate::routes) async fn put_register(
     Ok(written_response(target.written(done, &Advice::Retry).await?))
 }
 
-/// Removes a register's value. Writes that this node has not yet received survive.
-#[utoipa::path(
-    delete, path = "/v1/registers/{name}", tag = "state", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
-        ("type" = Option<String>, Query, description = "Always `register`"),
-    ),
-    responses((status = 200, body = RemovedReport), WriteErrors),
-)]
-pub(in crate::routes) async fn remove_register(
-    target: Target<Registers>,
-) -> Result<Json<RemovedReport>, Problem> {
+async fn remove_register(target: Target<Registers>) -> Result<Json<RemovedReport>, Problem> {
     target.remove().await
 }
 
-/// Returns all values of a multi-value register, or 404 if it has none. There are several after
-/// concurrent writes.
-#[utoipa::path(
-    get, path = "/v1/values/{name}", tag = "state", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
-        ("type" = Option<String>, Query, description = "Always `multi_value`"),
-    ),
-    responses((status = 200, body = ValuesReport), StateReadErrors),
-)]
-pub(in crate::routes) async fn values(
-    target: Target<Values>,
-) -> Result<Json<ValuesReport>, Problem> {
+async fn values(target: Target<Values>) -> Result<Json<ValuesReport>, Problem> {
     let cell =
         target.set().get(target.name.as_bytes()).ok_or_else(|| absent("name", &target.name))?;
     let is_text = |value: &&Bytes| std::str::from_utf8(value).is_ok();
@@ -109,18 +76,7 @@ pub(in crate::routes) async fn values(
     }))
 }
 
-/// Writes a multi-value register, replacing all values that this node has received. A concurrent
-/// value is kept alongside until a node that has received both writes again.
-#[utoipa::path(
-    put, path = "/v1/values/{name}", tag = "state", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
-        ("type" = Option<String>, Query, description = "Always `multi_value`"),
-    ),
-    request_body(content = Binary, description = "At most 1 MiB", content_type = "application/octet-stream"),
-    responses((status = 200, body = WrittenReport), WriteErrors),
-)]
-pub(in crate::routes) async fn put_value(
+async fn put_value(
     target: Target<Values>,
     headers: HeaderMap,
     body: Body,
@@ -130,17 +86,6 @@ pub(in crate::routes) async fn put_value(
     Ok(Json(WrittenReport { version: None }))
 }
 
-/// Removes all values of a multi-value register that this node has received.
-#[utoipa::path(
-    delete, path = "/v1/values/{name}", tag = "state", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
-        ("type" = Option<String>, Query, description = "Always `multi_value`"),
-    ),
-    responses((status = 200, body = RemovedReport), WriteErrors),
-)]
-pub(in crate::routes) async fn remove_values(
-    target: Target<Values>,
-) -> Result<Json<RemovedReport>, Problem> {
+async fn remove_values(target: Target<Values>) -> Result<Json<RemovedReport>, Problem> {
     target.remove().await
 }

@@ -2,12 +2,14 @@
 
 use axum::Json;
 use bytes::Bytes;
+use purlin_api::state as api;
 use purlin_core::Advice;
 use purlin_replica::{Kind, Set};
 
 use super::{Family, Target};
 use crate::{
-    problem::{Problem, StateReadErrors, WriteErrors},
+    problem::Problem,
+    routes::Routes,
     shapes::{ElementReport, RemovedReport, SetReport},
     state::{absent, refused, text_or_base64},
 };
@@ -16,9 +18,7 @@ use crate::{
 pub(in crate::routes) struct Sets;
 
 impl Family for Sets {
-    const PREFIX: &'static str = "/v1/sets/";
     const KINDS: &'static [Kind] = &[Kind::Set, Kind::GrowSet, Kind::RemoveWinsSet];
-    const HAS_ENTRIES: bool = true;
 }
 
 impl Target<Sets> {
@@ -36,18 +36,16 @@ impl Target<Sets> {
     }
 }
 
-/// Lists a page of a set's elements, in order. An unknown set is empty.
-#[utoipa::path(
-    get, path = "/v1/sets/{name}", tag = "state", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
-        ("type" = Option<String>, Query, description = "`set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`"),
-        ("after" = Option<String>, Query, description = "Cursor: the `next` value of the previous page"),
-        ("limit" = Option<u32>, Query, description = "1 to 10,000, default 1,000; a page also ends at 4 MiB"),
-    ),
-    responses((status = 200, body = SetReport), StateReadErrors),
-)]
-pub(in crate::routes) async fn set(target: Target<Sets>) -> Result<Json<SetReport>, Problem> {
+pub(in crate::routes) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::GetSet, _>(set)
+        .serve::<api::RemoveSet, _>(remove_set)
+        .serve::<api::GetElement, _>(element)
+        .serve::<api::InsertElement, _>(insert)
+        .serve::<api::RemoveElement, _>(remove_element)
+}
+
+async fn set(target: Target<Sets>) -> Result<Json<SetReport>, Problem> {
     let page = target.page()?;
     let mut found = target.elements()?.elements(page.after.as_deref(), page.limit + 1);
     let next = page.cut(&mut found, |element| element, Bytes::len);
@@ -62,35 +60,11 @@ pub(in crate::routes) async fn set(target: Target<Sets>) -> Result<Json<SetRepor
     }))
 }
 
-/// Removes all elements of a set that this node has received. Other elements added concurrently
-/// survive. A `grow_set` refuses removals.
-#[utoipa::path(
-    delete, path = "/v1/sets/{name}", tag = "state", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
-        ("type" = Option<String>, Query, description = "`set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`"),
-    ),
-    responses((status = 200, body = RemovedReport), WriteErrors),
-)]
-pub(in crate::routes) async fn remove_set(
-    target: Target<Sets>,
-) -> Result<Json<RemovedReport>, Problem> {
+async fn remove_set(target: Target<Sets>) -> Result<Json<RemovedReport>, Problem> {
     target.removed(target.elements()?.clear().map(|count| count > 0)).await
 }
 
-/// Checks whether a set contains an element. Responds with 404 if it does not.
-#[utoipa::path(
-    get, path = "/v1/sets/{name}/{element}", tag = "state", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
-        ("element" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes"),
-        ("type" = Option<String>, Query, description = "`set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`"),
-    ),
-    responses((status = 200, body = ElementReport), StateReadErrors),
-)]
-pub(in crate::routes) async fn element(
-    target: Target<Sets>,
-) -> Result<Json<ElementReport>, Problem> {
+async fn element(target: Target<Sets>) -> Result<Json<ElementReport>, Problem> {
     let element = target.entry()?;
     if target.elements()?.contains(&element) {
         Ok(target.report(element))
@@ -99,38 +73,12 @@ pub(in crate::routes) async fn element(
     }
 }
 
-/// Adds an element to a set. If an add and a removal are concurrent, the add wins in a `set` and
-/// the removal wins in a `remove_wins_set`.
-#[utoipa::path(
-    put, path = "/v1/sets/{name}/{element}", tag = "state", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
-        ("element" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes"),
-        ("type" = Option<String>, Query, description = "`set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`"),
-    ),
-    responses((status = 200, body = ElementReport), WriteErrors),
-)]
-pub(in crate::routes) async fn insert(
-    target: Target<Sets>,
-) -> Result<Json<ElementReport>, Problem> {
+async fn insert(target: Target<Sets>) -> Result<Json<ElementReport>, Problem> {
     let element = target.entry()?;
     target.written(target.elements()?.insert(&element), &Advice::Retry).await?;
     Ok(target.report(element))
 }
 
-/// Removes an element from a set. Adds that this node has not yet received survive, except in a
-/// `remove_wins_set`.
-#[utoipa::path(
-    delete, path = "/v1/sets/{name}/{element}", tag = "state", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "One path segment; write slashes as %2F"),
-        ("element" = String, Path, description = "Slashes may be literal or %2F; with the name at most 1,022 bytes"),
-        ("type" = Option<String>, Query, description = "`set` (add wins), `grow_set` or `remove_wins_set`; default: the existing type, else `set`"),
-    ),
-    responses((status = 200, body = RemovedReport), WriteErrors),
-)]
-pub(in crate::routes) async fn remove_element(
-    target: Target<Sets>,
-) -> Result<Json<RemovedReport>, Problem> {
+async fn remove_element(target: Target<Sets>) -> Result<Json<RemovedReport>, Problem> {
     target.removed(target.elements()?.remove(target.entry()?)).await
 }

@@ -1,16 +1,12 @@
 //! Extracts the name, kind and parameters of a request for replicated state.
 //!
-//! A [`Family`] is a path prefix and the kinds that it serves. A request's kind is its `type`
+//! A [`Family`] is the kinds that a group of endpoints serves. A request's kind is its `type`
 //! parameter, else the stored kind, else the family's first kind. If the name holds another kind,
 //! the request is refused before the handler runs, and the error names both kinds.
 
 use std::{marker::PhantomData, sync::Arc};
 
-use axum::{
-    Json,
-    extract::FromRequestParts,
-    http::{Method, request::Parts},
-};
+use axum::{Json, extract::FromRequestParts, http::request::Parts};
 use bytes::Bytes;
 use purlin_core::Advice;
 use purlin_replica::{Kind, ReplicaSet, StateError};
@@ -23,14 +19,10 @@ use crate::{
     state::{Page, persisted, refused},
 };
 
-/// A path prefix and the kinds of state that it serves.
+/// The kinds of state that a group of endpoints serves.
 pub(in crate::routes) trait Family: Send {
-    /// The path prefix.
-    const PREFIX: &'static str;
     /// The supported kinds. The first is the default for a new name.
     const KINDS: &'static [Kind];
-    /// Whether the name is one segment, and the rest of the path identifies an entry.
-    const HAS_ENTRIES: bool = false;
 }
 
 /// The name, kind and optional entry that a request addresses.
@@ -49,16 +41,12 @@ impl<F: Family> FromRequestParts<Arc<App>> for Target<F> {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, Problem> {
-        let raw = parts.uri.path().strip_prefix(F::PREFIX).expect("the router matched the prefix");
-        let (name, entry) = match raw.split_once('/') {
-            Some((name, entry)) if F::HAS_ENTRIES => (name, Some(entry.to_owned())),
-            Some(_) | None => (raw, None),
-        };
-        let reads = matches!(parts.method, Method::GET | Method::HEAD);
-        let lists = F::HAS_ENTRIES && entry.is_none() && reads;
-        let known: &[&str] = if lists { &["type", "after", "limit"] } else { &["type"] };
-        let params = Params::read(&parts.uri, known)?;
-        let name = decode_path("name", name)?;
+        let params = Params::of(&parts.uri, &parts.extensions)?;
+        let name = params.path("name")?;
+        let entry = params
+            .encoded_path("key")
+            .or_else(|| params.encoded_path("element"))
+            .map(str::to_owned);
         let kind = kind(F::KINDS, app.host.crdt(), &name, params.get("type"))?;
         Ok(Self { app: Arc::clone(app), name, kind, entry, params, family: PhantomData })
     }

@@ -6,13 +6,15 @@ use axum::{
     http::{HeaderMap, HeaderValue, header},
     response::{IntoResponse as _, Response},
 };
+use purlin_api::state as api;
 use purlin_core::Advice;
 use purlin_replica::{Kind, StateError, TextError, WriteError};
 
 use super::{Family, Target, body::value};
 use crate::{
     json::JsonObject,
-    problem::{Problem, StateReadErrors, WriteErrors},
+    problem::Problem,
+    routes::Routes,
     shapes::{RemovedReport, SpliceRequest, TextReport},
     state::absent,
 };
@@ -21,7 +23,6 @@ use crate::{
 pub(in crate::routes) struct Texts;
 
 impl Family for Texts {
-    const PREFIX: &'static str = "/v1/texts/";
     const KINDS: &'static [Kind] = &[Kind::Text];
 }
 
@@ -38,17 +39,15 @@ impl Target<Texts> {
     }
 }
 
-/// Returns a text, or 404 if it does not exist. The header `Purlin-Chars` gives its length in
-/// characters.
-#[utoipa::path(
-    get, path = "/v1/texts/{name}", tag = "state", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
-        ("type" = Option<String>, Query, description = "Always `text`"),
-    ),
-    responses((status = 200, description = "The text", content_type = "text/plain", body = String), StateReadErrors),
-)]
-pub(in crate::routes) async fn text(target: Target<Texts>) -> Result<Response, Problem> {
+pub(in crate::routes) fn routes() -> Routes {
+    Routes::new()
+        .serve::<api::GetText, _>(text)
+        .serve::<api::PutText, _>(put_text)
+        .serve::<api::SpliceText, _>(splice)
+        .serve::<api::RemoveText, _>(remove_text)
+}
+
+async fn text(target: Target<Texts>) -> Result<Response, Problem> {
     let cell = target.set().get(target.name.as_bytes());
     let text = cell.as_ref().and_then(|cell| cell.text());
     let text = text.ok_or_else(|| absent("text", &target.name))?;
@@ -58,18 +57,7 @@ pub(in crate::routes) async fn text(target: Target<Texts>) -> Result<Response, P
     Ok((headers, text.to_string()).into_response())
 }
 
-/// Replaces a text with the body, which must be UTF-8 of at most 1 MiB. The common prefix and
-/// suffix are not rewritten, so concurrent edits in them are kept.
-#[utoipa::path(
-    put, path = "/v1/texts/{name}", tag = "state", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
-        ("type" = Option<String>, Query, description = "Always `text`"),
-    ),
-    request_body(content = String, content_type = "text/plain"),
-    responses((status = 200, body = TextReport), WriteErrors),
-)]
-pub(in crate::routes) async fn put_text(
+async fn put_text(
     target: Target<Texts>,
     headers: HeaderMap,
     body: Body,
@@ -81,23 +69,7 @@ pub(in crate::routes) async fn put_text(
     target.changed(target.set().replace_text(target.name.clone(), text)).await
 }
 
-/// Deletes and inserts characters at one position. The position refers to this node's text when the
-/// request arrives, which other edits may have shifted.
-///
-/// Not idempotent: when the outcome is `unknown`, read the text before repeating.
-#[utoipa::path(
-    post, path = "/v1/texts/{name}", tag = "state", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
-        ("type" = Option<String>, Query, description = "Always `text`"),
-    ),
-    request_body(content = SpliceRequest, content_type = "application/json"),
-    responses((status = 200, body = TextReport), WriteErrors),
-)]
-pub(in crate::routes) async fn splice(
-    target: Target<Texts>,
-    body: JsonObject,
-) -> Result<Json<TextReport>, Problem> {
+async fn splice(target: Target<Texts>, body: JsonObject) -> Result<Json<TextReport>, Problem> {
     let request: SpliceRequest = body.read("{\"at\", \"delete\", \"insert\"}")?;
     let index = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
     let (name, set) = (target.name.clone(), target.set());
@@ -116,17 +88,6 @@ pub(in crate::routes) async fn splice(
     target.changed(done).await
 }
 
-/// Removes the part of a text that this node has received.
-#[utoipa::path(
-    delete, path = "/v1/texts/{name}", tag = "state", security((), ("token" = [])),
-    params(
-        ("name" = String, Path, description = "1 to 1,024 bytes; slashes may be literal or %2F"),
-        ("type" = Option<String>, Query, description = "Always `text`"),
-    ),
-    responses((status = 200, body = RemovedReport), WriteErrors),
-)]
-pub(in crate::routes) async fn remove_text(
-    target: Target<Texts>,
-) -> Result<Json<RemovedReport>, Problem> {
+async fn remove_text(target: Target<Texts>) -> Result<Json<RemovedReport>, Problem> {
     target.remove().await
 }

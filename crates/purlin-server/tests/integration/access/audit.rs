@@ -10,7 +10,7 @@ use super::Caller;
 use crate::cluster::{TestCluster, eventually};
 
 /// Reads the log, checks its chain and returns its entries.
-async fn entries(admin: &Caller) -> Vec<audit::Entry> {
+pub(super) async fn entries(admin: &Caller) -> Vec<audit::Entry> {
     let mut page = admin.json("GET /v1/audit", "").await;
     let lines: Vec<String> = serde_json::from_value(page["lines"].take()).unwrap();
     assert_eq!(audit::verify(&lines, &[]).defects, []);

@@ -1,0 +1,66 @@
+//! The JSON bodies of these endpoints.
+
+use purlin_work_engine::{CronView, Enqueued, KindView, QueueView};
+use serde::{Deserialize, Serialize};
+
+/// The result of an enqueue.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct EnqueueReport {
+    /// The jobs in the order of the request, followed by the callbacks.
+    pub jobs: Vec<Enqueued>,
+    /// The id of the batch, if the request had `callbacks`.
+    pub batch: Option<u64>,
+    /// A sentence for each kind that no node runs.
+    pub warnings: Vec<String>,
+}
+
+/// The result of a bulk action.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ChangedJobs {
+    /// The number of selected jobs whose state allowed the action.
+    pub changed: u64,
+}
+
+/// The queues, in order of name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct QueuesReport {
+    /// The queues.
+    pub queues: Vec<QueueView>,
+}
+
+/// The kinds of jobs, in order of name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct KindsReport {
+    /// The kinds.
+    pub kinds: Vec<KindView>,
+}
+
+/// The cron entries, in order of name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct CronReport {
+    /// The entries.
+    pub cron: Vec<CronView>,
+}
+
+/// The result of an action on a cron entry.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct CronChangeReport {
+    /// The entry's name.
+    pub name: String,
+    /// The next tick. Null if the entry is paused or removed.
+    pub next_at: Option<u64>,
+    /// The job that `run` enqueued, or the existing job of which it was a duplicate.
+    pub job: Option<u64>,
+}

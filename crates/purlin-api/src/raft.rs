@@ -1,0 +1,110 @@
+//! Raft groups.
+
+mod bodies;
+#[cfg(feature = "node")]
+mod conversions;
+
+use purlin_endpoint::{Access, Audit, GrantRule, Role, Traffic, content::Json, endpoints};
+
+pub use self::bodies::*;
+use crate::errors;
+
+endpoints! {
+    /// Lists the Raft groups that this node is a member of. With `everywhere`, also lists the groups of
+    /// every other node. Only a leader reports its followers' progress.
+    ListGroups = GET "/v1/raft/groups" {
+        id: "raft_groups" in "raft",
+        access: Access::Read,
+        grant: GrantRule::Unrestricted,
+        traffic: Traffic::Application,
+        audit: Audit::Never,
+        query: {
+            /// `true`: include the groups of every member that responds within 2 s
+            everywhere: bool,
+        },
+        response: 200 Json<RaftGroupsReport>,
+        errors: [errors::READ],
+    }
+
+    /// Transfers the leadership of a group to another voter. Any member forwards the request to the
+    /// leader.
+    Transfer = POST "/v1/raft/transfer" {
+        id: "transfer" in "raft",
+        access: Access::Token(Role::Operate),
+        grant: GrantRule::Unrestricted,
+        traffic: Traffic::Critical,
+        audit: Audit::Always,
+        body: Json<RaftTransferRequest>,
+        response: 200 Json<RaftGroupsReport> = "The target is the leader",
+        errors: [errors::GROUP],
+    }
+
+    /// Replaces the voters and learners of a group, which may change several members at once. With
+    /// `spread`, the leader chooses that many voters so that a majority survives the loss of one zone,
+    /// if there are enough zones. New members catch up before they vote. Any member forwards the
+    /// request to the leader.
+    ChangeMembers = POST "/v1/raft/members" {
+        id: "raft_members" in "raft",
+        access: Access::Token(Role::Administer),
+        grant: GrantRule::Unrestricted,
+        traffic: Traffic::Critical,
+        audit: Audit::Always,
+        body: Json<RaftMembersRequest>,
+        response: 200 Json<RaftGroupsReport> = "The new members, or the proposed members of a dry run",
+        errors: [errors::GROUP],
+    }
+
+    /// Resumes a group's state machine after a panicking command halted it on all members. That command
+    /// is skipped. Any member forwards the request to the leader.
+    Resume = POST "/v1/raft/resume" {
+        id: "raft_resume" in "raft",
+        access: Access::Token(Role::Administer),
+        grant: GrantRule::Unrestricted,
+        traffic: Traffic::Critical,
+        audit: Audit::Always,
+        body: Json<RaftResumeRequest>,
+        response: 200 Json<RaftGroupsReport> = "The state machine has resumed",
+        errors: [errors::GROUP],
+    }
+
+    /// Recovers a group that has permanently lost its majority: this node becomes the only member, with
+    /// its own log. Without `yes_lose`, only reports what would be kept and lost. If a recovery on
+    /// another node excluded this node, discards this node's log so that it can be added again.
+    Recover = POST "/v1/raft/recover" {
+        id: "recover" in "raft",
+        access: Access::Token(Role::Administer),
+        grant: GrantRule::Unrestricted,
+        traffic: Traffic::Critical,
+        audit: Audit::Always,
+        body: Json<RaftRecoverRequest>,
+        response: 200 Json<RaftRecoveryReport> = "What the recovery keeps and discards",
+        errors: [errors::GROUP],
+    }
+
+    /// Removes this node from a group and deletes its copy of the group's data. The other members
+    /// continue.
+    Leave = POST "/v1/raft/leave" {
+        id: "leave" in "raft",
+        access: Access::Token(Role::Administer),
+        grant: GrantRule::Unrestricted,
+        traffic: Traffic::Critical,
+        audit: Audit::Always,
+        body: Json<RaftLeaveRequest>,
+        response: 200 Json<RaftGroupsReport> = "This node has left the group",
+        errors: [errors::GROUP],
+    }
+
+    /// Deletes a group permanently. Every member deletes the group's data; unreachable members do so
+    /// when they return. Any node with a handle to the group forwards the request to the leader. `main`
+    /// cannot be deleted.
+    EndGroup = POST "/v1/raft/end" {
+        id: "end" in "raft",
+        access: Access::Token(Role::Administer),
+        grant: GrantRule::Unrestricted,
+        traffic: Traffic::Critical,
+        audit: Audit::Always,
+        body: Json<RaftEndRequest>,
+        response: 200 Json<RaftGroupsReport> = "The group was deleted",
+        errors: [errors::GROUP],
+    }
+}
