@@ -13,6 +13,7 @@ use std::{
 
 use purlin::review::{ClusterFacts, NodeFacts, Reply};
 use purlin_advise::{Answers, Observation, Rule};
+use purlin_api::review;
 use serde_json::json;
 
 use self::interview::Interview;
@@ -133,7 +134,7 @@ fn save(answers: &Answers, path: &Path) -> Result<(), String> {
 }
 
 async fn fetch_facts(client: &Client) -> Result<ClusterFacts, Failure> {
-    let body = client.find("/v1/review/facts").await?.unwrap_or_default();
+    let body = client.find(review::GetFacts::new()).await?.unwrap_or_default();
     ClusterFacts::from_json(&body).map_err(Failure::not_done)
 }
 

@@ -10,12 +10,12 @@ use std::{
 
 use futures_util::{StreamExt as _, stream};
 use purlin_access::audit::{self, Entry, Head, Outcome, Verification};
-use purlin_server::shapes::AuditLogPage;
+use purlin_api::access::ReadAuditLog;
 use serde_json::json;
 
 use crate::{
     args::{AuditCommand, AuditSource, Global, node_head},
-    client::{Client, segment},
+    client::Client,
     exit::{CommandResult, Failure},
     files::{self, Access},
     members::Members,
@@ -102,12 +102,12 @@ async fn read_node(
     client: &Client,
     is_enough: IsEnough<'_>,
 ) -> Result<(String, Vec<String>), Failure> {
-    let (mut path, mut lines) = ("/v1/audit".to_owned(), Vec::new());
+    let (mut after, mut lines) = (None::<String>, Vec::new());
     loop {
-        let page: AuditLogPage = client.get(&path).await?;
+        let page = client.call(ReadAuditLog::new().after(&after), ()).await?;
         lines.splice(..0, page.lines);
         match page.next.filter(|_| !is_enough(&lines)) {
-            Some(next) => path = format!("/v1/audit?after={}", segment(&next)),
+            Some(next) => after = Some(next),
             None => return Ok((page.node, lines)),
         }
     }

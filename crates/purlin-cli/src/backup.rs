@@ -9,9 +9,13 @@ use std::{fmt::Display, fs, path::Path, time::Duration};
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use purlin::{DrillKind, core::WallTime, net::certs::date};
-use purlin_client::Method;
-use purlin_server::backup::{Backup, BackupSummary, RestoreReport, RestoreRequest};
-use serde_json::{Value, json};
+use purlin_api::review::{self, DrillRequest};
+use purlin_client::Request;
+use purlin_server::{
+    backup::{Backup, BackupSummary, RestoreReport, RestoreRequest},
+    endpoints::{BeginRestore, RestoreRecords, TakeBackup},
+};
+use serde_json::json;
 
 use crate::{
     args::{BackupArgs, Global, RestoreArgs},
@@ -42,7 +46,9 @@ pub(crate) async fn backup(
     let passphrase = read_passphrase(args.passphrase_file.as_deref())?;
     file::check_destination(&args.file).map_err(unwritable)?;
     let progress = progress_bar("{spinner} backing up  {bytes}  {elapsed}", output);
-    let download = async |node: &Client| node.download("/v1/backup", |n| progress.inc(n)).await;
+    let download = async |node: &Client| {
+        node.download(Request::to(TakeBackup::new(), ()), |n| progress.inc(n)).await
+    };
     let (node, contents) = on_node_with_all_data(client, download).await?;
     let summary = Backup::parse(contents.clone()).map_err(Failure::not_done)?.summary;
     let encoded = file::encode(&contents, passphrase.as_ref());
@@ -78,8 +84,8 @@ pub(crate) async fn restore(
     }
     let origin = origin_client(global, args, &backup.summary).await?;
     let request = RestoreRequest { summary: backup.summary.clone(), overwrite: args.overwrite };
-    let request = serde_json::to_vec(&request).expect("a request is plain data");
-    let begin = async |node: &Client| node.post::<RestoreReport>("/v1/restore", &*request).await;
+
+    let begin = async |node: &Client| node.call(BeginRestore::new(), &request).await;
     let (node, _) = on_node_with_all_data(&Client::new(global)?, begin).await?;
     let url = &node.endpoints()[0].url;
     let incomplete = |reason: &str| {
@@ -118,6 +124,11 @@ async fn origin_client(
     args: &RestoreArgs,
     summary: &BackupSummary,
 ) -> Result<Option<Client>, Failure> {
+    /// The only field of a review that is needed here, so that the report of any release fits.
+    #[derive(serde::Deserialize)]
+    struct Reviewed {
+        cluster: String,
+    }
     let Some(context) = &args.record_in else { return Ok(None) };
     let refuse = |reason: &str| Failure::NotDone(format!("--record-in {context}: {reason}"));
     let failed = |failure: Failure| refuse(failure.text().unwrap_or_default());
@@ -125,10 +136,11 @@ async fn origin_client(
     let cluster = Some(context.clone());
     let global = Global { cluster, node: None, token_file: None, ca_file: None, ..*global };
     let client = Client::new(&global).map_err(failed)?;
-    let report: Value = client.get("/v1/review").await.map_err(failed)?;
-    if report["cluster"] != summary.cluster {
-        let (name, other) = (&summary.cluster, &report["cluster"]);
-        return Err(refuse(&format!("the backup is of cluster {name:?}, not {other}")));
+    let report: Reviewed =
+        client.json(Request::to(review::Run::new(), ())).await.map_err(failed)?;
+    if report.cluster != summary.cluster {
+        let (name, other) = (&summary.cluster, &report.cluster);
+        return Err(refuse(&format!("the backup is of cluster {name:?}, not {other:?}")));
     }
     Ok(Some(client))
 }
@@ -142,11 +154,11 @@ async fn record_or_warn(
     output: &mut Output,
 ) {
     let (kind, taken) = (kind.as_str(), date(WallTime::from_millis(summary.taken_at_ms)));
-    let what = format!("{}, taken {taken}", summary.counts);
-    let body = json!({ "passed": passed, "what": what }).to_string();
-    let path = format!("/v1/review/drills/{kind}");
+    let mut drill = DrillRequest::default();
+    (drill.passed, drill.what) = (passed, format!("{}, taken {taken}", summary.counts));
     // An older release has no reviews, and therefore no such route.
-    if let Err(failure) = client.send_within::<Value>(Method::PUT, &path, body, RECORD_WITHIN).await
+    if let Err(failure) =
+        client.call_within(review::PutDrill::new(kind), &drill, RECORD_WITHIN).await
         && failure.word() != "no_such_route"
     {
         let (url, reason) = (&client.endpoints()[0].url, failure.text().unwrap_or_default());
@@ -180,27 +192,25 @@ async fn upload(
 ) -> Result<RestoreReport, Failure> {
     let progress = progress_bar("{spinner} restoring  {bar:30} {percent}%  {elapsed}", output);
     progress.set_length((backup.data.len() + backup.programs.len()) as u64);
-    let path = format!("/v1/restore/records?sequence_gap={}", args.sequence_gap);
+    let endpoint = RestoreRecords::new().sequence_gap(args.sequence_gap);
     let mut total = RestoreReport::default();
     let mut replaces = args.overwrite;
     for (position, batch) in backup.data.iter().chain(&backup.programs).enumerate() {
-        let send = async |query: &str| {
-            let path = format!("{path}{query}");
-            node.send_within::<RestoreReport>(Method::POST, &path, batch.clone(), BATCH_WITHIN)
-                .await
+        let send = async |replace: Option<&str>| {
+            node.call_within(endpoint.clone().replace(replace), batch.clone(), BATCH_WITHIN).await
         };
-        let query = match (replaces, backup.continuing.contains(&position)) {
-            (false, _) => "",
-            (true, false) => "&replace=all",
-            (true, true) => "&replace=all_but_first",
+        let replace = match (replaces, backup.continuing.contains(&position)) {
+            (false, _) => None,
+            (true, false) => Some("all"),
+            (true, true) => Some("all_but_first"),
         };
-        let report = match send(query).await {
+        let report = match send(replace).await {
             Err(failure) if replaces && is_unknown_parameter(&failure) => {
                 output.note(
                     "the node runs an older release: sets and maps have kept the entries that the backup does not have",
                 );
                 replaces = false;
-                send("").await?
+                send(None).await?
             }
             result => result?,
         };

@@ -1,15 +1,12 @@
 //! `purlin cache`: reads and writes cached values, which can be evicted at any time. The kind of
 //! cache determines which nodes store them.
 
-use std::time::Duration;
-
 use base64::{Engine as _, prelude::BASE64_STANDARD as STANDARD};
-use purlin_client::Method;
-use purlin_server::shapes::{CacheAnswer, CacheReport, CacheWritten, CachesReport};
+use purlin_api::caches::{self as api, CacheReport, CachesReport};
 
 use crate::{
     args::CacheCommand,
-    client::{Client, segment},
+    client::{Client, millis},
     exit::{CommandResult, Failure},
     output::{Output, Tone, human_bytes, table},
     replicated::{read, value_of},
@@ -20,20 +17,15 @@ pub(crate) async fn cache(
     command: &CacheCommand,
     output: &mut Output,
 ) -> CommandResult {
-    let whole = |cache: &str| format!("/v1/caches/{}", segment(cache));
-    let one = |cache: &str, key: &str| format!("{}/{}", whole(cache), segment(key));
     match command {
-        CacheCommand::Get { cache, key } => read(client, &one(cache, key), key, output).await,
+        CacheCommand::Get { cache, key } => {
+            read(client, api::Get::new(cache, key), key, output).await
+        }
         CacheCommand::Put { cache, key, value, ttl, kind, if_absent, if_present } => {
-            let mut query =
-                vec![format!("if_absent={if_absent}"), format!("if_present={if_present}")];
-            query.extend(ttl.map(ttl_ms));
-            if let Some(kind) = kind {
-                query.push(format!("kind={}", segment(kind)));
-            }
-            let path = format!("{}?{}", one(cache, key), query.join("&"));
+            let put = api::Put::new(cache, key).if_absent(if_absent).if_present(if_present);
+            let put = put.ttl_ms(ttl.map(millis)).kind(kind);
             let value = value_of(value.as_deref())?;
-            let done: CacheWritten = client.send(Method::PUT, &path, value).await?;
+            let done = client.call(put, value).await?;
             if output.is_json() {
                 output.json(&done)?;
             }
@@ -44,50 +36,42 @@ pub(crate) async fn cache(
             Err(Failure::NotDone(format!("{key:?} {held}")))
         }
         CacheCommand::Incr { cache, key, by, ttl } => {
-            let query = [Some(format!("op=increment&by={by}")), ttl.map(ttl_ms)];
-            change(client, &one(cache, key), key, query, output).await
+            let endpoint = api::Change::new(cache, key, "increment").by(by).ttl_ms(ttl.map(millis));
+            change(client, endpoint, key, output).await
         }
         CacheCommand::Take { cache, key } => {
-            change(client, &one(cache, key), key, [Some("op=take".into()), None], output).await
+            change(client, api::Change::new(cache, key, "take"), key, output).await
         }
         CacheCommand::Touch { cache, key, ttl } => {
-            let query = [Some("op=touch".into()), ttl.map(ttl_ms)];
-            change(client, &one(cache, key), key, query, output).await
+            let endpoint = api::Change::new(cache, key, "touch").ttl_ms(ttl.map(millis));
+            change(client, endpoint, key, output).await
         }
         CacheCommand::Clear { cache } => {
-            let done: CacheWritten = client.send(Method::DELETE, &whole(cache), Vec::new()).await?;
+            let done = client.call(api::Clear::new(cache), ()).await?;
             if output.is_json() { output.json(&done) } else { Ok(()) }
         }
         CacheCommand::Delete { cache, key } => {
-            let done: CacheWritten =
-                client.send(Method::DELETE, &one(cache, key), Vec::new()).await?;
+            let done = client.call(api::Remove::new(cache, key), ()).await?;
             if output.is_json() { output.json(&done) } else { Ok(()) }
         }
         CacheCommand::Stats { cache: Some(cache), everywhere: _ } => {
-            let caches = vec![client.get::<CacheReport>(&whole(cache)).await?];
+            let caches = vec![client.call(api::GetStats::new(cache), ()).await?];
             stats(CachesReport { caches, nodes: Vec::new() }, output)
         }
         CacheCommand::Stats { cache: None, everywhere } => {
-            stats(client.get(&format!("/v1/caches?everywhere={everywhere}")).await?, output)
+            stats(client.call(api::List::new().everywhere(everywhere), ()).await?, output)
         }
     }
-}
-
-fn ttl_ms(ttl: Duration) -> String {
-    format!("ttl_ms={}", ttl.as_millis())
 }
 
 /// Applies an operation to a value on the node that stores it, and prints the result.
 async fn change(
     client: &Client,
-    path: &str,
+    endpoint: api::Change,
     key: &str,
-    query: [Option<String>; 2],
     output: &mut Output,
 ) -> CommandResult {
-    let query: Vec<String> = query.into_iter().flatten().collect();
-    let response: CacheAnswer =
-        client.send(Method::POST, &format!("{path}?{}", query.join("&")), Vec::new()).await?;
+    let response = client.call(endpoint, ()).await?;
     if !response.done {
         return Err(Failure::NotDone(format!("{key:?} not found")));
     }

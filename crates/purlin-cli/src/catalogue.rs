@@ -1,10 +1,10 @@
 //! `purlin state`: lists replicated state, watches its changes and shows replica lag.
 
-use purlin_server::shapes::{CatalogueReport, NamedStateReport, StateChange, StateReport};
+use purlin_api::state::{self, CatalogueReport, NamedStateReport, StateChange, StateReport};
 
 use crate::{
     args::StateCommand,
-    client::{Client, segment},
+    client::Client,
     exit::CommandResult,
     listing::{Page, Row, list},
     output::{Output, Tone, human_bytes, human_micros, table},
@@ -18,14 +18,14 @@ pub(crate) async fn catalogue(
 ) -> CommandResult {
     match command {
         StateCommand::Ls { prefix, set } => {
-            let path = format!("/v1/state/{set}/keys?prefix={}", segment(prefix));
+            let endpoint = state::ListKeys::new(set).prefix(prefix);
             let head = ["NAME", "KIND", "ENTRIES", "SIZE", "LAST WRITER"];
-            list::<CatalogueReport>(client, &path, &head, output).await
+            list(client, endpoint, &head, output).await
         }
         StateCommand::Watch { prefix, set, count } => {
-            let path = format!("/v1/state/{set}/watch?prefix={}", segment(prefix));
+            let endpoint = state::Watch::new(set).prefix(prefix);
             let what = format!("{prefix:?}");
-            watching::watch(client, &path, &what, *count, output, change_line).await
+            watching::watch(client, endpoint, &what, *count, output, change_line).await
         }
         StateCommand::Lag => lag(client, output).await,
     }
@@ -102,7 +102,7 @@ fn describe_change(change: &StateChange) -> String {
 }
 
 async fn lag(client: &Client, output: &mut Output) -> CommandResult {
-    let report: StateReport = client.get("/v1/state").await?;
+    let report: StateReport = client.call(state::GetStatus::new(), ()).await?;
     if output.is_json() {
         return output.json(&report);
     }

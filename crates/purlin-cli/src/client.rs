@@ -2,10 +2,11 @@
 
 use std::{path::Path, time::Duration};
 
-pub(crate) use purlin_client::segment;
+use purlin_api::{cluster, operate};
 use purlin_client::{
-    Error, Method, NodeUrl, Outcome, Request, Response, StatusCode, Timeouts, Tls, UrlError,
+    Error, NodeUrl, Outcome, Request, Response, StatusCode, Timeouts, Tls, UrlError,
 };
+use purlin_endpoint::content::{Decode, Decoded, Empty, Encode, Json};
 use serde::de::DeserializeOwned;
 
 use crate::{
@@ -199,24 +200,21 @@ impl Client {
     }
 
     async fn node_name(&self) -> Result<String, Failure> {
-        let request = Request::get("/v1/node").timeout(NAME_WITHIN);
-        let node: serde_json::Value =
-            self.request(request).await?.json().map_err(|error| self.failure(error))?;
-        Ok(node["name"].as_str().unwrap_or_default().to_owned())
+        Ok(self.call_within(cluster::GetNode::new(), (), NAME_WITHIN).await?.name)
     }
 
     /// Returns a client for only the first node that responds, for requests that belong together.
     pub(crate) async fn pinned(&self) -> Result<Self, Failure> {
-        Ok(self.at(self.request(Request::get("/v1/health/live")).await?.node.as_str()))
+        Ok(self.at(self.request(Request::to(operate::CheckLive::new(), ())).await?.node.as_str()))
     }
 
     /// Reads a large body. Calls `on_chunk` with the size of each part that arrives.
     pub(crate) async fn download(
         &self,
-        path: &str,
+        request: Request,
         on_chunk: impl Fn(u64),
     ) -> Result<bytes::Bytes, Failure> {
-        let request = Request::get(path).timeout(Timeouts::default().idle);
+        let request = request.timeout(Timeouts::default().idle);
         let mut download = self.api()?.download(request).await.map_err(|it| self.failure(it))?;
         let mut body = Vec::new();
         while let Some(chunk) = download.chunk().await.map_err(|error| self.failure(error))? {
@@ -226,15 +224,59 @@ impl Client {
         Ok(body.into())
     }
 
-    /// Reads `path` from the first node that answers.
-    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        self.request(Request::get(path)).await?.json().map_err(|error| self.failure(error))
+    /// Calls `endpoint`. A read goes to the first node that responds, and a write is sent once.
+    pub(crate) async fn call<E>(
+        &self,
+        endpoint: E,
+        body: impl Encode<E::Body>,
+    ) -> Result<Decoded<E>, Failure>
+    where
+        E: purlin_endpoint::Endpoint<Response: Decode>,
+    {
+        self.request(Request::to(endpoint, body))
+            .await?
+            .decode::<E>()
+            .map_err(|error| self.failure(error))
     }
 
-    /// Reads the bytes at `path` from the first node that responds. Returns `None` if the value is
+    /// Like [`Client::call`], with the response timeout `within`.
+    pub(crate) async fn call_within<E>(
+        &self,
+        endpoint: E,
+        body: impl Encode<E::Body>,
+        within: Duration,
+    ) -> Result<Decoded<E>, Failure>
+    where
+        E: purlin_endpoint::Endpoint<Response: Decode>,
+    {
+        let response = self.request(Request::to(endpoint, body).timeout(within)).await?;
+        response.decode::<E>().map_err(|error| self.failure(error))
+    }
+
+    /// Like [`Client::call`], but also returns the whole document, with the fields of newer releases.
+    pub(crate) async fn document<T: DeserializeOwned>(
+        &self,
+        endpoint: impl purlin_endpoint::Endpoint<Body = Empty, Response = Json<T>>,
+    ) -> Result<(T, serde_json::Value), Failure> {
+        let response = self.request(Request::to(endpoint, ())).await?;
+        response
+            .json()
+            .and_then(|body| Ok((body, response.json()?)))
+            .map_err(|error| self.failure(error))
+    }
+
+    /// Sends `request`, and decodes the response as `T` instead of the declared type.
+    pub(crate) async fn json<T: DeserializeOwned>(&self, request: Request) -> Result<T, Failure> {
+        self.request(request).await?.json().map_err(|error| self.failure(error))
+    }
+
+    /// Reads a response's bytes from the first node that responds. Returns `None` if the value is
     /// absent.
-    pub(crate) async fn find(&self, path: &str) -> Result<Option<bytes::Bytes>, Failure> {
-        match self.api()?.find(Request::get(path)).await {
+    pub(crate) async fn find(
+        &self,
+        endpoint: impl purlin_endpoint::Endpoint<Body = Empty>,
+    ) -> Result<Option<bytes::Bytes>, Failure> {
+        match self.api()?.find(Request::to(endpoint, ())).await {
             Ok(response) => Ok(response.map(|response| response.body)),
             Err(Error::Refused(problem))
                 if problem.status == StatusCode::NOT_FOUND
@@ -246,45 +288,12 @@ impl Client {
         }
     }
 
-    /// Calls [`Client::send`] with the method `POST`.
-    pub(crate) async fn post<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        body: impl Into<Vec<u8>>,
-    ) -> Result<T, Failure> {
-        self.send(Method::POST, path, body).await
-    }
-
-    /// Sends a write once, to the first node that accepts it.
-    pub(crate) async fn send<T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-        body: impl Into<Vec<u8>>,
-    ) -> Result<T, Failure> {
-        self.send_within(method, path, body, Timeouts::default().write).await
-    }
-
-    /// Like [`Client::send`], with the response timeout `within`.
-    pub(crate) async fn send_within<T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-        body: impl Into<Vec<u8>>,
-        within: Duration,
-    ) -> Result<T, Failure> {
-        let request = Request::new(method, path).body(body.into()).timeout(within);
-        self.request(request).await?.json().map_err(|error| self.failure(error))
-    }
-
-    /// Like [`Client::post`], but contacts only `endpoint`.
-    pub(crate) async fn post_to<T: DeserializeOwned>(
+    /// Like [`Client::json`], but contacts only `endpoint`.
+    pub(crate) async fn json_from<T: DeserializeOwned>(
         &self,
         endpoint: &Endpoint,
-        path: &str,
-        body: bytes::Bytes,
+        request: Request,
     ) -> Result<T, Failure> {
-        let request = Request::new(Method::POST, path).body(body);
         let request = request.idempotency_key(self.idempotency_key.as_deref());
         let response = self.at(&endpoint.url).api()?.send(request).await;
         response.and_then(|response| response.json()).map_err(|error| match error {
@@ -293,7 +302,7 @@ impl Client {
         })
     }
 
-    async fn request(&self, request: Request) -> Result<Response, Failure> {
+    pub(crate) async fn request(&self, request: Request) -> Result<Response, Failure> {
         let request = request.idempotency_key(self.idempotency_key.as_deref());
         self.api()?.send(request).await.map_err(|error| self.failure(error))
     }
@@ -335,6 +344,11 @@ impl Client {
             _ => Failure::NotDone(text),
         }
     }
+}
+
+/// Converts a duration for a parameter whose name ends in `_ms`.
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 pub(crate) fn read_token(path: &Path) -> Result<Secret, Failure> {
@@ -389,6 +403,23 @@ mod tests {
         let client = Client::of(vec![Endpoint::new("http://a:1".to_owned(), None)]).unwrap();
         let endpoint = client.on(Some("n2")).at("http://a:1").endpoints[0].clone();
         assert_eq!((&*endpoint.url, endpoint.member.as_deref()), ("http://a:1", Some("n2")));
+    }
+
+    #[test]
+    fn no_command_spells_out_a_path_of_the_api() {
+        let (prefix, mut found) = (["/v", "1/"].concat(), Vec::new());
+        let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
+        while let Some(path) = paths.pop() {
+            if path.is_dir() {
+                paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
+                continue;
+            }
+            let text = std::fs::read_to_string(&path).unwrap();
+            let code = text.lines().map(str::trim).filter(|line| !line.starts_with("//"));
+            let with_path = code.filter(|line| line.contains(&prefix));
+            found.extend(with_path.map(|line| format!("{}: {line}", path.display())));
+        }
+        assert!(found.is_empty(), "call an endpoint of purlin-api instead: {found:#?}");
     }
 
     #[test]

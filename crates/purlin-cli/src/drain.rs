@@ -2,12 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use purlin_api::cluster;
+use purlin_client::Request;
 use serde::Serialize;
 use tokio::net::TcpStream;
 
 use crate::{
     args::DrainArgs,
-    client::Client,
+    client::{Client, millis},
     exit::{CommandResult, Failure},
     forget::{self, VotersByGroup},
     members::{Member, Members},
@@ -87,11 +89,7 @@ pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
 async fn target_name(client: &Client, args: &DrainArgs) -> Result<String, Failure> {
     match args.member.as_ref().or_else(|| client.endpoints()[0].member.as_ref()) {
         Some(name) => Ok(name.clone()),
-        None if client.is_explicit() => {
-            let node: serde_json::Value = client.get("/v1/node").await?;
-            let name = node["name"].as_str().map(str::to_owned);
-            name.ok_or_else(|| Failure::not_done("the response contains no node name"))
-        }
+        None if client.is_explicit() => Ok(client.call(cluster::GetNode::new(), ()).await?.name),
         None => Err(Failure::Usage(
             "name the node: purlin drain NODE, or purlin drain --node URL".to_owned(),
         )),
@@ -116,7 +114,7 @@ async fn remove<'a>(
     if !args.force {
         // Check before the votes move. An older release refuses the parameter, and has no jobs.
         let node = client.at_member(name).await;
-        let checked = node.post::<serde_json::Value>("/v1/drain?dry_run=true", Vec::new()).await;
+        let checked = node.request(Request::to(cluster::Drain::new().dry_run(true), ())).await;
         checked.err().filter(|failure| failure.word() == LAST_RUNNER).map_or(Ok(()), Err)?;
     }
     let voters = forget::retire(&survivor, members, name, output).await?;
@@ -135,21 +133,17 @@ async fn drain_member<'a>(
     output: &mut Output,
 ) -> Result<DrainResult<'a>, Failure> {
     let (name, incarnation) = (&target.name, target.incarnation);
-    let path = match args.deadline {
-        Some(deadline) => format!("/v1/drain?deadline_ms={}", deadline.as_millis()),
-        None => "/v1/drain".to_owned(),
-    };
+    let drain = cluster::Drain::new().deadline_ms(args.deadline.map(millis));
     let started = Instant::now();
     let node = client.at_member(name).await;
-    let _: serde_json::Value = match node.post(&path, Vec::new()).await {
+    match node.call(drain.clone(), ()).await {
         // The first request omits the parameter, because an older release would refuse it.
         Err(failure) if args.force && matches!(failure.word(), LAST_RUNNER | NEEDS_MAJORITY) => {
-            let separator = if args.deadline.is_some() { '&' } else { '?' };
-            node.post(&format!("{path}{separator}force=true"), Vec::new()).await?
+            node.call(drain.force(true), ()).await?;
         }
-        Err(failure) if failure.word() == "member_draining" => serde_json::Value::Null,
-        result => result?,
-    };
+        Err(failure) if failure.word() == "member_draining" => {}
+        result => drop(result?),
+    }
     if !output.is_json() {
         output.note(&format!("{name} is draining"));
     }
@@ -171,11 +165,11 @@ async fn drain_member<'a>(
 async fn wait_until_exited(node: &Client, address: &str, incarnation: u64) -> bool {
     let has_ended = async {
         while TcpStream::connect(address).await.is_ok() {
-            let request = node.get::<serde_json::Value>("/v1/node");
+            let request = node.call(cluster::GetNode::new(), ());
             // A timeout means that the port is open but no longer served, so the process is about
             // to exit.
             if let Ok(Ok(found)) = tokio::time::timeout(POLL_INTERVAL, request).await
-                && found["incarnation"].as_u64() != Some(incarnation)
+                && found.incarnation != incarnation
             {
                 // A new process has bound the port.
                 return;

@@ -1,10 +1,13 @@
 //! `purlin ephemeral`: in-memory values that replicate to all nodes and can expire.
 
-use purlin_server::shapes::{EntryReport, EphemeralChange, EphemeralReport};
+use purlin_api::{
+    ephemeral::{self as api, EphemeralChange, EphemeralReport},
+    state::EntryReport,
+};
 
 use crate::{
     args::EphemeralCommand,
-    client::{Client, segment},
+    client::{Client, millis},
     exit::CommandResult,
     listing::{Page, Row, list},
     output::{Output, Tone, human_micros},
@@ -17,32 +20,21 @@ pub(crate) async fn ephemeral(
     command: &EphemeralCommand,
     output: &mut Output,
 ) -> CommandResult {
-    let path = |key: &str| format!("/v1/ephemeral/{}", segment(key));
     match command {
-        EphemeralCommand::Get { key } => read(client, &path(key), key, output).await,
+        EphemeralCommand::Get { key } => read(client, api::Get::new(key), key, output).await,
         EphemeralCommand::Put { key, value, ttl, if_version, if_absent } => {
-            let mut query = Vec::new();
-            if let Some(ttl) = ttl {
-                query.push(format!("ttl_ms={}", ttl.as_millis()));
-            }
-            if let Some(version) = if_version {
-                query.push(format!("if_version={}", segment(version)));
-            }
-            if *if_absent {
-                query.push("if_absent=true".to_owned());
-            }
-            let path = format!("{}?{}", path(key), query.join("&"));
-            write(client, &path, value.as_deref(), output).await
+            let endpoint = api::Put::new(key)
+                .ttl_ms(ttl.map(millis))
+                .if_version(if_version)
+                .if_absent(if_absent.then_some(true));
+            write(client, endpoint, value.as_deref(), output).await
         }
         EphemeralCommand::Delete { key, if_version } => {
-            let query = if_version.as_ref().map(|it| format!("?if_version={}", segment(it)));
-            let path = format!("{}{}", path(key), query.unwrap_or_default());
-            delete(client, &path, String::new(), output).await
+            delete(client, api::Remove::new(key).if_version(if_version), output).await
         }
         EphemeralCommand::Ls { prefix } => {
-            let path = format!("/v1/ephemeral?limit=10000&prefix={}", segment(prefix));
-            list::<EphemeralReport>(client, &path, &["KEY", "WRITER", "EXPIRES", "VALUE"], output)
-                .await
+            let endpoint = api::List::new().limit(10_000).prefix(prefix);
+            list(client, endpoint, &["KEY", "WRITER", "EXPIRES", "VALUE"], output).await
         }
         EphemeralCommand::Watch { prefix, count } => watch(client, prefix, *count, output).await,
     }
@@ -76,9 +68,9 @@ async fn watch(
     count: Option<u64>,
     output: &mut Output,
 ) -> CommandResult {
-    let path = format!("/v1/ephemeral-watch?prefix={}", segment(prefix));
+    let endpoint = api::Watch::new().prefix(prefix);
     let what = format!("{prefix:?}");
-    watching::watch(client, &path, &what, count, output, |change: &EphemeralChange, output| {
+    watching::watch(client, endpoint, &what, count, output, |change: &EphemeralChange, output| {
         let coded = || format!("base64:{}", change.key_base64.as_deref().unwrap_or_default());
         let key = change.key.clone().unwrap_or_else(coded);
         match &change.now {

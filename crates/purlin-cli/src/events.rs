@@ -1,7 +1,7 @@
 //! `purlin events [--follow]`: prints cluster events.
 
+use purlin_api::cluster::{EventReport, WatchEvents};
 use purlin_client::stream::Event;
-use serde::Deserialize;
 
 use crate::{
     args::EventsArgs,
@@ -16,8 +16,8 @@ pub(crate) async fn events(
     args: &EventsArgs,
     output: &mut Output,
 ) -> CommandResult {
-    let path = if args.follow { "/v1/events" } else { "/v1/events?follow=false" };
-    let mut stream = ResumableStream::new(client, path, ResumeScope::SameNode);
+    let endpoint = WatchEvents::new().follow((!args.follow).then_some(false));
+    let mut stream = ResumableStream::new(client, endpoint, ResumeScope::SameNode);
     loop {
         match stream.next(output).await? {
             StreamItem::Events(events) => {
@@ -33,16 +33,6 @@ pub(crate) async fn events(
     }
 }
 
-#[derive(Debug, Default, Deserialize)]
-struct EventFields {
-    at_ms: Option<u64>,
-    kind: Option<String>,
-    node: Option<String>,
-    text: Option<String>,
-    detail: Option<String>,
-    tone: Option<String>,
-}
-
 fn print(event: &Event, output: &mut Output) -> CommandResult {
     match event.kind.as_str() {
         "end" | "ready" => return Ok(()),
@@ -55,19 +45,16 @@ fn print(event: &Event, output: &mut Output) -> CommandResult {
     if output.is_json() {
         return output.json_of_node(&event.data);
     }
-    let fields: EventFields = serde_json::from_str(&event.data).unwrap_or_default();
-    let kind = fields.kind.as_deref().unwrap_or(&event.kind);
-    let tone = match fields.tone.as_deref() {
-        None | Some("plain") => Tone::Strong,
-        Some(state) => Tone::of_state(state),
+    let Ok(fields) = serde_json::from_str::<EventReport>(&event.data) else {
+        // An event of a newer release.
+        let kind = output.styled_cell(Tone::Strong, &event.kind, 16);
+        return output.line(&format!("{:8}  {kind}  {}", "", event.data));
     };
-    let time = fields.at_ms.map_or_else(|| "        ".to_owned(), time_of_day);
-    let kind = output.styled_cell(tone, kind, 16);
-    let rest = match (fields.text, fields.detail, fields.node) {
-        (Some(text), Some(detail), _) => format!("{text}: {detail}"),
-        (Some(text), None, _) => text,
-        (None, _, Some(node)) => node,
-        (None, _, None) => event.data.clone(),
+    let tone = if fields.tone == "plain" { Tone::Strong } else { Tone::of_state(&fields.tone) };
+    let (time, kind) = (time_of_day(fields.at_ms), output.styled_cell(tone, &fields.kind, 16));
+    let rest = match fields.detail {
+        Some(detail) => format!("{}: {detail}", fields.text),
+        None => fields.text,
     };
     output.line(&format!("{time}  {kind}  {rest}"))
 }

@@ -2,25 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use purlin_client::Method;
-use purlin_server::shapes::{
-    AskerRequest, EvaluationReport, FlagDefinition, FlagReport, FlagsReport, RolloutDefinition,
-    WrittenReport,
+use purlin_api::flags::{
+    self as api, AskerRequest, FlagDefinition, FlagReport, FlagsReport, KillRequest,
+    RolloutDefinition,
 };
+use purlin_client::Request;
+use purlin_endpoint::content::Unchecked;
 use serde_json::{Value, json};
 
 use crate::{
     args::{FlagCommand, Signature},
-    client::{Client, segment},
+    client::Client,
     exit::{CommandResult, Failure},
     listing::{Page, Row, list},
     output::{Output, Tone, date_time, table},
-    replicated::{delete, object_of},
+    replicated::{object_of, print_removed},
 };
-
-fn path(name: &str) -> String {
-    format!("/v1/flags/{}", segment(name))
-}
 
 pub(crate) async fn flag(
     client: &Client,
@@ -29,8 +26,8 @@ pub(crate) async fn flag(
 ) -> CommandResult {
     match command {
         FlagCommand::Ls { prefix } => {
-            let path = format!("/v1/flags?limit=10000&prefix={}", segment(prefix));
-            list::<FlagsReport>(client, &path, &["FLAG", "STATE", "WRITER", "WHY"], output).await
+            let endpoint = api::List::new().limit(10_000).prefix(prefix);
+            list(client, endpoint, &["FLAG", "STATE", "WRITER", "WHY"], output).await
         }
         FlagCommand::Get { name } => {
             let report = get(client, name).await?;
@@ -69,8 +66,10 @@ pub(crate) async fn flag(
         FlagCommand::Audit { name } => audit(client, name, output).await,
         FlagCommand::Delete { name, signature } => {
             let Signature { who, why } = signature;
-            let body = json!({ "who": who, "why": why }).to_string();
-            delete(client, &path(name), body, output).await
+            // The body can hold any text, which the declared headers cannot.
+            let request =
+                Request::to(api::Remove::new(name), ()).json(&json!({ "who": who, "why": why }));
+            print_removed(client.json(request).await?, output)
         }
     }
 }
@@ -80,7 +79,7 @@ async fn get(client: &Client, name: &str) -> Result<FlagReport, Failure> {
 }
 
 async fn find(client: &Client, name: &str) -> Result<Option<FlagReport>, Failure> {
-    let Some(bytes) = client.find(&path(name)).await? else { return Ok(None) };
+    let Some(bytes) = client.find(api::Get::new(name)).await? else { return Ok(None) };
     serde_json::from_slice(&bytes)
         .map(Some)
         .map_err(|error| Failure::NotDone(format!("invalid response: {error}")))
@@ -134,7 +133,7 @@ async fn set(
     let mut fields = object_of("the definition", Some(given))?;
     fields.insert("who".to_owned(), json!(signature.who));
     fields.insert("why".to_owned(), json!(signature.why));
-    put(client, &path(name), &Value::Object(fields), output).await
+    put(client, api::Put::new(name), &Value::Object(fields), output).await
 }
 
 /// Changes only the rollout that applies when no rule matches. Fails if an existing flag is changed
@@ -147,18 +146,23 @@ async fn otherwise(
     output: &mut Output,
 ) -> CommandResult {
     let present = find(client, name).await?;
-    let condition = present.as_ref().map(|flag| format!("?if_version={}", segment(&flag.version)));
+    let endpoint = api::Put::new(name).if_version(present.as_ref().map(|flag| &flag.version));
     let (description, rules) =
         present.map(|flag| (flag.description, flag.rules)).unwrap_or_default();
     let Signature { who, why } = signature;
     let body = json!({
         "description": description, "rules": rules, "otherwise": rollout, "who": who, "why": why,
     });
-    put(client, &format!("{}{}", path(name), condition.unwrap_or_default()), &body, output).await
+    put(client, endpoint, &body, output).await
 }
 
-async fn put(client: &Client, path: &str, body: &Value, output: &mut Output) -> CommandResult {
-    let done: WrittenReport = client.send(Method::PUT, path, body.to_string()).await?;
+async fn put(
+    client: &Client,
+    endpoint: api::Put,
+    body: &Value,
+    output: &mut Output,
+) -> CommandResult {
+    let done = client.call(endpoint, Unchecked(body)).await?;
     match &done.version {
         _ if output.is_json() => output.json(&done),
         Some(version) => output.line(version),
@@ -174,8 +178,8 @@ async fn kill(
     output: &mut Output,
 ) -> CommandResult {
     let Signature { who, why } = signature;
-    let body = json!({ "killed": killed, "who": who, "why": why }).to_string();
-    let report: FlagReport = client.post(&format!("{}/kill", path(name)), body).await?;
+    let request = KillRequest { killed, who: who.clone().into(), why: why.clone().into() };
+    let report = client.call(api::Kill::new(name), &request).await?;
     if output.is_json() { output.json(&report) } else { output.line(&report.summary) }
 }
 
@@ -185,8 +189,7 @@ async fn eval(
     asker: &AskerRequest,
     output: &mut Output,
 ) -> CommandResult {
-    let body = json!(asker).to_string();
-    let report: EvaluationReport = client.post(&format!("{}/evaluate", path(name)), body).await?;
+    let report = client.call(api::Evaluate::new(name), asker).await?;
     if output.is_json() { output.json(&report) } else { output.line(&report.explanation) }
 }
 

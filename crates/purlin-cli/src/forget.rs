@@ -6,13 +6,12 @@ use std::{
 };
 
 use purlin::work::store::ReplicatedStore;
-use purlin_client::Method;
-use purlin_server::shapes::{ForgottenReport, RetireReport};
+use purlin_api::cluster::{self, ForgottenReport, RetireReport};
 use serde_json::json;
 
 use crate::{
     args::ForgetArgs,
-    client::{Client, segment},
+    client::Client,
     exit::{CommandResult, Failure},
     members::Members,
     output::Output,
@@ -63,11 +62,10 @@ pub(crate) async fn retire(
     if !output.is_json() {
         output.note(&format!("removing {name} from its Raft groups"));
     }
-    let path = format!("/v1/members/{}/retire", segment(name));
     let (mut node, mut contacted, mut voters) = (client.clone(), BTreeSet::new(), BTreeMap::new());
     let failure = loop {
         let report: RetireReport =
-            match node.send_within(Method::POST, &path, [], RETIRE_WITHIN).await {
+            match node.call_within(cluster::Retire::new(name), (), RETIRE_WITHIN).await {
                 Ok(report) => report,
                 Err(failure) => break failure,
             };
@@ -92,7 +90,7 @@ pub(crate) async fn unlist(
     name: &str,
     output: &mut Output,
 ) -> Result<ForgottenReport, Failure> {
-    let report = match client.post(&format!("/v1/members/{}/forget", segment(name)), []).await {
+    let report = match client.call(cluster::Forget::new(name), ()).await {
         Err(failure) if failure.word() == "no_member" => ForgottenReport::default(),
         result => result.map_err(|failure| incomplete(name, &failure))?,
     };

@@ -17,8 +17,8 @@ use std::{
 };
 
 use nix::sys::signal::Signal;
+use purlin_api::locks::{LeaderReport, Observe};
 use purlin_client::locks::{Grant, LockRequest};
-use purlin_server::shapes::LeaderReport;
 use purlin_services::keeper::{LeaseKeeper, LossReason, Renewal};
 use tokio::{
     process::{Child, Command},
@@ -30,7 +30,7 @@ use self::sentinel::Sentinel;
 pub(crate) use self::sentinel::run_if_sentinel;
 use crate::{
     args::{ElectArgs, HoldingArgs, LockArgs},
-    client::{Client, segment},
+    client::Client,
     exit::{CommandResult, Failure},
     kv,
     output::{Output, Tone},
@@ -51,13 +51,13 @@ pub(crate) async fn lock(client: &Client, args: &LockArgs, output: &mut Output) 
 }
 
 pub(crate) async fn elect(client: &Client, args: &ElectArgs, output: &mut Output) -> CommandResult {
-    let path = format!("/v1/elections/{}", segment(&args.name));
+    let endpoint = Observe::new(&args.name);
     let description = format!("election {:?}", args.name);
     if args.command.is_empty() {
         let line = |leader: &LeaderReport, output: &Output| leader_line(leader, output);
         return watching::follow(
             client,
-            &path,
+            endpoint,
             &description,
             ResumeScope::None,
             args.count,

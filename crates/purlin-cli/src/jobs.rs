@@ -12,14 +12,20 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::LocalBoxFuture;
 use purlin::work::engine::{JobDetail, JobState, JobView, Json};
+use purlin_api::jobs::{self as api, ChangedJobs};
+use purlin_client::{Request, segment};
+use purlin_endpoint::{
+    Endpoint,
+    content::{Empty, Untyped},
+};
 use serde::{Deserialize, de::DeserializeOwned};
-use serde_json::{Value, json};
+use serde_json::{json, value::RawValue};
 
 pub(crate) use self::{queues::cron, workflows::workflows};
 use crate::{
     args::{FilterArgs, JobsCommand, KeyArgs, ListArgs, SelectionArgs, ShowArgs},
     backup::progress_bar,
-    client::{Client, segment},
+    client::{Client, millis},
     exit::{CommandResult, Failure},
     files::random_hex,
     output::Output,
@@ -40,23 +46,26 @@ pub(crate) async fn jobs(
     command: &JobsCommand,
     output: &mut Output,
 ) -> CommandResult {
-    let (action, done, selection) = match command {
-        JobsCommand::Enqueue(args) => return enqueue::enqueue(client, args, false, output).await,
-        JobsCommand::Ls(args) => return list(client, args, false, output).await,
-        JobsCommand::Show(args) => return show(client, args, output).await,
-        JobsCommand::Queues { change } => {
-            return queues::queues(client, change.as_ref(), output).await;
-        }
-        JobsCommand::Kinds => return queues::kinds(client, output).await,
+    match command {
+        JobsCommand::Enqueue(args) => enqueue::enqueue(client, args, false, output).await,
+        JobsCommand::Ls(args) => list(client, args, false, output).await,
+        JobsCommand::Show(args) => show(client, args, output).await,
+        JobsCommand::Queues { change } => queues::queues(client, change.as_ref(), output).await,
+        JobsCommand::Kinds => queues::kinds(client, output).await,
         JobsCommand::Why { id } => {
-            let why = get(client, format!("/v1/jobs/{}/why", segment(id))).await?;
-            return report(&why, &field(&why, "text")?, output);
+            let why = get(client, api::Explain::new(id)).await?;
+            report(&why, &explanation(&why)?, output)
         }
-        JobsCommand::Cancel(selection) => ("cancel", "cancelled", selection),
-        JobsCommand::Retry(selection) => ("retry", "retried", selection),
-        JobsCommand::Delete(selection) => ("delete", "deleted", selection),
-    };
-    act(client, action, done, selection, output).await
+        JobsCommand::Cancel(selection) => {
+            act(client, api::Cancel::new(), "cancelled", selection, output).await
+        }
+        JobsCommand::Retry(selection) => {
+            act(client, api::Retry::new(), "retried", selection, output).await
+        }
+        JobsCommand::Delete(selection) => {
+            act(client, api::Delete::new(), "deleted", selection, output).await
+        }
+    }
 }
 
 async fn list(
@@ -65,32 +74,38 @@ async fn list(
     workflows: bool,
     output: &mut Output,
 ) -> CommandResult {
+    /// A page whose jobs are still JSON text.
     #[derive(Deserialize)]
     struct Page {
         jobs: Vec<Json>,
         next: Option<u64>,
     }
-    let mut path = format!("/v1/jobs?workflows={workflows}");
-    for (name, value) in filter_fields(&args.filter) {
-        path += &format!("&{name}={}", segment(&value));
-    }
+    let FilterArgs { state, queue, kind, tag, tenant, parent } = &args.filter;
+    let mut listing = api::List::new()
+        .workflows(workflows)
+        .state((!state.is_empty()).then(|| state.join(",")))
+        .queue(queue)
+        .kind(kind)
+        .tag(tag)
+        .tenant(tenant)
+        .parent(parent);
     if !args.arg.is_empty() {
         // An object of `serde_json` would keep only one value of a repeated path.
         let fields =
             args.arg.iter().map(|(path, value)| format!("{}:{}", json!(path), json!(value)));
         let object = format!("{{{}}}", fields.collect::<Vec<_>>().join(","));
-        path += &format!("&args={}", segment(&object));
+        listing = listing.args(object);
     }
     let wanted = if args.all { usize::MAX } else { args.limit as usize };
-    let (mut jobs, mut after) = (Vec::new(), String::new());
+    let mut jobs = Vec::new();
     let progress = progress_bar("{spinner} read {human_pos} jobs", output);
     let next = loop {
-        let limit = (wanted - jobs.len()).min(1_000);
-        let page: Page = parse(&get(client, format!("{path}&limit={limit}{after}")).await?)?;
+        let limit = u32::try_from(wanted - jobs.len()).unwrap_or(u32::MAX).min(1_000);
+        let page: Page = parse(&get(client, listing.clone().limit(limit)).await?)?;
         jobs.extend(page.jobs);
         progress.set_position(jobs.len() as u64);
         match page.next {
-            Some(next) if jobs.len() < wanted => after = format!("&after={next}"),
+            Some(next) if jobs.len() < wanted => listing = listing.after(next),
             next => break next,
         }
     };
@@ -120,14 +135,14 @@ async fn show(client: &Client, args: &ShowArgs, output: &mut Output) -> CommandR
     } else if detail.job.state.is_ended() {
         print::detail(&detail, None, output)?;
     } else {
-        let why = get(client, format!("/v1/jobs/{}/why", detail.job.id)).await?;
-        print::detail(&detail, Some(field(&why, "text")?), output)?;
+        let why = get(client, api::Explain::new(detail.job.id)).await?;
+        print::detail(&detail, Some(explanation(&why)?), output)?;
     }
     if args.waiting.wait.is_some() { outcome(&detail.job) } else { Ok(()) }
 }
 
 async fn read(client: &Client, id: &str) -> Result<JobDetail, Failure> {
-    parse(&get(client, format!("/v1/jobs/{}", segment(id))).await?)
+    parse(&get(client, api::Get::new(id)).await?)
 }
 
 /// Returns the job when it has ended or is parked, or after `within`.
@@ -140,8 +155,8 @@ async fn wait(
     let progress = progress_bar("{spinner} {elapsed} {wide_msg}", output);
     let (started, mut answered) = (Instant::now(), Instant::now());
     loop {
-        let poll_ms = within.saturating_sub(started.elapsed()).min(POLL_WITHIN).as_millis();
-        let response = get(client, format!("/v1/jobs/{id}?wait_ms={poll_ms}")).await;
+        let poll_ms = millis(within.saturating_sub(started.elapsed()).min(POLL_WITHIN));
+        let response = get(client, api::Get::new(id).wait_ms(poll_ms)).await;
         let is_late = started.elapsed() >= within;
         match response.and_then(|json| parse::<JobDetail>(&json)) {
             Ok(it) if is_late || it.job.state.is_ended() || it.job.state == JobState::Parked => {
@@ -177,7 +192,7 @@ fn outcome(JobView { id, state, error, .. }: &JobView) -> CommandResult {
 /// Cancels, retries or deletes jobs. `done` is the past participle of `action`.
 async fn act(
     client: &Client,
-    action: &str,
+    action: impl Endpoint<Body = Untyped>,
     done: &str,
     args: &SelectionArgs,
     output: &mut Output,
@@ -197,10 +212,9 @@ async fn act(
         body[name] = value.into();
     }
     let progress = progress_bar("{spinner} {elapsed}", output);
-    let response =
-        Writes::new(client, &args.key).post(format!("/v1/jobs/{action}"), body.to_string()).await?;
+    let response = Writes::new(client, &args.key).send(Request::to(action, &body)).await?;
     drop(progress);
-    let changed = parse::<Value>(&response)?["changed"].as_u64().unwrap_or_default();
+    let changed = parse::<ChangedJobs>(&response)?.changed;
     if let (0, Some(first)) = (changed, args.ids.first()) {
         let JobView { id, state, cancel_requested, .. } = read(client, first).await?.job;
         let requested =
@@ -241,10 +255,10 @@ impl<'a> Writes<'a> {
     }
 
     /// Sends the next write. After the first success, no failure counts as "not done".
-    fn post(&mut self, path: String, body: String) -> Response<'_> {
+    fn send(&mut self, request: Request) -> Response<'_> {
         Box::pin(async move {
             let key = format!("{}/{}", segment(&self.key), self.done);
-            match self.client.with_idempotency_key(key).post(&path, body).await {
+            match self.client.with_idempotency_key(key).json(request).await {
                 Err(failure) if self.done > 0 || matches!(failure, Failure::Unknown(_)) => {
                     Err(self.incomplete(failure.text().unwrap_or_default()))
                 }
@@ -259,8 +273,13 @@ impl<'a> Writes<'a> {
     }
 }
 
-fn get(client: &Client, path: String) -> Response<'_> {
-    Box::pin(async move { client.get(&path).await })
+fn get(client: &Client, endpoint: impl Endpoint<Body = Empty>) -> Response<'_> {
+    Box::pin(client.json(Request::to(endpoint, ())))
+}
+
+/// Wraps JSON text, so that it is sent unchanged.
+fn raw(json: String) -> Result<Box<RawValue>, Failure> {
+    RawValue::from_string(json).map_err(Failure::not_done)
 }
 
 fn parse<T: DeserializeOwned>(response: &str) -> Result<T, Failure> {
@@ -268,8 +287,13 @@ fn parse<T: DeserializeOwned>(response: &str) -> Result<T, Failure> {
         .map_err(|error| Failure::Unknown(format!("invalid response: {error}")))
 }
 
-fn field(response: &str, name: &str) -> Result<String, Failure> {
-    Ok(print::cell(&parse::<Value>(response)?[name]))
+/// Returns the text of a `Why`. Its other fields may have values that only a newer release knows.
+fn explanation(why: &str) -> Result<String, Failure> {
+    #[derive(Deserialize)]
+    struct Explanation {
+        text: String,
+    }
+    Ok(parse::<Explanation>(why)?.text)
 }
 
 /// Prints `line`, or the response if the output is JSON.

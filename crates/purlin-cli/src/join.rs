@@ -11,6 +11,7 @@ use purlin::{Sources, config::Origin, core::NodeName};
 use purlin_access::token::{bearer_id, join_id};
 use purlin_server::{
     Token,
+    endpoints::Join,
     join::{JoinAttempt, JoinGrant},
 };
 use serde_json::json;
@@ -123,10 +124,10 @@ async fn fetch_grant(global: &Global, args: &JoinArgs) -> Result<(JoinGrant, Sec
     }
     let token = Token::new(secret.reveal()).map_err(|error| Failure::Usage(error.to_string()))?;
     let attempt = JoinAttempt::new(token, args.name.clone()).map_err(Failure::not_done)?;
-    let body = serde_json::to_vec(attempt.request()).expect("a request is plain data");
+
     // This client has no token, so it sends no `Authorization` header.
     let reply = match Client::of(vec![Endpoint { url, token: None, tls, member: None }])?
-        .post("/v1/join", body)
+        .call(Join::new(), attempt.request())
         .await
     {
         // A lost grant changes nothing in the cluster.

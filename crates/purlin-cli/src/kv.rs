@@ -1,15 +1,15 @@
 //! `purlin kv`: the strongly consistent key-value store.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use purlin_client::Method;
-use purlin_server::shapes::{
-    KvChange, KvDeleted, KvEntry, KvPage, KvWritten, TxnCondition, TxnOperation, TxnPut, TxnReport,
-    TxnRequest,
+use purlin_api::kv::{
+    self as api, KvChange, KvEntry, KvPage, KvWritten, TxnCondition, TxnOperation, TxnPut,
+    TxnReport, TxnRequest,
 };
+use purlin_endpoint::content::Unchecked;
 
 use crate::{
     args::KvCommand,
-    client::{Client, segment},
+    client::{Client, millis},
     exit::{CommandResult, Failure},
     listing::{Page, Row, list},
     output::{Output, Tone, human_micros},
@@ -24,33 +24,23 @@ const SHOWN_CHARS: usize = 60;
 const TXN_OPERATIONS_MAX: usize = 128;
 
 pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output) -> CommandResult {
-    let path = |key: &str| format!("/v1/kv/{}", segment(key));
     match command {
         KvCommand::Get { key, read: consistency } => {
-            let path = format!("{}?read={}", path(key), consistency.as_str());
-            read(client, &path, key, output).await
+            let endpoint = api::Get::new(key).read(consistency.as_str());
+            read(client, endpoint, key, output).await
         }
         KvCommand::Put { key, value, ttl, lease, if_version, if_absent } => {
-            let mut query = Vec::new();
-            if let Some(ttl) = ttl {
-                query.push(format!("ttl_ms={}", ttl.as_millis()));
-            }
-            if let Some(lease) = lease {
-                query.push(format!("lease={lease}"));
-            }
-            if let Some(version) = if_version.or((*if_absent).then_some(0)) {
-                query.push(format!("if_version={version}"));
-            }
-            let path = format!("{}?{}", path(key), query.join("&"));
+            let put = api::Put::new(key)
+                .ttl_ms(ttl.map(millis))
+                .lease(lease.as_ref().map(ToString::to_string));
+            let put = put.if_version(if_version.or((*if_absent).then_some(0)));
             let value = value_of(value.as_deref())?;
-            let written: KvWritten = client.send(Method::PUT, &path, value).await?;
+            let written: KvWritten = client.call(put, value).await?;
             print_written(&written, output)
         }
         KvCommand::Delete { key, prefix: true, .. } => delete_prefix(client, key, output).await,
         KvCommand::Delete { key, if_version, prefix: false } => {
-            let query = if_version.map(|version| format!("?if_version={version}"));
-            let path = format!("{}{}", path(key), query.unwrap_or_default());
-            let deleted: KvDeleted = client.send(Method::DELETE, &path, Vec::new()).await?;
+            let deleted = client.call(api::Remove::new(key).if_version(if_version), ()).await?;
             if output.is_json() {
                 return output.json(&deleted);
             }
@@ -62,8 +52,7 @@ pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output
         KvCommand::Cas { key, expected, value } => cas(client, key, expected, value, output).await,
         KvCommand::Txn { txn } => {
             let txn = object_of("the transaction", txn.as_deref()).map_err(refused_by_nodes)?;
-            let body = serde_json::to_vec(&txn).map_err(Failure::not_done)?;
-            let report: TxnReport = client.post("/v1/kv-txn", body).await?;
+            let report = client.call(api::Transact::new(), Unchecked(txn)).await?;
             if output.is_json() {
                 output.json_entry(&report)?;
             } else {
@@ -75,11 +64,11 @@ pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output
             Err(Failure::NotDone("a condition did not hold".to_owned()))
         }
         KvCommand::Export { prefix, read } => {
-            export(client, &list_path(prefix, read.as_str()), output).await
+            export(client, first_page(prefix, read.as_str()), output).await
         }
         KvCommand::Ls { prefix, read } => {
-            let path = list_path(prefix, read.as_str());
-            list::<KvPage>(client, &path, &["KEY", "VERSION", "EXPIRES", "VALUE"], output).await
+            let endpoint = first_page(prefix, read.as_str());
+            list(client, endpoint, &["KEY", "VERSION", "EXPIRES", "VALUE"], output).await
         }
         KvCommand::Watch { prefix, from, count } => {
             watch(client, prefix, *from, *count, output).await
@@ -87,18 +76,17 @@ pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output
     }
 }
 
-fn list_path(prefix: &str, read: &str) -> String {
-    format!("/v1/kv?limit=1000&read={read}&prefix={}", segment(prefix))
+fn first_page(prefix: &str, read: &str) -> api::List {
+    api::List::new().limit(1_000).read(read).prefix(prefix)
 }
 
 /// Prints each page of the listing at `path` as it arrives.
-async fn export(client: &Client, path: &str, output: &mut Output) -> CommandResult {
-    let mut after = String::new();
+async fn export(client: &Client, mut next_page: api::List, output: &mut Output) -> CommandResult {
     loop {
-        let page: KvPage = client.get(&format!("{path}{after}")).await?;
+        let page = client.call(next_page.clone(), ()).await?;
         page.entries.iter().try_for_each(|entry| output.json(entry))?;
         let Some(next) = page.next else { return Ok(()) };
-        after = format!("&after={}", segment(&next));
+        next_page = next_page.after(next);
     }
 }
 
@@ -121,20 +109,19 @@ async fn delete_prefix(client: &Client, prefix: &str, output: &mut Output) -> Co
 
 /// Removes the keys with `prefix` in one pass, and counts them in `removed`.
 async fn delete_pages(client: &Client, prefix: &str, removed: &mut usize) -> CommandResult {
-    let (path, mut after) = (list_path(prefix, "linearizable"), String::new());
+    let mut next_page = first_page(prefix, "linearizable");
     let delete =
         |it: &KvEntry| TxnOperation { delete: Some(it.key.clone()), ..TxnOperation::default() };
     loop {
-        let page: KvPage = client.get(&format!("{path}{after}")).await?;
+        let page = client.call(next_page.clone(), ()).await?;
         for entries in page.entries.chunks(TXN_OPERATIONS_MAX) {
             let then = entries.iter().map(delete).collect();
             let request = TxnRequest { then, ..TxnRequest::default() };
-            let body = serde_json::to_vec(&request).map_err(Failure::not_done)?;
-            let report: TxnReport = client.post("/v1/kv-txn", body).await?;
+            let report = client.call(api::Transact::new(), &request).await?;
             *removed += report.results.iter().filter(|it| it.removed == Some(true)).count();
         }
         let Some(next) = page.next else { return Ok(()) };
-        after = format!("&after={}", segment(&next));
+        next_page = next_page.after(next);
     }
 }
 
@@ -162,8 +149,7 @@ async fn cas(
         then: vec![TxnOperation { put: Some(put), ..TxnOperation::default() }],
         otherwise: vec![TxnOperation { get: Some(key.to_owned()), ..TxnOperation::default() }],
     };
-    let body = serde_json::to_vec(&request).map_err(Failure::not_done)?;
-    let report: TxnReport = client.post("/v1/kv-txn", body).await?;
+    let report = client.call(api::Transact::new(), &request).await?;
     let result = report.results.first();
     if report.succeeded {
         let version = result.and_then(|result| result.version).unwrap_or_default();
@@ -253,8 +239,7 @@ async fn watch(
     count: Option<u64>,
     output: &mut Output,
 ) -> CommandResult {
-    let from = from.map(|from| format!("&from={from}")).unwrap_or_default();
-    let path = format!("/v1/kv-watch?prefix={}{from}", segment(prefix));
+    let endpoint = api::Watch::new().prefix(prefix).from(from);
     let what = format!("{prefix:?}");
     let line = |change: &KvChange, output: &Output| {
         let KvChange { key, revision, version, value, value_base64 } = change;
@@ -267,5 +252,5 @@ async fn watch(
             None => format!("{revision} {} {key}", output.styled(Tone::Bad, "deleted")),
         }
     };
-    watching::follow(client, &path, &what, ResumeScope::AnyNode, count, output, line).await
+    watching::follow(client, endpoint, &what, ResumeScope::AnyNode, count, output, line).await
 }

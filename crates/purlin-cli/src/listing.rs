@@ -1,10 +1,15 @@
 //! Paginated listings.
 
+use purlin_client::Request;
+use purlin_endpoint::{
+    Endpoint,
+    content::{Empty, Json},
+};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::{
-    client::{Client, segment},
+    client::Client,
     exit::{CommandResult, Failure},
     fields::unify,
     output::{Output, Tone, table},
@@ -26,29 +31,31 @@ pub(crate) trait Page {
     fn rows(&self) -> Vec<Row>;
 }
 
-/// Prints all pages of `path` as one table with the header `head`, or as one JSON document. `path`
-/// must end in a query string.
+/// Prints all pages of `endpoint` as one table with the header `head`, or as one JSON document.
 pub(crate) async fn list<P: Page + DeserializeOwned + 'static>(
     client: &Client,
-    path: &str,
+    endpoint: impl Endpoint<Body = Empty, Response = Json<P>>,
     head: &[&str],
     output: &mut Output,
 ) -> CommandResult {
-    print_pages(client, path, head, output, |json| Ok(Box::new(P::deserialize(json)?))).await
+    print_pages(client, Request::to(endpoint, ()), head, output, |json| {
+        Ok(Box::new(P::deserialize(json)?))
+    })
+    .await
 }
 
 /// The body of [`list`], compiled once for all page types.
 async fn print_pages(
     client: &Client,
-    path: &str,
+    first: Request,
     head: &[&str],
     output: &mut Output,
     parse: fn(&Value) -> serde_json::Result<Box<dyn Page>>,
 ) -> CommandResult {
-    let (mut after, mut rows) = (String::new(), Vec::new());
+    let (mut request, mut rows) = (first.clone(), Vec::new());
     let mut document = None;
     loop {
-        let response: Value = client.get(&format!("{path}{after}")).await?;
+        let response: Value = client.json(request).await?;
         let page = parse(&response)
             .map_err(|error| Failure::NotDone(format!("invalid page in the response: {error}")))?;
         if output.is_json() {
@@ -60,7 +67,7 @@ async fn print_pages(
             rows.extend(page.rows());
         }
         if let Some(next) = page.next() {
-            after = format!("&after={}", segment(next));
+            request = first.clone().query("after", next);
             continue;
         }
         if page.is_cut_short() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use purlin::config::HTTP_URL_LABEL;
-use serde::Deserialize;
+use purlin_api::cluster::{ListMembers, MemberReport, MembersReport};
 
 use crate::{
     args::MembersArgs,
@@ -17,41 +17,34 @@ const WATCH_EVERY: Duration = Duration::from_millis(500);
 /// How many consecutive polls may find no reachable node before `--watch` gives up.
 const WATCH_FAILURES_MAX: u32 = 60;
 
-/// `GET /v1/members`, the part the commands use.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+/// The members, as one node sees them.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Members {
     pub(crate) epoch: u64,
     pub(crate) members: Vec<Member>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub(crate) struct Member {
-    pub(crate) name: String,
-    pub(crate) incarnation: u64,
-    pub(crate) state: String,
-    #[serde(default)]
-    pub(crate) cluster_addr: Option<String>,
-    #[serde(default)]
-    pub(crate) http_addr: Option<String>,
-    #[serde(default)]
-    pub(crate) zone: Option<String>,
-    #[serde(default)]
-    pub(crate) version: Option<String>,
-    #[serde(default)]
-    pub(crate) roles: Vec<String>,
-    #[serde(default)]
-    pub(crate) labels: std::collections::BTreeMap<String, String>,
-    #[serde(default)]
-    pub(crate) rtt_us: Option<u64>,
-    #[serde(default)]
-    pub(crate) draining: bool,
-    #[serde(default)]
-    pub(crate) suspected_by: Vec<String>,
+/// One incarnation of a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Member(MemberReport);
+
+impl std::ops::Deref for Member {
+    type Target = MemberReport;
+
+    fn deref(&self) -> &MemberReport {
+        &self.0
+    }
+}
+
+impl From<MembersReport> for Members {
+    fn from(report: MembersReport) -> Self {
+        Self { epoch: report.epoch, members: report.members.into_iter().map(Member).collect() }
+    }
 }
 
 impl Members {
     pub(crate) async fn of(client: &Client) -> Result<Self, Failure> {
-        client.get("/v1/members").await
+        Ok(client.call(ListMembers::new(), ()).await?.into())
     }
 
     /// Returns the alive or suspect incarnation of `name`, or else its latest incarnation.
@@ -97,11 +90,6 @@ impl Member {
     }
 }
 
-/// Fetches the member list as untyped JSON, so that `--output json` never drops a field.
-async fn fetch_json(client: &Client) -> Result<serde_json::Value, Failure> {
-    client.get("/v1/members").await
-}
-
 pub(crate) async fn members(
     client: &Client,
     args: &MembersArgs,
@@ -111,7 +99,7 @@ pub(crate) async fn members(
         return watch(client, output).await;
     }
     if output.is_json() {
-        let members = fetch_json(client).await?;
+        let (_, members) = client.document(ListMembers::new()).await?;
         return output.json(&members);
     }
     let members = Members::of(client).await?;
@@ -122,12 +110,10 @@ async fn watch(client: &Client, output: &mut Output) -> CommandResult {
     let mut shown = None;
     let mut misses = 0;
     loop {
-        match fetch_json(client).await {
-            Ok(value) => {
+        match client.document(ListMembers::new()).await {
+            Ok((report, value)) => {
                 misses = 0;
-                let members: Members = serde_json::from_value(value.clone()).map_err(|error| {
-                    Failure::NotDone(format!("cannot read the members: {error}"))
-                })?;
+                let members = Members::from(report);
                 // The round-trip time changes with every poll. Redraw for that alone only on a
                 // terminal, where the new table replaces the old one.
                 if output.is_terminal() || shown.as_ref() != Some(&change_key(&members)) {
@@ -189,7 +175,7 @@ fn print(members: &Members, output: &mut Output) -> CommandResult {
                 (Tone::Strong, member.name.clone()),
                 (Tone::of_state(member.display_state()), member.display_state().to_owned()),
                 (Tone::Quiet, member.incarnation.to_string()),
-                (Tone::Quiet, member.cluster_addr.clone().unwrap_or_else(dash)),
+                (Tone::Quiet, member.cluster_addr.clone()),
                 (
                     Tone::Quiet,
                     member
@@ -224,14 +210,17 @@ pub(crate) fn summary(members: &Members) -> String {
 mod tests {
     use super::*;
 
+    /// Parses a report, after adding the required fields that these tests do not read.
     fn members(text: &str) -> Members {
-        serde_json::from_str(text).unwrap()
+        let rest = r#""cluster_addr":"","roles":[],"labels":{},"draining":false,"suspected_by":[]"#;
+        let text = text.replace(r#""name":"#, &format!(r#""id":"x",{rest},"name":"#));
+        serde_json::from_str::<MembersReport>(&text).unwrap().into()
     }
 
     #[test]
     fn unknown_fields_are_ignored() {
         let members = members(
-            r#"{"epoch":7,"new":1,"members":[{"name":"n1","id":"x","incarnation":3,"state":"alive","later":[]}]}"#,
+            r#"{"epoch":7,"new":1,"members":[{"name":"n1","incarnation":3,"state":"alive","later":[]}]}"#,
         );
         assert_eq!(summary(&members), "1 alive, epoch 7");
     }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use purlin_server::shapes::{
-    GroupMembersReport, GroupsReport, NameChange, RegistryEntry, RegistryReport,
+use purlin_api::names::{
+    self as api, GroupMembersReport, GroupsReport, NameChange, RegistryEntry, RegistryReport,
 };
 
 use crate::{
     args::{GroupsCommand, RegistryCommand},
-    client::{Client, segment},
+    client::Client,
     exit::{CommandResult, Failure},
     listing::{Page, Row, list},
     output::{Output, Tone},
@@ -24,18 +24,20 @@ pub(crate) async fn registry(
 ) -> CommandResult {
     match command {
         RegistryCommand::Ls { prefix, local: true, .. } => {
-            let path = format!("/v1/registry?local=true&prefix={}", segment(prefix));
-            list::<RegistryReport>(client, &path, &NAMES, output).await
+            let endpoint = api::ListNames::new().local(true).prefix(prefix);
+            list(client, endpoint, &NAMES, output).await
         }
         RegistryCommand::Ls { prefix, scope, shared, local: false } => {
-            let (prefix, scope) = (segment(prefix), segment(&scope.scope));
-            let path =
-                format!("/v1/registry?limit=10000&prefix={prefix}&scope={scope}&shared={shared}");
-            list::<RegistryReport>(client, &path, &NAMES, output).await
+            let endpoint = api::ListNames::new()
+                .limit(10_000)
+                .prefix(prefix)
+                .shared(shared)
+                .scope(&scope.scope);
+            list(client, endpoint, &NAMES, output).await
         }
         RegistryCommand::Whereis { name, scope } => {
-            let path = format!("/v1/registry/{}?scope={}", segment(name), segment(&scope.scope));
-            let Some(found) = client.find(&path).await? else {
+            let endpoint = api::GetName::new(name).scope(&scope.scope);
+            let Some(found) = client.find(endpoint).await? else {
                 return Err(Failure::NotDone(format!("name {name:?} is not registered")));
             };
             let found: RegistryEntry = serde_json::from_slice(&found)
@@ -47,9 +49,9 @@ pub(crate) async fn registry(
             output.line(&format!("{}  {kind}{}", found.pid, format_metadata(&found.metadata)))
         }
         RegistryCommand::Watch { prefix, scope, count } => {
-            let (what, scope) = (format!("names {prefix:?}"), segment(&scope.scope));
-            let path = format!("/v1/registry-watch?prefix={}&scope={scope}", segment(prefix));
-            watch(client, &path, &what, *count, output, change_line).await
+            let what = format!("names {prefix:?}");
+            let endpoint = api::WatchNames::new().prefix(prefix).scope(&scope.scope);
+            watch(client, endpoint, &what, *count, output, change_line).await
         }
     }
 }
@@ -83,20 +85,18 @@ pub(crate) async fn groups(
 ) -> CommandResult {
     match command {
         GroupsCommand::Ls { group: Some(group), scope, .. } => {
-            let (group, scope) = (segment(group), segment(&scope.scope));
-            let path = format!("/v1/groups/{group}?limit=10000&scope={scope}");
+            let endpoint = api::ListGroupMembers::new(group).limit(10_000).scope(&scope.scope);
             let head = ["PROCESS", "KIND", "METADATA"];
-            list::<GroupMembersReport>(client, &path, &head, output).await
+            list(client, endpoint, &head, output).await
         }
         GroupsCommand::Ls { group: None, prefix, scope } => {
-            let (prefix, scope) = (segment(prefix), segment(&scope.scope));
-            let path = format!("/v1/groups?limit=10000&prefix={prefix}&scope={scope}");
-            list::<GroupsReport>(client, &path, &["GROUP", "MEMBERS"], output).await
+            let endpoint = api::ListGroups::new().limit(10_000).prefix(prefix).scope(&scope.scope);
+            list(client, endpoint, &["GROUP", "MEMBERS"], output).await
         }
         GroupsCommand::Watch { prefix, scope, count } => {
-            let (what, scope) = (format!("groups {prefix:?}"), segment(&scope.scope));
-            let path = format!("/v1/groups-watch?prefix={}&scope={scope}", segment(prefix));
-            watch(client, &path, &what, *count, output, change_line).await
+            let what = format!("groups {prefix:?}");
+            let endpoint = api::WatchGroups::new().prefix(prefix).scope(&scope.scope);
+            watch(client, endpoint, &what, *count, output, change_line).await
         }
     }
 }

@@ -2,21 +2,14 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use purlin_api::cluster;
 
 use crate::{
     args::PingArgs,
-    client::{Client, segment},
+    client::Client,
     exit::{CommandResult, Failure},
     output::{Output, human_micros},
 };
-
-#[derive(Debug, Serialize, Deserialize)]
-struct Pong {
-    node: String,
-    incarnation: u64,
-    rtt_us: u64,
-}
 
 pub(crate) async fn ping(client: &Client, args: &PingArgs, output: &mut Output) -> CommandResult {
     let mut worst = Ok(());
@@ -24,8 +17,7 @@ pub(crate) async fn ping(client: &Client, args: &PingArgs, output: &mut Output) 
         if round > 0 {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        let path = format!("/v1/ping/{}", segment(&args.member));
-        match client.get::<Pong>(&path).await {
+        match client.call(cluster::Ping::new(&args.member), ()).await {
             Ok(pong) if output.is_json() => output.json(&pong)?,
             Ok(pong) => {
                 output.line(&format!(

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use purlin_client::Method;
-use purlin_server::shapes::{
-    PresenceChange, PresenceCounts, PresenceReport, PresenceTracked, PresencesReport, RemovedReport,
+use purlin_api::presence::{
+    self as api, PresenceChange, PresenceCount, PresenceCounts, PresenceReport, PresencesReport,
 };
 
 use crate::{
     args::PresenceCommand,
-    client::{Client, segment},
+    client::{Client, millis},
     exit::{CommandResult, Failure},
     listing::{Page, Row, list},
     names::format_metadata,
@@ -25,31 +24,26 @@ pub(crate) async fn presence(
 ) -> CommandResult {
     match command {
         PresenceCommand::Ls { topic: None, prefix } => {
-            let path = format!("/v1/presence?limit=10000&prefix={}", segment(prefix));
-            list::<PresencesReport>(client, &path, &["TOPIC", "PRESENT"], output).await
+            let endpoint = api::ListTopics::new().limit(10_000).prefix(prefix);
+            list(client, endpoint, &["TOPIC", "PRESENT"], output).await
         }
         PresenceCommand::Ls { topic: Some(topic), .. } => {
-            let path = format!("/v1/presence/{}?limit=10000", segment(topic));
-            list::<PresenceReport>(client, &path, &["KEY", "NODE", "METADATA"], output).await
+            let endpoint = api::List::new(topic).limit(10_000);
+            list(client, endpoint, &["KEY", "NODE", "METADATA"], output).await
         }
         PresenceCommand::Watch { topic, count } => {
-            let path = format!("/v1/presence-watch?topic={}", segment(topic));
+            let endpoint = api::Watch::new(topic);
             let what = format!("presences of {topic:?}");
-            watch(client, &path, &what, *count, output, change_line).await
+            watch(client, endpoint, &what, *count, output, change_line).await
         }
         PresenceCommand::Counts { prefix, count } => {
-            let path = format!("/v1/presence-counts?prefix={}", segment(prefix));
-            watch(client, &path, "counts of presences", *count, output, counts_line).await
+            let endpoint = api::WatchCounts::new().prefix(prefix);
+            watch(client, endpoint, "counts of presences", *count, output, counts_line).await
         }
         PresenceCommand::Track { topic, key, meta, session, lease } => {
-            let path = format!("/v1/presence/{}/{}", segment(topic), segment(key));
-            let session = segment(session);
-            let renew = format!("{path}?session={session}&ttl_ms={}", lease.as_millis());
-            let end = format!("{path}?session={session}");
-            let meta: BTreeMap<&str, &str> =
-                meta.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-            let meta = serde_json::to_vec(&meta).map_err(Failure::not_done)?;
-            track(client, &renew, &end, meta, *lease, output).await
+            let renew = api::Track::new(topic, key).session(session).ttl_ms(millis(*lease));
+            let end = api::Untrack::new(topic, key).session(session);
+            track(client, renew, end, &meta.iter().cloned().collect(), *lease, output).await
         }
     }
 }
@@ -91,9 +85,9 @@ impl Page for PresenceReport {
 /// Renews a presence until a termination signal arrives, then removes it.
 async fn track(
     client: &Client,
-    renew: &str,
-    end: &str,
-    meta: Vec<u8>,
+    renew: api::Track,
+    end: api::Untrack,
+    meta: &BTreeMap<String, String>,
     lease: std::time::Duration,
     output: &mut Output,
 ) -> CommandResult {
@@ -103,7 +97,7 @@ async fn track(
     let mut owner = None;
     let mut missed = false;
     loop {
-        match client.send::<PresenceTracked>(Method::PUT, renew, meta.clone()).await {
+        match client.call(renew.clone(), meta).await {
             Ok(tracked) => {
                 if output.is_json() && owner.is_none() {
                     output.json(&tracked)?;
@@ -130,7 +124,7 @@ async fn track(
         tokio::select! {
             biased;
             () = stop.next() => {
-                let _: RemovedReport = client.send(Method::DELETE, end, Vec::new()).await?;
+                client.call(end, ()).await?;
                 return Ok(());
             }
             // Allows two renewal attempts before the lease expires.
@@ -161,7 +155,7 @@ fn change_line(change: &PresenceChange, output: &Output) -> String {
 }
 
 fn counts_line(counts: &PresenceCounts, output: &Output) -> String {
-    let line = |topic: &purlin_server::shapes::PresenceCount| {
+    let line = |topic: &PresenceCount| {
         let nodes = topic.nodes.iter().map(|(node, count)| format!("{node} {count}"));
         let nodes = nodes.collect::<Vec<_>>().join(", ");
         let count = output.styled_cell(Tone::Strong, &topic.count.to_string(), 7);

@@ -4,16 +4,23 @@ mod lines;
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
-use purlin_client::{Method, stream::Event};
-use purlin_server::shapes::{
-    End, LogLineReport, LogSourceReport, ProgramReport, RanReport, RunRequest, StoppedReport,
-    SupervisedReport,
+use purlin_api::{
+    programs::{
+        self as api, LogLineReport, LogSourceReport, ProgramReport, RunRequest, StoppedReport,
+        SupervisedReport,
+    },
+    streams::End,
+};
+use purlin_client::stream::Event;
+use purlin_endpoint::{
+    Endpoint,
+    content::{Empty, Json},
 };
 
 use self::lines::LineAssembler;
 use crate::{
     args::{LogsArgs, PsArgs, RunArgs, StopArgs},
-    client::{Client, segment},
+    client::Client,
     exit::{CommandResult, Failure},
     listing::{Page, Row, list},
     output::{Output, Tone},
@@ -44,8 +51,7 @@ pub(crate) async fn run(client: &Client, args: &RunArgs, output: &mut Output) ->
         with: args.with.clone(),
         apart: args.apart.clone(),
     };
-    let body = serde_json::to_vec(&request).map_err(Failure::not_done)?;
-    let ran: RanReport = client.send(Method::PUT, &path(&args.name), body).await?;
+    let ran = client.call(api::Run::new(&args.name), &request).await?;
     if output.is_json() {
         return output.json(&ran);
     }
@@ -82,9 +88,9 @@ fn local_cwd(client: &Client) -> Option<String> {
 }
 
 pub(crate) async fn ps(client: &Client, args: &PsArgs, output: &mut Output) -> CommandResult {
-    let path = format!("/v1/supervised?limit=10000&prefix={}", segment(&args.prefix));
+    let endpoint = api::List::new().limit(10_000).prefix(&args.prefix);
     let head = ["NAME", "STATE", "NODE", "FENCE", "RESTARTS", "COMMAND"];
-    list::<SupervisedReport>(client, &path, &head, output).await
+    list(client, endpoint, &head, output).await
 }
 
 impl Page for SupervisedReport {
@@ -129,26 +135,25 @@ pub(crate) fn tone_of(state: &str) -> Tone {
 
 pub(crate) async fn stop(client: &Client, args: &StopArgs, output: &mut Output) -> CommandResult {
     let grace = grace_of(client, &args.name).await;
-    stop_at(client, &path(&args.name), &args.name, grace, output).await
+    stop_at(client, api::Stop::new(&args.name), &args.name, grace, output).await
 }
 
 /// Returns the grace period of the program `name`, or zero if it cannot be looked up.
 pub(crate) async fn grace_of(client: &Client, name: &str) -> Duration {
-    let program: Option<ProgramReport> = client.get(&path(name)).await.ok();
+    let program: Option<ProgramReport> = client.call(api::Get::new(name), ()).await.ok();
     program.and_then(|program| program.grace_ms).map(Duration::from_millis).unwrap_or_default()
 }
 
-/// Stops the program or other child `name` at the API path `path`, allowing it `grace` to exit.
+/// Stops the program or other child `name` at the API path `endpoint`, allowing it `grace` to exit.
 pub(crate) async fn stop_at(
     client: &Client,
-    path: &str,
+    endpoint: impl Endpoint<Body = Empty, Response = Json<StoppedReport>>,
     name: &str,
     grace: Duration,
     output: &mut Output,
 ) -> CommandResult {
     let within = STOPPED_WITHIN + grace;
-    let stopped: StoppedReport =
-        client.send_within(Method::DELETE, path, Vec::new(), within).await?;
+    let stopped: StoppedReport = client.call_within(endpoint, (), within).await?;
     match (stopped.ended, output.is_json()) {
         (true, true) => output.json(&stopped),
         (true, false) => output.line(&format!("{name} has ended")),
@@ -165,15 +170,10 @@ pub(crate) async fn stop_at(
 }
 
 pub(crate) async fn logs(client: &Client, args: &LogsArgs, output: &mut Output) -> CommandResult {
-    let mut path = format!("{}/logs?follow={}", path(&args.name), args.follow);
-    if let Some(tail) = args.tail {
-        path.push_str(&format!("&tail={tail}"));
-    }
-    if let Some(node) = &args.on {
-        path.push_str(&format!("&node={}", segment(node)));
-    }
+    let endpoint =
+        api::ReadLogs::new(&args.name).follow(args.follow).tail(args.tail).node(&args.on);
     let mut printer = Printer { lines: LineAssembler::new(output.is_terminal(), args.timestamps) };
-    let end = printer.print_all(client, &path, args.follow, output).await;
+    let end = printer.print_all(client, endpoint, args.follow, output).await;
     // Print unfinished lines even after an error.
     printer.write(output, LineAssembler::end)?;
     end
@@ -185,15 +185,15 @@ struct Printer {
 }
 
 impl Printer {
-    /// Prints the log stream at `path` until the node reports its end.
+    /// Prints the log stream at `endpoint` until the node reports its end.
     async fn print_all(
         &mut self,
         client: &Client,
-        path: &str,
+        endpoint: api::ReadLogs,
         follow: bool,
         output: &mut Output,
     ) -> CommandResult {
-        let mut stream = ResumableStream::new(client, path, ResumeScope::AnyNode);
+        let mut stream = ResumableStream::new(client, endpoint, ResumeScope::AnyNode);
         loop {
             match stream.next(output).await? {
                 StreamItem::Events(events) => {
@@ -251,8 +251,4 @@ impl Printer {
         step(&mut self.lines, &mut out);
         out.iter().try_for_each(|(is_error, text)| output.program(*is_error, text.as_bytes()))
     }
-}
-
-fn path(name: &str) -> String {
-    format!("/v1/supervised/{}", segment(name))
 }

@@ -8,13 +8,17 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use purlin_server::shapes::ConfigReport;
-use serde::{Deserialize, Serialize};
+use purlin_api::{
+    inspect::{self, ConfigReport},
+    topics::{Publish, PublishReport},
+};
+use purlin_client::Request;
+use serde::Serialize;
 use tokio::{io::AsyncReadExt as _, sync::mpsc};
 
 use crate::{
     args::PubArgs,
-    client::{Client, segment},
+    client::Client,
     exit::{CommandResult, Failure},
     output::{Output, human_bytes},
 };
@@ -27,12 +31,10 @@ const MESSAGE_BYTES_LIMIT: usize = 64 << 20;
 const CHUNKS_AHEAD: usize = 8;
 const CHUNK_BYTES: usize = 64 << 10;
 
-#[derive(Debug, Deserialize)]
+/// The counts of all requests.
+#[derive(Debug)]
 struct Published {
     published: u64,
-    /// Messages not forwarded to some other node, because its backlog was full or its link was
-    /// down.
-    #[serde(default)]
     undelivered: u64,
 }
 
@@ -46,20 +48,27 @@ struct Report<'a> {
 }
 
 pub(crate) async fn publish(client: &Client, args: &PubArgs, output: &mut Output) -> CommandResult {
-    let path = format!("/v1/topics/{}", segment(&args.topic));
+    let endpoint = Publish::new(&args.topic);
     match args.text.as_deref() {
         Some(text) if text != "-" => {
             let started = Instant::now();
-            let response: Published = client.post(&path, text).await?;
-            report(args, &response, text.len() as u64, started.elapsed(), output)
+            let PublishReport { published, undelivered, .. } =
+                client.call(endpoint, text.to_owned()).await?;
+            report(
+                args,
+                &Published { published, undelivered },
+                text.len() as u64,
+                started.elapsed(),
+                output,
+            )
         }
-        _ => publish_lines(client, &format!("{path}?split=lines"), args, output).await,
+        _ => publish_lines(client, &endpoint.split("lines"), args, output).await,
     }
 }
 
 async fn publish_lines(
     client: &Client,
-    path: &str,
+    endpoint: &Publish,
     args: &PubArgs,
     output: &mut Output,
 ) -> CommandResult {
@@ -97,9 +106,10 @@ async fn publish_lines(
         };
         let expected = count_lines(&batch);
         let size = batch.len() as u64;
+        let request = Request::to(endpoint.clone(), batch);
         let sent = match &node {
-            Some(node) => node.post_to(&node.endpoints()[0], path, batch).await,
-            None => first_batch(client, path, batch, &mut node).await,
+            Some(node) => node.json_from(&node.endpoints()[0], request).await,
+            None => first_batch(client, &request, &mut node).await,
         };
         match sent {
             Ok(batch) => {
@@ -126,7 +136,7 @@ async fn publish_lines(
 
 /// Fetches the nodes' message size limit.
 async fn message_bytes_max(client: &Client) -> Result<usize, Failure> {
-    let config: ConfigReport = match client.get("/v1/config").await {
+    let config: ConfigReport = match client.call(inspect::GetConfig::new(), ()).await {
         Ok(config) => config,
         Err(failure @ Failure::Unreachable(_)) => return Err(failure),
         // A publisher may lack permission to read the configuration. The node then enforces its
@@ -140,13 +150,12 @@ async fn message_bytes_max(client: &Client) -> Result<usize, Failure> {
 
 async fn first_batch(
     client: &Client,
-    path: &str,
-    batch: Bytes,
+    request: &Request,
     node: &mut Option<Client>,
-) -> Result<Published, Failure> {
+) -> Result<PublishReport, Failure> {
     let mut last = None;
     for endpoint in client.endpoints() {
-        match client.post_to(endpoint, path, batch.clone()).await {
+        match client.json_from(endpoint, request.clone()).await {
             Err(Failure::Unreachable(why)) => last = Some(why),
             response => {
                 *node = Some(Client::of(vec![endpoint.clone()])?);

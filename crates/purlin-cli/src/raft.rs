@@ -4,10 +4,10 @@ mod log;
 
 use std::collections::BTreeMap;
 
-use purlin_server::shapes::{
-    RaftEndRequest, RaftGroupReport, RaftGroupsReport, RaftLeaveRequest, RaftMembersReport,
-    RaftMembersRequest, RaftRecoverRequest, RaftRecoveryReport, RaftResumeRequest,
-    RaftTransferRequest,
+use purlin_api::raft::{
+    self as api, RaftEndRequest, RaftGroupReport, RaftGroupsReport, RaftLeaveRequest,
+    RaftMembersReport, RaftMembersRequest, RaftRecoverRequest, RaftRecoveryReport,
+    RaftResumeRequest, RaftTransferRequest,
 };
 
 use crate::{
@@ -31,7 +31,7 @@ pub(crate) async fn raft(
 ) -> CommandResult {
     match command {
         RaftCommand::Groups => {
-            let report: RaftGroupsReport = client.get("/v1/raft/groups").await?;
+            let report = client.call(api::ListGroups::new(), ()).await?;
             if output.is_json() {
                 return output.json(&report);
             }
@@ -49,14 +49,14 @@ pub(crate) async fn raft(
                 spread: *spread,
                 dry_run: *dry_run,
             };
-            let report: RaftGroupsReport = client.post("/v1/raft/members", body(&request)).await?;
+            let report = client.call(api::ChangeMembers::new(), &request).await?;
             match &report.members {
                 Some(members) if !output.is_json() => changed(members, output),
                 _ => output.json(&report),
             }
         }
         RaftCommand::Members { group, .. } => {
-            let report: RaftGroupsReport = client.get("/v1/raft/groups").await?;
+            let report = client.call(api::ListGroups::new(), ()).await?;
             require_enabled(&report)?;
             match named(&report, group) {
                 Some(found) => members(found, output),
@@ -69,7 +69,7 @@ pub(crate) async fn raft(
         RaftCommand::Log(command) => log(command, output),
         RaftCommand::Resume { group } => {
             let request = RaftResumeRequest { group: group.clone() };
-            let report: RaftGroupsReport = client.post("/v1/raft/resume", body(&request)).await?;
+            let report = client.call(api::Resume::new(), &request).await?;
             if output.is_json() {
                 return output.json(&report);
             }
@@ -77,12 +77,12 @@ pub(crate) async fn raft(
         }
         RaftCommand::Recover { group, yes_lose } => {
             let request = RaftRecoverRequest { group: group.clone(), yes_lose: *yes_lose };
-            let report = client.post("/v1/raft/recover", body(&request)).await?;
+            let report = client.call(api::Recover::new(), &request).await?;
             recovery(&report, output)
         }
         RaftCommand::Leave { group } => {
             let request = RaftLeaveRequest { group: group.clone() };
-            let report: RaftGroupsReport = client.post("/v1/raft/leave", body(&request)).await?;
+            let report = client.call(api::Leave::new(), &request).await?;
             if output.is_json() {
                 return output.json(&report);
             }
@@ -90,7 +90,7 @@ pub(crate) async fn raft(
         }
         RaftCommand::End { group, yes_lose } => {
             let request = RaftEndRequest { group: group.clone(), yes_lose: *yes_lose };
-            let report: RaftGroupsReport = client.post("/v1/raft/end", body(&request)).await?;
+            let report = client.call(api::EndGroup::new(), &request).await?;
             if output.is_json() {
                 return output.json(&report);
             }
@@ -98,17 +98,13 @@ pub(crate) async fn raft(
         }
         RaftCommand::Transfer { group, to } => {
             let request = RaftTransferRequest { group: group.clone(), to: to.clone() };
-            let report: RaftGroupsReport = client.post("/v1/raft/transfer", body(&request)).await?;
+            let report = client.call(api::Transfer::new(), &request).await?;
             if output.is_json() {
                 return output.json(&report);
             }
             output.line(&format!("{to} is the leader of {group}"))
         }
     }
-}
-
-fn body<T: serde::Serialize>(request: &T) -> Vec<u8> {
-    serde_json::to_vec(request).expect("a request is plain data")
 }
 
 fn recovery(report: &RaftRecoveryReport, output: &mut Output) -> CommandResult {

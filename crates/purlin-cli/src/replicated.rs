@@ -5,16 +5,19 @@ use std::io::Read as _;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use purlin::core::text;
-use purlin_client::Method;
-use purlin_server::shapes::{
-    CounterReport, ElementReport, EntryReport, MapReport, RemovedReport, SetReport, SpliceRequest,
-    SwitchReport, TextReport, ValuesReport, WrittenReport,
+use purlin_api::state::{
+    self, CounterReport, CounterRequest, EntryReport, MapReport, RemovedReport, SetReport,
+    SpliceRequest, SwitchReport, SwitchRequest, TextReport, ValuesReport, WrittenReport,
+};
+use purlin_endpoint::{
+    Endpoint,
+    content::{Binary, Data, Empty, Json},
 };
 use serde_json::{Value, json};
 
 use crate::{
     args::{CounterCommand, MapCommand, RegisterCommand, SetCommand, SwitchCommand, TextCommand},
-    client::{Client, segment},
+    client::Client,
     exit::{CommandResult, Failure},
     listing::{Page, Row, list},
     output::{Output, Tone},
@@ -28,18 +31,18 @@ pub(crate) async fn counter(
     command: &CounterCommand,
     output: &mut Output,
 ) -> CommandResult {
-    let path = |name: &str| format!("/v1/counters/{}", segment(name));
     let report: CounterReport = match command {
-        CounterCommand::Get { name } => client.get(&path(name)).await?,
+        CounterCommand::Get { name } => client.call(state::GetCounter::new(name), ()).await?,
         CounterCommand::Add { name, by, kind } => {
-            let path = of_type(path(name), kind.as_deref());
-            client.post(&path, json!({ "by": by }).to_string()).await?
+            let request = CounterRequest { by: Some(*by), reset: false };
+            client.call(state::AddToCounter::new(name).r#type(kind), &request).await?
         }
         CounterCommand::Reset { name } => {
-            client.post(&path(name), json!({ "reset": true }).to_string()).await?
+            let request = CounterRequest { by: None, reset: true };
+            client.call(state::AddToCounter::new(name), &request).await?
         }
         CounterCommand::Delete { name } => {
-            return delete(client, &path(name), String::new(), output).await;
+            return delete(client, state::RemoveCounter::new(name), output).await;
         }
     };
     if output.is_json() {
@@ -48,27 +51,19 @@ pub(crate) async fn counter(
     output.line(&report.value.to_string())
 }
 
-/// Adds the query parameter that selects the type of a new value, if `kind` is set.
-fn of_type(path: String, kind: Option<&str>) -> String {
-    match kind {
-        Some(kind) => format!("{path}?type={kind}"),
-        None => path,
-    }
-}
-
 pub(crate) async fn set(
     client: &Client,
     command: &SetCommand,
     output: &mut Output,
 ) -> CommandResult {
-    let whole = |name: &str| format!("/v1/sets/{}", segment(name));
-    let one = |name: &str, element: &str| format!("{}/{}", whole(name), segment(element));
     match command {
-        SetCommand::Ls { name } => list_set(client, &whole(name), output).await,
+        SetCommand::Ls { name } => {
+            list_set(client, state::GetSet::new(name).limit(10_000), output).await
+        }
         SetCommand::Add { name, elements, kind } => {
             for element in elements {
-                let path = of_type(one(name, element), kind.as_deref());
-                let done: ElementReport = client.send(Method::PUT, &path, Vec::new()).await?;
+                let done =
+                    client.call(state::InsertElement::new(name, element).r#type(kind), ()).await?;
                 if output.is_json() {
                     output.json_entry(&done)?;
                 }
@@ -77,12 +72,12 @@ pub(crate) async fn set(
         }
         SetCommand::Remove { name, elements } => {
             for element in elements {
-                delete(client, &one(name, element), String::new(), output).await?;
+                delete(client, state::RemoveElement::new(name, element), output).await?;
             }
             Ok(())
         }
         SetCommand::Has { name, element } => {
-            let found = client.find(&one(name, element)).await?.is_some();
+            let found = client.find(state::GetElement::new(name, element)).await?.is_some();
             if output.is_json() {
                 output
                     .json_entry(&json!({ "name": name, "element": element, "present": found }))?;
@@ -95,14 +90,17 @@ pub(crate) async fn set(
     }
 }
 
-async fn list_set(client: &Client, path: &str, output: &mut Output) -> CommandResult {
+async fn list_set(
+    client: &Client,
+    mut next_page: state::GetSet,
+    output: &mut Output,
+) -> CommandResult {
     if output.is_json() {
-        return list::<SetReport>(client, &format!("{path}?limit=10000"), &["ELEMENT"], output)
-            .await;
+        return list(client, next_page, &["ELEMENT"], output).await;
     }
-    let mut after = String::new();
+
     loop {
-        let page: SetReport = client.get(&format!("{path}?limit=10000{after}")).await?;
+        let page = client.call(next_page.clone(), ()).await?;
         for element in &page.elements {
             output.line(&output.sanitize(element))?;
         }
@@ -110,7 +108,7 @@ async fn list_set(client: &Client, path: &str, output: &mut Output) -> CommandRe
             output.note(&format!("not text, base64: {element}"));
         }
         let Some(next) = page.next else { return Ok(()) };
-        after = format!("&after={}", segment(&next));
+        next_page = next_page.after(next);
     }
 }
 
@@ -119,36 +117,35 @@ pub(crate) async fn map(
     command: &MapCommand,
     output: &mut Output,
 ) -> CommandResult {
-    let whole = |name: &str| format!("/v1/maps/{}", segment(name));
-    let one = |name: &str, key: &str| format!("{}/{}", whole(name), key_path(key));
     match command {
         MapCommand::Ls { name } => {
-            let path = format!("{}?limit=10000", whole(name));
-            list::<MapReport>(client, &path, &["KEY", "WRITER", "VALUE"], output).await
+            let endpoint = state::GetMap::new(name).limit(10_000);
+            list(client, endpoint, &["KEY", "WRITER", "VALUE"], output).await
         }
-        MapCommand::Get { name, key } => read(client, &one(name, key), key, output).await,
+        MapCommand::Get { name, key } => {
+            read(client, state::GetField::new(name, &*key_path(key)), key, output).await
+        }
         MapCommand::Put { name, key, value, kind } => {
-            let path = of_type(one(name, key), kind.as_deref());
-            write(client, &path, value.as_deref(), output).await
+            let endpoint = state::PutField::new(name, &*key_path(key)).r#type(kind);
+            write(client, endpoint, value.as_deref(), output).await
         }
         MapCommand::Delete { name, key: Some(key) } => {
-            delete(client, &one(name, key), String::new(), output).await
+            delete(client, state::RemoveField::new(name, &*key_path(key)), output).await
         }
         MapCommand::Delete { name, key: None } => {
-            delete(client, &whole(name), String::new(), output).await
+            delete(client, state::RemoveMap::new(name), output).await
         }
     }
 }
 
 /// Encodes a map key for a URL path. Slashes are kept, because they separate the keys of a nested
 /// map.
-fn key_path(key: &str) -> String {
-    let keys = key.split('/').map(segment);
+fn key_path(key: &str) -> Vec<&str> {
     if key.split('/').any(|key| key == "." || key == "..") {
         // HTTP clients would resolve `.` and `..` as relative path segments.
-        return segment(key);
+        return vec![key];
     }
-    keys.collect::<Vec<_>>().join("/")
+    key.split('/').collect()
 }
 
 impl Page for SetReport {
@@ -210,15 +207,12 @@ pub(crate) async fn register(
     command: &RegisterCommand,
     output: &mut Output,
 ) -> CommandResult {
-    let path = |name: &str, multi: bool| {
-        format!("/v1/{}/{}", if multi { "values" } else { "registers" }, segment(name))
-    };
     match command {
         RegisterCommand::Get { name, multi: false } => {
-            read(client, &path(name, false), name, output).await
+            read(client, state::GetRegister::new(name), name, output).await
         }
         RegisterCommand::Get { name, multi: true } => {
-            let report: ValuesReport = client.get(&path(name, true)).await?;
+            let report: ValuesReport = client.call(state::GetValues::new(name), ()).await?;
             if output.is_json() {
                 return output.json_entry(&report);
             }
@@ -230,11 +224,17 @@ pub(crate) async fn register(
             }
             Ok(())
         }
-        RegisterCommand::Put { name, value, multi } => {
-            write(client, &path(name, *multi), value.as_deref(), output).await
+        RegisterCommand::Put { name, value, multi: false } => {
+            write(client, state::PutRegister::new(name), value.as_deref(), output).await
         }
-        RegisterCommand::Delete { name, multi } => {
-            delete(client, &path(name, *multi), String::new(), output).await
+        RegisterCommand::Put { name, value, multi: true } => {
+            write(client, state::PutValue::new(name), value.as_deref(), output).await
+        }
+        RegisterCommand::Delete { name, multi: false } => {
+            delete(client, state::RemoveRegister::new(name), output).await
+        }
+        RegisterCommand::Delete { name, multi: true } => {
+            delete(client, state::RemoveValues::new(name), output).await
         }
     }
 }
@@ -244,22 +244,20 @@ pub(crate) async fn switch(
     command: &SwitchCommand,
     output: &mut Output,
 ) -> CommandResult {
-    let path = |name: &str| format!("/v1/switches/{}", segment(name));
     let (name, kind, on) = match command {
         SwitchCommand::Get { name } => {
-            let report: SwitchReport = client.get(&path(name)).await?;
+            let report: SwitchReport = client.call(state::GetSwitch::new(name), ()).await?;
             let word = if report.on { "on" } else { "off" };
             return if output.is_json() { output.json_entry(&report) } else { output.line(word) };
         }
         SwitchCommand::Delete { name } => {
-            return delete(client, &path(name), String::new(), output).await;
+            return delete(client, state::RemoveSwitch::new(name), output).await;
         }
         SwitchCommand::On { name, kind } => (name, kind, true),
         SwitchCommand::Off { name, kind } => (name, kind, false),
     };
-    let path = of_type(path(name), kind.as_deref());
-    let body = json!({ "on": on }).to_string();
-    let report: SwitchReport = client.send(Method::PUT, &path, body).await?;
+    let report =
+        client.call(state::PutSwitch::new(name).r#type(kind), &SwitchRequest { on }).await?;
     if output.is_json() { output.json_entry(&report) } else { Ok(()) }
 }
 
@@ -268,21 +266,21 @@ pub(crate) async fn text(
     command: &TextCommand,
     output: &mut Output,
 ) -> CommandResult {
-    let path = |name: &str| format!("/v1/texts/{}", segment(name));
     let report: TextReport = match command {
-        TextCommand::Get { name } => return read(client, &path(name), name, output).await,
+        TextCommand::Get { name } => {
+            return read(client, state::GetText::new(name), name, output).await;
+        }
         TextCommand::Delete { name } => {
-            return delete(client, &path(name), String::new(), output).await;
+            return delete(client, state::RemoveText::new(name), output).await;
         }
         TextCommand::Put { name, text } => {
-            client.send(Method::PUT, &path(name), value_of(text.as_deref())?).await?
+            client.call(state::PutText::new(name), value_of(text.as_deref())?).await?
         }
         TextCommand::Insert { name, text, at, delete } => {
             let insert = String::from_utf8(value_of(Some(text))?)
                 .map_err(|error| Failure::NotDone(format!("standard input: {error}")))?;
             let request = SpliceRequest { at: *at, delete: *delete, insert };
-            let body = serde_json::to_vec(&request).expect("text and numbers are JSON");
-            client.send(Method::POST, &path(name), body).await?
+            client.call(state::SpliceText::new(name), &request).await?
         }
     };
     if output.is_json() {
@@ -291,14 +289,14 @@ pub(crate) async fn text(
     output.line(&report.chars.to_string())
 }
 
-/// Prints the value at `path` as it is.
-pub(crate) async fn read(
+/// Prints the value at `endpoint` as it is.
+pub(crate) async fn read<M>(
     client: &Client,
-    path: &str,
+    endpoint: impl Endpoint<Body = Empty, Response = Data<M>>,
     key: &str,
     output: &mut Output,
 ) -> CommandResult {
-    let Some(value) = client.find(path).await? else {
+    let Some(value) = client.find(endpoint).await? else {
         let text = format!("{key:?} not found");
         return Err(Failure::Refused { code: "absent".to_owned(), text });
     };
@@ -316,11 +314,11 @@ pub(crate) async fn read(
 /// Writes a value, and prints its version where it has one.
 pub(crate) async fn write(
     client: &Client,
-    path: &str,
+    endpoint: impl Endpoint<Body = Data<Binary>, Response = Json<WrittenReport>>,
     value: Option<&str>,
     output: &mut Output,
 ) -> CommandResult {
-    let done: WrittenReport = client.send(Method::PUT, path, value_of(value)?).await?;
+    let done: WrittenReport = client.call(endpoint, value_of(value)?).await?;
     match &done.version {
         _ if output.is_json() => output.json(&done),
         Some(version) => output.line(version),
@@ -390,14 +388,16 @@ fn check_size(what: &str, bytes: usize, bytes_max: usize) -> CommandResult {
     Err(Failure::Refused { code: "too_large".to_owned(), text })
 }
 
-/// Deletes the value at `path`. If it is absent, prints a note and succeeds.
+/// Deletes the value at `endpoint`. If it is absent, prints a note and succeeds.
 pub(crate) async fn delete(
     client: &Client,
-    path: &str,
-    body: String,
+    endpoint: impl Endpoint<Body = Empty, Response = Json<RemovedReport>>,
     output: &mut Output,
 ) -> CommandResult {
-    let done: RemovedReport = client.send(Method::DELETE, path, body).await?;
+    print_removed(client.call(endpoint, ()).await?, output)
+}
+
+pub(crate) fn print_removed(done: RemovedReport, output: &mut Output) -> CommandResult {
     if output.is_json() {
         return output.json(&done);
     }
@@ -438,7 +438,7 @@ mod tests {
             ("a b/50%", "a%20b/50%25"),
             ("a/../b", "a%2F..%2Fb"),
         ] {
-            assert_eq!(key_path(key), path);
+            assert_eq!(purlin_endpoint::PathArgument::encode(&*key_path(key)), path);
         }
     }
 }

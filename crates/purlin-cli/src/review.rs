@@ -6,14 +6,17 @@ mod tests;
 
 use std::path::Path;
 
-use purlin::core::{Clock as _, SystemClock, WallTime};
-use purlin::review::{
-    AcceptedRisks, Check, Finding, InputError, OperatorAnswer, Outcome, Report, Severity, Snapshot,
-    parse_date,
+use purlin::{
+    core::{Clock as _, SystemClock, WallTime},
+    review::{
+        AcceptedRisks, Check, Finding, InputError, OperatorAnswer, Outcome, Report, Severity,
+        Snapshot, parse_date,
+    },
 };
-use purlin_client::Method;
+use purlin_api::review::{self as api, AnswerRequest, DrillRequest};
+use purlin_client::Request;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::{
     args::{FailOn, Global, OutputForm, ReviewArgs, ReviewCommand},
@@ -50,7 +53,7 @@ async fn report(global: &Global, args: &ReviewArgs, output: &mut Output) -> Comm
     let risks = args.accept.as_deref().map(read_risks).transpose()?;
     let since = args.since.as_deref().map(|text| parse_since(text, now())).transpose()?;
     let client = Client::new(global)?;
-    let body = client.download("/v1/review", |_| ()).await?;
+    let body = client.download(Request::to(api::Run::new(), ()), |_| ()).await?;
     let mut report = Report::from_json(&body).map_err(Failure::not_done)?;
     if let Some(since) = since {
         report.compare(&history(&client).await?, since);
@@ -79,7 +82,7 @@ async fn subcommand(
     output: &mut Output,
 ) -> CommandResult {
     let usage = |error: InputError| Failure::Usage(error.to_string());
-    let (method, path, body, confirmation) = match command {
+    let (request, confirmation) = match command {
         ReviewCommand::Explain { id: None } => return print::catalogue(output),
         ReviewCommand::Explain { id: Some(id) } => {
             return print::check(Check::find(id).map_err(usage)?, output);
@@ -93,10 +96,11 @@ async fn subcommand(
             let (yes, note) = (answer.eq_ignore_ascii_case("yes"), note.as_deref().unwrap_or(""));
             let OperatorAnswer { id, expires, .. } =
                 OperatorAnswer::new(id, yes, note, who, now(), *days).map_err(usage)?;
+            let mut body = AnswerRequest::default();
+            (body.yes, body.note, body.author, body.days) =
+                (yes, note.to_owned(), who.clone(), *days);
             (
-                Method::PUT,
-                format!("/v1/review/answers/{id}"),
-                json!({"yes": yes, "note": note, "author": who, "days": days}),
+                Request::to(api::PutAnswer::new(&id), &body),
                 format!(
                     "{id}: {who} answered {answer}, valid until {}",
                     date_time(expires.as_millis())
@@ -105,21 +109,18 @@ async fn subcommand(
         }
         ReviewCommand::Withdraw { id } => {
             let id = Check::find(id).map_err(usage)?.id;
+            (Request::to(api::WithdrawAnswer::new(id), ()), format!("{id} has no answer now"))
+        }
+        ReviewCommand::Record { kind, failed, note } => {
+            let mut drill = DrillRequest::default();
+            (drill.passed, drill.what) = (!failed, note.clone().unwrap_or_default());
             (
-                Method::DELETE,
-                format!("/v1/review/answers/{id}"),
-                json!({}),
-                format!("{id} has no answer now"),
+                Request::to(api::PutDrill::new(kind.to_lowercase()), &drill),
+                format!("recorded {kind} as {}", if *failed { "failed" } else { "passed" }),
             )
         }
-        ReviewCommand::Record { kind, failed, note } => (
-            Method::PUT,
-            format!("/v1/review/drills/{}", kind.to_lowercase()),
-            json!({"passed": !failed, "what": note.as_deref().unwrap_or("")}),
-            format!("recorded {kind} as {}", if *failed { "failed" } else { "passed" }),
-        ),
     };
-    let stored: Value = Client::new(global)?.send(method, &path, body.to_string()).await?;
+    let stored: Value = Client::new(global)?.json(request).await?;
     if output.is_json() { output.json(&stored) } else { output.line(&confirmation) }
 }
 
@@ -128,7 +129,7 @@ async fn history(client: &Client) -> Result<Vec<Snapshot>, Failure> {
     struct Body {
         history: Vec<Snapshot>,
     }
-    Ok(client.get::<Body>("/v1/review/history").await?.history)
+    Ok(client.json::<Body>(Request::to(api::GetHistory::new(), ())).await?.history)
 }
 
 /// Whether a problem is bad enough for exit code 1.

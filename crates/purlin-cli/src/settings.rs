@@ -6,13 +6,23 @@
 use std::fmt::Write as _;
 
 use futures_util::future::join_all;
-use purlin_server::shapes::{SettingsChangeReport, SettingsHistory, SettingsReport};
+use purlin_api::{
+    cluster,
+    settings::{
+        self as api, SettingsChangeReport, SettingsHistory, SettingsReport, SettingsRequest,
+    },
+};
+use purlin_client::Request;
+use purlin_endpoint::{
+    Endpoint,
+    content::{Empty, Json},
+};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
 use crate::{
     args::{ChangeArgs, SettingsCommand},
-    client::{Client, segment},
+    client::Client,
     exit::{CommandResult, Failure},
     members::Members,
     output::{Output, Tone, date_time, table},
@@ -23,36 +33,28 @@ pub(crate) async fn settings(
     command: &SettingsCommand,
     output: &mut Output,
 ) -> CommandResult {
-    let (route, body, args) = match command {
+    let (change, args) = match command {
         SettingsCommand::Ls { all } => {
-            return print_settings(&read(client, "/v1/settings", *all, output).await?, output);
+            return print_settings(&read(client, api::List::new(), *all, output).await?, output);
         }
         SettingsCommand::History { all } => {
-            let histories = read(client, "/v1/settings/history", *all, output).await?;
+            let histories = read(client, api::GetHistory::new(), *all, output).await?;
             return print_history(&histories, output);
         }
-        SettingsCommand::Set { values, change } => {
-            ("/v1/settings?".to_owned(), Some(assignments(values)?), change)
-        }
+        SettingsCommand::Set { values, change } => (Change::edit(assignments(values)?), change),
         SettingsCommand::Unset { keys, change } => {
             let values = keys.iter().map(|key| (key.clone(), Value::Null)).collect();
-            ("/v1/settings?".to_owned(), Some(values), change)
+            (Change::edit(values), change)
         }
-        SettingsCommand::Reload { change } => ("/v1/settings/reload?".to_owned(), None, change),
-        SettingsCommand::Rollback { to, change } => {
-            let to = to.map(|to| format!("to={to}&")).unwrap_or_default();
-            (format!("/v1/settings/rollback?{to}"), None, change)
-        }
+        SettingsCommand::Reload { change } => (Change::Reload, change),
+        SettingsCommand::Rollback { to, change } => (Change::Rollback(*to), change),
     };
-    let request = ChangeRequest {
-        path: format!("{route}why={}", segment(args.why.as_deref().unwrap_or_default())),
-        body: body.map(|values| json!({ "values": values }).to_string()).unwrap_or_default(),
-    };
+    let request = ChangeRequest { change, why: args.why.clone().unwrap_or_default() };
     if args.all {
         let must_agree = matches!(command, SettingsCommand::Rollback { .. });
         return change_all(client, &request, args, must_agree, output).await;
     }
-    let report = request.send(client, &format!("preview={}", args.preview)).await?;
+    let report = request.send(client, Some(args.preview), None).await?;
     if !report.is_preview && !report.changes.is_empty() && !output.is_json() {
         output.note(&format!("this changes only {}; --all changes every member", report.node));
     }
@@ -72,15 +74,54 @@ fn assignments(words: &[String]) -> Result<Map<String, Value>, Failure> {
     }
 }
 
+enum Change {
+    Edit(SettingsRequest),
+    Reload,
+    Rollback(Option<u64>),
+}
+
+impl Change {
+    fn edit(values: Map<String, Value>) -> Self {
+        let mut request = SettingsRequest::default();
+        request.values.extend(values);
+        Self::Edit(request)
+    }
+}
+
+/// A change that can be sent to several nodes.
 struct ChangeRequest {
-    /// Ends with a query.
-    path: String,
-    body: String,
+    change: Change,
+    why: String,
 }
 
 impl ChangeRequest {
-    async fn send(&self, node: &Client, query: &str) -> Result<SettingsChangeReport, Failure> {
-        node.post(&format!("{}&{query}", self.path), self.body.clone()).await
+    async fn send(
+        &self,
+        node: &Client,
+        preview: Option<bool>,
+        revision: Option<u64>,
+    ) -> Result<SettingsChangeReport, Failure> {
+        let why = &self.why;
+        match &self.change {
+            Change::Edit(values) => {
+                node.call(
+                    api::Change::new().why(why).preview(preview).if_revision(revision),
+                    values,
+                )
+                .await
+            }
+            Change::Reload => {
+                node.call(api::Reload::new().why(why).preview(preview).if_revision(revision), ())
+                    .await
+            }
+            Change::Rollback(to) => {
+                node.call(
+                    api::Rollback::new().to(to).why(why).preview(preview).if_revision(revision),
+                    (),
+                )
+                .await
+            }
+        }
     }
 }
 
@@ -93,7 +134,7 @@ async fn change_all(
     output: &mut Output,
 ) -> CommandResult {
     let members = members(client, output).await?;
-    let results = join_all(members.iter().map(|(_, it)| request.send(it, "preview=true"))).await;
+    let results = join_all(members.iter().map(|(_, it)| request.send(it, Some(true), None))).await;
     let mut previews = Vec::new();
     for ((name, _), result) in members.iter().zip(results) {
         let refused = |it: Failure| format!("no member was changed; {name}: {}", text(&it));
@@ -112,7 +153,7 @@ async fn change_all(
     }
     let (mut reports, mut failures) = (Vec::new(), String::new());
     for ((name, member), preview) in members.iter().zip(previews) {
-        match request.send(member, &format!("if_revision={}", preview.revision)).await {
+        match request.send(member, None, Some(preview.revision)).await {
             Ok(report) => reports.push(report),
             Err(failure) => write!(failures, "; {name}: {}", text(&failure))
                 .expect("writing to a String cannot fail"),
@@ -140,7 +181,8 @@ fn text(failure: &Failure) -> &str {
 async fn members(client: &Client, output: &mut Output) -> Result<Vec<(String, Client)>, Failure> {
     let mut clients = Vec::new();
     // With this query, a node answers even if all its connections are in use.
-    let members = client.get::<Members>("/v1/members?for=settings").await?.members;
+    let request = Request::to(cluster::ListMembers::new(), ()).query("for", "settings");
+    let members = Members::from(client.json::<cluster::MembersReport>(request).await?).members;
     for member in members.iter().filter(|it| it.state != "left") {
         match member.client(client).await {
             Some(client) => clients.push((member.name.clone(), client)),
@@ -158,17 +200,17 @@ async fn members(client: &Client, output: &mut Output) -> Result<Vec<(String, Cl
 
 async fn read<T: DeserializeOwned>(
     client: &Client,
-    path: &str,
+    endpoint: impl Endpoint<Body = Empty, Response = Json<T>> + Clone,
     all: bool,
     output: &mut Output,
 ) -> Result<Vec<T>, Failure> {
     if !all {
-        return Ok(vec![client.get(path).await?]);
+        return Ok(vec![client.call(endpoint, ()).await?]);
     }
     let mut reports = Vec::new();
     for (name, member) in members(client, output).await? {
         let failed = |it: Failure| Failure::NotDone(format!("{name}: {}", text(&it)));
-        reports.push(member.get(path).await.map_err(failed)?);
+        reports.push(member.call(endpoint.clone(), ()).await.map_err(failed)?);
     }
     Ok(reports)
 }

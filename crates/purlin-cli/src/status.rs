@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use purlin_server::shapes::{
-    AlarmReport, AlarmsReport, RaftGroupReport, RaftGroupsReport, Severity,
+use purlin_api::{
+    cluster::{self, AlarmReport, NodeReport, Severity},
+    raft::{self, RaftGroupReport, RaftGroupsReport},
 };
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::{
     client::Client,
@@ -16,22 +17,6 @@ use crate::{
 
 /// The maximum number of Raft groups that get a line of text. The rest are only counted.
 const GROUPS_SHOWN_MAX: usize = 5;
-
-/// `GET /v1/node`, the part `status` prints.
-#[derive(Debug, Deserialize)]
-struct NodeSummary {
-    name: String,
-    #[serde(default)]
-    cluster: Option<String>,
-    #[serde(default)]
-    incarnation: Option<u64>,
-    #[serde(default)]
-    state: Option<String>,
-    #[serde(default)]
-    version: Option<String>,
-    #[serde(default)]
-    uptime_ms: Option<u64>,
-}
 
 #[derive(Debug, Serialize)]
 struct Status<'a> {
@@ -95,7 +80,7 @@ impl GroupSummary {
 /// # Errors
 /// Exit code 1 when an alarm is an error: something is refused or does not run.
 pub(crate) async fn status(client: &Client, output: &mut Output) -> CommandResult {
-    let node: serde_json::Value = client.get("/v1/node").await?;
+    let (facts, node) = client.document(cluster::GetNode::new()).await?;
     let members = Members::of(client).await?;
     let (alarms, groups) = tokio::join!(alarms(client), groups(client));
     let (alarms, groups) = (alarms?, groups?);
@@ -112,8 +97,6 @@ pub(crate) async fn status(client: &Client, output: &mut Output) -> CommandResul
             groups: &groups,
         })?;
     } else {
-        let facts: NodeSummary = serde_json::from_value(node)
-            .map_err(|error| Failure::NotDone(format!("invalid response: {error}")))?;
         print(&facts, &members, output)?;
         print_groups(&groups, output)?;
         print_alarms(&alarms, output)?;
@@ -126,7 +109,7 @@ pub(crate) async fn status(client: &Client, output: &mut Output) -> CommandResul
 
 /// Fetches the cluster's alarms. Returns none if the node's release lacks the endpoint.
 pub(crate) async fn alarms(client: &Client) -> Result<Vec<AlarmReport>, Failure> {
-    match client.get::<AlarmsReport>("/v1/alarms").await {
+    match client.call(cluster::ListAlarms::new(), ()).await {
         Ok(report) => {
             let unanswered = report.unanswered.into_iter().map(|node| AlarmReport {
                 code: "unanswered".to_owned(),
@@ -143,29 +126,26 @@ pub(crate) async fn alarms(client: &Client) -> Result<Vec<AlarmReport>, Failure>
 
 /// Fetches the Raft groups of all members. Returns none if the node or the token does not allow it.
 async fn groups(client: &Client) -> Result<Vec<GroupSummary>, Failure> {
-    match client.get("/v1/raft/groups?everywhere=true").await {
+    match client.call(raft::ListGroups::new().everywhere(true), ()).await {
         Ok(report) => Ok(GroupSummary::all(report)),
         Err(Failure::Refused { .. }) => Ok(Vec::new()),
         Err(failure) => Err(failure),
     }
 }
 
-fn print(facts: &NodeSummary, members: &Members, output: &mut Output) -> CommandResult {
-    let uptime = facts
-        .uptime_ms
-        .map(|ms| format!(", up {}", human_micros(ms.saturating_mul(1000))))
-        .unwrap_or_default();
+fn print(facts: &NodeReport, members: &Members, output: &mut Output) -> CommandResult {
+    let uptime = human_micros(facts.uptime_ms.saturating_mul(1000));
     output.line(&format!(
         "cluster  {}: {}",
-        output.styled(Tone::Strong, facts.cluster.as_deref().unwrap_or("?")),
+        output.styled(Tone::Strong, &facts.cluster),
         summary(members)
     ))?;
     output.line(&format!(
-        "node     {} {}, incarnation {}, version {}{uptime}",
+        "node     {} {}, incarnation {}, version {}, up {uptime}",
         output.styled(Tone::Strong, &facts.name),
-        facts.state.as_deref().unwrap_or_default(),
-        facts.incarnation.map_or_else(|| "?".to_owned(), |incarnation| incarnation.to_string()),
-        facts.version.as_deref().unwrap_or("?"),
+        facts.state,
+        facts.incarnation,
+        facts.version,
     ))?;
     for member in
         members.members.iter().filter(|member| !matches!(member.display_state(), "alive" | "left"))

@@ -4,12 +4,13 @@
 //! error: a lost connection, and whether the node could resume the stream.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use purlin_api::topics::{StreamReport, Subscribe};
 use purlin_client::stream::Event;
 use serde::Deserialize;
 
 use crate::{
     args::SubArgs,
-    client::{Client, segment},
+    client::Client,
     exit::{CommandResult, Failure},
     output::Output,
     watching::{ResumableStream, ResumeScope, StreamItem},
@@ -23,8 +24,8 @@ pub(crate) async fn subscribe(
     if args.json {
         output.want_json();
     }
-    let (pattern, path) = (&args.pattern, format!("/v1/topics/{}/stream", segment(&args.pattern)));
-    let mut stream = ResumableStream::new(client, &path, ResumeScope::SameNode);
+    let pattern = &args.pattern;
+    let mut stream = ResumableStream::new(client, Subscribe::new(pattern), ResumeScope::SameNode);
     let mut left = args.count;
     while left != Some(0) {
         let item = stream.next(output).await?;
@@ -54,8 +55,8 @@ fn print_event(event: &Event, output: &mut Output) -> Result<bool, Failure> {
         "gap" | "lag" => output.note(&format!("messages are missing here: {}", event.data)),
         "end" => output.note(&format!("the node ended the stream: {}", event.data)),
         "ready" => {
-            let ready: serde_json::Value = serde_json::from_str(&event.data).unwrap_or_default();
-            if ready["everywhere"] == false {
+            let ready = serde_json::from_str::<StreamReport>(&event.data);
+            if ready.is_ok_and(|ready| !ready.everywhere) {
                 output.note(
                     "some nodes have not confirmed the subscription yet: \
                      messages published there may be missing",

@@ -4,23 +4,24 @@ mod simulate;
 
 use std::time::Duration;
 
-use purlin_server::shapes::{
-    ChildEvent, ChildReport, ChildrenReport, MoveReport, PlanReport, RebalanceReport,
-    SupervisorReport, SupervisorsReport,
+use purlin_api::supervisors::{
+    self as api, ChildEvent, ChildReport, ChildrenReport, MoveReport, PROGRAMS, PlanReport,
+    RebalanceReport, SupervisorReport, SupervisorsReport,
+};
+use purlin_endpoint::{
+    Endpoint,
+    content::{Empty, Json},
 };
 
 use crate::{
     args::{Global, SupervisorCommand},
-    client::{Client, segment},
+    client::Client,
     exit::CommandResult,
     listing::{Page, Row, list},
     output::{Output, Tone, table},
     programs,
     watching::watch,
 };
-
-/// The supervisor whose children are programs.
-const PROGRAMS: &str = "exec";
 
 pub(crate) async fn supervisor(
     global: &Global,
@@ -34,20 +35,19 @@ pub(crate) async fn supervisor(
         }
         SupervisorCommand::Ls { name: None, .. } => all(&client()?, output).await,
         SupervisorCommand::Ls { name: Some(name), prefix } => {
-            let (name, prefix) = (segment(name), segment(prefix));
-            let path = format!("/v1/supervisors/{name}/children?limit=10000&prefix={prefix}");
+            let endpoint = api::ListChildren::new(name).limit(10_000).prefix(prefix);
             let head = ["CHILD", "NODE", "STATE", "FENCE", "RESTARTS", "KIND", "WHY"];
-            list::<ChildrenReport>(&client()?, &path, &head, output).await
+            list(&client()?, endpoint, &head, output).await
         }
         SupervisorCommand::Plan { name, limit } => {
-            let path = format!("/v1/supervisors/{}/plan?limit={limit}", segment(name));
-            list::<PlanReport>(&client()?, &path, &["CHILD", "FROM", "TO", "WHY"], output).await
+            let endpoint = api::GetPlan::new(name).limit(limit);
+            list(&client()?, endpoint, &["CHILD", "FROM", "TO", "WHY"], output).await
         }
-        SupervisorCommand::Pause { name } => set(&client()?, name, "pause", output).await,
-        SupervisorCommand::Resume { name } => set(&client()?, name, "resume", output).await,
+        SupervisorCommand::Pause { name } => set(&client()?, api::Pause::new(name), output).await,
+        SupervisorCommand::Resume { name } => set(&client()?, api::Resume::new(name), output).await,
         SupervisorCommand::Rebalance { name } => rebalance(&client()?, name, output).await,
         SupervisorCommand::Release { name, child } => {
-            release(&client()?, &path(name, child), output).await
+            release(&client()?, api::ReleaseChild::new(name, child), output).await
         }
         SupervisorCommand::Stop { name, child } => {
             let client = client()?;
@@ -55,22 +55,22 @@ pub(crate) async fn supervisor(
                 PROGRAMS => programs::grace_of(&client, child).await,
                 _ => Duration::ZERO,
             };
-            let path = path(name, child);
-            programs::stop_at(&client, &path, child, grace, output).await
+            let endpoint = api::StopChild::new(name, child);
+            programs::stop_at(&client, endpoint, child, grace, output).await
         }
         SupervisorCommand::Move { name, child, to } => {
-            let path = format!("{}/move?to={}", path(name, child), segment(to));
-            move_child(&client()?, &path, output).await
+            let endpoint = api::MoveChild::new(name, child, to);
+            move_child(&client()?, endpoint, output).await
         }
         SupervisorCommand::Events { name, recent, count } => {
-            let path = format!("/v1/supervisors/{}/events?recent={recent}", segment(name));
-            watch(&client()?, &path, "child", *count, output, event_line).await
+            let endpoint = api::Watch::new(name).recent(recent);
+            watch(&client()?, endpoint, "child", *count, output, event_line).await
         }
     }
 }
 
 async fn all(client: &Client, output: &mut Output) -> CommandResult {
-    let report: SupervisorsReport = client.get("/v1/supervisors").await?;
+    let report: SupervisorsReport = client.call(api::List::new(), ()).await?;
     if output.is_json() {
         return output.json_entry(&report);
     }
@@ -150,9 +150,12 @@ impl Page for PlanReport {
     }
 }
 
-async fn set(client: &Client, name: &str, verb: &str, output: &mut Output) -> CommandResult {
-    let path = format!("/v1/supervisors/{}/{verb}", segment(name));
-    let report: SupervisorReport = client.post(&path, Vec::new()).await?;
+async fn set(
+    client: &Client,
+    endpoint: impl Endpoint<Body = Empty, Response = Json<SupervisorReport>>,
+    output: &mut Output,
+) -> CommandResult {
+    let report: SupervisorReport = client.call(endpoint, ()).await?;
     if output.is_json() {
         return output.json(&report);
     }
@@ -162,8 +165,8 @@ async fn set(client: &Client, name: &str, verb: &str, output: &mut Output) -> Co
 }
 
 async fn rebalance(client: &Client, name: &str, output: &mut Output) -> CommandResult {
-    let path = format!("/v1/supervisors/{}/rebalance", segment(name));
-    let report: RebalanceReport = client.post(&path, Vec::new()).await?;
+    let endpoint = api::Rebalance::new(name);
+    let report: RebalanceReport = client.call(endpoint, ()).await?;
     if output.is_json() {
         return output.json(&report);
     }
@@ -176,13 +179,12 @@ async fn rebalance(client: &Client, name: &str, output: &mut Output) -> CommandR
     output.line(&format!("{moves}{waits}"))
 }
 
-/// Returns the API path of a child.
-fn path(name: &str, child: &str) -> String {
-    format!("/v1/supervisors/{}/children/{}", segment(name), segment(child))
-}
-
-async fn release(client: &Client, path: &str, output: &mut Output) -> CommandResult {
-    let child: ChildReport = client.post(&format!("{path}/release"), Vec::new()).await?;
+async fn release(
+    client: &Client,
+    endpoint: api::ReleaseChild,
+    output: &mut Output,
+) -> CommandResult {
+    let child: ChildReport = client.call(endpoint, ()).await?;
     if output.is_json() {
         return output.json(&child);
     }
@@ -190,8 +192,12 @@ async fn release(client: &Client, path: &str, output: &mut Output) -> CommandRes
     output.line(&format!("{} was restarted{node}", child.id))
 }
 
-async fn move_child(client: &Client, path: &str, output: &mut Output) -> CommandResult {
-    let moved: MoveReport = client.post(path, Vec::new()).await?;
+async fn move_child(
+    client: &Client,
+    endpoint: api::MoveChild,
+    output: &mut Output,
+) -> CommandResult {
+    let moved: MoveReport = client.call(endpoint, ()).await?;
     if output.is_json() {
         return output.json(&moved);
     }

@@ -13,6 +13,9 @@ use std::{
 use flate2::{Compression, write::GzEncoder};
 use futures_util::{StreamExt as _, future::join_all, stream};
 use purlin::core::{Clock as _, SystemClock};
+use purlin_api::{cluster, inspect, operate, raft, review};
+use purlin_client::Request;
+use purlin_server::endpoints::GetDetectors;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -26,26 +29,30 @@ use crate::{
 };
 
 /// The files that describe the whole cluster, and their routes.
-const CLUSTER_FILES: [(&str, &str); 8] = [
-    ("alarms.json", "/v1/alarms"),
-    ("review.json", "/v1/review"),
-    ("review-facts.json", "/v1/review/facts"),
-    ("raft.json", "/v1/raft/groups?everywhere=true"),
-    ("links.json", "/v1/links"),
-    ("detectors.json", "/v1/detectors"),
-    ("guards.json", "/v1/guards"),
-    ("activity.json", "/v1/activity?window_s=7200"),
-];
+fn cluster_files() -> [(&'static str, Request); 8] {
+    [
+        ("alarms.json", Request::to(cluster::ListAlarms::new(), ())),
+        ("review.json", Request::to(review::Run::new(), ())),
+        ("review-facts.json", Request::to(review::GetFacts::new(), ())),
+        ("raft.json", Request::to(raft::ListGroups::new().everywhere(true), ())),
+        ("links.json", Request::to(cluster::ListLinks::new(), ())),
+        ("detectors.json", Request::to(GetDetectors::new(), ())),
+        ("guards.json", Request::to(cluster::ListGuards::new(), ())),
+        ("activity.json", Request::to(cluster::GetActivity::new().window_s(7_200), ())),
+    ]
+}
 
 /// The files of each node. Its alarms are included because the sides of a partition differ.
-const NODE_FILES: [(&str, &str); 6] = [
-    ("status.json", "/v1/node"),
-    ("members.json", "/v1/members"),
-    ("alarms.json", "/v1/alarms"),
-    ("config.json", "/v1/config"),
-    ("metrics.txt", "/metrics"),
-    ("events.jsonl", "/v1/events?follow=false"),
-];
+fn node_files() -> [(&'static str, Request); 6] {
+    [
+        ("status.json", Request::to(cluster::GetNode::new(), ())),
+        ("members.json", Request::to(cluster::ListMembers::new(), ())),
+        ("alarms.json", Request::to(cluster::ListAlarms::new(), ())),
+        ("config.json", Request::to(inspect::GetConfig::new(), ())),
+        ("metrics.txt", Request::to(operate::GetMetrics::new(), ())),
+        ("events.jsonl", Request::to(cluster::WatchEvents::new().follow(false), ())),
+    ]
+}
 
 const FILE_WITHIN: Duration = Duration::from_secs(30);
 /// How long a member may take to show that it responds.
@@ -113,21 +120,22 @@ fn destination(file: &Path, name: &str) -> Result<PathBuf, Failure> {
 }
 
 async fn collect(contacted: &Client, redactor: &Redactor) -> Result<Bundle, Failure> {
-    let status: Value = contacted.get("/v1/node").await?;
+    let status = contacted.call(cluster::GetNode::new(), ()).await?;
     let Members { members, .. } = Members::of(contacted).await?;
     let nodes = members.iter().filter(|member| member.state != "left").map(async |member| {
-        let is_contacted = status["name"] == *member.name;
+        let is_contacted = status.name == member.name;
         let client =
             if is_contacted { Ok(contacted.clone()) } else { reach(member, contacted).await };
         let folder = format!("nodes/{}", member.name);
         match client {
-            Ok(client) => (member, Ok(fetch_all(&client, &folder, &NODE_FILES, redactor).await)),
+            Ok(client) => (member, Ok(fetch_all(&client, &folder, &node_files(), redactor).await)),
             Err(reason) => (member, Err(reason)),
         }
     });
     let nodes = stream::iter(nodes).buffered(NODES_AT_ONCE).collect::<Vec<_>>();
+    let cluster_files = cluster_files();
     let (cluster, nodes) =
-        tokio::join!(fetch_all(contacted, "cluster", &CLUSTER_FILES, redactor), nodes);
+        tokio::join!(fetch_all(contacted, "cluster", &cluster_files, redactor), nodes);
     let mut bundle = Bundle::default();
     bundle.add(cluster);
     for (member, fetched) in nodes {
@@ -149,8 +157,8 @@ async fn reach(member: &Member, contacted: &Client) -> Result<Client, String> {
         let reason = if member.is_reachable() { "serves no HTTP" } else { "is down" };
         return Err(format!("it {reason}"));
     };
-    let status = within(CONTACT_WITHIN, client.get::<Value>("/v1/node")).await?;
-    if status["name"] != *member.name {
+    let status = within(CONTACT_WITHIN, client.call(cluster::GetNode::new(), ())).await?;
+    if status.name != member.name {
         return Err("the contacted node runs an earlier release, which cannot relay".to_owned());
     }
     Ok(client)
@@ -159,11 +167,11 @@ async fn reach(member: &Member, contacted: &Client) -> Result<Client, String> {
 async fn fetch_all(
     client: &Client,
     folder: &str,
-    files: &[(&str, &str)],
+    files: &[(&str, Request)],
     redactor: &Redactor,
 ) -> Vec<Fetched> {
-    let fetches = files.iter().map(async |(file, route)| {
-        let body = within(FILE_WITHIN, client.download(route, |_bytes| ())).await;
+    let fetches = files.iter().map(async |(file, request)| {
+        let body = within(FILE_WITHIN, client.download(request.clone(), |_bytes| ())).await;
         let content = body.and_then(|body| format(file, &String::from_utf8_lossy(&body), redactor));
         (format!("{folder}/{file}"), content)
     });

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use purlin_access::token;
-use purlin_client::Method;
-use purlin_server::shapes::{TokenCreated, TokenReport, TokenRequest, TokenRevoked, TokensReport};
+use purlin_api::access::{self as api, TokenReport, TokenRequest};
 
 use crate::{
     args::{CreateTokenArgs, Lifetime, TokenCommand},
@@ -13,7 +12,6 @@ use crate::{
     output::{Output, Tone, date_time, table},
 };
 
-const PATH: &str = "/v1/tokens";
 const LIFETIME_DEFAULT: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 
 pub(crate) async fn token(
@@ -45,8 +43,7 @@ async fn create(client: &Client, args: &CreateTokenArgs, output: &mut Output) ->
     request.rate_max = args.rate;
     request.body_bytes_max = args.body_max.map(|bytes| u32::try_from(bytes).unwrap_or(u32::MAX));
     let node = client.pinned().await?;
-    let body = serde_json::to_vec(&request).expect("a request is plain data");
-    let created: TokenCreated = node.post(PATH, body).await?;
+    let created = node.call(api::CreateToken::new(), &request).await?;
     if output.is_json() {
         return output.json(&created);
     }
@@ -70,7 +67,7 @@ async fn create(client: &Client, args: &CreateTokenArgs, output: &mut Output) ->
 }
 
 async fn list(client: &Client, all: bool, output: &mut Output) -> CommandResult {
-    let mut report: TokensReport = client.get(PATH).await?;
+    let mut report = client.call(api::ListTokens::new(), ()).await?;
     report.tokens.retain(|token| all || !has_ended(token));
     if output.is_json() {
         return output.json(&report);
@@ -100,8 +97,8 @@ async fn list(client: &Client, all: bool, output: &mut Output) -> CommandResult 
 
 async fn revoke(client: &Client, given: &str, output: &mut Output) -> CommandResult {
     let node = client.pinned().await?;
-    let id = find_id(&node.get::<TokensReport>(PATH).await?.tokens, given)?;
-    let revoked: TokenRevoked = node.send(Method::DELETE, &format!("{PATH}/{id}"), []).await?;
+    let id = find_id(&node.call(api::ListTokens::new(), ()).await?.tokens, given)?;
+    let revoked = node.call(api::RevokeToken::new(&id), ()).await?;
     if output.is_json() {
         return output.json(&revoked);
     }

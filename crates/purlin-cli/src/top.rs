@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream};
-use purlin_server::shapes::{ActivityReport, AlarmReport};
+use purlin_api::cluster::{ActivityReport, AlarmReport, GetActivity};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -121,7 +121,8 @@ impl Reader {
 
     async fn read(&mut self) -> Result<Reading, Failure> {
         let node = &self.node;
-        let requests = async { tokio::try_join!(node.get("/v1/activity"), status::alarms(node)) };
+        let requests =
+            async { tokio::try_join!(node.call(GetActivity::new(), ()), status::alarms(node)) };
         let responses = tokio::time::timeout(READ_WITHIN, Box::pin(requests)).await;
         let responses = responses.unwrap_or_else(|_elapsed| {
             let url = node.endpoints().first().map_or("the node", |it| it.url.as_str());

@@ -15,6 +15,7 @@ use std::{
 };
 
 use purlin::core::ClusterName;
+use purlin_api::jobs;
 use tokio::sync::mpsc;
 
 use self::{
@@ -104,9 +105,9 @@ async fn until_registered(client: &Client, kinds: &[&str], output: &mut Output) 
             return output.note(&format!("no node has registered {kind} yet: see the nodes' logs"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        let listed: serde_json::Value = client.get("/v1/job-kinds").await.unwrap_or_default();
-        for known in listed["kinds"].as_array().into_iter().flatten() {
-            missing.retain(|kind| known["name"] != *kind || known["nodes"][0].is_null());
+        let listed = client.call(jobs::ListKinds::new(), ()).await.unwrap_or_default();
+        for known in listed.kinds {
+            missing.retain(|kind| known.name != *kind || known.nodes.is_empty());
         }
     }
 }

@@ -3,6 +3,10 @@
 mod reconnect;
 
 use purlin_client::stream::Event;
+use purlin_endpoint::{
+    Endpoint,
+    content::{Empty, Events},
+};
 use serde::de::DeserializeOwned;
 
 pub(crate) use self::reconnect::{ResumableStream, ResumeScope, StreamItem};
@@ -15,20 +19,20 @@ use crate::{
 /// Calls [`follow`] for a stream whose ids are local to the contacted node.
 pub(crate) async fn watch<T: DeserializeOwned>(
     client: &Client,
-    path: &str,
+    endpoint: impl Endpoint<Body = Empty, Response = Events<T>>,
     what: &str,
     count: Option<u64>,
     output: &mut Output,
     line: impl Fn(&T, &Output) -> String,
 ) -> CommandResult {
-    follow(client, path, what, ResumeScope::SameNode, count, output, line).await
+    follow(client, endpoint, what, ResumeScope::SameNode, count, output, line).await
 }
 
-/// Prints up to `count` changes from `path`, formatted by `line` or as JSON. After a broken
+/// Prints up to `count` changes from `endpoint`, formatted by `line` or as JSON. After a broken
 /// connection, resumes from the last change if `ids` allows it.
 pub(crate) async fn follow<T: DeserializeOwned>(
     client: &Client,
-    path: &str,
+    endpoint: impl Endpoint<Body = Empty, Response = Events<T>>,
     what: &str,
     ids: ResumeScope,
     count: Option<u64>,
@@ -36,7 +40,7 @@ pub(crate) async fn follow<T: DeserializeOwned>(
     line: impl Fn(&T, &Output) -> String,
 ) -> CommandResult {
     let format = |data: &str, output: &Output| Ok(line(&serde_json::from_str(data)?, output));
-    print_changes(ResumableStream::new(client, path, ids), what, count, output, &format).await
+    print_changes(ResumableStream::new(client, endpoint, ids), what, count, output, &format).await
 }
 
 /// Formats the JSON of a change as a line. A trait object, so that its callers are compiled once.

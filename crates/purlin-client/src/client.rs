@@ -12,6 +12,10 @@ use std::{
 
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use purlin_core::Advice;
+use purlin_endpoint::{
+    Endpoint,
+    content::{Decode, Decoded, Encode},
+};
 use purlin_http::{Tls, http::StatusCode};
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
@@ -119,6 +123,33 @@ impl Client {
             Some(name) => Cow::Owned(request.clone().query("on_member", name)),
             None => Cow::Borrowed(request),
         }
+    }
+
+    /// Calls a declared endpoint, and decodes its response. Pass `()` as `body` if it takes none.
+    ///
+    /// ```no_run
+    /// use purlin_client::api::caches;
+    ///
+    /// # async fn run(client: purlin_client::Client) -> Result<(), purlin_client::Error> {
+    /// let put = caches::Put::new("cart", "user/42").ttl_ms(60_000);
+    /// assert!(client.call(put, "three apples").await?.written);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// Use [`Request::to`] to set a timeout, to read the headers of the response, or for a stream.
+    ///
+    /// # Errors
+    /// As [`Client::send`] and [`Response::json`].
+    pub async fn call<E>(
+        &self,
+        endpoint: E,
+        body: impl Encode<E::Body>,
+    ) -> Result<Decoded<E>, Error>
+    where
+        E: Endpoint<Response: Decode>,
+    {
+        self.send(Request::to(endpoint, body)).await?.decode::<E>()
     }
 
     /// Sends `request` and reads the whole response, of at most 256 MiB.

@@ -5,79 +5,67 @@
 //! and a request for another type fails with the code `wrong_kind`.
 
 use bytes::Bytes;
+use purlin_api::state;
+use purlin_endpoint::{Endpoint, content::Empty};
 use serde::Deserialize;
-use serde_json::json;
 
-use crate::{Client, Error, Method, Request, payload, segment};
+use crate::{Client, Error, Request, payload};
 
 impl Client {
     /// Returns the counter `name`. Concurrent additions all count.
     #[must_use]
     pub fn counter(&self, name: &str) -> Counter {
-        Counter(Named::new(self, "counters", name))
+        Counter(Named::new(self, name))
     }
 
     /// Returns the set `name`. An insertion wins over a concurrent removal.
     #[must_use]
     pub fn set(&self, name: &str) -> Set {
-        Set(Named::new(self, "sets", name))
+        Set(Named::new(self, name))
     }
 
     /// Returns the map `name`. Of two concurrent writes to a key, the later one wins.
     #[must_use]
     pub fn map(&self, name: &str) -> Map {
-        Map(Named::new(self, "maps", name))
+        Map(Named::new(self, name))
     }
 
     /// Returns the register `name`. Of two concurrent writes, the later one wins.
     #[must_use]
     pub fn register(&self, name: &str) -> Register {
-        Register(Named::new(self, "registers", name))
+        Register(Named::new(self, name))
     }
 
-    /// Sends `DELETE`, and returns whether anything existed at `path`.
-    pub(crate) async fn remove(&self, path: String) -> Result<bool, Error> {
-        #[derive(Deserialize)]
-        struct Removed {
-            removed: bool,
-        }
-        Ok(self.json::<Removed>(Request::new(Method::DELETE, path)).await?.removed)
+    /// Sends a removal, and returns whether anything existed.
+    pub(crate) async fn remove(&self, request: Request) -> Result<bool, Error> {
+        Ok(self.json::<state::RemovedReport>(request).await?.removed)
     }
 }
 
-/// The path of a value, or of one element or key of it.
+/// The name of a value.
 #[derive(Debug, Clone)]
 struct Named {
     client: Client,
-    path: String,
+    name: String,
 }
 
 impl Named {
-    fn new(client: &Client, collection: &str, name: &str) -> Self {
-        Self { client: client.clone(), path: format!("/v1/{collection}/{}", segment(name)) }
+    fn new(client: &Client, name: &str) -> Self {
+        Self { client: client.clone(), name: name.to_owned() }
     }
 
-    fn part(&self, name: &str) -> Self {
-        Self { client: self.client.clone(), path: format!("{}/{}", self.path, segment(name)) }
+    async fn get(&self, endpoint: impl Endpoint<Body = Empty>) -> Result<Option<Bytes>, Error> {
+        Ok(self.client.find(Request::to(endpoint, ())).await?.map(|response| response.body))
     }
 
-    async fn get(&self) -> Result<Option<Bytes>, Error> {
-        Ok(self.client.find(Request::get(&self.path)).await?.map(|response| response.body))
-    }
-
-    async fn put(&self, value: Bytes) -> Result<(), Error> {
+    async fn put(&self, request: Request) -> Result<(), Error> {
         #[derive(Deserialize)]
         struct AnyObject {}
-        let request = Request::new(Method::PUT, &self.path).body(value);
         self.client.json(request).await.map(|AnyObject {}| ())
     }
 
-    async fn remove(&self) -> Result<bool, Error> {
-        self.client.remove(self.path.clone()).await
-    }
-
-    fn page(&self, after: Option<&str>) -> Request {
-        Request::get(&self.path).query_if("after", after)
+    async fn remove(&self, endpoint: impl Endpoint<Body = Empty>) -> Result<bool, Error> {
+        self.client.remove(Request::to(endpoint, ())).await
     }
 }
 
@@ -93,18 +81,24 @@ struct Count {
 impl Counter {
     /// Returns the sum of the additions that the node has received. An unused counter is 0.
     pub async fn get(&self) -> Result<i128, Error> {
-        Ok(self.0.client.json::<Count>(Request::get(&self.0.path)).await?.value)
+        Ok(self
+            .0
+            .client
+            .json::<Count>(Request::to(state::GetCounter::new(&self.0.name), ()))
+            .await?
+            .value)
     }
 
     /// Adds `by`, and returns the new sum. Repeating it after an unknown outcome may add twice.
     pub async fn add(&self, by: i64) -> Result<i128, Error> {
-        let request = Request::new(Method::POST, &self.0.path).json(&json!({ "by": by }));
+        let body = state::CounterRequest { by: Some(by), reset: false };
+        let request = Request::to(state::AddToCounter::new(&self.0.name), &body);
         Ok(self.0.client.json::<Count>(request).await?.value)
     }
 
     /// Removes the additions that the node has received. Returns whether the counter existed.
     pub async fn clear(&self) -> Result<bool, Error> {
-        self.0.remove().await
+        self.0.remove(state::RemoveCounter::new(&self.0.name)).await
     }
 }
 
@@ -115,27 +109,27 @@ pub struct Set(Named);
 impl Set {
     /// Adds an element.
     pub async fn insert(&self, element: &str) -> Result<(), Error> {
-        self.0.part(element).put(Bytes::new()).await
+        self.0.put(Request::to(state::InsertElement::new(&self.0.name, element), ())).await
     }
 
     /// Returns whether the set contains `element`.
     pub async fn contains(&self, element: &str) -> Result<bool, Error> {
-        Ok(self.0.part(element).get().await?.is_some())
+        Ok(self.0.get(state::GetElement::new(&self.0.name, element)).await?.is_some())
     }
 
     /// Removes an element. Returns whether it was present.
     pub async fn remove(&self, element: &str) -> Result<bool, Error> {
-        self.0.part(element).remove().await
+        self.0.remove(state::RemoveElement::new(&self.0.name, element)).await
     }
 
     /// Reads one page of the elements, in order. Pass a page's `next` as `after`.
     pub async fn list(&self, after: Option<&str>) -> Result<SetPage, Error> {
-        self.0.client.json(self.0.page(after)).await
+        self.0.client.json(Request::to(state::GetSet::new(&self.0.name).after(after), ())).await
     }
 
     /// Removes the elements that the node has received. Returns whether the set existed.
     pub async fn clear(&self) -> Result<bool, Error> {
-        self.0.remove().await
+        self.0.remove(state::RemoveSet::new(&self.0.name)).await
     }
 }
 
@@ -159,27 +153,27 @@ pub struct Map(Named);
 impl Map {
     /// Reads the value of a key.
     pub async fn get(&self, key: &str) -> Result<Option<Bytes>, Error> {
-        self.0.part(key).get().await
+        self.0.get(state::GetField::new(&self.0.name, key)).await
     }
 
     /// Writes a value of at most 1 MiB.
     pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<(), Error> {
-        self.0.part(key).put(value.into()).await
+        self.0.put(Request::to(state::PutField::new(&self.0.name, key), value)).await
     }
 
     /// Removes a key. Returns whether it was present.
     pub async fn remove(&self, key: &str) -> Result<bool, Error> {
-        self.0.part(key).remove().await
+        self.0.remove(state::RemoveField::new(&self.0.name, key)).await
     }
 
     /// Reads one page of the entries, in key order. Pass a page's `next` as `after`.
     pub async fn list(&self, after: Option<&str>) -> Result<MapPage, Error> {
-        self.0.client.json(self.0.page(after)).await
+        self.0.client.json(Request::to(state::GetMap::new(&self.0.name).after(after), ())).await
     }
 
     /// Removes the entries that the node has received. Returns whether the map existed.
     pub async fn clear(&self) -> Result<bool, Error> {
-        self.0.remove().await
+        self.0.remove(state::RemoveMap::new(&self.0.name)).await
     }
 }
 
@@ -213,16 +207,16 @@ pub struct Register(Named);
 impl Register {
     /// Reads the value.
     pub async fn get(&self) -> Result<Option<Bytes>, Error> {
-        self.0.get().await
+        self.0.get(state::GetRegister::new(&self.0.name)).await
     }
 
     /// Writes a value of at most 1 MiB.
     pub async fn put(&self, value: impl Into<Bytes>) -> Result<(), Error> {
-        self.0.put(value.into()).await
+        self.0.put(Request::to(state::PutRegister::new(&self.0.name), value)).await
     }
 
     /// Removes the value. Returns whether there was one.
     pub async fn clear(&self) -> Result<bool, Error> {
-        self.0.remove().await
+        self.0.remove(state::RemoveRegister::new(&self.0.name)).await
     }
 }

@@ -2,30 +2,32 @@
 
 use std::collections::BTreeMap;
 
+use purlin_api::flags;
+use purlin_endpoint::content::Unchecked;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::json;
 
-use crate::{Client, Error, Method, Request, segment};
+use crate::{Client, Error, Request};
 
 /// A feature flag.
 #[derive(Debug, Clone)]
 pub struct Flag {
     client: Client,
-    path: String,
+    name: String,
 }
 
 impl Client {
     /// Returns the flag `name`.
     #[must_use]
     pub fn flag(&self, name: &str) -> Flag {
-        Flag { client: self.clone(), path: format!("/v1/flags/{}", segment(name)) }
+        Flag { client: self.clone(), name: name.to_owned() }
     }
 }
 
 impl Flag {
     /// Decides whether the feature is on for `actor`. A flag that does not exist is off.
     pub async fn evaluate(&self, actor: &Actor) -> Result<Evaluation, Error> {
-        let request = Request::new(Method::POST, format!("{}/evaluate", self.path)).json(actor);
+        let request = Request::to(flags::Evaluate::new(&self.name), Unchecked(actor));
         self.client.json(request).await
     }
 
@@ -33,14 +35,15 @@ impl Flag {
     /// `why`.
     pub async fn roll_out(&self, rollout: Rollout, who: &str, why: &str) -> Result<(), Error> {
         let body = json!({ "otherwise": rollout, "who": who, "why": why });
-        let request = Request::new(Method::PUT, &self.path).json(&body);
+        let request = Request::to(flags::Put::new(&self.name), Unchecked(body));
         self.client.json(request).await.map(|IgnoredAny| ())
     }
 
     /// Sets the kill switch, which turns the feature off regardless of the definition.
     pub async fn set_killed(&self, killed: bool, who: &str, why: &str) -> Result<(), Error> {
-        let body = json!({ "killed": killed, "who": who, "why": why });
-        let request = Request::new(Method::POST, format!("{}/kill", self.path)).json(&body);
+        let body =
+            flags::KillRequest { killed, who: Some(who.to_owned()), why: Some(why.to_owned()) };
+        let request = Request::to(flags::Kill::new(&self.name), &body);
         self.client.json(request).await.map(|IgnoredAny| ())
     }
 }

@@ -5,6 +5,11 @@
 
 use std::{fmt::Display, time::Duration};
 
+use purlin_api::{jobs, workflows};
+use purlin_endpoint::{
+    Endpoint,
+    content::{Encode, Untyped},
+};
 use serde::{
     Deserialize, Serialize,
     de::{DeserializeOwned, IgnoredAny},
@@ -12,9 +17,8 @@ use serde::{
 use serde_json::{Value, json};
 
 use crate::{
-    Client, Error, Method, Request,
+    Client, Error, Request,
     request::not_json,
-    segment,
     stream::{ResumeScope, Watch},
 };
 
@@ -47,7 +51,8 @@ impl Jobs {
         struct One {
             jobs: [Enqueued; 1],
         }
-        let One { jobs: [job] } = self.client.json(self.post("/v1/jobs").json(&job.0)).await?;
+        let One { jobs: [job] } =
+            self.client.json(self.write(jobs::Enqueue::new(), &job.0)).await?;
         Ok(job)
     }
 
@@ -58,30 +63,30 @@ impl Jobs {
             jobs: Vec<Enqueued>,
         }
         let jobs: Vec<_> = jobs.iter().map(|job| &job.0).collect();
-        let request = self.post("/v1/jobs").json(&json!({ "jobs": jobs }));
+        let request = self.write(jobs::Enqueue::new(), &json!({ "jobs": jobs }));
         Ok(self.client.json::<All>(request).await?.jobs)
     }
 
     /// Reads a job. Returns `None` if it does not exist or is no longer retained.
     pub async fn get(&self, job: impl Display) -> Result<Option<Job>, Error> {
-        let found = self.client.find(Request::get(path("jobs", &job))).await?;
+        let found = self.client.find(Request::to(jobs::Get::new(job.to_string()), ())).await?;
         found.map(|response| response.json().map(|Detail { job }| job)).transpose()
     }
 
     /// Waits up to `within`, at most 5 minutes, for a job to end. Check its `state` afterwards.
     pub async fn wait(&self, job: impl Display, within: Duration) -> Result<Job, Error> {
-        let request = Request::get(path("jobs", &job)).wait(within);
+        let request = Request::to(jobs::Get::new(job.to_string()), ()).wait(within);
         Ok(self.client.json::<Detail>(request).await?.job)
     }
 
     /// Cancels a job. A workflow compensates its steps. Returns whether the job was unfinished.
     pub async fn cancel(&self, id: u64) -> Result<bool, Error> {
-        self.act("/v1/jobs/cancel", id).await
+        self.act(jobs::Cancel::new(), id).await
     }
 
     /// Makes a job available now, or resumes a parked workflow. Returns whether its state allowed it.
     pub async fn retry(&self, id: u64) -> Result<bool, Error> {
-        self.act("/v1/jobs/retry", id).await
+        self.act(jobs::Retry::new(), id).await
     }
 
     /// Sends a signal to a workflow. It is stored until the workflow waits for it.
@@ -91,8 +96,8 @@ impl Jobs {
         name: &str,
         payload: &impl Serialize,
     ) -> Result<(), Error> {
-        let path = format!("{}/signals/{}", path("workflows", &job), segment(name));
-        self.client.json(self.post(&path).json(payload)).await.map(|IgnoredAny| ())
+        let signal = workflows::Signal::new(job.to_string(), name);
+        self.client.json(self.write(signal, payload)).await.map(|IgnoredAny| ())
     }
 
     /// Reads the value that a workflow exposes as `name`, or the result of its step `name`.
@@ -100,8 +105,8 @@ impl Jobs {
     where
         T: DeserializeOwned,
     {
-        let path = format!("{}/queries/{}", path("workflows", &job), segment(name));
-        let body = self.client.send(Request::get(path)).await?.body;
+        let query = workflows::Query::new(job.to_string(), name);
+        let body = self.client.send(Request::to(query, ())).await?.body;
         let other_type =
             |why| Error::Invalid(format!("the value {name:?} has another type: {why}"));
         serde_json::from_slice(&body).map_err(other_type)
@@ -109,25 +114,17 @@ impl Jobs {
 
     /// Streams the state changes of all jobs, from now. It resumes on any node.
     pub async fn watch(&self) -> Result<Watch<JobChange>, Error> {
-        self.client.watch(Request::get("/v1/jobs-watch"), ResumeScope::AnyNode).await
+        self.client.watch(Request::to(jobs::Watch::new(), ()), ResumeScope::AnyNode).await
     }
 
-    async fn act(&self, path: &str, id: u64) -> Result<bool, Error> {
-        #[derive(Deserialize)]
-        struct Changed {
-            changed: u64,
-        }
-        let request = self.post(path).json(&json!({ "ids": [id] }));
-        Ok(self.client.json::<Changed>(request).await?.changed > 0)
+    async fn act(&self, action: impl Endpoint<Body = Untyped>, id: u64) -> Result<bool, Error> {
+        let request = self.write(action, &json!({ "ids": [id] }));
+        Ok(self.client.json::<jobs::ChangedJobs>(request).await?.changed > 0)
     }
 
-    fn post(&self, path: &str) -> Request {
-        Request::new(Method::POST, path).idempotency_key(self.idempotency_key.as_deref())
+    fn write<E: Endpoint>(&self, endpoint: E, body: impl Encode<E::Body>) -> Request {
+        Request::to(endpoint, body).idempotency_key(self.idempotency_key.as_deref())
     }
-}
-
-fn path(collection: &str, job: &dyn Display) -> String {
-    format!("/v1/{collection}/{}", segment(&job.to_string()))
 }
 
 #[derive(Deserialize)]

@@ -6,13 +6,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use purlin_api::kv;
+use purlin_endpoint::content::Unchecked;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::{
-    Client, Error, Method, Request,
+    Client, Error, Request,
     locks::Lock,
-    payload, segment,
+    payload,
+    request::millis,
     stream::{ResumeScope, Watch},
 };
 
@@ -31,7 +34,9 @@ impl Client {
 impl Keys {
     /// Reads a key. Returns `None` if it is absent.
     pub async fn get(&self, key: &str) -> Result<Option<Versioned>, Error> {
-        let Some(found) = self.0.find(Request::get(path(key))).await? else { return Ok(None) };
+        let Some(found) = self.0.find(Request::to(kv::Get::new(key), ())).await? else {
+            return Ok(None);
+        };
         let version = found.number("purlin-version")?;
         let revision = found.number("purlin-revision")?;
         Ok(Some(Versioned { value: found.body, version, revision }))
@@ -50,39 +55,33 @@ impl Keys {
         value: impl Into<Bytes>,
         options: &PutOptions,
     ) -> Result<Written, Error> {
-        let request = Request::new(Method::PUT, path(key))
-            .query_if("if_version", options.if_version)
-            .query_if("ttl_ms", options.ttl.map(|ttl| ttl.as_millis()))
-            .query_if("lease", options.lease);
-        self.0.json(request.body(value)).await
+        let put = kv::Put::new(key).if_version(options.if_version).ttl_ms(options.ttl.map(millis));
+        let put = put.lease(options.lease.map(|lease| lease.to_string()));
+        self.0.json(Request::to(put, value)).await
     }
 
     /// Removes a key. Returns whether it existed.
     pub async fn delete(&self, key: &str) -> Result<bool, Error> {
-        self.0.remove(path(key)).await
+        self.0.remove(Request::to(kv::Remove::new(key), ())).await
     }
 
     /// Reads one page of the keys that start with `prefix`. Pass a page's `next` as `after`.
     pub async fn list(&self, prefix: &str, after: Option<&str>) -> Result<Page, Error> {
-        self.0.json(Request::get("/v1/kv").query("prefix", prefix).query_if("after", after)).await
+        self.0.json(Request::to(kv::List::new().prefix(prefix).after(after), ())).await
     }
 
     /// Runs a transaction atomically. Failed conditions are not an error: check `succeeded`.
     pub async fn transact(&self, txn: &Txn) -> Result<TxnResult, Error> {
         let body = json!({ "if": txn.conditions, "then": txn.then, "else": txn.otherwise });
-        self.0.json(Request::new(Method::POST, "/v1/kv-txn").json(&body)).await
+        self.0.json(Request::to(kv::Transact::new(), Unchecked(body))).await
     }
 
     /// Streams the changes to the keys that start with `prefix`, after the revision `after` or from
     /// now. It resumes on any node. Changes of a partly received transaction then arrive twice.
     pub async fn watch(&self, prefix: &str, after: Option<u64>) -> Result<Watch<Change>, Error> {
-        let request = Request::get("/v1/kv-watch").query("prefix", prefix).query_if("from", after);
+        let request = Request::to(kv::Watch::new().prefix(prefix).from(after), ());
         self.0.watch(request, ResumeScope::AnyNode).await
     }
-}
-
-fn path(key: &str) -> String {
-    format!("/v1/kv/{}", segment(key))
 }
 
 /// The condition and expiry of a write.

@@ -21,7 +21,7 @@
 //! ```
 //!
 //! # In reading order
-//! - [`Client`]: chooses a node, and sends a [`Request`] to any route
+//! - [`Client`]: chooses a node, and calls an endpoint of [`api`] or sends any [`Request`]
 //! - [`Error`]: says whether a failed request may have taken effect
 //! - [`stream`]: event streams that reconnect and resume
 //! - [`keys`], [`locks`], [`topics`], [`data`], [`flags`], [`jobs`], [`members`]: typed methods
@@ -51,6 +51,7 @@ pub use bytes::Bytes;
 pub use client::Client;
 pub use error::{Error, Problem};
 pub use node::{NodeUrl, UrlError};
+pub use purlin_api as api;
 pub use purlin_core::{Advice, Outcome};
 pub use purlin_http::{
     Tls,

@@ -7,6 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use purlin_api::locks;
 use purlin_core::{Clock, Instant, SystemClock};
 pub use purlin_services::keeper::LeaseKeeper;
 use purlin_services::keeper::{Keeper, Lessor, Renewal, renewal_interval, usable_for};
@@ -15,10 +16,13 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::{
-    Client, Error, Method, Request, payload, segment,
+    Client, Error, Request, payload,
+    request::millis,
     stream::{ResumeScope, Watch},
 };
 
+/// The kind of a lock. The other kind is `election`.
+const LOCK: &str = "lock";
 /// The response timeout, in addition to the request's wait in the queue.
 const RESPONSE_WITHIN: Duration = Duration::from_secs(15);
 /// The timeout for releasing a lease.
@@ -27,7 +31,7 @@ const RELEASE_WITHIN: Duration = Duration::from_secs(5);
 impl Client {
     /// Prepares a request for the lock `name`. By default it is exclusive and does not wait.
     pub fn lock(&self, name: &str) -> LockRequest {
-        LockRequest::new(self, "lock", name, Bytes::new())
+        LockRequest::new(self, LOCK, name, Bytes::new())
     }
 
     /// Prepares a campaign in the election `name`. Observers see `value` while this client leads.
@@ -37,7 +41,7 @@ impl Client {
 
     /// Streams the leader of an election, starting with the current one.
     pub async fn observe(&self, name: &str) -> Result<Watch<Leader>, Error> {
-        let request = Request::get(format!("/v1/elections/{}", segment(name)));
+        let request = Request::to(locks::Observe::new(name), ());
         self.watch(request, ResumeScope::None).await
     }
 }
@@ -47,7 +51,7 @@ impl Client {
 #[must_use]
 pub struct LockRequest {
     client: Client,
-    /// `lock` or `election`, as in the API's paths and conditions.
+    /// `lock` or `election`, as in the API's conditions.
     kind: &'static str,
     name: String,
     value: Bytes,
@@ -104,25 +108,32 @@ impl LockRequest {
             token: u64,
             lease: String,
         }
-        let path = format!("/v1/{}s/{}", self.kind, segment(&self.name));
-        let request = Request::new(Method::POST, &path)
-            .query("ttl_ms", self.ttl.as_millis())
-            .query("owner", &self.owner)
-            .query_if("mode", self.is_shared.then_some("shared"))
-            .wait(self.wait)
-            .timeout(RESPONSE_WITHIN);
+        let request = self.request().wait(self.wait).timeout(RESPONSE_WITHIN);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let requested_at = clock.continuous();
-        let response = self.client.send(request.body(self.value.clone())).await?;
+        let response = self.client.send(request).await?;
         let Granted { token, lease } = response.json()?;
         let lease = lease.parse().map_err(|error| response.invalid(&error))?;
         let (client, ttl) = (self.client.clone(), self.ttl);
-        let mut grant = Grant { client, path, lease, token, ttl, clock, requested_at };
+        let (kind, name) = (self.kind, self.name.clone());
+        let mut grant = Grant { client, kind, name, lease, token, ttl, clock, requested_at };
         if let Err(error) = self.confirm(&mut grant).await {
             grant.release().await;
             return Err(error);
         }
         Ok(grant)
+    }
+
+    fn request(&self) -> Request {
+        let (ttl_ms, mode) = (millis(self.ttl), self.is_shared.then_some("shared"));
+        if self.kind == LOCK {
+            let acquire = locks::Acquire::new(&self.name).ttl_ms(ttl_ms).owner(&self.owner);
+            return Request::to(acquire.mode(mode), ());
+        }
+        let campaign = locks::Campaign::new(&self.name).ttl_ms(ttl_ms).owner(&self.owner);
+        // An election has no mode. Sending one makes the node refuse it, instead of ignoring it here.
+        mode.iter()
+            .fold(Request::to(campaign, self.value.clone()), |it, mode| it.query("mode", mode))
     }
 
     /// Makes sure that a known part of the lease remains.
@@ -190,7 +201,8 @@ impl Lock {
 #[derive(Debug)]
 pub struct Grant {
     client: Client,
-    path: String,
+    kind: &'static str,
+    name: String,
     lease: u64,
     token: u64,
     ttl: Duration,
@@ -223,8 +235,11 @@ impl Grant {
     /// # Errors
     /// The code is `lease_over` if the lease has ended. Otherwise the error is that of the last node.
     pub async fn renew(&self) -> Result<(), Error> {
-        let request = Request::new(Method::POST, format!("{}/renew", self.path));
-        let request = request.query("lease", self.lease).timeout(usable_for(self.ttl));
+        let request = match (self.kind, self.lease.to_string()) {
+            (LOCK, lease) => Request::to(locks::Renew::new(&self.name, lease), ()),
+            (_, lease) => Request::to(locks::RenewLeadership::new(&self.name, lease), ()),
+        };
+        let request = request.timeout(usable_for(self.ttl));
         let (mut untried, mut pending) = (self.client.urls(), FuturesUnordered::new());
         untried.reverse();
         let mut last = None;
@@ -245,7 +260,10 @@ impl Grant {
 
     /// Releases the lease, and waits up to 5 s for the response. On failure the lease expires.
     pub async fn release(&self) {
-        let request = Request::new(Method::DELETE, &self.path).query("lease", self.lease);
+        let request = match (self.kind, self.lease.to_string()) {
+            (LOCK, lease) => Request::to(locks::Release::new(&self.name, lease), ()),
+            (_, lease) => Request::to(locks::Resign::new(&self.name, lease), ()),
+        };
         drop(timeout(RELEASE_WITHIN, self.client.send(request)).await);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use purlin_api::cluster;
 use serde::Deserialize;
 
 use crate::{
@@ -16,12 +17,12 @@ impl Client {
         struct Members {
             members: Vec<Member>,
         }
-        Ok(self.json::<Members>(Request::get("/v1/members")).await?.members)
+        Ok(self.json::<Members>(Request::to(cluster::ListMembers::new(), ())).await?.members)
     }
 
     /// Streams membership events, starting with those that the node retains.
     pub async fn watch_members(&self) -> Result<Watch<MemberEvent>, Error> {
-        self.watch(Request::get("/v1/events"), ResumeScope::SameNode).await
+        self.watch(Request::to(cluster::WatchEvents::new(), ()), ResumeScope::SameNode).await
     }
 }
 

@@ -3,6 +3,10 @@
 use std::{fmt, time::Duration};
 
 use bytes::Bytes;
+use purlin_endpoint::{
+    Endpoint, Target,
+    content::{Encode, Encoded},
+};
 use purlin_http::http::{self, Method, header};
 use serde::Serialize;
 
@@ -35,6 +39,30 @@ impl Request {
         Self { method, target, headers: Vec::new(), body, timeout: None, wait: Duration::ZERO }
     }
 
+    /// Creates the request for a declared endpoint. Pass `()` as `body` if it takes none.
+    ///
+    /// If `body` cannot be serialized, sending fails with [`Error::Invalid`].
+    pub fn to<E: Endpoint>(endpoint: E, body: impl Encode<E::Body>) -> Self {
+        Self::encoded(&endpoint.into_target(), body.encode())
+    }
+
+    fn encoded(target: &Target, body: serde_json::Result<Encoded>) -> Self {
+        let method = target.declaration().method.as_str().parse();
+        let request = Self::new(
+            method.expect("a declared method is an HTTP method"),
+            target.path_and_query(),
+        );
+        let request =
+            target.headers().iter().fold(request, |it, (name, value)| it.header(name, value));
+        match body {
+            Ok(Encoded::Data(data)) => request.body(data),
+            Ok(Encoded::Json(json)) => {
+                request.body(json).header("content-type", "application/json")
+            }
+            Err(error) => Self { body: Err(not_json(error)), ..request },
+        }
+    }
+
     /// Creates a `GET` request.
     pub fn get(path: impl Into<String>) -> Self {
         Self::new(Method::GET, path)
@@ -45,10 +73,6 @@ impl Request {
         let separator = if self.target.contains('?') { '&' } else { '?' };
         self.target += &format!("{separator}{}={}", segment(name), segment(&value.to_string()));
         self
-    }
-
-    pub(crate) fn query_if(self, name: &str, value: Option<impl fmt::Display>) -> Self {
-        value.into_iter().fold(self, |request, value| request.query(name, value))
     }
 
     /// Adds a header.
@@ -118,6 +142,10 @@ impl fmt::Debug for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Request({} {})", self.method, self.path())
     }
+}
+
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 pub(crate) fn not_json(error: serde_json::Error) -> Error {

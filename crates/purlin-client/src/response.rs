@@ -3,6 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use purlin_endpoint::{
+    Endpoint,
+    content::{Decode, Decoded},
+};
 use purlin_http::{
     Body,
     http::{HeaderMap, StatusCode},
@@ -36,6 +40,14 @@ impl Response {
     /// [`Error::Unreadable`] after a read, and [`Error::Unknown`] after a write.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
         serde_json::from_slice(&self.body).map_err(|error| self.invalid(&error))
+    }
+
+    /// Decodes the body as the response of the endpoint `E`.
+    ///
+    /// # Errors
+    /// As [`Response::json`].
+    pub fn decode<E: Endpoint<Response: Decode>>(&self) -> Result<Decoded<E>, Error> {
+        E::Response::decode(&self.body).map_err(|error| self.invalid(&error))
     }
 
     /// Parses a numeric header that the route always sends.

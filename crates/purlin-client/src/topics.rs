@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use purlin_api::topics;
 use serde::Deserialize;
 
 use crate::{
-    Client, Error, Method, Request, payload, segment,
+    Client, Error, Request, payload,
     stream::{ResumeScope, Watch},
 };
 
@@ -17,16 +18,14 @@ impl Client {
         topic: &str,
         payload: impl Into<Bytes>,
     ) -> Result<Published, Error> {
-        let path = format!("/v1/topics/{}", segment(topic));
-        self.json(Request::new(Method::POST, path).body(payload)).await
+        self.json(Request::to(topics::Publish::new(topic), payload)).await
     }
 
     /// Subscribes to a topic or pattern. `*` matches one level, and a final `**` any number.
     ///
     /// Topics keep no messages, so every reconnection yields a gap.
     pub async fn subscribe(&self, pattern: &str) -> Result<Watch<Message>, Error> {
-        let path = format!("/v1/topics/{}/stream", segment(pattern));
-        self.watch(Request::get(path), ResumeScope::SameNode).await
+        self.watch(Request::to(topics::Subscribe::new(pattern), ()), ResumeScope::SameNode).await
     }
 }
 

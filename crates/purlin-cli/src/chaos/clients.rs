@@ -4,15 +4,19 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use purlin::core::Rng;
-use purlin_client::{Error, Method, Request, Response, Timeouts};
-use purlin_server::shapes::{
-    GrantReport, KvDeleted, KvWritten, TxnCondition, TxnOperation, TxnPut, TxnReport, TxnRequest,
+use purlin_api::{
+    kv::{self, TxnCondition, TxnOperation, TxnPut, TxnRequest},
+    locks,
 };
-use serde_json::Value;
+use purlin_client::{Error, Request, Response, Timeouts};
+use purlin_endpoint::{
+    Endpoint,
+    content::{Decode, Decoded, Encode},
+};
 use tokio::{sync::watch, task::JoinSet, time::sleep};
 
 use super::history::{Op, Outcome, Record, Recorder};
-use crate::{client::segment, files::Secret};
+use crate::{client::millis, files::Secret};
 
 /// The number of keys in use at a time. It is small so that clients contend.
 const KEYS: u64 = 5;
@@ -178,8 +182,7 @@ impl Client {
         let value = self.value();
         let mut record = self.begin(Op::Write, &key);
         record.value = Some(value.clone());
-        let path = format!("/v1/kv/{key}");
-        let result = self.send::<KvWritten>(Method::PUT, &path, value.clone().into_bytes()).await;
+        let result = self.call(kv::Put::new(&key), value.clone()).await;
         if let Some(written) = self.end(&mut record, result) {
             record.revision = Some(written.revision);
             self.seen.insert(key, Some(value));
@@ -189,8 +192,7 @@ impl Client {
 
     async fn delete(&mut self, key: String) {
         let mut record = self.begin(Op::Delete, &key);
-        let path = format!("/v1/kv/{key}");
-        let result = self.send::<KvDeleted>(Method::DELETE, &path, Vec::new()).await;
+        let result = self.call(kv::Remove::new(&key), ()).await;
         if let Some(deleted) = self.end(&mut record, result) {
             record.revision = Some(deleted.revision);
             self.seen.insert(key, None);
@@ -227,8 +229,8 @@ impl Client {
             TxnPut { key: key.to_owned(), value: Some(value.to_owned()), ..TxnPut::default() };
         let then = vec![TxnOperation { put: Some(put), ..TxnOperation::default() }];
         let txn = TxnRequest { conditions: vec![condition], then, ..TxnRequest::default() };
-        let body = serde_json::to_vec(&txn).expect("a request is plain data");
-        let result = self.send::<TxnReport>(Method::POST, "/v1/kv-txn", body).await;
+
+        let result = self.call(kv::Transact::new(), &txn).await;
         let report = self.end(record, result)?;
         record.revision = Some(report.revision);
         record.succeeded = Some(report.succeeded);
@@ -241,13 +243,9 @@ impl Client {
         let lock = format!("chaos-{}", self.rng.below(LOCKS));
         let mut record = self.begin(Op::Lock, &lock);
         let wait = self.rng.jitter(LOCK_WAIT);
-        let path = format!(
-            "/v1/locks/{lock}?ttl_ms={}&wait_ms={}&owner=client-{}",
-            LOCK_TTL.as_millis(),
-            wait.as_millis(),
-            self.number
-        );
-        let result = self.send::<GrantReport>(Method::POST, &path, Vec::new()).await;
+        let acquire = locks::Acquire::new(&lock).ttl_ms(millis(LOCK_TTL)).wait_ms(millis(wait));
+        let acquire = acquire.owner(format!("client-{}", self.number));
+        let result = self.call(acquire, ()).await;
         let Some(grant) = self.end(&mut record, result) else {
             self.all.recorder.note(&record);
             return;
@@ -255,8 +253,7 @@ impl Client {
         record.token = Some(grant.token);
         // The wait may have exceeded the lease duration. Renew to get a known expiry time.
         let asked = self.all.recorder.now();
-        let renew = format!("/v1/locks/{lock}/renew?lease={}", segment(&grant.lease));
-        let renewed = self.send::<GrantReport>(Method::POST, &renew, Vec::new()).await;
+        let renewed = self.call(locks::Renew::new(&lock, &grant.lease), ()).await;
         let until = asked + LOCK_TTL;
         record.end_ns = self.now();
         if renewed.is_err() || self.all.recorder.now() >= until {
@@ -271,9 +268,8 @@ impl Client {
         record.held_until_ns =
             Some(u64::try_from(held_until.as_nanos()).expect("a run is shorter than 584 years"));
         self.write_fenced(&lock, grant.token).await;
-        let release = format!("/v1/locks/{lock}?lease={}", segment(&grant.lease));
         // If the release fails, the lease expires on its own.
-        self.send::<Value>(Method::DELETE, &release, Vec::new()).await.ok();
+        self.call(locks::Release::new(&lock, &grant.lease), ()).await.ok();
         self.all.recorder.note(&record);
     }
 
@@ -319,8 +315,7 @@ impl Client {
     }
 
     async fn get(&self, key: &str) -> RequestResult<(Option<String>, Option<u64>)> {
-        let path = format!("/v1/kv/{key}");
-        let response = match self.request(Method::GET, &path, Vec::new()).await {
+        let response = match self.request(Request::to(kv::Get::new(key), ())).await {
             Ok(response) => response,
             Err((Outcome::NotDone, why)) if why == "absent" => return Ok((None, None)),
             Err(why) => return Err(why),
@@ -330,19 +325,17 @@ impl Client {
         Ok((Some(String::from_utf8_lossy(&response.body).into_owned()), revision))
     }
 
-    async fn send<T: serde::de::DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-        body: Vec<u8>,
-    ) -> RequestResult<T> {
-        let response = self.request(method, path, body).await?;
-        response.json().map_err(|error| (Outcome::Unknown, error.to_string()))
+    async fn call<E>(&self, endpoint: E, body: impl Encode<E::Body>) -> RequestResult<Decoded<E>>
+    where
+        E: Endpoint<Response: Decode>,
+    {
+        let response = self.request(Request::to(endpoint, body)).await?;
+        response.decode::<E>().map_err(|error| (Outcome::Unknown, error.to_string()))
     }
 
     /// Sends a request. If the node refuses it, the error text is the problem document's `code`.
-    async fn request(&self, method: Method, path: &str, body: Vec<u8>) -> RequestResult<Response> {
-        let request = Request::new(method, path).body(body).timeout(RESPONSE_TIMEOUT);
+    async fn request(&self, request: Request) -> RequestResult<Response> {
+        let request = request.timeout(RESPONSE_TIMEOUT);
         self.nodes[self.at].send(request).await.map_err(|error| {
             let outcome = match error.outcome() {
                 purlin_client::Outcome::NotDone => Outcome::NotDone,

@@ -6,8 +6,12 @@ use purlin::{
     chaos::{self, Driver, Experiment, MemberStatus, Report, RunOptions, Status, Verdict},
     core::{Clock as _, Rng, SystemClock},
 };
-use purlin_client::Method;
-use serde_json::{Value, json};
+use purlin_api::{
+    chaos as api,
+    review::{DrillRequest, PutDrill},
+};
+use purlin_client::Request;
+use serde_json::{Value, json, value::RawValue};
 
 use crate::{
     args::{ChaosCommand, Global},
@@ -44,9 +48,10 @@ pub(super) async fn command(
                 false => output.line(file.trim_end()),
             }
         }
-        ChaosCommand::Show { scenario: None } => {
-            print_status(&Client::new(global)?.get("/v1/chaos").await?, output)
-        }
+        ChaosCommand::Show { scenario: None } => print_status(
+            &Client::new(global)?.json(Request::to(api::GetStatus::new(), ())).await?,
+            output,
+        ),
         ChaosCommand::Heal => heal(&Client::new(global)?, output).await,
     }
 }
@@ -76,14 +81,9 @@ async fn run(
     while let Some(request) = driver.request() {
         let exchange = async {
             tokio::time::sleep(wait).await;
-            client
-                .send_within::<Status>(
-                    Method::POST,
-                    "/v1/chaos/relay",
-                    request.to_json(),
-                    REPLY_WITHIN,
-                )
-                .await
+            let json = request.to_json();
+            let body: &RawValue = serde_json::from_slice(&json).map_err(Failure::not_done)?;
+            client.json::<Status>(Request::to(api::Relay::new(), body).timeout(REPLY_WITHIN)).await
         };
         let reply = tokio::select! {
             biased;
@@ -121,10 +121,9 @@ async fn record(client: &Client, report: &Report, output: &mut Output) {
     if !matches!(report.verdict, Verdict::Passed | Verdict::Aborted | Verdict::NotRecovered) {
         return;
     }
-    let drill = json!({ "passed": report.verdict == Verdict::Passed, "what": report.experiment });
-    if let Err(failure) =
-        client.send::<Value>(Method::PUT, "/v1/review/drills/chaos", drill.to_string()).await
-    {
+    let mut drill = DrillRequest::default();
+    (drill.passed, drill.what) = (report.verdict == Verdict::Passed, report.experiment.clone());
+    if let Err(failure) = client.call(PutDrill::new("chaos"), &drill).await {
         let why = failure.text().unwrap_or_default();
         output.note(&format!("cannot record the run for `purlin review`: {why}"));
     }
@@ -159,7 +158,7 @@ fn list(output: &mut Output) -> CommandResult {
 }
 
 async fn heal(client: &Client, output: &mut Output) -> CommandResult {
-    let status: Status = client.post("/v1/chaos/heal", []).await?;
+    let status: Status = client.json(Request::to(api::Heal::new(), ())).await?;
     print_status(&status, output)?;
     let unconfirmed = status.members.iter().filter(|it| it.allows_chaos && it.agent.is_none());
     let names = unconfirmed.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");

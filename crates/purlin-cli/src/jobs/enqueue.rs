@@ -2,14 +2,12 @@
 
 use std::path::Path;
 
+use purlin_api::jobs::{Enqueue, EnqueueReport};
+use purlin_client::Request;
 use purlin_server::prepare_job;
 use serde_json::{Value, json};
 
-use super::{
-    Writes, count, file, json_argument, outcome, parse,
-    print::{cell, items},
-    report, wait,
-};
+use super::{Writes, count, file, json_argument, outcome, parse, raw, report, wait};
 use crate::{
     args::EnqueueArgs,
     backup::progress_bar,
@@ -23,6 +21,12 @@ use crate::{
 const REQUEST_JOBS_MAX: usize = 1_000;
 /// The size after which a request takes no further job.
 const REQUEST_BYTES_MAX: usize = 256 << 10;
+
+/// The jobs of a response, with the fields of newer releases.
+#[derive(serde::Deserialize)]
+struct WholeJobs {
+    jobs: Vec<Value>,
+}
 
 pub(super) async fn enqueue(
     client: &Client,
@@ -39,15 +43,16 @@ pub(super) async fn enqueue(
         return Err(Failure::Usage(format!("{path} is not a kind: use --file {path}")));
     }
     let job = with_args(&json_argument("ARGS", &args.args)?, &options).map_err(Failure::Usage)?;
-    let response = writes.post("/v1/jobs".to_owned(), job).await?;
-    let fields: Value = parse(&response)?;
-    for warning in items(&fields["warnings"]) {
-        output.note(&format!("warning: {}", cell(warning)));
+    let response = writes.send(Request::to(Enqueue::new(), &raw(job)?)).await?;
+    let EnqueueReport { jobs, warnings, .. } = parse(&response)?;
+    for warning in warnings {
+        output.note(&format!("warning: {warning}"));
     }
-    let job = &fields["jobs"][0];
-    let id: u64 = parse(&job["id"].to_string())?;
-    if job["duplicate"] == true {
-        let effect = if job["replaced"] == true { "it was updated" } else { "nothing was added" };
+    let job =
+        jobs.first().ok_or_else(|| Failure::Unknown("invalid response: no job".to_owned()))?;
+    let id = job.id;
+    if job.duplicate {
+        let effect = if job.replaced { "it was updated" } else { "nothing was added" };
         output.note(&format!("job {id} has the same unique key, so {effect}"));
     }
     let Some(within) = args.waiting.wait else { return report(&response, &id.to_string(), output) };
@@ -139,29 +144,28 @@ async fn send_all(mut writes: Writes<'_>, jobs: &[String], output: &mut Output) 
     while !rest.is_empty() {
         let part;
         (part, rest) = rest.split_at(request_len(rest));
-        let body = format!(r#"{{"jobs":[{}]}}"#, part.join(","));
+        let body = raw(format!(r#"{{"jobs":[{}]}}"#, part.join(",")))?;
         let response = tokio::select! {
             biased;
             () = signals.next() => Err(writes.incomplete("interrupted")),
-            response = writes.post("/v1/jobs".to_owned(), body) => response,
+            response = writes.send(Request::to(Enqueue::new(), &body)) => response,
         };
-        let fields: Value = parse(&response.map_err(|failure| match failure {
+        let response = response.map_err(|failure| match failure {
             Failure::Unknown(why) => {
                 let (done, total) = (enqueued.len(), jobs.len());
                 Failure::Unknown(format!("{done} of {total} jobs are known to be enqueued: {why}"))
             }
             not_done => not_done,
-        })?)?;
-        for warning in items(&fields["warnings"]).iter().map(cell) {
+        })?;
+        let fields: EnqueueReport = parse(&response)?;
+        for warning in fields.warnings {
             if !warnings.contains(&warning) {
                 progress.suspend(|| output.note(&format!("warning: {warning}")));
                 warnings.push(warning);
             }
         }
-        for job in items(&fields["jobs"]) {
-            duplicates += u64::from(job["duplicate"] == true);
-            enqueued.push(job.to_string());
-        }
+        duplicates += fields.jobs.iter().filter(|job| job.duplicate).count() as u64;
+        enqueued.extend(parse::<WholeJobs>(&response)?.jobs.iter().map(Value::to_string));
         progress.inc(part.len() as u64);
     }
     drop(progress);

@@ -171,10 +171,6 @@ pub(super) fn cell(value: &Value) -> String {
     }
 }
 
-pub(super) fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
 fn duration(ms: u64) -> String {
     if ms < 1_000 { format!("{ms} ms") } else { human_micros(ms.saturating_mul(1_000)) }
 }

@@ -1,58 +1,42 @@
 //! `purlin jobs queues`, `purlin jobs kinds` and `purlin cron`.
 
-use purlin::work::engine::{JobState, Json, limits::DEFAULT_QUEUE};
-use serde_json::{Value, json};
+use purlin::work::engine::{
+    CronView, JobCounts, JobState, Json, KindView, QueueSettings, QueueView, StartRate,
+    limits::DEFAULT_QUEUE,
+};
+use purlin_api::jobs::{self as api, CronChangeReport, CronReport, KindsReport, QueuesReport};
+use purlin_client::Request;
+use purlin_endpoint::{Endpoint, content};
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
 
 use super::{
     get, parse,
-    print::{cell, items, row},
+    print::{cell, row},
     report,
 };
 use crate::{
     args::{CronCommand, LimitArgs, QueueCommand},
-    client::{Client, segment},
+    client::Client,
     exit::CommandResult,
     listing::Row,
     output::{Output, Tone, date_time, table},
 };
 
-/// A list that the API returns in one response.
-struct Listing {
-    path: &'static str,
-    field: &'static str,
-    head: &'static [&'static str],
-    row: fn(&Value) -> Row,
-}
-
-const QUEUES: Listing = Listing {
-    path: "/v1/queues",
-    field: "queues",
-    head: &[
-        "QUEUE",
-        "STATE",
-        "RUNNING",
-        "AVAILABLE",
-        "LATER",
-        "RETRYING",
-        "PARKED",
-        "COMPLETED",
-        "DISCARDED",
-        "LIMITS",
-    ],
-    row: queue_row,
-};
-const KINDS: Listing = Listing {
-    path: "/v1/job-kinds",
-    field: "kinds",
-    head: &["KIND", "TYPE", "QUEUE", "UNFINISHED", "NODES"],
-    row: kind_row,
-};
-const CRON: Listing = Listing {
-    path: "/v1/cron",
-    field: "cron",
-    head: &["NAME", "KIND", "NEXT", "LAST JOB", "MISSED", "ZONE", "SCHEDULE"],
-    row: cron_row,
-};
+const QUEUES: [&str; 10] = [
+    "QUEUE",
+    "STATE",
+    "RUNNING",
+    "AVAILABLE",
+    "LATER",
+    "RETRYING",
+    "PARKED",
+    "COMPLETED",
+    "DISCARDED",
+    "LIMITS",
+];
+const KINDS: [&str; 5] = ["KIND", "TYPE", "QUEUE", "UNFINISHED", "NODES"];
+const CRON: [&str; 7] = ["NAME", "KIND", "NEXT", "LAST JOB", "MISSED", "ZONE", "SCHEDULE"];
 
 pub(super) async fn queues(
     client: &Client,
@@ -60,22 +44,30 @@ pub(super) async fn queues(
     output: &mut Output,
 ) -> CommandResult {
     let (queue, action, body) = match change {
-        None => return list(client, &QUEUES, output).await,
-        Some(QueueCommand::Pause(queue)) => (queue, "pause", String::new()),
-        Some(QueueCommand::Resume(queue)) => (queue, "resume", String::new()),
-        Some(QueueCommand::Drain(queue)) => (queue, "drain", String::new()),
-        Some(QueueCommand::Scale { queue, limits }) => (queue, "scale", scale_body(limits)),
+        None => {
+            let rows = |it: QueuesReport| it.queues.iter().map(queue_row).collect();
+            return list(client, api::ListQueues::new(), &QUEUES, rows, output).await;
+        }
+        Some(QueueCommand::Pause(queue)) => (queue, "pause", None),
+        Some(QueueCommand::Resume(queue)) => (queue, "resume", None),
+        Some(QueueCommand::Drain(queue)) => (queue, "drain", None),
+        Some(QueueCommand::Scale { queue, limits }) => (queue, "scale", Some(scale_body(limits))),
     };
-    let path = format!("/v1/queues/{}/{action}?create={}", segment(&queue.name), queue.create);
-    let response: Json = client.post(&path, body).await?;
+    let change = api::ChangeQueue::new(&queue.name, action).create(queue.create);
+    let request = match body {
+        Some(body) => Request::to(change, &body),
+        None => Request::to(change, ()),
+    };
+    let response: Json = client.json(request).await?;
     if output.is_json() {
         return output.json_text(&response);
     }
-    table(QUEUES.head, &[queue_row(&parse(&response)?)], output)
+    table(&QUEUES, &[queue_row(&parse(&response)?)], output)
 }
 
 pub(super) async fn kinds(client: &Client, output: &mut Output) -> CommandResult {
-    list(client, &KINDS, output).await
+    let rows = |it: KindsReport| it.kinds.iter().map(kind_row).collect();
+    list(client, api::ListKinds::new(), &KINDS, rows, output).await
 }
 
 pub(crate) async fn cron(
@@ -84,40 +76,47 @@ pub(crate) async fn cron(
     output: &mut Output,
 ) -> CommandResult {
     let (name, action) = match command {
-        CronCommand::Ls => return list(client, &CRON, output).await,
+        CronCommand::Ls => {
+            let rows = |it: CronReport| it.cron.iter().map(cron_row).collect();
+            return list(client, api::ListCron::new(), &CRON, rows, output).await;
+        }
         CronCommand::Run(entry) => (&entry.name, "run"),
         CronCommand::Pause(entry) => (&entry.name, "pause"),
         CronCommand::Resume(entry) => (&entry.name, "resume"),
         CronCommand::Remove(entry) => (&entry.name, "remove"),
     };
-    let path = format!("/v1/cron/{}/{action}", segment(name));
-    let response: Json = client.post(&path, String::new()).await?;
-    let fields: Value = parse(&response)?;
-    let line = match (command, fields["next_at"].as_u64()) {
-        (CronCommand::Run(_), _) => cell(&fields["job"]),
+    let response: Json = client.json(Request::to(api::ChangeCron::new(name, action), ())).await?;
+    let fields: CronChangeReport = parse(&response)?;
+    let line = match (command, fields.next_at) {
+        (CronCommand::Run(_), _) => cell(&json!(fields.job)),
         (_, Some(at)) => format!("{action}d {name}; the next run is at {}", date_time(at)),
         (_, None) => format!("{action}d {name}"),
     };
     report(&response, &line, output)
 }
 
-async fn list(client: &Client, listing: &Listing, output: &mut Output) -> CommandResult {
-    let response = get(client, listing.path.to_owned()).await?;
+async fn list<T: DeserializeOwned>(
+    client: &Client,
+    endpoint: impl Endpoint<Body = content::Empty, Response = content::Json<T>>,
+    head: &[&str],
+    rows: fn(T) -> Vec<Row>,
+    output: &mut Output,
+) -> CommandResult {
+    let response = get(client, endpoint).await?;
     if output.is_json() {
         return output.json_text(&response);
     }
-    let rows: Vec<Row> =
-        items(&parse::<Value>(&response)?[listing.field]).iter().map(listing.row).collect();
+    let rows = rows(parse(&response)?);
     if rows.is_empty() {
         output.note(
             "none are defined; use a #[purlin::worker], or TOML with `purlin up --work FILE`",
         );
     }
-    table(listing.head, &rows, output)
+    table(head, &rows, output)
 }
 
-fn scale_body(limits: &LimitArgs) -> String {
-    let mut body = json!({});
+fn scale_body(limits: &LimitArgs) -> Map<String, Value> {
+    let mut body = Map::new();
     for (name, text) in [
         ("local_limit", &limits.local_limit),
         ("global_limit", &limits.global_limit),
@@ -126,61 +125,55 @@ fn scale_body(limits: &LimitArgs) -> String {
         ("tenant_rate", &limits.tenant_rate),
     ] {
         if let Some(text) = text.as_deref() {
-            body[name] = if text.eq_ignore_ascii_case("none") { Value::Null } else { text.into() };
+            let value = if text.eq_ignore_ascii_case("none") { Value::Null } else { text.into() };
+            body.insert(name.to_owned(), value);
         }
     }
-    for (tenant, weight) in &limits.weight {
-        body["weights"][tenant] = weight.as_str().into();
+    if !limits.weight.is_empty() {
+        body.insert("weights".to_owned(), limits.weight.iter().cloned().collect());
     }
-    body.to_string()
+    body
 }
 
-fn queue_row(queue: &Value) -> Row {
-    let (settings, nodes) = (&queue["settings"], items(&queue["nodes"]));
-    let state = match (settings["paused_at"].is_number(), settings["draining"] == true) {
+fn queue_row(QueueView { name, settings, counts, totals, nodes, .. }: &QueueView) -> Row {
+    let state = match (settings.paused_at.is_some(), settings.draining) {
         (true, true) => "paused, draining",
         (true, false) => "paused",
         (false, true) => "draining",
         (false, false) if nodes.is_empty() => "no node",
         (false, false) => "active",
     };
-    let slots: u64 = nodes.iter().filter_map(|node| node["limit"].as_u64()).sum();
+    let slots: u64 = nodes.iter().map(|node| u64::from(node.limit)).sum();
     let mut row = row(vec![
-        cell(&queue["name"]),
+        name.clone(),
         state.to_owned(),
-        format!("{}/{slots}", count(queue, &[JobState::Running])),
-        count(queue, &[JobState::Available]),
-        count(queue, &[JobState::Scheduled, JobState::Waiting, JobState::Suspended]),
-        count(queue, &[JobState::Retrying]),
-        count(queue, &[JobState::Parked]),
-        cell(&queue["totals"]["completed"]),
-        cell(&queue["totals"]["discarded"]),
+        format!("{}/{slots}", count(counts, &[JobState::Running])),
+        count(counts, &[JobState::Available]),
+        count(counts, &[JobState::Scheduled, JobState::Waiting, JobState::Suspended]),
+        count(counts, &[JobState::Retrying]),
+        count(counts, &[JobState::Parked]),
+        totals.completed.to_string(),
+        totals.discarded.to_string(),
         limits(settings),
     ]);
     row[1].0 = if state == "active" { Tone::Good } else { Tone::Warning };
     row
 }
 
-fn limits(settings: &Value) -> String {
-    let mut limits = Vec::new();
-    for (name, scope) in [
-        ("local_limit", "per node"),
-        ("global_limit", "in total"),
-        ("rate", "in total"),
-        ("tenant_limit", "per tenant"),
-        ("tenant_rate", "per tenant"),
-    ] {
-        let limit = &settings[name];
-        match limit["per_ms"].as_u64() {
-            Some(ms) => limits.push(format!("{}/{} {scope}", limit["count"], period(ms))),
-            None if limit.is_number() => limits.push(format!("{limit} {scope}")),
-            None => {}
-        }
-    }
-    for it in items(&settings["weights"]) {
-        limits.push(format!("weight {}={}", cell(&it["tenant"]), it["weight"]));
-    }
-    limits.join(", ")
+fn limits(settings: &QueueSettings) -> String {
+    let limit = |limit: Option<u32>, scope: &str| limit.map(|limit| format!("{limit} {scope}"));
+    let rate = |rate: Option<StartRate>, scope: &str| {
+        rate.map(|it| format!("{}/{} {scope}", it.count, period(it.per_ms)))
+    };
+    let limits = [
+        limit(settings.local_limit, "per node"),
+        limit(settings.global_limit, "in total"),
+        rate(settings.rate, "in total"),
+        limit(settings.tenant_limit, "per tenant"),
+        rate(settings.tenant_rate, "per tenant"),
+    ];
+    let weights = settings.weights.iter().map(|it| format!("weight {}={}", it.tenant, it.weight));
+    limits.into_iter().flatten().chain(weights).collect::<Vec<_>>().join(", ")
 }
 
 /// Formats the period of a rate as `--rate` takes it.
@@ -190,34 +183,30 @@ fn period(ms: u64) -> String {
     if ms == size { unit.to_owned() } else { format!("{}{unit}", ms / size) }
 }
 
-fn kind_row(kind: &Value) -> Row {
-    let spec = &kind["spec"];
+fn kind_row(kind: &KindView) -> Row {
+    let spec = kind.spec.as_ref();
     row(vec![
-        cell(&kind["name"]),
-        spec["workflow"].as_bool().map_or("-", |it| if it { "workflow" } else { "job" }).to_owned(),
-        spec["queue"].as_str().unwrap_or(DEFAULT_QUEUE).to_owned(),
-        count(kind, &JobState::UNFINISHED),
-        cell(&kind["nodes"]),
+        kind.name.clone(),
+        spec.map_or("-", |it| if it.workflow { "workflow" } else { "job" }).to_owned(),
+        spec.and_then(|it| it.queue.as_deref()).unwrap_or(DEFAULT_QUEUE).to_owned(),
+        count(&kind.counts, &JobState::UNFINISHED),
+        cell(&json!(kind.nodes)),
     ])
 }
 
-fn cron_row(entry: &Value) -> Row {
+fn cron_row(entry: &CronView) -> Row {
     row(vec![
-        cell(&entry["name"]),
-        cell(&entry["kind"]),
-        entry["next_at"].as_u64().map_or_else(|| "paused".to_owned(), date_time),
-        cell(&entry["last_job"]),
-        cell(&entry["missed"]),
-        entry["zone"].as_str().filter(|zone| !zone.is_empty()).unwrap_or("UTC").to_owned(),
-        format!("{} ({})", cell(&entry["description"]), cell(&entry["expression"])),
+        entry.name.clone(),
+        entry.kind.clone(),
+        entry.next_at.map_or_else(|| "paused".to_owned(), date_time),
+        cell(&json!(entry.last_job)),
+        cell(&json!(entry.missed)),
+        if entry.zone.is_empty() { "UTC".to_owned() } else { entry.zone.clone() },
+        format!("{} ({})", entry.description, entry.expression),
     ])
 }
 
 /// Sums the jobs of a queue or kind that are in one of `states`.
-fn count(view: &Value, states: &[JobState]) -> String {
-    states
-        .iter()
-        .filter_map(|state| view["counts"][state.as_str()].as_u64())
-        .sum::<u64>()
-        .to_string()
+fn count(counts: &JobCounts, states: &[JobState]) -> String {
+    states.iter().map(|state| counts.get(*state)).sum::<u64>().to_string()
 }

@@ -9,15 +9,18 @@ use purlin::{
     },
     work_external::WorkFile,
 };
+use purlin_api::workflows::{self as api, WorkflowId};
+use purlin_client::Request;
+use purlin_endpoint::{Endpoint, content::Empty};
 use serde_json::json;
 
 use super::{
-    Writes, enqueue::enqueue, field, file, get, json_argument, list, parse, read, report, show,
+    Writes, enqueue::enqueue, file, get, json_argument, list, parse, raw, read, report, show,
 };
 use crate::{
     args::WorkflowsCommand,
     backup::progress_bar,
-    client::{Client, segment},
+    client::Client,
     exit::{CommandResult, Failure},
     output::Output,
 };
@@ -27,7 +30,6 @@ pub(crate) async fn workflows(
     command: &WorkflowsCommand,
     output: &mut Output,
 ) -> CommandResult {
-    let path = |id: &str, rest: &str| format!("/v1/workflows/{}/{rest}", segment(id));
     match command {
         WorkflowsCommand::Start(args) => enqueue(client, args, true, output).await,
         WorkflowsCommand::Ls(args) => list(client, args, true, output).await,
@@ -35,8 +37,8 @@ pub(crate) async fn workflows(
         WorkflowsCommand::Signal { id, name, payload, key } => {
             let payload = json_argument("PAYLOAD", payload)?;
             let awaited = read(client, id).await?.waits_for.unwrap_or_default().signals;
-            let path = path(id, "signals/") + &segment(name);
-            let response = Writes::new(client, key).post(path, payload).await?;
+            let request = Request::to(api::Signal::new(id, name), &raw(payload)?);
+            let response = Writes::new(client, key).send(request).await?;
             if !awaited.is_empty() && !awaited.contains(name) {
                 let awaited = awaited.join(" or ");
                 output.note(&format!(
@@ -46,7 +48,7 @@ pub(crate) async fn workflows(
             report(&response, &format!("sent {name} to workflow {id}"), output)
         }
         WorkflowsCommand::Query { id, name } => {
-            output.json_text(&get(client, path(id, "queries/") + &segment(name)).await?)
+            output.json_text(&get(client, api::Query::new(id, name)).await?)
         }
         WorkflowsCommand::Check { export, work, kind } => {
             let rehearsal =
@@ -55,7 +57,7 @@ pub(crate) async fn workflows(
         }
         WorkflowsCommand::Export { kind } => {
             let progress = progress_bar("{spinner} exporting {elapsed}", output);
-            let lines = download(client, "export", kind.as_deref()).await?;
+            let lines = download(client, api::Export::new().kind(kind)).await?;
             drop(progress);
             lines.lines().try_for_each(|line| output.json_text(line))
         }
@@ -63,8 +65,8 @@ pub(crate) async fn workflows(
             let mut writes = Writes::new(client, key);
             for id in ids {
                 let response =
-                    writes.post(path(id, "fork"), json!({ "from": from }).to_string()).await?;
-                report(&response, &field(&response, "id")?, output)?;
+                    writes.send(Request::to(api::Fork::new(id), &json!({ "from": from }))).await?;
+                report(&response, &parse::<WorkflowId>(&response)?.id.to_string(), output)?;
                 output.flush()?;
             }
             Ok(())
@@ -72,7 +74,8 @@ pub(crate) async fn workflows(
         WorkflowsCommand::Resolve { id, action, result } => {
             let body =
                 format!(r#"{{"action":"{action}","result":{}}}"#, json_argument("RESULT", result)?);
-            let response: Json = client.post(&path(id, "resolve"), body).await?;
+            let response: Json =
+                client.json(Request::to(api::Resolve::new(id), &raw(body)?)).await?;
             report(&response, &format!("resolved workflow {id}"), output)
         }
     }
@@ -91,20 +94,21 @@ async fn check(
     let _progress = progress_bar("{spinner} rehearsing {elapsed}", output);
     let lines = match export {
         Some(lines) => lines,
-        None if code.is_some() => download(client, "export", kind).await?,
-        None => return parse(&download(client, "check", kind).await?),
+        None if code.is_some() => download(client, api::Export::new().kind(kind)).await?,
+        None => return parse(&download(client, api::Check::new().kind(kind)).await?),
     };
     match code {
         Some(code) => rehearse(&code.workflows(), &lines).await.map_err(Failure::not_done),
-        None => parse(&client.post::<Json>("/v1/workflows/check", lines).await?),
+        None => parse(&client.json::<Json>(Request::to(api::CheckExport::new(), lines)).await?),
     }
 }
 
 /// Reads from a single node, because nodes may run different code.
-async fn download(client: &Client, route: &str, kind: Option<&str>) -> Result<String, Failure> {
-    let query = kind.map(|kind| format!("?kind={}", segment(kind))).unwrap_or_default();
-    let body =
-        client.pinned().await?.download(&format!("/v1/workflows/{route}{query}"), drop).await?;
+async fn download(
+    client: &Client,
+    endpoint: impl Endpoint<Body = Empty>,
+) -> Result<String, Failure> {
+    let body = client.pinned().await?.download(Request::to(endpoint, ()), drop).await?;
     String::from_utf8(body.into()).map_err(Failure::not_done)
 }
 

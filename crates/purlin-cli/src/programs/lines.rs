@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, mem};
 
-use purlin_server::shapes::LogLineReport;
+use purlin_api::programs::LogLineReport;
 
 /// The buffer limit for an unfinished line, in bytes. A longer line is written in parts.
 const HELD_BYTES_MAX: usize = 1 << 20;

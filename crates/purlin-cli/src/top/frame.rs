@@ -1,6 +1,6 @@
 //! Lays out the view of `top` for a window of any size. It does no I/O.
 
-use purlin_server::shapes::{AlarmReport, Severity};
+use purlin_api::cluster::{AlarmReport, Severity};
 
 use super::{Reading, rates::Row, screen::Key};
 use crate::{
@@ -35,7 +35,8 @@ const fn column(title: &'static str, sort: Option<TopSort>, priority: u8, cell: 
 }
 
 static COLUMNS: [Column; 14] = {
-    use {Cell::Number, Cell::Text, TopSort as By};
+    use Cell::{Number, Text};
+    use TopSort as By;
     [
         column("NODE", Some(By::Node), 0, Text(|row| (Some(Tone::Strong), row.node.clone()))),
         column("STATE", None, 1, Text(state)),

@@ -1,6 +1,6 @@
 //! Computes a node's rates from two readings of its totals.
 
-use purlin_server::shapes::{ActivitySample, NodeActivity};
+use purlin_api::cluster::{ActivitySample, NodeActivity};
 use serde::Serialize;
 
 /// One node's figures. A figure is `None` if the node did not reply, and a rate also until its second reply.

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use purlin_api::cluster::ListMembers;
+use purlin_endpoint::Endpoint as _;
 use serde::Serialize;
 
 use super::layout::Layout;
@@ -110,7 +112,10 @@ fn print_hints(nodes: &[NodeSummary<'_>], context: &str, output: &mut Output) ->
             format!("{purlin} pub feed hello --node {}", first.name),
             format!("publish on {}", first.name),
         ),
-        (format!("curl {}/v1/members", first.url), "list the members over HTTP".to_owned()),
+        (
+            format!("curl {}{}", first.url, ListMembers::DECLARATION.path),
+            "list the members over HTTP".to_owned(),
+        ),
         (
             format!("{purlin} run web -- sleep 1000"),
             "keep a command running on some node".to_owned(),

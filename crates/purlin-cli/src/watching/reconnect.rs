@@ -2,20 +2,28 @@
 
 pub(crate) use purlin_client::stream::{ResumeScope, StreamItem};
 use purlin_client::{NodeUrl, Request, stream::EventStream};
+use purlin_endpoint::{
+    Endpoint,
+    content::{Empty, Events},
+};
 
 use crate::{client::Client, exit::Failure, output::Output};
 
 /// Reads the events at one path, across broken connections and node restarts.
 pub(crate) struct ResumableStream<'a> {
     client: &'a Client,
-    path: &'a str,
+    request: Request,
     ids: ResumeScope,
     events: Option<EventStream>,
 }
 
 impl<'a> ResumableStream<'a> {
-    pub(crate) fn new(client: &'a Client, path: &'a str, ids: ResumeScope) -> Self {
-        Self { client, path, ids, events: None }
+    pub(crate) fn new<T>(
+        client: &'a Client,
+        endpoint: impl Endpoint<Body = Empty, Response = Events<T>>,
+        ids: ResumeScope,
+    ) -> Self {
+        Self { client, request: Request::to(endpoint, ()), ids, events: None }
     }
 
     /// The URL of the node of the latest connection.
@@ -29,8 +37,7 @@ impl<'a> ResumableStream<'a> {
     pub(crate) async fn next(&mut self, output: &mut Output) -> Result<StreamItem, Failure> {
         output.flush()?;
         let (client, api) = (self.client, self.client.api()?);
-        let events =
-            self.events.get_or_insert_with(|| api.events(Request::get(self.path), self.ids));
+        let events = self.events.get_or_insert_with(|| api.events(self.request.clone(), self.ids));
         let mut note = |error| output.note(client.failure(error).text().unwrap_or_default());
         events.next_item(&mut note).await.map_err(|error| client.failure(error))
     }

@@ -5,7 +5,7 @@
 use std::{path::Path, time::Duration};
 
 use futures_util::StreamExt as _;
-use purlin_client::{Client, Error, Method, Outcome, Request, jobs::NewJob, keys::Txn};
+use purlin_client::{Client, Error, Outcome, api, jobs::NewJob, keys::Txn};
 
 pub async fn tour(url: &str, token_file: &Path) -> Result<(), Error> {
     let client = Client::builder([url]).token_file(token_file).build()?;
@@ -28,8 +28,7 @@ pub async fn tour(url: &str, token_file: &Path) -> Result<(), Error> {
     let id = client.jobs().with_idempotency_key("greet-ada").enqueue(&job).await?.id;
     println!("{:?}", client.jobs().wait(id, minute).await?.result);
 
-    // A route without a typed method.
-    let request = Request::new(Method::PUT, "/v1/caches/cart/42").query("ttl_ms", 60_000);
-    client.send(request.body("three apples")).await?;
+    // Every other endpoint has a type in `api`.
+    client.call(api::caches::Put::new("cart", "42").ttl_ms(60_000), "three apples").await?;
     Ok(())
 }
