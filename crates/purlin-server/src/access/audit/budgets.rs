@@ -4,8 +4,6 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
 
-/// Each budget regains one request in this time.
-const REFILL_EVERY: Duration = Duration::from_secs(10);
 /// The most callers with budgets of their own. Further ones share one.
 const CALLERS_MAX: usize = 1_024;
 
@@ -25,6 +23,15 @@ impl Budget {
             Self::Changes => 1_000,
         }
     }
+
+    /// The time in which the budget regains one request. Refused requests need no authority, so
+    /// they must not fill the log within months.
+    fn refill_every(self) -> Duration {
+        match self {
+            Self::Requests => Duration::from_mins(15),
+            Self::Changes => Duration::from_mins(1),
+        }
+    }
 }
 
 /// The budgets of the callers that have used them recently.
@@ -42,8 +49,8 @@ impl Budgets {
     /// Charges one request to `budget` of `who`. Returns `false` if that is used up.
     pub(super) fn take(&mut self, who: &str, budget: Budget, now: Instant) -> bool {
         let full_at = &mut self.account(who, now).full_at[budget as usize];
-        let next = (*full_at).max(now) + REFILL_EVERY;
-        let is_within = next <= now + REFILL_EVERY * budget.burst();
+        let next = (*full_at).max(now) + budget.refill_every();
+        let is_within = next <= now + budget.refill_every() * budget.burst();
         if is_within {
             *full_at = next;
         }
@@ -76,6 +83,6 @@ mod tests {
         assert_eq!(left("a", Budget::Requests, now), 100);
         assert_eq!(left("a", Budget::Changes, now), 1_000);
         assert_eq!(left("b", Budget::Requests, now), 100);
-        assert_eq!(left("a", Budget::Requests, now + Duration::from_secs(60)), 6);
+        assert_eq!(left("a", Budget::Requests, now + Duration::from_hours(1)), 4);
     }
 }
