@@ -64,6 +64,9 @@ pub struct TransportConfig {
     /// The history that this node has stored. Nodes of another history are refused. With `None`,
     /// the node adopts the first history that a peer presents.
     pub history: Option<History>,
+    /// Whether this node has data from before its start. Without a history, it is then refused by a
+    /// cluster that was restored in its absence.
+    pub has_earlier_data: bool,
     /// This node's name and incarnation.
     pub node: NodeId,
     /// Where to listen, TCP and UDP alike. Port 0 takes a free one.
@@ -108,6 +111,7 @@ impl TransportConfig {
         Self {
             cluster,
             history: None,
+            has_earlier_data: false,
             node,
             bind,
             advertise: None,

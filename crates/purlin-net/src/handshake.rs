@@ -597,6 +597,7 @@ impl Writer {
         self.u8(u8::try_from(history.numbers().count()).expect("a history has at most 16 numbers"));
         history.numbers().for_each(|number| self.u64(number));
         self.node(node);
+        self.u8(u8::from(history.is_restored()));
     }
     fn refusal(&mut self, refusal: &Refusal) {
         self.u8(refusal.code as u8);
@@ -665,7 +666,9 @@ impl<'a> Reader<'a> {
         let numbers: Vec<u64> =
             (0..count).map(|_| self.u64("history")).collect::<Result<_, _>>()?;
         let Some(history) = History::new(numbers) else { return Ok(None) };
-        Ok(Some(Origin { node: self.node("history")?, history }))
+        let node = self.node("history")?;
+        let is_restored = !self.0.is_empty() && self.u8("history")? == 1;
+        Ok(Some(Origin { node, history: history.restored(is_restored) }))
     }
     fn refusal(&mut self, code: u8) -> Result<Refusal, HandshakeError> {
         Ok(Refusal::new(RefusalCode::from_wire(code), self.text("detail")?))

@@ -7,11 +7,15 @@
 //! |---|---|---|
 //! | any | no history, or an earlier release | accepted |
 //! | no history | a history | accepted, and this node adopts the history |
+//! | earlier data and no history | a restored history | refused, unless the two met before |
 //! | a history | the same history | accepted |
 //! | a history | another history | refused |
 //!
 //! A node never changes its history, so it cannot connect two of them. Nodes send their history in
 //! the handshake. A node that gets its history later announces it on its open connections.
+//!
+//! A cluster without Raft has no history until a backup is restored into it, and a disk of an
+//! earlier release has none either. Such a disk is recognised by having missed the restore.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,6 +35,8 @@ use crate::{
 const NUMBERS_MAX: usize = 16;
 /// The maximum number of foreign nodes that are remembered.
 const FOREIGN_MAX: usize = 64;
+/// The maximum number of peers that a node with earlier data remembers.
+const MET_MAX: usize = 1_024;
 /// How long a foreign node is reported after its last handshake. It retries about every 2 s.
 const FOREIGN_FOR: Duration = Duration::from_secs(30);
 
@@ -39,40 +45,56 @@ const FOREIGN_FOR: Duration = Duration::from_secs(30);
 /// Two values denote the same history if they share a number. Two nodes can therefore derive it
 /// independently, from two versions of a list of random numbers that changes slowly.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct History(BTreeSet<u64>);
+pub struct History {
+    numbers: BTreeSet<u64>,
+    is_restored: bool,
+}
 
 impl History {
     /// Builds a history from the first 16 of `numbers`. Returns `None` if there are none.
     #[must_use]
     pub fn new(numbers: impl IntoIterator<Item = u64>) -> Option<Self> {
         let numbers: BTreeSet<u64> = numbers.into_iter().take(NUMBERS_MAX).collect();
-        (!numbers.is_empty()).then_some(Self(numbers))
+        (!numbers.is_empty()).then_some(Self { numbers, is_restored: false })
+    }
+
+    /// Marks the history as that of a cluster whose data was restored from a backup.
+    #[must_use]
+    pub fn restored(self, is_restored: bool) -> Self {
+        Self { is_restored, ..self }
+    }
+
+    /// Whether the cluster's data was restored from a backup.
+    #[must_use]
+    pub fn is_restored(&self) -> bool {
+        self.is_restored
     }
 
     /// Returns the numbers in ascending order.
     pub fn numbers(&self) -> impl Iterator<Item = u64> {
-        self.0.iter().copied()
+        self.numbers.iter().copied()
     }
 
     /// Whether both values denote the same founding.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
-        !self.0.is_disjoint(&other.0)
+        !self.numbers.is_disjoint(&other.numbers)
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        self.numbers().flat_map(u64::to_le_bytes).collect()
+        self.numbers().flat_map(u64::to_le_bytes).chain([u8::from(self.is_restored)]).collect()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        Self::new(bytes.as_chunks::<8>().0.iter().copied().map(u64::from_le_bytes))
+        let (numbers, rest) = bytes.as_chunks::<8>();
+        Some(Self::new(numbers.iter().copied().map(u64::from_le_bytes))?.restored(rest == [1]))
     }
 }
 
 /// Shows the lowest number, which is enough for an operator to compare two nodes.
 impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0.first().copied().unwrap_or_default())
+        write!(f, "{:016x}", self.numbers.first().copied().unwrap_or_default())
     }
 }
 
@@ -92,11 +114,13 @@ pub(crate) struct Histories {
     pub(crate) own: watch::Sender<Option<History>>,
     /// Each node with the time of its last handshake.
     foreign: Mutex<BTreeMap<NodeName, (ForeignNode, Instant)>>,
+    /// The nodes that this node accepted while it had earlier data and no history.
+    met: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Default for Histories {
     fn default() -> Self {
-        Self { own: watch::Sender::new(None), foreign: Mutex::default() }
+        Self { own: watch::Sender::new(None), foreign: Mutex::default(), met: Mutex::default() }
     }
 }
 
@@ -136,18 +160,35 @@ impl TransportState {
         self.env.trust.histories.own.borrow().clone()
     }
 
-    /// Takes `history` as this node's own, unless it has one.
+    /// Takes `history` as this node's own, unless it has one. Takes the mark of a restore too.
     pub(crate) fn adopt_history(&self, history: &History) {
         let trust = &self.env.trust;
         let is_new = trust.histories.own.send_if_modified(|own| {
-            let is_new = own.is_none();
-            own.get_or_insert_with(|| history.clone());
-            is_new
+            let before = own.clone();
+            let kept = own.get_or_insert_with(|| history.clone());
+            kept.is_restored |= history.is_restored && kept.is_same(history);
+            *own != before
         });
         if is_new {
             tracing::info!(node = %self.config.node, %history, "cluster history set");
             // Announces the history to the connected peers.
             trust.changed.notify_one();
+        }
+    }
+
+    /// Returns a history that no other node has.
+    pub(crate) fn new_history(&self) -> History {
+        let number = purlin_core::hlc::NodeTag::of(&self.config.node).0;
+        History { numbers: BTreeSet::from([number]), is_restored: false }
+    }
+
+    /// Gives this node a history of its own if its data is older than the restore of `node`.
+    fn detect_missed_restore(&self, node: &NodeId, theirs: Option<&History>) {
+        if self.config.has_earlier_data
+            && theirs.is_some_and(History::is_restored)
+            && !self.env.trust.histories.met.lock().contains(node)
+        {
+            self.adopt_history(&self.new_history());
         }
     }
 
@@ -157,6 +198,7 @@ impl TransportState {
         node: &NodeId,
         theirs: Option<&History>,
     ) -> Result<(), Refusal> {
+        self.detect_missed_restore(node, theirs);
         let Some((ours, theirs)) = self.history().zip(theirs) else { return Ok(()) };
         if ours.is_same(theirs) {
             return Ok(());
@@ -178,8 +220,15 @@ impl TransportState {
         node: &NodeId,
         theirs: Option<&History>,
     ) -> Result<(), Refusal> {
+        self.detect_missed_restore(node, theirs);
         if let Some(theirs) = theirs {
             self.adopt_history(theirs);
+        } else if self.config.has_earlier_data && self.history().is_none() {
+            let mut met = self.env.trust.histories.met.lock();
+            met.retain(|known| known.name != node.name);
+            if met.len() < MET_MAX {
+                met.insert(node.clone());
+            }
         }
         self.check_history(node, theirs)?;
         self.env.trust.histories.record_accepted(node);

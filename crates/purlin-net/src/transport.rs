@@ -170,8 +170,8 @@ impl Transport {
         &self.inner.config.cluster
     }
 
-    /// Watches this node's history. It is `None` until the node founds or adopts one, and never
-    /// changes afterwards. The caller stores it for [`TransportConfig::history`].
+    /// Watches this node's history. It is `None` until the node founds or adopts one. After that
+    /// only a restore marks it. The caller stores it for [`TransportConfig::history`].
     #[must_use]
     pub fn history(&self) -> watch::Receiver<Option<History>> {
         self.inner.env.trust.histories.own.subscribe()
@@ -180,6 +180,13 @@ impl Transport {
     /// Sets this node's history and announces it to the peers. Does nothing if the node has one.
     pub fn found_history(&self, history: &History) {
         self.inner.adopt_history(history);
+    }
+
+    /// Records that the cluster's data is restored from a backup, and announces that to the peers.
+    /// Founds a history if this node has none.
+    pub fn mark_restored(&self) {
+        let history = self.inner.history().unwrap_or_else(|| self.inner.new_history());
+        self.inner.adopt_history(&history.restored(true));
     }
 
     /// Returns up to 64 nodes that presented another history in the last 30 s, sorted by name.

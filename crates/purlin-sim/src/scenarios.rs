@@ -12,6 +12,7 @@ pub use crate::deprecated::{Play, Played};
 use crate::{Builder, Failure, World, trace::RETAINED_EVENTS};
 
 mod departures;
+mod health;
 mod interruptions;
 mod membership;
 mod names;
@@ -86,6 +87,7 @@ pub const ALL: &[Scenario] = &[
     supervised::SCENARIO,
     raft::SCENARIO,
     returning_disk::SCENARIO,
+    health::SCENARIO,
     work::REPLICATED,
     work::EMBEDDED,
     work::deploy::SCENARIO,

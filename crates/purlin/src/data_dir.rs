@@ -85,6 +85,7 @@ pub struct DataDir {
     path: PathBuf,
     /// The directory lock; `None` after the directory is closed.
     lock: Mutex<Option<Box<dyn DiskLock>>>,
+    was_used: bool,
 }
 
 impl DataDir {
@@ -104,7 +105,10 @@ impl DataDir {
         disk.create_dir(path).map_err(refused("create", dir.clone()))?;
         let lock_path = path.join(LOCK);
         match disk.lock(&lock_path) {
-            Ok(lock) => Ok(Self { disk, gate, path: dir, lock: Mutex::new(Some(lock)) }),
+            Ok(lock) => {
+                let was_used = !matches!(disk::read(&*disk, &path.join(INCARNATION)), Ok(None));
+                Ok(Self { disk, gate, path: dir, lock: Mutex::new(Some(lock)), was_used })
+            }
             Err(LockError::Held { holder }) => Err(DataDirError::InUse { dir, holder }),
             Err(LockError::Io(source)) => Err(refused("lock", lock_path)(source)),
             Err(error) => Err(refused("lock", lock_path)(io::Error::other(error))),
@@ -115,6 +119,12 @@ impl DataDir {
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Whether a node had started in the directory before it was opened.
+    #[must_use]
+    pub fn was_used(&self) -> bool {
+        self.was_used
     }
 
     /// Allocates the next incarnation and records it durably before returning it.

@@ -190,7 +190,7 @@ proptest! {
 #[test]
 fn a_decoder_without_histories_reads_a_reply_that_has_one() {
     let node = NodeId::new(NodeName::parse("n1").unwrap(), Incarnation(1));
-    let origin = Origin { node, history: History::new([1, 2]).unwrap() };
+    let origin = Origin { node, history: History::new([1, 2]).unwrap().restored(true) };
     let reply = HelloReply::Refused(Refusal::new(RefusalCode::Cluster, "other history"));
     let bytes = reply.encode_from((1, 1), Some(&origin));
     let body = &bytes[PROLOGUE_BYTES..];

@@ -73,3 +73,29 @@ async fn connected_peers_that_get_different_histories_disconnect() {
     n2.found_history(&history(&[2]));
     until("n2 is refused", || !peer.is_up() && foreign(&n1) == ["n2"]).await;
 }
+
+fn with_earlier_data(name: &str) -> TransportConfig {
+    let mut config = config(name, 1);
+    config.has_earlier_data = true;
+    config
+}
+
+#[tokio::test]
+async fn earlier_data_that_missed_a_restore_is_refused_whichever_side_dials() {
+    let n1 = start(config("n1", 1)).await;
+    n1.mark_restored();
+    let (n2, n3) = (start(with_earlier_data("n2")).await, start(with_earlier_data("n3")).await);
+    contact(&n2, &n1).await.unwrap_err();
+    contact(&n1, &n3).await.unwrap_err();
+    assert_eq!([foreign(&n2), foreign(&n3)], [["n1"], ["n1"]]);
+    contact(&start(config("n4", 1)).await, &n1).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_member_with_earlier_data_takes_part_in_a_restore() {
+    let (n1, n2, peer) = pair_of(with_earlier_data("n1"), with_earlier_data("n2")).await;
+    n1.mark_restored();
+    let is_restored = || n2.history().borrow().as_ref().is_some_and(History::is_restored);
+    until("n2 has the restored history", is_restored).await;
+    assert!(peer.is_up());
+}

@@ -42,6 +42,8 @@ const COUNTER_MAX: u64 = 1 << 62;
 const COMMAND_WITHIN: Duration = Duration::from_secs(30);
 /// How long a batch waits for other replicas. They catch up later if it does not suffice.
 const REPLICATE_WITHIN: Duration = Duration::from_secs(2);
+/// How long a restore waits for a new cluster to found its history.
+const HISTORY_WITHIN: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The number of sequences that are raised concurrently.
 const SEQUENCES_IN_FLIGHT: usize = 32;
@@ -76,9 +78,27 @@ pub(crate) async fn begin(host: &NodeAdapter, request: &RestoreRequest) -> Resul
         return refuse("no_program_host", format!("no node can run the programs: {advice}"));
     }
     match coordinator(host) {
-        Ok(coordinator) => advance(&coordinator, summary, host.wall().as_millis()).await,
-        Err(_) if summary.counts.keys == 0 && summary.counts.sequences == 0 => Ok(()),
-        Err(_) => refuse("raft_off", "the backup has keys or sequences: set raft.voters".into()),
+        Ok(coordinator) => advance(&coordinator, summary, host.wall().as_millis()).await?,
+        Err(_) if summary.counts.keys == 0 && summary.counts.sequences == 0 => {}
+        Err(_) => {
+            return refuse("raft_off", "the backup has keys or sequences: set raft.voters".into());
+        }
+    }
+    if existing.crdts == 0 && summary.counts.crdts > 0 {
+        mark_restored(host).await;
+    }
+    Ok(())
+}
+
+/// Makes the cluster refuse the disks from before the restore, whose replicas would count twice.
+async fn mark_restored(host: &NodeAdapter) {
+    let transport = host.node().transport();
+    let mut history = transport.history();
+    // With Raft the leader founds the history, and a second one would split the cluster. A leader
+    // of an earlier release founds none.
+    let founded = tokio::time::timeout(HISTORY_WITHIN, history.wait_for(Option::is_some));
+    if coordinator(host).is_err() || founded.await.is_ok() {
+        transport.mark_restored();
     }
 }
 

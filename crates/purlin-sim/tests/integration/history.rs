@@ -127,3 +127,30 @@ fn the_review_names_a_dead_seed() -> Result<(), Failure> {
     assert!(evidence.iter().any(|line| line.contains(&expected)), "{evidence:?}");
     Ok(())
 }
+
+#[test]
+fn health_is_truthful_with_wiped_voters_and_returning_disks() -> Result<(), Failure> {
+    let scenario = scenarios::find("health").unwrap();
+    (1..=2).try_for_each(|seed| scenario.run(RunOptions { seed, steps: scenario.steps }).map(drop))
+}
+
+#[test]
+fn a_restored_cluster_without_raft_refuses_a_disk_from_before() -> Result<(), Failure> {
+    let count = |world: &World| world.at("n1", |node| node.crdt().get(b"hits").unwrap().count());
+    let mut world = World::new(3);
+    world.start("n1")?.start("n2")?.start("n3")?.until(members(NAMES), secs(30))?;
+    world.at("n3", |node| node.crdt().add("hits", 5).map(drop).unwrap());
+    let old_disk = world.run_for(secs(5))?.take_disk("n3");
+    world.lose_disk("n1").lose_disk("n2").restart("n1")?.restart("n2")?;
+    world.until(members(["n1", "n2"]), secs(30))?.on("n1", async |node| {
+        node.transport().mark_restored();
+        node.crdt().add("hits", 5).map(drop).unwrap();
+    })?;
+    // The mark must survive a restart of all who know it.
+    world.run_for(secs(5))?.power_off("n1").power_off("n2").restart("n1")?.restart("n2")?;
+    world.insert_disk("n3", old_disk).restart("n3")?.run_for(secs(20))?;
+    assert_eq!(count(&world), Some(5));
+    assert_eq!(world.at("n1", |node| node.transport().foreign_nodes().len()), Some(1));
+    world.lose_disk("n3").restart("n3")?;
+    settle(&mut world)
+}

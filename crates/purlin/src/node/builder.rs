@@ -265,7 +265,8 @@ impl NodeBuilder {
             transport_config(&config, id.clone(), tls, gossip, self.channels);
         transport_config.network = network;
         transport_config.history = data.as_deref().map(history::load).transpose()?.flatten();
-        let has_history = transport_config.history.is_some();
+        transport_config.has_earlier_data = data.as_deref().is_some_and(crate::DataDir::was_used);
+        let stored_history = transport_config.history.clone();
         super::credentials::set_store(&mut transport_config, data.as_deref());
         #[cfg(feature = "review")]
         {
@@ -305,9 +306,11 @@ impl NodeBuilder {
         let mut recorders = tokio::task::JoinSet::new();
         if let Some(data) = &data {
             recorders.spawn(recorder.run(Arc::downgrade(data), cluster.watch()));
-            if !has_history {
-                recorders.spawn(history::store(Arc::downgrade(data), transport.history()));
-            }
+            recorders.spawn(history::store(
+                Arc::downgrade(data),
+                stored_history,
+                transport.history(),
+            ));
         }
         let inner = Inner {
             #[cfg(feature = "review")]

@@ -5,8 +5,8 @@
 //! leader derives the same one. A cluster of an earlier release gets its history in the same way,
 //! as soon as an upgraded node leads.
 //!
-//! A cluster without Raft has no history. Its nodes may start apart and must merge later, so no
-//! node can tell a second founding from a partition.
+//! A cluster without Raft has no history until a backup is restored into it. Its nodes may start
+//! apart and must merge later, so only the restore tells a second founding from a partition.
 
 use std::{sync::Weak, time::Duration};
 
@@ -15,9 +15,11 @@ use purlin_net::History;
 
 use crate::{DataDir, DataDirError};
 
-/// One line: the format version, then the history's numbers in hexadecimal.
+/// One line: the format version, then the history's numbers in hexadecimal, then [`RESTORED`] if
+/// that applies.
 const FILE: &str = "history";
 const FORMAT: &str = "v1";
+const RESTORED: &str = " restored";
 
 /// The delay after a failed write.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -29,12 +31,19 @@ pub(super) fn load(data: &DataDir) -> Result<Option<History>, DataDirError> {
     decode(&text).map(Some).ok_or_else(damaged)
 }
 
-/// Waits until the node has a history, and stores it.
-pub(super) async fn store(data: Weak<DataDir>, mut known: watch::Receiver<Option<History>>) {
-    let history = known.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
-    let Some(text) = history.as_ref().map(encode) else { return };
-    while !DataDir::store_if_open(&data, FILE, text.clone()).await {
-        tokio::time::sleep(RETRY_DELAY).await;
+/// Stores each history that differs from the `stored` one.
+pub(super) async fn store(
+    data: Weak<DataDir>,
+    mut stored: Option<History>,
+    mut known: watch::Receiver<Option<History>>,
+) {
+    loop {
+        let changed = known.wait_for(|it| *it != stored).await.ok().and_then(|it| it.clone());
+        let Some(history) = changed else { return };
+        while !DataDir::store_if_open(&data, FILE, encode(&history)).await {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        stored = Some(history);
     }
 }
 
@@ -64,13 +73,16 @@ pub(super) async fn found(node: Weak<super::Inner>, group: &'static str) {
 
 fn encode(history: &History) -> String {
     let numbers: Vec<_> = history.numbers().map(|number| format!("{number:016x}")).collect();
-    format!("{FORMAT} {}\n", numbers.join(" "))
+    let mark = if history.is_restored() { RESTORED } else { "" };
+    format!("{FORMAT} {}{mark}\n", numbers.join(" "))
 }
 
 fn decode(text: &str) -> Option<History> {
-    let words = text.strip_prefix(FORMAT)?.strip_prefix(' ')?.split_whitespace();
+    let unmarked = text.trim_end().strip_suffix(RESTORED);
+    let words =
+        unmarked.unwrap_or(text).strip_prefix(FORMAT)?.strip_prefix(' ')?.split_whitespace();
     let number = |word: &str| u64::from_str_radix(word, 16).ok().filter(|_| word.len() == 16);
-    History::new(words.map(number).collect::<Option<Vec<_>>>()?)
+    Some(History::new(words.map(number).collect::<Option<Vec<_>>>()?)?.restored(unmarked.is_some()))
 }
 
 #[cfg(test)]
@@ -82,6 +94,9 @@ mod tests {
         let (history, text) = (History::new([1, 255]), "v1 0000000000000001 00000000000000ff\n");
         assert_eq!(history.as_ref().map(encode).as_deref(), Some(text));
         assert_eq!(decode(text), history);
+        let (restored, text) =
+            (History::new([1]).unwrap().restored(true), "v1 0000000000000001 restored\n");
+        assert_eq!((encode(&restored).as_str(), decode(text)), (text, Some(restored)));
     }
 
     #[test]
