@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use openraft::{
     ChangeMembers, RaftState,
     async_runtime::watch::WatchReceiver as _,
@@ -63,6 +64,9 @@ impl Engine {
             self.authorize(learner, Action::Use(BuiltIn::Coordination)).map_err(refused)?;
         }
         let ids = self.ids_for(&members, voters.union(learners)).await?;
+        if *voters != current.voters {
+            self.check_majority_replies(voters, &ids).await?;
+        }
         // New voters first catch up as learners, because a lagging voter would delay commits.
         for (new, id) in ids.iter().filter(|(_, id)| members.get_node(id).is_none()) {
             let catches_up = voters.contains(new);
@@ -82,6 +86,31 @@ impl Engine {
             self.changed(removed, &members).await?;
         }
         Ok(())
+    }
+
+    /// Refuses `voters` unless a majority of them replies. Once such a change is in the log, the
+    /// group commits nothing, not even its reversal, until the others return.
+    async fn check_majority_replies(
+        &self,
+        voters: &BTreeSet<NodeName>,
+        ids: &BTreeMap<NodeName, u64>,
+    ) -> Result<(), ChangeError> {
+        let mut asked = Vec::new();
+        for name in voters.iter().filter(|name| ids[*name] != self.0.id) {
+            asked.push(async move {
+                let identity = self.identify(name, IDENTIFY_TIMEOUT).await;
+                identity.is_none_or(|it| it.id != ids[name]).then(|| name.to_string())
+            });
+        }
+        let silent: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+        match silent.len() * 2 < voters.len() {
+            true => Ok(()),
+            false => Err(ChangeError::Refused(format!(
+                "the new voters would have no majority, so writes would stop: bring back or remove \
+                 {} first",
+                silent.join(", ")
+            ))),
+        }
     }
 
     /// Waits until an entry of this leader's term is applied, and returns the term. Membership may

@@ -271,7 +271,8 @@ impl Raft {
     ///
     /// # Errors
     /// [`ManageError`]. [`ManageError::outcome`] says whether the change may have been made.
-    /// Calling again with the same members completes a partial change.
+    /// Calling again with the same members completes a partial change. The change is refused if no
+    /// majority of `voters` replies to the leader.
     ///
     /// # Cancel safety
     /// If the future is dropped, the change may be partly done. Call again.

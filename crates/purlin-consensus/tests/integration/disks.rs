@@ -346,3 +346,20 @@ async fn no_node_confirms_a_majority_after_two_of_three_voters_lost_their_disks(
     let checks = world.nodes.iter().map(|node| node.raft.confirm_majority("main", within));
     assert!(join_all(checks).await.iter().all(Result::is_err));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_to_voters_without_a_majority_is_refused() {
+    let mut world = TestCluster::of(3, 3).await;
+    world.kill(&name("n3")).await;
+    world.leader().await;
+    let (raft, voters) = (&world.nodes[1].raft, ["n1", "n3"].map(name).into());
+    let errors = [
+        raft.set_members("main", &voters, &BTreeSet::new(), TIMEOUT).await.unwrap_err(),
+        raft.leave("main", TIMEOUT).await.unwrap_err(),
+    ];
+    assert!(
+        errors.iter().all(|it| it.to_string().contains("bring back or remove n3")),
+        "{errors:?}"
+    );
+    world.add(0, 1).await;
+}
