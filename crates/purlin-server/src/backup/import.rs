@@ -34,7 +34,7 @@ use crate::{
     state,
 };
 
-/// How far revisions and fencing tokens jump, to pass those issued after the backup was taken.
+/// How far revisions jump, to pass those issued after the backup was taken.
 const COUNTER_GAP: u64 = 1 << 32;
 /// The largest revision or token accepted from a backup. It keeps the counters from overflowing.
 const COUNTER_MAX: u64 = 1 << 62;
@@ -84,20 +84,19 @@ pub(crate) async fn begin(host: &NodeAdapter, request: &RestoreRequest) -> Resul
             return refuse("raft_off", "the backup has keys or sequences: set raft.voters".into());
         }
     }
-    if existing.crdts == 0 && summary.counts.crdts > 0 {
-        mark_restored(host).await;
-    }
+    secure_history(host, existing.crdts == 0 && summary.counts.crdts > 0).await;
     Ok(())
 }
 
-/// Makes the cluster refuse the disks from before the restore, whose replicas would count twice.
-async fn mark_restored(host: &NodeAdapter) {
+/// Makes the cluster refuse the disks from before the restore. If the backup `has_first_crdts`,
+/// that includes disks without a history, whose replicas would count twice.
+async fn secure_history(host: &NodeAdapter, has_first_crdts: bool) {
     let transport = host.node().transport();
     let mut history = transport.history();
     // With Raft the leader founds the history, and a second one would split the cluster. A leader
     // of an earlier release founds none.
     let founded = tokio::time::timeout(HISTORY_WITHIN, history.wait_for(Option::is_some));
-    if coordinator(host).is_err() || founded.await.is_ok() {
+    if (coordinator(host).is_err() || founded.await.is_ok()) && has_first_crdts {
         transport.mark_restored();
     }
 }
@@ -107,10 +106,19 @@ async fn advance(
     summary: &BackupSummary,
     now_ms: u64,
 ) -> Result<(), Problem> {
-    // The clock orders the tokens of clusters that are restored from the same backup in turn.
-    let token = (summary.fencing_token + COUNTER_GAP).max(now_ms.saturating_mul(1_000));
+    let token = token_floor(summary, now_ms);
     let advanced = coordinator.advance(token, summary.revision + COUNTER_GAP).await;
     advanced.map_err(|error| request_problem(&error))
+}
+
+/// Returns a number above all tokens of the original cluster, and of earlier restores of the backup.
+///
+/// Tokens grow more slowly than the time in microseconds. The result is ahead of the clock only if
+/// it must be, because programs without a lease take their tokens from the clock.
+fn token_floor(summary: &BackupSummary, now_ms: u64) -> u64 {
+    let [taken_at, now] = [summary.taken_at_ms, now_ms].map(|ms| ms.saturating_mul(1_000));
+    let elapsed = now.checked_sub(taken_at).unwrap_or(COUNTER_GAP);
+    summary.fencing_token.max(taken_at).saturating_add(elapsed)
 }
 
 /// Writes `records` durably. After an error, some of them may have been written.
@@ -162,7 +170,10 @@ pub(crate) async fn write(
 async fn load_jobs(work: &Work, page: Vec<u8>) -> Result<Option<String>, WorkError> {
     // The query waits until the store is open. The store takes larger commands than `Work::execute`.
     work.query(Query::Status).await?;
-    match work.store().execute(&[Command::LoadBackup { page: page.into() }]).await {
+    let raise = Command::raise_tokens_after_restore(&page, work.clock().wall().as_millis());
+    let commands =
+        Vec::from_iter([Command::LoadBackup { page: page.into() }].into_iter().chain(raise));
+    match work.store().execute(&commands).await {
         Ok(replies) => Ok(replies.into_iter().find_map(|it| Some(it.into_result().err()?.message))),
         Err(error @ StoreError::TooLarge(_)) => Ok(Some(error.to_string())),
         Err(error) => Err(error.into()),
@@ -269,6 +280,18 @@ mod tests {
     use purlin::work::testing::TestWork;
 
     use super::*;
+
+    #[test]
+    fn restored_tokens_grow_with_time_and_stay_at_the_clock() {
+        let floor = |fencing_token, now_ms| {
+            let summary =
+                BackupSummary { fencing_token, taken_at_ms: 10, ..BackupSummary::default() };
+            token_floor(&summary, now_ms)
+        };
+        assert_eq!([floor(3, 12), floor(9_999, 12)], [12_000; 2]);
+        assert_eq!([floor(50_000, 11), floor(50_000, 12)], [51_000, 52_000]);
+        assert_eq!(floor(3, 9), 10_000 + COUNTER_GAP, "the clock is behind");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_large_page_of_jobs_reaches_the_store_and_never_aborts_the_restore() {

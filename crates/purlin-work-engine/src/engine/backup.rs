@@ -12,7 +12,7 @@ use super::{
     validate,
 };
 use crate::{
-    JobId, JobState, QueryResult, QueueSettings,
+    Command, JobId, JobState, QueryResult, QueueSettings,
     RefusalKind::{Conflict, Invalid},
     Reply,
     limits::TABLE_MAX,
@@ -55,6 +55,37 @@ struct SavedJob {
     awaited: Vec<JobId>,
 }
 
+impl Command {
+    /// Returns a command after which all fencing tokens exceed `token`.
+    ///
+    /// It loads an empty backup page, which changes only the counter and which every release applies.
+    #[must_use]
+    pub fn raise_tokens(token: u64) -> Self {
+        let header = Header { last_token: token.saturating_sub(TOKEN_MARGIN), ..Header::default() };
+        Self::LoadBackup { page: Page { header, ..Page::default() }.encoded().into() }
+    }
+
+    /// Returns the command that must follow the backup page `page`, if that is the first.
+    ///
+    /// It adds a token for each microsecond since the backup. A later restore of the same backup
+    /// then issues greater tokens than an earlier one has.
+    #[must_use]
+    pub fn raise_tokens_after_restore(page: &[u8], now_ms: u64) -> Option<Self> {
+        let Header { now, last_token, .. } = decode(page).ok().filter(|it| it.is_first)?.header;
+        let elapsed_us = now_ms.saturating_sub(now.wall_ms).saturating_mul(1_000);
+        Some(Self::raise_tokens(last_token.saturating_add(TOKEN_MARGIN).saturating_add(elapsed_us)))
+    }
+}
+
+impl Page {
+    fn encoded(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        encode(&FORMAT, &mut bytes);
+        encode(self, &mut bytes);
+        bytes
+    }
+}
+
 impl Engine {
     pub(super) fn backup(&self, cursor: Option<JobId>) -> QueryResult {
         let mut page =
@@ -80,10 +111,7 @@ impl Engine {
         }
         let next = rest.next().map(|job| job.id);
         page.is_last = next.is_none();
-        let mut bytes = Vec::new();
-        encode(&FORMAT, &mut bytes);
-        encode(&page, &mut bytes);
-        QueryResult::Backup { page: bytes.into(), next }
+        QueryResult::Backup { page: page.encoded().into(), next }
     }
 
     pub(super) fn load_backup(&mut self, bytes: &[u8]) -> Result<Reply> {
@@ -180,5 +208,27 @@ fn decode(bytes: &[u8]) -> Result<Page> {
             "the backup of jobs has format {other}, but this release reads format {FORMAT}: \
              restore it with a newer release"
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Now;
+
+    #[test]
+    fn a_later_restore_of_one_backup_issues_greater_tokens() {
+        let header =
+            Header { now: Now { wall_ms: 5, log_ms: 0 }, last_token: 7, ..Header::default() };
+        let page = Page { header, is_first: true, ..Page::default() }.encoded();
+        let restored_at = |now_ms| {
+            let mut engine = Engine::default();
+            let raise = Command::raise_tokens_after_restore(&page, now_ms).unwrap();
+            for command in [Command::LoadBackup { page: page.clone().into() }, raise] {
+                engine.apply(Now::default(), command).into_result().unwrap();
+            }
+            engine.header.last_token - TOKEN_MARGIN
+        };
+        assert_eq!([0, 5, 6].map(restored_at), [7, 7, 1_007]);
     }
 }
