@@ -78,6 +78,8 @@ struct Writer {
     /// Keeps the entries in order, with one blocked thread at most.
     turn: tokio::sync::Mutex<()>,
     lost: AtomicU64,
+    /// The last entry that this process has written.
+    last: Mutex<Option<Head>>,
 }
 
 /// How much of a request is recorded.
@@ -108,6 +110,7 @@ impl AuditLog {
             queue: Arc::new(Semaphore::new(QUEUED_MAX)),
             turn: tokio::sync::Mutex::default(),
             lost: AtomicU64::new(0),
+            last: Mutex::default(),
         };
         Self { writer: Arc::new(writer), budgets: Mutex::default(), last_relay: Mutex::default() }
     }
@@ -259,7 +262,14 @@ impl AuditLog {
         };
         let _turn = self.writer.turn.lock().await;
         let read = tokio::task::spawn_blocking(move || files::read(&dir, before)).await;
-        let (lines, next) = read.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
+        let has_written = before.is_none() && self.writer.last.lock().is_some();
+        let read = match read.unwrap_or_else(|error| Err(error.into())) {
+            Ok((lines, _)) if lines.is_empty() && has_written => {
+                Err(std::io::Error::other("its newest file was emptied or removed"))
+            }
+            read => read,
+        };
+        let (lines, next) = read.map_err(|error| {
             let detail = format!("cannot read the audit log: {error}");
             let title = "The audit log is unreadable";
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "audit_unreadable", title, detail)
@@ -336,9 +346,11 @@ impl Writer {
         let mut head = None;
         if let Some(dir) = self.dir.clone() {
             let (entry, lost) = (act.clone(), self.lost.swap(0, Ordering::Relaxed));
-            let written = tokio::task::spawn_blocking(move || files::append(&dir, entry, lost));
+            let known = *self.last.lock();
+            let written =
+                tokio::task::spawn_blocking(move || files::append(&dir, entry, lost, known));
             match written.await.unwrap_or_else(|error| Err(error.into())) {
-                Ok(written) => head = Some(written),
+                Ok(written) => head = Some(*self.last.lock().insert(written)),
                 Err(error) => {
                     self.lose(&act, lost, &error.to_string());
                     return None;

@@ -33,6 +33,8 @@ const INHERITED: &[&str] = &[
     "exec.voters",
     "detectors",
     "work.store",
+    "work.postgres_url_file",
+    "work.key_file",
     "work.lease",
     "work.retention",
     "work.publish_endings",
@@ -47,8 +49,8 @@ const INHERITED: &[&str] = &[
     "oidc.administer",
 ];
 
-/// The inherited keys whose files are sent too. Those of `[discovery]` are not: they hold the
-/// credentials of other systems.
+/// The inherited keys whose files are sent too. Those of `[discovery]` and `[work]` are not: they
+/// hold the credentials of other systems, and a node without them does not start.
 const SENT_FILES: [&str; 2] = [POLICY_FILE, "oidc.ca_file"];
 const POLICY_FILE: &str = "cluster.policy_file";
 

@@ -19,8 +19,9 @@ const FILES_MAX: usize = 32;
 /// The end of a file that is searched for the last entry. It exceeds the longest line.
 const TAIL_BYTES: u64 = 32 << 10;
 
-/// Appends an entry and flushes it.
-pub(super) fn append(dir: &Path, act: Act, lost: u64) -> io::Result<Head> {
+/// Appends an entry and flushes it. If the files lack the `known` entry, the chain continues from
+/// it nevertheless, so that the gap stays visible.
+pub(super) fn append(dir: &Path, act: Act, lost: u64, known: Option<Head>) -> io::Result<Head> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let (lock, mut numbers) = lock_and_list(dir)?;
     let (mut previous, mut last_bytes) = (None, None);
@@ -31,6 +32,10 @@ pub(super) fn append(dir: &Path, act: Act, lost: u64) -> io::Result<Head> {
         if previous.is_some() {
             break;
         }
+    }
+    if known.is_some_and(|known| previous.is_none_or(|it| it.seq < known.seq)) {
+        tracing::error!("the end of the audit log was removed while the node ran");
+        previous = known;
     }
     let offset = last_bytes.filter(|bytes| *bytes < FILE_BYTES);
     if offset.is_none() {
@@ -115,11 +120,15 @@ mod tests {
     use super::*;
 
     fn add(dir: &Path, detail_bytes: usize) -> Head {
+        add_after(dir, detail_bytes, None)
+    }
+
+    fn add_after(dir: &Path, detail_bytes: usize, known: Option<Head>) -> Head {
         let text = || "a".to_owned();
         let (outcome, detail) = (Outcome::Done, Some("x".repeat(detail_bytes)));
         let (node, who, from, what) = (text(), text(), text(), text());
         let act = Act { at_ms: 1, node, who, from, what, outcome, started: None, detail };
-        append(dir, act, 0).unwrap()
+        append(dir, act, 0, known).unwrap()
     }
 
     fn all_lines(dir: &Path) -> Vec<String> {
@@ -156,6 +165,14 @@ mod tests {
             let head = add(dir.path(), 1);
             assert_eq!((head.seq, verify(&all_lines(dir.path()), &[head]).defects), (next, vec![]));
         }
+    }
+
+    #[test]
+    fn a_file_that_was_emptied_under_a_running_node_does_not_start_a_new_chain() {
+        let dir = tempfile::tempdir().unwrap();
+        let known = add(dir.path(), 1);
+        open(&path(dir.path(), 1)).unwrap().set_len(0).unwrap();
+        assert_eq!(add_after(dir.path(), 1, Some(known)).seq, 2);
     }
 
     #[test]
