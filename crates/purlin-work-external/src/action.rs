@@ -201,7 +201,7 @@ pub(crate) fn named<'a>(values: &str, names: &[(&'a str, &str)]) -> Vec<(&'a str
 /// Converts output to a result: JSON if it parses, and otherwise text.
 pub(crate) fn result(output: &Tail, is_complete: bool) -> Json {
     let text = String::from_utf8_lossy(&output.bytes);
-    match text.trim_end() {
+    match text.trim_start_matches('\u{feff}').trim_end() {
         // The effect has happened, so missing output must not fail the try.
         text if output.dropped > 0 || !is_complete => {
             json!({"truncated": true, "output": text}).to_string().into()

@@ -50,7 +50,13 @@ impl Command {
         let env = table.templates("env", scope)?;
         let mut spec = ExecSpec::new(args.remove(0).prefix);
         spec.env = env.iter().map(|(name, _)| (name.clone(), String::new())).collect();
-        spec.cwd = Some(dir.join(table.text("cwd")?.unwrap_or(".")).to_string_lossy().into_owned());
+        let cwd = table.template("cwd", table.text("cwd")?.unwrap_or("."), scope, Place::Text)?;
+        if !cwd.is_constant() {
+            return Err(
+                table.error("cwd", &"the only placeholder that is allowed here is {env.NAME}")
+            );
+        }
+        spec.cwd = Some(dir.join(cwd.prefix).to_string_lossy().into_owned());
         spec.user = table.text("user")?.map(str::to_owned);
         spec.memory_max = table.count("memory_mib")?.map(|mib| u64::from(mib) << 20);
         spec.check().map_err(|error| table.error("", &error))?;

@@ -6,13 +6,13 @@ use futures_util::future::BoxFuture;
 use purlin_work::{
     Cron, JobState, Kind, Missed, Unique,
     engine::{
-        Command, Engine, Now, QueueChange, StartRate,
+        Command, Engine, Json, Now, QueueChange, StartRate,
         cron::Schedule,
         limits::{KEY_BYTES_MAX, TABLE_MAX},
     },
     workflow::Workflow,
 };
-use serde_json::{Number, Value};
+use toml::de::{DeTable, DeValue};
 
 use crate::{
     Host, Trigger,
@@ -115,11 +115,14 @@ impl WorkFile {
             }
             file.workflows.push(Definition::parse(name, &table, dir)?);
         }
+        let source = DeTable::parse_recoverable(text).0.into_inner();
         for (name, table) in root.named_tables("cron")? {
-            file.cron.push(file.parse_cron(format!("{CRON_PREFIX}{name}"), &table)?);
+            let args = cron_args(&source, name);
+            file.cron.push(file.parse_cron(format!("{CRON_PREFIX}{name}"), &table, args)?);
         }
         for table in root.tables("triggers")? {
             file.triggers.push(file.parse_trigger(&table)?);
+            check_trigger_key(&root, &table)?;
         }
         let counts = [
             ("queues", file.queues.len()),
@@ -178,7 +181,12 @@ impl WorkFile {
         Ok(Box::pin(registration::serve(self, work, Arc::new(runners), triggers)))
     }
 
-    fn parse_cron(&self, name: String, table: &Table<'_>) -> Parsed<CronEntry> {
+    fn parse_cron(
+        &self,
+        name: String,
+        table: &Table<'_>,
+        args: Option<&DeValue<'_>>,
+    ) -> Parsed<CronEntry> {
         table.allow(&[
             &["schedule", "zone", "missed", "job", "workflow", "args"],
             &["skip_unfinished"],
@@ -197,19 +205,20 @@ impl WorkFile {
             _ => return Err(table.error("missed", &"must be once, skip or all")),
         };
         let kind = self.target(table)?;
-        let args = table.get("args").map_or_else(|| Some(serde_json::json!({})), to_json);
+        let args = args.map_or_else(|| Some("{}".to_owned()), json::from_toml);
         let args = args.ok_or_else(|| table.error("args", &"JSON has no nan and no inf"))?;
         self.check_args(kind, &args).map_err(|why| table.error("args", &why))?;
-        let cron = Cron::new(&name, schedule, kind).zone(zone).missed(missed).args(&args);
+        let cron =
+            Cron::new(&name, schedule, kind).zone(zone).missed(missed).args(&Json::from(args));
         let cron = if table.switch("skip_unfinished")? { cron.skip_unfinished() } else { cron };
         Ok(CronEntry { name, kind: kind.to_owned(), cron })
     }
 
     /// Checks that a job of the kind `name` with `args` can be enqueued and has all its values.
-    fn check_args(&self, name: &str, args: &Value) -> Result<(), String> {
+    fn check_args(&self, name: &str, args: &str) -> Result<(), String> {
         let job = self.jobs.iter().find(|(kind, _)| kind.name() == name);
         let kind = job.map_or_else(|| Kind::new(name), |(kind, _)| kind.clone());
-        kind.check(Some(&args.to_string())).map_err(|error| error.to_string())?;
+        kind.check(Some(args)).map_err(|error| error.to_string())?;
         let steps = self.workflows.iter().filter(|it| it.name == name).flat_map(|it| it.actions());
         let actions = job.map(|(_, action)| action).into_iter().chain(steps);
         let values = format!(r#"{{"args":{args}}}"#);
@@ -253,6 +262,18 @@ impl WorkFile {
         }
         Err(table.error(key, &format!("the file has no {key} {name:?}{}", suggestion(name, known))))
     }
+}
+
+/// Refuses a `key` that would replace another unique key of the trigger's job.
+fn check_trigger_key(root: &Table<'_>, trigger: &Table<'_>) -> Parsed<()> {
+    let Some((job, key)) = trigger.text("job")?.zip(trigger.text("key")?) else { return Ok(()) };
+    for (_, table) in root.named_tables("jobs")?.iter().filter(|(name, _)| *name == job) {
+        if table.list("unique")?.is_some_and(|fields| fields != [key]) {
+            let text = format!("it would replace jobs.{job}.unique: remove one of the two");
+            return Err(trigger.error("key", &text));
+        }
+    }
+    Ok(())
 }
 
 fn parse_queue(name: &str, table: &Table<'_>) -> Parsed<Queue> {
@@ -318,17 +339,11 @@ fn parse_unique(table: &Table<'_>) -> Parsed<Option<Unique>> {
     Ok(Some(unique.states(&states)))
 }
 
-/// Returns `None` if a number is not finite.
-fn to_json(value: &toml::Value) -> Option<Value> {
-    Some(match value {
-        toml::Value::String(text) => text.as_str().into(),
-        toml::Value::Integer(number) => (*number).into(),
-        toml::Value::Float(number) => Number::from_f64(*number)?.into(),
-        toml::Value::Boolean(is_on) => (*is_on).into(),
-        toml::Value::Datetime(time) => time.to_string().into(),
-        toml::Value::Array(items) => items.iter().map(to_json).collect::<Option<Value>>()?,
-        toml::Value::Table(table) => {
-            table.iter().map(|(key, it)| Some((key, to_json(it)?))).collect::<Option<Value>>()?
-        }
-    })
+/// Finds the `args` of a cron entry in the `source` of the file, where numbers have their digits.
+fn cron_args<'a>(source: &'a DeTable<'a>, entry: &str) -> Option<&'a DeValue<'a>> {
+    let get = |table: &'a DeTable<'a>, key: &str| {
+        let mut entries = table.iter();
+        entries.find(|(name, _)| name.get_ref().eq_ignore_ascii_case(key)).map(|it| it.1.get_ref())
+    };
+    get(get(source, "cron")?.get(entry)?.get_ref().as_table()?, "args")
 }

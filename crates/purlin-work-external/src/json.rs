@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, value::RawValue};
+use toml::de::DeValue;
 
 /// Returns the text of the value at a path such as `items.0.sku`.
 pub(crate) fn lookup<'a>(json: &'a str, path: &str) -> Option<&'a str> {
@@ -12,6 +13,35 @@ pub(crate) fn lookup<'a>(json: &'a str, path: &str) -> Option<&'a str> {
             Err(_) => serde_json::from_str::<BTreeMap<String, _>>(json).ok()?.remove(field)?,
         };
         Some(value.get())
+    })
+}
+
+/// Returns the text of each field of an object.
+pub(crate) fn fields(json: &str) -> Option<BTreeMap<String, &str>> {
+    let fields: BTreeMap<String, &RawValue> = serde_json::from_str(json).ok()?;
+    Some(fields.into_iter().map(|(name, value)| (name, value.get())).collect())
+}
+
+/// Converts TOML. Returns `None` if a number is not finite.
+pub(crate) fn from_toml(value: &DeValue<'_>) -> Option<String> {
+    Some(match value {
+        DeValue::String(text) => quoted(text),
+        DeValue::Integer(it) => i128::from_str_radix(it.as_str(), it.radix()).ok()?.to_string(),
+        DeValue::Float(it) => {
+            serde_json::from_str::<&RawValue>(it.as_str().trim_start_matches('+')).ok()?.to_string()
+        }
+        DeValue::Boolean(is_on) => is_on.to_string(),
+        DeValue::Datetime(time) => quoted(&time.to_string()),
+        DeValue::Array(items) => {
+            let items = items.iter().map(|it| from_toml(it.get_ref()));
+            format!("[{}]", items.collect::<Option<Vec<_>>>()?.join(","))
+        }
+        DeValue::Table(table) => {
+            let fields = table.iter().map(|(name, it)| {
+                Some(format!("{}:{}", quoted(name.get_ref()), from_toml(it.get_ref())?))
+            });
+            format!("{{{}}}", fields.collect::<Option<Vec<_>>>()?.join(","))
+        }
     })
 }
 

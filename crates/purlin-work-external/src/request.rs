@@ -11,8 +11,9 @@ use purlin_work::engine::Json;
 
 use crate::{
     action::{self, Failure, Runners, Stop},
+    json,
     table::{Parsed, Table},
-    template::{Place, Template},
+    template::{Place, Template, percent_encoded},
 };
 
 pub(crate) const KEYS: &[&str] = &["method", "headers", "body"];
@@ -36,6 +37,17 @@ pub(crate) struct Request {
     url: Template,
     headers: Vec<(HeaderName, Template)>,
     body: Template,
+    framing: Framing,
+}
+
+/// What a body needs beyond its placeholders.
+#[derive(Debug)]
+enum Framing {
+    None,
+    /// The body is the arguments, and each of their fields becomes a field of a form.
+    FieldsAsForm,
+    /// The body has parts, and no value may contain this delimiter.
+    Multipart(String),
 }
 
 impl Request {
@@ -50,7 +62,7 @@ impl Request {
         for (name, value) in table.templates("headers", scope)? {
             let refuse =
                 |error: &dyn std::fmt::Display| table.error(&format!("headers.{name}"), error);
-            HeaderValue::from_str(&value.sample()).map_err(|error| refuse(&error))?;
+            HeaderValue::from_bytes(value.sample().as_bytes()).map_err(|error| refuse(&error))?;
             let name = HeaderName::try_from(&name).map_err(|error| refuse(&error))?;
             if name == header::CONTENT_LENGTH || name == header::TRANSFER_ENCODING {
                 return Err(refuse(&"this header follows from the body: remove it"));
@@ -60,10 +72,18 @@ impl Request {
             headers.push((name, value));
         }
         let content_type = headers.iter().find(|(name, _)| name == header::CONTENT_TYPE);
-        let place = content_type.map_or(Place::Json, |(_, value)| body_place(&value.prefix));
+        let content_type = content_type.map_or("", |(_, value)| &value.prefix);
         let default = if matches!(method, Method::GET | Method::DELETE) { "" } else { "{args}" };
-        let body = table.template("body", table.text("body")?.unwrap_or(default), scope, place)?;
-        Ok(Self { method, url, headers, body })
+        let text = table.text("body")?;
+        let (place, framing) = match (body_place(content_type), delimiter(content_type)) {
+            (_, Some(delimiter)) => (Place::Text, Framing::Multipart(delimiter)),
+            (Place::Form, _) if text.is_none() && !default.is_empty() => {
+                (Place::Json, Framing::FieldsAsForm)
+            }
+            (place, None) => (place, Framing::None),
+        };
+        let body = table.template("body", text.unwrap_or(default), scope, place)?;
+        Ok(Self { method, url, headers, body, framing })
     }
 
     pub(crate) fn templates(&self) -> impl Iterator<Item = &Template> {
@@ -79,16 +99,36 @@ impl Request {
         let mut request = action::named(values, JOB_HEADERS)
             .into_iter()
             .fold(request, |request, (name, value)| request.header(name, value))
-            .body(Bytes::from(self.body.fill(values)?))
+            .body(Bytes::from(self.filled_body(values)?))
             .map_err(|error| format!("cannot build the request: {error}"))?;
         if has_dot_segment(request.uri()) {
             return Err("the path of the URL would contain \".\" or \"..\"".to_owned());
         }
         for (name, value) in &self.headers {
-            let value = HeaderValue::try_from(value.fill(values)?);
+            let value = HeaderValue::from_bytes(value.fill(values)?.as_bytes());
             request.headers_mut().insert(name, value.map_err(|error| format!("{name}: {error}"))?);
         }
         Ok(request)
+    }
+
+    fn filled_body(&self, values: &str) -> Result<String, String> {
+        let body = self.body.fill(values)?;
+        match &self.framing {
+            Framing::FieldsAsForm => {
+                let fields =
+                    json::fields(&body).ok_or("a form needs an object as its arguments")?;
+                let pair = |(name, value): (String, &str)| {
+                    format!("{}={}", percent_encoded(&name), percent_encoded(&json::plain(value)))
+                };
+                Ok(fields.into_iter().map(pair).collect::<Vec<_>>().join("&"))
+            }
+            Framing::Multipart(it)
+                if body.matches(it).count() != self.body.sample().matches(it).count() =>
+            {
+                Err("a value contains the boundary of the multipart body".to_owned())
+            }
+            Framing::Multipart(_) | Framing::None => Ok(body),
+        }
     }
 
     /// The status alone decides the outcome, even if the body breaks off or `stop` interrupts it.
@@ -141,6 +181,13 @@ fn body_place(content_type: &str) -> Place {
         it if it.starts_with("text/") && !it.contains("json") => Place::Text,
         _ => Place::Json,
     }
+}
+
+/// Returns the text that begins each part of a multipart body.
+fn delimiter(content_type: &str) -> Option<String> {
+    let mut parameters = content_type.split(';').filter_map(|it| it.trim().split_once('='));
+    let (_, boundary) = parameters.find(|(name, _)| name.eq_ignore_ascii_case("boundary"))?;
+    Some(format!("--{}", boundary.trim_matches('"')))
 }
 
 /// Reads `Retry-After`, which is a number of seconds or a date.

@@ -50,6 +50,8 @@ const SYNTAXES: &[Syntax] = &[
     syntax("xargs", "", "-a -d -E -I -L -n -P -s --arg-file --max-args --max-procs", 0, Operand::Program),
     syntax("nice ionice stdbuf time", "", "-n -c -i -o -e -f --adjustment --class", 0, Operand::Program),
     syntax("chroot taskset chrt gosu su-exec", "", "", 1, Operand::Program),
+    syntax("prlimit unshare nsenter setpriv", "", "-t -S -G -R -w --target --root --wd --reuid --regid --groups --inh-caps", 0, Operand::Program),
+    syntax("tmux", "", "-L -S -f -s -t -n -c -e", 1, Operand::Joined),
     syntax("sshpass", "", "-p -f -d -P", 0, Operand::Program),
     syntax("su runuser script", "-c --command --session-command", "", 0, Operand::Data),
     syntax("npx", "-c --call", "-p --package", 0, Operand::Program),

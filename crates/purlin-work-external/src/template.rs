@@ -22,7 +22,7 @@ pub(crate) enum Place {
 enum Encoding {
     /// A string without its quotes, and any other value as JSON.
     Plain,
-    /// As `Plain`, but never empty or null.
+    /// As `Plain`, but never empty or null, and unable to leave its directory.
     FileName,
     /// As `Plain`, but percent-encoded.
     Percent,
@@ -72,7 +72,8 @@ impl Template {
         for piece in pieces {
             let is_variable = std::mem::replace(&mut previous, piece).ends_with('$');
             let placeholder = piece.split_once('}').filter(|(path, _)| {
-                let is_root = !is_variable && scope.iter().any(|root| root == path);
+                let is_root =
+                    !is_variable && (*path == "result" || scope.iter().any(|root| root == path));
                 is_path(path) && (is_root || path.contains('.'))
             });
             let Some((path, rest)) = placeholder else {
@@ -161,6 +162,14 @@ impl Encoding {
         if matches!(self, Self::FileName | Self::Segment) && matches!(value, "null" | "\"\"") {
             return Err(format!("{{{path}}} is empty or null, so the path would lack a segment"));
         }
+        let leaves = |text: &str| {
+            text.split('/').any(|it| it == "..") || text.chars().all(|c| "./".contains(c))
+        };
+        if self == Self::FileName && !path.starts_with("env.") && leaves(&json::plain(value)) {
+            return Err(format!(
+                "{{{path}}} has \".\" or \"..\", so the path would name another directory"
+            ));
+        }
         Ok(match self {
             Self::Plain | Self::FileName => json::plain(value),
             Self::Percent | Self::Segment => percent_encoded(&json::plain(value)),
@@ -206,7 +215,7 @@ fn ends_within_string(json: &str) -> bool {
     is_within
 }
 
-fn percent_encoded(text: &str) -> String {
+pub(crate) fn percent_encoded(text: &str) -> String {
     let mut encoded = String::new();
     for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {

@@ -48,6 +48,12 @@ fn an_invalid_file_is_refused_with_its_key_and_cause() {
         ("[job.a]", "job: unknown key; did you mean jobs?"),
         ("jobs.a.comand = ['x']", "jobs.a.comand: unknown key; did you mean command?"),
         ("jobs.a.command = 'echo hi'", "must be a list of strings"),
+        ("jobs.a.command = ['x', '{result}']", "unknown placeholder {result}"),
+        ("jobs.a = {command = ['x'], cwd = '{args.d}'}", "jobs.a.cwd: "),
+        (
+            "jobs.a = {command = ['x'], unique = ['id']}\ntriggers = [{topic = 't', job = 'a', key = 'k'}]",
+            "would replace jobs.a.unique",
+        ),
         ("jobs.a.command = []", "must begin with a program"),
         ("jobs.a.command = ['{args.x}']", "without placeholders"),
         ("jobs.a.command = ['x', '{arg.x}']", "did you mean args?"),
@@ -210,6 +216,7 @@ fn a_placeholder_that_a_known_program_would_run_is_refused() {
         busybox sh -c -- @|sh @|fish --command=@|/usr/bin/python3.12 -W error -uc @|python -cx@|\
         perl -Mlocale -e 1 -ne @|ruby -e @|node -pe @|node --eval=@|php -r @|awk -F , x@|\
         sed -e s/a/@/|watch -n 1 ls @|pwsh -NoProfile -command ls @|psql db -c x@|deno eval @|\
+        prlimit --nofile=5 @|unshare @|setpriv --reuid 5 @|tmux new -d x@|\
         ./unknown python3 -c @|docker exec box ssh host @|nice -n 5 flock lock sh -c @";
     for line in lines.split('|') {
         assert!(parse_command(line).is_err_and(|it| it.0.contains("as code")), "{line}");
@@ -255,9 +262,53 @@ fn a_variable_at_the_start_of_a_url_is_not_encoded() {
 }
 
 #[test]
-fn a_file_name_is_never_empty() {
-    arguments("['rm', '-r', '/data/{args}']", &json!("")).unwrap_err();
+fn a_file_name_stays_within_its_directory() {
+    for name in ["", ".", "./", "/", "..", "a/../../b"] {
+        arguments("['rm', '-r', '/data/{args}']", &json!(name)).unwrap_err();
+    }
+    arguments("['rm', '-r', '/data/{args}']", &json!("a/.b..c")).unwrap();
     arguments("['echo', '{args}']", &json!("")).unwrap();
+}
+
+#[test]
+fn forms_and_headers_carry_their_values_unchanged() {
+    let build = |keys: &str, args: &str| {
+        let action = action(&format!("url = 'http://a.test/'\n{keys}"));
+        let Effect::Request(request) = &action.effect else { panic!("not a request") };
+        request.build(&format!(r#"{{"args": {args}}}"#))
+    };
+    let form = "headers.content-type = 'application/x-www-form-urlencoded'";
+    assert_eq!(build(form, r#"{"a b": "c&", "n": 1.10}"#).unwrap().body(), "a%20b=c%26&n=1.10");
+    let parts =
+        "headers.content-type = 'multipart/form-data; boundary=B'\nbody = '--B {args} --B--'";
+    assert_eq!(build(parts, r#""a\"b""#).unwrap().body(), "--B a\"b --B--");
+    build(parts, r#""--B""#).unwrap_err();
+    let request = build("headers.name = '{args}'", r#""Zoë""#).unwrap();
+    assert_eq!(request.headers()["name"].as_bytes(), "Zoë".as_bytes());
+}
+
+#[tokio::test]
+async fn the_arguments_of_a_cron_entry_keep_their_digits() {
+    let entry = "[Cron.c]\nschedule = '@daily'\njob = 'a'\nArgs = {v = [1.10, +1_0.5e3, 0x10, -1]}";
+    let cron = parse(&format!("jobs.a.command = ['x']\n{entry}")).unwrap().cron.remove(0).cron;
+    let work = TestWork::live();
+    work.put_cron(cron).await.unwrap();
+    work.run_cron("file.c").await.unwrap();
+    let jobs = work.list(purlin_work::JobFilter::default(), None).await.unwrap().jobs;
+    assert_eq!(jobs[0].args.as_str(), r#"{"v":[1.10,10.5e3,16,-1]}"#);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_trigger_keeps_its_messages_while_the_queue_drains() {
+    let (work, id) = (TestWork::live(), NodeId::new("n1".parse().unwrap(), Incarnation(1)));
+    let pubsub = PubSub::on_one_node(id, Limits::default(), Arc::clone(work.clock()));
+    tokio::spawn(Trigger::enqueue("t", "a").subscribe(&work, &pubsub).unwrap());
+    work.queue("default").drain().await.unwrap();
+    pubsub.publish("t", "1".to_owned()).unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    work.queue("default").resume().await.unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(work.list(purlin_work::JobFilter::default(), None).await.unwrap().jobs.len(), 1);
 }
 
 /// Serves `text` on a node without keys.
@@ -349,4 +400,11 @@ async fn respond(listener: &TcpListener, response: &str) -> String {
     // The client closes the connection when a body is too large.
     stream.write_all(format!("HTTP/1.0 {response}").as_bytes()).await.ok();
     String::from_utf8(received).unwrap()
+}
+
+#[test]
+fn a_byte_order_mark_does_not_turn_json_into_text() {
+    let mut output = purlin_programs::once::Tail::default();
+    output.push("\u{feff}{\"a\":1}".as_bytes());
+    assert_eq!(crate::action::result(&output, true).as_str(), r#"{"a":1}"#);
 }

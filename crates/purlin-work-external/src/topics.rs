@@ -7,7 +7,7 @@ use purlin_core::{Advice, Fnv1a};
 use purlin_pubsub::{Delivery, Message, PubSub, Publication, SubscribeError, SubscribeOptions};
 use purlin_work::{
     Work, WorkError,
-    engine::{Command, JobEvent, JobRef, JobView, Json, Query, QueryResult},
+    engine::{Command, JobEvent, JobRef, JobView, Json, Query, QueryResult, RefusalKind},
     workflow::keyed,
 };
 use serde_json::json;
@@ -38,7 +38,7 @@ const POLL_WITHIN: Duration = Duration::from_secs(60);
 /// can safely repeat a message that has the header `idempotency-key`.
 ///
 /// # Limits
-/// While the store is unavailable, messages wait in a subscription with the default bounds. Lost
+/// While the store is unavailable or the queue drains, messages wait in a subscription with the default bounds. Lost
 /// and refused messages are logged, such as a signal for a workflow that does not exist yet.
 #[derive(Debug, Clone)]
 pub struct Trigger {
@@ -109,6 +109,10 @@ impl Trigger {
             match self.store(work, &request, key.as_deref(), &payload).await {
                 // The full inbox of one workflow must not block the signals for all others.
                 Err(WorkError::Refused(why)) if self.signal.is_some() => return Err(why.message),
+                // A draining queue accepts the job when it is resumed.
+                Err(WorkError::Refused(why)) if why.kind == RefusalKind::Conflict => {
+                    sleep(RETRY_DELAY).await
+                }
                 Err(error) if is_temporary(&error) => sleep(RETRY_DELAY).await,
                 result => return result.map_err(|error| error.to_string()),
             }

@@ -107,7 +107,8 @@ impl Kind {
         self.with(|options| options.spec.rate = Some(StartRate { count, per_ms: millis(period) }))
     }
 
-    /// Runs at most `limit` jobs at once, in the whole cluster.
+    /// Runs at most `limit` jobs of each tenant at once, in the whole cluster. Jobs without a
+    /// tenant count as one tenant. A queue's limit covers all tenants together.
     pub fn limit(self, limit: u32) -> Self {
         self.with(|options| options.spec.limit = Some(limit))
     }
@@ -253,7 +254,12 @@ impl Kind {
     /// A missing argument is an error, because a misspelt name would give all jobs the same key.
     fn argument(&self, args: &str, name: &str) -> Result<String, WorkError> {
         let fields = json::fields(args).unwrap_or_default();
-        fields.get(name).map(|value| value.as_str().to_owned()).ok_or_else(|| {
+        let nested = || {
+            name.split('.').try_fold(args.into(), |json: purlin_work_engine::Json, field| {
+                json::fields(&json).ok()?.remove(field)
+            })
+        };
+        fields.get(name).cloned().or_else(nested).map(|value| value.as_str().to_owned()).ok_or_else(|| {
             let given: Vec<_> = fields.keys().collect();
             WorkError::Invalid(format!(
                 "kind {:?} needs the argument {name:?} as a key, but the arguments are {given:?}",
@@ -344,6 +350,12 @@ mod tests {
     fn the_unique_key_of_encrypted_arguments_is_a_hash() {
         let kind = Kind::new("k").unique(Unique::args()).encrypted();
         assert_eq!(key(&kind, "{ }").unwrap(), "RBNvo1WzZ4oRRq0W9+hknpT7T8If536DEMBg9hyq/4o");
+    }
+
+    #[test]
+    fn a_unique_key_can_be_a_nested_field() {
+        let kind = Kind::new("k").unique(Unique::by(&["o.id"]));
+        assert_eq!(key(&kind, r#"{"o": {"id": 1, "n": 2}}"#).unwrap(), "o.id=1");
     }
 
     #[test]

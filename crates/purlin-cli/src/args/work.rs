@@ -360,8 +360,8 @@ pub(crate) struct EnqueueArgs {
     /// Age up to which that job counts, such as 1h [default: as long as it is stored]
     #[arg(long, alias = "unique-within", value_name = "DURATION", help_heading = JOB)]
     pub(crate) unique_for: Option<String>,
-    /// Give that job the new arguments and options, if it is waiting for a try. Without the two
-    /// options above, a job that is running or has ended does not count
+    /// Give that job the new arguments and options, if it is waiting for a try. It keeps its queue
+    /// and tenant. Without the two options above, a job that is running or has ended does not count
     #[arg(long, help_heading = JOB)]
     pub(crate) replace: bool,
     /// Label for filters; may be given several times

@@ -147,6 +147,10 @@ impl JobRequest {
         }
         let (_, job) = draft.build().await?;
         self.workflow |= job.workflow;
+        if self.workflow && self.timeout.is_some() {
+            let message = "a workflow has no timeout: set one on each step, or cancel the workflow";
+            return Err(WorkError::Invalid(message.to_owned()));
+        }
         Ok(self.apply_to(job))
     }
 
