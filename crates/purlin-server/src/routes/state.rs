@@ -68,10 +68,10 @@ async fn catalogue(
 }
 
 /// Returns the replica set that the path names.
-fn set_of<'a>(app: &'a App, params: &'a Params) -> Result<(&'a str, &'a ReplicaSet), Problem> {
-    match params.encoded_path("set").unwrap_or_default() {
-        name @ "crdt" => Ok((name, app.host.crdt())),
-        name @ "ephemeral" => Ok((name, app.host.ephemeral())),
+fn set_of<'a>(app: &'a App, params: &Params) -> Result<(&'static str, &'a ReplicaSet), Problem> {
+    match params.path("set")?.as_str() {
+        "crdt" => Ok(("crdt", app.host.crdt())),
+        "ephemeral" => Ok(("ephemeral", app.host.ephemeral())),
         other => {
             let detail = format!("set must be crdt or ephemeral, not {other:?}");
             let title = "Not found";

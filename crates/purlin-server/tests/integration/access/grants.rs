@@ -105,7 +105,8 @@ async fn a_name_is_checked_as_its_handler_reads_it() {
     }
     let state = admin.issue(json!({"role": "read", "grants": ["state"]})).await;
     assert_eq!(state.code("GET /v1/state/ephemeral/keys", "").await, "grant_required");
-    assert_eq!(state.code("GET /v1/state/%65phemeral/keys", "").await, "absent");
+    assert_eq!(state.code("GET /v1/state/%65phemeral/keys", "").await, "grant_required");
+    assert_eq!(admin.json("GET /v1/state/%65phemeral/keys", "").await["set"], "ephemeral");
     assert_eq!(state.code("GET /v1/state/access/keys", "").await, "absent");
     cluster.stop().await;
 }
