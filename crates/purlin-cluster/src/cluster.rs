@@ -243,6 +243,16 @@ impl Cluster {
         dead
     }
 
+    /// Whether the view may still lack members because a first contact with a seed is under way.
+    #[must_use]
+    pub fn is_joining(&self) -> bool {
+        let (view, seeds) = (self.view(), &self.0.seed_errors);
+        let is_listed =
+            |addr: &std::net::SocketAddr| view.members.iter().any(|it| it.addr() == *addr);
+        !seeds.untried().iter().all(is_listed)
+            || (seeds.has_reached_any() && view.members.len() == 1)
+    }
+
     /// When this node last received a message from another node, on the local clock. Before the
     /// first message, this is the start of the clock.
     ///

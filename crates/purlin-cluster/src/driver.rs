@@ -289,7 +289,7 @@ impl Driver {
             Ok(addrs) => {
                 tracing::debug!(?addrs, discovery = self.discovery.describe(), "discovered");
                 self.seeding.replace(now, &addrs);
-                self.seed_errors.discovered(&addrs);
+                self.seed_errors.discovered(&addrs, self.transport.local_addr());
             }
             Err(error) => {
                 tracing::warn!(%error, "discovery failed");

@@ -83,6 +83,12 @@ impl MembersRpc {
         Self { cluster, transport, rpc }
     }
 
+    /// The transport that carries the calls.
+    #[must_use]
+    pub fn transport(&self) -> &Transport {
+        &self.transport
+    }
+
     /// The underlying `Rpc`, which addresses peers instead of members.
     #[must_use]
     pub fn rpc(&self) -> &Rpc {

@@ -148,6 +148,8 @@ pub(crate) struct GroupState {
     membership_checked_at: Mutex<Option<Instant>>,
     /// When the last [`GroupState::check_majority`] ended, and its result.
     majority_check: tokio::sync::Mutex<Option<(Instant, bool)>>,
+    /// Whether this node has stopped its log because the group was founded twice.
+    pub(crate) is_set_aside: std::sync::atomic::AtomicBool,
 }
 
 impl GroupState {
@@ -180,6 +182,7 @@ impl GroupState {
             bounded: Mutex::new(None),
             membership_checked_at: Mutex::new(None),
             majority_check: tokio::sync::Mutex::new(None),
+            is_set_aside: false.into(),
         }
     }
 

@@ -18,7 +18,7 @@
 //! A node without a log cannot tell whether the group is new or its own log was lost. Only the
 //! first founder by name initializes the group. It does so only when every other founder has
 //! reported an empty log, and no other visible node has a log. All founders must therefore be
-//! reachable once.
+//! reachable once. `node::founding` handles a group that exists on nodes which were not visible.
 //!
 //! # Foundings
 //! The log numbers also identify a founding of the group, because a second founding under the same
@@ -186,6 +186,14 @@ impl Engine {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.membership().nodes().map(|(id, _)| *id).collect()
+    }
+
+    /// Whether the members are still those with which the group was initialized.
+    pub(crate) fn has_first_members(&self) -> bool {
+        let metrics = self.0.raft.metrics();
+        let is_first =
+            metrics.borrow_watched().membership_config.log_id().is_some_and(|id| id.index == 0);
+        is_first && self.epoch().recoveries == 0
     }
 
     /// Whether this log is a committed member, and the only one under this node's name.

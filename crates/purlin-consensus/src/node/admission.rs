@@ -14,7 +14,7 @@ use purlin_net::policy::Action;
 use purlin_net::rpc::{RawRequest, Rejection};
 use tokio::{task::AbortHandle, time::Instant};
 
-use super::{Inner, ManageError, Raft, management::ManageRequest, reopen::ReopenMode};
+use super::{Inner, ManageError, Raft, founding, management::ManageRequest, reopen::ReopenMode};
 use crate::engine::{Engine, Identity};
 
 /// Timeout for asking another node to describe its log.
@@ -32,6 +32,9 @@ const COMPARE_PAUSE: Duration = Duration::from_millis(50);
 /// Timeout of an admission request. It is then sent to the current leader, which may have changed.
 /// A snapshot transfer in progress continues.
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the first founder waits for seeds that neither reply nor refuse.
+const SEEDS_WAIT: Duration = Duration::from_secs(5);
 
 /// The first founder's next step, based on the other nodes' replies.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,7 +108,13 @@ struct Task {
 
 impl Task {
     async fn run(self) {
-        tokio::join!(self.check_log_owner(), self.check_log_is_current(), self.enter_group());
+        let founding = founding::check(&self.owner, &self.group, &self.engine);
+        tokio::join!(
+            self.check_log_owner(),
+            self.check_log_is_current(),
+            self.enter_group(),
+            founding
+        );
     }
 
     /// Renumbers the log if it belongs to another member, after a disk copy or a rename of the
@@ -130,6 +139,13 @@ impl Task {
         let mut logged = None;
         if !begins {
             self.pause(LEADER_WAIT).await;
+        } else if self.engine.is_new() {
+            // A seed may know the members of a group that exists already.
+            let until = Instant::now() + SEEDS_WAIT;
+            let is_joining = || self.owner.upgrade().is_some_and(|it| it.cluster.is_joining());
+            while is_joining() && Instant::now() < until {
+                tokio::time::sleep(BACKOFF.0).await;
+            }
         }
         while !self.engine.is_admitted() && !self.engine.is_excluded() {
             let step = match &self.founders {

@@ -154,3 +154,36 @@ fn a_restored_cluster_without_raft_refuses_a_disk_from_before() -> Result<(), Fa
     world.lose_disk("n3").restart("n3")?;
     settle(&mut world)
 }
+
+/// Moves the vote away from the sole first voter, and starts that node with an empty disk.
+fn wipe_the_first_voter(before_start: impl FnOnce(&mut World)) -> Result<World, Failure> {
+    let mut world = cluster(1)?;
+    put(&mut world, "kept")?;
+    let moved = world.on("n1", async |node| {
+        let voters = ["n2", "n3"].map(|name| name.parse().unwrap()).into();
+        node.raft().unwrap().set_members("main", &voters, &[].into(), secs(20)).await
+    })?;
+    moved.unwrap();
+    before_start(world.run_for(secs(3))?.lose_disk("n1"));
+    world.restart("n1")?;
+    Ok(world)
+}
+
+#[test]
+fn a_wiped_first_voter_waits_for_slow_seeds_before_it_founds_the_group() -> Result<(), Failure> {
+    let mut world = wipe_the_first_voter(|it| _ = it.pause("n2", secs(1)).pause("n3", secs(1)))?;
+    settle(&mut world)?;
+    assert_eq!(get(&mut world, "n1")?, Some(b"kept".to_vec()));
+    assert_eq!(world.at("n1", |node| node.raft().unwrap().foreign_groups().len()), Some(0));
+    Ok(())
+}
+
+#[test]
+fn a_second_founding_inside_the_cluster_is_set_aside() -> Result<(), Failure> {
+    let mut world = wipe_the_first_voter(|it| _ = it.crash("n2").crash("n3"))?;
+    put(&mut world, "of the second founding")?;
+    settle(world.restart("n2")?.restart("n3")?)?;
+    assert_eq!(get(world.run_for(secs(6))?, "n1")?, Some(b"kept".to_vec()));
+    assert_eq!(world.at("n1", |node| node.raft().unwrap().foreign_groups()).unwrap(), ["main"]);
+    Ok(())
+}
