@@ -113,7 +113,9 @@ async fn delete_pages(client: &Client, prefix: &str, removed: &mut usize) -> Com
     let delete =
         |it: &KvEntry| TxnOperation { delete: Some(it.key.clone()), ..TxnOperation::default() };
     loop {
-        let page = client.call(next_page.clone(), ()).await?;
+        let mut page = client.call(next_page.clone(), ()).await?;
+        // The nodes' own keys are reserved, and would make the whole transaction fail.
+        page.entries.retain(|it| !it.key.starts_with("raft/founders/"));
         for entries in page.entries.chunks(TXN_OPERATIONS_MAX) {
             let then = entries.iter().map(delete).collect();
             let request = TxnRequest { then, ..TxnRequest::default() };

@@ -73,9 +73,17 @@ const OVER_LIMIT_HEAD_WITHIN: Duration = Duration::from_secs(2);
 const OVER_LIMIT_MAX: usize = 128;
 
 /// The path prefixes that are served above the connection limit. Idle clients must not make the
-/// node appear down, or prevent an operator from seeing the problem and changing the limit.
-const ALWAYS_SERVED: [&str; 4] =
-    ["/v1/health/", "/metrics", "/v1/settings", "/v1/members?for=settings"];
+/// node appear down, or prevent an operator from seeing the problem, changing the limit or revoking
+/// the token that fills the node.
+const ALWAYS_SERVED: [&str; 7] = [
+    "/v1/health/",
+    "/metrics",
+    "/v1/alarms",
+    "/v1/settings",
+    "/v1/members?for=settings",
+    "/v1/tokens",
+    "/v1/drain",
+];
 
 /// Accepts connections until shutdown, and spawns a task in `open` for each.
 pub(crate) async fn run(listener: TcpListener, port: Port, open: TaskTracker) {

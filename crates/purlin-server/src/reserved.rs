@@ -1,6 +1,6 @@
 //! The locks, leases and keys that nodes keep among the application's data.
 //!
-//! No token may change them over HTTP: releasing a singleton's lock would stop it, or let it run
+//! They cannot be changed over HTTP like other data: releasing a singleton's lock would stop it, or let it run
 //! twice. `access::rules` protects the built-in supervisors.
 
 use axum::http::StatusCode;

@@ -199,6 +199,9 @@ impl Draft {
                 kind
             }
         };
+        // A node of an earlier deploy may have registered the kind again without encryption.
+        let own = work.inner.worker.lock().find(kind.name()).map(|(own, _)| own.clone());
+        let kind = own.filter(|own| own.is_encrypted() && !kind.is_encrypted()).unwrap_or(kind);
         kind.apply(&mut self.job, self.unique.take())?;
         if kind.is_encrypted() {
             self.job.args = work.seal(kind.name(), self.job.args.to_string())?.into();

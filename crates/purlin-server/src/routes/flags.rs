@@ -62,7 +62,15 @@ async fn get(
 ) -> Result<Json<FlagReport>, Problem> {
     let name = params.path("name")?;
     let flags = app.host.flags();
-    let flag = flags.get(&name).ok_or_else(|| absent("flag", &name))?;
+    let Some(flag) = flags.get(&name) else {
+        let last = flags.audit(&name).into_iter().next();
+        let Some(last) = last.filter(|_| !matches!(identity, Identity::Anonymous)) else {
+            return Err(absent("flag", &name));
+        };
+        let detail = format!("flag {name:?} not found: {:?} deleted it at {}", last.who, last.at);
+        let problem = Problem::new(StatusCode::NOT_FOUND, "absent", "Not found", detail);
+        return Err(problem.with_field("flag", &name, "an existing name"));
+    };
     let audit: Vec<AuditReport> = flags.audit(&name).iter().map(audit_report).collect();
     let mut report = flag_report(&flag, audit.first().cloned());
     if matches!(identity, Identity::Anonymous) {

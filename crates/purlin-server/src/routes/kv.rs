@@ -118,10 +118,17 @@ async fn put(
     Ok(Json(KvWritten { version: written.version, revision: written.revision }))
 }
 
-async fn remove(State(app): State<Arc<App>>, params: Params) -> Result<Json<KvDeleted>, Problem> {
+async fn remove(
+    State(app): State<Arc<App>>,
+    Extension(identity): Extension<Identity>,
+    params: Params,
+) -> Result<Json<KvDeleted>, Problem> {
     let key = params.path("key")?;
-    reserved::check_key(&key)?;
     let if_version = params.number("if_version", &(0..=u64::MAX))?;
+    // The operator repairs a group whose first voter is lost by deleting the record of its founders.
+    if !matches!((identity, if_version), (Identity::Admin(_), Some(_))) {
+        reserved::check_key(&key)?;
+    }
     let kv = app.host.coordinator()?.kv();
     let done = kv.delete(&key, if_version).await.map_err(|error| kv_problem(&error))?;
     Ok(Json(KvDeleted { removed: done.0, revision: done.1 }))
@@ -336,12 +343,23 @@ async fn watch(
 ) -> Result<Response, Problem> {
     let mut stream = app.open_stream()?;
     let from = params.number("from", &(0..=u64::MAX))?;
-    let from = last_event_id(&headers, "a revision", |id| id.parse().ok())?.or(from);
+    let resumed = last_event_id(&headers, "a revision", |id| id.parse().ok())?;
     let prefix = params.get("prefix").unwrap_or_default().to_owned();
     let kv = app.host.coordinator()?.kv();
-    let watch = kv.watch(&prefix, from).await.map_err(|error| kv_problem(&error))?;
+    let mut watch =
+        kv.watch(&prefix, resumed.or(from)).await.map_err(|error| kv_problem(&error))?;
+    // An id above the current revision comes from another founding of the cluster.
+    let may_be_foreign = |id| !kv.scan_stale("", None, 1).is_ok_and(|it| it.revision >= id);
+    let current = match resumed.filter(|id| may_be_foreign(*id)) {
+        Some(id) => kv.watch(&prefix, None).await.ok().filter(|it| it.revision() < id),
+        None => None,
+    };
+    let has_gap = current.map(|current| watch = current).is_some();
     let revision = watch.revision();
     stream.frames.json("ready", Some(&revision.to_string()), &ReadyReport { revision });
+    if has_gap {
+        stream.frames.gap("compacted", None);
+    }
     let source = KvSource { kv, prefix, watch };
     Ok(stream.respond(source))
 }
