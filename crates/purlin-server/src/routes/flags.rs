@@ -67,7 +67,11 @@ async fn get(
         let Some(last) = last.filter(|_| !matches!(identity, Identity::Anonymous)) else {
             return Err(absent("flag", &name));
         };
-        let detail = format!("flag {name:?} not found: {:?} deleted it at {}", last.who, last.at);
+        let detail = format!(
+            "flag {name:?} not found: {:?} deleted it at Unix time {}",
+            last.who,
+            last.at.as_millis() / 1_000
+        );
         let problem = Problem::new(StatusCode::NOT_FOUND, "absent", "Not found", detail);
         return Err(problem.with_field("flag", &name, "an existing name"));
     };
