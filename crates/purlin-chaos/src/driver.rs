@@ -11,17 +11,17 @@ use purlin_core::Instant;
 use self::observations::Observations;
 use crate::{
     experiment::{Experiment, Step},
-    fault::{self, Fault},
+    fault::Fault,
     plan,
     protocol::{Command, LEASE, Phase, Request, Status, millis},
-    report::{Report, StepReport, Verdict},
+    report::{Report, Verdict},
+    run::{self, Run},
 };
 
 /// How long the cluster may take to show its steady state before the first fault.
 const BASELINE_WITHIN: Duration = Duration::from_secs(15);
 /// How long the plan waits for a cluster that has just started.
 const SETTLE_WITHIN: Duration = Duration::from_secs(3);
-const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 
 /// The options of one run.
 #[derive(Debug, Clone, Copy, Default)]
@@ -63,20 +63,15 @@ pub struct Driver {
     experiment: Experiment,
     options: RunOptions,
     stage: Stage,
+    /// The steps of the schedule before their targets are resolved.
     steps: Vec<Step>,
-    /// The resolved faults of each step.
-    faults: Vec<Vec<Fault>>,
+    run: Run,
     phase: Phase,
     observations: Observations,
     /// The node that relays the requests.
     relay: String,
-    now: Instant,
-    started: Instant,
     stage_started: Instant,
     last_reply: Instant,
-    last_progress: Instant,
-    progress: Vec<String>,
-    report: Report,
 }
 
 impl Driver {
@@ -89,20 +84,15 @@ impl Driver {
         let (name, timeout_ms) = (experiment.name.clone(), experiment.steady_state.timeout_ms);
         Self {
             phase: Phase { run, experiment: name.clone(), timeout_ms, ..Phase::default() },
-            report: Report { experiment: name, ..Report::default() },
+            run: Run::new(name, now),
             experiment,
             options,
             stage: Stage::Survey,
             steps: Vec::new(),
-            faults: Vec::new(),
             observations: Observations::default(),
             relay: String::new(),
-            now,
-            started: now,
             stage_started: now,
             last_reply: now,
-            last_progress: now,
-            progress: Vec::new(),
         }
     }
 
@@ -110,10 +100,11 @@ impl Driver {
     #[must_use]
     pub fn request(&self) -> Option<Request> {
         let hold = || Command::Hold(self.phase.clone());
+        let faults = |step: &run::Step| step.faults.clone();
         let (command, check) = match self.stage {
             Stage::Survey => (Command::Status, Vec::new()),
-            Stage::Check => (Command::Status, self.faults.clone()),
-            Stage::Recheck => (hold(), vec![self.faults[self.report.steps.len()].clone()]),
+            Stage::Check => (Command::Status, self.run.schedule.iter().map(faults).collect()),
+            Stage::Recheck => (hold(), self.run.next_step().map(faults).into_iter().collect()),
             Stage::Baseline | Stage::Inject | Stage::Recover => (hold(), Vec::new()),
             Stage::End => (Command::End(Some(self.phase.run)), Vec::new()),
             Stage::Done => return None,
@@ -124,8 +115,7 @@ impl Driver {
     /// Applies the reply to the latest request, or the reason why there is none. Returns progress
     /// lines for the operator.
     pub fn step(&mut self, now: Instant, reply: Result<&Status, &str>) -> Vec<String> {
-        self.now = now;
-        self.report.lasted_ms = millis(now - self.started);
+        self.run.set_time(now);
         let result = match reply {
             _ if self.stage == Stage::End => {
                 self.on_end(reply.ok());
@@ -137,7 +127,7 @@ impl Driver {
         if let Err(stop) = result {
             self.stop(stop);
         }
-        std::mem::take(&mut self.progress)
+        self.run.take_progress()
     }
 
     /// Ends the run early. The next request heals all faults.
@@ -148,13 +138,13 @@ impl Driver {
     /// Returns the report. It is complete when [`Driver::request`] returns `None`.
     #[must_use]
     pub fn report(&self) -> &Report {
-        &self.report
+        &self.run.report
     }
 
     fn on_status(&mut self, status: &Status) -> Result<(), Stop> {
-        self.last_reply = self.now;
+        self.last_reply = self.run.now;
         match self.stage {
-            Stage::Survey if !is_settled(status) && self.now - self.started < SETTLE_WITHIN => {
+            Stage::Survey if !is_settled(status) && self.run.elapsed() < SETTLE_WITHIN => {
                 return Ok(());
             }
             Stage::Survey => return self.make_plan(status).map_err(|why| self.cancel(why)),
@@ -162,9 +152,11 @@ impl Driver {
             Stage::End | Stage::Done => return Ok(()),
             _ => {}
         }
-        self.observations.record(self.now, &self.phase, status).map_err(|why| self.cancel(why))?;
+        self.observations
+            .record(self.run.now, &self.phase, status)
+            .map_err(|why| self.cancel(why))?;
         let max = self.experiment.duration_max;
-        if self.stage != Stage::Recover && self.now - self.started > max {
+        if self.stage != Stage::Recover && self.run.elapsed() > max {
             return Err(self.cancel(format!("the run exceeded `limits.duration` of {max:?}")));
         }
         match self.stage {
@@ -178,9 +170,9 @@ impl Driver {
         let stops_relay =
             |it: &Fault| it.action.needs_process_control() && it.targets.contains(&self.relay);
         let is_expected = matches!(self.stage, Stage::Inject | Stage::Recover)
-            && self.faults[self.current()].iter().any(stops_relay);
-        self.observations.restart_timeouts(self.now);
-        let (relay, waited) = (&self.relay, self.now - self.last_reply);
+            && self.run.schedule[self.current()].faults.iter().any(stops_relay);
+        self.observations.restart_timeouts(self.run.now);
+        let (relay, waited) = (&self.relay, self.run.now - self.last_reply);
         if is_expected && waited > self.step_limit() {
             Err((Verdict::NotRecovered, format!("{relay} did not come back: start it again")))
         } else if !is_expected && waited > LEASE {
@@ -197,18 +189,20 @@ impl Driver {
         }
         self.phase.probes = plan::probes(&self.experiment, status)?;
         self.phase.members = status.members.iter().filter(|member| member.is_up).count();
-        self.observations = Observations::new(self.now, status);
+        self.observations = Observations::new(self.run.now, status);
         self.steps = plan::steps(&self.experiment, status)?;
+        let mut schedule = Vec::new();
         for step in &self.steps {
-            self.faults.push(plan::resolve(step, self.experiment.nodes_max, status)?);
+            let faults = plan::resolve(step, self.experiment.nodes_max, status)?;
+            schedule.push(run::Step { pause: Duration::ZERO, faults, duration: step.duration });
         }
-        for index in 0..self.steps.len() {
-            let title = self.title(index);
-            self.log(&format!("plan {}: {title}", index + 1));
-            self.report.plan.push(title);
+        for (number, step) in (1..).zip(&schedule) {
+            self.run.log(&format!("plan {number}: {step}"));
         }
-        if self.faults.iter().flatten().any(|fault| fault.action.ends_process()) {
-            self.log(
+        self.run.plan(schedule);
+        let mut faults = self.run.schedule.iter().flat_map(|step| &step.faults);
+        if faults.any(|fault| fault.action.ends_process()) {
+            self.run.log(
                 "processes will exit: their service manager must restart them, as `purlin up` does",
             );
         }
@@ -219,12 +213,14 @@ impl Driver {
     fn on_check(&mut self, status: &Status) -> Result<(), Stop> {
         match (&status.invalid, &status.danger) {
             (Some(why), _) => return Err(self.cancel(why.clone())),
-            (None, Some(why)) if self.options.force => self.log(&format!("forced, although {why}")),
+            (None, Some(why)) if self.options.force => {
+                self.run.log(&format!("forced, although {why}"))
+            }
             (None, Some(why)) => return Err(self.cancel(format!("{why}; --force runs it anyway"))),
             (None, None) => {}
         }
         if self.options.dry_run {
-            (self.report.verdict, self.stage) = (Verdict::Planned, Stage::Done);
+            (self.run.report.verdict, self.stage) = (Verdict::Planned, Stage::Done);
         } else if self.stage == Stage::Check {
             self.enter(Stage::Baseline, Vec::new());
         } else {
@@ -235,7 +231,7 @@ impl Driver {
 
     fn await_steady_state(&mut self, status: &Status) -> Result<(), Stop> {
         let (waited, limit) =
-            (self.now - self.stage_started, self.experiment.steady_state.recover_within);
+            (self.run.now - self.stage_started, self.experiment.steady_state.recover_within);
         if let Some(why) = self.observations.unsteady(&self.phase) {
             if self.stage == Stage::Baseline && waited > limit.min(BASELINE_WITHIN) {
                 return Err(
@@ -247,50 +243,47 @@ impl Driver {
                     format!("no steady state {limit:?} after healing: {why}"),
                 ));
             }
-            self.log_if_due(&format!("  waiting: {why}"));
+            self.run.log_if_due(&format!("  waiting: {why}"));
             return Ok(());
         }
         let probes: Vec<_> = self.phase.probes.iter().map(|probe| probe.name()).collect();
         let nodes = self.observations.names().count();
-        self.log(&format!("steady state holds on {nodes} nodes: {}", probes.join(", ")));
-        if let Some(step) = self.report.steps.last_mut() {
+        self.run.log(&format!("steady state holds on {nodes} nodes: {}", probes.join(", ")));
+        if let Some(step) = self.run.report.steps.last_mut() {
             step.recovery_ms = Some(millis(waited));
         }
         self.next_step(status)
     }
 
     fn next_step(&mut self, status: &Status) -> Result<(), Stop> {
-        let next = self.report.steps.len();
-        if self.report.why.is_some() {
+        let next = self.run.report.steps.len();
+        if self.run.report.why.is_some() {
             self.stage = Stage::End;
         } else if let Some(step) = self.steps.get(next) {
             // An earlier step may have moved the leader.
             let faults = plan::resolve(step, self.experiment.nodes_max, status);
             let faults = faults.map_err(|why| self.cancel(why))?;
-            if faults == self.faults[next] {
+            if faults == self.run.schedule[next].faults {
                 self.inject();
             } else {
-                (self.faults[next], self.stage) = (faults, Stage::Recheck);
+                (self.run.schedule[next].faults, self.stage) = (faults, Stage::Recheck);
             }
         } else {
-            (self.report.verdict, self.stage) = (Verdict::Passed, Stage::End);
+            (self.run.report.verdict, self.stage) = (Verdict::Passed, Stage::End);
         }
         Ok(())
     }
 
     fn inject(&mut self) {
-        let index = self.report.steps.len();
-        let (title, faults) = (self.title(index), self.faults[index].clone());
-        self.log(&format!("step {} of {}: {title}", index + 1, self.steps.len()));
-        let targets = fault::targets(&faults);
-        self.report.steps.push(StepReport { faults: title, targets, ..StepReport::default() });
-        self.enter(Stage::Inject, faults);
+        let step = self.run.begin_step();
+        self.enter(Stage::Inject, step.faults);
     }
 
     fn watch_faults(&mut self) -> Result<(), Stop> {
-        let (step, elapsed) = (&self.steps[self.current()], self.now - self.stage_started);
+        let (step, elapsed) = (&self.steps[self.current()], self.run.now - self.stage_started);
         let (seen, phase) = (&self.observations, &self.phase);
-        if let Some(why) = seen.violation(self.now, phase, self.experiment.steady_state.tolerate_ms)
+        if let Some(why) =
+            seen.violation(self.run.now, phase, self.experiment.steady_state.tolerate_ms)
         {
             return Err((Verdict::Aborted, why));
         }
@@ -304,11 +297,11 @@ impl Driver {
                     format!("{node} did not come back: start it again"),
                 ));
             }
-            self.log_if_due(&format!("  waiting for {node} to come back"));
+            self.run.log_if_due(&format!("  waiting for {node} to come back"));
         } else if elapsed < step.duration {
             let (left, outage) =
                 ((step.duration - elapsed).as_secs() + 1, seen.longest_outage_ms(phase));
-            self.log_if_due(&format!("  {left} s left, longest outage {outage} ms"));
+            self.run.log_if_due(&format!("  {left} s left, longest outage {outage} ms"));
         } else if let Some(why) = seen.missing_effect(phase, step) {
             return Err((Verdict::NoEffect, why));
         } else {
@@ -319,13 +312,8 @@ impl Driver {
 
     /// Records the evidence of the current step and removes its faults.
     fn heal(&mut self) {
-        let (index, evidence) = (self.current(), self.observations.evidence(&self.phase));
-        for line in &evidence {
-            self.log(&format!("  {line}"));
-        }
-        self.report.steps[index].evidence = evidence;
-        self.report.steps[index].longest_outage_ms =
-            self.observations.longest_outage_ms(&self.phase);
+        let (seen, phase) = (&self.observations, &self.phase);
+        self.run.end_step(seen.evidence(phase), seen.longest_outage_ms(phase));
         self.enter(Stage::Recover, Vec::new());
     }
 
@@ -337,40 +325,39 @@ impl Driver {
             _ => Stage::End,
         };
         if self.stage == Stage::Inject {
-            self.log(&format!("stopping: {why}"));
+            self.run.log(&format!("stopping: {why}"));
             self.heal();
         }
         self.stage = next;
-        self.report.verdict = verdict;
-        self.report.why = Some(match self.report.why.take() {
-            Some(earlier) => format!("{earlier}; then {why}"),
-            None => why,
-        });
+        self.run.fail(verdict, why);
     }
 
     fn on_end(&mut self, status: Option<&Status>) {
         let has_replied =
             |name: &&String| status.is_some_and(|it| it.agents().any(|(node, _)| node == *name));
-        self.report.unconfirmed =
+        self.run.report.unconfirmed =
             self.observations.names().filter(|name| !has_replied(name)).cloned().collect();
         self.stage = Stage::Done;
-        if !self.report.unconfirmed.is_empty() {
-            let nodes = self.report.unconfirmed.join(", ");
-            self.log(&format!(
+        if !self.run.report.unconfirmed.is_empty() {
+            let nodes = self.run.report.unconfirmed.join(", ");
+            self.run.log(&format!(
                 "no confirmation from {nodes}: faults there end when their leases expire"
             ));
-        } else if !self.report.steps.is_empty() {
-            self.log("all faults are healed");
+        } else if !self.run.report.steps.is_empty() {
+            self.run.log("all faults are healed");
         }
     }
 
     /// Classifies a reason that says nothing about how the cluster handles the faults.
     fn cancel(&self, why: String) -> Stop {
-        (if self.report.steps.is_empty() { Verdict::Refused } else { Verdict::Interrupted }, why)
+        (
+            if self.run.report.steps.is_empty() { Verdict::Refused } else { Verdict::Interrupted },
+            why,
+        )
     }
 
     fn enter(&mut self, stage: Stage, faults: Vec<Fault>) {
-        (self.stage, self.stage_started) = (stage, self.now);
+        (self.stage, self.stage_started) = (stage, self.run.now);
         self.phase.number += 1;
         self.phase.faults = faults;
         self.observations.begin_phase();
@@ -378,29 +365,12 @@ impl Driver {
 
     /// Returns the index of the latest step that began.
     fn current(&self) -> usize {
-        self.report.steps.len() - 1
+        self.run.report.steps.len() - 1
     }
 
     /// Returns how long a paused or ended process may be absent.
     fn step_limit(&self) -> Duration {
         self.steps[self.current()].duration + self.experiment.steady_state.recover_within
-    }
-
-    fn title(&self, index: usize) -> String {
-        let (faults, duration) = (fault::describe(&self.faults[index]), self.steps[index].duration);
-        if duration.is_zero() { faults } else { format!("{faults} for {duration:?}") }
-    }
-
-    fn log(&mut self, text: &str) {
-        let ms = millis(self.now - self.started);
-        self.progress.push(format!("{:>4}.{} s  {text}", ms / 1000, ms % 1000 / 100));
-        self.last_progress = self.now;
-    }
-
-    fn log_if_due(&mut self, text: &str) {
-        if self.now - self.last_progress >= PROGRESS_EVERY {
-            self.log(text);
-        }
     }
 }
 

@@ -14,11 +14,11 @@ pub(crate) const CONCURRENT_MAX: usize = 8;
 /// ahead. A clock that is at most 3 s ahead therefore stores no timestamp that is later refused.
 pub(crate) const OFFSET_MS: RangeInclusive<i64> = -3_600_000..=3_000;
 /// The name that selects datagrams instead of a channel.
-pub(crate) const DATAGRAMS: &str = "datagrams";
+pub const DATAGRAMS: &str = "datagrams";
 
 /// What a fault does to each of its targets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Action {
+pub enum Action {
     /// Drops this percentage of the messages.
     Drop(u64, Traffic),
     /// Delays messages by a minimum and a jitter, in milliseconds.
@@ -27,11 +27,15 @@ pub(crate) enum Action {
     FailCalls(u64),
     /// Shifts the wall clock by this many milliseconds.
     Clock(i64),
+    /// Fails writes to the disk, as a full disk does.
     FailWrites,
+    /// Fails flushes of the disk.
     FailFlushes,
     /// Stops all tasks for this many milliseconds.
     Pause(u64),
+    /// Ends the process at once.
     Kill,
+    /// Drains the node, and then ends its process.
     Restart,
     /// Repeatedly crashes a built-in consumer.
     Poison,
@@ -43,10 +47,13 @@ pub(crate) enum Action {
 
 /// The traffic that a network fault affects, as seen from its target.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Traffic {
-    pub(crate) sent: bool,
-    pub(crate) received: bool,
-    pub(crate) channel: Option<String>,
+pub struct Traffic {
+    /// Whether messages that the target sends are affected.
+    pub sent: bool,
+    /// Whether messages that the target receives are affected.
+    pub received: bool,
+    /// The only affected channel, or [`DATAGRAMS`]. `None` selects all traffic.
+    pub channel: Option<String>,
 }
 
 impl Action {
@@ -95,11 +102,13 @@ impl Action {
 
 /// A fault whose targets are resolved to node names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Fault {
-    pub(crate) action: Action,
-    pub(crate) targets: Vec<String>,
+pub struct Fault {
+    /// What the fault does.
+    pub action: Action,
+    /// The nodes on which the fault is injected.
+    pub targets: Vec<String>,
     /// The other end of the affected links. Empty selects the default of the action.
-    pub(crate) peers: Vec<String>,
+    pub peers: Vec<String>,
 }
 
 impl fmt::Display for Fault {

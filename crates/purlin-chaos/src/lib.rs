@@ -8,7 +8,8 @@
 //!
 //! In reading order:
 //! - `experiment`, `fault`: the file and the kinds of fault
-//! - `plan`, `driver`, `report`: target selection, the run and its result (pure)
+//! - `run`, `report`: the schedule and the result, which `purlin-injector` uses too (pure)
+//! - `plan`, `driver`: target selection, and the stages of an experiment (pure)
 //! - `protocol`, `lease`: the messages, and an agent's decisions (pure)
 //! - `agent`, `hooks`, `host`: injection and probes on a node
 
@@ -22,6 +23,9 @@ mod lease;
 mod plan;
 mod protocol;
 mod report;
+// Public only for `purlin-injector`; not covered by the compatibility promise.
+#[doc(hidden)]
+pub mod run;
 
 pub use agent::Chaos;
 pub use driver::{Driver, RunOptions};
@@ -29,4 +33,4 @@ pub use experiment::{Experiment, FileError, SCENARIOS, scenario};
 pub use hooks::Hooks;
 pub use host::{Dependencies, Host, ProcessFault};
 pub use protocol::{AgentStatus, LEASE, MemberStatus, Request, Status, not_allowed};
-pub use report::{Report, StepReport, Verdict};
+pub use report::{Counts, Report, StepReport, Verdict, WorkloadReport};

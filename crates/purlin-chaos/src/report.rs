@@ -1,10 +1,10 @@
-//! The result of an experiment.
+//! The result of an experiment, or of a run on a temporary cluster.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt, path::PathBuf};
 
 use serde::Serialize;
 
-/// How an experiment ended.
+/// How a run ended. The last four verdicts judge a history, which only a temporary cluster has.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -26,6 +26,14 @@ pub enum Verdict {
     /// The driver lost its connection. The faults end with their leases.
     #[default]
     Unknown,
+    /// The history is linearizable, and no lock had two holders.
+    Holds,
+    /// The history violates a guarantee.
+    Violated,
+    /// The checker gave up on the history.
+    Undecided,
+    /// A node exited although no fault ended it.
+    NodeEnded,
 }
 
 /// The result of an experiment, with its evidence.
@@ -36,7 +44,7 @@ pub struct Report {
     pub experiment: String,
     /// How the experiment ended.
     pub verdict: Verdict,
-    /// The reason, unless the verdict is `Passed` or `Planned`.
+    /// The reason, unless the verdict is `Passed`, `Planned` or `Holds`.
     pub why: Option<String>,
     /// The planned steps.
     pub plan: Vec<String>,
@@ -46,6 +54,55 @@ pub struct Report {
     pub unconfirmed: Vec<String>,
     /// The duration of the run.
     pub lasted_ms: u64,
+    /// What the clients of a temporary cluster observed. An experiment has no clients.
+    #[serde(flatten)]
+    pub workload: Option<WorkloadReport>,
+}
+
+/// The clients' operations in a run on a temporary cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct WorkloadReport {
+    /// The seed that reproduces the schedule.
+    pub seed: u64,
+    /// Client operations, counted by outcome.
+    pub operations: Counts,
+    /// The longest interval in which no operation had the outcome done.
+    pub longest_silence_ms: u64,
+    /// Injected faults, counted by kind.
+    pub faults: BTreeMap<&'static str, u64>,
+    /// The number of packets dropped by injected faults.
+    pub packets_dropped: u64,
+    /// Where the history is, if it was kept.
+    pub history: Option<PathBuf>,
+    /// Where the nodes' files and logs are, if they were kept.
+    pub folder: Option<PathBuf>,
+}
+
+/// Operation counts by outcome.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Counts {
+    /// Operations that a node acknowledged.
+    pub done: u64,
+    /// Operations that had no effect.
+    pub not_done: u64,
+    /// Operations that may have taken effect.
+    pub unknown: u64,
+}
+
+impl Counts {
+    /// Returns the number of operations of any outcome.
+    #[must_use]
+    pub fn all(self) -> u64 {
+        self.done + self.not_done + self.unknown
+    }
+}
+
+impl fmt::Display for Counts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} done, {} not done, {} unknown", self.done, self.not_done, self.unknown)
+    }
 }
 
 /// The result of one step.
@@ -72,12 +129,43 @@ impl fmt::Display for Report {
             Verdict::Planned => "can run; this dry run injected nothing",
             Verdict::Refused => "was refused",
             Verdict::Aborted => "was aborted",
-            Verdict::NotRecovered => "failed",
+            Verdict::NotRecovered | Verdict::Violated | Verdict::NodeEnded => "failed",
             Verdict::NoEffect => "did not have its expected effect",
             Verdict::Interrupted => "was interrupted",
-            Verdict::Unknown => "has an unknown result",
+            Verdict::Unknown | Verdict::Undecided => "has an unknown result",
+            Verdict::Holds => {
+                let all = self.workload.as_ref().map_or(0, |it| it.operations.all());
+                return write!(
+                    f,
+                    "holds: {all} operations are linearizable; no lock had two holders"
+                );
+            }
         };
         write!(f, "{} {verdict}", self.experiment)?;
         self.why.as_ref().map_or(Ok(()), |why| write!(f, ": {why}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fields(report: &Report) -> String {
+        let json = serde_json::to_value(report).unwrap();
+        let mut names: Vec<_> = json.as_object().unwrap().keys().cloned().collect();
+        names.sort();
+        names.join(" ")
+    }
+
+    #[test]
+    fn only_a_temporary_cluster_adds_the_fields_of_its_workload() {
+        let mut report = Report::default();
+        assert_eq!(fields(&report), "experiment lasted_ms plan steps unconfirmed verdict why");
+        report.workload = Some(WorkloadReport::default());
+        assert_eq!(
+            fields(&report),
+            "experiment faults folder history lasted_ms longest_silence_ms operations \
+             packets_dropped plan seed steps unconfirmed verdict why"
+        );
     }
 }

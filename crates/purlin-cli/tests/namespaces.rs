@@ -9,10 +9,6 @@
 mod cluster;
 #[path = "namespaces/members.rs"]
 mod members;
-#[path = "../src/chaos/network.rs"]
-mod network;
-#[path = "../src/chaos/site.rs"]
-mod site;
 #[path = "namespaces/writers.rs"]
 mod writers;
 
@@ -22,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use cluster::Cluster;
 use members::Sample;
-use network::Network;
+use purlin_injector::network::Network;
 use writers::{Snapshot, Writer, WriterPhase};
 
 /// If this environment variable is set, tests fail instead of skipping when namespaces are

@@ -38,7 +38,7 @@ fn run(file: &str, change: impl Fn(Stage, &mut Status)) -> Report {
         now = now + Duration::from_secs(1);
         driver.step(now, Ok(&status));
     }
-    driver.report
+    driver.run.report
 }
 
 fn agent(status: &mut Status, number: usize) -> &mut AgentStatus {

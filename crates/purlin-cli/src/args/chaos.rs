@@ -3,15 +3,15 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
+use purlin_injector::Kind;
 
 use super::duration;
-use crate::chaos::Kind;
 
 #[derive(Debug, Args)]
 pub(crate) struct ChaosArgs {
     #[command(subcommand)]
     pub(crate) command: Option<ChaosCommand>,
-    /// How long to inject faults
+    /// How long to inject faults, at most 7d
     #[arg(long = "for", value_name = "DURATION", value_parser = duration, default_value = "1m")]
     pub(crate) lasts: Duration,
     /// Number of concurrent clients

@@ -9,6 +9,7 @@ use purlin::{
 use purlin_client::Method;
 use serde_json::{Value, json};
 
+use super::{print_progress, print_report};
 use crate::{
     args::{ChaosCommand, Global},
     client::Client,
@@ -106,16 +107,6 @@ async fn run(
     Ok(driver.report().clone())
 }
 
-fn print_progress(lines: &[String], output: &mut Output) -> CommandResult {
-    for line in lines {
-        match output.is_json() {
-            true => output.note(line.trim_start()),
-            false => output.line(&output.sanitize(line))?,
-        }
-    }
-    output.flush()
-}
-
 /// Stores the result for `purlin review`, if it shows how the cluster handles faults.
 async fn record(client: &Client, report: &Report, output: &mut Output) {
     if !matches!(report.verdict, Verdict::Passed | Verdict::Aborted | Verdict::NotRecovered) {
@@ -127,20 +118,6 @@ async fn record(client: &Client, report: &Report, output: &mut Output) {
     {
         let why = failure.text().unwrap_or_default();
         output.note(&format!("cannot record the run for `purlin review`: {why}"));
-    }
-}
-
-fn print_report(report: &Report, output: &mut Output) -> CommandResult {
-    if output.is_json() {
-        output.json(report)?;
-    }
-    match report.verdict {
-        Verdict::Passed | Verdict::Planned if output.is_json() => Ok(()),
-        Verdict::Passed | Verdict::Planned => {
-            output.line(&output.styled(Tone::Good, &report.to_string()))
-        }
-        Verdict::Unknown => Err(Failure::Unknown(report.to_string())),
-        _ => Err(Failure::not_done(report)),
     }
 }
 

@@ -10,11 +10,11 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use purlin_injector::network::Network;
+use purlin_injector::site::{NodeSetup, make_keys};
 use tempfile::TempDir;
 
 use crate::members::{History, Sample, name};
-use crate::network::Network;
-use crate::site::{NodeSetup, make_keys};
 
 /// The poll interval per node. It is far shorter than any deadline tested here.
 const EVERY: Duration = Duration::from_millis(100);

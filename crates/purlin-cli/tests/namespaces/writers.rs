@@ -9,9 +9,10 @@ use std::thread;
 use std::time::Duration;
 
 use purlin_check::updates::{self, Concurrent, Update};
+use purlin_injector::network::Network;
 use serde_json::Value;
 
-use crate::{cluster::TOKEN, network::Network};
+use crate::cluster::TOKEN;
 
 /// The size of each writer's private key space.
 const OWN_KEYS: usize = 400;

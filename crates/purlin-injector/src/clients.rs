@@ -3,16 +3,15 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use purlin::core::Rng;
-use purlin_client::{Error, Method, Request, Response, Timeouts};
+use purlin_client::{Error, Method, Request, Response, Timeouts, segment};
+use purlin_core::Rng;
 use purlin_server::shapes::{
     GrantReport, KvDeleted, KvWritten, TxnCondition, TxnOperation, TxnPut, TxnReport, TxnRequest,
 };
 use serde_json::Value;
 use tokio::{sync::watch, task::JoinSet, time::sleep};
 
-use super::history::{Op, Outcome, Record, Recorder};
-use crate::{client::segment, files::Secret};
+use crate::history::{Op, Outcome, Record, Recorder};
 
 /// The number of keys in use at a time. It is small so that clients contend.
 const KEYS: u64 = 5;
@@ -32,10 +31,9 @@ const LOCK_WAIT: Duration = Duration::from_millis(500);
 const RECOVERS_WITHIN: Duration = Duration::from_secs(60);
 
 /// The state shared by all clients.
-#[derive(Debug)]
 pub(crate) struct Clients {
     pub(crate) urls: Vec<String>,
-    pub(crate) token: Secret,
+    pub(crate) token: String,
     pub(crate) count: usize,
     pub(crate) seed: u64,
     pub(crate) recorder: Arc<Recorder>,
@@ -54,7 +52,7 @@ impl Clients {
         let mut timeouts = Timeouts::default();
         timeouts.connect = CONNECT_WITHIN;
         let node = |url| {
-            let builder = purlin_client::Client::builder([url]).token(self.token.reveal());
+            let builder = purlin_client::Client::builder([url]).token(self.token.as_str());
             builder.timeouts(timeouts).build().map_err(|error| error.to_string())
         };
         let nodes = self.urls.iter().map(node).collect::<Result<Vec<_>, _>>()?;

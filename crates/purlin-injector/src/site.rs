@@ -1,6 +1,6 @@
 //! The files and the process of one node in a fault-injection cluster.
 //!
-//! `purlin chaos` and the tests in `tests/namespaces.rs` both run such nodes.
+//! `purlin chaos` and the namespace tests of `purlin-cli` both run such nodes.
 
 use std::{
     fs::{self, OpenOptions},
@@ -12,23 +12,24 @@ use std::{
 
 /// The location and configuration of a node.
 #[derive(Debug, Clone)]
-pub(crate) struct NodeSetup {
-    pub(crate) name: String,
+pub struct NodeSetup {
+    /// The node's name.
+    pub name: String,
     /// The cluster's folder. The node uses the subfolder `name`.
-    pub(crate) cluster: PathBuf,
+    pub cluster: PathBuf,
     /// `host:port` for the other nodes.
-    pub(crate) address: String,
+    pub address: String,
     /// `host:port` for clients.
-    pub(crate) http: String,
+    pub http: String,
     /// The seed addresses through which the node joins.
-    pub(crate) seeds: Vec<String>,
+    pub seeds: Vec<String>,
     /// Extra TOML sections for the node's configuration.
-    pub(crate) more: String,
+    pub more: String,
 }
 
 impl NodeSetup {
     /// Creates the node's folder, certificate and configuration. Call [`make_keys`] first.
-    pub(crate) fn prepare(&self, binary: &Path) -> Result<(), String> {
+    pub fn prepare(&self, binary: &Path) -> Result<(), String> {
         let folder = self.folder();
         if !folder.join("node.pem").exists() {
             cert(binary, &self.cluster, &["issue", &self.name, "--ca", "ca", "--out", &self.name])?;
@@ -52,7 +53,7 @@ impl NodeSetup {
 
     /// Starts the node. `command` must run the `purlin` binary on the node's host. The node drains
     /// when its parent process exits.
-    pub(crate) fn spawn(&self, mut command: Command) -> io::Result<Child> {
+    pub fn spawn(&self, mut command: Command) -> io::Result<Child> {
         let log = OpenOptions::new().append(true).create(true).open(self.folder().join("log"))?;
         let errors = log.try_clone()?;
         command.args(["node", "--config"]).arg(self.folder().join("purlin.toml"));
@@ -62,12 +63,14 @@ impl NodeSetup {
     }
 
     /// Returns the node's folder, which holds `purlin.toml`, `log` and `data`.
-    pub(crate) fn folder(&self) -> PathBuf {
+    #[must_use]
+    pub fn folder(&self) -> PathBuf {
         self.cluster.join(&self.name)
     }
 
     /// Returns the last `lines` lines of the node's log.
-    pub(crate) fn log_tail(&self, lines: usize) -> String {
+    #[must_use]
+    pub fn log_tail(&self, lines: usize) -> String {
         let log = fs::read_to_string(self.folder().join("log")).unwrap_or_default();
         let all: Vec<&str> = log.lines().collect();
         all[all.len().saturating_sub(lines)..].join("\n")
@@ -76,7 +79,7 @@ impl NodeSetup {
 
 /// Creates a certificate authority, a gossip key and a token file in `folder`, as an operator
 /// would.
-pub(crate) fn make_keys(binary: &Path, folder: &Path, token: &str) -> Result<(), String> {
+pub fn make_keys(binary: &Path, folder: &Path, token: &str) -> Result<(), String> {
     cert(binary, folder, &["new-ca", "--out", "ca"])?;
     cert(binary, folder, &["gossip-key", "--out", "gossip.key"])?;
     let path = folder.join("token");

@@ -10,14 +10,13 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use purlin::core::text;
+use purlin_chaos::{Counts, Verdict};
 use purlin_check::{
     coordination::{Accepted, Grant, History, OperationOutcome},
     linearizability::Action,
 };
+use purlin_core::text;
 use serde::{Deserialize, Serialize};
-
-use crate::exit::Failure;
 
 /// The kind of a client operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,25 +105,11 @@ impl Record {
     }
 }
 
-/// Operation counts by outcome.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Counts {
-    pub(crate) done: u64,
-    pub(crate) not_done: u64,
-    pub(crate) unknown: u64,
-}
-
-impl Counts {
-    fn count(&mut self, outcome: Outcome) {
-        match outcome {
-            Outcome::Done => self.done += 1,
-            Outcome::NotDone => self.not_done += 1,
-            Outcome::Unknown => self.unknown += 1,
-        }
-    }
-
-    pub(crate) fn all(self) -> u64 {
-        self.done + self.not_done + self.unknown
+fn count(counts: &mut Counts, outcome: Outcome) {
+    match outcome {
+        Outcome::Done => counts.done += 1,
+        Outcome::NotDone => counts.not_done += 1,
+        Outcome::Unknown => counts.unknown += 1,
     }
 }
 
@@ -141,15 +126,24 @@ struct RecorderState {
     counts: Counts,
     last_done: Duration,
     longest_outage: Duration,
+    step_began: Duration,
+    /// The longest outage that has ended since `step_began`, counted from then.
+    step_outage: Duration,
     /// The first write error. If set, the file is incomplete.
     failed: Option<io::Error>,
 }
 
 impl Recorder {
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
-        let (file, counts) = (BufWriter::new(File::create(path)?), Counts::default());
-        let (last_done, longest_outage) = (Duration::ZERO, Duration::ZERO);
-        let written = RecorderState { file, counts, last_done, longest_outage, failed: None };
+        let written = RecorderState {
+            file: BufWriter::new(File::create(path)?),
+            counts: Counts::default(),
+            last_done: Duration::ZERO,
+            longest_outage: Duration::ZERO,
+            step_began: Duration::ZERO,
+            step_outage: Duration::ZERO,
+            failed: None,
+        };
         Ok(Self { began: Instant::now(), written: Mutex::new(written) })
     }
 
@@ -160,11 +154,13 @@ impl Recorder {
 
     pub(crate) fn note(&self, record: &Record) {
         let mut written = self.written.lock();
-        written.counts.count(record.outcome);
+        count(&mut written.counts, record.outcome);
         if record.outcome == Outcome::Done {
             let at = Duration::from_nanos(record.end_ns);
             let outage = at.saturating_sub(written.last_done);
             written.longest_outage = written.longest_outage.max(outage);
+            let in_step = outage.min(at.saturating_sub(written.step_began));
+            written.step_outage = written.step_outage.max(in_step);
             written.last_done = written.last_done.max(at);
         }
         let line = serde_json::to_writer(&mut written.file, record).map_err(io::Error::from);
@@ -182,6 +178,20 @@ impl Recorder {
         self.written.lock().longest_outage
     }
 
+    /// Starts to measure the outage of a step. Returns the counts before it.
+    pub(crate) fn begin_step(&self) -> Counts {
+        let mut written = self.written.lock();
+        (written.step_began, written.step_outage) = (self.now(), Duration::ZERO);
+        written.counts
+    }
+
+    /// The longest outage since the step began, including an outage that has not ended.
+    pub(crate) fn step_outage(&self) -> Duration {
+        let written = self.written.lock();
+        let current = self.now().saturating_sub(written.last_done.max(written.step_began));
+        written.step_outage.max(current)
+    }
+
     /// Flushes the file, or returns the first write error.
     pub(crate) fn finish(&self) -> io::Result<()> {
         let mut written = self.written.lock();
@@ -192,51 +202,40 @@ impl Recorder {
     }
 }
 
-/// The result of checking a history.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// The history is linearizable and passes all other checks.
-    Holds,
-    /// The history violates a guarantee, for the given reason.
-    Violated(String),
-    /// The checker gave up.
-    Undecided(String),
-}
-
 /// Reads a history and checks it: keys are linearizable, revisions never decrease, no lock has two
 /// holders at once, fencing tokens increase, and no write is accepted after a write with a newer
 /// token.
-pub(crate) fn check(path: &Path) -> Result<(Counts, Verdict), Failure> {
-    let unreadable = |error: io::Error| {
-        Failure::NotDone(format!("cannot read history {}: {error}", path.display()))
-    };
+///
+/// Returns the operations, the verdict, and the reason unless the verdict is `Holds`.
+///
+/// # Errors
+/// The file is unreadable or empty, or has an invalid record.
+pub fn check(path: &Path) -> Result<(Counts, Verdict, Option<String>), String> {
+    let unreadable = |error: io::Error| format!("cannot read history {}: {error}", path.display());
     let lines = BufReader::new(File::open(path).map_err(unreadable)?).split(b'\n');
     let (mut history, mut counts) = (History::default(), Counts::default());
     for (number, line) in lines.enumerate() {
         let refused = |error: &dyn fmt::Display| {
             let (path, number) = (path.display(), number + 1);
-            Failure::NotDone(format!("{path}, line {number}: invalid history record: {error}"))
+            format!("{path}, line {number}: invalid history record: {error}")
         };
         let line = text::decode(&line.map_err(unreadable)?).map_err(|error| refused(&error))?;
         if line.is_empty() {
             continue;
         }
         let record: Record = serde_json::from_str(&line).map_err(|error| refused(&error))?;
-        counts.count(record.outcome);
+        count(&mut counts, record.outcome);
         note(record, &mut history);
     }
     if counts.all() == 0 {
         let path = path.display();
-        return Err(Failure::NotDone(format!(
-            "{path} is empty: a history without records proves nothing"
-        )));
+        return Err(format!("{path} is empty: a history without records proves nothing"));
     }
-    let verdict = match history.check() {
-        Ok(None) => Verdict::Holds,
-        Ok(Some(why)) => Verdict::Undecided(why),
-        Err(why) => Verdict::Violated(why),
-    };
-    Ok((counts, verdict))
+    Ok(match history.check() {
+        Ok(None) => (counts, Verdict::Holds, None),
+        Ok(Some(why)) => (counts, Verdict::Undecided, Some(why)),
+        Err(why) => (counts, Verdict::Violated, Some(why)),
+    })
 }
 
 fn note(record: Record, history: &mut History<String, String>) {
@@ -290,15 +289,15 @@ mod tests {
         Record { value, end_ns, ..Record::new(1, op, "k", "n1".to_owned(), start_ns) }
     }
 
-    fn checked(records: &[Record]) -> (Counts, Verdict) {
+    fn checked(records: &[Record]) -> (Counts, Verdict, Option<String>) {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("history");
         let recorder = Recorder::create(&path).unwrap();
         records.iter().for_each(|record| recorder.note(record));
         recorder.finish().unwrap();
-        let (counts, verdict) = check(&path).unwrap();
+        let (counts, verdict, why) = check(&path).unwrap();
         assert_eq!(counts, recorder.counts());
-        (counts, verdict)
+        (counts, verdict, why)
     }
 
     #[test]
@@ -306,14 +305,17 @@ mod tests {
         let mut lost = record(Op::Write, Some("b"), 20, 30);
         lost.outcome = Outcome::Unknown;
         let all = [record(Op::Write, Some("a"), 0, 10), lost, record(Op::Read, Some("b"), 40, 50)];
-        let counts = Counts { done: 2, not_done: 0, unknown: 1 };
-        assert_eq!(checked(&all), (counts, Verdict::Holds));
+        let (counts, verdict, why) = checked(&all);
+        assert_eq!((counts.done, counts.not_done, counts.unknown), (2, 0, 1));
+        assert_eq!((verdict, why), (Verdict::Holds, None));
     }
 
     #[test]
     fn a_lost_acknowledged_write_is_a_violation() {
         let all = [record(Op::Write, Some("a"), 0, 10), record(Op::Read, None, 40, 50)];
-        assert!(matches!(checked(&all).1, Verdict::Violated(why) if why.contains("\"k\"")));
+        assert!(
+            matches!(checked(&all), (_, Verdict::Violated, Some(why)) if why.contains("\"k\""))
+        );
     }
 
     #[test]
@@ -329,12 +331,9 @@ mod tests {
         };
         let fine = [held(1, 1, 10, 20), held(2, 2, 30, 40), fenced(1, 5), fenced(2, 6)];
         assert_eq!(checked(&fine).1, Verdict::Holds);
-        assert!(matches!(
-            checked(&[held(1, 1, 10, 20), held(2, 2, 15, 40)]).1,
-            Verdict::Violated(_)
-        ));
+        assert!(matches!(checked(&[held(1, 1, 10, 20), held(2, 2, 15, 40)]).1, Verdict::Violated));
         let late = [held(1, 1, 10, 20), held(2, 2, 30, 40), fenced(2, 5), fenced(1, 6)];
-        assert!(matches!(checked(&late).1, Verdict::Violated(_)));
+        assert!(matches!(checked(&late).1, Verdict::Violated));
     }
 
     #[test]
@@ -343,7 +342,7 @@ mod tests {
         let path = folder.path().join("history");
         for empty in ["", "\n\n", "\u{feff}"] {
             std::fs::write(&path, empty).unwrap();
-            let Err(Failure::NotDone(text)) = check(&path) else { panic!("{empty:?} holds") };
+            let Err(text) = check(&path) else { panic!("{empty:?} holds") };
             assert!(text.contains("is empty"), "{text}");
         }
     }
@@ -353,9 +352,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("history");
         std::fs::write(&path, "{\"client\": 1}\n").unwrap();
-        let Err(Failure::NotDone(text)) = check(&path) else {
-            panic!("the invalid record was accepted")
-        };
+        let Err(text) = check(&path) else { panic!("the invalid record was accepted") };
         assert!(text.contains("line 1"), "{text}");
     }
 }

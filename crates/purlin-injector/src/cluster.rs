@@ -13,16 +13,13 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use purlin_chaos::run::{Action, Fault};
 
-use super::{
-    network::Network,
-    plan::Fault,
-    site::{NodeSetup, make_keys},
-};
 use crate::{
-    exit::Failure,
-    files::{self, Secret},
-    state,
+    injector::Options,
+    network::Network,
+    seeded::Kind,
+    site::{NodeSetup, make_keys},
 };
 
 /// The size of a node's disk: enough for several log segments and snapshots, but quick to fill.
@@ -50,17 +47,16 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts `count` nodes in `folder`. They run on the hosts of `network`, which needs one extra
+    /// Starts the nodes of `options`. They run on the hosts of `network`, which needs one extra
     /// host for the clients. Without a network they use loopback ports.
     pub(crate) fn start(
-        folder: &Path,
-        count: usize,
+        options: &Options,
+        token: &str,
         network: Option<Network>,
         with_disks: bool,
-    ) -> Result<Self, Failure> {
-        let binary = std::env::current_exe()
-            .map_err(|error| Failure::NotDone(format!("cannot find this program: {error}")))?;
-        make_keys(&binary, folder, &files::random_hex::<32>()).map_err(Failure::NotDone)?;
+    ) -> Result<Self, String> {
+        let (binary, folder, count) = (options.binary.clone(), &options.folder, options.nodes);
+        make_keys(&binary, folder, token)?;
         let names: Vec<String> = (1..=count).map(|node| format!("n{node}")).collect();
         let node_addresses = node_addresses(count, network.as_ref())?;
         let voters: Vec<_> =
@@ -88,10 +84,10 @@ impl Cluster {
         };
         for node in 1..=count {
             let site = &cluster.setups[node - 1];
-            site.prepare(&cluster.binary).map_err(Failure::NotDone)?;
+            site.prepare(&cluster.binary)?;
             if with_disks {
                 let disk = Disk::mount(&site.folder().join("data"), &site.name);
-                cluster.disks.push(disk.map_err(Failure::NotDone)?);
+                cluster.disks.push(disk?);
             }
             cluster.nodes.push(None);
             cluster.run(node)?;
@@ -104,56 +100,51 @@ impl Cluster {
         self.setups.iter().map(|site| format!("http://{}", site.http)).collect()
     }
 
-    /// Reads the bearer token for clients.
-    pub(crate) fn token(&self) -> Result<Secret, Failure> {
-        let path = self.setups[0].cluster.join("token");
-        files::read_token(&path).map_err(Failure::NotDone)
-    }
-
     /// Runs `work` on a thread that reaches all nodes, regardless of partitions between them.
-    pub(crate) fn on_clients_host<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> thread::JoinHandle<T> {
-        match &self.network {
+    pub(crate) fn on_clients_host(&self, work: impl FnOnce() + Send + 'static) {
+        drop(match &self.network {
             Some(network) => network.on_host(self.setups.len() + 1, work),
             None => thread::spawn(work),
-        }
+        });
     }
 
-    /// Injects `fault`.
-    pub(crate) fn begin(&mut self, fault: &Fault) -> Result<(), Failure> {
-        match fault {
-            Fault::Kill(nodes) => nodes.iter().for_each(|node| self.kill(*node)),
-            Fault::Pause(node) => self.signal(*node, Signal::SIGSTOP),
-            Fault::Cut { one, other } => self.network().cut(one, other),
-            Fault::OneWay { from, to } => {
-                let pairs = from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to)));
-                pairs.for_each(|(from, to)| self.network().partition_one_way(from, to));
-            }
-            Fault::Loss { percent } => {
-                (1..=self.setups.len())
-                    .for_each(|node| self.network().lose_datagrams(node, *percent));
-            }
-            Fault::Disk(node) => {
-                let disk = &self.disks[*node - 1];
-                disk.fill().map_err(|error| {
-                    Failure::NotDone(format!("cannot fill the disk of n{node}: {error}"))
-                })?;
+    /// Injects a fault of a seeded schedule.
+    pub(crate) fn begin(&mut self, fault: &Fault) -> Result<(), String> {
+        let peers = self.numbers(&fault.peers);
+        for node in self.numbers(&fault.targets) {
+            match (Kind::of(fault), &fault.action) {
+                (Kind::Kill, _) => self.kill(node),
+                (Kind::Pause, _) => self.signal(node, Signal::SIGSTOP),
+                (Kind::Cut, _) => self.network().cut(&[node], &peers),
+                (Kind::OneWay, _) => {
+                    peers.iter().for_each(|peer| self.network().partition_one_way(node, *peer));
+                }
+                (Kind::Loss, Action::Drop(percent, _)) => {
+                    let percent = u32::try_from(*percent).expect("a percentage fits in u32");
+                    self.network().lose_datagrams(node, percent);
+                }
+                (Kind::Loss, action) => unreachable!("{action:?} loses no datagrams"),
+                (Kind::Disk, _) => self.disks[node - 1]
+                    .fill()
+                    .map_err(|error| format!("cannot fill the disk of n{node}: {error}"))?,
             }
         }
         Ok(())
     }
 
+    /// Returns the numbers of the named nodes, which start at 1.
+    fn numbers(&self, names: &[String]) -> Vec<usize> {
+        (1..=self.setups.len()).filter(|node| names.contains(&self.setups[node - 1].name)).collect()
+    }
+
     /// Removes all faults and restarts the nodes that are not running.
-    pub(crate) fn heal(&mut self) -> Result<(), Failure> {
+    pub(crate) fn heal(&mut self) -> Result<(), String> {
         if let Some(network) = &self.network {
             self.packets_dropped += network.heal();
         }
         for (disk, site) in self.disks.iter().zip(&self.setups) {
-            disk.free().map_err(|error| {
-                Failure::NotDone(format!("cannot free the disk of {}: {error}", site.name))
-            })?;
+            disk.free()
+                .map_err(|error| format!("cannot free the disk of {}: {error}", site.name))?;
         }
         for node in 1..=self.setups.len() {
             self.signal(node, Signal::SIGCONT);
@@ -183,15 +174,14 @@ impl Cluster {
         self.network.as_ref().expect("such faults are planned only where there is a network")
     }
 
-    fn run(&mut self, node: usize) -> Result<(), Failure> {
+    fn run(&mut self, node: usize) -> Result<(), String> {
         let site = &self.setups[node - 1];
         let command = match &self.network {
             Some(network) => network.command(node, &self.binary.to_string_lossy()),
             None => Command::new(&self.binary),
         };
         let child = site.spawn(command);
-        let child = child
-            .map_err(|error| Failure::NotDone(format!("cannot start {}: {error}", site.name)))?;
+        let child = child.map_err(|error| format!("cannot start {}: {error}", site.name))?;
         self.nodes[node - 1] = Some(child);
         Ok(())
     }
@@ -226,7 +216,7 @@ impl Drop for Cluster {
 fn node_addresses(
     count: usize,
     network: Option<&Network>,
-) -> Result<Vec<(String, String)>, Failure> {
+) -> Result<Vec<(String, String)>, String> {
     if let Some(network) = network {
         let addresses = |node| {
             let host = network.address(node);
@@ -240,7 +230,7 @@ fn node_addresses(
         let datagrams = UdpSocket::bind(cluster.local_addr()?)?;
         Ok((cluster, datagrams, TcpListener::bind("127.0.0.1:0")?))
     };
-    let refused = |error: io::Error| Failure::NotDone(format!("cannot find free ports: {error}"));
+    let refused = |error: io::Error| format!("cannot find free ports: {error}");
     let held: Vec<_> = (0..count).map(|_| ports()).collect::<io::Result<_>>().map_err(refused)?;
     let addresses = |(cluster, _, http): &(TcpListener, UdpSocket, TcpListener)| {
         Ok((cluster.local_addr()?.to_string(), http.local_addr()?.to_string()))
@@ -322,7 +312,7 @@ fn sweep() {
             .strip_prefix("purlin-")
             .and_then(|rest| rest.split('-').next())
             .and_then(|pid| pid.parse::<u32>().ok());
-        if owner.is_some_and(|pid| !state::is_running(pid)) {
+        if owner.is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists()) {
             unmount(Path::new(folder));
         }
     }

@@ -1,6 +1,6 @@
 //! A small real network: one namespace per host, all on a bridge in a namespace of its own.
 //!
-//! Used by `purlin chaos` and by the tests in `tests/namespaces.rs`.
+//! Used by `purlin chaos` and by the namespace tests of `purlin-cli`.
 //!
 //! Faults are nftables rules on the *receiving* host. Dropping a datagram on the sending host would
 //! return an error to the sender, which real packet loss does not do.
@@ -15,7 +15,7 @@ use nix::sched::{CloneFlags, setns};
 
 /// Hosts joined by a bridge. Dropping this value removes all its namespaces.
 #[derive(Debug)]
-pub(crate) struct Network {
+pub struct Network {
     /// The prefix of the namespace names. It contains our pid, which distinguishes the leftovers of
     /// a killed run from the namespaces of a running one.
     prefix: String,
@@ -24,7 +24,7 @@ pub(crate) struct Network {
 
 impl Network {
     /// Creates a network of `hosts` hosts. Requires root, `ip` and `nft`.
-    pub(crate) fn of(hosts: usize) -> Result<Self, String> {
+    pub fn of(hosts: usize) -> Result<Self, String> {
         sweep();
         static NETWORKS: AtomicUsize = AtomicUsize::new(0);
         let number = NETWORKS.fetch_add(1, Ordering::Relaxed);
@@ -61,14 +61,16 @@ impl Network {
     }
 
     /// Returns the IP address of a host. Hosts are numbered from 1.
-    pub(crate) fn address(&self, host: usize) -> String {
+    #[must_use]
+    pub fn address(&self, host: usize) -> String {
         assert!((1..=self.hosts).contains(&host), "no host {host}");
         // Namespaces are isolated, so every network may use the same range.
         format!("10.77.0.{host}")
     }
 
     /// A command that will run on a host.
-    pub(crate) fn command(&self, host: usize, program: &str) -> Command {
+    #[must_use]
+    pub fn command(&self, host: usize, program: &str) -> Command {
         let mut command = Command::new("ip");
         // `ip netns exec` execs the program, so the child's pid is the program's pid.
         command.args(["netns", "exec", &self.namespace(host), program]);
@@ -76,7 +78,7 @@ impl Network {
     }
 
     /// Runs `work` on a new thread in the network namespace of `host`.
-    pub(crate) fn on_host<T: Send + 'static>(
+    pub fn on_host<T: Send + 'static>(
         &self,
         host: usize,
         work: impl FnOnce() -> T + Send + 'static,
@@ -92,13 +94,13 @@ impl Network {
     }
 
     /// Drops everything that `from` sends to `to`, and nothing the other way.
-    pub(crate) fn partition_one_way(&self, from: usize, to: usize) {
+    pub fn partition_one_way(&self, from: usize, to: usize) {
         let source = self.address(from);
         self.must_nft(to, &format!("add rule inet faults input ip saddr {source} counter drop"));
     }
 
     /// Drops everything between the two sides, both ways.
-    pub(crate) fn cut(&self, one_side: &[usize], other_side: &[usize]) {
+    pub fn cut(&self, one_side: &[usize], other_side: &[usize]) {
         for &one in one_side {
             for &other in other_side {
                 self.partition_one_way(one, other);
@@ -108,7 +110,7 @@ impl Network {
     }
 
     /// Drops each datagram that arrives at `host` independently, with probability `percent` %.
-    pub(crate) fn lose_datagrams(&self, host: usize, percent: u32) {
+    pub fn lose_datagrams(&self, host: usize, percent: u32) {
         self.must_nft(
             host,
             &format!(
@@ -120,7 +122,8 @@ impl Network {
 
     /// Removes all faults and returns the number of packets they dropped, so that callers can check
     /// that the faults had an effect.
-    pub(crate) fn heal(&self) -> u64 {
+    #[must_use]
+    pub fn heal(&self) -> u64 {
         (1..=self.hosts)
             .map(|host| {
                 let rules = self
