@@ -4,6 +4,7 @@ mod access;
 mod advise;
 mod chaos;
 mod coordination;
+mod groups;
 mod names;
 mod operations;
 mod programs;
@@ -21,7 +22,7 @@ use std::{ffi::OsString, path::PathBuf};
 
 use clap::{
     Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum,
-    parser::ValueSource,
+    error::ErrorKind, parser::ValueSource,
 };
 
 pub(crate) use self::access::{
@@ -30,6 +31,7 @@ pub(crate) use self::access::{
 pub(crate) use self::advise::AdviseArgs;
 pub(crate) use self::chaos::{ChaosArgs, ChaosCommand};
 pub(crate) use self::coordination::{ElectArgs, HoldingArgs, KvCommand, LockArgs};
+pub(crate) use self::groups::GROUPS;
 pub(crate) use self::names::{GroupsCommand, PresenceCommand, RegistryCommand};
 pub(crate) use self::operations::{BackupArgs, ContextCommand, ForgetArgs, JoinArgs, RestoreArgs};
 pub(crate) use self::programs::{LogsArgs, PsArgs, RunArgs, StopArgs};
@@ -99,13 +101,21 @@ fn with_negative_numbers(command: clap::Command) -> clap::Command {
 /// Parses a command line whose first word is the program name.
 pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
     let mut command = command();
-    let matches = command.try_get_matches_from_mut(line)?;
+    let line: Vec<_> = line.into_iter().collect();
+    let matches = command.try_get_matches_from_mut(&line).map_err(|error| match error.kind() {
+        // Grouping renders the whole list, so it is done only when help is printed.
+        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            let mut grouped = groups::with_grouped_help(self::command());
+            grouped.try_get_matches_from_mut(&line).err().unwrap_or(error)
+        }
+        _ => error,
+    })?;
     let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
     if !matches!(cli.global.output, OutputForm::Text | OutputForm::Json)
         && !matches!(cli.command, Command::Review(ReviewArgs { command: None, .. }))
     {
         let text = "only the report of `purlin review` has this format: use --output text or json";
-        return Err(command.error(clap::error::ErrorKind::InvalidValue, text));
+        return Err(command.error(ErrorKind::InvalidValue, text));
     }
     // The released `sub --json` prints its errors as text.
     let subcommand = matches.subcommand().filter(|(name, _)| *name != "sub");
@@ -747,7 +757,7 @@ Examples:
 
 #[cfg(test)]
 mod tests {
-    use clap::{Arg, error::ErrorKind};
+    use clap::Arg;
 
     use super::*;
 

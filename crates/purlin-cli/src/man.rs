@@ -46,7 +46,9 @@ fn page(man: &Man, command: &Command) -> io::Result<Vec<u8>> {
     man.render_synopsis_section(&mut page)?;
     man.render_description_section(&mut page)?;
     man.render_options_section(&mut page)?;
-    if command.has_subcommands() {
+    if command.get_name() == "purlin" {
+        write_groups(command, &mut page)?;
+    } else if command.has_subcommands() {
         man.render_subcommands_section(&mut page)?;
     }
     if let Some(notes) = command.get_after_long_help().or_else(|| command.get_after_help()) {
@@ -54,6 +56,19 @@ fn page(man: &Man, command: &Command) -> io::Result<Vec<u8>> {
         writeln!(page, ".SH NOTES\n.nf\n{}.fi", verbatim(&notes.to_string()))?;
     }
     Ok(page)
+}
+
+/// Lists the top-level commands in the groups of `purlin --help`.
+fn write_groups(root: &Command, page: &mut Vec<u8>) -> io::Result<()> {
+    for (heading, names) in args::GROUPS {
+        writeln!(page, ".SH \"{}\"", heading.to_uppercase())?;
+        for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            let entry = format!("purlin-{}(1)\n{about}", command.get_name());
+            write!(page, ".TP\n{}", verbatim(&entry))?;
+        }
+    }
+    Ok(())
 }
 
 /// Escapes `text`, so that roff prints each character as a shell expects it.

@@ -73,7 +73,7 @@ fn problems(command: &str, help: impl Fn(&[&str]) -> String) -> Vec<String> {
     let mut path: Vec<&str> = Vec::new();
     for word in &words {
         let known = subcommands(&help(&path));
-        if known.contains(*word) {
+        if known.iter().any(|name| name == word) {
             path.push(word);
         } else if known.is_empty() || word.starts_with('-') {
             break;
@@ -91,15 +91,25 @@ fn problems(command: &str, help: impl Fn(&[&str]) -> String) -> Vec<String> {
         .collect()
 }
 
-/// The words below `Commands:` in a help text.
-pub(crate) fn subcommands(help: &str) -> BTreeSet<String> {
-    help.lines()
-        .skip_while(|line| !line.starts_with("Commands:"))
-        .skip(1)
-        .take_while(|line| line.starts_with("  "))
-        .filter(|line| !line.starts_with("   "))
-        .filter_map(|line| line.split_whitespace().next())
-        .map(str::to_owned)
+/// The commands in a help text, in order.
+pub(crate) fn subcommands(help: &str) -> Vec<String> {
+    groups(help).into_iter().flat_map(|(_, names)| names).collect()
+}
+
+/// Each heading that lists commands in a help text, with those commands.
+pub(crate) fn groups(help: &str) -> Vec<(&str, Vec<String>)> {
+    let blocks = help.split("\n\n").filter_map(|block| block.split_once(":\n"));
+    let is_group = |heading: &str| {
+        heading == "Commands"
+            || heading.strip_suffix(" commands").is_some_and(|it| !it.contains(' '))
+    };
+    let names = |list: &str| {
+        let entries = list.lines().filter(|line| !line.starts_with("   "));
+        entries.filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect()
+    };
+    blocks
+        .filter(|(heading, _)| is_group(heading))
+        .map(|(heading, list)| (heading, names(list)))
         .collect()
 }
 

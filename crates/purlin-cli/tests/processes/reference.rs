@@ -10,7 +10,7 @@ use purlin::{
 };
 use serde_json::Value;
 
-use crate::documents::{help, subcommands};
+use crate::documents::{groups, help, subcommands};
 
 #[test]
 fn the_configuration_reference_is_current() {
@@ -38,8 +38,12 @@ fn the_configuration_reference_is_current() {
 
 #[test]
 fn the_command_reference_is_current() {
-    let mut page = format!("# Commands\n\n```text\n{}\n```\n", trimmed(&help(&[])));
-    add_subcommands(&[], &help(&[]), &mut page);
+    let root = help(&[]);
+    let mut page = format!("# Commands\n\n```text\n{}\n```\n", trimmed(&root));
+    for (heading, names) in groups(&root) {
+        page += &format!("\n## {heading}\n");
+        add_commands(&[], &names, &mut page);
+    }
     check("commands.md", &page);
 }
 
@@ -138,9 +142,10 @@ fn accepted(kind: Kind) -> String {
     }
 }
 
-/// Appends the help of every command below `path`, without the global options.
-fn add_subcommands(path: &[&str], parent_help: &str, page: &mut String) {
-    for name in subcommands(parent_help).iter().filter(|name| *name != "help") {
+/// Appends the help of the commands `names` below `path` and of their subcommands, without the
+/// global options.
+fn add_commands(path: &[&str], names: &[String], page: &mut String) {
+    for name in names.iter().filter(|name| *name != "help") {
         let path = [path, &[name]].concat();
         let help = help(&path);
         let mut is_global = false;
@@ -150,9 +155,9 @@ fn add_subcommands(path: &[&str], parent_help: &str, page: &mut String) {
             }
             !is_global
         });
-        let (level, own) = ("#".repeat(path.len() + 1), trimmed(&own.collect::<String>()));
+        let (level, own) = ("#".repeat(path.len() + 2), trimmed(&own.collect::<String>()));
         *page += &format!("\n{level} purlin {}\n\n```text\n{own}\n```\n", path.join(" "));
-        add_subcommands(&path, &help, page);
+        add_commands(&path, &subcommands(&help), page);
     }
 }
 

@@ -279,6 +279,7 @@ fn every_command_has_a_man_page_with_its_examples() {
     for command in subcommands(&help(&[])).iter().filter(|command| *command != "help") {
         assert!(page(&format!("purlin-{command}")).contains(".SH SYNOPSIS"), "{command}");
     }
+    assert!(page("purlin").contains(".SH \"WORK COMMANDS\"\n.TP\n\\&purlin\\-jobs(1)\n"));
     assert!(page("purlin-kv-put").contains("purlin kv put"));
     assert!(page("purlin-sub").contains("\n\\&  purlin sub feed \\-\\-count 10 \\-\\-json\n"));
 }
