@@ -350,6 +350,13 @@ impl Page {
         }
     }
 
+    /// Presses a key that is named as in `KeyboardEvent.key`, such as `ArrowDown`. It types no text.
+    pub fn press(&self, key: &str) {
+        for kind in ["keyDown", "keyUp"] {
+            self.call("Input.dispatchKeyEvent", &json!({"type": kind, "key": key}));
+        }
+    }
+
     /// Returns the visible text of the page.
     #[must_use]
     pub fn text(&self) -> String {

@@ -1,18 +1,18 @@
-// The consensus page: Raft groups, and the keys, locks and elections that they store.
+// The consensus page: Raft groups, and the locks and elections that they store.
 
 import { request } from "./api.js";
 import { byId, h, micros, printable, reconcile, setText, span } from "./draw.js";
+import { previewValue } from "./key-value.js";
 import { isShown, whenShown } from "./pages.js";
 import { poller } from "./poll.js";
 
-const EVERY_MS = 2000, PAGE = 100, SHOWN_CHARS = 160, NAMED = 5;
+const EVERY_MS = 2000, PAGE = 100, NAMED = 5;
 // A crash, drain or transfer changes the leader once. More changes in a minute have another cause.
 const CHANGES_PER_MINUTE_WARNING = 3, UNRESPONSIVE_MS = 5000;
 const count = (n) => (n === null || n === undefined ? "–" : n.toLocaleString("en"));
-const prefixBox = byId("kv-prefix"), voterBody = byId("voters").querySelector("tbody"), keyBody = byId("kv").querySelector("tbody");
-const open = new Set();
+const voterBody = byId("voters").querySelector("tbody");
 let suspected = new Set(), suspecting = new Set();
-let timer = null, loading = false, chosen = null, pages = 1, typing = null;
+let timer = null, loading = false, chosen = null;
 
 /** Merges the members' reports per group. Only the leader reports follower progress. */
 function gather(nodes) {
@@ -132,56 +132,6 @@ function drawMembers(one) {
     });
 }
 
-/** Formats a value, truncated unless `whole`. Shows only the size of a binary value. */
-function valueText(entry, whole) {
-  if (entry.value === null || entry.value === undefined) {
-    const padding = (entry.value_base64 ?? "").match(/=*$/)[0].length;
-    return `${count(((entry.value_base64 ?? "").length * 3) / 4 - padding)} bytes, not text`;
-  }
-  const text = printable(entry.value);
-  return whole || text.length <= SHOWN_CHARS ? text : `${text.slice(0, SHOWN_CHARS)}…`;
-}
-
-async function readKeys() {
-  const prefix = prefixBox.value.trim();
-  let entries = [], next = null, how = "linearizable";
-  const readPage = (read) => request(`/v1/kv?${new URLSearchParams({ prefix, limit: String(PAGE), read, ...(next ? { after: next } : {}) })}`);
-  for (let page = 0; page < pages && (page === 0 || next); page++) {
-    let report;
-    try {
-      report = await readPage(how);
-    } catch (error) {
-      // Stale reads work without a majority.
-      if (error.status !== 503 || how === "stale") throw error;
-      how = "stale";
-      report = await readPage(how);
-    }
-    entries = [...entries, ...report.entries];
-    next = report.next;
-  }
-  if (prefix !== prefixBox.value.trim()) return readKeys();
-  setText(byId("kv-note"), how === "stale" ? "stale: there is no majority" : `${count(entries.length)}${next ? " and more" : ""}, live`);
-  byId("kv").hidden = entries.length === 0;
-  byId("kv-more").hidden = !next;
-  const empty = byId("kv-empty");
-  empty.hidden = entries.length > 0;
-  setText(empty, prefix ? `No key begins with ${prefix}` : "No key is written yet. Write the first: purlin kv put motd hello");
-  reconcile(keyBody, entries, (entry) => entry.key,
-    (entry) => h("tr", {}, h("td", { class: "node-cell" }, h("button", { type: "button", class: "key-name", title: "Show all of the value", onclick: () => toggle(entry.key) }, entry.key)), h("td", { class: "kv-value" }, h("code")), h("td", { class: "num", "data-label": "version" }), h("td", { "data-label": "expires" })),
-    (row, entry) => {
-      const [name, value, version, ends] = row.children, whole = open.has(entry.key);
-      name.firstChild.setAttribute("aria-expanded", String(whole));
-      setText(value.firstChild, valueText(entry, whole));
-      setText(version, count(entry.version));
-      setText(ends, entry.expires_in_ms !== null ? `in ${span(entry.expires_in_ms)}` : entry.lease ? `with lease ${entry.lease}` : "never");
-    });
-}
-
-function toggle(key) {
-  if (!open.delete(key)) open.add(key);
-  refresh();
-}
-
 const ownerNames = (claims, total) => `${claims.slice(0, NAMED).map((claim) => claim.owner || `lease ${claim.lease}`).join(", ")}${total > NAMED ? ` and ${count(total - NAMED)} more` : ""}`;
 const claimRow = () => h("li", {}, h("b"), h("span"), h("small"), h("small"));
 
@@ -206,7 +156,7 @@ async function readElections() {
     const [title, who, facts, others] = row.children;
     setText(title, name);
     setText(who, leader.token === null ? "no leader" : leader.owner || "unnamed leader");
-    const value = leader.value === null && leader.value_base64 === null ? "" : valueText(leader, false);
+    const value = leader.value === null && leader.value_base64 === null ? "" : previewValue(leader).textContent;
     setText(facts, leader.token === null ? "" : `token ${leader.token}${value ? `, value ${value}` : ""}`);
     setText(others, standing ? `${count(standing)} waiting: ${ownerNames(candidates, standing)}` : "no other candidates");
   });
@@ -228,7 +178,7 @@ async function refresh() {
         setText(byId("groups-note"), unresponsive.length ? `no response from ${unresponsive.join(", ")}` : `as ${nodes.length} ${nodes.length === 1 ? "node sees" : "nodes see"} them, live`);
         drawGroups(nodes, members);
       }),
-      loadPanel("kv-note", readKeys), loadPanel("locks-note", readLocks), loadPanel("elections-note", readElections),
+      loadPanel("locks-note", readLocks), loadPanel("elections-note", readElections),
     ]);
   } finally {
     loading = false;
@@ -239,7 +189,4 @@ async function refresh() {
 
 export function startConsensus() {
   whenShown("consensus", refresh);
-  byId("kv-form").addEventListener("submit", (event) => event.preventDefault());
-  prefixBox.addEventListener("input", () => { clearTimeout(typing); typing = setTimeout(() => { pages = 1; loadPanel("kv-note", readKeys); }, 150); });
-  byId("kv-more").addEventListener("click", () => { pages += 1; loadPanel("kv-note", readKeys); });
 }

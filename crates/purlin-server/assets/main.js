@@ -12,6 +12,7 @@ import { flagsChanged, startFlags } from "./flags.js";
 import { startHealth } from "./health.js";
 import { startJob } from "./job.js";
 import { startJobs } from "./jobs.js";
+import { startKeys } from "./keys.js";
 import { drawTopology } from "./topology.js";
 import { showMembers, urlOf } from "./members.js";
 import { listen, startMessages } from "./messages.js";
@@ -20,6 +21,7 @@ import { startPresence } from "./presence.js";
 import { startProcesses } from "./processes.js";
 import { startQueues } from "./queues.js";
 import { startReview } from "./review.js";
+import { startSearch } from "./search.js";
 import { showState, startState } from "./state.js";
 import { startSupervisors } from "./supervisors.js";
 import { showTopics } from "./topics.js";
@@ -71,7 +73,7 @@ function showConnection() {
   notice.hidden = hide;
   if (hide) return;
   if (state.refused) {
-    setText(byId("notice-title"), "The node refused this page.");
+    setText(byId("notice-title"), "The node refused the live view of the cluster.");
     setText(byId("notice-text"), state.refused);
   } else {
     setText(byId("notice-title"), state.ended === "shutdown" ? `${name} has stopped.` : `${name} does not answer.`);
@@ -130,6 +132,7 @@ startJob();
 startQueues();
 startCron();
 startPresence();
+startKeys();
 startState();
 startConsensus();
 startGroupSummary();
@@ -138,6 +141,7 @@ startFlags();
 startCharts();
 startHealth();
 startReview();
+startSearch(() => state.view?.members ?? []);
 showPage();
 
 // Theme: the system's preference until the user chooses one.

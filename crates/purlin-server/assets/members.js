@@ -1,9 +1,21 @@
 // The table of members. It is sorted by name, so rows do not move when a state changes.
 
 import { byId, flash, h, micros, reconcile, setText } from "./draw.js";
+import { restOfAddress, whenShown } from "./pages.js";
 
 const body = byId("members").querySelector("tbody");
 const before = new Map();
+let chosen = "", isRevealed = true;
+
+/** Marks the member that the address names, and scrolls to it once. Its row may arrive after the address. */
+function revealChosen() {
+  for (const row of body.children) {
+    const isChosen = row.querySelector("strong").textContent === chosen;
+    row.setAttribute("aria-current", String(isChosen));
+    if (isChosen && !isRevealed) { row.scrollIntoView({ block: "center" }); isRevealed = true; }
+  }
+}
+whenShown("overview", () => { [chosen, isRevealed] = [location.hash.startsWith("#overview/") ? restOfAddress() : "", false]; revealChosen(); });
 
 export const urlOf = (member) => {
   if (!member.http_addr) return null;
@@ -46,5 +58,6 @@ export function showMembers(view, own) {
       if (was !== undefined && was !== now) flash(row);
       before.set(m.id ?? m.name, now);
     });
+  revealChosen();
   setText(byId("members-note"), `as ${own || "this node"} sees them, epoch ${view.epoch}`);
 }

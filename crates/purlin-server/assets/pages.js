@@ -1,8 +1,7 @@
-// Routes by URL fragment, so that links and the back button work.
+// Routes by URL fragment, so that links and the back button work. The navigation in console.html lists the pages.
 
 import { byId } from "./draw.js";
 
-const PAGES = ["overview", "charts", "health", "review", "processes", "supervisors", "jobs", "job", "workflows", "queues", "cron", "presence", "state", "consensus", "caches", "flags"];
 // Former page names, which bookmarks may still use.
 const ALIASES = new Map([["agreement", "consensus"]]);
 // Pages that use the element or the navigation link of another page.
@@ -11,7 +10,7 @@ const shown = new Map(), hidden = new Map();
 let current = null;
 
 /** Runs `start` whenever the page called `name` comes into view. */
-export function whenShown(name, start) { shown.set(name, start); }
+export function whenShown(name, start) { shown.set(name, [...shown.get(name) ?? [], start]); }
 
 /** Runs `stop` whenever the page called `name` goes out of view. */
 export function whenHidden(name, stop) { hidden.set(name, stop); }
@@ -23,11 +22,11 @@ export const restOfAddress = () => decodeURIComponent(location.hash.slice(1).spl
 
 export function showPage() {
   const requested = location.hash.slice(1).split(/[/?]/)[0];
-  const name = PAGES.includes(requested) ? requested : ALIASES.get(requested) ?? "overview";
+  const name = byId(`nav-${LINK_OF[requested] ?? requested}`) ? requested : ALIASES.get(requested) ?? "overview";
   for (const page of document.querySelectorAll(".page")) page.hidden = page.id !== `page-${ELEMENT_OF[name] ?? name}`;
   document.querySelector(".pages [aria-current]")?.removeAttribute("aria-current");
   byId(`nav-${LINK_OF[name] ?? name}`).setAttribute("aria-current", "page");
   if (current !== name) hidden.get(current)?.();
   current = name;
-  shown.get(name)?.();
+  shown.get(name)?.forEach((start) => start());
 }

@@ -1,4 +1,4 @@
-// The dialog that confirms and sends each change of jobs, workflows and queues.
+// The dialog that confirms and sends each change of jobs, workflows and queues, and the deletion of a key.
 
 import { request } from "./api.js";
 import { byId, h, showNote } from "./draw.js";
@@ -39,10 +39,12 @@ export function confirmAction({ title, text, label, fields = [], dangerous = fal
   dialog.showModal();
 }
 
-function explain(error) {
+export const isNotDone = (error) => (error.problem?.outcome ? error.problem.outcome === "not_done" : error.status < 500);
+
+/** Says whether a failed request was not done or has an unknown outcome. */
+export function explain(error) {
   if (error.status === 401) return "Not done: changes need the access token. Set it with the Token button at the top of the page.";
-  const isNotDone = error.problem?.outcome ? error.problem.outcome === "not_done" : error.status < 500;
-  return isNotDone ? `Not done: ${error.message}` : `The outcome is unknown, so check the page before you repeat this: ${error.message}`;
+  return isNotDone(error) ? `Not done: ${error.message}` : `The outcome is unknown, so check the page before you repeat this: ${error.message}`;
 }
 
 const JOB_ACTIONS = [

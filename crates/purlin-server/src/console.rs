@@ -33,6 +33,10 @@ static ASSETS: &[(&str, &str)] = assets![
     "health.js",
     "job.js",
     "jobs.js",
+    "key-editor.js",
+    "key-value.js",
+    "keys.css",
+    "keys.js",
     "main.js",
     "mark.svg",
     "matrix.js",
@@ -44,6 +48,7 @@ static ASSETS: &[(&str, &str)] = assets![
     "processes.js",
     "queues.js",
     "review.js",
+    "search.js",
     "state.js",
     "supervisors.js",
     "theme.js",
@@ -171,6 +176,18 @@ mod tests {
             for id in quoted_after(text, "byId(\"") {
                 assert!(page.contains(&format!("id=\"{id}\"")), "{module} looks for #{id}");
             }
+        }
+    }
+
+    #[test]
+    fn every_page_has_a_link_in_a_group() {
+        let page = render("/");
+        let groups = page.split("<div role=\"group\"").skip(1);
+        let groups = groups.map(|rest| rest.split("</div>").next().unwrap());
+        let linked: Vec<_> = groups.flat_map(|group| quoted_after(group, "id=\"nav-")).collect();
+        // The page of one job is reached from the table of jobs.
+        for name in quoted_after(&page, "id=\"page-").into_iter().filter(|name| *name != "job") {
+            assert!(linked.contains(&name), "no group links to #{name}");
         }
     }
 

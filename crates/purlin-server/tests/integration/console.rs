@@ -41,7 +41,7 @@ async fn start_with_browser(nodes: usize) -> Option<(Browser, TestCluster)> {
 }
 
 /// Checks that the page does not overflow, in both colour schemes and at several widths.
-fn check_layout(page: &Page, name: &str) {
+pub(crate) fn check_layout(page: &Page, name: &str) {
     let folder = std::env::var_os("PURLIN_PICTURES").map(PathBuf::from);
     for (width, height, dark, how) in [
         (1_600, 1_000, false, "light"),
@@ -95,14 +95,6 @@ async fn the_consensus_page_shows_the_state_of_a_group() {
     cluster.all_alive().await;
     // Use the node outside the group, which has no local copy of the data.
     let on = cluster.node(3).coordinator().unwrap().clone();
-    for n in 0..150 {
-        on.kv().put(&format!("shop/{n:03}"), format!("cart {n}")).await.unwrap();
-    }
-    let nasty = "<img src=x onerror=alert(1)> \u{202e}dessertod\u{0}";
-    on.kv().put("a/markup", nasty).await.unwrap();
-    on.kv().put("a/bytes", vec![0xff, 0xfe, 0x00]).await.unwrap();
-    let long = "a very long text ".repeat(40) + "to the end";
-    on.kv().put("a/long", long).await.unwrap();
     let options = |owner: &str| LockOptions {
         ttl: std::time::Duration::from_secs(600),
         owner: owner.to_owned(),
@@ -128,28 +120,19 @@ async fn the_consensus_page_shows_the_state_of_a_group() {
         page.wait_for_text("#groups", "leader n");
         page.wait_for_text("#groups", "3 voters; coordination, version ");
         page.wait_for_text("#voters", "follower");
-        page.wait_for_text("#kv", "<img src=x onerror=alert(1)> \\u202edessertod\\u0000");
-        page.wait_for_text("#kv", "3 bytes, not text");
-        page.wait_for_no_text("#kv", "to the end");
-        page.click("#kv tbody tr:nth-child(2) .key-name");
-        page.wait_for_text("#kv", "to the end");
-        page.click("#kv tbody tr:nth-child(2) .key-name");
-        page.wait_for_no_text("#kv", "to the end");
-        page.wait_for_text("#kv", "shop/096");
-        page.wait_for_no_text("#kv", "shop/149");
-        page.click("#kv-more");
-        page.wait_for_text("#kv", "shop/149");
         page.wait_for_text("#locks", "ada@db1");
         page.wait_for_text("#locks", "2 waiting: bob@db2, cleo@db3");
         page.wait_for_text("#elections", "value http://10.0.0.7:80");
         check_layout(&page, "consensus");
-        page.type_text("#kv-prefix", "a/");
-        page.wait_for_no_text("#kv", "shop/");
-        page.type_text("#kv-prefix", "nothing/");
-        page.wait_for_text("#kv-empty", "No key begins with nothing/");
-        page.type_text("#kv-prefix", " ");
     });
 
+    // An idle group sends no heartbeats, so nothing would notice the partition without writes.
+    let writer = tokio::spawn(async move {
+        loop {
+            on.kv().put("tick", "").await.ok();
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        }
+    });
     // A voter that can send but not receive must not depose the leader. The page explains the
     // one-way partition.
     let raft = |at: usize| cluster.node(at).raft().unwrap();
@@ -171,6 +154,7 @@ async fn the_consensus_page_shows_the_state_of_a_group() {
         cluster.node(at).transport().faults().clear();
     }
     block_in_place(|| page.wait_for_no_text("#groups-problems", "cannot reach"));
+    writer.abort();
     // The page also explains frequent leader changes while all voters are alive.
     for round in 0..4 {
         let to = cluster.node(round % 3).id().name.clone();
