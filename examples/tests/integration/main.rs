@@ -4,6 +4,7 @@
 
 mod chat_web;
 mod examples;
+mod guide;
 mod order_saga;
 mod retry_storm;
 mod under_a_partition;
