@@ -14,7 +14,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use purlin::core::ClusterName;
+use purlin::core::{ClusterName, backoff::Backoff};
+use purlin_api::jobs;
 use tokio::sync::mpsc;
 
 use self::{
@@ -44,6 +45,8 @@ const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(250);
 const FAILS_WITHIN: Duration = Duration::from_secs(5);
 /// With `--restart`: a node is no longer restarted after this many consecutive failures.
 const FAILURES_MAX: u32 = 5;
+/// The delay before a node that died is restarted.
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 pub(crate) async fn up(args: &UpArgs, context: Option<&str>, output: &mut Output) -> CommandResult {
     let started = Instant::now();
@@ -104,9 +107,9 @@ async fn until_registered(client: &Client, kinds: &[&str], output: &mut Output) 
             return output.note(&format!("no node has registered {kind} yet: see the nodes' logs"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        let listed: serde_json::Value = client.get("/v1/job-kinds").await.unwrap_or_default();
-        for known in listed["kinds"].as_array().into_iter().flatten() {
-            missing.retain(|kind| known["name"] != *kind || known["nodes"][0].is_null());
+        let listed = client.call(jobs::ListKinds::new(), ()).await.unwrap_or_default();
+        for known in listed.kinds {
+            missing.retain(|kind| known.name != *kind || known.nodes.is_empty());
         }
     }
 }
@@ -287,7 +290,7 @@ impl RunningCluster {
         output.line(&format!("{} died ({exit}); restarting it", exit.name))?;
         output.flush()?;
         // Back off exponentially, so that a node that cannot start does not cause a busy loop.
-        tokio::time::sleep(Duration::from_millis(100) * 2_u32.pow(node.failures)).await;
+        tokio::time::sleep(RESTART_BACKOFF.after(node.failures + 1)).await;
         self.restart(&exit.name)
     }
 
