@@ -127,3 +127,63 @@ fn the_review_names_a_dead_seed() -> Result<(), Failure> {
     assert!(evidence.iter().any(|line| line.contains(&expected)), "{evidence:?}");
     Ok(())
 }
+
+#[test]
+fn health_is_truthful_with_wiped_voters_and_returning_disks() -> Result<(), Failure> {
+    let scenario = scenarios::find("health").unwrap();
+    (1..=2).try_for_each(|seed| scenario.run(RunOptions { seed, steps: scenario.steps }).map(drop))
+}
+
+#[test]
+fn a_restored_cluster_without_raft_refuses_a_disk_from_before() -> Result<(), Failure> {
+    let count = |world: &World| world.at("n1", |node| node.crdt().get(b"hits").unwrap().count());
+    let mut world = World::new(3);
+    world.start("n1")?.start("n2")?.start("n3")?.until(members(NAMES), secs(30))?;
+    world.at("n3", |node| node.crdt().add("hits", 5).map(drop).unwrap());
+    let old_disk = world.run_for(secs(5))?.take_disk("n3");
+    world.lose_disk("n1").lose_disk("n2").restart("n1")?.restart("n2")?;
+    world.until(members(["n1", "n2"]), secs(30))?.on("n1", async |node| {
+        node.transport().mark_restored();
+        node.crdt().add("hits", 5).map(drop).unwrap();
+    })?;
+    // The mark must survive a restart of all who know it.
+    world.run_for(secs(5))?.power_off("n1").power_off("n2").restart("n1")?.restart("n2")?;
+    world.insert_disk("n3", old_disk).restart("n3")?.run_for(secs(20))?;
+    assert_eq!(count(&world), Some(5));
+    assert_eq!(world.at("n1", |node| node.transport().foreign_nodes().len()), Some(1));
+    world.lose_disk("n3").restart("n3")?;
+    settle(&mut world)
+}
+
+/// Moves the vote away from the sole first voter, and starts that node with an empty disk.
+fn wipe_the_first_voter(before_start: impl FnOnce(&mut World)) -> Result<World, Failure> {
+    let mut world = cluster(1)?;
+    put(&mut world, "kept")?;
+    let moved = world.on("n1", async |node| {
+        let voters = ["n2", "n3"].map(|name| name.parse().unwrap()).into();
+        node.raft().unwrap().set_members("main", &voters, &[].into(), secs(20)).await
+    })?;
+    moved.unwrap();
+    before_start(world.run_for(secs(3))?.lose_disk("n1"));
+    world.restart("n1")?;
+    Ok(world)
+}
+
+#[test]
+fn a_wiped_first_voter_waits_for_slow_seeds_before_it_founds_the_group() -> Result<(), Failure> {
+    let mut world = wipe_the_first_voter(|it| _ = it.pause("n2", secs(1)).pause("n3", secs(1)))?;
+    settle(&mut world)?;
+    assert_eq!(get(&mut world, "n1")?, Some(b"kept".to_vec()));
+    assert_eq!(world.at("n1", |node| node.raft().unwrap().foreign_groups().len()), Some(0));
+    Ok(())
+}
+
+#[test]
+fn a_second_founding_inside_the_cluster_is_set_aside() -> Result<(), Failure> {
+    let mut world = wipe_the_first_voter(|it| _ = it.crash("n2").crash("n3"))?;
+    put(&mut world, "of the second founding")?;
+    settle(world.restart("n2")?.restart("n3")?)?;
+    assert_eq!(get(world.run_for(secs(6))?, "n1")?, Some(b"kept".to_vec()));
+    assert_eq!(world.at("n1", |node| node.raft().unwrap().foreign_groups()).unwrap(), ["main"]);
+    Ok(())
+}
