@@ -3,11 +3,14 @@
 //! A timeout after a request left this node does not show whether the request ran. Treating that
 //! case as "failed" can make a payment run twice. Every Purlin error therefore has an [`Outcome`]
 //! (whether anything may have been done) and an [`Advice`] (what the caller may do next). Each
-//! operation family has its own error enum with `outcome()` and `advice()`.
+//! operation family has its own error enum with `outcome()` and `advice()`, usually generated from
+//! one table by the macro `outcomes!`.
 //!
 //! The text of each error whose outcome can be unknown contains an [`OutcomeMark`].
 
-use std::{cell::Cell, fmt};
+mod table;
+
+use std::{any::Any, cell::Cell, fmt};
 
 use serde::{Deserialize, Serialize};
 
@@ -121,4 +124,13 @@ impl fmt::Display for Advice {
             }
         }
     }
+}
+
+/// Returns the message of a caught panic, unless its payload is not text.
+///
+/// Pass `&*payload`: a reference to the `Box` is itself an `Any` without a message.
+#[must_use]
+pub fn panic_message(payload: &dyn Any) -> Option<&str> {
+    let literal = payload.downcast_ref::<&str>().copied();
+    literal.or_else(|| payload.downcast_ref::<String>().map(String::as_str))
 }

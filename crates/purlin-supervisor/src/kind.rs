@@ -9,7 +9,7 @@ use std::{fmt, future::Future, panic::AssertUnwindSafe, pin::Pin, sync::Arc, tim
 
 use bytes::Bytes;
 use postcard::ser_flavors::Flavor;
-use purlin_core::{Advice, Outcome};
+use purlin_core::error::panic_message;
 use purlin_process::{
     AnyProcess, CallError, ExitReason, Processes, RemoteServer, Server, SpawnError, SpawnOptions,
 };
@@ -237,26 +237,14 @@ impl KindError {
             | Self::NoRoom(_) => false,
         }
     }
-
-    /// Returns whether the failed start may have had side effects.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        if self.is_transient() { Outcome::Unknown } else { Outcome::NotDone }
-    }
-
-    /// Returns the recommended next action.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::Unknown(_) | Self::NoRoom(_) => Advice::RetryElsewhere(None),
-            Self::Args { .. }
-            | Self::StateVersion { .. }
-            | Self::State { .. }
-            | Self::Refused(_) => Advice::GiveUp,
-            Self::Start(_) => Advice::SameRequestIdOnly,
-        }
-    }
 }
+
+purlin_core::outcomes!(KindError {
+    Unknown | NoRoom => NotDone, RetryElsewhere(None);
+    Args | StateVersion | State | Refused => NotDone, GiveUp;
+    // The failed start may have had side effects.
+    Start => Unknown, SameRequestIdOnly;
+});
 
 impl From<SpawnError> for KindError {
     fn from(error: SpawnError) -> Self {
@@ -387,9 +375,8 @@ impl<K: Kind> AnyKind for K {
         }));
         Box::pin(async move {
             let args = args.map_err(|panic| {
-                let text = panic.downcast_ref::<&'static str>().map(|text| (*text).to_owned());
-                let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
-                let error = KindError::Start(format!("panicked: {}", text.unwrap_or_default()));
+                let text = panic_message(&*panic).unwrap_or_default();
+                let error = KindError::Start(format!("panicked: {text}"));
                 StartFailure { error, is_fault: true }
             })??;
             let options = SpawnOptions { name: None, ..self.options() };
