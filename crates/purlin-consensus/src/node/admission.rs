@@ -9,18 +9,18 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
-use purlin_core::NodeName;
+use purlin_core::{NodeName, backoff::Backoff};
 use purlin_net::policy::Action;
 use purlin_net::rpc::{RawRequest, Rejection};
 use tokio::{task::AbortHandle, time::Instant};
 
-use super::{Inner, ManageError, Raft, management::ManageRequest, reopen::ReopenMode};
+use super::{Inner, ManageError, Raft, founding, management::ManageRequest, reopen::ReopenMode};
 use crate::engine::{Engine, Identity};
 
 /// Timeout for asking another node to describe its log.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Initial and maximum backoff between attempts.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// Maximum backoff after the group has refused admission, because each attempt wakes a quiet group.
 /// A node that is added notices immediately.
 const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -32,6 +32,9 @@ const COMPARE_PAUSE: Duration = Duration::from_millis(50);
 /// Timeout of an admission request. It is then sent to the current leader, which may have changed.
 /// A snapshot transfer in progress continues.
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the first founder waits for seeds that neither reply nor refuse.
+const SEEDS_WAIT: Duration = Duration::from_secs(5);
 
 /// The first founder's next step, based on the other nodes' replies.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,7 +108,13 @@ struct Task {
 
 impl Task {
     async fn run(self) {
-        tokio::join!(self.check_log_owner(), self.check_log_is_current(), self.enter_group());
+        let founding = founding::check(&self.owner, &self.group, &self.engine);
+        tokio::join!(
+            self.check_log_owner(),
+            self.check_log_is_current(),
+            self.enter_group(),
+            founding
+        );
     }
 
     /// Renumbers the log if it belongs to another member, after a disk copy or a rename of the
@@ -126,10 +135,17 @@ impl Task {
     async fn enter_group(&self) {
         let first = self.founders.as_ref().and_then(BTreeSet::first);
         let begins = first == Some(self.engine.me());
-        let mut pause = BACKOFF.0;
+        let mut backoff = BACKOFF;
         let mut logged = None;
         if !begins {
             self.pause(LEADER_WAIT).await;
+        } else if self.engine.is_new() {
+            // A seed may know the members of a group that exists already.
+            let until = Instant::now() + SEEDS_WAIT;
+            let is_joining = || self.owner.upgrade().is_some_and(|it| it.cluster.is_joining());
+            while is_joining() && Instant::now() < until {
+                tokio::time::sleep(BACKOFF.0).await;
+            }
         }
         while !self.engine.is_admitted() && !self.engine.is_excluded() {
             let step = match &self.founders {
@@ -142,7 +158,7 @@ impl Task {
                 }
                 _ => NextStep::Readmit,
             };
-            let mut most = BACKOFF.1;
+            let mut most = BACKOFF.max();
             match &step {
                 // The authorizer logs the reason. The group starts when the policy is corrected.
                 NextStep::Initialize(logs)
@@ -161,8 +177,7 @@ impl Task {
                     }
                 }
             }
-            self.pause(pause).await;
-            pause = (pause * 2).min(most);
+            self.pause(backoff.advance_up_to(most)).await;
         }
     }
 
