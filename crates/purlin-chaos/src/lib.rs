@@ -8,11 +8,13 @@
 //!
 //! In reading order:
 //! - `experiment`, `fault`: the file and the kinds of fault
-//! - `plan`, `driver`, `report`: target selection, the run and its result (pure)
+//! - `run`, `report`: the schedule and the result, which `purlin-injector` uses too (pure)
+//! - `plan`, `driver`: target selection, and the stages of an experiment (pure)
 //! - `protocol`, `lease`: the messages, and an agent's decisions (pure)
 //! - `agent`, `hooks`, `host`: injection and probes on a node
 
 mod agent;
+mod capability;
 mod driver;
 mod experiment;
 mod fault;
@@ -22,11 +24,15 @@ mod lease;
 mod plan;
 mod protocol;
 mod report;
+// Public only for `purlin-injector`; not covered by the compatibility promise.
+#[doc(hidden)]
+pub mod run;
 
 pub use agent::Chaos;
+pub use capability::{ChaosCapability, ChaosSection, ChaosService};
 pub use driver::{Driver, RunOptions};
 pub use experiment::{Experiment, FileError, SCENARIOS, scenario};
 pub use hooks::Hooks;
 pub use host::{Dependencies, Host, ProcessFault};
 pub use protocol::{AgentStatus, LEASE, MemberStatus, Request, Status, not_allowed};
-pub use report::{Report, StepReport, Verdict};
+pub use report::{Counts, Report, StepReport, Verdict, WorkloadReport};

@@ -13,6 +13,7 @@
 //! - `network`: detectors over links; `workload`: detectors over counters; `latch`: hysteresis
 //! - `finding`: one node's result and its text; `gossip`: spreads findings; `verdicts`: merges them
 
+mod capability;
 mod config;
 mod finding;
 mod gossip;
@@ -27,7 +28,8 @@ mod verdicts;
 mod wire;
 mod workload;
 
-pub use config::DetectorConfig;
+pub use capability::HealthCapability;
+pub use config::{DetectorConfig, TICK};
 pub use health::Health;
-pub use monitor::{Monitor, TICK};
+pub use monitor::Monitor;
 pub use report::{Detector, Link, Measurement, Reach, Report, Row, Verdict};

@@ -3,24 +3,12 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
+use purlin_host::Alarm;
 
 use crate::Work;
 
 /// The alarms of one code that are listed. The rest are only counted.
 const NAMED_MAX: usize = 5;
-
-/// A problem that keeps jobs from being enqueued or run.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Alarm {
-    /// `work_file` or `outbox`.
-    pub code: &'static str,
-    /// The cause and the effect, as one sentence.
-    pub text: String,
-    /// Whether the problem is certain and concerns this node. Otherwise it is a warning about the
-    /// store, which all of its nodes report with the same text.
-    pub is_error: bool,
-}
 
 /// The alarms of one [`Work`]. A clone does not keep the service alive.
 #[derive(Debug, Clone, Default)]
@@ -37,7 +25,7 @@ impl Alarms {
             listed.extend(group.get(NAMED_MAX).map(|next| {
                 let (more, code) = (group.len() - NAMED_MAX, next.code);
                 let text = format!("{more} more {code} alarms: the node's log names each");
-                Alarm { text, ..*next }
+                Alarm::error(code, text)
             }));
         }
         listed
@@ -46,7 +34,7 @@ impl Alarms {
     /// Raises the error of `code` about `subject` with `text`, or clears it. The caller bounds the
     /// number of subjects.
     pub fn set(&self, code: &'static str, subject: &str, text: Option<String>) {
-        self.replace(code, subject, text.map(|text| Alarm { code, text, is_error: true }));
+        self.replace(code, subject, text.map(|text| Alarm::error(code, text)));
     }
 
     pub(crate) fn replace(&self, code: &'static str, subject: &str, alarm: Option<Alarm>) {

@@ -36,6 +36,7 @@ mod alarms;
 mod archive;
 mod backoff;
 mod batcher;
+mod capability;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 #[doc(hidden)]
@@ -64,9 +65,10 @@ mod work;
 mod worker;
 pub mod workflow;
 
-pub use alarms::{Alarm, Alarms};
+pub use alarms::Alarms;
 pub use archive::Archive;
 pub use backoff::Backoff;
+pub use capability::{JobService, WorkCapability, WorkSection, WorkStore};
 pub use cron::Cron;
 pub use enqueue::{Batch, Enqueue, EnqueuedBatch};
 pub use error::{JobError, WaitError, WorkError};

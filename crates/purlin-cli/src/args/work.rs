@@ -311,14 +311,15 @@ Prints the id of each copy. The originals do not change. Needs the token.")]
   purlin workflows resolve 42 done '{"id": 9}'   the same, with the step's result
   purlin workflows resolve 42 failed             the step had no effect
   purlin workflows resolve 42 abandon            discard it without further compensation
+  purlin workflows resolve 42 unpin              let nodes of any release continue it
 
-`abandon` also applies to a workflow that is waiting.
+`abandon` and `unpin` also apply to a workflow that is waiting.
 To try the step again instead, use `purlin jobs retry 42`. Needs the token."#)]
     Resolve {
         /// The workflow's id, or KIND:KEY
         id: String,
         /// The decision
-        #[arg(value_parser = ["done", "failed", "abandon"])]
+        #[arg(value_parser = ["done", "failed", "abandon", "unpin"])]
         action: String,
         /// With done: the step's result as JSON, or '-' for standard input
         #[arg(default_value = "null")]
@@ -373,8 +374,8 @@ pub(crate) struct EnqueueArgs {
     /// Age up to which that job counts, such as 1h [default: as long as it is stored]
     #[arg(long, alias = "unique-within", value_name = "DURATION", help_heading = JOB)]
     pub(crate) unique_for: Option<String>,
-    /// Give that job the new arguments and options, if it is waiting for a try. Without the two
-    /// options above, a job that is running or has ended does not count
+    /// Give that job the new arguments and options, if it is waiting for a try. It keeps its queue
+    /// and tenant. Without the two options above, a job that is running or has ended does not count
     #[arg(long, help_heading = JOB)]
     pub(crate) replace: bool,
     /// Label for filters; may be given several times

@@ -1,8 +1,9 @@
 //! Prints jobs and journals as text.
 
 use purlin::work::engine::{
-    EntryKind, EntryState, JobDetail, JobState, JobView, JournalEntry, Json, TryLog,
+    EntryKind, EntryState, JobDetail, JobState, JobView, JournalEntry, Json,
 };
+use purlin_api::jobs::JobLogs;
 use serde_json::{Value, json};
 
 use super::parse;
@@ -119,11 +120,7 @@ pub(super) fn detail(
 
 /// Prints the response of `GET /v1/jobs/{id}/logs`.
 pub(super) fn logs(response: &str, output: &mut Output) -> CommandResult {
-    #[derive(serde::Deserialize)]
-    struct Logs {
-        tries: Vec<TryLog>,
-    }
-    let Logs { tries } = parse(response)?;
+    let JobLogs { tries, .. } = parse(response)?;
     if tries.is_empty() {
         output.note("no output is stored: the job has written none, or it was dropped for space");
     }
@@ -194,10 +191,6 @@ pub(super) fn cell(value: &Value) -> String {
         Value::Null | Value::Array(_) => "-".to_owned(),
         other => other.to_string(),
     }
-}
-
-pub(super) fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
 fn duration(ms: u64) -> String {

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use purlin_core::{Instant, NodeId};
+use purlin_core::{Instant, NodeId, backoff::Backoff};
 use purlin_process::{ExitReason, ProcessId, Restart};
 
 use super::{
@@ -16,8 +16,7 @@ use crate::{
 
 /// Returns the duration of the `nth` consecutive quarantine.
 pub(super) fn quarantined_for(nth: u32) -> Duration {
-    let doubled = 2_u32.checked_pow(nth.saturating_sub(1)).unwrap_or(u32::MAX);
-    QUARANTINE_FIRST.saturating_mul(doubled).min(QUARANTINE_MAX)
+    Backoff::new(QUARANTINE_FIRST, QUARANTINE_MAX).after(nth)
 }
 
 /// The processes of this node.
@@ -137,10 +136,10 @@ impl Core {
                 self.raise_token(id, fence, out);
             }
             Stage::Running(_)
-            | Stage::Waiting
-            | Stage::Losing(_)
+            | Stage::BackingOff
+            | Stage::Merging(_)
             | Stage::HandingOff(..)
-            | Stage::Leaving(..)
+            | Stage::StoppingToMove(..)
             | Stage::Delivering(..) => {
                 out.push(Output::Stop(Arc::clone(id), process, StopReason::Elsewhere));
             }
@@ -172,7 +171,7 @@ impl Core {
         self.not_started(now, id, fence, error, false, out);
     }
 
-    fn not_started(
+    pub(super) fn not_started(
         &mut self,
         now: Instant,
         id: &Arc<str>,
@@ -211,10 +210,10 @@ impl Core {
             }
             Stage::Stopping(_) => self.forget_local(id),
             Stage::Running(_)
-            | Stage::Waiting
-            | Stage::Losing(_)
+            | Stage::BackingOff
+            | Stage::Merging(_)
             | Stage::HandingOff(..)
-            | Stage::Leaving(..)
+            | Stage::StoppingToMove(..)
             | Stage::Delivering(..) => {}
         }
         self.reconcile(now, id, out);
@@ -255,10 +254,10 @@ impl Core {
                     self.remove_finished(now, id, Cause::Ended(Cause::truncated(reason)), out);
                 }
             }
-            Stage::Stopping(Some(it)) | Stage::Losing(it) if *it == process => {
+            Stage::Stopping(Some(it)) | Stage::Merging(it) if *it == process => {
                 self.forget_local(id);
             }
-            Stage::Leaving(it, to, cause) if *it == process => {
+            Stage::StoppingToMove(it, to, cause) if *it == process => {
                 let (to, cause) = (to.clone(), cause.clone());
                 match self.is_placed_here(id) {
                     true => self.deliver(id, to, cause, None, out),
@@ -375,7 +374,7 @@ impl Core {
             self.quarantine(id, me, fence, restarts, cause, quarantines, out);
         } else {
             let pause = options.backoff.after(local.consecutive_failures);
-            local.stage = Stage::Waiting;
+            local.stage = Stage::BackingOff;
             local.since = now + pause;
             if is_placed_here {
                 // Publish the restart, so that callers wait for the successor instead of calling

@@ -16,7 +16,7 @@ use purlin_replica::{
     sync::{self, Sync, SyncConfig},
     wire::Message,
 };
-use purlin_testkit::simulation::{Network, View, replay_seed, seed_count};
+use purlin_testkit::simulation::{EventLoop, Network, View, replay_seed, seed_count};
 
 use super::*;
 use crate::{
@@ -120,6 +120,8 @@ enum Frame {
 struct World {
     rng: Rng,
     now: Instant,
+    update_views_at: Instant,
+    repeated_wakes: u32,
     nodes: Vec<Node>,
     network: Network<Frame>,
     tasks: BTreeMap<(Instant, u64), (NodeId, Task)>,
@@ -142,6 +144,8 @@ impl World {
         let mut world = Self {
             rng: Rng::from_seed(seed),
             now: Instant::from_start(Duration::from_secs(1)),
+            update_views_at: Instant::ZERO,
+            repeated_wakes: 0,
             nodes: Vec::new(),
             network: Network::default(),
             tasks: BTreeMap::new(),
@@ -204,11 +208,7 @@ impl World {
         let me = self.nodes[n].id.clone();
         let key = RecordKey::Host("s".into(), me.clone());
         self.put(n, &key, record::encode(&host));
-        let now = self.now;
-        self.step(n, |core, out| {
-            core.host_changed(now, &me, Some(host));
-            core.handle_timers(now, out);
-        });
+        self.step(n, Input::HostChanged(&me, Some(host)));
     }
 
     /// Returns the wall time of node `n`. Clocks differ by up to 2 s.
@@ -273,8 +273,7 @@ impl World {
             MemberInfo { node: id.clone(), standing: *standing, candidate }
         });
         let members = members.collect();
-        let now = self.now;
-        self.step(n, |core, out| core.members_changed(now, members, out));
+        self.step(n, Input::MembersChanged(members));
     }
 
     fn step_replica(&mut self, n: usize, input: sync::Input) {
@@ -336,13 +335,12 @@ impl World {
     fn reload(&mut self, n: usize, key: &[u8]) {
         let key = RecordKey::from_bytes(key).expect("only records are written");
         let held = self.held(n, &key);
-        let now = self.now;
         match key {
             RecordKey::Spec(_, id) => {
                 let spec = held.map(|(version, value)| {
                     (version, Arc::new(self.nodes[n].reader.read(&value).unwrap()))
                 });
-                self.step(n, |core, out| core.spec_changed(now, &id, spec, out));
+                self.step(n, Input::Child(&id, ChildInput::SpecChanged(spec)));
             }
             RecordKey::Place(_, id) => {
                 let placement =
@@ -353,15 +351,12 @@ impl World {
                 {
                     return;
                 }
-                self.step(n, |core, out| core.placement_read(now, &id, placement, out));
+                self.step(n, Input::Child(&id, ChildInput::PlacementChanged(placement)));
             }
             RecordKey::Host(_, node) => {
                 let host = held.map(|(_, value)| record::decode(&value).unwrap());
                 let lost_since = host.is_none() && node == self.nodes[n].id;
-                self.step(n, |core, out| {
-                    core.host_changed(now, &node, host);
-                    core.handle_timers(now, out);
-                });
+                self.step(n, Input::HostChanged(&node, host));
                 if lost_since {
                     self.announce(n);
                 }
@@ -402,9 +397,14 @@ impl World {
         }
     }
 
-    fn step<T>(&mut self, n: usize, step: impl FnOnce(&mut Core, &mut Vec<Output>) -> T) -> T {
+    fn step(&mut self, n: usize, input: Input<'_>) {
+        let now = self.now;
+        self.ask(n, |core, out| core.step(now, input, out));
+    }
+
+    fn ask<T>(&mut self, n: usize, request: impl FnOnce(&mut Core, &mut Vec<Output>) -> T) -> T {
         let mut out = Vec::new();
-        let result = step(&mut self.nodes[n].core, &mut out);
+        let result = request(&mut self.nodes[n].core, &mut out);
         self.perform(n, out);
         result
     }
@@ -429,7 +429,8 @@ impl World {
                         }
                     }
                     let core = &mut self.nodes[n].core;
-                    core.placement_written(now, &id, version, placement, &mut more);
+                    let input = ChildInput::PlacementWritten(version, placement);
+                    core.step(now, Input::Child(&id, input), &mut more);
                 }
                 Output::Erase(id) => self.remove(n, &RecordKey::Place("s".into(), id)),
                 Output::Remove(id, version) => {
@@ -473,23 +474,25 @@ impl World {
                             let core = &mut self.nodes[n].core;
                             core.move_here(now, &id, &plan.to, &mut more);
                         } else {
-                            self.step(m, |core, out| core.move_here(now, &id, &plan.to, out));
+                            self.ask(m, |core, out| core.move_here(now, &id, &plan.to, out));
                         }
                     }
-                    self.nodes[n].core.move_done(now, &mut more);
+                    self.nodes[n].core.step(now, Input::MoveDone, &mut more);
                 }
                 Output::AskAbout { id, version, asker: requester } => {
                     let pending = self.find(&requester).filter(|&m| m != n && self.reaches(n, m));
                     let known = pending.map(|m| self.nodes[m].core.version(&id));
                     let known = known.map(|known| known.is_some_and(|known| known >= version));
-                    self.nodes[n].core.spec_checked(now, &id, version, known, &mut more);
+                    let input = ChildInput::SpecChecked { version, is_known: known };
+                    self.nodes[n].core.step(now, Input::Child(&id, input), &mut more);
                 }
                 Output::Adopt(id, version, spec) => {
                     let key = RecordKey::Spec("s".into(), Arc::clone(&id));
                     if self.held(n, &key).is_none_or(|(held, _)| held < version) {
                         let version = self.put(n, &key, spec.to_bytes());
                         let core = &mut self.nodes[n].core;
-                        core.spec_changed(now, &id, Some((version, spec)), &mut more);
+                        let input = ChildInput::SpecChanged(Some((version, spec)));
+                        core.step(now, Input::Child(&id, input), &mut more);
                     }
                 }
                 Output::Forget(node) => self.remove(n, &RecordKey::Host("s".into(), node)),
@@ -560,7 +563,7 @@ impl World {
                 let waiting = self.nodes[n].requesters.entry(Arc::clone(&id)).or_default();
                 waiting.push((from.clone(), number));
                 let result =
-                    self.step(n, |core, out| core.start_here(now, &id, request, requester, out));
+                    self.ask(n, |core, out| core.start_here(now, &id, request, requester, out));
                 let outcome = match result {
                     StartResponse::Starting => return,
                     StartResponse::At(placement) => {
@@ -579,7 +582,7 @@ impl World {
                 if self.held(n, &key).is_some_and(|(held, _)| held == version) {
                     self.remove(n, &key);
                 }
-                self.step(n, |core, out| core.removed(now, &id, version, out));
+                self.step(n, Input::Child(&id, ChildInput::Removed(version)));
             }
         }
     }
@@ -590,16 +593,15 @@ impl World {
         number: u64,
         outcome: Result<(HlcTimestamp, Placement), String>,
     ) {
-        let now = self.now;
         let Some(pending) = self.nodes[n].pending.remove(&number) else { return };
         let (id, version) = (pending.id, pending.version);
         match outcome {
             outcome if pending.is_move => {
                 let outcome = outcome.map_err(Arc::from);
-                self.step(n, |core, out| core.delivered(now, &id, outcome, out));
+                self.step(n, Input::Child(&id, ChildInput::Delivered(outcome)));
             }
-            Ok(placement) => {
-                self.step(n, |core, out| core.placement_replied(now, &id, placement, out));
+            Ok((version, placement)) => {
+                self.step(n, Input::Child(&id, ChildInput::PlacementReplied(version, placement)));
             }
             Err(why) if why == "late" => {}
             // The caller gets an error, so the child is removed.
@@ -608,7 +610,6 @@ impl World {
     }
 
     fn work(&mut self, n: usize, task: Task) {
-        let now = self.now;
         match task {
             Task::Start { id, spec, fence, state } => {
                 let name = self.nodes[n].id.name.as_str().to_owned();
@@ -626,10 +627,9 @@ impl World {
                     }
                     let is_needy = &*spec.kind == "needy";
                     self.coverage.unavailable += u64::from(is_needy);
-                    self.step(n, |core, out| match is_needy {
-                        true => core.start_unavailable(now, &id, fence, &error, out),
-                        false => core.start_failed(now, &id, fence, &error, out),
-                    });
+                    let input =
+                        ChildInput::StartFailed { fence, error: &error, is_fault: !is_needy };
+                    self.step(n, Input::Child(&id, input));
                     return;
                 }
                 self.coverage.starts += 1;
@@ -641,12 +641,12 @@ impl World {
                     .insert(process, Process { id: Arc::clone(&id), fence, moves, late: 0 });
                 let greatest = self.fences.entry(Arc::clone(&id)).or_default();
                 *greatest = fence.max(*greatest);
-                self.step(n, |core, out| core.started(now, &id, fence, process, out));
+                self.step(n, Input::Child(&id, ChildInput::Started(fence, process)));
             }
             Task::Stop(process) => {
                 let reason = ExitReason::Shutdown;
                 let Some(it) = self.nodes[n].processes.remove(&process) else { return };
-                self.step(n, |core, out| core.ended(now, &it.id, process, &reason, out));
+                self.step(n, Input::Child(&it.id, ChildInput::Ended(process, &reason)));
             }
             Task::HandOff { id, process, fence } => {
                 let late = self.rng.chance(0.1);
@@ -663,10 +663,10 @@ impl World {
                 if handoff.is_ok() {
                     self.nodes[n].processes.remove(&process);
                 }
-                self.step(n, |core, out| core.handoff_finished(now, &id, fence, handoff, out));
+                self.step(n, Input::Child(&id, ChildInput::HandoffFinished(fence, handoff)));
                 if !self.nodes[n].processes.contains_key(&process) {
                     let reason = ExitReason::Shutdown;
-                    self.step(n, |core, out| core.ended(now, &id, process, &reason, out));
+                    self.step(n, Input::Child(&id, ChildInput::Ended(process, &reason)));
                 }
             }
             Task::Timeout(number) => self.handle_reply(n, number, Err("late".to_owned())),
@@ -674,13 +674,12 @@ impl World {
     }
 
     fn stop_child(&mut self, n: usize, id: &Arc<str>, version: HlcTimestamp) {
-        let now = self.now;
         if self.nodes[n].core.version(id) != Some(version) {
             return;
         }
         let at = self.nodes[n].core.child(id).and_then(|(_, placement)| placement.cloned());
         self.remove(n, &RecordKey::Spec("s".into(), Arc::clone(id)));
-        self.step(n, |core, out| core.removed(now, id, version, out));
+        self.step(n, Input::Child(id, ChildInput::Removed(version)));
         if let Some(placement) = at {
             self.send_rpc(n, &placement.node, Rpc::Removed { id: Arc::clone(id), version });
         }
@@ -702,9 +701,8 @@ impl World {
         let spec = Arc::new(spec);
         let key = RecordKey::Spec("s".into(), Arc::clone(&id));
         let version = self.put(n, &key, spec.to_bytes());
-        let now = self.now;
         let known = Some((version, Arc::clone(&spec)));
-        self.step(n, |core, out| core.spec_changed(now, &id, known, out));
+        self.step(n, Input::Child(&id, ChildInput::SpecChanged(known)));
         // Let the planner start failing kinds. A direct start would return the error instead.
         if kind != "plain" {
             return;
@@ -716,60 +714,21 @@ impl World {
         self.request(n, &to, id, request, pending);
     }
 
-    /// Lets time pass until `until`, delivering and waking in order.
+    /// Lets time pass until `until`, starting with an update of the views.
     fn run(&mut self, until: Instant) {
-        let (mut update_views_at, mut repeats) = (self.now, 0);
-        loop {
-            let up = || (0..self.nodes.len()).filter(|&n| self.nodes[n].is_up);
-            let wake = up().map(|n| (self.nodes[n].sync.wake_at(self.now, self.wall(n)), n)).min();
-            let due = up().filter_map(|n| Some((self.nodes[n].core.wake_at()?, n))).min();
-            let arrival = self.network.next_arrival();
-            let task = self.tasks.first_key_value().map(|(&(at, _), _)| at);
-            let times = [arrival, wake.map(|(at, _)| at), due.map(|(at, _)| at), task];
-            let next = times.into_iter().flatten().chain([update_views_at]).min().unwrap();
-            let next = next.max(self.now);
-            if next > until {
-                self.now = until;
-                return;
-            }
-            self.now = next;
-            if arrival.is_some_and(|at| at <= next) {
-                let (from, to, frame) = self.network.receive().unwrap();
-                let Some(n) = self.find(&to) else { continue };
-                match frame {
-                    Frame::Record(bytes) => {
-                        self.step_replica(
-                            n,
-                            sync::Input::Heard(from, Message::decode(&bytes).unwrap()),
-                        );
-                    }
-                    Frame::Rpc(rpc) => self.handle_rpc(n, &from, rpc),
-                }
-            } else if task.is_some_and(|at| at <= next) {
-                let (_, (id, task)) = self.tasks.pop_first().unwrap();
-                if let Some(n) = self.find(&id) {
-                    self.work(n, task);
-                }
-            } else if let Some((_, n)) = due.filter(|(at, _)| *at <= next) {
-                let now = self.now;
-                self.step(n, |core, out| core.handle_timers(now, out));
-                let again = self.nodes[n].core.wake_at();
-                let is_due = again.is_some_and(|at| at <= now && at != Instant::ZERO);
-                let is_same = is_due && again == due.map(|(at, _)| at);
-                // A wake-up may schedule another for the same instant, but not indefinitely.
-                repeats = if is_same { repeats + 1 } else { 0 };
-                assert!(
-                    repeats < 10,
-                    "{n} spins: {:?}",
-                    self.nodes[n].core.children.iter().find(|(_, child)| child.due == again)
-                );
-            } else if update_views_at <= next {
-                update_views_at = self.now + Duration::from_millis(100);
-                self.update_views(false);
-            } else if let Some((_, n)) = wake {
-                self.step_replica(n, sync::Input::Woke);
-            }
-        }
+        self.update_views_at = self.now;
+        self.advance_to(until);
+    }
+
+    fn wake(&mut self, n: usize) {
+        let due = self.nodes[n].core.wake_at();
+        self.step(n, Input::Woke);
+        let core = &self.nodes[n].core;
+        let is_same = core.wake_at() == due && due != Some(Instant::ZERO);
+        // A wake-up may schedule another for the same instant, but not indefinitely.
+        self.repeated_wakes = if is_same { self.repeated_wakes + 1 } else { 0 };
+        let spinning = || core.children.iter().find(|(_, child)| child.due == due);
+        assert!(self.repeated_wakes < 10, "{n} spins: {:?}", spinning());
     }
 
     fn random_node(&mut self) -> usize {
@@ -820,12 +779,12 @@ impl World {
                 let process = processes[self.rng.below(processes.len())];
                 let it = self.nodes[n].processes.remove(&process).unwrap();
                 self.coverage.crashes += 1;
-                let (now, reason) = (self.now, ExitReason::Panicked("boom".into()));
-                self.step(n, |core, out| core.ended(now, &it.id, process, &reason, out));
+                let reason = ExitReason::Panicked("boom".into());
+                self.step(n, Input::Child(&it.id, ChildInput::Ended(process, &reason)));
             }
             11 => {
                 let now = self.now;
-                self.step(n, |core, out| core.rebalance(now, out));
+                self.ask(n, |core, out| core.rebalance(now, out));
             }
             _ => {}
         }
@@ -887,8 +846,7 @@ impl World {
                 self.notify_members(m);
             }
         }
-        let now = self.now;
-        self.step(n, |core, out| core.drain(now, out));
+        self.step(n, Input::DrainBegan);
     }
 
     /// Drained nodes leave when they run nothing and the others have their records; sometimes
@@ -936,6 +894,7 @@ impl World {
     /// Checks the safety invariants.
     fn check(&self, seed: u64) {
         for node in self.nodes.iter().filter(|node| node.is_up) {
+            node.core.assert_all();
             let mut running: BTreeMap<&Arc<str>, usize> = BTreeMap::new();
             for process in node.processes.values() {
                 *running.entry(&process.id).or_default() += 1;
@@ -1029,6 +988,63 @@ impl World {
         match running.keys().find(|id| !specs.contains_key(**id)) {
             Some(id) => Err(format!("{id} was removed and runs")),
             None => Ok(()),
+        }
+    }
+}
+
+enum Due {
+    Message,
+    Task,
+    Core(usize),
+    Views,
+    Replica(usize),
+}
+
+impl EventLoop for World {
+    type Source = Due;
+
+    fn clock(&mut self) -> &mut Instant {
+        &mut self.now
+    }
+
+    fn sources(&self) -> impl IntoIterator<Item = Option<(Instant, Due)>> {
+        let up = || (0..self.nodes.len()).filter(|&n| self.nodes[n].is_up);
+        let core = up().filter_map(|n| Some((self.nodes[n].core.wake_at()?, n))).min();
+        let replica = up().map(|n| (self.nodes[n].sync.wake_at(self.now, self.wall(n)), n)).min();
+        [
+            self.network.next_arrival().map(|at| (at, Due::Message)),
+            self.tasks.first_key_value().map(|(&(at, _), _)| (at, Due::Task)),
+            core.map(|(at, n)| (at, Due::Core(n))),
+            Some((self.update_views_at, Due::Views)),
+            replica.map(|(at, n)| (at, Due::Replica(n))),
+        ]
+    }
+
+    fn handle(&mut self, due: Due) {
+        match due {
+            Due::Message => {
+                let (from, to, frame) = self.network.receive().unwrap();
+                let Some(n) = self.find(&to) else { return };
+                match frame {
+                    Frame::Record(bytes) => {
+                        let message = Message::decode(&bytes).unwrap();
+                        self.step_replica(n, sync::Input::Heard(from, message));
+                    }
+                    Frame::Rpc(rpc) => self.handle_rpc(n, &from, rpc),
+                }
+            }
+            Due::Task => {
+                let (_, (id, task)) = self.tasks.pop_first().unwrap();
+                if let Some(n) = self.find(&id) {
+                    self.work(n, task);
+                }
+            }
+            Due::Core(n) => self.wake(n),
+            Due::Views => {
+                self.update_views_at = self.now + Duration::from_millis(100);
+                self.update_views(false);
+            }
+            Due::Replica(n) => self.step_replica(n, sync::Input::Woke),
         }
     }
 }

@@ -6,10 +6,11 @@
 
 use std::time::Duration;
 
+use purlin_host::Alarm;
 use purlin_work_engine::{OutboxView, Query, QueryResult};
 use tokio::time::{Instant, sleep};
 
-use crate::{Alarm, Work};
+use crate::Work;
 
 const CODE: &str = "outbox";
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -50,19 +51,14 @@ impl Monitor {
         };
         let is_error =
             inserted_at.is_some_and(|at| has_passed(at, FIRST_SIGN_WITHIN) && !has_reader(at));
-        let text = match is_error {
-            true => {
-                "this node uses enqueue_in, but no node reads the outbox, so its jobs do not run"
-            }
-            false => {
-                "no node reads an outbox that has fed the job store, so its new rows do not run"
-            }
-        };
-        (is_error || outboxes.iter().any(is_unread)).then(|| Alarm {
-            code: CODE,
-            text: format!("{text}: set work.outbox_url_file on a node"),
-            is_error,
-        })
+        let remedy = "set work.outbox_url_file on a node";
+        if is_error {
+            let cause = "this node uses enqueue_in, but no node reads the outbox";
+            return Some(Alarm::error(CODE, format!("{cause}, so its jobs do not run: {remedy}")));
+        }
+        let cause = "no node reads an outbox that has fed the job store";
+        let text = format!("{cause}, so its new rows do not run: {remedy}");
+        outboxes.iter().any(is_unread).then(|| Alarm::warning(CODE, text).cluster_wide(None))
     }
 }
 
@@ -70,7 +66,7 @@ impl Work {
     /// Keeps the [alarm](Work::alarms) `outbox` current, and never returns. A node runs this.
     ///
     /// `own_problem` returns why this node's [`Outbox`](super::Outbox) does not move all rows.
-    pub async fn monitor_outbox(&self, own_problem: impl Fn() -> Option<String> + Send) {
+    pub(crate) async fn monitor_outbox(&self, own_problem: impl Fn() -> Option<String> + Send) {
         let mut monitor = Monitor { outboxes: None, since: Instant::now() };
         let mut healthy_at = Instant::now();
         loop {

@@ -84,7 +84,7 @@ async fn the_review_reports_an_outbox_that_no_node_reads() {
     drop(read().await);
     node.jobs().job("mail", &()).enqueue_in(&mut connection).await.unwrap();
     reach(Outcome::Fail).await;
-    assert_eq!(node.job_alarms().current()[0].code, "outbox");
+    assert_eq!(node.host().alarms().await[0].code, "outbox");
     let _outbox = read().await;
     reach(Outcome::Pass).await;
     node.shutdown().await;
