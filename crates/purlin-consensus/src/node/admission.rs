@@ -144,7 +144,7 @@ impl Task {
             let until = Instant::now() + SEEDS_WAIT;
             let is_joining = || self.owner.upgrade().is_some_and(|it| it.cluster.is_joining());
             while is_joining() && Instant::now() < until {
-                tokio::time::sleep(BACKOFF.0).await;
+                tokio::time::sleep(BACKOFF.delay()).await;
             }
         }
         while !self.engine.is_admitted() && !self.engine.is_excluded() {
