@@ -79,7 +79,7 @@ impl Route {
 
     /// Returns the path in axum's syntax, in which nothing may follow a wildcard.
     fn pattern(&self) -> String {
-        match self.endpoint.rest().and(self.endpoint.path.rsplit_once('{')) {
+        match self.endpoint.rest().and_then(|_| self.endpoint.path.rsplit_once('{')) {
             Some((start, _)) => format!("{start}{{*rest}}"),
             None => self.endpoint.path.to_owned(),
         }
