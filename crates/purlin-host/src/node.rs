@@ -328,6 +328,7 @@ impl Host {
     }
 
     /// The sources of addresses for the membership. A capability adds to them in `prepare`.
+    #[must_use]
     pub fn discovery(&self) -> &Mutex<Vec<Box<dyn purlin_cluster::discovery::Discovery>>> {
         &self.0.discovery
     }

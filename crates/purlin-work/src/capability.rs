@@ -140,7 +140,7 @@ impl Capability for WorkCapability {
             group.serve(&service.tasks)?;
         }
         if starts_now {
-            service.start();
+            service.tasks.start();
         }
         Ok(service)
     }
@@ -190,6 +190,7 @@ fn work_settings(host: &Host, section: &WorkSection, files: &mut WorkFiles) -> c
 
 impl JobService {
     /// Returns the handle, and opens the store in the background. Works on any thread.
+    #[must_use]
     pub fn start(&self) -> &Work {
         self.tasks.start();
         &self.work
@@ -210,7 +211,7 @@ impl JobService {
             if let (Some(group), None) = (&self.group, self.if_started())
                 && group.is_used().await
             {
-                self.start();
+                self.tasks.start();
             }
             self.if_started()
         })
