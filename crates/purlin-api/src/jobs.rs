@@ -116,6 +116,24 @@ endpoints! {
         errors: [errors::READ],
     }
 
+    /// Returns the last 16 KiB of output of each of a job's last ten tries, as plain text.
+    ///
+    /// Output may hold secrets, so this needs a token that may change jobs. The output of an encrypted
+    /// kind is decrypted if this node has its key.
+    Logs = GET "/v1/jobs/{id}/logs" {
+        id: "jobs_logs" in "jobs",
+        access: Access::Token(Role::Operate),
+        grant: GrantRule::Whole(Service::Jobs),
+        traffic: Traffic::Critical,
+        audit: Audit::Always,
+        path: {
+            /// The id, or `KIND:KEY`
+            id: Segment,
+        },
+        response: 200 Json<JobLogs>,
+        errors: [errors::READ],
+    }
+
     /// Cancels unfinished jobs. A running job is stopped, and a workflow compensates its steps.
     Cancel = POST "/v1/jobs/cancel" {
         id: "jobs_cancel" in "jobs",

@@ -56,6 +56,10 @@ pub(crate) async fn jobs(
             let why = get(client, api::Explain::new(id)).await?;
             report(&why, &explanation(&why)?, output)
         }
+        JobsCommand::Logs { id } => {
+            let logs = get(client, api::Logs::new(id)).await?;
+            if output.is_json() { output.json_text(&logs) } else { print::logs(&logs, output) }
+        }
         JobsCommand::Cancel(selection) => {
             act(client, api::Cancel::new(), "cancelled", selection, output).await
         }
@@ -80,7 +84,7 @@ async fn list(
         jobs: Vec<Json>,
         next: Option<u64>,
     }
-    let FilterArgs { state, queue, kind, tag, tenant, parent } = &args.filter;
+    let FilterArgs { state, queue, kind, tag, tenant, parent, .. } = &args.filter;
     let mut listing = api::List::new()
         .workflows(workflows)
         .state((!state.is_empty()).then(|| state.join(",")))
@@ -89,11 +93,7 @@ async fn list(
         .tag(tag)
         .tenant(tenant)
         .parent(parent);
-    if !args.arg.is_empty() {
-        // An object of `serde_json` would keep only one value of a repeated path.
-        let fields =
-            args.arg.iter().map(|(path, value)| format!("{}:{}", json!(path), json!(value)));
-        let object = format!("{{{}}}", fields.collect::<Vec<_>>().join(","));
+    if let Some(object) = wanted_arguments(&args.filter) {
         listing = listing.args(object);
     }
     let wanted = if args.all { usize::MAX } else { args.limit as usize };
@@ -201,8 +201,8 @@ async fn act(
     for id in &args.ids {
         ids.push(if let Ok(id) = id.parse() { id } else { read(client, id).await?.job.id });
     }
-    let filter = filter_fields(&args.filter);
-    if ids.is_empty() && filter.is_empty() && !args.all {
+    let (filter, arguments) = (filter_fields(&args.filter), wanted_arguments(&args.filter));
+    if ids.is_empty() && filter.is_empty() && arguments.is_none() && !args.all {
         return Err(Failure::Usage(
             "give job ids, a filter such as --queue NAME, or --all".to_owned(),
         ));
@@ -211,8 +211,12 @@ async fn act(
     for (name, value) in filter {
         body[name] = value.into();
     }
+    let mut body = body.to_string();
+    if let Some(object) = arguments {
+        body.insert_str(1, &format!(r#""args":{object},"#));
+    }
     let progress = progress_bar("{spinner} {elapsed}", output);
-    let response = Writes::new(client, &args.key).send(Request::to(action, &body)).await?;
+    let response = Writes::new(client, &args.key).send(Request::to(action, &raw(body)?)).await?;
     drop(progress);
     let changed = parse::<ChangedJobs>(&response)?.changed;
     if let (0, Some(first)) = (changed, args.ids.first()) {
@@ -228,6 +232,13 @@ async fn act(
         ));
     }
     report(&response, &format!("{done} {}", count(changed)), output)
+}
+
+/// Returns the values of `--arg` as the text of a JSON object, if there are any.
+fn wanted_arguments(filter: &FilterArgs) -> Option<String> {
+    // An object of `serde_json` would keep only one value of a repeated path.
+    let fields = filter.arg.iter().map(|(path, value)| format!("{}:{}", json!(path), json!(value)));
+    (!filter.arg.is_empty()).then(|| format!("{{{}}}", fields.collect::<Vec<_>>().join(",")))
 }
 
 fn filter_fields(filter: &FilterArgs) -> Vec<(&'static str, String)> {

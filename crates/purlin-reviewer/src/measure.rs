@@ -51,7 +51,7 @@ fn without_services(facts: &mut NodeFacts) {
     facts.failing_children = Some(Vec::new());
     facts.unused = Some(Vec::new());
     facts.used = Some(Vec::new());
-    facts.work.insert(WorkFacts::default()).drains_outbox = Some(false);
+    facts.work = Some(WorkFacts::default());
 }
 
 fn network(review: Review<'_>, facts: &mut NodeFacts) {

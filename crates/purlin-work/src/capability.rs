@@ -263,7 +263,7 @@ impl Service for JobService {
     }
 
     async fn alarms(&self, _: &Host) -> Vec<Alarm> {
-        Vec::new()
+        self.work.alarms().current()
     }
 
     async fn facts(&self, host: &Host, facts: &mut Facts) {

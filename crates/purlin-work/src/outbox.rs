@@ -35,6 +35,7 @@
 
 mod drain;
 mod link;
+mod monitor;
 
 use std::sync::Arc;
 

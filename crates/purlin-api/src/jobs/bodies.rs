@@ -1,6 +1,6 @@
 //! The JSON bodies of these endpoints.
 
-use purlin_work_engine::{CronView, Enqueued, KindView, QueueView};
+use purlin_work_engine::{CronView, Enqueued, KindView, QueueView, TryLog};
 use serde::{Deserialize, Serialize};
 
 /// The result of an enqueue.
@@ -23,6 +23,15 @@ pub struct EnqueueReport {
 pub struct ChangedJobs {
     /// The number of selected jobs whose state allowed the action.
     pub changed: u64,
+}
+
+/// The output of a job.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct JobLogs {
+    /// The latest tries that wrote output, oldest first.
+    pub tries: Vec<TryLog>,
 }
 
 /// The queues, in order of name.

@@ -35,6 +35,7 @@ const ADMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the first founder waits for seeds that neither reply nor refuse.
 const SEEDS_WAIT: Duration = Duration::from_secs(5);
+const SEEDS_PAUSE: Duration = Duration::from_millis(10);
 
 /// The first founder's next step, based on the other nodes' replies.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -144,7 +145,7 @@ impl Task {
             let until = Instant::now() + SEEDS_WAIT;
             let is_joining = || self.owner.upgrade().is_some_and(|it| it.cluster.is_joining());
             while is_joining() && Instant::now() < until {
-                tokio::time::sleep(BACKOFF.0).await;
+                tokio::time::sleep(BACKOFF.delay()).await;
             }
         }
         while !self.engine.is_admitted() && !self.engine.is_excluded() {

@@ -142,8 +142,10 @@ pub(crate) async fn write(
             }
             Record::Sequence { name, last } => sequences.push((name, last)),
             Record::Jobs { page, .. } => {
-                let refusal = load_jobs(host.node().jobs(), page.into()).await?;
-                report.failed.extend(refusal.map(|why| ("jobs".to_owned(), why)));
+                let work = host.node().jobs();
+                if let Some(why) = load_jobs(work, page.to_vec()).await? {
+                    report.failed.extend(missing_jobs(work, &page, why).await?);
+                }
             }
             Record::Part { capability, version, bytes } => {
                 parts.push((capability, Page::new(version, bytes)));
@@ -186,6 +188,19 @@ async fn load_jobs(work: &Work, page: Vec<u8>) -> Result<Option<String>, WorkErr
         Err(error @ StoreError::TooLarge(_)) => Ok(Some(error.to_string())),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Names each job of a refused page that the store does not have, with the reason.
+async fn missing_jobs(
+    work: &Work,
+    page: &[u8],
+    why: String,
+) -> Result<Vec<(String, String)>, WorkError> {
+    let named = |id| (format!("job {id}"), format!("its page of the backup was refused: {why}"));
+    Ok(match Box::pin(work.missing_jobs(page)).await? {
+        Some(ids) => ids.into_iter().map(named).collect(),
+        None => vec![("jobs".to_owned(), why)],
+    })
 }
 
 fn coordinator(host: &NodeAdapter) -> Result<Coordinator, Problem> {
@@ -299,6 +314,19 @@ mod tests {
         assert_eq!([floor(3, 12), floor(9_999, 12)], [12_000; 2]);
         assert_eq!([floor(50_000, 11), floor(50_000, 12)], [51_000, 52_000]);
         assert_eq!(floor(3, 9), 10_000 + COUNTER_GAP, "the clock is behind");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refused_page_reports_each_job_that_is_missing() {
+        let (old, new) = (TestWork::manual(), TestWork::manual());
+        for (work, kinds) in [(&old, &["a", "a", "a"][..]), (&new, &["a", "b"][..])] {
+            work.enqueue_all(kinds.iter().map(|kind| work.job(kind, &()))).await.unwrap();
+        }
+        let answer = old.query(Query::Backup { cursor: Some(0) }).await.unwrap();
+        let purlin::work::engine::QueryResult::Backup { page, .. } = answer else { panic!() };
+        let why = load_jobs(&new, page.to_vec()).await.unwrap().unwrap();
+        let missing = missing_jobs(&new, &page, why).await.unwrap();
+        assert_eq!(Vec::from_iter(missing.iter().map(|it| &it.0)), ["job 2", "job 3"]);
     }
 
     #[tokio::test(start_paused = true)]

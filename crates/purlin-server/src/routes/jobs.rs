@@ -6,12 +6,12 @@ use axum::{Json, extract::State, http::HeaderMap, response::Response};
 use purlin::work::{
     Work, WorkError,
     engine::{
-        Action, Command, JobDetail, JobFilter, JobPage, KindView, NewJob, Query, QueryResult,
-        Reply, Selection, Why,
+        Action, Command, JobDetail, JobFilter, JobPage, JobView, KindView, NewJob, Query,
+        QueryResult, RefusalKind, Reply, Selection, Why,
     },
     store::StoreError,
 };
-use purlin_api::jobs::{self as api, ChangedJobs, EnqueueReport};
+use purlin_api::jobs::{self as api, ChangedJobs, EnqueueReport, JobLogs};
 
 use crate::{
     app::App,
@@ -44,6 +44,7 @@ pub(super) fn routes() -> Routes {
         .serve::<api::List, _>(list)
         .serve::<api::Get, _>(get)
         .serve::<api::Explain, _>(why)
+        .serve::<api::Logs, _>(logs)
         .serve::<api::Cancel, _>(cancel)
         .serve::<api::Retry, _>(retry)
         .serve::<api::Delete, _>(remove)
@@ -140,19 +141,23 @@ async fn search(
     cursor: Option<u64>,
     limit: usize,
 ) -> Result<JobPage, Problem> {
-    let text = |json: &str| serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
-    let wanted: Vec<(&str, String)> = wanted.iter().map(|it| (&*it.0, text(it.1))).collect();
     let QueryResult::List(mut page) =
         query(app, Query::List { filter, cursor, limit: u32::MAX }).await?
     else {
         return unexpected();
     };
-    page.jobs.retain(|job| wanted.iter().all(|(path, value)| job.has_argument(path, value)));
+    keep_matching(&mut page, wanted);
     if page.jobs.len() > limit {
         page.jobs.truncate(limit);
         page.next = page.jobs.last().map(|job| job.id);
     }
     Ok(page)
+}
+
+fn keep_matching(page: &mut JobPage, wanted: &[(String, &str)]) {
+    let text = |json: &str| serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
+    let wanted: Vec<(&str, String)> = wanted.iter().map(|it| (&*it.0, text(it.1))).collect();
+    page.jobs.retain(|job| wanted.iter().all(|(path, value)| job.has_argument(path, value)));
 }
 
 async fn get(
@@ -180,6 +185,15 @@ async fn why(State(app): State<Arc<App>>, Path(job): Path<String>) -> Result<Jso
     }
 }
 
+async fn logs(
+    State(app): State<Arc<App>>,
+    Path(job): Path<String>,
+) -> Result<Json<JobLogs>, Problem> {
+    let (work, id) = locate(&app, &job).await?;
+    let tries = Box::pin(work.handle::<()>(id).logs()).await?;
+    Ok(Json(build!(JobLogs { tries })))
+}
+
 async fn cancel(State(app): State<Arc<App>>, body: WriteBody) -> Changed {
     act(&app, &body, Action::Cancel).await
 }
@@ -196,7 +210,7 @@ type Changed = Result<Json<ChangedJobs>, Problem>;
 
 /// Applies `action` page by page.
 async fn act(app: &App, body: &WriteBody, action: Action) -> Changed {
-    let mut jobs = selection(&body.text, action).map_err(invalid)?;
+    let (mut jobs, wanted) = selection(&body.text, action).map_err(invalid)?;
     let mut changed = 0;
     let Some(work) = service_if_used(app).await else {
         return Ok(Json(build!(ChangedJobs { changed })));
@@ -204,7 +218,7 @@ async fn act(app: &App, body: &WriteBody, action: Action) -> Changed {
     let key = body.request_key(work);
     let mut request = key.clone();
     loop {
-        let next = match work.submit(Command::Act { request, action, jobs: jobs.clone() }).await {
+        let next = match Box::pin(act_on_page(work, request, action, &jobs, &wanted)).await {
             Ok(Reply::Changed { count, next }) => {
                 changed += count;
                 next
@@ -221,6 +235,38 @@ async fn act(app: &App, body: &WriteBody, action: Action) -> Changed {
         };
         *cursor = Some(next);
         request = format!("{next}/{key}");
+    }
+}
+
+/// Applies `action` to those jobs of one page of `jobs` that have all `wanted` arguments.
+async fn act_on_page(
+    work: &Work,
+    request: String,
+    action: Action,
+    jobs: &Selection,
+    wanted: &[(String, &str)],
+) -> Result<Reply, WorkError> {
+    let (Selection::Filter { filter, cursor }, [_, ..]) = (jobs, wanted) else {
+        return work.submit(Command::Act { request, action, jobs: jobs.clone() }).await;
+    };
+    // The engine does not parse arguments, so this node selects the jobs.
+    let list = Query::List { filter: (**filter).clone(), cursor: *cursor, limit: u32::MAX };
+    let QueryResult::List(mut page) = work.query(list).await? else { return Ok(Reply::Done) };
+    keep_matching(&mut page, wanted);
+    // As with any filter, a workflow that has run and ended does not start again.
+    let is_kept = |job: &&JobView| {
+        action != Action::Retry || !(job.workflow && job.token != 0 && job.state.is_ended())
+    };
+    let ids: Vec<u64> = page.jobs.iter().filter(is_kept).map(|job| job.id).collect();
+    let unchanged = Reply::Changed { count: 0, next: page.next };
+    if ids.is_empty() {
+        return Ok(unchanged);
+    }
+    match work.submit(Command::Act { request, action, jobs: Selection::Ids(ids) }).await {
+        Ok(Reply::Changed { count, .. }) => Ok(Reply::Changed { count, next: page.next }),
+        // The only job of the page was removed after the listing.
+        Err(WorkError::Refused(refusal)) if refusal.kind == RefusalKind::NotFound => Ok(unchanged),
+        other => other,
     }
 }
 

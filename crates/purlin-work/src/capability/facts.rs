@@ -7,7 +7,7 @@ use purlin_host::{
     measure::{ITEMS_MAX, NodeFacts, Usage, WorkFacts, keep_worst, shortened},
 };
 
-use super::{JobService, OUTBOX_URL, WorkStore};
+use super::{JobService, WorkStore};
 use crate::engine::{KindView, Query, QueryResult, limits::BATCH_KIND};
 
 /// How long a member waits for its store. The collecting node waits two seconds for the member.
@@ -26,11 +26,9 @@ pub(super) async fn measure(service: &JobService, host: &Host, facts: &mut Facts
     facts.unused.get_or_insert_default().retain(|key| key != "exec.enabled" || !has_file);
     let mut found = WorkFacts::default();
     found.is_local = store == WorkStore::Embedded;
-    found.drains_outbox = Some(settings.is_set(OUTBOX_URL) || store == WorkStore::Postgres);
     #[cfg(feature = "postgres")]
     {
         found.outbox = outbox_problem(service).as_deref().map(shortened);
-        found.fills_outbox = work.has_used_outbox();
     }
     if is_collector || found.is_local {
         let read = async {
@@ -52,12 +50,9 @@ pub(super) async fn measure(service: &JobService, host: &Host, facts: &mut Facts
 /// Describes why the outbox is not drained completely.
 #[cfg(feature = "postgres")]
 fn outbox_problem(service: &JobService) -> Option<String> {
-    let status = match service.outbox.lock().as_ref()? {
-        Ok(outbox) => outbox.status(),
-        Err(error) => return Some(error.to_string()),
-    };
-    let count = status.failed_rows;
-    status.error.or_else(|| status.first_failure.map(|why| format!("{count} refused rows: {why}")))
+    let mut alarms = service.work.alarms().current().into_iter();
+    super::startup::outbox_problem(&service.outbox)
+        .or_else(|| alarms.find(|alarm| alarm.code == "outbox").map(|alarm| alarm.text))
 }
 
 fn add(

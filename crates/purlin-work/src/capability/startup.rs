@@ -66,7 +66,11 @@ impl Startup {
                 sleep(RETRY_DELAY).await;
             }
             #[cfg(feature = "postgres")]
-            self.start_outbox().await;
+            {
+                let (work, outbox) = (self.work.clone(), Arc::clone(&self.outbox));
+                tasks.spawn(async move { work.monitor_outbox(|| outbox_problem(&outbox)).await });
+                self.start_outbox().await;
+            }
             while tasks.join_next().await.is_some() {}
         })
     }
@@ -117,6 +121,17 @@ impl Startup {
             wait_after("outbox", error, &mut last_error).await;
         }
     }
+}
+
+/// Describes why this node does not drain its outbox completely.
+#[cfg(feature = "postgres")]
+pub(super) fn outbox_problem(outbox: &OutboxState) -> Option<String> {
+    let status = match outbox.lock().as_ref()? {
+        Ok(outbox) => outbox.status(),
+        Err(error) => return Some(error.to_string()),
+    };
+    let count = status.failed_rows;
+    status.error.or_else(|| status.first_failure.map(|why| format!("{count} refused rows: {why}")))
 }
 
 async fn set_capacity(work: &Work, section: &WorkSection) -> Result<(), WorkError> {

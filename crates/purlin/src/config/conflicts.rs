@@ -65,5 +65,8 @@ pub(super) fn check(settings: &Settings, problems: &mut Vec<Problem>) {
 pub(super) fn missing_feature(key: &str) -> Option<String> {
     let (_, feature, _) =
         FEATURES.iter().find(|(prefix, _, is_compiled)| !is_compiled && key.starts_with(prefix))?;
-    Some(format!("needs the feature \"{feature}\" of the purlin crate"))
+    Some(format!(
+        "needs the feature \"{feature}\" of the purlin crate; build the purlin command with \
+         `cargo install --locked --path crates/purlin-cli --all-features`"
+    ))
 }
