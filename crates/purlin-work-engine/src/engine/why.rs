@@ -38,7 +38,9 @@ impl Engine {
             id: job.id,
             state: job.state,
             text: format!("{noun} {} {reason}{line}", job.id),
-            blocked_by: block.map(|block| block.by).or(lacks_code.then_some(Blocker::NoRunner)),
+            blocked_by: block
+                .map(|block| block.by)
+                .or_else(|| lacks_code.then_some(Blocker::NoRunner)),
             limit: block.and_then(|block| block.limit),
             tenant: Some(job.tenant().to_owned()).filter(|tenant| !tenant.is_empty()),
             position: ahead.map(|ahead| ahead as u64 + 1),

@@ -339,7 +339,8 @@ impl Rehearsal {
             }
             _ if is_stranded(&execution, &wait) => {
                 let signal = wait.signals.first().cloned();
-                let awaited = signal.as_ref().map_or("a timer".into(), |_| wait.signals.join(", "));
+                let awaited =
+                    signal.as_ref().map_or_else(|| "a timer".into(), |_| wait.signals.join(", "));
                 stranded.push(Stranded { id, token, signal });
                 let wake = format!("this code wakes it from its wait for {awaited}");
                 let reasons: Vec<_> = difference(&execution).into_iter().chain([wake]).collect();
