@@ -35,7 +35,6 @@ const ADMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the first founder waits for seeds that neither reply nor refuse.
 const SEEDS_WAIT: Duration = Duration::from_secs(5);
-const SEEDS_PAUSE: Duration = Duration::from_millis(10);
 
 /// The first founder's next step, based on the other nodes' replies.
 #[derive(Debug, Clone, PartialEq, Eq)]

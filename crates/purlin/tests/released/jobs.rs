@@ -1,5 +1,7 @@
 //! A job and a saga, as the second release documented them.
 
+#![expect(clippy::unused_async, reason = "steps must be async")]
+
 use std::{error::Error, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
