@@ -31,6 +31,7 @@ mod otlp;
 mod programs;
 mod raft_log;
 mod reference;
+mod released_paths;
 mod replicated;
 mod review_records;
 mod revocation;

@@ -8,3 +8,5 @@
 mod jobs;
 mod paths;
 mod program;
+#[cfg(all(feature = "etcd", feature = "otel", feature = "postgres", feature = "redis"))]
+mod second_paths;
