@@ -65,12 +65,6 @@ impl DrainGuard {
     }
 }
 
-/// Refuses if a group needs this node, or else if a capability objects.
-pub(crate) async fn check_majority(node: &Node) -> Result<(), Problem> {
-    check_groups(node).await?;
-    check_objections(node).await
-}
-
 /// Refuses with the code of the first objection, and the texts of all.
 pub(crate) async fn check_objections(node: &Node) -> Result<(), Problem> {
     let objections = node.host().objections().await;
@@ -82,7 +76,7 @@ pub(crate) async fn check_objections(node: &Node) -> Result<(), Problem> {
 
 /// Refuses if a group has a majority with this node and none without it. The last running member
 /// may drain, and so may a node whose drain has already started.
-async fn check_groups(node: &Node) -> Result<(), Problem> {
+pub(crate) async fn check_majority(node: &Node) -> Result<(), Problem> {
     let (me, view) = (&node.id().name, node.cluster().view());
     let others = || view.members.iter().filter(|it| it.is_reachable() && it.name() != me);
     let is_serving = node.cluster().drain_progress().borrow().phase == Phase::Serving;

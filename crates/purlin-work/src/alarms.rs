@@ -1,14 +1,17 @@
 //! The current problems of a node's job service, for `purlin status` and the console.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use purlin_host::Alarm;
+use purlin_work_engine::Command;
 
 use crate::Work;
 
 /// The alarms of one code that are listed. The rest are only counted.
 const NAMED_MAX: usize = 5;
+const STORE: &str = "job_store";
+const PROBE_WITHIN: Duration = Duration::from_millis(300);
 
 /// The alarms of one [`Work`]. A clone does not keep the service alive.
 #[derive(Debug, Clone, Default)]
@@ -37,6 +40,14 @@ impl Alarms {
         self.replace(code, subject, text.map(|text| Alarm::error(code, text)));
     }
 
+    /// Raises or clears the alarm of the store.
+    pub(crate) fn set_store_error(&self, error: Option<&dyn Display>) {
+        let text = error.map(|it| {
+            format!("this node accepts and starts no jobs, because its job store fails: {it}")
+        });
+        self.set(STORE, "", text);
+    }
+
     pub(crate) fn replace(&self, code: &'static str, subject: &str, alarm: Option<Alarm>) {
         let (mut all, key) = (self.0.lock(), (code, subject.to_owned()));
         match alarm {
@@ -51,5 +62,14 @@ impl Work {
     #[must_use]
     pub fn alarms(&self) -> &Alarms {
         &self.inner.alarms
+    }
+
+    /// Sends a command without effect if the store has an alarm, which a success clears. A node
+    /// without workers would otherwise keep the alarm until its next enqueue.
+    pub(crate) async fn probe_failed_store(&self) {
+        let has_alarm = self.alarms().0.lock().keys().any(|(code, _)| *code == STORE);
+        if has_alarm {
+            drop(tokio::time::timeout(PROBE_WITHIN, self.execute(Command::raise_tokens(0))).await);
+        }
     }
 }

@@ -263,6 +263,7 @@ impl Service for JobService {
     }
 
     async fn alarms(&self, _: &Host) -> Vec<Alarm> {
+        Box::pin(self.work.probe_failed_store()).await;
         self.work.alarms().current()
     }
 

@@ -13,7 +13,7 @@ use purlin_core::NodeName;
 
 use crate::{
     app::App,
-    drain_guard::check_majority,
+    drain_guard::{check_majority, check_objections},
     input::{Params, Path},
     json::JsonObject,
     problem::Problem,
@@ -75,8 +75,8 @@ async fn drain(
     let (node, guard) = (app.host.node(), app.host.drain_guard());
     if params.flag("dry_run")? == Some(true) {
         if !is_forced {
-            // Workflows come first here: `drain --remove` moves the votes, and needs only this check.
-            check_workflows(node).await?;
+            // Objections come first here: `drain --remove` moves the votes, and needs only this check.
+            check_objections(node).await?;
             check_majority(node).await?;
         }
         return Ok(StatusCode::NO_CONTENT.into_response());
@@ -85,30 +85,9 @@ async fn drain(
     if !is_forced {
         // The majority comes first here: a caller may wait for it, and then force the drain.
         check_majority(node).await?;
-        check_workflows(node).await?;
+        check_objections(node).await?;
     }
     Ok((StatusCode::ACCEPTED, Json(app.host.begin_drain(deadline).await)).into_response())
-}
-
-/// Refuses to drain the last node that can finish a workflow.
-async fn check_workflows(node: &purlin::Node) -> Result<(), Problem> {
-    let name = &node.id().name;
-    let unknown = |why: &dyn std::fmt::Display| {
-        format!("cannot check whether workflows need {name} ({why}): repair the job store")
-    };
-    let cause = match tokio::time::timeout(Duration::from_secs(4), node.workflows_only_here()).await
-    {
-        Ok(Ok(groups)) if groups.is_empty() => return Ok(()),
-        Ok(Ok(groups)) => {
-            let kinds = groups.iter().take(5).map(|it| format!("{} of {}", it.count, it.kind));
-            let kinds = kinds.collect::<Vec<_>>().join(", ");
-            format!("only {name} can finish some workflows ({kinds}): start a node that runs them")
-        }
-        Ok(Err(error)) => unknown(&error),
-        Err(_) => unknown(&"timed out"),
-    };
-    let detail = format!("{cause}, or pass --force (force=true); the workflows stay stored");
-    Err(Problem::new(StatusCode::CONFLICT, "last_runner", "Workflows may need this node", detail))
 }
 
 fn read_drain_request(body: JsonObject) -> Result<DrainRequest, Problem> {

@@ -52,12 +52,16 @@ impl Startup {
                     Ok(opened) => break opened,
                     Err(error) => {
                         self.store.set_error(error.clone());
+                        if matches!(error, StoreError::Unusable(_)) {
+                            self.work.alarms().set_store_error(Some(&error));
+                        }
                         wait_after("job store", error, &mut last_error).await;
                     }
                 }
             };
             tracing::info!(store = store.name(), "opened the job store");
             self.store.set_store(store);
+            self.work.alarms().set_store_error(None);
             self.work.activate();
             if let Some(task) = maintenance {
                 tasks.spawn(task);
