@@ -743,6 +743,7 @@ class Jobs(Group):
 
         POST /v1/cron/{name}/{action}
 
+        :param name: The name of the cron entry
         :param action: `run`, `pause`, `resume` or `remove`
         """
         request = Request("POST", f"/v1/cron/{segment(name)}/{segment(action)}")
@@ -806,6 +807,10 @@ class Jobs(Group):
         GET /v1/jobs
 
         :param state: States, separated by commas
+        :param queue: Only jobs of this queue
+        :param kind: Only this kind
+        :param tag: Only jobs with this tag
+        :param tenant: Only jobs of this tenant
         :param args: A JSON object of argument paths and their values, such as `{"order": 7, "to.name": "Ada"}`
         :param parent: Only the jobs of this workflow or batch
         :param workflows: `true`: only workflows
@@ -813,6 +818,19 @@ class Jobs(Group):
         :param limit: 1 to 1,000; default 100
         """
         request = Request("GET", "/v1/jobs", query={"state": state, "queue": queue, "kind": kind, "tag": tag, "tenant": tenant, "args": args, "parent": parent, "workflows": workflows, "after": after, "limit": limit})
+        return self._client.send(request).json()
+
+    def logs(self, id: str | int) -> models.JobLogs:
+        """Returns the last 16 KiB of output of each of a job's last ten tries, as plain text.
+
+        Output may hold secrets, so this needs a token that may change jobs. The output of an encrypted
+        kind is decrypted if this node has its key.
+
+        GET /v1/jobs/{id}/logs
+
+        :param id: The id, or `KIND:KEY`
+        """
+        request = Request("GET", f"/v1/jobs/{segment(id)}/logs")
         return self._client.send(request).json()
 
     def queues_change(self, name: str, action: str, body: Dict[str, Any] | None = None, *, create: bool | None = None) -> models.QueueView:
@@ -823,6 +841,7 @@ class Jobs(Group):
 
         POST /v1/queues/{name}/{action}
 
+        :param name: The name of the queue
         :param action: `pause`, `resume`, `drain` or `scale`
         :param body: Only for `scale`: the numbers `local_limit`, `global_limit` and `tenant_limit`; `rate` and `tenant_rate`, such as `10/s`; `weights` by tenant. `null` removes a limit
         :param create: `true`: create the queue if it does not exist
@@ -1234,7 +1253,7 @@ class Operate(Group):
         request = Request("GET", "/metrics")
         return self._client.send(request).text()
 
-    def openapi(self) -> Any:
+    def openapi(self) -> Dict[str, Any]:
         """Returns this OpenAPI description.
 
         GET /openapi.json
@@ -2067,9 +2086,12 @@ class Workflows(Group):
 
         `stopped` lists the workflows that the code cannot continue, and `changed` those whose steps
         differ. Each has `id`, `kind`, `reason`, and the step lists `stored` and `rehearsed`. `unchecked`
-        counts the workflows for which this node lacks the code or the encryption key.
+        counts the workflows for which this node lacks the code or the encryption key, and `pinned`
+        those that are left to another release.
 
         GET /v1/workflows/check
+
+        :param kind: Only this kind
         """
         request = Request("GET", "/v1/workflows/check", query={"kind": kind})
         return self._client.send(request).json()
@@ -2088,6 +2110,8 @@ class Workflows(Group):
         """Exports the unfinished workflows with their journals: a header, then one `JobDetail` per line.
 
         GET /v1/workflows/export
+
+        :param kind: Only this kind
         """
         request = Request("GET", "/v1/workflows/export", query={"kind": kind})
         return self._client.send(request).text()
@@ -2110,6 +2134,7 @@ class Workflows(Group):
         GET /v1/workflows/{id}/queries/{name}
 
         :param id: The id, or `KIND:KEY`
+        :param name: The name of the value or step
         """
         request = Request("GET", f"/v1/workflows/{segment(id)}/queries/{segment(name)}")
         return self._client.send(request).json()
@@ -2123,7 +2148,7 @@ class Workflows(Group):
         POST /v1/workflows/{id}/resolve
 
         :param id: The id, or `KIND:KEY`
-        :param body: `action`: `done` (the blocked step or compensation was done manually, with an optional `result`), `failed` (the step had no effect) or `abandon` (discard without further compensation)
+        :param body: `action`: `done` (the blocked step or compensation was done manually, with an optional `result`), `failed` (the step had no effect), `abandon` (discard without further compensation) or `unpin` (let any release continue it)
         """
         request = Request("POST", f"/v1/workflows/{segment(id)}/resolve", json=body)
         return self._client.send(request).json()
@@ -2134,6 +2159,7 @@ class Workflows(Group):
         POST /v1/workflows/{id}/signals/{name}
 
         :param id: The id, or `KIND:KEY`
+        :param name: The name of the signal
         :param body: The payload: any JSON value of at most 256 KiB; default `null`
         :param idempotency_key: As for `POST /v1/jobs`
         """

@@ -49,7 +49,7 @@ class AlarmReport(TypedDict):
     #: `no_majority`, `no_leader`, `voter_down`,
     #: `disk`, `certificate`, `group`, `program`, `slow_node`,
     #: `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
-    #: `metastable_overload`, `tokens`, `chaos_experiment` or `other_history`.
+    #: `metastable_overload`, `tokens`, `work_file`, `outbox`, `chaos_experiment` or `other_history`.
     code: str
     #: The affected node, or `null` for a cluster-wide alarm.
     node: NotRequired[str | None]
@@ -129,6 +129,8 @@ class BackupCounts(TypedDict):
     jobs: NotRequired[int]
     #: Keys of the key-value store.
     keys: int
+    #: The pages of all other capabilities, including those of the application.
+    pages: NotRequired[int]
     #: Supervised programs.
     programs: int
     #: Sequences of unique numbers.
@@ -372,6 +374,7 @@ class CronChangeReport(TypedDict):
 
 class CronReport(TypedDict):
     """The cron entries, in order of name."""
+    #: The entries.
     cron: List[CronView]
 
 
@@ -787,7 +790,9 @@ class GroupsReport(TypedDict):
 
 class GuardsReport(TypedDict):
     """The guards of all members."""
+    #: The members whose guards are unknown.
     missing: List[MissingGuards]
+    #: The members that responded.
     nodes: List[NodeGuards]
 
 
@@ -864,6 +869,12 @@ class JobEvent(TypedDict):
     state: JobState
     #: Whether it is a workflow.
     workflow: bool
+
+
+class JobLogs(TypedDict):
+    """The output of a job."""
+    #: The latest tries that wrote output, oldest first.
+    tries: List[TryLog]
 
 
 class JobPage(TypedDict):
@@ -1098,6 +1109,7 @@ class KindView(TypedDict):
 
 class KindsReport(TypedDict):
     """The kinds of jobs, in order of name."""
+    #: The kinds.
     kinds: List[KindView]
 
 
@@ -1345,7 +1357,9 @@ MissedTicks: TypeAlias = 'Literal["once", "skip", "all"]'
 
 class MissingGuards(TypedDict):
     """A member whose guards are unknown."""
+    #: The member's name.
     node: str
+    #: Why the member did not report its guards.
     reason: str
 
 
@@ -1437,6 +1451,7 @@ class NodeGuards(TypedDict):
     #: `retries`, `hedges`, `retries_denied`, `successes`, `failures`, `late`, `refusals` and
     #: `breaker_opened`.
     guards: List[Dict[str, Any]]
+    #: The member's name.
     node: str
 
 
@@ -1930,6 +1945,7 @@ class QueueView(TypedDict):
 
 class QueuesReport(TypedDict):
     """The queues, in order of name."""
+    #: The queues.
     queues: List[QueueView]
 
 
@@ -2358,7 +2374,8 @@ class RestoreReport(TypedDict):
     """The records that a restore request did not write."""
     #: The number of records whose time to live has ended since the backup.
     expired: int
-    #: The values that were refused and the programs that failed to start, each with the reason.
+    #: The values that were refused, the jobs that are missing and the programs that failed to
+    #: start, each with the reason.
     failed: Dict[str, str]
 
 
@@ -2812,6 +2829,24 @@ class TopicsReport(TypedDict):
     topics: List[TopicReport]
 
 
+class TryLog(TypedDict):
+    """The end of the output of one try."""
+    #: The number of the try. A snooze, a drain or a lost lease repeats a number.
+    attempt: int
+    #: The bytes of earlier output that were dropped.
+    dropped_bytes: int
+    #: Whether `text` is encrypted. A node that has the key returns it decrypted.
+    encrypted: bool
+    #: The node that ran the try.
+    node: str
+    #: When the try started, in Unix milliseconds.
+    started_at: int
+    #: The output. It has no control characters except tabs and line feeds.
+    text: str
+    #: The fencing token with which the try started.
+    token: int
+
+
 #: A condition of a transaction: `key` and one of `version`, `modified`, `value`, `value_base64`
 #: and `exists`; or `lock` (or `election`) and `token`.
 TxnCondition = TypedDict("TxnCondition", {
@@ -2962,6 +2997,7 @@ class Why(TypedDict):
 
 class WorkflowId(TypedDict):
     """The workflow that a request changed or created."""
+    #: The workflow's job id.
     id: int
 
 

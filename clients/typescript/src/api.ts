@@ -733,6 +733,7 @@ export class Jobs extends Group {
    * it again when it starts.
    *
    * `POST /v1/cron/{name}/{action}`
+   * @param name The name of the cron entry
    * @param action `run`, `pause`, `resume` or `remove`
    */
   async cronChange(name: string, action: string): Promise<models.CronChangeReport> {
@@ -805,9 +806,13 @@ export class Jobs extends Group {
   async list(options: {
     /** States, separated by commas */
     state?: string;
+    /** Only jobs of this queue */
     queue?: string;
+    /** Only this kind */
     kind?: string;
+    /** Only jobs with this tag */
     tag?: string;
+    /** Only jobs of this tenant */
     tenant?: string;
     /** A JSON object of argument paths and their values, such as `{"order": 7, "to.name": "Ada"}` */
     args?: string;
@@ -824,12 +829,26 @@ export class Jobs extends Group {
   }
 
   /**
+   * Returns the last 16 KiB of output of each of a job's last ten tries, as plain text.
+   *
+   * Output may hold secrets, so this needs a token that may change jobs. The output of an encrypted
+   * kind is decrypted if this node has its key.
+   *
+   * `GET /v1/jobs/{id}/logs`
+   * @param id The id, or `KIND:KEY`
+   */
+  async logs(id: string | models.Int64): Promise<models.JobLogs> {
+    return (await this.client.send({ method: "GET", path: `/v1/jobs/${segment(id)}/logs` })).json();
+  }
+
+  /**
    * Pauses, resumes, drains or scales a queue on all nodes. Safe to repeat.
    *
    * `pause` starts no more jobs. `drain` refuses new jobs and runs the stored ones. `resume` ends
    * both. `scale` sets limits.
    *
    * `POST /v1/queues/{name}/{action}`
+   * @param name The name of the queue
    * @param action `pause`, `resume`, `drain` or `scale`
    * @param body Only for `scale`: the numbers `local_limit`, `global_limit` and `tenant_limit`; `rate` and `tenant_rate`, such as `10/s`; `weights` by tenant. `null` removes a limit
    */
@@ -1332,7 +1351,7 @@ export class Operate extends Group {
    *
    * `GET /openapi.json`
    */
-  async openapi(): Promise<unknown> {
+  async openapi(): Promise<Record<string, unknown>> {
     return (await this.client.send({ method: "GET", path: `/openapi.json` })).json();
   }
 
@@ -2287,11 +2306,13 @@ export class Workflows extends Group {
    *
    * `stopped` lists the workflows that the code cannot continue, and `changed` those whose steps
    * differ. Each has `id`, `kind`, `reason`, and the step lists `stored` and `rehearsed`. `unchecked`
-   * counts the workflows for which this node lacks the code or the encryption key.
+   * counts the workflows for which this node lacks the code or the encryption key, and `pinned`
+   * those that are left to another release.
    *
    * `GET /v1/workflows/check`
    */
   async check(options: {
+    /** Only this kind */
     kind?: string;
   } = {}): Promise<Record<string, unknown>> {
     return (await this.client.send({ method: "GET", path: `/v1/workflows/check`, query: { kind: options.kind } })).json();
@@ -2313,6 +2334,7 @@ export class Workflows extends Group {
    * `GET /v1/workflows/export`
    */
   async export(options: {
+    /** Only this kind */
     kind?: string;
   } = {}): Promise<string> {
     return (await this.client.send({ method: "GET", path: `/v1/workflows/export`, query: { kind: options.kind } })).text();
@@ -2337,6 +2359,7 @@ export class Workflows extends Group {
    *
    * `GET /v1/workflows/{id}/queries/{name}`
    * @param id The id, or `KIND:KEY`
+   * @param name The name of the value or step
    */
   async query(id: string | models.Int64, name: string): Promise<models.Json> {
     return (await this.client.send({ method: "GET", path: `/v1/workflows/${segment(id)}/queries/${segment(name)}` })).json();
@@ -2350,7 +2373,7 @@ export class Workflows extends Group {
    *
    * `POST /v1/workflows/{id}/resolve`
    * @param id The id, or `KIND:KEY`
-   * @param body `action`: `done` (the blocked step or compensation was done manually, with an optional `result`), `failed` (the step had no effect) or `abandon` (discard without further compensation)
+   * @param body `action`: `done` (the blocked step or compensation was done manually, with an optional `result`), `failed` (the step had no effect), `abandon` (discard without further compensation) or `unpin` (let any release continue it)
    */
   async resolve(id: string | models.Int64, body: Record<string, unknown>): Promise<models.WorkflowId> {
     return (await this.client.send({ method: "POST", path: `/v1/workflows/${segment(id)}/resolve`, json: body })).json();
@@ -2361,6 +2384,7 @@ export class Workflows extends Group {
    *
    * `POST /v1/workflows/{id}/signals/{name}`
    * @param id The id, or `KIND:KEY`
+   * @param name The name of the signal
    * @param body The payload: any JSON value of at most 256 KiB; default `null`
    */
   async signal(id: string | models.Int64, name: string, body?: models.Json, options: {

@@ -48,7 +48,7 @@ export interface AlarmReport {
    * `no_majority`, `no_leader`, `voter_down`,
    * `disk`, `certificate`, `group`, `program`, `slow_node`,
    * `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
-   * `metastable_overload`, `tokens`, `chaos_experiment` or `other_history`.
+   * `metastable_overload`, `tokens`, `work_file`, `outbox`, `chaos_experiment` or `other_history`.
    */
   code: string;
   /** The affected node, or `null` for a cluster-wide alarm. */
@@ -132,6 +132,8 @@ export interface BackupCounts {
   jobs?: Int64;
   /** Keys of the key-value store. */
   keys: Int64;
+  /** The pages of all other capabilities, including those of the application. */
+  pages?: Int64;
   /** Supervised programs. */
   programs: Int64;
   /** Sequences of unique numbers. */
@@ -383,6 +385,7 @@ export interface CronChangeReport {
 
 /** The cron entries, in order of name. */
 export interface CronReport {
+  /** The entries. */
   cron: Array<CronView>;
 }
 
@@ -819,7 +822,9 @@ export interface GroupsReport {
 
 /** The guards of all members. */
 export interface GuardsReport {
+  /** The members whose guards are unknown. */
   missing: Array<MissingGuards>;
+  /** The members that responded. */
   nodes: Array<NodeGuards>;
 }
 
@@ -896,6 +901,12 @@ export interface JobEvent {
   state: JobState;
   /** Whether it is a workflow. */
   workflow: boolean;
+}
+
+/** The output of a job. */
+export interface JobLogs {
+  /** The latest tries that wrote output, oldest first. */
+  tries: Array<TryLog>;
 }
 
 /** A page of jobs. */
@@ -1136,6 +1147,7 @@ export interface KindView {
 
 /** The kinds of jobs, in order of name. */
 export interface KindsReport {
+  /** The kinds. */
   kinds: Array<KindView>;
 }
 
@@ -1390,7 +1402,9 @@ export type MissedTicks = "once" | "skip" | "all";
 
 /** A member whose guards are unknown. */
 export interface MissingGuards {
+  /** The member's name. */
   node: string;
+  /** Why the member did not report its guards. */
   reason: string;
 }
 
@@ -1489,6 +1503,7 @@ export interface NodeGuards {
    * `breaker_opened`.
    */
   guards: Array<Record<string, unknown>>;
+  /** The member's name. */
   node: string;
 }
 
@@ -2001,6 +2016,7 @@ export interface QueueView {
 
 /** The queues, in order of name. */
 export interface QueuesReport {
+  /** The queues. */
   queues: Array<QueueView>;
 }
 
@@ -2457,7 +2473,10 @@ export interface ReplicaSetReport {
 export interface RestoreReport {
   /** The number of records whose time to live has ended since the backup. */
   expired: Int64;
-  /** The values that were refused and the programs that failed to start, each with the reason. */
+  /**
+   * The values that were refused, the jobs that are missing and the programs that failed to
+   * start, each with the reason.
+   */
   failed: Record<string, string>;
 }
 
@@ -2935,6 +2954,24 @@ export interface TopicsReport {
   topics: Array<TopicReport>;
 }
 
+/** The end of the output of one try. */
+export interface TryLog {
+  /** The number of the try. A snooze, a drain or a lost lease repeats a number. */
+  attempt: number;
+  /** The bytes of earlier output that were dropped. */
+  dropped_bytes: Int64;
+  /** Whether `text` is encrypted. A node that has the key returns it decrypted. */
+  encrypted: boolean;
+  /** The node that ran the try. */
+  node: string;
+  /** When the try started, in Unix milliseconds. */
+  started_at: Int64;
+  /** The output. It has no control characters except tabs and line feeds. */
+  text: string;
+  /** The fencing token with which the try started. */
+  token: Int64;
+}
+
 /**
  * A condition of a transaction: `key` and one of `version`, `modified`, `value`, `value_base64`
  * and `exists`; or `lock` (or `election`) and `token`.
@@ -3090,6 +3127,7 @@ export interface Why {
 
 /** The workflow that a request changed or created. */
 export interface WorkflowId {
+  /** The workflow's job id. */
   id: Int64;
 }
 
