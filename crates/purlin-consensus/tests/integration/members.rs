@@ -106,7 +106,7 @@ async fn an_interrupted_membership_change_has_an_unknown_outcome() {
     world.add(leader, 1).await;
     let others: Vec<&Node> = (0..3).filter(|n| *n != leader).map(|n| &world.nodes[n]).collect();
     let Node { name, raft, .. } = &world.nodes[leader];
-    let voters = BTreeSet::from([name.clone(), others[0].name.clone()]);
+    let voters = BTreeSet::from([name.clone()]);
     world.nodes[leader].partition_from(&others);
     let no_learners = BTreeSet::new();
     let change = raft.set_members("main", &voters, &no_learners, TIMEOUT);
