@@ -49,7 +49,7 @@ class AlarmReport(TypedDict):
     #: `no_majority`, `no_leader`, `voter_down`,
     #: `disk`, `certificate`, `group`, `program`, `slow_node`,
     #: `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
-    #: `metastable_overload`, `tokens`, `work_file`, `outbox`, `chaos_experiment` or `other_history`.
+    #: `metastable_overload`, `tokens`, `job_store`, `work_file`, `outbox`, `chaos_experiment` or `other_history`.
     code: str
     #: The affected node, or `null` for a cluster-wide alarm.
     node: NotRequired[str | None]
