@@ -138,10 +138,10 @@ async fn early_jobs_are_adopted_although_the_store_was_unreachable_at_the_regist
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failing_store_raises_an_alarm_until_it_accepts_a_request() {
+async fn failing_writes_raise_an_alarm_until_the_store_accepts_one() {
     let (work, link) = Cluster::new().node(1);
     link.partitioned.store(true, Relaxed);
-    work.job("k", &()).enqueue().await.unwrap_err();
+    work.queue("q").pause().await.unwrap_err();
     let alarms = work.alarms().current();
     assert!(alarms[0].code == "job_store" && alarms[0].text.contains("partitioned"), "{alarms:?}");
     link.partitioned.store(false, Relaxed);
