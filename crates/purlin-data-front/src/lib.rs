@@ -1,0 +1,6 @@
+//! The front of replicated data: HTTP routes, console pages and commands.
+//!
+//! `purlin-server` and the `purlin` binary include this crate, so a service does not depend on it.
+
+#[cfg(feature = "commands")]
+mod commands;
