@@ -94,7 +94,7 @@ fn select(checkout: &Checkout, files: &[&str]) -> Result<Option<Selection>, Fail
             selection.steps.extend(STEPS_FOR_CODE);
             if file.ends_with("Cargo.toml") {
                 selection.steps.extend(STEPS_FOR_MANIFESTS);
-            } else if package.name == NODE {
+            } else if package.name == NODE || package.name == "purlin-server" {
                 selection.steps.insert("features");
             }
         } else if let Some(readers) = READERS.iter().find(reads) {

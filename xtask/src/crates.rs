@@ -11,11 +11,12 @@ use crate::checkout::{Checkout, Failure, run as execute};
 
 const LICENCES: [&str; 2] = ["LICENSE-APACHE", "LICENSE-MIT"];
 /// The crate whose README is that of the repository.
-const FRONT: &str = "purlin";
+const MAIN: &str = "purlin";
+const EXAMPLE: &str = "examples/capability";
 
 /// Returns the path and text of each crate's README.
 pub(crate) fn readmes(checkout: &Checkout) -> Vec<(PathBuf, String)> {
-    let others = published(checkout).filter(|package| package.name != FRONT);
+    let others = published(checkout).filter(|package| package.name != MAIN);
     others.map(|package| (file_of(package, "README.md"), readme(package))).collect()
 }
 
@@ -35,7 +36,7 @@ fn readme(package: &Package) -> String {
 /// the content of a link.
 pub(crate) fn missing_links(checkout: &Checkout) -> Vec<PathBuf> {
     let links = published(checkout).flat_map(|package| {
-        let names = LICENCES.into_iter().chain((package.name == FRONT).then_some("README.md"));
+        let names = LICENCES.into_iter().chain((package.name == MAIN).then_some("README.md"));
         names.map(|name| file_of(package, name))
     });
     links.filter(|link| !link.exists()).collect()
@@ -52,11 +53,12 @@ pub(crate) fn link(checkout: &Checkout) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Packages the published crates, and unpacks them as a workspace. Returns its folder.
+/// Packages the published crates, and unpacks them as a workspace, beside a copy of the example
+/// capability. Returns its folder.
 ///
 /// # Errors
 /// Fails if a package lacks its README or a licence, or depends on a crate that is not published.
-pub(crate) fn package(checkout: &Checkout) -> Result<PathBuf, Failure> {
+fn package(checkout: &Checkout) -> Result<PathBuf, Failure> {
     let mut command = checkout.cargo();
     // Cargo would resolve and compile the dependencies again for each crate. The unpacked workspace
     // does both once.
@@ -68,7 +70,7 @@ pub(crate) fn package(checkout: &Checkout) -> Result<PathBuf, Failure> {
     drop(fs::remove_dir_all(&workspace));
     fs::create_dir_all(&workspace).map_err(cannot)?;
     let mut manifest =
-        "[workspace]\nresolver = '3'\nmembers = ['purlin*']\n[patch.crates-io]\n".to_owned();
+        "[workspace]\nresolver = '3'\nmembers = ['purlin*', 'capability']\n[patch.crates-io]\n".to_owned();
     for package in published(checkout) {
         let folder = format!("{}-{}", package.name, package.version);
         let archive = checkout.target().join(format!("package/{folder}.crate"));
@@ -82,20 +84,31 @@ pub(crate) fn package(checkout: &Checkout) -> Result<PathBuf, Failure> {
         }
         manifest += &format!("{} = {{ path = '{folder}' }}\n", package.name);
     }
+    execute(Command::new("cp").arg("-R").arg(checkout.root.join(EXAMPLE)).arg(&workspace))?;
+    let example = without_paths(&checkout.read(&format!("{EXAMPLE}/Cargo.toml"))?);
+    fs::write(workspace.join("capability/Cargo.toml"), example).map_err(cannot)?;
     fs::write(workspace.join("Cargo.toml"), manifest).map_err(cannot)?;
     fs::copy(checkout.root.join("Cargo.lock"), workspace.join("Cargo.lock")).map_err(cannot)?;
     execute(checkout.cargo().args(["update", "--quiet", "--workspace"]).current_dir(&workspace))?;
     Ok(workspace)
 }
 
-/// Checks that the crates compile from their packages alone, as they do for a user of a registry.
+/// Checks that the crates and the example capability compile from the packages alone, as they do
+/// for a user of a registry.
 pub(crate) fn compile(checkout: &Checkout) -> Result<(), Failure> {
     let workspace = package(checkout)?;
     let mut check = checkout.cargo();
     check.args(["check", "--workspace", "--all-features", "--target-dir"]).arg(checkout.target());
     execute(check.current_dir(workspace))?;
-    println!("every published crate compiles from its package");
+    println!("every published crate and the example capability compile from the packages");
     Ok(())
+}
+
+/// Removes the paths from the dependencies in a manifest, so that only their versions remain.
+fn without_paths(manifest: &str) -> String {
+    let mut parts = manifest.split("path = \"../../crates/");
+    let first = parts.next().into_iter();
+    first.chain(parts.map(|part| part.split_once("\", ").map_or(part, |(_, rest)| rest))).collect()
 }
 
 fn published(checkout: &Checkout) -> impl Iterator<Item = &Package> {

@@ -8,6 +8,9 @@ use crate::checkout::{Checkout, Failure, capture, run as execute};
 /// Feature selections, each with the most crates that it may compile.
 const CRATES_MAX: &[(&str, usize)] = &[("", 60), ("cluster,pubsub", 120)];
 
+/// Selections of `purlin-server`. With the build of all features, they compile each `cfg` both ways.
+const SERVER: &[&str] = &["", "coordination,supervisor"];
+
 /// Fails if a selection exceeds its number of crates, or if a feature does not compile alone.
 pub(crate) fn run(checkout: &Checkout) -> Result<(), Failure> {
     for &(features, limit) in CRATES_MAX {
@@ -21,22 +24,26 @@ pub(crate) fn run(checkout: &Checkout) -> Result<(), Failure> {
     let purlin = packages.iter().find(|package| package.name.as_str() == "purlin");
     let features = purlin.expect("the workspace contains purlin").features.keys();
     for feature in features.map(String::as_str).filter(|name| *name != "default").chain([""]) {
-        println!("checking features [{feature}]");
-        execute(cargo(checkout, "clippy", feature).args(["--quiet", "--", "-D", "warnings"]))?;
+        lint(checkout, "purlin", feature)?;
     }
-    Ok(())
+    SERVER.iter().try_for_each(|features| lint(checkout, "purlin-server", features))
+}
+
+fn lint(checkout: &Checkout, package: &str, features: &str) -> Result<(), Failure> {
+    println!("checking {package} with features [{features}]");
+    execute(cargo(checkout, "clippy", package, features).args(["--quiet", "--", "-D", "warnings"]))
 }
 
 fn crate_count(checkout: &Checkout, features: &str) -> Result<usize, Failure> {
-    let mut command = cargo(checkout, "tree", features);
+    let mut command = cargo(checkout, "tree", "purlin", features);
     let tree = capture(command.args(["--edges", "normal,build", "--prefix", "none"]))?;
     let crates: BTreeSet<&str> = tree.lines().map(|line| line.trim_end_matches(" (*)")).collect();
     Ok(crates.len())
 }
 
-fn cargo(checkout: &Checkout, subcommand: &str, features: &str) -> Command {
+fn cargo(checkout: &Checkout, subcommand: &str, package: &str, features: &str) -> Command {
     let mut command = checkout.cargo();
-    command.args([subcommand, "--locked", "--package", "purlin", "--no-default-features"]);
+    command.args([subcommand, "--locked", "--package", package, "--no-default-features"]);
     command.args(["--features", features]);
     command
 }

@@ -79,11 +79,6 @@ const STAGES: &[Stage] = &[
         background: &[
             Step { name: "packages", does: "the programs that the tests run", run: packages },
             Step { name: "deny", does: "licences, bans, sources, advisories", run: deny },
-            Step {
-                name: "package",
-                does: "every published crate has its README and licences",
-                run: |it, _| crates::package(it).map(drop),
-            },
         ],
     },
     Stage {
@@ -107,6 +102,11 @@ const STAGES: &[Stage] = &[
             },
             Step { name: "clippy", does: "lints, warnings are errors", run: clippy },
             Step { name: "rustdoc", does: "doc comments and their links", run: rustdoc },
+            Step {
+                name: "package",
+                does: "the crates and the example capability compile from the packages",
+                run: |it, _| crates::compile(it),
+            },
         ],
     },
 ];

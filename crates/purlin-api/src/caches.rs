@@ -1,7 +1,7 @@
 //! Caches.
 
 mod bodies;
-#[cfg(feature = "node")]
+#[cfg(feature = "cache")]
 mod conversions;
 
 use purlin_endpoint::{

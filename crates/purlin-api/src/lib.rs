@@ -11,6 +11,7 @@
 //! # Features
 //! - `openapi`: the schemas of the bodies
 //! - `node`: conversions from and to the types of the crate `purlin`
+//! - `cache`, `coordination`, `names`, `supervisor`, `programs`: the same for the types of that capability
 
 pub mod access;
 pub mod caches;

@@ -1,7 +1,7 @@
 //! Process names and process groups.
 
 mod bodies;
-#[cfg(feature = "node")]
+#[cfg(feature = "names")]
 pub(crate) mod conversions;
 
 use purlin_endpoint::{

@@ -1,7 +1,7 @@
 //! Presences.
 
 mod bodies;
-#[cfg(feature = "node")]
+#[cfg(feature = "names")]
 mod conversions;
 
 use std::collections::BTreeMap;

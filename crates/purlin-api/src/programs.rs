@@ -1,7 +1,7 @@
 //! Supervised programs.
 
 mod bodies;
-#[cfg(feature = "node")]
+#[cfg(feature = "programs")]
 mod conversions;
 
 use purlin_endpoint::{

@@ -1,13 +1,16 @@
 //! Raft groups.
 
 mod bodies;
-#[cfg(feature = "node")]
+#[cfg(feature = "coordination")]
 mod conversions;
 
 use purlin_endpoint::{Access, Audit, GrantRule, Role, Traffic, content::Json, endpoints};
 
 pub use self::bodies::*;
 use crate::errors;
+
+/// The group of the replicated job store. It follows the members of the group `main`.
+pub const JOB_GROUP: &str = "work";
 
 endpoints! {
     /// Lists the Raft groups that this node is a member of. With `everywhere`, also lists the groups of

@@ -1,7 +1,7 @@
 //! Distributed supervisors and their children.
 
 mod bodies;
-#[cfg(feature = "node")]
+#[cfg(feature = "supervisor")]
 pub(crate) mod conversions;
 
 use purlin_endpoint::{

@@ -4,3 +4,13 @@
 
 #[cfg(feature = "commands")]
 mod commands;
+mod routes;
+
+use purlin_route::{Group, Module, console_files};
+
+/// Returns the routes and the console pages.
+pub fn module() -> Module {
+    routes::routes()
+        .page(Group::Data, "caches", "Caches", "hit rates and hottest keys")
+        .files(console_files!["caches.html", "caches.js"])
+}

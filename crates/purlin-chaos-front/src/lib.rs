@@ -1,6 +1,14 @@
-//! The front of fault experiments: HTTP routes, console pages and commands.
+//! The front of fault experiments: HTTP routes and commands.
 //!
 //! `purlin-server` and the `purlin` binary include this crate, so a service does not depend on it.
 
 #[cfg(feature = "commands")]
 mod commands;
+mod routes;
+
+use purlin_route::Module;
+
+/// Returns the routes.
+pub fn module() -> Module {
+    routes::routes()
+}

@@ -2,5 +2,39 @@
 //!
 //! `purlin-server` and the `purlin` binary include this crate, so a service does not depend on it.
 
+mod alarms;
 #[cfg(feature = "commands")]
 mod commands;
+mod drain_guard;
+mod groups;
+mod problems;
+mod removal;
+mod reserved;
+mod routes;
+
+use purlin_route::{Group, Module, console_files};
+
+#[doc(hidden)]
+pub use self::{
+    alarms::{foreign_logs, group_alarms},
+    drain_guard::{DrainGuard, DrainIntent, check_majority},
+    groups::{everywhere, register_rpc},
+    problems::{coordinator, kv_problem, read_problem, request_problem},
+    removal::groups_of,
+};
+
+/// Returns the routes and the console pages.
+pub fn module() -> Module {
+    routes::routes()
+        .page(Group::Cluster, "consensus", "Consensus", "Raft groups, locks and elections")
+        .page(Group::Data, "keys", "Keys", "the strongly consistent key-value store (kv)")
+        .files(console_files![
+            "consensus.html",
+            "consensus.js",
+            "key-editor.js",
+            "key-value.js",
+            "keys.css",
+            "keys.html",
+            "keys.js"
+        ])
+}

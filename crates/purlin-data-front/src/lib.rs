@@ -4,3 +4,17 @@
 
 #[cfg(feature = "commands")]
 mod commands;
+mod reports;
+mod routes;
+
+use purlin_route::{Group, Module, console_files};
+
+#[doc(hidden)]
+pub use self::reports::state_report;
+
+/// Returns the routes and the console pages.
+pub fn module() -> Module {
+    routes::routes()
+        .page(Group::Data, "state", "State", "replicated counters, sets, maps and texts (CRDTs)")
+        .files(console_files!["state.html", "state.js"])
+}

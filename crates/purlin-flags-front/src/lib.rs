@@ -4,3 +4,13 @@
 
 #[cfg(feature = "commands")]
 mod commands;
+mod routes;
+
+use purlin_route::{Group, Module, console_files};
+
+/// Returns the routes and the console pages.
+pub fn module() -> Module {
+    routes::routes()
+        .page(Group::Data, "flags", "Flags", "feature flags and rollouts")
+        .files(console_files!["flags.html", "flags.js"])
+}

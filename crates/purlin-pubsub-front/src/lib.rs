@@ -1,6 +1,20 @@
-//! The front of topics: HTTP routes, console pages and commands.
+//! The front of topics: HTTP routes and commands.
 //!
 //! `purlin-server` and the `purlin` binary include this crate, so a service does not depend on it.
 
 #[cfg(feature = "commands")]
 mod commands;
+mod encoded;
+mod lines;
+mod reports;
+mod routes;
+
+use purlin_route::Module;
+
+#[doc(hidden)]
+pub use self::reports::topics_report;
+
+/// Returns the routes.
+pub fn module() -> Module {
+    routes::routes()
+}

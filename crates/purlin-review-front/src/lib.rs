@@ -4,3 +4,16 @@
 
 #[cfg(feature = "commands")]
 mod commands;
+mod routes;
+
+use purlin_route::{Group, Module, console_files};
+
+#[doc(hidden)]
+pub use self::routes::report_listener;
+
+/// Returns the routes and the console pages.
+pub fn module() -> Module {
+    routes::routes()
+        .page(Group::Advice, "review", "Review", "risks, with evidence and fixes")
+        .files(console_files!["review.html", "review.js"])
+}

@@ -47,7 +47,10 @@ use std::{
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use percent_encoding::percent_decode_str;
 use purlin::config::Loopback;
-use purlin_core::{Advice, Outcome};
+use purlin_route::{
+    Problem,
+    problem::{TOKEN_WRONG, refused},
+};
 
 pub use self::admin::{TOKEN_CHARS_MAX, TOKEN_CHARS_MIN, Token, TokenError};
 pub(crate) use self::{
@@ -58,7 +61,6 @@ pub(crate) use self::{
     rules::Sender,
     store::{StoredToken, TokenState},
 };
-use crate::problem::{Problem, TOKEN_WRONG};
 
 /// What the [`Gate`] serves without a token: the declared access of an endpoint, without its role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -219,14 +221,6 @@ impl Gate {
         };
         refused(StatusCode::UNAUTHORIZED, "token_required", &detail)
     }
-}
-
-/// Counts a refused request and builds its problem document.
-pub(crate) fn refused(status: StatusCode, code: &str, detail: &str) -> Problem {
-    metrics::counter!("purlin_server_requests_refused_total", "code" => code.to_owned())
-        .increment(1);
-    Problem::new(status, code, "Access denied", detail)
-        .with_outcome(Outcome::NotDone, &Advice::GiveUp)
 }
 
 /// 401: the token is not valid, for `reason`.

@@ -13,18 +13,18 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use purlin::consensus::{GroupStatus, Raft, Role};
 use purlin_cluster::{
     MemberCallError,
     swim::State,
     view::{Member, Selector},
 };
 use purlin_net::rpc::{CallError, Method, Rejection};
+use purlin_route::build;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     app::App,
-    bodies::build,
+    groups::Groups,
     shapes::{ActivityReport, ActivitySample, NodeActivity},
     telemetry::UPKEEP,
     usage,
@@ -85,7 +85,7 @@ impl History {
 
 /// Adds the current figures to the history.
 pub(crate) fn record(app: &App) {
-    app.history.push(sample(app, &groups(app)));
+    app.history.push(sample(app, Groups::of(app.host.node()).activity().1));
 }
 
 /// Registers the RPC handler that reports this node's activity to other nodes.
@@ -149,17 +149,11 @@ fn of_member(member: &Member, reply: Option<Result<Reply, String>>) -> NodeActiv
 }
 
 fn here(app: &App, window_s: u32) -> Reply {
-    let groups = groups(app);
-    let samples = app.history.until(sample(app, &groups), window_s);
-    let led = groups.into_iter().filter(|group| group.role == Role::Leader);
-    Reply { leads: led.map(|group| group.name).collect(), samples }
+    let (leads, raft_entries) = Groups::of(app.host.node()).activity();
+    Reply { leads, samples: app.history.until(sample(app, raft_entries), window_s) }
 }
 
-fn groups(app: &App) -> Vec<GroupStatus> {
-    app.host.raft().map(Raft::statuses).unwrap_or_default()
-}
-
-fn sample(app: &App, groups: &[GroupStatus]) -> ActivitySample {
+fn sample(app: &App, raft_entries: u64) -> ActivitySample {
     let node = app.host.node();
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let (topics, channels) = (node.pubsub().stats(), node.transport().stats().channels);
@@ -171,7 +165,7 @@ fn sample(app: &App, groups: &[GroupStatus]) -> ActivitySample {
         requests: app.history.requests.load(Ordering::Relaxed),
         calls: node.rpc().rpc().served().received + node.processes().served().received,
         messages: topics.published + topics.received,
-        raft_entries: groups.iter().filter_map(|group| group.applied).sum(),
+        raft_entries,
         sent_bytes: channels.iter().map(|channel| channel.bytes_sent).sum(),
         received_bytes: channels.iter().map(|channel| channel.bytes_received).sum(),
     })

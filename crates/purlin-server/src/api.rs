@@ -13,6 +13,7 @@ use axum::{
     response::Response,
 };
 use purlin::{Node, config::Loopback};
+use purlin_route::Module;
 use tokio_util::{
     sync::{CancellationToken, DropGuard},
     task::TaskTracker,
@@ -21,10 +22,8 @@ use tokio_util::{
 use crate::{
     app::{App, harden_headers},
     config::HttpConfig,
-    console, edge,
-    limits::Limits,
+    edge,
     listen::PeerAddr,
-    module::Module,
     routes, telemetry,
 };
 
@@ -66,6 +65,7 @@ use crate::{
 #[derive(Debug, Clone)]
 pub struct Api {
     routes: Router,
+    app: Arc<App>,
     closing: CancellationToken,
     /// Stops the background tasks when the last clone and the last router are dropped.
     _close_on_drop: Arc<DropGuard>,
@@ -117,6 +117,7 @@ pub struct ApiBuilder {
     loopback: Loopback,
     installs_recorder: bool,
     pub(crate) follows_settings: bool,
+    #[cfg_attr(not(feature = "review"), allow(dead_code, reason = "only the review reads it"))]
     pub(crate) has_tls: bool,
     /// Asserted to keep the builder unwind safe: it only stores the handlers.
     modules: AssertUnwindSafe<Module>,
@@ -139,7 +140,7 @@ impl ApiBuilder {
         self
     }
 
-    /// Also serves the endpoints of `module`.
+    /// Also serves the endpoints and console pages of `module`.
     pub fn module(mut self, module: Module) -> Self {
         self.modules.0 = self.modules.0.merge(module);
         self
@@ -149,7 +150,8 @@ impl ApiBuilder {
     ///
     /// # Panics
     /// If called outside a tokio runtime, or if an endpoint of a module has the path, the operation
-    /// id or a schema name of another.
+    /// id or a schema name of another. Also if a page or file has the name of another, or if the node
+    /// uses Raft and this crate lacks the feature `coordination`.
     #[must_use]
     pub fn start(self, node: Node) -> Api {
         let closing = CancellationToken::new();
@@ -159,8 +161,8 @@ impl ApiBuilder {
             cancelled.run_until_cancelled(stop_requested).await;
             cancelled.cancel();
         });
-        let (routes, _) = self.spawn(node, &closing, &TaskTracker::new());
-        Api { routes, _close_on_drop: Arc::new(closing.clone().drop_guard()), closing }
+        let (routes, app) = self.spawn(node, &closing, &TaskTracker::new());
+        Api { routes, app, _close_on_drop: Arc::new(closing.clone().drop_guard()), closing }
     }
 
     /// Spawns the background tasks, which run until `closing` is cancelled, and returns the routes.
@@ -169,7 +171,7 @@ impl ApiBuilder {
         node: Node,
         closing: &CancellationToken,
         tasks: &TaskTracker,
-    ) -> (Router, Arc<Limits>) {
+    ) -> (Router, Arc<App>) {
         if self.installs_recorder
             && let Err(error) = telemetry::install_metrics()
         {
@@ -180,8 +182,9 @@ impl ApiBuilder {
         let app = Arc::new(App::new(node, self.config, local_addr, self.loopback, closing));
         app.host.register_rpcs();
         crate::activity::register_rpc(&app);
+        #[cfg(feature = "review")]
         if !self.has_tls {
-            routes::review::report_listener(app.host.node(), local_addr, closing.clone());
+            purlin_review_front::report_listener(app.host.node(), local_addr, closing.clone());
         }
         tasks.spawn(run_background(Arc::clone(&app)));
         crate::settings_audit::record_reloads(&app);
@@ -190,7 +193,7 @@ impl ApiBuilder {
         }
         let router = routes::router(&app, self.modules.0);
         tasks.spawn(crate::relay::register_rpc(&app, router.clone()));
-        (router, Arc::clone(&app.limits))
+        (router, app)
     }
 }
 
@@ -204,7 +207,7 @@ async fn run_background(app: Arc<App>) {
     tokio::select! {
         biased;
         () = app.closing.cancelled() => {}
-        () = app.host.track_members(|| app.gate.leave_loopback()) => {}
+        () = app.host.track_members(app.context.origins(), || app.gate.leave_loopback()) => {}
         () = app.authenticator.follow() => {}
         () = maintain_metrics(&app) => {}
     }
@@ -232,7 +235,7 @@ async fn dispatch(State(api): State<Api>, mut request: Request) -> Response {
         && let Some(mount) = uri.path().rsplit('/').next().filter(|last| !last.is_empty())
     {
         // Without a final slash, a browser resolves relative URLs against the parent path.
-        let mut page = console::page_with_base(&format!("./{mount}/"));
+        let mut page = api.app.console().page(&format!("./{mount}/"));
         harden_headers(page.headers_mut());
         return page;
     }

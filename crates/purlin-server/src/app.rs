@@ -14,20 +14,20 @@ use axum::{
 use metrics_exporter_prometheus::PrometheusHandle;
 use purlin::{Node, config::Loopback};
 use purlin_core::{Clock, SystemClock};
+use purlin_route::{Context, context::Shared, origins::WriterNames};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     access::{AuditLog, Authenticator, Gate},
     config::HttpConfig,
-    console::CONTENT_POLICY,
+    console::{CONTENT_POLICY, Console},
+    groups::{self, DrainGuard},
     host::NodeAdapter,
     limits::Limits,
     live::Sampler,
-    problem::Problem,
     routes::Description,
     shapes::ProcessCost,
     shedding,
-    sse::EventStream,
     telemetry::{self, MetricsError},
     usage::UsageMeter,
 };
@@ -37,7 +37,8 @@ use crate::{
 pub(crate) struct App {
     pub(crate) host: NodeAdapter,
     pub(crate) config: HttpConfig,
-    pub(crate) message_bytes_max: usize,
+    pub(crate) context: Context,
+    pub(crate) drain_guard: DrainGuard,
     pub(crate) gate: Gate,
     pub(crate) authenticator: Authenticator,
     pub(crate) audit: AuditLog,
@@ -51,6 +52,8 @@ pub(crate) struct App {
     pub(crate) limits: Arc<Limits>,
     /// Set when the router is built.
     pub(crate) description: OnceLock<Description>,
+    /// Set when the router is built.
+    pub(crate) console: OnceLock<Console>,
 }
 
 impl App {
@@ -72,8 +75,18 @@ impl App {
         let node_limit = host.pubsub().limits().message_bytes_max;
         let message_limit = config.message_bytes_max.unwrap_or(node_limit).min(node_limit);
         let authenticator = Authenticator::start(host.node(), config.token.clone());
-        Self {
+        let limits = Arc::new(Limits::new(&config));
+        let context = Context::new(Shared {
+            node: host.node().clone(),
+            limits: Arc::clone(&limits.handlers),
+            origins: WriterNames::of(host.node()),
+            closing: closing.clone(),
             message_bytes_max: message_limit.get(),
+            has_token: config.token.is_some(),
+        });
+        Self {
+            context,
+            drain_guard: groups::start(host.node()),
             http_guard: shedding::http_guard(host.node().guards(), config.connections_max),
             gate,
             audit: AuditLog::new(host.node(), &authenticator),
@@ -85,20 +98,20 @@ impl App {
             clock: SystemClock::new(),
             closing: closing.clone(),
             recorder: telemetry::installed_recorder(),
-            limits: Arc::new(Limits::new(&config)),
+            limits,
+            console: OnceLock::new(),
             description: OnceLock::new(),
             config,
         }
     }
 
+    pub(crate) fn console(&self) -> &Console {
+        self.console.get().expect("the router is built before the first request")
+    }
+
     /// Reads the current resource usage of this process.
     pub(crate) fn resource_usage(&self) -> ProcessCost {
         self.cost.read(self.clock.now())
-    }
-
-    /// Opens an event stream, or returns 503 at the limit.
-    pub(crate) fn open_stream(&self) -> Result<EventStream, Problem> {
-        EventStream::open(&self.limits, &self.closing)
     }
 }
 

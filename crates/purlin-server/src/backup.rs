@@ -7,9 +7,27 @@
 pub(crate) mod export;
 mod format;
 pub(crate) mod import;
+#[cfg(feature = "work")]
+mod jobs;
+#[cfg(feature = "coordination")]
+mod keys;
 pub(crate) mod parts;
+#[cfg(feature = "programs")]
+mod programs;
 
 pub(crate) use self::format::{BATCH_BYTES_MAX, decode_records};
 pub use self::format::{
     Backup, BackupCounts, BackupSummary, FormatError, RestoreReport, RestoreRequest,
 };
+
+/// Lists the capabilities with records of their own kind for which this crate lacks the feature, each
+/// with the number of its records in `counts`.
+fn missing_features(counts: &BackupCounts) -> impl Iterator<Item = (&'static str, u64)> + use<> {
+    let kinds = [
+        ("coordination", cfg!(feature = "coordination"), counts.keys.max(counts.sequences)),
+        ("flags", cfg!(feature = "flags"), counts.flag_records),
+        ("programs", cfg!(feature = "programs"), counts.programs),
+        ("work", cfg!(feature = "work"), counts.jobs),
+    ];
+    kinds.into_iter().filter(|(_, is_on, _)| !is_on).map(|(name, _, count)| (name, count))
+}

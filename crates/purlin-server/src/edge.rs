@@ -27,12 +27,11 @@ use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use purlin_core::{Advice, Outcome};
 use purlin_process::with_trace;
+use purlin_route::{Problem, trace_headers::TraceHeaders};
 use tokio_util::sync::CancellationToken;
 use tower::Service as _;
 
-use crate::{
-    app::harden_headers, listen::RequestSlot, problem::Problem, trace_headers::TraceHeaders,
-};
+use crate::{app::harden_headers, listen::RequestSlot};
 
 /// How long the rest of a body is read after an early response.
 const DISCARD_BODY_FOR: Duration = Duration::from_secs(10);

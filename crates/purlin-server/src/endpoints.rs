@@ -3,7 +3,7 @@
 //! The crate [`purlin_api`] declares all others.
 
 use purlin_endpoint::{
-    Access, Audit, GrantRule, Role, Service, Traffic,
+    Access, Audit, GrantRule, Role, Traffic,
     content::{Binary, Data, Json},
     endpoints,
 };
@@ -34,19 +34,6 @@ endpoints! {
             (413, "The body exceeds 4 KiB"),
             (422, "The request is invalid"),
         ]],
-    }
-
-    /// Lists the detectors' verdicts, and the reachability, round trip and clock offset of all pairs of
-    /// members. Queries every member, with a timeout of one second.
-    GetDetectors = GET "/v1/detectors" {
-        id: "detectors" in "cluster",
-        access: Access::Read,
-        grant: GrantRule::Whole(Service::Members),
-        traffic: Traffic::Critical,
-        audit: Audit::Never,
-        ignores_query: true,
-        response: 200 Json<purlin_health::Report>,
-        errors: [],
     }
 
     /// Streams a backup: keys and sequences at one revision, CRDTs, flags and programs.
@@ -107,5 +94,21 @@ endpoints! {
             (503, "The cluster cannot write now; some records may have been written"),
             (507, "A storage limit was reached; some records may have been written"),
         ]],
+    }
+}
+
+#[cfg(feature = "health")]
+endpoints! {
+    /// Lists the detectors' verdicts, and the reachability, round trip and clock offset of all pairs of
+    /// members. Queries every member, with a timeout of one second.
+    GetDetectors = GET "/v1/detectors" {
+        id: "detectors" in "cluster",
+        access: Access::Read,
+        grant: GrantRule::Whole(purlin_endpoint::Service::Members),
+        traffic: Traffic::Critical,
+        audit: Audit::Never,
+        ignores_query: true,
+        response: 200 Json<purlin_health::Report>,
+        errors: [],
     }
 }

@@ -4,69 +4,36 @@ use std::{net::IpAddr, time::Duration};
 
 use purlin::{
     Node,
-    cache::Caches,
     config::{ClusterSection, EffectiveSetting},
-    consensus::placement::{self, Members},
-    coordination::client::Coordinator,
-    names::Dist,
-    supervisor::Supervisors,
 };
 use purlin_cluster::{
     drain::Phase as DrainPhase,
     swim::State,
-    timeline::Timeline,
     view::{Member, View, Watch},
 };
 use purlin_core::{NodeId, NodeName, WallTime};
-use purlin_process::{Processes, Registration};
-use purlin_pubsub::{PubSub, TopicStats};
-use purlin_replica::{Flags, ReplicaSet};
+use purlin_pubsub::PubSub;
+use purlin_replica::ReplicaSet;
+use purlin_route::{Problem, origins::WriterNames};
 
 use crate::{
-    alarms,
-    coordination::not_enabled,
-    drain_guard::DrainGuard,
-    links,
-    origins::WriterNames,
-    problem::Problem,
-    processes::{self, ProcessQuery, ROWS_MAX},
-    raft_status,
+    alarms, links,
+    processes::{self, ProcessQuery},
     shapes::{
         AlarmsReport, ConfigKey, ConfigReport, DrainReport, LinksReport, MemberCounts,
         MemberReport, MembersReport, NodeReport, PingReport, ProcessCost, ProcessesReport,
-        RaftGroupsReport, RaftMembersReport, RegistryEntry, RegistryReport, StateReport,
-        TopicReport, TopicsReport,
     },
-    state,
 };
-
-/// The maximum number of topics in a listing. The busiest are listed.
-const TOPICS_MAX: usize = 256;
 
 /// The node that this server exposes.
 #[derive(Debug)]
 pub(crate) struct NodeAdapter {
     node: Node,
-    origins: WriterNames,
-    drain_guard: DrainGuard,
 }
 
 impl NodeAdapter {
     pub(crate) fn new(node: Node) -> Self {
-        let origins = WriterNames::default();
-        origins.record_tags(node.crdt().earlier_writers().iter().cloned());
-        origins.record_tags(node.data_dir().map(|data| data.writers()).unwrap_or_default());
-        origins.record_node(node.id());
-        Self { node, origins, drain_guard: DrainGuard::default() }
-    }
-
-    pub(crate) fn drain_guard(&self) -> &DrainGuard {
-        &self.drain_guard
-    }
-
-    /// The map from the node tags in stored writes to node names.
-    pub(crate) fn origins(&self) -> &WriterNames {
-        &self.origins
+        Self { node }
     }
 
     pub(crate) fn node(&self) -> &Node {
@@ -75,27 +42,27 @@ impl NodeAdapter {
 
     /// Records every member, so that its writes can be attributed after it has left. Calls
     /// `leave_loopback` when a member has a non-loopback address. Never returns.
-    pub(crate) async fn track_members(&self, leave_loopback: impl Fn()) {
+    pub(crate) async fn track_members(&self, origins: &WriterNames, leave_loopback: impl Fn()) {
         let mut views = self.view_changes();
         let mut view = self.node.cluster().view();
-        // This node was recorded in `new` but has not been persisted yet.
+        // This node was recorded at the start, but has not been persisted yet.
         let mut has_new = true;
         loop {
-            has_new |= self.origins.record_members(&view);
+            has_new |= origins.record_members(&view);
             if view.members.iter().any(|member| !is_loopback(member.addr().ip())) {
                 leave_loopback();
             }
             if std::mem::take(&mut has_new) {
-                self.record_writers().await;
+                self.record_writers(origins).await;
             }
             view = views.changed().await;
         }
     }
 
     /// Persists the known writers, so that their writes can be attributed after a restart.
-    async fn record_writers(&self) {
+    async fn record_writers(&self, origins: &WriterNames) {
         let Some(data) = self.node.data_dir().cloned() else { return };
-        let writers = self.origins.all();
+        let writers = origins.all();
         let written = tokio::task::spawn_blocking(move || data.record_writers(&writers)).await;
         if let Ok(Err(error)) = written {
             tracing::warn!(%error, "cannot persist the names of writers; they will be missing after a restart");
@@ -109,32 +76,6 @@ impl NodeAdapter {
 
     pub(crate) fn wall(&self) -> WallTime {
         self.node.clock().wall()
-    }
-
-    pub(crate) fn crdt(&self) -> &ReplicaSet {
-        self.node.crdt()
-    }
-
-    pub(crate) fn ephemeral(&self) -> &ReplicaSet {
-        self.node.ephemeral()
-    }
-
-    /// Returns the client for keys, locks and elections, or 503 if none is configured.
-    pub(crate) fn coordinator(&self) -> Result<&Coordinator, Problem> {
-        self.node.coordinator().ok_or_else(not_enabled)
-    }
-
-    pub(crate) fn caches(&self) -> &Caches {
-        self.node.caches()
-    }
-
-    pub(crate) fn flags(&self) -> &Flags {
-        self.node.flags()
-    }
-
-    pub(crate) fn state_report(&self) -> StateReport {
-        let sets = [self.crdt(), self.ephemeral(), self.flags().set()];
-        StateReport { sets: sets.map(state::set_report).to_vec() }
     }
 
     pub(crate) fn id(&self) -> &NodeId {
@@ -177,14 +118,12 @@ impl NodeAdapter {
         }
     }
 
-    /// Registers the RPC handlers for ping, links, processes, groups, alarms and drains.
+    /// Registers the RPC handlers for ping, links, processes, alarms and backups.
     pub(crate) fn register_rpcs(&self) {
         links::register_rpc(&self.node);
         processes::register_rpc(&self.node);
-        raft_status::register_rpc(&self.node);
         alarms::register_rpc(&self.node);
         crate::backup::parts::register_rpc(&self.node);
-        self.drain_guard.register_rpc(&self.node);
     }
 
     /// Collects the current alarms of the cluster.
@@ -258,61 +197,12 @@ impl NodeAdapter {
         }
     }
 
-    /// Returns the membership events and notices after sequence number `seq`.
-    pub(crate) fn events_after(&self, seq: u64) -> Timeline {
-        self.node.cluster().timeline_after(seq)
-    }
-
     pub(crate) fn view_changes(&self) -> Watch {
         self.node.cluster().watch()
     }
 
     pub(crate) fn pubsub(&self) -> &PubSub {
         self.node.pubsub()
-    }
-
-    pub(crate) fn dist(&self) -> &Dist {
-        self.node.dist()
-    }
-
-    pub(crate) fn programs(&self) -> &purlin::programs::Programs {
-        self.node.programs()
-    }
-
-    pub(crate) fn raft(&self) -> Option<&purlin::consensus::Raft> {
-        self.node.raft()
-    }
-
-    /// Reports this node's Raft groups and, with `everywhere`, those of every member.
-    pub(crate) async fn raft_groups(&self, everywhere: bool) -> RaftGroupsReport {
-        let mut report = raft_status::here(&self.node);
-        if everywhere {
-            report.nodes = raft_status::everywhere(&self.node).await;
-        }
-        report
-    }
-
-    /// Like [`NodeAdapter::raft_groups`], and adds the new members of `group` (proposed ones unless
-    /// `done`).
-    pub(crate) async fn raft_members(
-        &self,
-        group: String,
-        members: &Members,
-        done: bool,
-    ) -> RaftGroupsReport {
-        let names = members.voters.union(&members.learners);
-        let zones = placement::zones(&self.node.cluster().view(), names);
-        let members = Some(RaftMembersReport::new(group, members, &zones, done));
-        RaftGroupsReport { members, ..self.raft_groups(false).await }
-    }
-
-    pub(crate) fn supervisors(&self) -> &Supervisors {
-        self.node.supervisors()
-    }
-
-    /// Lists the names in this node's local registry.
-    pub(crate) fn local_registry(&self, prefix: &str) -> RegistryReport {
-        registry_report(self.node.processes(), prefix)
     }
 
     /// The processes of this node, and with `everywhere` those of every member.
@@ -326,10 +216,6 @@ impl NodeAdapter {
             report.nodes = processes::everywhere(&self.node, query).await;
         }
         report
-    }
-
-    pub(crate) fn topics_report(&self) -> TopicsReport {
-        topics_report(self.node.pubsub())
     }
 
     /// Updates the gauges that are computed only when metrics are scraped.
@@ -361,6 +247,22 @@ impl NodeAdapter {
             }
         }
     }
+}
+
+/// Whether the node has the capability called `name`, whatever the features of this crate are.
+pub(crate) fn has_capability(node: &Node, name: &str) -> bool {
+    node.host().declarations().any(|it| it.name == name)
+}
+
+/// Returns the replica set that stores the flags, if this server has that feature.
+#[cfg(feature = "flags")]
+pub(crate) fn flags(node: &Node) -> Option<&ReplicaSet> {
+    Some(node.flags().set())
+}
+
+#[cfg(not(feature = "flags"))]
+pub(crate) fn flags(_: &Node) -> Option<&ReplicaSet> {
+    None
 }
 
 fn has_remote_address(cluster: &ClusterSection) -> bool {
@@ -418,57 +320,12 @@ fn member_counts(view: &View) -> MemberCounts {
     counts
 }
 
-fn registry_report(processes: &Processes, prefix: &str) -> RegistryReport {
-    let mut entries: Vec<RegistryEntry> =
-        processes.registry().select(prefix).iter().map(entry).collect();
-    let truncated = entries.len() > ROWS_MAX;
-    entries.truncate(ROWS_MAX);
-    let node = processes.node().name.to_string();
-    RegistryReport { node, scope: None, entries, truncated, next: None }
-}
-
-fn entry(registration: &Registration) -> RegistryEntry {
-    RegistryEntry {
-        name: registration.key.to_string(),
-        unique: registration.unique,
-        pid: registration.process.pid().to_string(),
-        node: registration.process.pid().node.name.to_string(),
-        kind: registration.process.kind().to_owned(),
-        metadata: registration
-            .metadata
-            .iter()
-            .map(|(key, value)| (key.to_owned(), value.to_owned()))
-            .collect(),
-        since: None,
-        version: None,
-    }
-}
-
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
-}
-
-fn topics_report(pubsub: &PubSub) -> TopicsReport {
-    let topics: Vec<TopicReport> = pubsub.topics(TOPICS_MAX).iter().map(topic_report).collect();
-    TopicsReport { rate_per_s: topics.iter().map(|topic| topic.rate_per_s).sum(), topics }
-}
-
-fn topic_report(stats: &TopicStats) -> TopicReport {
-    let messages = stats.published + stats.received;
-    TopicReport {
-        topic: stats.topic.as_str().to_owned(),
-        rate_per_s: to_f64(stats.rate),
-        messages,
-        bytes: stats.bytes,
-        local_subscribers: stats.subscribers as u64,
-        delivered: stats.delivered,
-        lost: stats.lost,
-        summary: format!("{messages} in total, {} delivered on this node", stats.delivered),
-    }
 }
 
 #[cfg(test)]

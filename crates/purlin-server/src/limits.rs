@@ -1,12 +1,6 @@
 //! The limits, rates and timeouts of a server, which can change while it runs.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use axum::http::StatusCode;
 use parking_lot::Mutex;
@@ -17,11 +11,12 @@ use purlin::{
 };
 use purlin_core::{Advice, Outcome};
 use purlin_endpoint::Traffic;
+use purlin_route::{
+    Problem,
+    limits::{HandlerLimits, Slots},
+};
 
-use crate::{config::HttpConfig, pacer::Pacer, problem::Problem};
-
-/// The default of `http.stream_writes_per_second`.
-const STREAM_WRITES_PER_SECOND: u32 = 30_000;
+use crate::config::HttpConfig;
 
 const KEYS: [&str; 6] = [
     "http.connections_max",
@@ -36,10 +31,8 @@ const KEYS: [&str; 6] = [
 #[derive(Debug)]
 pub(crate) struct Limits {
     pub(crate) connections: Arc<Slots>,
-    pub(crate) streams: Arc<Slots>,
-    pub(crate) stream_writes: Arc<Pacer>,
+    pub(crate) handlers: Arc<HandlerLimits>,
     head_within: Mutex<Duration>,
-    body_within: Mutex<Duration>,
     /// The rate of requests and the guard that enforces it, unless requests are unlimited.
     requests: Mutex<Option<(u32, Guard)>>,
 }
@@ -48,10 +41,8 @@ impl Limits {
     pub(crate) fn new(config: &HttpConfig) -> Self {
         Self {
             connections: Slots::new(config.connections_max),
-            streams: Slots::new(config.streams_max),
-            stream_writes: Arc::new(Pacer::new(STREAM_WRITES_PER_SECOND)),
+            handlers: Arc::new(HandlerLimits::new(config.streams_max, config.body_within)),
             head_within: Mutex::new(config.head_within),
-            body_within: Mutex::new(config.body_within),
             requests: Mutex::new(None),
         }
     }
@@ -66,10 +57,8 @@ impl Limits {
 
     fn apply(&self, http: &HttpSection) {
         self.set_connections_max(http.connections_max);
-        self.streams.set_max(http.streams_max);
-        self.stream_writes.set_rate(http.stream_writes_per_second);
+        self.handlers.apply(http);
         *self.head_within.lock() = http.head_timeout;
-        *self.body_within.lock() = http.body_timeout;
         let (rate, mut requests) = (http.requests_per_second, self.requests.lock());
         if requests.as_ref().map_or(0, |(rate, _)| *rate) != rate {
             let policy = || Policy::new().rate(Rate::per_second(rate).burst(rate));
@@ -97,11 +86,6 @@ impl Limits {
         *self.head_within.lock()
     }
 
-    /// The timeout for a body that is not streamed line by line.
-    pub(crate) fn body_within(&self) -> Duration {
-        *self.body_within.lock()
-    }
-
     /// Counts a request against `http.requests_per_second`. Monitoring and administration are
     /// exempt.
     pub(crate) fn check_rate(&self, traffic: Traffic) -> Result<(), Problem> {
@@ -120,63 +104,15 @@ impl Limits {
     }
 }
 
-/// A count with a limit. Lowering the limit revokes no slot.
-#[derive(Debug)]
-pub(crate) struct Slots {
-    used: AtomicUsize,
-    max: AtomicUsize,
-}
-
-/// One of [`Slots`]. Dropping it frees the slot.
-#[derive(Debug)]
-pub(crate) struct Slot(Arc<Slots>);
-
-impl Slots {
-    fn new(max: usize) -> Arc<Self> {
-        Arc::new(Self { used: AtomicUsize::new(0), max: AtomicUsize::new(max) })
-    }
-
-    pub(crate) fn max(&self) -> usize {
-        self.max.load(Ordering::Relaxed)
-    }
-
-    fn set_max(&self, max: usize) {
-        self.max.store(max, Ordering::Relaxed);
-    }
-
-    /// Takes a slot, unless all are in use.
-    pub(crate) fn take(self: &Arc<Self>) -> Option<Slot> {
-        let used = self.used.fetch_add(1, Ordering::Relaxed);
-        Some(Slot(Arc::clone(self))).filter(|_| used < self.max())
-    }
-}
-
-impl Drop for Slot {
-    fn drop(&mut self) {
-        self.0.used.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_lowered_limit_refuses_until_enough_slots_are_free() {
-        let slots = Slots::new(3);
-        let mut held: Vec<_> = std::iter::from_fn(|| slots.take()).collect();
-        slots.set_max(2);
-        held.pop();
-        assert!(slots.take().is_none());
-        held.pop();
-        assert!(slots.take().is_some());
-    }
-
-    #[test]
     fn a_server_without_settings_has_the_defaults_of_the_keys() {
         let http = purlin::Sources::new().text("[node]\nname = 'n1'").load().unwrap().http;
         let config = HttpConfig::new(http.bind);
-        assert_eq!(http.stream_writes_per_second, STREAM_WRITES_PER_SECOND);
+        assert_eq!(http.stream_writes_per_second, purlin_route::limits::STREAM_WRITES_PER_SECOND);
         assert_eq!(
             (http.head_timeout, http.body_timeout),
             (config.head_within, config.body_within)

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use axum::http::StatusCode;
 use purlin::Node;
 use purlin_cluster::{Cluster, swim::State, view::Member};
 use purlin_core::{NodeName, Outcome};
@@ -12,14 +13,10 @@ use purlin_net::{
     Transport,
     rpc::{CallError, Method},
 };
+use purlin_route::Problem;
 use serde::{Deserialize, Serialize};
 
-use axum::http::StatusCode;
-
-use crate::{
-    problem::Problem,
-    shapes::{LinkReport, LinksReport, NodeLinks, PingReport},
-};
+use crate::shapes::{LinkReport, LinksReport, NodeLinks, PingReport};
 
 const PING: Method<(), ()> = Method::new("purlin.ping");
 const LINKS: Method<(), Vec<Link>> = Method::new("purlin.links");

@@ -2,19 +2,23 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
-use purlin_cluster::{timeline::Timeline, view::Watch};
-use purlin_replica::Change;
+use purlin_cluster::view::Watch;
+use purlin_replica::{Change, ReplicaSet};
+use purlin_route::{
+    resume::{MemberEvents, Resumable},
+    sse::{Frames, Next, Source},
+};
 use tokio::sync::{broadcast, watch};
 
 use crate::{
     app::App,
-    resume::Resumable,
+    host::flags,
     shapes::{
         AlarmsReport, FlagsChanged, LinksReport, MembersReport, NodeReport, StateReport,
         TopicsReport,
     },
-    sse::{Frames, Next, Source},
 };
 
 /// The sampling interval. Membership changes are sent immediately.
@@ -76,8 +80,8 @@ async fn sample(app: Arc<App>) {
             node: app.host.node_report(app.resource_usage()),
             alarms,
             links,
-            topics: app.host.topics_report(),
-            state: app.host.state_report(),
+            topics: purlin_pubsub_front::topics_report(app.host.pubsub()),
+            state: purlin_data_front::state_report(app.host.node()),
         };
         app.sampler.samples.send_replace(Some(Arc::new(sample)));
     }
@@ -86,18 +90,18 @@ async fn sample(app: Arc<App>) {
 /// The event source for one client of `/v1/live`.
 pub(crate) struct LiveSource {
     app: Arc<App>,
-    events: Resumable<Timeline>,
+    events: Resumable<MemberEvents>,
     samples: watch::Receiver<Option<Arc<Sample>>>,
     views: Watch,
     sent_members: Option<MembersReport>,
     sent_alarms: Option<AlarmsReport>,
     sent_links: Option<LinksReport>,
     sent_state: Option<StateReport>,
-    flags: broadcast::Receiver<Change>,
+    flags: Option<broadcast::Receiver<Change>>,
 }
 
 impl LiveSource {
-    pub(crate) fn new(app: &Arc<App>, events: Resumable<Timeline>) -> Self {
+    pub(crate) fn new(app: &Arc<App>, events: Resumable<MemberEvents>) -> Self {
         Self {
             events,
             samples: app.sampler.watch(app),
@@ -107,7 +111,7 @@ impl LiveSource {
             sent_alarms: None,
             sent_links: None,
             sent_state: None,
-            flags: app.host.flags().set().watch(),
+            flags: flags(app.host.node()).map(ReplicaSet::watch),
         }
     }
 
@@ -121,8 +125,8 @@ impl LiveSource {
 
     /// Writes one `flags` event for all pending flag changes.
     fn write_flags(&mut self, frames: &mut Frames) {
-        self.flags = self.flags.resubscribe();
-        let changes = self.app.host.flags().set().changes();
+        self.flags = self.flags.as_ref().map(broadcast::Receiver::resubscribe);
+        let changes = flags(self.app.host.node()).map_or(0, ReplicaSet::changes);
         frames.json("flags", None, &FlagsChanged { changes });
     }
 
@@ -154,7 +158,7 @@ impl Source for LiveSource {
                 // No branch fires often enough to starve the others.
                 biased;
                 _ = self.views.changed() => {}
-                changed = self.flags.recv() => {
+                Some(changed) = OptionFuture::from(self.flags.as_mut().map(|it| it.recv())) => {
                     // Treat lag like a change: the console reloads the flags in either case.
                     if matches!(changed, Err(broadcast::error::RecvError::Closed)) {
                         std::future::pending::<()>().await;

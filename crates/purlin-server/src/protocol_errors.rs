@@ -24,12 +24,13 @@ use axum::{
 use bytes::{Buf as _, Bytes};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use purlin_core::{Advice, Outcome};
+use purlin_route::Problem;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf},
     time::Sleep,
 };
 
-use crate::{app::harden_headers, problem::Problem};
+use crate::app::harden_headers;
 
 /// How long to keep reading from a refused client, so that a TCP reset does not discard the
 /// response.
@@ -272,7 +273,7 @@ fn response(status: StatusCode, problem: Problem, date: Option<&str>) -> Bytes {
     harden_headers(&mut headers);
     let mut text = format!(
         "HTTP/1.1 {status}\r\ncontent-type: {}\r\ncontent-length: {}\r\nconnection: close\r\n",
-        crate::problem::PROBLEM_JSON,
+        purlin_api::PROBLEM_JSON,
         document.len()
     )
     .into_bytes();

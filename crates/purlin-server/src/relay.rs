@@ -22,20 +22,25 @@ use axum::{
 use bytes::Bytes;
 use futures_util::stream;
 use purlin_access::Role;
+use purlin_api::{PROBLEM_JSON, ProblemDocument};
 use purlin_cluster::MemberCallError;
 use purlin_core::{Advice, NodeName, Outcome};
 use purlin_net::{CallError, CallOptions, Method, policy::Denial};
+use purlin_route::{
+    Problem,
+    input::{decode_path, read_body},
+    problem::ProblemSummary,
+    sse,
+};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::target::register_rpc;
 use crate::{
     access::{Identity, Sender},
     app::App,
-    input::{decode_path, read_body},
-    problem::{PROBLEM_JSON, Problem, ProblemDocument, ProblemSummary},
     routes::Route,
-    sse,
 };
+
+pub(crate) use self::target::register_rpc;
 
 const PARAMETER: &str = "on_member";
 
@@ -146,11 +151,11 @@ async fn relay(
 ) -> Result<Response, Problem> {
     let (head, body) = request.into_parts();
     let bytes_max = match sender.as_ref().map(|it| it.permissions.role) {
-        Some(Role::Administer) => ADMIN_BODY_BYTES_MAX.max(app.message_bytes_max),
-        _ => app.message_bytes_max,
+        Some(Role::Administer) => ADMIN_BODY_BYTES_MAX.max(app.context.message_bytes_max()),
+        _ => app.context.message_bytes_max(),
     };
     let what = "a request for another member";
-    let mut body = read_body(what, body, bytes_max, app.limits.body_within()).await?;
+    let mut body = read_body(what, body, bytes_max, app.context.body_within()).await?;
     let (mut upload, piece_bytes) = (None, piece_bytes_max(&app));
     while body.len() > piece_bytes {
         let piece = (upload, body.split_to(piece_bytes));

@@ -1,106 +1,99 @@
-//! The server's own modules, and the router made from them and from those of the user.
+//! The server's own routes, and the router made from them, the fronts and the user's modules.
 //!
-//! Each file below pairs the endpoints of one capability with their handlers, in its `routes`.
+//! Each file below pairs endpoints that every node has with their handlers, in its `routes`.
 //! `purlin-api` declares the endpoints. `dispatch` routes requests, and `description` describes them.
 
 mod access;
 mod activity;
 mod backup;
-mod caches;
-mod chaos;
 mod cluster;
 mod description;
+#[cfg(feature = "health")]
 mod detectors;
 mod dispatch;
-mod ephemeral;
 mod events;
-mod flags;
 mod guards;
 mod inspect;
-mod jobs;
-mod kv;
-mod locks;
-mod names;
 mod nodes;
 mod operate;
-mod presence;
-mod queues;
-mod raft;
 #[cfg(test)]
 mod released;
-pub(crate) mod review;
 mod settings;
-mod state;
 mod streams;
-mod supervised;
-mod supervisors;
-mod topics;
-mod watch;
-mod workflows;
 
 use std::sync::Arc;
 
 use axum::Router;
 use purlin_endpoint::Traffic;
+use purlin_route::Module;
 
 use self::streams::Streams;
-pub(crate) use self::{
-    description::Description,
-    dispatch::{Admitted, Route},
-};
-use crate::{app::App, module::Module};
+use crate::{app::App, console::Console};
+
+pub(crate) use self::{description::Description, dispatch::Route};
 
 /// A module whose handlers can use all of the server's state.
 type Routes = Module<Arc<App>>;
 
-fn built_in() -> Routes {
+/// The one list of the fronts of Purlin's capabilities. It orders the pages within a group.
+pub(crate) const FRONTS: &[fn() -> Module] = &[
+    purlin_pubsub_front::module,
+    #[cfg(feature = "coordination")]
+    purlin_coordination_front::module,
+    purlin_data_front::module,
+    #[cfg(feature = "cache")]
+    purlin_cache_front::module,
+    #[cfg(feature = "flags")]
+    purlin_flags_front::module,
+    #[cfg(feature = "supervisor")]
+    purlin_supervisor_front::module,
+    #[cfg(feature = "names")]
+    purlin_names_front::module,
+    #[cfg(feature = "programs")]
+    purlin_programs_front::module,
+    #[cfg(feature = "work")]
+    purlin_work_front::module,
+    #[cfg(feature = "review")]
+    purlin_review_front::module,
+    #[cfg(feature = "chaos")]
+    purlin_chaos_front::module,
+];
+
+/// Merges the server's own routes, the fronts and `added`.
+pub(crate) fn all(added: Module) -> Routes {
+    let fronts = FRONTS.iter().fold(crate::console::module(), |all, front| all.merge(front()));
+    let fronts = fronts.merge(added).adapt(|_, app: Arc<App>| app.context.clone());
     let modules = [
         access::routes,
         activity::routes,
         backup::routes,
-        caches::routes,
-        chaos::routes,
         cluster::routes,
+        #[cfg(feature = "health")]
         detectors::routes,
-        ephemeral::routes,
         events::routes,
-        flags::routes,
         guards::routes,
         inspect::routes,
-        jobs::routes,
-        kv::routes,
-        locks::routes,
-        names::routes,
         nodes::routes,
         operate::routes,
-        presence::routes,
-        queues::routes,
-        raft::routes,
-        review::routes,
         settings::routes,
-        state::routes,
         streams::routes,
-        supervised::routes,
-        supervisors::routes,
-        topics::routes,
-        workflows::routes,
     ];
-    modules.into_iter().fold(Routes::new(), |all, routes| all.merge(routes()))
+    modules.into_iter().fold(fronts, |all, routes| all.merge(routes()))
 }
 
 /// Describes the server's own endpoints.
 pub(crate) fn description() -> Description {
-    Description::new(built_in().descriptions)
+    Description::new(all(Module::new()).descriptions)
 }
 
 /// Builds the router for the server's own endpoints and those of `added`.
 ///
 /// # Panics
-/// If an added endpoint or schema conflicts with another.
+/// If an added endpoint, schema, page or file conflicts with another.
 pub(crate) fn router(app: &Arc<App>, added: Module) -> Router {
     let has_added = !added.descriptions.is_empty();
-    let added = added.adapt(|_, app: Arc<App>| app.host.node().clone());
-    let Module { handlers, descriptions } = built_in().merge(added);
+    let Module { handlers, descriptions, pages, files, .. } = all(added);
+    app.console.get_or_init(|| Console::new(pages, files));
     let description = app.description.get_or_init(|| Description::new(descriptions));
     // A test checks the server's own schemas, because building them costs start time and memory.
     if has_added {
@@ -111,8 +104,9 @@ pub(crate) fn router(app: &Arc<App>, added: Module) -> Router {
     let (multiplexers, others): (Vec<_>, Vec<_>) =
         handlers.into_iter().partition(|(endpoint, _)| endpoint.traffic == Traffic::Multiplexed);
     let mut routes: Vec<_> = others.into_iter().map(route).collect();
-    let multiplexers = Module { handlers: multiplexers, descriptions: Vec::new() };
-    let multiplexers = multiplexers.with_extension(Streams(dispatch::router(&routes)));
+    let mut module = Routes::new();
+    module.handlers = multiplexers;
+    let multiplexers = module.with_extension(Streams(dispatch::router(&routes)));
     routes.extend(multiplexers.handlers.into_iter().map(route));
     dispatch::router(&routes)
 }

@@ -4,6 +4,7 @@ use std::{io, net::SocketAddr};
 
 use purlin::{Node, config::Loopback};
 use purlin_net::ServerCertificate;
+use purlin_route::Module;
 use tokio::net::TcpListener;
 use tokio_util::task::TaskTracker;
 
@@ -11,7 +12,6 @@ use crate::{
     api::{Api, ApiBuilder},
     config::HttpConfig,
     listen::{self, Port, Shutdown, tls},
-    module::Module,
 };
 
 /// Why HTTP cannot be served. Nothing was started.
@@ -137,7 +137,8 @@ impl Bound {
     pub fn serve(self, node: Node) -> Server {
         let (shutdown, tasks) = (Shutdown::default(), TaskTracker::new());
         let shutdown_within = self.api.config.shutdown_within;
-        let (router, limits) = self.api.spawn(node, &shutdown.closing, &tasks);
+        let (router, app) = self.api.spawn(node, &shutdown.closing, &tasks);
+        let limits = std::sync::Arc::clone(&app.limits);
         limits.set_connections_max(limits.connections.max());
         let tls = self.certificate.map(|certificate| {
             tasks.spawn(tls::renew(certificate.clone(), shutdown.closing.clone()));

@@ -11,8 +11,7 @@ use axum::{
 use purlin::guard::{Completion, Guard, Guards, Permit, Policy, Priority, Refusal, Shedding};
 use purlin_core::{Advice, Outcome};
 use purlin_endpoint::Traffic;
-
-use crate::problem::Problem;
+use purlin_route::Problem;
 
 /// The latency above which the concurrency limit falls (not measured).
 const LATENCY_TARGET: Duration = Duration::from_secs(1);

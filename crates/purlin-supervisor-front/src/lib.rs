@@ -4,3 +4,18 @@
 
 #[cfg(feature = "commands")]
 mod commands;
+mod routes;
+
+use purlin_route::{Group, Module, console_files};
+
+/// Returns the routes and the console pages.
+pub fn module() -> Module {
+    routes::routes()
+        .page(
+            Group::Processes,
+            "supervisors",
+            "Supervisors",
+            "children, programs and their placement",
+        )
+        .files(console_files!["supervisors.html", "supervisors.js"])
+}

@@ -4,3 +4,32 @@
 
 #[cfg(feature = "commands")]
 mod commands;
+mod fields;
+mod nesting;
+mod requests;
+mod routes;
+
+use purlin_route::{Group, Module, console_files};
+
+pub use self::requests::prepare_job;
+#[doc(hidden)]
+pub use self::routes::work_problem;
+
+/// Returns the routes and the console pages.
+pub fn module() -> Module {
+    routes::routes()
+        .page(Group::Work, "jobs", "Jobs", "find, retry and cancel jobs")
+        .page(Group::Work, "workflows", "Workflows", "steps, signals and compensations")
+        .page(Group::Work, "queues", "Queues", "limits, backlog and throughput")
+        .page(Group::Work, "cron", "Cron", "scheduled jobs")
+        .files(console_files![
+            "cron.js",
+            "job.js",
+            "jobs.js",
+            "queues.js",
+            "work-actions.js",
+            "work.css",
+            "work.html",
+            "work.js"
+        ])
+}

@@ -3,11 +3,14 @@
 //! The guide page "Add a capability" explains it. It uses only Purlin's public API.
 
 mod backup;
+mod commands;
+mod routes;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use purlin::{
     DataDir,
+    core::Outcome,
     host::{
         Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service,
         StopPhase,
@@ -16,6 +19,8 @@ use purlin::{
     net::rpc::Method,
 };
 use tokio::sync::Mutex;
+
+pub use self::{commands::commands, routes::module};
 
 /// The text of each note, by its title.
 pub type Texts = BTreeMap<String, String>;
@@ -35,6 +40,28 @@ pub struct NotesCapability;
 #[derive(Debug)]
 pub struct Notes {
     texts: Arc<Mutex<Texts>>,
+}
+
+/// Why a note was not stored.
+#[derive(Debug, thiserror::Error)]
+pub enum PutError {
+    /// The title and the text together have this many bytes.
+    #[error("note of {0} bytes exceeds limit {NOTE_BYTES_MAX}")]
+    TooLarge(usize),
+    /// The node has this many notes.
+    #[error("this node has {0} notes: raise {COUNT_MAX}")]
+    Full(usize),
+    /// The file may have the note after a restart.
+    #[error("cannot write {FILE}: {0}")]
+    Write(BoxError),
+}
+
+impl PutError {
+    /// Says whether the note may have been stored.
+    #[must_use]
+    pub fn outcome(&self) -> Outcome {
+        if matches!(self, Self::Write(_)) { Outcome::Unknown } else { Outcome::NotDone }
+    }
 }
 
 impl Capability for NotesCapability {
@@ -82,24 +109,27 @@ impl Notes {
         self.texts.lock().await.get(title).cloned()
     }
 
+    /// Returns all notes of this node.
+    pub async fn all(&self) -> Texts {
+        self.texts.lock().await.clone()
+    }
+
     /// Adds or replaces a note. With a data dir, it is on disk when this returns.
     ///
     /// # Errors
     /// The note is too large, the node is full, or the write failed.
-    pub async fn put(&self, host: &Host, title: &str, text: &str) -> Result<(), BoxError> {
+    pub async fn put(&self, host: &Host, title: &str, text: &str) -> Result<(), PutError> {
         let mut texts = self.texts.lock().await;
         let (bytes, count_max) = (title.len() + text.len(), host.settings().count(COUNT_MAX));
         if bytes > NOTE_BYTES_MAX {
-            return Err(format!("note of {bytes} bytes exceeds limit {NOTE_BYTES_MAX}").into());
+            return Err(PutError::TooLarge(bytes));
         } else if texts.len() >= count_max && !texts.contains_key(title) {
-            return Err(format!("this node has {count_max} notes: raise {COUNT_MAX}").into());
+            return Err(PutError::Full(count_max));
         }
         let mut changed = texts.clone();
         changed.insert(title.to_owned(), text.to_owned());
         if let Ok(data) = host.data_dir() {
-            let json = serde_json::to_string(&changed)?;
-            let write = move |data: &DataDir| data.replace(&data.path().join(FILE), &json);
-            Arc::clone(data).without_blocking(write).await.ok_or("the node is stopping")??;
+            store(data, &changed).await.map_err(PutError::Write)?;
         }
         *texts = changed;
         Ok(())
@@ -108,6 +138,12 @@ impl Notes {
     async fn count(&self) -> usize {
         self.texts.lock().await.len()
     }
+}
+
+async fn store(data: &Arc<DataDir>, texts: &Texts) -> Result<(), BoxError> {
+    let json = serde_json::to_string(texts)?;
+    let write = move |data: &DataDir| data.replace(&data.path().join(FILE), &json);
+    Ok(Arc::clone(data).without_blocking(write).await.ok_or("the node is stopping")??)
 }
 
 impl Service for Notes {

@@ -44,7 +44,7 @@ impl Member {
     }
 
     async fn put(&self, title: &str) -> Result {
-        self.notes()?.put(self.node.host(), title, "text").await
+        Ok(self.notes()?.put(self.node.host(), title, "text").await?)
     }
 
     async fn send(&self, method: Method, path: &str, body: Vec<u8>) -> Result<reqwest::Response> {

@@ -12,13 +12,12 @@ use purlin::guard::Completion;
 use purlin_access::token;
 use purlin_core::{Advice, Outcome};
 use purlin_endpoint::Traffic;
+use purlin_route::{Problem, caller::Credential as _, input::read_body, problem::refused};
 
-use super::{Access, Caller, Identity, ending, query_pairs, refused, rules};
+use super::{Access, Caller, Identity, ending, query_pairs, rules};
 use crate::{
     app::App,
-    input::read_body,
     listen::{Eviction, PeerAddr},
-    problem::Problem,
     request_span,
     routes::Route,
     shedding,
@@ -64,6 +63,7 @@ pub(crate) async fn serve(route: &Route, request: Request) -> Result<Response, P
     let abortable_after = abortable_after(access, &head.uri);
     let eviction = head.extensions.get::<Eviction>().cloned();
     head.extensions.insert(identity.clone());
+    head.extensions.insert(purlin_route::Caller::new(identity.clone()));
     let handler = async {
         // The token may have ended while the request waited for its audit entry.
         if let Some(ended) = app.authenticator.refusal(&identity) {
@@ -144,7 +144,7 @@ async fn limit_body(app: &App, identity: &Identity, body: Body) -> Result<Body, 
     let Some(bytes_max) = token.body_bytes_max else { return Ok(body) };
     // Reading the body here keeps a handler from using the first part of an oversized one.
     let what = "the body of a request with this token";
-    Ok(read_body(what, body, bytes_max as usize, app.limits.body_within()).await?.into())
+    Ok(read_body(what, body, bytes_max as usize, app.context.body_within()).await?.into())
 }
 
 /// Returns how long a request must have run before the end of its token aborts it.

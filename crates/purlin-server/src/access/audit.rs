@@ -30,6 +30,7 @@ use purlin_access::{
 };
 use purlin_core::Clock;
 use purlin_endpoint::{Audit, Declaration};
+use purlin_route::{Problem, build, caller::Credential as _, problem::ProblemSummary};
 use tokio::{
     sync::{Semaphore, watch},
     time::Instant,
@@ -37,12 +38,7 @@ use tokio::{
 
 use self::budgets::{Budget, Budgets};
 use super::{Authenticator, Identity, Token, admin::AdminToken, secrets};
-use crate::{
-    bodies::build,
-    listen::PeerAddr,
-    problem::{Problem, ProblemSummary},
-    shapes::AuditLogPage,
-};
+use crate::{listen::PeerAddr, shapes::AuditLogPage};
 
 /// How long a request waits for an entry to reach the disk. The write then continues without it.
 const WRITE_WITHIN: Duration = Duration::from_secs(2);

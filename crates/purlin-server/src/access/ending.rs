@@ -16,16 +16,14 @@ use futures_util::{FutureExt as _, future::BoxFuture};
 use hyper::body::{Frame, SizeHint};
 use parking_lot::Mutex;
 use purlin_core::Outcome;
+use purlin_route::{
+    Problem,
+    sse::{self, Frames},
+};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{Identity, identity::Ended};
-use crate::{
-    app::App,
-    listen::Eviction,
-    problem::Problem,
-    shapes::End,
-    sse::{self, Frames},
-};
+use crate::{app::App, listen::Eviction, shapes::End};
 
 type Polled = Poll<Option<Result<Frame<Bytes>, axum::Error>>>;
 

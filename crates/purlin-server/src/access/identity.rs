@@ -7,6 +7,7 @@ use futures_util::future::OptionFuture;
 use purlin::Node;
 use purlin_access::{Digest, Permissions, jwt, token};
 use purlin_core::{Advice, Outcome};
+use purlin_route::{Problem, caller::Credential};
 
 use super::{
     Token,
@@ -15,9 +16,8 @@ use super::{
     store::{BearerToken, TokenStore},
     wrong_token,
 };
-use crate::problem::Problem;
 
-/// The sender of a request. Handlers of all but open routes can extract it as an `Extension`.
+/// The sender of a request. Handlers see it as a [`Caller`](purlin_route::Caller).
 #[derive(Debug, Clone)]
 pub(crate) enum Identity {
     /// A client without a token. Only the [`Gate`](super::Gate) restricts it.
@@ -32,9 +32,8 @@ pub(crate) enum Identity {
     Relayed(Arc<super::Sender>),
 }
 
-impl Identity {
-    /// Returns the sender's name in the audit log.
-    pub(crate) fn who(&self) -> String {
+impl Credential for Identity {
+    fn who(&self) -> String {
         match self {
             Self::Anonymous => "anonymous".to_owned(),
             Self::Admin(_) => "admin".to_owned(),
@@ -44,7 +43,7 @@ impl Identity {
         }
     }
 
-    pub(super) fn permissions(&self) -> &Permissions {
+    fn permissions(&self) -> &Permissions {
         static ALL: Permissions = Permissions::ALL;
         match self {
             Self::Anonymous | Self::Admin(_) => &ALL,
@@ -52,6 +51,14 @@ impl Identity {
             Self::Oidc(jwt) => &jwt.subject.permissions,
             Self::Relayed(sender) => &sender.permissions,
         }
+    }
+
+    fn is_anonymous(&self) -> bool {
+        matches!(self, Self::Anonymous)
+    }
+
+    fn is_admin(&self) -> bool {
+        matches!(self, Self::Admin(_))
     }
 }
 

@@ -12,12 +12,12 @@ use purlin_access::{
 };
 use purlin_core::{Advice, Clock, Outcome};
 use purlin_http::{Client, Tls, http::Request};
+use purlin_route::{Problem, problem::refused};
 use tokio::{sync::watch, time::Instant};
 
 use super::{
-    TOKEN_CHARS_MAX, identity::Ended, refused, reloader::Reloader, store::until_expiry, wrong_token,
+    TOKEN_CHARS_MAX, identity::Ended, reloader::Reloader, store::until_expiry, wrong_token,
 };
-use crate::problem::Problem;
 
 /// The shortest time between two fetches. A token with an unknown key waits for the next one.
 const FETCH_GAP: Duration = Duration::from_secs(1);

@@ -18,10 +18,10 @@ use purlin_access::{
 use purlin_cluster::swim::State;
 use purlin_core::{Advice, Outcome, WallTime};
 use purlin_replica::{Cell, ReplicaSet};
+use purlin_route::{Problem, replica};
 use tokio::sync::watch;
 
 use super::{contact, identity::Ended};
-use crate::{problem::Problem, state};
 
 /// The most tokens that are kept, including ended ones. Concurrent creations may exceed it.
 const TOKENS_MAX: usize = 1_000;
@@ -269,19 +269,19 @@ impl TokenStore {
             return Err(Problem::new(status, "too_many_tokens", "Too many tokens", detail));
         }
         for token in ended {
-            self.set()?.remove(token.id.clone()).map_err(|error| state::refused(&error))?;
+            self.set()?.remove(token.id.clone()).map_err(|error| replica::refused(&error))?;
         }
         Ok(())
     }
 
     fn put(&self, id: &str, field: &'static str, value: Vec<u8>) -> Result<(), Problem> {
         let written = self.set()?.put_field(id.to_owned(), field, value);
-        written.map(drop).map_err(|error| state::refused(&error))
+        written.map(drop).map_err(|error| replica::refused(&error))
     }
 
     /// Waits until a field is on this node's disk. Returns the members that did not confirm it.
     async fn settle(&self, id: &str, field: &str) -> Result<Vec<String>, Problem> {
-        state::persisted(self.set()?, &Advice::RetryElsewhere(None)).await?;
+        replica::persisted(self.set()?, &Advice::RetryElsewhere(None)).await?;
         let unconfirmed = self.node.confirm_access_record(id, field).await;
         Ok(unconfirmed.iter().map(ToString::to_string).collect())
     }

@@ -3,28 +3,21 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use axum::http::StatusCode;
-use purlin::{
-    Node,
-    consensus::ReadError,
-    coordination::machine::{Coordination, limits},
-    programs::{ExecRestart, programs::StoredSpec},
-    work::{
-        Work, WorkError,
-        engine::{Query, QueryResult},
-        store::ReplicatedStore,
-    },
-};
+use purlin::Node;
 use purlin_core::{Advice, Outcome};
+use purlin_replica::ReplicaSet;
+use purlin_route::Problem;
 
-use super::format::{self, BackupSummary, Record};
-use crate::{coordination::read_problem, host::NodeAdapter, problem::Problem};
+use super::format::{self, BackupCounts, BackupSummary, Record};
+use crate::{
+    groups,
+    host::{NodeAdapter, flags, has_capability},
+};
 
 /// The timeout of a linearizable read. It covers an election.
-const READ_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const READ_WITHIN: Duration = Duration::from_secs(10);
 /// The group that stores keys and sequences.
 const MAIN_GROUP: &str = "main";
-/// These keys name the first voters of the application's groups. A new cluster chooses its own.
-const FOUNDERS_PREFIX: &str = "raft/founders/";
 
 /// A copy of the cluster's data. Values share their memory with the running node.
 #[derive(Debug)]
@@ -37,25 +30,24 @@ impl Snapshot {
     /// Copies the keys at one revision, then the jobs, CRDTs, flags, parts and programs.
     pub(crate) async fn take(host: &NodeAdapter) -> Result<Self, Problem> {
         let node = host.node().clone();
-        let reports = host.raft_groups(true).await.nodes.into_iter();
+        let mut missing = super::missing_features(&BackupCounts::default());
+        if let Some((name, _)) = missing.find(|(name, _)| has_capability(&node, name)) {
+            let reason = format!("has the capability {name}, but its server lacks that feature");
+            return Err(partial_node(&node, &reason));
+        }
+        let reports = groups::everywhere(&node).await.into_iter();
         let mut groups: BTreeSet<_> = reports.flat_map(|it| it.groups).map(|it| it.name).collect();
-        if groups.remove(MAIN_GROUP) && node.coordination().is_none() {
+        if groups.remove(MAIN_GROUP) && !groups::has_main(&node) {
             return Err(partial_node(&node, "has no raft.voters"));
         }
         if !node.crdt().status().keeps.is_all() {
             return Err(partial_node(&node, "replicates only some CRDTs (replica.interest)"));
         }
         wait_for_replicas(&node).await?;
-        let machine = read_machine(&node, Coordination::clone).await?;
-        let has_job_group = groups.remove(ReplicatedStore::GROUP);
-        let work = node.jobs_if_used().await;
-        if has_job_group && work.is_none() {
-            return Err(partial_node(&node, "does not use the replicated job store"));
-        }
-        let jobs = match work {
-            Some(work) => read_jobs(work).await?,
-            None => Vec::new(),
-        };
+        #[cfg(feature = "coordination")]
+        let machine = super::keys::read(&node).await?;
+        #[cfg(feature = "work")]
+        let jobs = super::jobs::read(&node, &mut groups).await?;
         let parts = super::parts::export(&node).await?;
         let summary = BackupSummary {
             cluster: node.config().cluster.name.to_string(),
@@ -66,14 +58,14 @@ impl Snapshot {
         };
         let copy = tokio::task::spawn_blocking(move || {
             let mut snapshot = Self { summary, records: Vec::new() };
-            snapshot.add_coordination(&machine.unwrap_or_default());
+            #[cfg(feature = "coordination")]
+            snapshot.add_coordination(&machine);
+            #[cfg(feature = "work")]
+            jobs.into_iter().for_each(|record| snapshot.push(record));
             let crdts = node.crdt().export().into_iter().map(Record::Crdt);
-            let flags = node.flags().set().export().into_iter().map(Record::Flag);
-            jobs.into_iter()
-                .chain(crdts)
-                .chain(flags)
-                .chain(parts)
-                .for_each(|record| snapshot.push(record));
+            let flags = flags(&node).into_iter().flat_map(ReplicaSet::export).map(Record::Flag);
+            crdts.chain(flags).chain(parts).for_each(|record| snapshot.push(record));
+            #[cfg(feature = "programs")]
             snapshot.add_programs(&node)?;
             Ok(snapshot)
         });
@@ -85,68 +77,10 @@ impl Snapshot {
         format::encode(&self.summary, self.records)
     }
 
-    fn push(&mut self, record: Record) {
+    pub(super) fn push(&mut self, record: Record) {
         self.summary.counts.add(&record);
         self.records.push(record);
     }
-
-    fn add_coordination(&mut self, machine: &Coordination) {
-        self.summary.revision = machine.revision();
-        self.summary.fencing_token = machine.last_token();
-        let mut cursor = None;
-        loop {
-            let page = machine.scan("", cursor.as_deref(), limits::PAGE_MAX);
-            cursor = page.entries.last().map(|(key, _)| key.clone());
-            for (key, entry) in page.entries {
-                if entry.lease.is_some() {
-                    self.summary.omitted_leased_keys += 1;
-                } else if !key.starts_with(FOUNDERS_PREFIX) {
-                    let expires_at_ms = entry.until.map(|until| {
-                        let ttl_ms = until.as_millis().saturating_sub(page.now.as_millis());
-                        self.summary.taken_at_ms + ttl_ms
-                    });
-                    self.push(Record::Key { key, value: entry.value, expires_at_ms });
-                }
-            }
-            if !page.has_more {
-                break;
-            }
-        }
-        machine.sequences().for_each(|(name, last)| self.push(Record::Sequence { name, last }));
-    }
-
-    fn add_programs(&mut self, node: &Node) -> Result<(), Problem> {
-        for program in node.programs().list("", None, usize::MAX) {
-            let name = program.child.id.to_string();
-            let Some(spec) = program.spec else {
-                let reason = format!("cannot read program {name}, which a newer release stored");
-                return Err(partial_node(node, &reason));
-            };
-            if spec.restart == ExecRestart::Never {
-                self.summary.omitted_programs.push(name);
-            } else {
-                let spec = Box::new(StoredSpec::V1(spec));
-                let constraints = Box::new(program.child.options.wish.clone());
-                self.push(Record::Program { name, spec, constraints });
-            }
-        }
-        Ok(())
-    }
-}
-
-async fn read_jobs(work: &Work) -> Result<Vec<Record>, WorkError> {
-    let total =
-        if let QueryResult::Status(it) = work.query(Query::Status).await? { it.jobs } else { 0 };
-    let (mut records, mut cursor) = (Vec::new(), None);
-    while let QueryResult::Backup { page, next } = work.query(Query::Backup { cursor }).await? {
-        let count = if next.is_some() { 0 } else { total };
-        records.push(Record::Jobs { page: Vec::from(page).into(), count });
-        cursor = next;
-        if cursor.is_none() {
-            break;
-        }
-    }
-    Ok(records)
 }
 
 /// Waits until this node has synchronised its CRDTs and flags with each neighbour at least once.
@@ -155,7 +89,7 @@ async fn wait_for_replicas(node: &Node) -> Result<(), Problem> {
     let deadline = tokio::time::Instant::now() + READ_WITHIN;
     loop {
         let mut neighbours = node.crdt().status().lag;
-        neighbours.extend(node.flags().set().status().lag);
+        neighbours.extend(flags(node).into_iter().flat_map(|set| set.status().lag));
         let Some(neighbour) = neighbours.iter().find(|it| it.caught_up.is_none()) else {
             return Ok(());
         };
@@ -164,21 +98,6 @@ async fn wait_for_replicas(node: &Node) -> Result<(), Problem> {
             return Err(partial_node(node, &reason));
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
-/// Reads the coordination machine linearizably. Returns `None` if the node runs without Raft.
-pub(super) async fn read_machine<T>(
-    node: &Node,
-    read: impl FnOnce(&Coordination) -> T,
-) -> Result<Option<T>, Problem> {
-    let Some(group) = node.coordination() else { return Ok(None) };
-    match group.linearizable(READ_WITHIN, read).await {
-        Ok(value) => Ok(Some(value.into_inner())),
-        Err(ReadError::NotMember { .. }) => {
-            Err(partial_node(node, "is not a member of the group main"))
-        }
-        Err(error) => Err(read_problem(&error)),
     }
 }
 

@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::{Buf as _, Bytes};
+#[cfg(feature = "programs")]
 use purlin::{programs::programs::StoredSpec, supervisor::placement::Constraints};
 use purlin_replica::{ExportedEntry, collection::entry_of};
 use serde::{Deserialize, Serialize};
@@ -123,15 +124,39 @@ pub struct RestoreReport {
 /// One item of a backup. Add variants at the end, and never change an existing one.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Record {
-    Key { key: String, value: Bytes, expires_at_ms: Option<u64> },
-    Sequence { name: String, last: u64 },
+    Key {
+        key: String,
+        value: Bytes,
+        expires_at_ms: Option<u64>,
+    },
+    Sequence {
+        name: String,
+        last: u64,
+    },
     Crdt(ExportedEntry),
     Flag(ExportedEntry),
-    Program { name: String, spec: Box<StoredSpec>, constraints: Box<Constraints> },
+    #[cfg(feature = "programs")]
+    Program {
+        name: String,
+        spec: Box<StoredSpec>,
+        constraints: Box<Constraints>,
+    },
+    // Keeps the numbers of the later variants. Only the start of the record is decoded.
+    #[cfg(not(feature = "programs"))]
+    Program {
+        name: String,
+    },
     // A page of the job store. The last page has the count of all, which reveals a truncation.
-    Jobs { page: Bytes, count: u64 },
+    Jobs {
+        page: Bytes,
+        count: u64,
+    },
     // A page of a capability's part. New capabilities need no further variant.
-    Part { capability: String, version: u32, bytes: Bytes },
+    Part {
+        capability: String,
+        version: u32,
+        bytes: Bytes,
+    },
 }
 
 /// Why bytes are not a complete backup.

@@ -11,9 +11,9 @@ use purlin::{
 use purlin_cluster::view::Selector;
 use purlin_core::{Advice, Outcome};
 use purlin_net::rpc::Method;
+use purlin_route::Problem;
 
 use super::{export::partial_node, format::Record};
-use crate::problem::Problem;
 
 /// Returns the names of the member's capabilities that have a part. Older releases reject it.
 const PARTS: Method<(), Vec<String>> = Method::new("purlin.backup.parts");

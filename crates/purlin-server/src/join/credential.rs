@@ -1,12 +1,12 @@
 //! The token with which a join request was made.
 
 use purlin_access::token::{Purpose, Record};
+use purlin_route::Problem;
 
 use super::{JoinRequest, issuer::join_text};
 use crate::{
     access::{StoredToken, Token, TokenState, wrong_token},
     app::App,
-    problem::Problem,
 };
 
 /// A token that the sender of a join request has proved to know.

@@ -11,9 +11,9 @@ use purlin_net::{
     certs::NODE_VALID_FOR,
     policy::{Action, BuiltIn, MemberPolicy},
 };
+use purlin_route::Problem;
 
 use super::exchange::JoinGrant;
-use crate::problem::Problem;
 
 /// The configuration sections and keys that a new node copies from the issuing member.
 const INHERITED: &[&str] = &[

@@ -19,12 +19,12 @@ use axum::{
 use hyper::{body::Incoming, server::conn::http2::Builder, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
+use purlin_route::limits::Slot;
 use tokio::{sync::watch, time::timeout};
 
 use super::{Connection, Eviction, Socket};
 use crate::{
     edge,
-    limits::Slot,
     protocol_errors::{self, HEAD_BYTES_MAX, HEADERS_MAX, Rejection, TrackedBody},
 };
 

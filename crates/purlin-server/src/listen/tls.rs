@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use purlin_core::{Clock as _, SystemClock};
 use purlin_net::{ServerCertificate, certs};
+use purlin_route::pacer::Pacer;
 use tokio::{
     net::TcpStream,
     time::{Instant, sleep, sleep_until, timeout},
@@ -12,7 +13,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::Socket;
-use crate::{pacer::Pacer, protocol_errors::Rejection};
+use crate::protocol_errors::Rejection;
 
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
 

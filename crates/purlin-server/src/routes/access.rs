@@ -9,20 +9,20 @@ use purlin_access::{
 };
 use purlin_api::access as api;
 use purlin_core::WallTime;
+use purlin_route::{
+    JsonObject, Params, Problem, build,
+    caller::Credential as _,
+    input::{Path, node_name},
+    problem::absent,
+};
 use ring::rand::SystemRandom;
 
-use super::raft::node_name;
 use crate::{
     access::{AuditDetail, Identity, StoredToken, TokenState},
     app::App,
-    bodies::build,
-    input::{Params, Path},
     join::issuer::{cannot_issue, join_text},
-    json::JsonObject,
-    problem::Problem,
     routes::Routes,
     shapes::{AuditLogPage, TokenCreated, TokenReport, TokenRequest, TokenRevoked, TokensReport},
-    state::absent,
 };
 
 const HOUR_MS: u64 = 60 * 60 * 1_000;

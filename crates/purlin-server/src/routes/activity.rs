@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use axum::{Json, extract::State};
 use purlin_api::cluster as api;
+use purlin_route::{Params, Problem};
 
 use crate::{
     activity::{self, WINDOW_S_MAX},
     app::App,
-    input::Params,
-    problem::Problem,
     routes::Routes,
     shapes::ActivityReport,
 };

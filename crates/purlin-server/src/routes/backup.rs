@@ -11,6 +11,10 @@ use axum::{
 };
 use futures_util::stream;
 use purlin_core::{Advice, Outcome};
+use purlin_route::{
+    JsonObject, Params, Problem,
+    input::{read_body, refuse_encoded},
+};
 
 use crate::{
     app::App,
@@ -18,9 +22,6 @@ use crate::{
         BATCH_BYTES_MAX, RestoreReport, RestoreRequest, decode_records, export::Snapshot, import,
     },
     endpoints,
-    input::{Params, read_body, refuse_encoded},
-    json::JsonObject,
-    problem::Problem,
     routes::Routes,
 };
 
@@ -66,7 +67,7 @@ async fn restore_records(
         }
     };
     refuse_encoded(&headers)?;
-    let batch = read_body("the batch", body, BATCH_BYTES_MAX, app.limits.body_within()).await?;
+    let batch = read_body("the batch", body, BATCH_BYTES_MAX, app.context.body_within()).await?;
     let invalid = |detail| Problem::bad_input("body", "", "frames of a backup", detail);
     let records = decode_records(batch).map_err(|error| invalid(error.to_string()))?;
     if records.is_empty() {

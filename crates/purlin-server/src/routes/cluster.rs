@@ -8,15 +8,14 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Response},
 };
+use purlin::Node;
 use purlin_api::cluster as api;
 use purlin_core::NodeName;
+use purlin_route::{JsonObject, Params, Problem, input::Path};
 
 use crate::{
     app::App,
-    drain_guard::{check_majority, check_objections},
-    input::{Params, Path},
-    json::JsonObject,
-    problem::Problem,
+    groups::check_majority,
     routes::Routes,
     shapes::{AlarmsReport, DrainRequest, LinksReport, MembersReport, NodeReport, PingReport},
 };
@@ -46,6 +45,15 @@ async fn alarms(State(app): State<Arc<App>>) -> Json<AlarmsReport> {
     Json(app.host.alarms_report().await)
 }
 
+/// Refuses with the code of the first objection, and the texts of all.
+async fn check_objections(node: &Node) -> Result<(), Problem> {
+    let objections = node.host().objections().await;
+    let Some(first) = objections.first() else { return Ok(()) };
+    let texts: Vec<_> = objections.iter().map(|objection| objection.text.as_str()).collect();
+    let detail = format!("{}; to drain anyway, pass --force (force=true)", texts.join("; "));
+    Err(Problem::new(StatusCode::CONFLICT, first.code, "A capability needs this node", detail))
+}
+
 async fn links(State(app): State<Arc<App>>) -> Json<LinksReport> {
     Json(app.host.links_report().await)
 }
@@ -72,7 +80,7 @@ async fn drain(
     };
     let deadline = in_query.or(in_body).map(Duration::from_millis);
     let is_forced = params.flag("force")? == Some(true);
-    let (node, guard) = (app.host.node(), app.host.drain_guard());
+    let (node, guard) = (app.host.node(), &app.drain_guard);
     if params.flag("dry_run")? == Some(true) {
         if !is_forced {
             // Objections come first here: `drain --remove` moves the votes, and needs only this check.

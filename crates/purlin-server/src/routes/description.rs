@@ -1,9 +1,9 @@
 //! The OpenAPI document.
 
+use purlin_api::ProblemDocument;
 use purlin_endpoint::openapi::Document;
+use purlin_route::Describe;
 use serde_json::{Value, json};
-
-use crate::{module::Describe, problem::ProblemDocument};
 
 const INTRODUCTION: &str = "One node of a Purlin cluster: membership, publish and subscribe, replicated state, flags, jobs, workflows, introspection.\n\n\
     Every error is a problem document (RFC 9457) whose `outcome` says whether anything may have been done. \

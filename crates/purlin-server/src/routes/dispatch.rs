@@ -8,7 +8,7 @@ use std::{
 use axum::{
     Router,
     extract::Request,
-    http::{Extensions, Method, StatusCode, Uri},
+    http::{Method, StatusCode, Uri},
     middleware,
     response::{IntoResponse as _, Response},
     routing::{MethodFilter, on},
@@ -16,13 +16,13 @@ use axum::{
 use futures_util::{FutureExt as _, future::BoxFuture};
 use purlin_core::Clock as _;
 use purlin_endpoint::Declaration;
+use purlin_route::{
+    ErasedHandler, Problem, context::Admitted, input::Query, problem::no_such_route,
+};
 
 use crate::{
     access,
     app::{App, harden},
-    input::Query,
-    module::ErasedHandler,
-    problem::Problem,
 };
 
 /// An endpoint of one server.
@@ -31,20 +31,6 @@ pub(crate) struct Route {
     pub(crate) app: Arc<App>,
     pub(crate) endpoint: &'static Declaration,
     pub(super) handler: ErasedHandler<Arc<App>>,
-}
-
-/// A request extension with what the extractors need.
-#[derive(Clone)]
-pub(crate) struct Admitted {
-    pub(crate) app: Arc<App>,
-    pub(crate) endpoint: &'static Declaration,
-    pub(crate) query: Query,
-}
-
-impl Admitted {
-    pub(crate) fn of(extensions: &Extensions) -> Result<&Self, Problem> {
-        extensions.get().ok_or_else(|| Problem::misdeclared("the handler is not in a module"))
-    }
 }
 
 impl Route {
@@ -67,8 +53,8 @@ impl Route {
             Ok(query) => query,
             Err(problem) => return std::future::ready(problem.into_response()).boxed(),
         };
-        let (app, endpoint) = (Arc::clone(&self.app), self.endpoint);
-        request.extensions_mut().insert(Admitted { app, endpoint, query });
+        let (context, endpoint) = (self.app.context.clone(), self.endpoint);
+        request.extensions_mut().insert(Admitted { context, endpoint, query });
         (self.handler)(request, Arc::clone(&self.app))
     }
 
@@ -145,15 +131,6 @@ pub(super) fn router(routes: &[Route]) -> Router {
         .fallback(async |uri: Uri| no_such_route(uri.path(), "/openapi.json lists them all"))
         .method_not_allowed_fallback(method_not_allowed)
         .layer(middleware::from_fn(harden))
-}
-
-pub(super) fn no_such_route(path: &str, hint: &str) -> Problem {
-    let detail = format!("no route matches {path}; {hint}");
-    Problem::new(StatusCode::NOT_FOUND, "no_such_route", "No such route", detail).with_field(
-        "path",
-        path,
-        "a path of /openapi.json",
-    )
 }
 
 async fn method_not_allowed(method: Method, uri: Uri) -> Problem {

@@ -8,19 +8,14 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use purlin_api::cluster as api;
-use purlin_cluster::timeline::{Timeline, TimelineEntry};
-
-use crate::{
-    app::App,
-    input::Params,
-    live::LiveSource,
-    problem::Problem,
-    resume::{LAST_EVENT_ID, Resumable, ResumeFrom},
-    routes::Routes,
-    shapes::End,
+use purlin_cluster::timeline::TimelineEntry;
+use purlin_route::{
+    Params, Problem,
+    resume::{LAST_EVENT_ID, MemberEvents, Resumable, ResumeFrom},
     sse::{Frames, Next, Source},
-    timeline::event_report,
 };
+
+use crate::{app::App, live::LiveSource, routes::Routes, shapes::End, timeline::event_report};
 
 pub(super) fn routes() -> Routes {
     Routes::new().serve::<api::WatchEvents, _>(events).serve::<api::WatchLive, _>(live)
@@ -32,9 +27,9 @@ async fn events(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let follow = params.flag("follow")?.unwrap_or(true);
-    let mut stream = app.open_stream()?;
-    let from = ResumeFrom::read(&app, &headers)?;
-    let mut source = Resumable::membership(&app, from, encode_by_kind, &mut stream.frames);
+    let mut stream = app.context.open_stream()?;
+    let from = ResumeFrom::read(&app.context, &headers)?;
+    let mut source = Resumable::membership(&app.context, from, encode_by_kind, &mut stream.frames);
     if follow {
         return Ok(stream.respond(source));
     }
@@ -47,10 +42,10 @@ async fn events(
 }
 
 async fn live(State(app): State<Arc<App>>, headers: HeaderMap) -> Result<Response, Problem> {
-    let mut stream = app.open_stream()?;
-    let from = ResumeFrom::read(&app, &headers)?;
+    let mut stream = app.context.open_stream()?;
+    let from = ResumeFrom::read(&app.context, &headers)?;
     stream.frames.json("node", None, &app.host.node_report(app.resource_usage()));
-    let events = Resumable::membership(&app, from, encode_for_console, &mut stream.frames);
+    let events = Resumable::membership(&app.context, from, encode_for_console, &mut stream.frames);
     Ok(stream.respond(LiveSource::new(&app, events)))
 }
 
@@ -64,7 +59,7 @@ fn encode_for_console(frames: &mut Frames, id: &str, event: &TimelineEntry) {
 }
 
 /// A source that ends after the last retained event.
-struct RetainedEvents(Resumable<Timeline>);
+struct RetainedEvents(Resumable<MemberEvents>);
 
 impl Source for RetainedEvents {
     async fn fill(&mut self, frames: &mut Frames) -> Next {

@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use axum::{Json, extract::State};
 use purlin_api::inspect as api;
+use purlin_route::{Params, Problem};
 
 use crate::{
     app::App,
-    input::Params,
-    problem::Problem,
     processes::{ProcessQuery, ROWS_MAX},
     routes::Routes,
     shapes::{ConfigReport, ProcessesReport},

@@ -11,24 +11,22 @@ use axum::{
 };
 use purlin_api::cluster as api;
 use purlin_cluster::ForgetError;
+use purlin_route::{
+    JsonObject, Problem, build,
+    input::{Path, node_name, read_body},
+};
 
-use super::raft::{manage_problem, node_name};
 use crate::{
     access::AuditDetail,
     app::App,
-    bodies::build,
-    endpoints,
-    input::{Path, read_body},
+    endpoints, groups,
     join::{
         JoinReply, JoinRequest,
         credential::Credential,
         issuer::{Issuer, cannot_issue},
     },
-    json::JsonObject,
-    problem::Problem,
-    removal,
     routes::Routes,
-    shapes::{ForgottenReport, RetireReport},
+    shapes::ForgottenReport,
 };
 
 /// How long the other members have to confirm that they forgot a node.
@@ -39,7 +37,6 @@ const JOIN_BYTES_MAX: usize = 4096;
 pub(super) fn routes() -> Routes {
     Routes::new()
         .serve::<endpoints::Join, _>(join)
-        .serve::<api::Retire, _>(retire)
         .serve::<api::Forget, _>(forget)
         .with_extension(Issuer::default())
 }
@@ -51,7 +48,7 @@ async fn join(
     request: Request,
 ) -> Result<Response, Problem> {
     let (head, body) = request.into_parts();
-    let body = read_body("the request", body, JOIN_BYTES_MAX, app.limits.body_within()).await?;
+    let body = read_body("the request", body, JOIN_BYTES_MAX, app.context.body_within()).await?;
     let request = Request::from_parts(head.clone(), Body::from(body));
     let body = <JsonObject as FromRequest<Arc<App>>>::from_request(request, &app).await?;
     let request: JoinRequest = body.read("name, public_key and proof")?;
@@ -86,24 +83,13 @@ async fn admit(
     Ok((Extension(AuditDetail(format!("issued a certificate for {}", grant.name))), Json(reply)))
 }
 
-async fn retire(
-    State(app): State<Arc<App>>,
-    Path(node): Path<String>,
-) -> Result<Json<RetireReport>, Problem> {
-    let retired = removal::retire(&app.host, &node_name("node", &node)?).await;
-    retired.map(Json).map_err(|(error, outcome)| {
-        let advice = error.advice();
-        manage_problem(error).with_outcome(outcome, &advice)
-    })
-}
-
 async fn forget(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
 ) -> Result<Json<ForgottenReport>, Problem> {
     const TITLE: &str = "The member cannot be forgotten";
     let name = node_name("node", &node)?;
-    if let Some(group) = removal::groups_of(&app.host, &name).await.first() {
+    if let Some(group) = groups::groups_of(app.host.node(), &name).await.first() {
         let detail = format!("{name} is still a member of group {}: retire it first", group.name);
         return Err(Problem::new(StatusCode::CONFLICT, "not_retired", TITLE, detail));
     }

@@ -10,11 +10,10 @@ use axum::{
 };
 use purlin_api::operate as api;
 use purlin_core::{Advice, Outcome};
+use purlin_route::{Problem, input::Path};
 
 use super::Description;
-use crate::{
-    app::App, console, input::Path, problem::Problem, routes::Routes, shapes::HealthReport,
-};
+use crate::{app::App, routes::Routes, shapes::HealthReport};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -69,10 +68,14 @@ async fn openapi(State(app): State<Arc<App>>) -> Json<Option<serde_json::Value>>
     Json(app.description.get().map(Description::to_json))
 }
 
-async fn console() -> Response {
-    console::page()
+async fn console(State(app): State<Arc<App>>) -> Response {
+    app.console().page("./")
 }
 
-async fn asset(Path(file): Path<String>, headers: HeaderMap) -> Response {
-    console::asset(&file, &headers)
+async fn asset(
+    State(app): State<Arc<App>>,
+    Path(file): Path<String>,
+    headers: HeaderMap,
+) -> Response {
+    app.console().asset(&file, &headers)
 }

@@ -8,15 +8,12 @@ use purlin::{
     settings::{Change, SettingsError},
 };
 use purlin_api::{settings as api, settings::SettingsRequest};
+use purlin_route::{JsonObject, Params, Problem, build, caller::Credential as _};
 use serde_json::Value;
 
 use crate::{
     access::{AuditDetail, Identity},
     app::App,
-    bodies::build,
-    input::Params,
-    json::JsonObject,
-    problem::Problem,
     routes::Routes,
     settings_audit::describe,
     shapes::{

@@ -18,16 +18,17 @@ use futures_util::{
     stream::{self, SelectAll},
 };
 use purlin_api::streams as api;
+use purlin_route::{
+    Params, Problem,
+    resume::LAST_EVENT_ID,
+    sse::{self, EventStream, Frames, Next, Source},
+};
 use tower::ServiceExt as _;
 
 use crate::{
     app::App,
-    input::Params,
-    problem::Problem,
-    resume::LAST_EVENT_ID,
     routes::Routes,
     shapes::{End, RefusedStream},
-    sse::{self, EventStream, Frames, Next, Source},
 };
 
 /// The maximum number of streams per connection.

@@ -175,7 +175,7 @@ async fn an_oversized_join_request_is_refused() {
 #[test]
 fn operator_routes_need_the_admin_token() {
     let prefixes = ["/v1/backup", "/v1/restore", "/v1/members/"];
-    let endpoints = built_in().handlers.into_iter().map(|(endpoint, _)| endpoint);
+    let endpoints = all(Module::new()).handlers.into_iter().map(|(endpoint, _)| endpoint);
     let endpoints =
         endpoints.filter(|it| prefixes.iter().any(|prefix| it.path.starts_with(prefix)));
     assert_eq!(endpoints.map(|it| Access::from(it.access)).collect::<Vec<_>>(), [Access::Admin; 5]);
@@ -183,7 +183,7 @@ fn operator_routes_need_the_admin_token() {
 
 #[test]
 fn only_job_traffic_and_reads_of_the_audit_log_need_a_token_and_are_not_audited() {
-    let endpoints = built_in().handlers.into_iter().map(|(endpoint, _)| endpoint);
+    let endpoints = all(Module::new()).handlers.into_iter().map(|(endpoint, _)| endpoint);
     let unaudited = endpoints.filter(|it| {
         Access::from(it.access) == Access::Admin && it.audit == purlin_endpoint::Audit::Never
     });
@@ -193,6 +193,7 @@ fn only_job_traffic_and_reads_of_the_audit_log_need_a_token_and_are_not_audited(
 
 #[test]
 fn the_access_rules_know_the_supervisor_of_programs() {
+    assert_eq!(purlin_api::raft::JOB_GROUP, purlin::work::store::ReplicatedStore::GROUP);
     assert_eq!(purlin_api::supervisors::PROGRAMS, purlin::programs::PROGRAMS);
 }
 

@@ -1,0 +1,291 @@
+//! The alarms of Raft groups.
+//!
+//! Voters that are alive may still be unable to vote, for example after they lost their disks. A
+//! group therefore counts as working only if a majority acknowledges its leader when asked.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use purlin::{
+    Node,
+    cluster::{swim::State, view::View},
+    consensus::{GroupStatus, ManageError, Raft, Role},
+    net::policy::{Action, BuiltIn},
+};
+use purlin_api::cluster::{AlarmReport, Severity};
+use purlin_core::NodeName;
+
+/// How long a group has to confirm its leader. This covers two elections at the default timing.
+const CONFIRM_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// The maximum number of groups that one check asks to confirm their leader.
+const GROUPS_ASKED_MAX: usize = 32;
+
+/// Returns alarms for groups without a majority or a leader, and for voters that are down.
+pub async fn group_alarms(node: &Node) -> Vec<AlarmReport> {
+    let Some(raft) = node.raft() else { return Vec::new() };
+    let (statuses, view) = (raft.statuses(), node.cluster().view());
+    let main = node.coordination().map(|group| group.name().to_owned());
+    let main = main.as_deref();
+    let configured = &node.config().raft.voters;
+    let mut lost: BTreeMap<&BTreeSet<NodeName>, Vec<&str>> = BTreeMap::new();
+    let mut others = Vec::new();
+    for (group, names) in similar_groups(&statuses, main, configured) {
+        let has_leader = group.has_log.then_some(group.leader.is_some());
+        let is_lost = !group.voters.is_empty()
+            && Voters::of(group.voters, &view).lack_majority(has_leader)
+            && (group.has_log || !crate::removal::successors_may_have_majority(configured, &view));
+        match is_lost {
+            true => lost.entry(group.voters).or_default().extend(names),
+            false => others.push((group, names)),
+        }
+    }
+    let coordinates = |names: &[&str]| main.is_some_and(|main| names.contains(&main));
+    let mut alarms = down_voters(&others, &view);
+    alarms.extend(lost.iter().map(|(voters, names)| {
+        let text = Voters::of(voters, &view).alarm_text(names, coordinates(names));
+        cluster_alarm("no_majority", Severity::Error, text)
+    }));
+    // The member policy may keep this node out of all groups, which says nothing about them.
+    let may_ask =
+        node.transport().authorizer().allows(&node.id().name, Action::Use(BuiltIn::Coordination));
+    // An application's group without voters is still being created.
+    others.retain(|(group, _)| may_ask && !group.voters.is_empty());
+    others.sort_by_key(|(group, names)| (!coordinates(names), group.leader.is_some()));
+    others.truncate(GROUPS_ASKED_MAX);
+    let checks = others.iter().map(|(_, names)| raft.confirm_majority(names[0], CONFIRM_TIMEOUT));
+    let results = join_all(checks).await;
+    let failed = others.iter().zip(results);
+    let failed = failed.filter(|(_, result)| matches!(result, Err(ManageError::NoQuorum(_))));
+    let unconfirmed: Vec<&str> = failed.flat_map(|((_, names), _)| names).copied().collect();
+    if !unconfirmed.is_empty() {
+        let text = format!(
+            "no majority acknowledges a leader, so {}: a voter that never started, lost its disk \
+             or cannot reach the others does not count",
+            refused_writes(&unconfirmed, coordinates(&unconfirmed))
+        );
+        alarms.push(cluster_alarm("no_majority", Severity::Error, text));
+    }
+    let reported = lost.into_values().flatten().chain(unconfirmed).collect();
+    alarms.extend(leaderless(node, &raft.statuses(), &reported));
+    alarms
+}
+
+/// Whether a verdict already reports the elections of `group`.
+#[cfg(feature = "health")]
+fn has_repeated_elections(node: &Node, group: &str) -> bool {
+    let verdicts = node.health().verdicts();
+    verdicts
+        .iter()
+        .any(|it| it.id == purlin::health::Detector::RepeatedElections && it.subject == group)
+}
+
+#[cfg(not(feature = "health"))]
+fn has_repeated_elections(_: &Node, _: &str) -> bool {
+    false
+}
+
+/// The membership states of a group's voters in this node's view.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Voters {
+    all: BTreeSet<NodeName>,
+    alive: BTreeSet<NodeName>,
+    /// The number of voters that are alive or suspect.
+    possible: usize,
+}
+
+impl Voters {
+    fn of(all: &BTreeSet<NodeName>, view: &View) -> Self {
+        let state = |name: &NodeName| view.get(name).map(|member| member.state);
+        let alive = all.iter().filter(|name| state(name) == Some(State::Alive)).cloned().collect();
+        let possible = all
+            .iter()
+            .filter(|name| matches!(state(name), Some(State::Alive | State::Suspect)))
+            .count();
+        Self { all: all.clone(), alive, possible }
+    }
+
+    fn quorum(&self) -> usize {
+        self.all.len() / 2 + 1
+    }
+
+    /// Whether a group with these voters has lost its majority. `has_leader` is `None` if this node
+    /// is not a member of the group.
+    fn lack_majority(&self, has_leader: Option<bool>) -> bool {
+        // A suspect may only be slow. It counts as missing only if the group also has no leader.
+        self.possible < self.quorum()
+            || (has_leader == Some(false) && self.alive.len() < self.quorum())
+    }
+
+    /// Builds the alarm text for the groups in `names`, which all have these voters.
+    fn alarm_text(&self, names: &[&str], keeps_coordination: bool) -> String {
+        let missing: Vec<&str> = self.all.difference(&self.alive).map(NodeName::as_str).collect();
+        let effect = refused_writes(names, keeps_coordination);
+        let wanted = self.quorum().saturating_sub(self.alive.len());
+        format!(
+            "no majority: {} of {} voters reachable (missing: {}), so {effect} until {wanted} more {} back",
+            self.alive.len(),
+            self.all.len(),
+            missing.join(", "),
+            if wanted == 1 { "is" } else { "are" },
+        )
+    }
+}
+
+/// Says which writes fail while the groups in `names` cannot commit.
+fn refused_writes(names: &[&str], keeps_coordination: bool) -> String {
+    match (keeps_coordination, names) {
+        (true, [_]) => "keys, locks, elections and leases refuse writes".to_owned(),
+        (true, _) => format!(
+            "keys, locks, elections, leases and {} more groups refuse writes",
+            names.len() - 1
+        ),
+        (false, [name]) => format!("group {name} refuses writes"),
+        (false, _) => format!("group {} and {} more refuse writes", names[0], names.len() - 1),
+    }
+}
+
+/// Names the first of the groups in `names`, and counts the rest.
+fn groups_label(names: &[&str]) -> String {
+    match names {
+        [name] => format!("group {name}"),
+        _ => format!("group {} and {} more", names[0], names.len() - 1),
+    }
+}
+
+fn cluster_alarm(code: &str, severity: Severity, text: String) -> AlarmReport {
+    AlarmReport { code: code.to_owned(), severity, text, node: None }
+}
+
+/// What this node knows about a group without asking other nodes.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Group<'a> {
+    voters: &'a BTreeSet<NodeName>,
+    leader: Option<&'a NodeName>,
+    /// Whether this node has a log of the group. If not, `voters` are only the configured ones.
+    has_log: bool,
+}
+
+fn leader_of(status: &GroupStatus) -> Option<&NodeName> {
+    let has_failed = matches!(status.role, Role::Candidate | Role::LeaderWithoutQuorum);
+    status.leader.as_ref().filter(|_| !has_failed)
+}
+
+/// Lists the names of the groups by their voters and leader, so that one group can be asked for
+/// many. The coordination group `main` is first in its list, even if this node is not a member.
+fn similar_groups<'a>(
+    statuses: &'a [GroupStatus],
+    main: Option<&'a str>,
+    configured: &'a BTreeSet<NodeName>,
+) -> BTreeMap<Group<'a>, Vec<&'a str>> {
+    let of = |status: &'a GroupStatus| Group {
+        voters: &status.voters,
+        leader: leader_of(status),
+        has_log: !status.voters.is_empty(),
+    };
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    if let Some(main) = main {
+        let own = statuses.iter().find(|it| it.name == main).map(of).filter(|it| it.has_log);
+        let group = own.unwrap_or(Group { voters: configured, leader: None, has_log: false });
+        groups.insert(group, vec![main]);
+    }
+    for status in statuses.iter().filter(|it| Some(it.name.as_str()) != main) {
+        groups.entry(of(status)).or_default().push(status.name.as_str());
+    }
+    groups
+}
+
+/// Returns one alarm for each voter of `groups` that is down or has left.
+fn down_voters(groups: &[(Group<'_>, Vec<&str>)], view: &View) -> Vec<AlarmReport> {
+    let mut down: BTreeMap<&NodeName, (Vec<&str>, bool)> = BTreeMap::new();
+    for (group, names) in groups {
+        let voters = Voters::of(group.voters, view);
+        // A configured voter that is not listed may have been replaced.
+        let is_down =
+            |name: &&NodeName| view.get(name).map_or(group.has_log, |it| !it.is_reachable());
+        for voter in group.voters.iter().filter(is_down) {
+            let (affected, is_bare) = down.entry(voter).or_default();
+            affected.extend(names);
+            *is_bare |= voters.possible <= voters.quorum();
+        }
+    }
+    let alarm = |(voter, (names, is_bare)): (&NodeName, (Vec<&str>, bool))| {
+        let effect = match is_bare {
+            true => "the loss of one more voter stops writes",
+            false => "fewer failures are tolerated",
+        };
+        let text = format!(
+            "a voter of {} is not running, so {effect}: start it, or run `purlin forget {voter}`",
+            groups_label(&names)
+        );
+        let node = Some(voter.to_string());
+        AlarmReport { node, ..cluster_alarm("voter_down", Severity::Warning, text) }
+    };
+    down.into_iter().map(alarm).collect()
+}
+
+/// Returns an alarm for the groups that have no leader and no other alarm.
+fn leaderless(
+    node: &Node,
+    statuses: &[GroupStatus],
+    reported: &BTreeSet<&str>,
+) -> Option<AlarmReport> {
+    let names = statuses.iter().filter(|it| leader_of(it).is_none()).map(|it| it.name.as_str());
+    let names: Vec<_> =
+        names.filter(|it| !reported.contains(it) && !has_repeated_elections(node, it)).collect();
+    (!names.is_empty()).then(|| {
+        let text = format!("{} has no leader: an election is under way", groups_label(&names));
+        cluster_alarm("no_leader", Severity::Warning, text)
+    })
+}
+
+/// Returns the text of the alarm `other_history` if `raft`, which runs on `me`, has a refused log.
+#[must_use]
+pub fn foreign_logs(me: &NodeName, raft: &Raft) -> Option<String> {
+    let groups = raft.foreign_groups();
+    let names: Vec<&str> = groups.iter().map(AsRef::as_ref).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "the log of {} on {me} is not part of the leader's history and serves no reads: \
+             stop {me}, move its data directory aside to keep that data, and start it again",
+            groups_label(&names)
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn voters(all: &[&str], alive: &[&str], suspect: usize) -> Voters {
+        let names = |names: &[&str]| names.iter().map(|name| name.parse().unwrap()).collect();
+        Voters { all: names(all), alive: names(alive), possible: alive.len() + suspect }
+    }
+
+    #[test]
+    fn a_majority_is_lost_when_too_few_voters_may_still_answer() {
+        assert!(voters(&["n1", "n2", "n3"], &["n1"], 0).lack_majority(Some(true)));
+        assert!(!voters(&["n1", "n2", "n3"], &["n1", "n2"], 0).lack_majority(Some(true)));
+    }
+
+    #[test]
+    fn suspects_count_against_the_majority_only_without_a_leader() {
+        let two_suspects = voters(&["n1", "n2", "n3"], &["n1"], 2);
+        assert!(!two_suspects.lack_majority(Some(true)));
+        assert!(two_suspects.lack_majority(Some(false)));
+        assert!(!two_suspects.lack_majority(None));
+    }
+
+    #[test]
+    fn the_no_majority_alarm_explains_the_outage() {
+        let text = voters(&["n1", "n2", "n3"], &["n1"], 0).alarm_text(&["main"], true);
+        assert_eq!(
+            text,
+            "no majority: 1 of 3 voters reachable (missing: n2, n3), so keys, locks, elections and leases \
+             refuse writes until 1 more is back"
+        );
+    }
+}

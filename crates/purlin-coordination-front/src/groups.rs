@@ -1,0 +1,67 @@
+//! Reports the status of the Raft groups of this node or of all members.
+
+use std::time::Duration;
+
+use purlin::{Node, consensus::Raft};
+use purlin_api::raft::{RaftGroupReport, RaftGroupsReport, RaftNodeReport};
+use purlin_cluster::view::Selector;
+use purlin_net::rpc::Method;
+
+/// The timeout for replies from other nodes.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The reply is JSON, so this release ignores fields that a later release adds.
+const GROUPS: Method<(), Vec<u8>> = Method::new("purlin.groups");
+
+/// Registers the RPC handler that reports this node's groups to other nodes.
+pub fn register_rpc(node: &Node) {
+    // The node owns the handler, so capturing the node would create a reference cycle.
+    let raft = node.raft().cloned();
+    let served = node.rpc().serve(GROUPS, move |_, ()| {
+        let groups = serde_json::to_vec(&groups(raft.as_ref()));
+        std::future::ready(Ok(groups.expect("groups are plain data")))
+    });
+    if let Err(error) = served {
+        tracing::debug!(%error, "the groups RPC is already registered");
+    }
+}
+
+fn groups(raft: Option<&Raft>) -> Vec<RaftGroupReport> {
+    let statuses = raft.map(Raft::statuses).unwrap_or_default();
+    statuses.iter().map(RaftGroupReport::from).collect()
+}
+
+/// Reports the groups of this node.
+pub(crate) fn here(node: &Node) -> RaftGroupsReport {
+    RaftGroupsReport {
+        node: node.id().name.to_string(),
+        enabled: node.raft().is_some(),
+        groups: groups(node.raft()),
+        nodes: Vec::new(),
+        members: None,
+    }
+}
+
+/// Collects the groups of every member. A member that does not reply is listed with the error.
+pub async fn everywhere(node: &Node) -> Vec<RaftNodeReport> {
+    let (name, own) = (node.id().name.to_string(), groups(node.raft()));
+    let mut nodes = vec![RaftNodeReport { node: name, groups: own, problem: None }];
+    let replies = node.rpc().multi_call(&Selector::all(), GROUPS, &(), REPLY_TIMEOUT).await;
+    for (id, reply) in replies {
+        let read = |bytes: Vec<u8>| serde_json::from_slice(&bytes).map_err(|e| e.to_string());
+        let reported = reply.map_err(|error| error.to_string()).and_then(read);
+        let (groups, problem) = match reported {
+            Ok(groups) => (groups, None),
+            Err(problem) => (Vec::new(), Some(problem)),
+        };
+        nodes.push(RaftNodeReport { node: id.name.to_string(), groups, problem });
+    }
+    nodes.sort_by(|a, b| a.node.cmp(&b.node));
+    nodes
+}
+
+/// Reports this node's groups and, with `is_everywhere`, those of every member.
+pub(crate) async fn report(node: &Node, is_everywhere: bool) -> RaftGroupsReport {
+    let nodes = if is_everywhere { everywhere(node).await } else { Vec::new() };
+    RaftGroupsReport { nodes, ..here(node) }
+}

@@ -1,0 +1,220 @@
+//! Removes a member from its Raft groups and gives its votes to other nodes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use purlin::{
+    Node,
+    consensus::{ManageError, Raft, placement},
+};
+use purlin_api::{
+    cluster::RetireReport,
+    raft::{RaftGroupReport, RaftNodeReport},
+};
+use purlin_cluster::{View, swim::State};
+use purlin_core::{NodeName, Outcome};
+use tokio::time::{Instant, sleep};
+
+use crate::groups;
+
+/// How long a group may lack a leader, or keep failing, before the removal gives up.
+const RETRY_FOR: Duration = Duration::from_secs(15);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The timeout of one membership change. A new voter may need a snapshot first.
+const CHANGE_WITHIN: Duration = Duration::from_secs(60);
+
+/// Returns the most recent status of every group that has the member `name`.
+pub async fn groups_of(node: &Node, name: &NodeName) -> Vec<RaftGroupReport> {
+    latest_groups(groups::everywhere(node).await, name)
+}
+
+/// Picks the most recent status of each group in `nodes`, and keeps those with the member `name`.
+pub(crate) fn latest_groups(nodes: Vec<RaftNodeReport>, name: &NodeName) -> Vec<RaftGroupReport> {
+    let mut reports: Vec<_> = nodes.into_iter().flat_map(|node| node.groups).collect();
+    reports.sort_by_key(|report| (report.role == "leader", report.term, report.last_index));
+    let latest: BTreeMap<_, _> = reports.into_iter().map(|it| (it.name.clone(), it)).collect();
+    let has_member = |group: &RaftGroupReport| {
+        group.voters.iter().chain(&group.learners).any(|member| member == name.as_str())
+    };
+    latest.into_values().filter(has_member).collect()
+}
+
+/// Removes `name` from every group that this node uses. An error comes with the outcome of the
+/// whole removal, which is unknown if any group may have changed.
+pub(crate) async fn retire(
+    node: &Node,
+    name: &NodeName,
+) -> Result<RetireReport, (ManageError, Outcome)> {
+    let (mut report, mut outcome) = (RetireReport::default(), Outcome::NotDone);
+    wait_for_suspects(node).await;
+    let deadline = Instant::now() + RETRY_FOR;
+    loop {
+        let nodes = groups::everywhere(node).await;
+        if is_report_missing(node, &nodes, name) {
+            if Instant::now() >= deadline {
+                let reason = format!("{name} is not down but did not report its groups: try again");
+                return Err((ManageError::Refused(reason), outcome));
+            }
+            sleep(RETRY_INTERVAL).await;
+            continue;
+        }
+        let mut failure = None;
+        for group in latest_groups(nodes, name) {
+            let Some(leader) = group.leader.clone().filter(|_| group.role == "leader") else {
+                failure = Some(ManageError::NoQuorum(group.name));
+                continue;
+            };
+            let Some(raft) = node.raft().filter(|raft| raft.names().contains(&group.name)) else {
+                report.remaining.insert(group.name, leader);
+                continue;
+            };
+            match remove_from_group(node, raft, &group, name).await {
+                Ok(voters) => {
+                    outcome = Outcome::Unknown;
+                    report
+                        .voters
+                        .insert(group.name, voters.iter().map(|it| it.to_string()).collect());
+                }
+                Err(error) => {
+                    if error.outcome() == Outcome::Unknown {
+                        outcome = Outcome::Unknown;
+                    }
+                    failure = Some(error);
+                }
+            }
+        }
+        match failure {
+            None => return Ok(report),
+            Some(error @ ManageError::Refused(_)) => return Err((error, outcome)),
+            Some(error) if Instant::now() >= deadline => return Err((error, outcome)),
+            Some(_) => sleep(RETRY_INTERVAL).await,
+        }
+    }
+}
+
+/// Whether a group may have a majority because other nodes replaced its forgotten `founders`. A node
+/// outside the group knows only the founders, from `raft.voters`.
+pub(crate) fn successors_may_have_majority(founders: &BTreeSet<NodeName>, view: &View) -> bool {
+    let forgotten = founders.iter().filter(|name| view.get(name).is_none()).count();
+    let reachable = view.members.iter().filter(|it| it.is_reachable() && it.id != view.me);
+    let (original, others): (Vec<_>, Vec<_>) =
+        reachable.partition(|it| founders.contains(it.name()));
+    original.len() + others.len().min(forgotten) > founders.len() / 2
+}
+
+/// Whether `name` is running but has not reported its groups. It may hold the only copy of a group.
+fn is_report_missing(node: &Node, nodes: &[RaftNodeReport], name: &NodeName) -> bool {
+    let view = node.cluster().view();
+    // A node without the HTTP API never reports its groups.
+    let can_report =
+        view.get(name).is_some_and(|it| it.is_reachable() && it.meta.http_addr.is_some());
+    can_report && !nodes.iter().any(|it| it.node == name.as_str() && it.problem.is_none())
+}
+
+/// Waits briefly until no member is suspect, so that a slow node is not passed over as a successor.
+async fn wait_for_suspects(node: &Node) {
+    let (cluster, deadline) = (node.cluster(), Instant::now() + RETRY_FOR);
+    let has_suspects = || cluster.view().members.iter().any(|it| it.state == State::Suspect);
+    while has_suspects() && Instant::now() < deadline {
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Removes `name` from one group and returns the new voters.
+async fn remove_from_group(
+    node: &Node,
+    raft: &Raft,
+    group: &RaftGroupReport,
+    name: &NodeName,
+) -> Result<BTreeSet<NodeName>, ManageError> {
+    let others = |names: &[String]| -> BTreeSet<NodeName> {
+        names.iter().filter_map(|it| NodeName::recorded(it).ok()).filter(|it| it != name).collect()
+    };
+    let (staying, learners) = (others(&group.voters), others(&group.learners));
+    let view = node.cluster().view();
+    let available = view.members.iter().filter(|it| it.is_placeable() && it.name() != name);
+    let available: BTreeSet<_> = available.map(|member| member.name().clone()).collect();
+    let zones = placement::zones(&view, staying.union(&available));
+    let choices = match staying.len() < group.voters.len() {
+        true => voter_choices(&staying, &learners, &available, &zones),
+        false => vec![staying.clone()],
+    };
+    if !choices.is_empty()
+        && group.leader.as_deref() == Some(name.as_str())
+        && let Some(next_leader) = staying.intersection(&available).next()
+    {
+        raft.transfer(&group.name, next_leader, RETRY_FOR).await?;
+    }
+    let mut refusal = ManageError::Refused(format!(
+        "group {} would have no majority without {name}: add a node, or forget its down voters first",
+        group.name
+    ));
+    for voters in choices {
+        let learners = learners.difference(&voters).cloned().collect();
+        match raft.set_members(&group.name, &voters, &learners, CHANGE_WITHIN).await {
+            // The successor may not use this group.
+            Err(error @ ManageError::Refused(_)) => refusal = error,
+            result => return result.map(|()| voters),
+        }
+    }
+    Err(refusal)
+}
+
+/// Lists the voter sets that could follow the removal of a voter, best first. Each has a majority
+/// of `available` nodes. Successors from zones with few voters come first, then learners.
+fn voter_choices(
+    staying: &BTreeSet<NodeName>,
+    learners: &BTreeSet<NodeName>,
+    available: &BTreeSet<NodeName>,
+    zones: &BTreeMap<NodeName, String>,
+) -> Vec<BTreeSet<NodeName>> {
+    // A fourth or sixth voter would not let the group survive more failures.
+    let needs_successor = staying.len() < 3 || staying.len().is_multiple_of(2);
+    let mut successors: Vec<_> =
+        available.difference(staying).filter(|_| needs_successor).collect();
+    successors.sort_by_key(|node| {
+        let same_zone = staying.iter().filter(|voter| zones.get(*voter) == zones.get(*node));
+        (same_zone.count(), !learners.contains(*node))
+    });
+    successors
+        .into_iter()
+        .map(|successor| staying.iter().chain([successor]).cloned().collect())
+        .chain([staying.clone()])
+        .filter(|voters| voters.intersection(available).count() > voters.len() / 2)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(text: &str) -> BTreeSet<NodeName> {
+        text.split_whitespace().map(|name| name.parse().unwrap()).collect()
+    }
+
+    /// The first letter of a name is its zone.
+    fn choices(staying: &str, available: &str) -> Vec<BTreeSet<NodeName>> {
+        let zone = |name: NodeName| (name.clone(), name.as_str()[..1].to_owned());
+        let zones = names(available).into_iter().map(zone).collect();
+        voter_choices(&names(staying), &names(""), &names(available), &zones)
+    }
+
+    #[test]
+    fn a_successor_from_a_zone_without_voters_is_preferred() {
+        assert_eq!(choices("a1 b1", "a1 a2 b1 c1"), ["a1 b1 c1", "a1 b1 a2", "a1 b1"].map(names));
+    }
+
+    #[test]
+    fn a_fourth_voter_gets_no_successor() {
+        assert_eq!(choices("a1 b1 c1", "a1 b1 c1 d1"), [names("a1 b1 c1")]);
+    }
+
+    #[test]
+    fn voters_without_an_available_majority_are_never_chosen() {
+        assert_eq!(choices("a1 b1", "a1 c1"), [names("a1 b1 c1")]);
+        assert_eq!(choices("a1 b1", "a1"), []);
+        assert_eq!(choices("", ""), []);
+    }
+}

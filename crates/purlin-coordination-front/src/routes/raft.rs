@@ -1,0 +1,193 @@
+//! Routes to inspect and manage Raft groups.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use axum::{
+    Json,
+    extract::{FromRequest, Request, State},
+    http::StatusCode,
+};
+use purlin::consensus::{
+    ManageError, Raft,
+    placement::{self, Members},
+};
+use purlin_api::{
+    cluster::RetireReport,
+    raft as api,
+    raft::{
+        RaftEndRequest, RaftGroupsReport, RaftLeaveRequest, RaftMembersReport, RaftMembersRequest,
+        RaftRecoverRequest, RaftRecoveryReport, RaftResumeRequest, RaftTransferRequest,
+    },
+};
+use purlin_core::{Advice, NodeName, Outcome};
+use purlin_route::{
+    Context, JsonObject, Module, Params, Problem,
+    input::{Path, node_name},
+};
+use serde::de::DeserializeOwned;
+
+use crate::{groups, removal};
+
+/// The timeout of a leadership transfer and of other short management requests.
+const TRANSFER_WITHIN: Duration = Duration::from_secs(10);
+/// The timeout of a membership change. A new member may need a snapshot first.
+const MEMBERS_WITHIN: Duration = Duration::from_secs(60);
+
+pub(super) fn routes() -> Module {
+    Module::new()
+        .serve::<api::ListGroups, _>(groups)
+        .serve::<api::Transfer, _>(transfer)
+        .serve::<api::ChangeMembers, _>(members)
+        .serve::<api::Resume, _>(resume)
+        .serve::<api::Recover, _>(recover)
+        .serve::<api::Leave, _>(leave)
+        .serve::<api::EndGroup, _>(end)
+        .serve::<purlin_api::cluster::Retire, _>(retire)
+}
+
+async fn groups(
+    State(context): State<Context>,
+    params: Params,
+) -> Result<Json<RaftGroupsReport>, Problem> {
+    let everywhere = params.flag("everywhere")?.unwrap_or(false);
+    Ok(Json(groups::report(context.node(), everywhere).await))
+}
+
+async fn transfer(
+    ManageRequest { context, raft, request }: ManageRequest<RaftTransferRequest>,
+) -> Result<Json<RaftGroupsReport>, Problem> {
+    let to = node_name("to", &request.to)?;
+    raft.transfer(&request.group, &to, TRANSFER_WITHIN).await.map_err(manage_problem)?;
+    Ok(Json(groups::here(context.node())))
+}
+
+async fn members(
+    ManageRequest { context, raft, request }: ManageRequest<RaftMembersRequest>,
+) -> Result<Json<RaftGroupsReport>, Problem> {
+    let names = |field, texts: &[String]| -> Result<BTreeSet<NodeName>, Problem> {
+        texts.iter().map(|text| node_name(field, text)).collect()
+    };
+    let named = Members {
+        voters: names("voters", &request.voters)?,
+        learners: names("learners", &request.learners)?,
+    };
+    let is_empty = named.voters.is_empty() && named.learners.is_empty();
+    let group = request.group;
+    if group == api::JOB_GROUP {
+        let detail = format!("group {group} follows group main: change the members of main");
+        return Err(Problem::bad_input("group", &group, "a group with its own members", detail));
+    }
+    let members = match request.spread {
+        None if !request.dry_run => named,
+        Some(count) if is_empty => {
+            raft.choose_members(&group, count, TRANSFER_WITHIN).await.map_err(manage_problem)?
+        }
+        _ => {
+            let spread = request.spread.map_or_else(String::new, |count| count.to_string());
+            let bound = "either spread, or voters and learners";
+            let detail =
+                "spread cannot be combined with voters or learners, and dry_run needs spread";
+            return Err(Problem::bad_input("spread", &spread, bound, detail));
+        }
+    };
+    let done = !request.dry_run;
+    if done {
+        let Members { voters, learners } = &members;
+        raft.set_members(&group, voters, learners, MEMBERS_WITHIN).await.map_err(manage_problem)?;
+    }
+    let names = members.voters.union(&members.learners);
+    let zones = placement::zones(&context.node().cluster().view(), names);
+    let members = Some(RaftMembersReport::new(group, &members, &zones, done));
+    Ok(Json(RaftGroupsReport { members, ..groups::here(context.node()) }))
+}
+
+async fn resume(
+    ManageRequest { context, raft, request }: ManageRequest<RaftResumeRequest>,
+) -> Result<Json<RaftGroupsReport>, Problem> {
+    raft.resume(&request.group, TRANSFER_WITHIN).await.map_err(manage_problem)?;
+    Ok(Json(groups::here(context.node())))
+}
+
+async fn recover(
+    ManageRequest { raft, request, .. }: ManageRequest<RaftRecoverRequest>,
+) -> Result<Json<RaftRecoveryReport>, Problem> {
+    let recovery = raft.recover(&request.group, request.yes_lose).await.map_err(manage_problem)?;
+    Ok(Json(RaftRecoveryReport::from(&recovery)))
+}
+
+async fn leave(
+    ManageRequest { context, raft, request }: ManageRequest<RaftLeaveRequest>,
+) -> Result<Json<RaftGroupsReport>, Problem> {
+    raft.leave(&request.group, MEMBERS_WITHIN).await.map_err(manage_problem)?;
+    Ok(Json(groups::here(context.node())))
+}
+
+async fn end(
+    ManageRequest { context, raft, request }: ManageRequest<RaftEndRequest>,
+) -> Result<Json<RaftGroupsReport>, Problem> {
+    if !request.yes_lose {
+        let group = &request.group;
+        let why =
+            format!("all data of group {group} would be lost: confirm with yes_lose (--yes-lose)");
+        return Err(manage_problem(ManageError::Refused(why)));
+    }
+    raft.end(&request.group, TRANSFER_WITHIN).await.map_err(manage_problem)?;
+    Ok(Json(groups::here(context.node())))
+}
+
+async fn retire(
+    State(context): State<Context>,
+    Path(node): Path<String>,
+) -> Result<Json<RetireReport>, Problem> {
+    let retired = removal::retire(context.node(), &node_name("node", &node)?).await;
+    retired.map(Json).map_err(|(error, outcome)| {
+        let advice = error.advice();
+        manage_problem(error).with_outcome(outcome, &advice)
+    })
+}
+
+/// Extracts a management request and the Raft handle that executes it.
+pub(super) struct ManageRequest<T> {
+    context: Context,
+    raft: Raft,
+    request: T,
+}
+
+impl<T: DeserializeOwned> FromRequest<Context> for ManageRequest<T> {
+    type Rejection = Problem;
+
+    async fn from_request(http_request: Request, context: &Context) -> Result<Self, Problem> {
+        let body = <JsonObject as FromRequest<_>>::from_request(http_request, context).await?;
+        let request = body.read("the fields that /openapi.json has for this route")?;
+        let raft = context.node().raft().ok_or_else(|| {
+            let title = "Raft is disabled on this node";
+            let detail = "this node runs without Raft: raft.voters is empty";
+            Problem::new(StatusCode::CONFLICT, "raft_off", title, detail)
+                .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None))
+        })?;
+        Ok(Self { context: context.clone(), raft: raft.clone(), request })
+    }
+}
+
+fn manage_problem(error: ManageError) -> Problem {
+    let (status, code, title) = match error {
+        ManageError::NoGroup(_) => {
+            (StatusCode::NOT_FOUND, "no_group", "This node is not a member of the group")
+        }
+        ManageError::NotLeader { .. } => {
+            (StatusCode::SERVICE_UNAVAILABLE, "not_leader", "The leader was not reached")
+        }
+        ManageError::NoQuorum(_) => {
+            (StatusCode::SERVICE_UNAVAILABLE, "no_quorum", "The group has no majority")
+        }
+        ManageError::Stopped(_) => {
+            (StatusCode::SERVICE_UNAVAILABLE, "group_stopped", "The group has stopped on this node")
+        }
+        ManageError::Refused(_) => {
+            (StatusCode::CONFLICT, "group_refused", "The group refused the request")
+        }
+        _ => (StatusCode::GATEWAY_TIMEOUT, "unknown", "The outcome is unknown"),
+    };
+    Problem::new(status, code, title, error.to_string())
+        .with_outcome(error.outcome(), &error.advice())
+}

@@ -1,0 +1,100 @@
+//! The state that all handlers of a server share.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{extract::FromRef, http::Extensions};
+use purlin::Node;
+use purlin_core::WallTime;
+use purlin_endpoint::Declaration;
+use tokio_util::sync::CancellationToken;
+
+use crate::{Problem, input::Query, limits::HandlerLimits, origins::WriterNames, sse::EventStream};
+
+/// The state of a module's handlers. A handler that needs only the node extracts `State<Node>`.
+#[derive(Debug, Clone)]
+pub struct Context(Arc<Shared>);
+
+/// What a server gives to its handlers.
+#[derive(Debug)]
+pub struct Shared {
+    pub node: Node,
+    pub limits: Arc<HandlerLimits>,
+    pub origins: WriterNames,
+    /// Cancelled when the server stops.
+    pub closing: CancellationToken,
+    pub message_bytes_max: usize,
+    /// Whether the server has an admin token.
+    pub has_token: bool,
+}
+
+impl FromRef<Context> for Node {
+    fn from_ref(context: &Context) -> Self {
+        context.node().clone()
+    }
+}
+
+impl Context {
+    /// Returns the node that the server exposes.
+    #[must_use]
+    pub fn node(&self) -> &Node {
+        &self.0.node
+    }
+}
+
+#[doc(hidden)]
+impl Context {
+    #[must_use]
+    pub fn new(shared: Shared) -> Self {
+        Self(Arc::new(shared))
+    }
+
+    #[must_use]
+    pub fn wall(&self) -> WallTime {
+        self.0.node.clock().wall()
+    }
+
+    /// The map from the node tags in stored writes to node names.
+    #[must_use]
+    pub fn origins(&self) -> &WriterNames {
+        &self.0.origins
+    }
+
+    #[must_use]
+    pub fn closing(&self) -> &CancellationToken {
+        &self.0.closing
+    }
+
+    #[must_use]
+    pub fn message_bytes_max(&self) -> usize {
+        self.0.message_bytes_max
+    }
+
+    #[must_use]
+    pub fn has_token(&self) -> bool {
+        self.0.has_token
+    }
+
+    #[must_use]
+    pub fn body_within(&self) -> Duration {
+        self.0.limits.body_within()
+    }
+
+    /// Opens an event stream, or returns 503 at the limit.
+    pub fn open_stream(&self) -> Result<EventStream, Problem> {
+        EventStream::open(&self.0.limits, &self.0.closing)
+    }
+}
+
+/// A request extension with what the extractors need.
+#[derive(Debug, Clone)]
+pub struct Admitted {
+    pub context: Context,
+    pub endpoint: &'static Declaration,
+    pub query: Query,
+}
+
+impl Admitted {
+    pub(crate) fn of(extensions: &Extensions) -> Result<&Self, Problem> {
+        extensions.get().ok_or_else(|| Problem::misdeclared("the handler is not in a module"))
+    }
+}

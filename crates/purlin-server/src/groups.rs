@@ -1,0 +1,128 @@
+//! What readiness, alarms, drains and removals need to know about Raft groups.
+//!
+//! With the feature `coordination`, its front answers. Without it, the node has no groups.
+
+pub(crate) use self::present::*;
+
+#[cfg(feature = "coordination")]
+mod present {
+    use purlin::{
+        Node,
+        consensus::{Raft, Role},
+    };
+    pub(crate) use purlin_coordination_front::{
+        DrainGuard, check_majority, everywhere, group_alarms as alarms, groups_of,
+    };
+    use purlin_core::NodeName;
+
+    /// Lets other members ask for this node's groups, and for its intent to drain.
+    pub(crate) fn start(node: &Node) -> DrainGuard {
+        let guard = DrainGuard::default();
+        guard.register_rpc(node);
+        purlin_coordination_front::register_rpc(node);
+        guard
+    }
+
+    pub(crate) fn has_main(node: &Node) -> bool {
+        node.coordination().is_some()
+    }
+
+    /// The groups of this node. It does not keep the node alive.
+    pub(crate) struct Groups(Option<Raft>);
+
+    impl Groups {
+        pub(crate) fn of(node: &Node) -> Self {
+            Self(node.raft().cloned())
+        }
+
+        /// Returns the reasons why this node's groups cannot work, one sentence each.
+        pub(crate) fn problems(&self) -> Vec<String> {
+            self.0.as_ref().map(Raft::health_problems).unwrap_or_default()
+        }
+
+        pub(crate) fn foreign_logs(&self, me: &NodeName) -> Option<String> {
+            purlin_coordination_front::foreign_logs(me, self.0.as_ref()?)
+        }
+
+        /// Returns the groups that this node leads, and the sum of the entries that all have applied.
+        pub(crate) fn activity(&self) -> (Vec<String>, u64) {
+            let groups = self.0.as_ref().map(Raft::statuses).unwrap_or_default();
+            let entries = groups.iter().filter_map(|group| group.applied).sum();
+            let led = groups.into_iter().filter(|group| group.role == Role::Leader);
+            (led.map(|group| group.name).collect(), entries)
+        }
+    }
+}
+
+#[cfg(not(feature = "coordination"))]
+#[expect(clippy::unused_async, reason = "the functions of the front are async")]
+mod present {
+    use purlin::Node;
+    use purlin_api::{
+        cluster::AlarmReport,
+        raft::{RaftGroupReport, RaftNodeReport},
+    };
+    use purlin_core::NodeName;
+    use purlin_route::Problem;
+
+    /// # Panics
+    /// If the node uses Raft. It would count as ready without a majority, and drain without a check.
+    pub(crate) fn start(node: &Node) -> DrainGuard {
+        let uses_raft = crate::host::has_capability(node, "coordination")
+            && !node.host().settings().list("raft.voters").is_empty();
+        assert!(
+            !uses_raft,
+            "this node has raft.voters: give purlin-server the feature `coordination`"
+        );
+        DrainGuard
+    }
+
+    #[derive(Debug)]
+    pub(crate) struct DrainGuard;
+
+    impl DrainGuard {
+        pub(crate) fn announce(&self) -> &Self {
+            self
+        }
+    }
+
+    pub(crate) struct Groups;
+
+    impl Groups {
+        pub(crate) fn of(_: &Node) -> Self {
+            Self
+        }
+
+        pub(crate) fn problems(&self) -> Vec<String> {
+            Vec::new()
+        }
+
+        pub(crate) fn foreign_logs(&self, _: &NodeName) -> Option<String> {
+            None
+        }
+
+        pub(crate) fn activity(&self) -> (Vec<String>, u64) {
+            (Vec::new(), 0)
+        }
+    }
+
+    pub(crate) fn has_main(_: &Node) -> bool {
+        false
+    }
+
+    pub(crate) async fn alarms(_: &Node) -> Vec<AlarmReport> {
+        Vec::new()
+    }
+
+    pub(crate) async fn check_majority(_: &Node) -> Result<(), Problem> {
+        Ok(())
+    }
+
+    pub(crate) async fn everywhere(_: &Node) -> Vec<RaftNodeReport> {
+        Vec::new()
+    }
+
+    pub(crate) async fn groups_of(_: &Node, _: &NodeName) -> Vec<RaftGroupReport> {
+        Vec::new()
+    }
+}

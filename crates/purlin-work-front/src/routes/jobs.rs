@@ -1,0 +1,332 @@
+//! Routes for jobs. A workflow is a job, so they also start, list and cancel workflows.
+
+use std::time::Duration;
+
+use axum::{Json, extract::State, http::HeaderMap, response::Response};
+use purlin::work::{
+    Work, WorkError,
+    engine::{
+        Action, Command, JobDetail, JobFilter, JobPage, JobView, KindView, NewJob, Query,
+        QueryResult, RefusalKind, Reply, Selection, Why,
+    },
+    store::StoreError,
+};
+use purlin_api::{
+    jobs as api,
+    jobs::{ChangedJobs, EnqueueReport, JobLogs},
+    streams::{End, ReadyReport},
+};
+use purlin_route::{
+    Context, Module, Params, Problem, build,
+    input::Path,
+    resume::last_event_id,
+    sse::{Frames, Next, Source},
+};
+
+use super::{WriteBody, invalid, locate, query, service_if_used, unexpected, work_problem};
+use crate::{
+    fields::{entries, states, suggestion},
+    requests::{EnqueueRequest, JobRequest, selection},
+};
+
+/// The most unknown kinds that one response names.
+const WARNINGS_MAX: usize = 10;
+/// How often a stream checks whether the cluster has started to use jobs.
+const UNUSED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The length of a stream's long poll.
+const POLL_WITHIN: Duration = Duration::from_secs(10);
+
+pub(super) fn routes() -> Module {
+    Module::new()
+        .serve::<api::Enqueue, _>(enqueue)
+        .serve::<api::List, _>(list)
+        .serve::<api::Get, _>(get)
+        .serve::<api::Explain, _>(why)
+        .serve::<api::Logs, _>(logs)
+        .serve::<api::Cancel, _>(cancel)
+        .serve::<api::Retry, _>(retry)
+        .serve::<api::Delete, _>(remove)
+        .serve::<api::Watch, _>(watch)
+        .with_schema::<EnqueueRequest>()
+}
+
+async fn enqueue(
+    State(context): State<Context>,
+
+    body: WriteBody,
+) -> Result<Json<EnqueueReport>, Problem> {
+    let EnqueueRequest { jobs, callbacks } = EnqueueRequest::parse(&body.text).map_err(invalid)?;
+    let work = context.node().jobs();
+    let QueryResult::Kinds(kinds) = query(&context, Query::Kinds).await? else {
+        return unexpected();
+    };
+    let warnings = unknown_kinds(&kinds, &jobs, callbacks.as_deref().unwrap_or_default());
+    let (request, jobs) = (body.request_key(work), build(work, &kinds, jobs).await?);
+    let command = match callbacks {
+        None => Command::Enqueue { request, jobs },
+        Some(it) => {
+            Command::EnqueueBatch { request, jobs, callbacks: build(work, &kinds, it).await? }
+        }
+    };
+    let (jobs, batch) = match work.submit(command).await.map_err(work_problem)? {
+        Reply::Enqueued(jobs) => (jobs, None),
+        Reply::Batch { id, jobs, callbacks } => ([jobs, callbacks].concat(), Some(id)),
+        _ => return unexpected(),
+    };
+    Ok(Json(build!(EnqueueReport { jobs, batch, warnings })))
+}
+
+async fn build(
+    work: &Work,
+    kinds: &[KindView],
+    requests: Vec<JobRequest>,
+) -> Result<Vec<NewJob>, Problem> {
+    let mut jobs = Vec::with_capacity(requests.len());
+    for request in requests {
+        jobs.push(request.build(work, kinds).await.map_err(work_problem)?);
+    }
+    Ok(jobs)
+}
+
+fn unknown_kinds(kinds: &[KindView], jobs: &[JobRequest], callbacks: &[JobRequest]) -> Vec<String> {
+    let served = kinds.iter().filter(|kind| !kind.nodes.is_empty());
+    let served: Vec<&str> = served.map(|kind| &*kind.name).collect();
+    let mut unknown = Vec::new();
+    for kind in jobs.iter().chain(callbacks).map(|job| &*job.kind) {
+        if unknown.len() < WARNINGS_MAX && !served.contains(&kind) && !unknown.contains(&kind) {
+            unknown.push(kind);
+        }
+    }
+    let warning = |kind| {
+        let hint = match served.is_empty() {
+            true => "; register a worker, or define the kind in the file of work.file".to_owned(),
+            false => suggestion(kind, &served),
+        };
+        format!("no node runs the kind {kind:?}, so its jobs will wait{hint}")
+    };
+    unknown.into_iter().map(warning).collect()
+}
+
+async fn list(State(context): State<Context>, params: Params) -> Result<Json<JobPage>, Problem> {
+    let text = |name| params.get(name).filter(|it| !it.is_empty()).map(str::to_owned);
+    let state = params.get("state").unwrap_or_default();
+    let filter = JobFilter {
+        states: states(state)
+            .map_err(|why| Problem::bad_input("state", state, "job states", why))?,
+        queue: text("queue"),
+        kind: text("kind"),
+        tag: text("tag"),
+        tenant: text("tenant"),
+        parent: params.number("parent", &(1..=u64::MAX))?,
+        workflows: params.flag("workflows")?.unwrap_or(false),
+    };
+    let cursor = params.number("after", &(0..=u64::MAX))?;
+    let limit = params.number("limit", &(1..=1_000))?.unwrap_or(100);
+    if let Some(args) = params.get("args") {
+        // The problem does not repeat the value, because arguments may be secret.
+        let wanted = entries(args).map_err(|why| invalid(format!("args: {why}")))?;
+        return search(&context, filter, &wanted, cursor, limit as usize).await.map(Json);
+    }
+    match query(&context, Query::List { filter, cursor, limit }).await? {
+        QueryResult::List(page) => Ok(Json(page)),
+        _ => unexpected(),
+    }
+}
+
+/// Returns a page of the jobs that have all `wanted` arguments, each as a path and JSON text.
+async fn search(
+    context: &Context,
+    filter: JobFilter,
+    wanted: &[(String, &str)],
+    cursor: Option<u64>,
+    limit: usize,
+) -> Result<JobPage, Problem> {
+    let QueryResult::List(mut page) =
+        query(context, Query::List { filter, cursor, limit: u32::MAX }).await?
+    else {
+        return unexpected();
+    };
+    keep_matching(&mut page, wanted);
+    if page.jobs.len() > limit {
+        page.jobs.truncate(limit);
+        page.next = page.jobs.last().map(|job| job.id);
+    }
+    Ok(page)
+}
+
+fn keep_matching(page: &mut JobPage, wanted: &[(String, &str)]) {
+    let text = |json: &str| serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
+    let wanted: Vec<(&str, String)> = wanted.iter().map(|it| (&*it.0, text(it.1))).collect();
+    page.jobs.retain(|job| wanted.iter().all(|(path, value)| job.has_argument(path, value)));
+}
+
+async fn get(
+    State(context): State<Context>,
+    Path(job): Path<String>,
+    params: Params,
+) -> Result<Json<JobDetail>, Problem> {
+    let wait_ms = params.number("wait_ms", &(0..=300_000))?;
+    let (work, id) = locate(&context, &job).await?;
+    if let Some(ms @ 1..) = wait_ms {
+        let job = work.handle::<()>(id);
+        // The query below reports the job's state, however the wait ends.
+        drop(context.closing().run_until_cancelled(job.wait(Duration::from_millis(ms))).await);
+    }
+    match query(&context, Query::Job(id.into())).await? {
+        QueryResult::Job(detail) => Ok(Json(*detail)),
+        _ => unexpected(),
+    }
+}
+
+async fn why(
+    State(context): State<Context>,
+    Path(job): Path<String>,
+) -> Result<Json<Why>, Problem> {
+    match query(&context, Query::Why(locate(&context, &job).await?.1)).await? {
+        QueryResult::Why(why) => Ok(Json(why)),
+        _ => unexpected(),
+    }
+}
+
+async fn logs(
+    State(context): State<Context>,
+    Path(job): Path<String>,
+) -> Result<Json<JobLogs>, Problem> {
+    let (work, id) = locate(&context, &job).await?;
+    let tries = Box::pin(work.handle::<()>(id).logs()).await.map_err(work_problem)?;
+    Ok(Json(build!(JobLogs { tries })))
+}
+
+async fn cancel(State(context): State<Context>, body: WriteBody) -> Changed {
+    act(&context, &body, Action::Cancel).await
+}
+
+async fn retry(State(context): State<Context>, body: WriteBody) -> Changed {
+    act(&context, &body, Action::Retry).await
+}
+
+async fn remove(State(context): State<Context>, body: WriteBody) -> Changed {
+    act(&context, &body, Action::Delete).await
+}
+
+type Changed = Result<Json<ChangedJobs>, Problem>;
+
+/// Applies `action` page by page.
+async fn act(context: &Context, body: &WriteBody, action: Action) -> Changed {
+    let (mut jobs, wanted) = selection(&body.text, action).map_err(invalid)?;
+    let mut changed = 0;
+    let Some(work) = service_if_used(context).await else {
+        return Ok(Json(build!(ChangedJobs { changed })));
+    };
+    let key = body.request_key(work);
+    let mut request = key.clone();
+    loop {
+        let next = match Box::pin(act_on_page(work, request, action, &jobs, &wanted)).await {
+            Ok(Reply::Changed { count, next }) => {
+                changed += count;
+                next
+            }
+            Ok(_) => return unexpected(),
+            Err(error) if changed == 0 => return Err(work_problem(error)),
+            Err(error) => {
+                let detail = format!("interrupted after {changed} jobs were changed: {error}");
+                return Err(work_problem(WorkError::Store(StoreError::Unknown(detail))));
+            }
+        };
+        let (Selection::Filter { cursor, .. }, Some(next)) = (&mut jobs, next) else {
+            return Ok(Json(build!(ChangedJobs { changed })));
+        };
+        *cursor = Some(next);
+        request = format!("{next}/{key}");
+    }
+}
+
+/// Applies `action` to those jobs of one page of `jobs` that have all `wanted` arguments.
+async fn act_on_page(
+    work: &Work,
+    request: String,
+    action: Action,
+    jobs: &Selection,
+    wanted: &[(String, &str)],
+) -> Result<Reply, WorkError> {
+    let (Selection::Filter { filter, cursor }, [_, ..]) = (jobs, wanted) else {
+        return work.submit(Command::Act { request, action, jobs: jobs.clone() }).await;
+    };
+    // The engine does not parse arguments, so this node selects the jobs.
+    let list = Query::List { filter: (**filter).clone(), cursor: *cursor, limit: u32::MAX };
+    let QueryResult::List(mut page) = work.query(list).await? else { return Ok(Reply::Done) };
+    keep_matching(&mut page, wanted);
+    // As with any filter, a workflow that has run and ended does not start again.
+    let is_kept = |job: &&JobView| {
+        action != Action::Retry || !(job.workflow && job.token != 0 && job.state.is_ended())
+    };
+    let ids: Vec<u64> = page.jobs.iter().filter(is_kept).map(|job| job.id).collect();
+    let unchanged = Reply::Changed { count: 0, next: page.next };
+    if ids.is_empty() {
+        return Ok(unchanged);
+    }
+    match work.submit(Command::Act { request, action, jobs: Selection::Ids(ids) }).await {
+        Ok(Reply::Changed { count, .. }) => Ok(Reply::Changed { count, next: page.next }),
+        // The only job of the page was removed after the listing.
+        Err(WorkError::Refused(refusal)) if refusal.kind == RefusalKind::NotFound => Ok(unchanged),
+        other => other,
+    }
+}
+
+async fn watch(
+    State(context): State<Context>,
+    params: Params,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let from = params.number("from", &(0..=u64::MAX))?;
+    let from = last_event_id(&headers, "an event number", |id| id.parse().ok())?.or(from);
+    let mut stream = context.open_stream()?;
+    let QueryResult::Events(page) =
+        query(&context, Query::Events { after: None, limit: 1 }).await?
+    else {
+        return unexpected();
+    };
+    if from > Some(page.latest) {
+        stream.frames.gap("restarted", None);
+    }
+    let after = from.unwrap_or(u64::MAX).min(page.latest);
+    stream.frames.json("ready", Some(&after.to_string()), &ReadyReport { revision: after });
+    Ok(stream.respond(JobEventSource { context, after }))
+}
+
+struct JobEventSource {
+    context: Context,
+    after: u64,
+}
+
+impl Source for JobEventSource {
+    async fn fill(&mut self, frames: &mut Frames) -> Next {
+        while frames.is_empty() {
+            let Some(work) = service_if_used(&self.context).await else {
+                tokio::time::sleep(UNUSED_CHECK_INTERVAL).await;
+                continue;
+            };
+            let events = Query::Events { after: Some(self.after), limit: 1_000 };
+            let page = match work.poll(events, POLL_WITHIN).await {
+                Ok(QueryResult::Events(page)) => page,
+                Ok(_) => return Next::Ended(End::new("closed", "the job store sent no events")),
+                Err(error) => return Next::Ended(End::new("closed", error.to_string())),
+            };
+            if page.latest < self.after {
+                // A poll may read a replica that is behind the query that opened the stream.
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                continue;
+            }
+            if page.gap {
+                let last_missed = page.events.first().map_or(page.latest, |it| it.number - 1);
+                frames.gap("forgotten", last_missed.checked_sub(self.after));
+                self.after = last_missed;
+            }
+            for event in &page.events {
+                frames.json("change", Some(&event.number.to_string()), event);
+                self.after = event.number;
+            }
+        }
+        Next::More
+    }
+}
