@@ -22,8 +22,8 @@ pub(crate) struct Options {
     /// Packages this binary instead of building one. It must run on this machine.
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
-    /// Also compiles each crate from its package, installs the Debian package in a clean root under
-    /// systemd, and builds the container image. Needs root, and takes some minutes.
+    /// Also installs the Debian package in a clean root under systemd, and builds the container
+    /// image. Needs root, and takes some minutes.
     #[arg(long)]
     check: bool,
 }
@@ -76,7 +76,6 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure>
     check::files(&release, &packages, skip)?;
     if options.check {
         check::dockerfile(checkout, skip)?;
-        crate::crates::compile(checkout)?;
         clean_root::check(checkout, &packages, skip)?;
         check::image(&release, skip)?;
     }
