@@ -4,3 +4,6 @@
 
 #[cfg(feature = "commands")]
 mod commands;
+
+#[cfg(feature = "commands")]
+pub use commands::commands;

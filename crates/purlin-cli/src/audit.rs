@@ -11,16 +11,16 @@ use std::{
 use futures_util::{StreamExt as _, stream};
 use purlin_access::audit::{self, Entry, Head, Outcome, Verification};
 use purlin_api::access::ReadAuditLog;
-use serde_json::json;
-
-use crate::{
-    args::{AuditCommand, AuditSource, Global, node_head},
-    client::Client,
-    exit::{CommandResult, Failure},
+use purlin_command::{
+    Client, CommandResult, Failure, Global, Output, Tone,
     files::{self, Access},
     members::Members,
-    output::{Output, Tone, date_time, table},
+    output::date_time,
+    table,
 };
+use serde_json::json;
+
+use crate::args::{AuditCommand, AuditSource, node_head};
 
 /// How many members are read at once.
 const READS_AT_ONCE: usize = 8;

@@ -7,24 +7,23 @@ mod file;
 
 use std::{fmt::Display, fs, path::Path, time::Duration};
 
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use purlin::{DrillKind, core::WallTime, net::certs::date};
 use purlin_api::review::{self, DrillRequest};
 use purlin_client::Request;
+use purlin_command::{
+    Client, CommandResult, Failure, Global, Output,
+    files::{self, Secret},
+    members::Members,
+    output::human_bytes,
+    progress::progress_bar,
+};
 use purlin_server::{
     backup::{Backup, BackupSummary, RestoreReport, RestoreRequest},
     endpoints::{BeginRestore, RestoreRecords, TakeBackup},
 };
 use serde_json::json;
 
-use crate::{
-    args::{BackupArgs, Global, RestoreArgs},
-    client::Client,
-    exit::{CommandResult, Failure},
-    files::{self, Secret},
-    members::Members,
-    output::{Output, human_bytes},
-};
+use crate::args::{BackupArgs, RestoreArgs};
 
 /// How long a node may take to write one batch.
 const BATCH_WITHIN: Duration = Duration::from_secs(300);
@@ -133,8 +132,9 @@ async fn origin_client(
     let refuse = |reason: &str| Failure::NotDone(format!("--record-in {context}: {reason}"));
     let failed = |failure: Failure| refuse(failure.text().unwrap_or_default());
     // `--node`, `--token-file` and `--ca-file` belong to the cluster that is restored.
-    let cluster = Some(context.clone());
-    let global = Global { cluster, node: None, token_file: None, ca_file: None, ..*global };
+    let mut global = global.clone();
+    global.cluster = Some(context.clone());
+    (global.node, global.token_file, global.ca_file) = (None, None, None);
     let client = Client::new(&global).map_err(failed)?;
     let report: Reviewed =
         client.json(Request::to(review::Run::new(), ())).await.map_err(failed)?;
@@ -252,17 +252,6 @@ async fn on_node_with_all_data<T>(
         }
     }
     Err(refusal)
-}
-
-/// Creates a progress bar that draws only on a terminal and disappears when it is dropped.
-pub(crate) fn progress_bar(template: &'static str, output: &Output) -> ProgressBar {
-    if output.is_json() {
-        return ProgressBar::hidden();
-    }
-    let style = ProgressStyle::with_template(template).expect("the template is a valid constant");
-    let bar = ProgressBar::no_length().with_style(style).with_finish(ProgressFinish::AndClear);
-    bar.enable_steady_tick(Duration::from_millis(100));
-    bar
 }
 
 fn print_summary(headline: &str, summary: &BackupSummary, output: &mut Output) -> CommandResult {

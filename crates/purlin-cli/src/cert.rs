@@ -15,15 +15,11 @@ use purlin::{
         certs::{NODE_VALID_FOR, date, write_key},
     },
 };
+use purlin_command::{CommandResult, Failure, Output, Tone, files};
 use serde::Serialize;
 
 pub(crate) use self::revoke::RevokeArgs;
-use crate::{
-    args::CertCommand,
-    exit::{CommandResult, Failure},
-    files,
-    output::{Output, Tone},
-};
+use crate::args::CertCommand;
 
 pub(crate) fn run(command: &CertCommand, output: &mut Output) -> CommandResult {
     match command {
@@ -201,7 +197,7 @@ mod tests {
     fn a_certificate_is_valid_for_the_requested_days() {
         let dir = tempfile::tempdir().unwrap();
         let (ca, out) = (dir.path().join("ca"), dir.path().join("n1"));
-        let mut output = Output::new(crate::args::OutputForm::Text);
+        let mut output = Output::new(purlin_command::OutputForm::Text);
         let cluster = "shop".to_owned();
         run(&CertCommand::NewCa { cluster, out: ca.clone() }, &mut output).unwrap();
         let days_left = || {
@@ -236,7 +232,7 @@ mod tests {
     #[test]
     fn an_authority_is_never_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        let mut output = Output::new(crate::args::OutputForm::Text);
+        let mut output = Output::new(purlin_command::OutputForm::Text);
         let command = CertCommand::NewCa { cluster: "shop".to_owned(), out: dir.path().to_owned() };
         run(&command, &mut output).unwrap();
         let before = fs::read(dir.path().join("ca.key")).unwrap();

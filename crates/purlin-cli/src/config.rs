@@ -3,18 +3,17 @@
 use std::path::PathBuf;
 
 use purlin::{Config, ConfigError, Sources, config::Problem};
+use purlin_command::{CommandResult, Failure, Output, Tone};
 use serde_json::{Map, Value, json};
 
 use crate::{
     args::{ConfigArgs, ConfigCommand, LogArgs},
-    exit::{CommandResult, Failure},
     logging, node,
-    output::{Output, Tone},
 };
 
-/// Collects the configuration sources: the file, the environment and the flags in `args` and `log`.
-pub(crate) fn sources(args: &ConfigArgs, log: Option<&LogArgs>) -> Sources {
-    let mut sources = Sources::new().process_env();
+/// Adds the file, the environment and the flags in `args` and `log` to `base`.
+pub(crate) fn sources(base: &Sources, args: &ConfigArgs, log: Option<&LogArgs>) -> Sources {
+    let mut sources = base.clone().process_env();
     if let Some(file) = file(args) {
         sources = sources.file(file);
     }
@@ -66,10 +65,10 @@ fn file(args: &ConfigArgs) -> Option<PathBuf> {
     })
 }
 
-pub(crate) fn run(command: &ConfigCommand, output: &mut Output) -> CommandResult {
+pub(crate) fn run(base: &Sources, command: &ConfigCommand, output: &mut Output) -> CommandResult {
     match command {
         ConfigCommand::Check(args) => {
-            let config = match sources(args, None).check(extra_checks) {
+            let config = match sources(base, args, None).check(extra_checks) {
                 Ok(config) => config,
                 Err(error) => {
                     if output.is_json() {
@@ -85,7 +84,7 @@ pub(crate) fn run(command: &ConfigCommand, output: &mut Output) -> CommandResult
             }
         }
         ConfigCommand::Show(args) => {
-            show(&sources(args, None).load().map_err(Failure::not_done)?, output)
+            show(&sources(base, args, None).load().map_err(Failure::not_done)?, output)
         }
     }
 }
@@ -138,8 +137,9 @@ mod tests {
         net::{Authority, GossipKeys, TlsIdentity},
     };
 
+    use purlin_command::{client::Endpoint, files};
+
     use super::*;
-    use crate::{client::Endpoint, files};
 
     /// Whether `message` repeats a part of `secret`, as text or as a list of byte values.
     fn repeats(message: &str, secret: &str) -> bool {

@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
+use purlin_command::{
+    Client, CommandResult, Failure, Global, Output, Tone,
+    client::{Endpoint, parse_url, read_token},
+    contexts::{Context, Contexts},
+    table,
+};
 use serde_json::json;
 
-use crate::{
-    args::{ContextCommand, Global},
-    client::{Client, Endpoint, parse_url, read_token},
-    exit::{CommandResult, Failure},
-    output::{Output, Tone, table},
-    state::{Context, Contexts},
-};
+use crate::args::ContextCommand;
 
 pub(crate) fn run(global: &Global, command: &ContextCommand, output: &mut Output) -> CommandResult {
     let message = match command {

@@ -4,16 +4,17 @@ use std::time::{Duration, Instant};
 
 use purlin_api::cluster;
 use purlin_client::Request;
+use purlin_command::{
+    Client, CommandResult, Failure, Output,
+    client::millis,
+    members::{Member, Members},
+};
 use serde::Serialize;
 use tokio::net::TcpStream;
 
 use crate::{
     args::DrainArgs,
-    client::{Client, millis},
-    exit::{CommandResult, Failure},
     forget::{self, VotersByGroup},
-    members::{Member, Members},
-    output::Output,
 };
 
 /// Every refusal that `--force` overrides names this parameter. Each capability has its own code.

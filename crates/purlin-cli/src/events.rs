@@ -2,14 +2,13 @@
 
 use purlin_api::cluster::{EventReport, WatchEvents};
 use purlin_client::stream::Event;
-
-use crate::{
-    args::EventsArgs,
-    client::Client,
-    exit::CommandResult,
-    output::{Output, Tone, time_of_day},
+use purlin_command::{
+    Client, CommandResult, Output, Tone,
+    output::time_of_day,
     watching::{ResumableStream, ResumeScope, StreamItem},
 };
+
+use crate::args::EventsArgs;
 
 pub(crate) async fn events(
     client: &Client,

@@ -7,15 +7,10 @@ use std::{
 
 use purlin::work::store::ReplicatedStore;
 use purlin_api::cluster::{self, ForgottenReport, RetireReport};
+use purlin_command::{Client, CommandResult, Failure, Output, members::Members};
 use serde_json::json;
 
-use crate::{
-    args::ForgetArgs,
-    client::Client,
-    exit::{CommandResult, Failure},
-    members::Members,
-    output::Output,
-};
+use crate::args::ForgetArgs;
 
 /// How long a node may take to change its groups. New voters may need snapshots first.
 const RETIRE_WITHIN: Duration = Duration::from_secs(600);

@@ -9,6 +9,11 @@ use std::{
 
 use purlin::{Sources, config::Origin, core::NodeName};
 use purlin_access::token::{bearer_id, join_id};
+use purlin_command::{
+    Client, CommandResult, Failure, Global, Output,
+    client::Endpoint,
+    files::{self, Access, Secret},
+};
 use purlin_server::{
     Token,
     endpoints::Join,
@@ -16,13 +21,7 @@ use purlin_server::{
 };
 use serde_json::json;
 
-use crate::{
-    args::{ConfigArgs, Global, JoinArgs, NodeArgs},
-    client::{Client, Endpoint},
-    exit::{CommandResult, Failure},
-    files::{self, Access, Secret},
-    output::Output,
-};
+use crate::args::{ConfigArgs, JoinArgs, NodeArgs};
 
 const CONFIG_FILE: &str = "purlin.toml";
 /// The first line of the configuration. It marks a directory that a repeated `join` may start.
@@ -45,6 +44,7 @@ const PORTS_TRIED: usize = 200;
 
 /// Prepares the node's directory, unless an earlier `join` did. Returns the arguments to run it.
 pub(crate) async fn prepare(
+    base: &Sources,
     global: &Global,
     args: &JoinArgs,
     output: &mut Output,
@@ -72,7 +72,7 @@ pub(crate) async fn prepare(
                 (None, true) => Secret::new(files::random_hex::<32>()),
                 (_, false) => token,
             };
-            configuration(&grant, args)
+            configuration(base, &grant, args)
                 .and_then(|config| write_directory(&dir, &grant, &token_file, &config))
                 .map_err(|failure| match failure.text().filter(|_| is_join_token) {
                     Some(text) => Failure::NotDone(format!("{text}; the join token is now used")),
@@ -81,7 +81,7 @@ pub(crate) async fn prepare(
             dir
         }
     };
-    let config = Sources::new().file(dir.join(CONFIG_FILE)).load().map_err(Failure::not_done)?;
+    let config = base.clone().file(dir.join(CONFIG_FILE)).load().map_err(Failure::not_done)?;
     let (name, cluster) = (config.node.name.as_str(), config.cluster.name.as_str());
     let (path, url) = (dir.display().to_string(), config.http_url(config.http.bind));
     if args.name.as_ref().is_some_and(|wanted| !wanted.eq_ignore_ascii_case(name)) {
@@ -108,7 +108,9 @@ fn has_joined(dir: &Path) -> bool {
 
 /// Runs the join exchange. Returns the grant and the token that obtained it.
 async fn fetch_grant(global: &Global, args: &JoinArgs) -> Result<(JoinGrant, Secret), Failure> {
-    let member = Client::new(&Global { node: Some(args.url.clone()), ..global.clone() })?;
+    let mut global = global.clone();
+    global.node = Some(args.url.clone());
+    let member = Client::new(&global)?;
     let Endpoint { url, token, tls, member: None } = member.endpoints()[0].clone() else {
         return Err(Failure::Usage(format!("give the URL of {}, not its name", args.url)));
     };
@@ -138,7 +140,7 @@ async fn fetch_grant(global: &Global, args: &JoinArgs) -> Result<(JoinGrant, Sec
 }
 
 /// Builds and validates the text of the configuration file.
-fn configuration(grant: &JoinGrant, args: &JoinArgs) -> Result<String, Failure> {
+fn configuration(base: &Sources, grant: &JoinGrant, args: &JoinArgs) -> Result<String, Failure> {
     let mut taken = [&grant.seeds[..], &grant.http_addrs].concat();
     taken.extend(args.http_bind);
     let mut choose = |flag: &str, given: Option<SocketAddr>, members: &[SocketAddr]| {
@@ -166,7 +168,7 @@ fn configuration(grant: &JoinGrant, args: &JoinArgs) -> Result<String, Failure> 
     settings.insert("cluster.seeds".to_owned(), toml::Value::from(seeds).to_string());
     // Paths in `--set` must become absolute, because the file is in another directory.
     let working_dir = std::env::current_dir().map_err(Failure::not_done)?;
-    let mut sources = Sources::new().base(working_dir).text(render(&settings));
+    let mut sources = base.clone().base(working_dir).text(render(&settings));
     for (key, value) in &args.set {
         sources = sources.set(key, value, "--set");
     }

@@ -6,12 +6,14 @@ use purlin::{
     config::{LogFormat, LogSection, expand_log_filter},
     settings::LiveSettings,
 };
+use purlin_command::Failure;
 use tracing_subscriber::{EnvFilter, Registry, fmt, prelude::*, reload};
-
-use crate::exit::Failure;
 
 /// Replaces the filter of this process's logs.
 static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
+
+/// The released target of this module's log lines. Filters in `log.level` may name it.
+const TARGET: &str = "purlin::logging";
 
 /// Builds the log filter from `log.level`.
 pub(crate) fn filter(log: &LogSection) -> Result<EnvFilter, String> {
@@ -31,7 +33,7 @@ pub(crate) fn follow(settings: &LiveSettings) {
         let handle = FILTER.get().expect("logging starts before the node");
         let reload = |filter| handle.reload(filter).map_err(|error| error.to_string());
         if let Err(error) = filter(&config.log).and_then(reload) {
-            tracing::error!(error, "the previous log level stays in use");
+            tracing::error!(target: TARGET, error, "the previous log level stays in use");
         }
     });
 }
@@ -80,6 +82,7 @@ pub(crate) fn start(log: &LogSection, node: &str) -> Result<TraceGuard, Failure>
         && std::env::vars_os().any(|(name, _)| is_endpoint(&name.to_string_lossy()))
     {
         tracing::warn!(
+            target: TARGET,
             "an OTLP endpoint is set, but exporting needs the feature \"otel\"; build the purlin \
              command with `cargo install --locked --path crates/purlin-cli --all-features`"
         );

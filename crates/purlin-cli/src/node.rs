@@ -1,5 +1,8 @@
 //! `purlin node`: one node in the foreground.
 
+mod extensions;
+mod faults;
+
 use std::{
     fs, io,
     os::fd::{AsFd as _, OwnedFd},
@@ -12,23 +15,23 @@ use purlin::{
     core::{Clock as _, SystemClock},
     net::ServerCertificate,
 };
+use purlin_command::{CommandResult, Failure, Output, files};
 use purlin_server::{HttpConfig, Token};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::{
-    args::NodeArgs,
-    config,
-    exit::{CommandResult, Failure},
-    files, logging,
-    output::Output,
-};
+use self::faults::accept_process_faults;
+pub(crate) use self::{extensions::Extensions, faults::RESTART_EXIT_CODE};
+use crate::{args::NodeArgs, config, logging};
+
+/// The released target of this module's log lines. Filters in `log.level` may name it.
+const TARGET: &str = "purlin::node";
 
 /// Keeps the HTTP port bound until this process exits. `purlin drain` treats the closed port as the
 /// sign that all ports and the data directory are free.
 static HTTP_PORT: OnceLock<OwnedFd> = OnceLock::new();
 
-pub(crate) fn run(args: &NodeArgs, output: &mut Output) -> CommandResult {
-    let mut sources = config::sources(&args.config, Some(&args.log));
+pub(crate) fn run(extensions: &Extensions, args: &NodeArgs, output: &mut Output) -> CommandResult {
+    let mut sources = config::sources(extensions.sources(), &args.config, Some(&args.log));
     if let Some(file) = &args.work {
         sources = sources.set("work.file", file.display().to_string(), "--work");
     }
@@ -45,19 +48,24 @@ pub(crate) fn run(args: &NodeArgs, output: &mut Output) -> CommandResult {
                 config.node.worker_threads
             ))
         })?;
-    let done = runtime.block_on(serve(&config, sources, args));
+    let done = runtime.block_on(serve(extensions, &config, sources, args));
     // Do not wait for tasks that are still running after the drain.
     runtime.shutdown_background();
     output.flush()?;
     done
 }
 
-async fn serve(config: &Config, sources: Sources, args: &NodeArgs) -> CommandResult {
+async fn serve(
+    extensions: &Extensions,
+    config: &Config,
+    sources: Sources,
+    args: &NodeArgs,
+) -> CommandResult {
     // Handle SIGHUP now, so that a reload request does not terminate a node that is still starting.
     let _starting = signal(SignalKind::hangup())
         .map_err(|error| Failure::NotDone(format!("cannot listen for signals: {error}")))?;
     if let Err(error) = purlin_server::install_metrics() {
-        tracing::warn!(%error, "/metrics is unavailable");
+        tracing::warn!(target: TARGET, %error, "/metrics is unavailable");
     }
     #[cfg(feature = "otel")]
     let export_metrics = crate::otel::prepare_metrics()?;
@@ -67,22 +75,23 @@ async fn serve(config: &Config, sources: Sources, args: &NodeArgs) -> CommandRes
         let certificate = ServerCertificate::from_pem_files(cert, key, SystemClock::new().wall());
         bound = bound.tls(certificate.map_err(Failure::not_done)?);
     }
+    let bound = extensions.modules().fold(bound, |bound, module| bound.module(module));
     let port = bound.as_fd().try_clone_to_owned().map_err(Failure::not_done)?;
     HTTP_PORT.get_or_init(|| port);
-    let node = Node::builder()
-        .config(config)
+    let node = extensions
+        .register(Node::builder().config(config))
         .http_addr(bound.local_addr())
         .start()
         .await
         .map_err(Failure::not_done)?;
     logging::follow(node.settings());
     node.settings().reload_with(move || sources.clone().check(config::extra_checks));
-    let wants_restart = crate::chaos::accept_process_faults(&node);
+    let wants_restart = accept_process_faults(&node);
     let pid = args.config.data.as_deref().map(PidFile::write).transpose()?;
     let server = bound.loopback(config.http.loopback).follow_settings().serve(node.clone());
     #[cfg(feature = "otel")]
     export_metrics(&node);
-    tracing::info!(node = %node.id(), cluster = %config.cluster.name, addr = %node.cluster_addr(), http = %server.local_addr(), "node is up");
+    tracing::info!(target: TARGET, node = %node.id(), cluster = %config.cluster.name, addr = %node.cluster_addr(), http = %server.local_addr(), "node is up");
     if args.stop_with_stdin {
         drain_at_end_of_input(node.clone());
     }
@@ -93,9 +102,9 @@ async fn serve(config: &Config, sources: Sources, args: &NodeArgs) -> CommandRes
     server.shutdown().await;
     drop(pid);
     match stop {
-        Stop::Drained if wants_restart() => Err(Failure::Exited(crate::chaos::RESTART_EXIT_CODE)),
+        Stop::Drained if wants_restart() => Err(Failure::Exited(RESTART_EXIT_CODE)),
         Stop::Drained => {
-            tracing::info!("node has left");
+            tracing::info!(target: TARGET, "node has left");
             Ok(())
         }
         Stop::Superseded => {
@@ -140,7 +149,7 @@ fn drain_at_end_of_input(node: Node) {
     });
     tokio::spawn(async move {
         if end.await.is_ok() {
-            tracing::info!("the parent process has exited; draining");
+            tracing::info!(target: TARGET, "the parent process has exited; draining");
             node.drain(None).await;
         }
     });

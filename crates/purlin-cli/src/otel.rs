@@ -1,9 +1,8 @@
 //! The export of a node's metrics over OTLP. `logging` starts the export of its spans.
 
 use purlin::{Node, otel::MetricsExporter};
+use purlin_command::Failure;
 use purlin_server::MetricsSource;
-
-use crate::exit::Failure;
 
 /// Reads the `OTEL_*` variables, and returns a function that starts the export for a node. A node with
 /// an invalid endpoint therefore fails before it joins the cluster.

@@ -3,13 +3,9 @@
 use std::time::Duration;
 
 use purlin_api::cluster;
+use purlin_command::{Client, CommandResult, Failure, Output, output::human_micros};
 
-use crate::{
-    args::PingArgs,
-    client::Client,
-    exit::{CommandResult, Failure},
-    output::{Output, human_micros},
-};
+use crate::args::PingArgs;
 
 pub(crate) async fn ping(client: &Client, args: &PingArgs, output: &mut Output) -> CommandResult {
     let mut worst = Ok(());

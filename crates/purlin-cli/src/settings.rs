@@ -13,6 +13,9 @@ use purlin_api::{
     },
 };
 use purlin_client::Request;
+use purlin_command::{
+    Client, CommandResult, Failure, Output, Tone, members::Members, output::date_time, table,
+};
 use purlin_endpoint::{
     Endpoint,
     content::{Empty, Json},
@@ -20,13 +23,7 @@ use purlin_endpoint::{
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-use crate::{
-    args::{ChangeArgs, SettingsCommand},
-    client::Client,
-    exit::{CommandResult, Failure},
-    members::Members,
-    output::{Output, Tone, date_time, table},
-};
+use crate::args::{ChangeArgs, SettingsCommand};
 
 pub(crate) async fn settings(
     client: &Client,

@@ -6,14 +6,12 @@ use purlin_api::{
     cluster::{self, AlarmReport, NodeReport, Severity},
     raft::{self, RaftGroupReport, RaftGroupsReport},
 };
-use serde::Serialize;
-
-use crate::{
-    client::Client,
-    exit::{CommandResult, Failure},
+use purlin_command::{
+    Client, CommandResult, Failure, Output, Tone,
     members::{Members, summary},
-    output::{Output, Tone, human_micros},
+    output::human_micros,
 };
+use serde::Serialize;
 
 /// The maximum number of Raft groups that get a line of text. The rest are only counted.
 const GROUPS_SHOWN_MAX: usize = 5;

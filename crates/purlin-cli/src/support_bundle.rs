@@ -15,18 +15,17 @@ use futures_util::{StreamExt as _, future::join_all, stream};
 use purlin::core::{Clock as _, SystemClock};
 use purlin_api::{cluster, inspect, operate, raft, review};
 use purlin_client::Request;
+use purlin_command::{
+    Client, CommandResult, Failure, Output,
+    members::{Member, Members},
+    output::{date_time, human_bytes},
+};
 use purlin_server::endpoints::GetDetectors;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::redact::Redactor;
-use crate::{
-    args::SupportBundleArgs,
-    client::Client,
-    exit::{CommandResult, Failure},
-    members::{Member, Members},
-    output::{Output, date_time, human_bytes},
-};
+use crate::args::SupportBundleArgs;
 
 /// The files that describe the whole cluster, and their routes.
 fn cluster_files() -> [(&'static str, Request); 8] {

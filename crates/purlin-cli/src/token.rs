@@ -4,13 +4,9 @@ use std::time::Duration;
 
 use purlin_access::token;
 use purlin_api::access::{self as api, TokenReport, TokenRequest};
+use purlin_command::{Client, CommandResult, Failure, Output, Tone, output::date_time, table};
 
-use crate::{
-    args::{CreateTokenArgs, Lifetime, TokenCommand},
-    client::Client,
-    exit::{CommandResult, Failure},
-    output::{Output, Tone, date_time, table},
-};
+use crate::args::{CreateTokenArgs, Lifetime, TokenCommand};
 
 const LIFETIME_DEFAULT: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 

@@ -12,6 +12,7 @@ use std::{
 
 use futures_util::{StreamExt as _, stream};
 use purlin_api::cluster::{ActivityReport, AlarmReport, GetActivity};
+use purlin_command::{Client, CommandResult, Failure, Output, signals::Signals};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -19,14 +20,7 @@ use self::{
     frame::{Line, View},
     screen::{Key, Screen},
 };
-use crate::{
-    args::TopArgs,
-    client::Client,
-    exit::{CommandResult, Failure},
-    output::Output,
-    signals::Signals,
-    status,
-};
+use crate::{args::TopArgs, status};
 
 /// How long a node may take for one reading. It waits up to a second for the other members.
 const READ_WITHIN: Duration = Duration::from_secs(5);

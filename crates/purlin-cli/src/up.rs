@@ -16,22 +16,21 @@ use std::{
 
 use purlin::core::{ClusterName, backoff::Backoff};
 use purlin_api::jobs;
+use purlin_command::{
+    Client, CommandResult, Failure, Output,
+    client::Endpoint,
+    contexts::{self, Contexts, LocalCluster, LocalNode},
+    files::Secret,
+    members::Members,
+    signals::Signals,
+};
 use tokio::sync::mpsc;
 
 use self::{
     child::{NodeExit, NodeProcess},
     layout::{Layout, NodeFiles},
 };
-use crate::{
-    args::UpArgs,
-    client::{Client, Endpoint},
-    exit::{CommandResult, Failure},
-    files::Secret,
-    members::Members,
-    output::Output,
-    signals::Signals,
-    state::{self, Contexts, LocalCluster, LocalNode},
-};
+use crate::args::UpArgs;
 
 /// How long the nodes may take to find each other before `up` gives up.
 const READY_WITHIN: Duration = Duration::from_secs(60);
@@ -52,7 +51,7 @@ pub(crate) async fn up(args: &UpArgs, context: Option<&str>, output: &mut Output
     let started = Instant::now();
     let dir = match &args.data {
         Some(dir) => dir.clone(),
-        None => state::default_cluster_dir().ok_or_else(|| {
+        None => contexts::default_cluster_dir().ok_or_else(|| {
             Failure::Usage(
                 "there is no home directory to keep the cluster in: pass --data DIR".to_owned(),
             )
@@ -90,10 +89,10 @@ pub(crate) async fn up(args: &UpArgs, context: Option<&str>, output: &mut Output
 
     cluster.watch(args.restart, &client, &mut exits, &mut signals, output).await?;
     let stopped = cluster.drain_all(&mut exits, &mut signals, output).await;
-    if let Err(error) = state::withdraw(std::process::id()) {
+    if let Err(error) = contexts::withdraw(std::process::id()) {
         output.note(&format!(
             "cannot update {}: {error}",
-            state::path().unwrap_or_default().display()
+            contexts::path().unwrap_or_default().display()
         ));
     }
     stopped
@@ -121,7 +120,7 @@ fn context_name(args: &UpArgs, flag: Option<&str>) -> Result<String, Failure> {
     }
     let directory = args.data.as_ref().and_then(|dir| dir.file_name()?.to_str());
     let directory = directory.filter(|name| ClusterName::parse(name).is_ok());
-    Ok(flag.or(directory).unwrap_or(state::DEFAULT_CONTEXT).to_owned())
+    Ok(flag.or(directory).unwrap_or(contexts::DEFAULT_CONTEXT).to_owned())
 }
 
 /// Records the cluster for other commands, and returns its final context name.
@@ -138,10 +137,10 @@ fn announce(layout: &Layout, name: String, output: &mut Output) -> String {
             .collect(),
     };
     // Not fatal: the cluster still runs, but other commands will need --node.
-    state::announce(cluster).unwrap_or_else(|error| {
+    contexts::announce(cluster).unwrap_or_else(|error| {
         output.note(&format!(
             "cannot record the cluster for other commands ({}: {error}); use --node and --token-file",
-            state::path().unwrap_or_default().display()
+            contexts::path().unwrap_or_default().display()
         ));
         name
     })

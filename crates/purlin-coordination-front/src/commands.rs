@@ -1,1 +1,80 @@
-//! The commands.
+//! The commands of keys, locks, elections and Raft groups.
+
+mod args;
+mod holding;
+mod kv;
+mod raft;
+
+use clap::Subcommand;
+use purlin_command::{Client, CommandResult, Commands, Global, Group, Output, on_runtime};
+
+use self::{
+    args::{ElectArgs, KvCommand, LockArgs},
+    raft::args::RaftCommand,
+};
+
+/// Returns the commands `kv`, `lock`, `elect` and `raft`.
+pub fn commands() -> Commands {
+    Commands::new(Group::Data, run_data)
+        // `lock` and `elect` re-execute the binary as the sentinel of their command.
+        .before_parsing(holding::run_if_sentinel)
+        .merge(Commands::without_runtime(Group::Cluster, run_cluster))
+}
+
+#[derive(Debug, Subcommand)]
+enum DataCommand {
+    /// Read and write keys in the strongly consistent key-value store
+    #[command(subcommand)]
+    Kv(KvCommand),
+    /// Run a command while holding a lock
+    #[command(after_help = "\
+Examples:
+  purlin lock nightly -- ./backup.sh
+  purlin lock nightly --wait 0s -- ./backup.sh   fail if the lock is held
+  purlin lock report --shared --ttl 30s -- ./report.sh
+
+PURLIN_FENCE holds the fencing token, which is greater than that of every earlier grant.
+The lease is renewed while the command runs. If renewal fails, the command gets SIGTERM after 75 %
+of --ttl and is killed after 87.5 %. It is also killed if `purlin lock` is killed or stopped.
+A machine can pause between checking its clock and writing, so a resource that needs a single
+writer must reject a token lower than the highest that it has seen.
+
+The exit code is the command's own, or 128 plus its signal, or 1 if the lock was not acquired.
+The command runs in its own process group and cannot read from a terminal. A process that leaves
+the group (setsid) is not killed. After ten minutes, a waiter moves to the back of the queue.")]
+    Lock(LockArgs),
+    /// Run a command while leading an election, or print the leader
+    #[command(after_help = "\
+Examples:
+  purlin elect scheduler                         print the leader and every change
+  purlin elect scheduler -- ./schedule.sh
+  purlin elect scheduler --value http://10.0.0.7:80 -- ./schedule.sh
+
+PURLIN_FENCE, renewal and exit codes work as in `purlin lock`. The leader resigns when the command exits.")]
+    Elect(ElectArgs),
+}
+
+#[derive(Debug, Subcommand)]
+enum ClusterCommand {
+    /// Inspect Raft groups, manage their members and leaders, and repair their log
+    #[command(subcommand)]
+    Raft(RaftCommand),
+}
+
+async fn run_data(client: &Client, command: &DataCommand, output: &mut Output) -> CommandResult {
+    match command {
+        DataCommand::Kv(command) => kv::kv(client, command, output).await,
+        DataCommand::Lock(args) => holding::lock(client, args, output).await,
+        DataCommand::Elect(args) => holding::elect(client, args, output).await,
+    }
+}
+
+fn run_cluster(global: &Global, command: &ClusterCommand, output: &mut Output) -> CommandResult {
+    match command {
+        // This command works on the files of a stopped node, so it needs no client.
+        ClusterCommand::Raft(RaftCommand::Log(command)) => raft::log(command, output),
+        ClusterCommand::Raft(command) => {
+            on_runtime(raft::raft(&Client::new(global)?, command, output))
+        }
+    }
+}

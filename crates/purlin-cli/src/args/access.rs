@@ -4,9 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand, builder::PossibleValuesParser};
 use purlin_access::{Grant, Role, audit::Head};
-
-use super::programs::bytes;
-use crate::files::Secret;
+use purlin_command::{files::Secret, parsers::bytes};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {

@@ -3,9 +3,9 @@
 use std::{net::SocketAddr, path::PathBuf};
 
 use clap::{Args, Subcommand};
+use purlin_command::{files::Secret, parsers::key_value};
 
-use super::{LogArgs, key_value};
-use crate::files::Secret;
+use super::LogArgs;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use clap::{Command, CommandFactory as _};
+use clap::Command;
 
-use super::Cli;
+use crate::tests::parser;
 
 /// Collects one line per command, argument and alias, such as `kv put --ttl` or `kv put <KEY>`.
 fn accepted(command: &Command, path: &str, into: &mut BTreeSet<String>) {
@@ -41,7 +41,7 @@ fn accepted(command: &Command, path: &str, into: &mut BTreeSet<String>) {
 #[test]
 fn the_command_line_accepts_everything_that_a_release_accepted() {
     let mut now = BTreeSet::new();
-    accepted(&Cli::command(), "purlin", &mut now);
+    accepted(&parser().command(), "purlin", &mut now);
     let released = include_str!("released.txt").lines();
     let missing: Vec<_> = released.filter(|line| !now.contains(*line)).collect();
     assert!(missing.is_empty(), "no longer accepted: {missing:#?}");

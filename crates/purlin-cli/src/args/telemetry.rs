@@ -54,7 +54,7 @@ pub(crate) enum TopSort {
 
 fn interval(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_millis(250)..=Duration::from_secs(3_600);
-    let interval = super::duration(text)?;
+    let interval = purlin_command::parsers::duration(text)?;
     allowed.contains(&interval).then_some(interval).ok_or_else(|| "expected 250ms to 1h".to_owned())
 }
 

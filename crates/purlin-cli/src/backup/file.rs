@@ -11,14 +11,13 @@ use std::{
 };
 
 use bytes::{Buf as _, Bytes};
+use purlin_command::files::{self, Secret};
 use ring::{
     aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
     digest::{SHA256, SHA256_OUTPUT_LEN, digest},
     pbkdf2,
     rand::{SecureRandom as _, SystemRandom},
 };
-
-use crate::files::{self, Secret};
 
 const MAGIC: &[u8] = b"PURLINBK";
 const FORMAT: u32 = 1;

@@ -10,14 +10,10 @@ use purlin::{
     core::{NodeName, WallTime},
     net::{RevocationList, Revoke, certs::date},
 };
+use purlin_command::{CommandResult, Failure, Output, files};
 use serde_json::{Value, json};
 
 use super::{authority, now};
-use crate::{
-    exit::{CommandResult, Failure},
-    files,
-    output::Output,
-};
 
 /// The list in the authority's directory. A node watches the same name beside `tls.ca`.
 const LIST: &str = "crl.pem";

@@ -3,9 +3,8 @@
 //! Nodes keep their own secrets in files and serve only the paths. This module covers what an operator
 //! may have put elsewhere, for example into a label or a URL.
 
+use purlin_command::files::Secret;
 use serde_json::Value;
-
-use crate::files::Secret;
 
 const REMOVED: &str = "[removed]";
 

@@ -1,14 +1,14 @@
 //! Lays out the view of `top` for a window of any size. It does no I/O.
 
 use purlin_api::cluster::{AlarmReport, Severity};
-
-use super::{Reading, rates::Row, screen::Key};
-use crate::{
-    args::TopSort,
-    exit::Failure,
-    output::{Tone, human_bytes, human_micros, time_of_day},
+use purlin_command::{
+    Failure, Tone,
+    output::{human_bytes, human_micros, time_of_day},
     terminal,
 };
+
+use super::{Reading, rates::Row, screen::Key};
+use crate::args::TopSort;
 
 /// The pieces of one line, each with its style.
 pub(super) type Line = Vec<(Option<Tone>, String)>;

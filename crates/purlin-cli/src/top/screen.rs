@@ -3,10 +3,9 @@
 use std::io::{self, Read as _, Write as _};
 
 use nix::sys::termios::{self, LocalFlags, SetArg, SpecialCharacterIndices, Termios};
+use purlin_command::{CommandResult, Failure};
 use terminal_size::{Height, Width};
 use tokio::sync::mpsc;
-
-use crate::exit::{CommandResult, Failure};
 
 /// Switches to the alternate screen, hides the cursor and turns line wrapping off.
 const ENTER: &[u8] = b"\x1b[?1049h\x1b[?25l\x1b[?7l";

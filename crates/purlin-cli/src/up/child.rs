@@ -11,13 +11,14 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use purlin_command::Failure;
 use tokio::{
     process::{ChildStdin, Command},
     sync::mpsc,
 };
 
 use super::layout::NodeFiles;
-use crate::{chaos::RESTART_EXIT_CODE, exit::Failure};
+use crate::node::RESTART_EXIT_CODE;
 
 /// A running node. Dropping this value closes the node's standard input, which makes it drain.
 #[derive(Debug)]

@@ -11,14 +11,13 @@ use std::{
 };
 
 use purlin::DevAuthority;
+use purlin_command::{
+    Failure, contexts,
+    files::{self, Secret},
+};
 
 use super::{NodePlan, absolute};
-use crate::{
-    args::UpArgs,
-    exit::Failure,
-    files::{self, Secret},
-    state,
-};
+use crate::args::UpArgs;
 
 /// A larger log is rotated when its node starts. One old log is kept.
 const LOG_BYTES_MAX: u64 = 16 << 20;
@@ -77,7 +76,7 @@ impl Layout {
 
 /// Locks the directory. If it is already locked, the error names the holder.
 fn lock_directory(dir: &Path) -> Result<File, Failure> {
-    let path = dir.join(state::UP_LOCK_FILE);
+    let path = dir.join(contexts::UP_LOCK_FILE);
     let refused = |error: io::Error| {
         Failure::NotDone(format!("directory {} (--data) is not usable: {error}", dir.display()))
     };
@@ -247,7 +246,7 @@ enabled = true
     pub(super) fn is_running(&self) -> bool {
         let pid =
             fs::read_to_string(self.dir.join("pid")).ok().and_then(|text| text.trim().parse().ok());
-        pid.is_some_and(state::is_running)
+        pid.is_some_and(contexts::is_running)
     }
 
     /// Returns the incarnation of this node's latest start.
@@ -280,19 +279,10 @@ enabled = true
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser as _;
-
     use super::*;
-    use crate::args::{Cli, Command};
 
     fn args() -> UpArgs {
-        match Cli::try_parse_from(["purlin", "up", "--log-level", "debug", "--log-format", "json"])
-            .unwrap()
-            .command
-        {
-            Command::Up(args) => args,
-            other => panic!("{other:?}"),
-        }
+        UpArgs::of(&["--log-level", "debug", "--log-format", "json"])
     }
 
     fn plan() -> Vec<NodePlan> {

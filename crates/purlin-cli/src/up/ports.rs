@@ -5,12 +5,10 @@ use std::{
     net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
 };
 
+use purlin_command::{CommandResult, Failure, contexts};
+
 use super::NodePlan;
-use crate::{
-    args::UpArgs,
-    exit::{CommandResult, Failure},
-    state,
-};
+use crate::args::UpArgs;
 
 /// Gives each node its ports.
 pub(super) fn plan(args: &UpArgs) -> Result<Vec<NodePlan>, Failure> {
@@ -73,7 +71,7 @@ pub(super) fn probe(plan: &[NodePlan]) -> CommandResult {
 fn port_in_use_message(protocol: &str, port: u16, name: &str, flag: &str, index: usize) -> String {
     let holder =
         holder(port).map(|(pid, program)| format!(" by {program} (pid {pid})")).unwrap_or_default();
-    let another = state::clusters()
+    let another = contexts::clusters()
         .into_iter()
         .find(|cluster| cluster.nodes.iter().any(|node| node.url.ends_with(&format!(":{port}"))))
         .map(|cluster| {
@@ -127,27 +125,18 @@ fn inode_of(table: &str, port: u16) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::{Cli, Command};
-
-    fn args(line: &[&str]) -> UpArgs {
-        let line: Vec<&str> = ["purlin", "up"].iter().chain(line).copied().collect();
-        match <Cli as clap::Parser>::try_parse_from(line).unwrap().command {
-            Command::Up(args) => args,
-            other => panic!("{other:?}"),
-        }
-    }
 
     #[test]
     fn each_node_has_the_next_ports() {
-        let plan = plan(&args(&["--nodes", "2", "--http-port", "5000"])).unwrap();
+        let plan = plan(&UpArgs::of(&["--nodes", "2", "--http-port", "5000"])).unwrap();
         assert_eq!(plan[1], NodePlan { name: "n2".into(), http_port: 5001, cluster_port: 7401 });
     }
 
     #[test]
     fn invalid_port_ranges_are_refused() {
-        assert!(matches!(plan(&args(&["--http-port", "7399"])), Err(Failure::Usage(_))));
-        assert!(matches!(plan(&args(&["--http-port", "65534"])), Err(Failure::Usage(_))));
-        plan(&args(&["--http-port", "65533"])).unwrap();
+        assert!(matches!(plan(&UpArgs::of(&["--http-port", "7399"])), Err(Failure::Usage(_))));
+        assert!(matches!(plan(&UpArgs::of(&["--http-port", "65534"])), Err(Failure::Usage(_))));
+        plan(&UpArgs::of(&["--http-port", "65533"])).unwrap();
     }
 
     #[test]

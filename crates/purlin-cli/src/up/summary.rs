@@ -3,15 +3,13 @@
 use std::time::Duration;
 
 use purlin_api::cluster::ListMembers;
+use purlin_command::{
+    CommandResult, Output, Tone, contexts::Contexts, output::human_micros, table,
+};
 use purlin_endpoint::Endpoint as _;
 use serde::Serialize;
 
 use super::layout::Layout;
-use crate::{
-    exit::CommandResult,
-    output::{Output, Tone, human_micros, table},
-    state::Contexts,
-};
 
 #[derive(Debug, Serialize)]
 struct Summary<'a> {
