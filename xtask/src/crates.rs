@@ -70,7 +70,8 @@ fn package(checkout: &Checkout) -> Result<PathBuf, Failure> {
     drop(fs::remove_dir_all(&workspace));
     fs::create_dir_all(&workspace).map_err(cannot)?;
     let mut manifest =
-        "[workspace]\nresolver = '3'\nmembers = ['purlin*', 'capability']\n[patch.crates-io]\n".to_owned();
+        "[workspace]\nresolver = '3'\nmembers = ['purlin*', 'capability']\n[patch.crates-io]\n"
+            .to_owned();
     for package in published(checkout) {
         let folder = format!("{}-{}", package.name, package.version);
         let archive = checkout.target().join(format!("package/{folder}.crate"));

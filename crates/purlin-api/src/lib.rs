@@ -20,6 +20,7 @@ pub mod cluster;
 pub mod ephemeral;
 mod errors;
 pub mod flags;
+mod group;
 pub mod inspect;
 pub mod jobs;
 pub mod kv;
@@ -39,6 +40,7 @@ pub mod workflows;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 pub use errors::{PROBLEM_JSON, ProblemDocument};
+pub use group::Group;
 
 /// Returns `bytes` as text if they are UTF-8, and otherwise in base64. Bodies have a field for each.
 #[must_use]

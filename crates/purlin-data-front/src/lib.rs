@@ -9,6 +9,8 @@ mod routes;
 
 use purlin_route::{Group, Module, console_files};
 
+#[cfg(feature = "commands")]
+pub use self::commands::commands;
 #[doc(hidden)]
 pub use self::reports::state_report;
 

@@ -8,6 +8,9 @@ mod routes;
 
 use purlin_route::{Group, Module, console_files};
 
+#[cfg(feature = "commands")]
+pub use self::commands::commands;
+
 /// Returns the routes and the console pages.
 pub fn module() -> Module {
     routes::routes()

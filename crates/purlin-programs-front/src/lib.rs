@@ -8,6 +8,9 @@ mod routes;
 
 use purlin_route::Module;
 
+#[cfg(feature = "commands")]
+pub use self::commands::commands;
+
 /// Returns the routes.
 pub fn module() -> Module {
     routes::routes()

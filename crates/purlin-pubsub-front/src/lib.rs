@@ -11,6 +11,8 @@ mod routes;
 
 use purlin_route::Module;
 
+#[cfg(feature = "commands")]
+pub use self::commands::commands;
 #[doc(hidden)]
 pub use self::reports::topics_report;
 

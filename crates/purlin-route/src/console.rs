@@ -1,22 +1,6 @@
 //! The pages and files that a module adds to the console.
 
-/// A heading of the console's navigation, in order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub enum Group {
-    /// Nodes, their placement and their configuration.
-    Cluster,
-    /// What runs on the nodes, how it is found, and the messages between its parts.
-    Processes,
-    /// Everything that stores a user's values or records.
-    Data,
-    /// Durable processing in the background.
-    Work,
-    /// Tokens, certificates and the audit log.
-    Security,
-    /// Recommendations, checks and diagnostics.
-    Advice,
-}
+use purlin_api::Group;
 
 /// A link of the console's navigation.
 #[derive(Debug, Clone, Copy)]

@@ -82,8 +82,10 @@ pub use self::{
     console::Page,
     module::{Describe, ErasedHandler},
 };
+pub use purlin_api::Group;
+
 pub use self::{
-    console::{File, Group},
+    console::File,
     events::{Event, EventStreams},
     handler::{Handler, Reply},
     module::Module,

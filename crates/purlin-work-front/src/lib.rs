@@ -11,6 +11,8 @@ mod routes;
 
 use purlin_route::{Group, Module, console_files};
 
+#[cfg(feature = "commands")]
+pub use self::commands::commands;
 pub use self::requests::prepare_job;
 #[doc(hidden)]
 pub use self::routes::work_problem;
