@@ -1,7 +1,5 @@
 //! The errors of all stores.
 
-use purlin_core::{Advice, Outcome};
-
 /// The limit on the encoded commands of one batch, in bytes.
 pub const BATCH_BYTES_MAX: usize = 3 << 20;
 
@@ -27,21 +25,9 @@ pub enum StoreError {
     Closed,
 }
 
-impl StoreError {
-    /// Returns whether the batch may have been stored.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        if matches!(self, Self::Unknown(_)) { Outcome::Unknown } else { Outcome::NotDone }
-    }
-
-    /// Returns what the caller should do next.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::Unavailable(_) => Advice::Retry,
-            Self::Unknown(_) => Advice::SameRequestIdOnly,
-            Self::TooLarge(_) | Self::Unusable(_) => Advice::GiveUp,
-            Self::Closed => Advice::RetryElsewhere(None),
-        }
-    }
-}
+purlin_core::outcomes!(StoreError {
+    Unavailable => NotDone, Retry;
+    Unknown => Unknown, SameRequestIdOnly;
+    TooLarge | Unusable => NotDone, GiveUp;
+    Closed => NotDone, RetryElsewhere(None);
+});

@@ -33,28 +33,14 @@ pub enum Error {
     Unknown(String),
 }
 
+purlin_core::outcomes!(Error {
+    Invalid => NotDone, GiveUp;
+    Unreachable | Unreadable => NotDone, Retry;
+    Refused(problem) => problem.outcome, problem.advice.clone();
+    Unknown => Unknown, SameRequestIdOnly;
+});
+
 impl Error {
-    /// Returns whether the request may have taken effect.
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        match self {
-            Self::Invalid(_) | Self::Unreachable { .. } | Self::Unreadable(_) => Outcome::NotDone,
-            Self::Refused(problem) => problem.outcome,
-            Self::Unknown(_) => Outcome::Unknown,
-        }
-    }
-
-    /// Returns whether and how the request may be repeated.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::Invalid(_) => Advice::GiveUp,
-            Self::Unreachable { .. } | Self::Unreadable(_) => Advice::Retry,
-            Self::Refused(problem) => problem.advice.clone(),
-            Self::Unknown(_) => Advice::SameRequestIdOnly,
-        }
-    }
-
     /// Returns the node's stable error code, such as `version_mismatch`, `held` or `no_quorum`.
     #[must_use]
     pub fn code(&self) -> Option<&str> {

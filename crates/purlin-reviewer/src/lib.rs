@@ -21,7 +21,6 @@ use std::{fmt, sync::Arc, time::Duration};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use purlin_cluster::{Cluster, MembersRpc};
-use purlin_core::{Advice, Outcome};
 use purlin_host::Host;
 use purlin_review::{
     Check, ClusterFacts, Drill, NodeFacts, OperatorAnswer, Records, Report, Snapshot,
@@ -95,22 +94,11 @@ pub enum RecordError {
     NotPersisted(String),
 }
 
-impl RecordError {
-    /// Returns whether the write was not done or may last (unknown).
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        match self {
-            Self::Unavailable(_) => Outcome::NotDone,
-            Self::NotPersisted(_) => Outcome::Unknown,
-        }
-    }
-
-    /// Always [`Advice::RetryElsewhere`]: repeating a write is safe.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        Advice::RetryElsewhere(None)
-    }
-}
+purlin_core::outcomes!(RecordError {
+    Unavailable => NotDone, RetryElsewhere(None);
+    // Repeating a write is safe.
+    NotPersisted => Unknown, RetryElsewhere(None);
+});
 
 impl<'a> Review<'a> {
     /// Evaluates all checks, and adds the outcomes to the history if they have changed.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use purlin_core::{Advice, Outcome};
 use serde::{Deserialize, Serialize};
 
 use crate::ConfigError;
@@ -175,19 +174,8 @@ pub enum SettingsError {
     NotStored(String),
 }
 
-impl SettingsError {
-    /// Returns [`Outcome::NotDone`].
-    #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        Outcome::NotDone
-    }
-
-    /// Returns whether repeating the change can help.
-    #[must_use]
-    pub fn advice(&self) -> Advice {
-        match self {
-            Self::NotStored(_) => Advice::Retry,
-            _ => Advice::GiveUp,
-        }
-    }
-}
+purlin_core::outcomes!(SettingsError {
+    NotStored => NotDone, Retry;
+    Invalid | NeedsRestart | TooLong | Conflict | NoHistory | NoSuchRevision | NoSource
+        => NotDone, GiveUp;
+});
