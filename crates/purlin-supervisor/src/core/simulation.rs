@@ -537,9 +537,8 @@ impl World {
         let number = self.sequence;
         pending.id = Arc::clone(&id);
         self.nodes[n].pending.insert(number, pending);
-        self.later(n, Duration::ZERO, Task::Timeout(number));
-        let (_, handoff) = self.tasks.pop_last().expect("inserted above");
-        self.tasks.insert((self.now + REQUEST_WITHIN, number), handoff);
+        let timeout = (self.nodes[n].id.clone(), Task::Timeout(number));
+        self.tasks.insert((self.now + REQUEST_WITHIN, number), timeout);
         self.send_rpc(n, to, Rpc::Start { id, request, number });
     }
 
