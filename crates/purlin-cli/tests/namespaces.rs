@@ -104,7 +104,7 @@ fn a_singleton_needs_no_policy_where_a_majority_gives_it_a_lease() {
 
 fn assert_program_moves_to_majority(cluster: &Cluster) {
     const TIMEOUT: Duration = Duration::from_secs(60);
-    let script = "echo pid $$; sleep 1000";
+    let script = "echo fence $PURLIN_FENCE pid $$; sleep 1000";
     let run = ["run", "--singleton", "nightly", "--", "sh", "-c", script];
     wait_for("the program runs", TIMEOUT, cluster, || cluster.run_on(1, &run));
     // Returns the number of the host that runs the program, and the program's fencing token.
@@ -115,25 +115,29 @@ fn assert_program_moves_to_majority(cluster: &Cluster) {
         let on = it["node"].as_str()?.trim_start_matches('n').parse::<usize>().ok()?;
         Some((on, it["fence"].as_u64()?))
     };
-    let pid = |host: usize| {
-        let reported = cluster.run_on(host, &["logs", "nightly", "--tail", "1000"])?;
-        reported.lines().rev().find_map(|line| line.strip_prefix("pid ")?.parse::<i32>().ok())
-    };
     let has_exited = |pid: i32| !std::path::Path::new(&format!("/proc/{pid}")).exists();
-    let (small, fence) = wait_for("all nodes have its placement", TIMEOUT, cluster, || {
-        place(1).filter(|at| [2, 3].iter().all(|host| place(*host) == Some(*at)))
-    });
-    let first = wait_for("its pid is known", TIMEOUT, cluster, || pid(small));
+    // A busy node can lose its lease and restart the program at any time. So the last pid in a log may
+    // belong to an earlier run, and only the fencing token identifies the current one.
+    let running_pid = |(host, fence): (usize, u64)| {
+        let logs = ["logs", "nightly", "--tail", "1000", "--on", &members::name(host)];
+        let (reported, start) = (cluster.run_on(host, &logs)?, format!("fence {fence} pid "));
+        let pid = reported.lines().rev().find_map(|line| line.strip_prefix(&start)?.parse().ok());
+        pid.filter(|pid| !has_exited(*pid))
+    };
+    let ((small, fence), first) =
+        wait_for("all nodes have its placement", TIMEOUT, cluster, || {
+            let at = place(1).filter(|at| [2, 3].iter().all(|host| place(*host) == Some(*at)))?;
+            Some((at, running_pid(at)?))
+        });
     let large: Vec<usize> = (1..=3).filter(|host| *host != small).collect();
     cluster.network.cut(&[small], &large);
     wait_for("the minority side stops the program", TIMEOUT, cluster, || {
         has_exited(first).then_some(())
     });
-    let (on, later) = wait_for("the majority side runs the program", TIMEOUT, cluster, || {
-        place(large[0]).filter(|(on, later)| *on != small && *later > fence)
+    let (_, later) = wait_for("the majority side runs the program", TIMEOUT, cluster, || {
+        let at = place(large[0]).filter(|(on, later)| *on != small && *later > fence)?;
+        running_pid(at).map(|_| at)
     });
-    let second = wait_for("its pid is known", TIMEOUT, cluster, || pid(on));
-    assert!(!has_exited(second), "the minority side has stopped its copy");
     let dropped = cluster.network.heal();
     assert!(dropped > 0, "the partition dropped no packets");
     cluster.wait_until_all_alive(TIMEOUT);
@@ -147,7 +151,7 @@ fn assert_program_moves_to_majority(cluster: &Cluster) {
         });
         let pids: Vec<i32> = all
             .flat_map(|reported| reported.lines().map(str::to_owned).collect::<Vec<_>>())
-            .filter_map(|line| line.strip_prefix("pid ")?.parse().ok())
+            .filter_map(|line| line.split_once(" pid ")?.1.parse().ok())
             .collect();
         let running = pids.iter().filter(|pid| !has_exited(**pid)).count();
         (all_know && running == 1).then_some(())

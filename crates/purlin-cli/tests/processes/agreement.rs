@@ -9,6 +9,7 @@ use std::{
 
 use crate::support::{
     Cluster, TIMEOUT, binary, code_and_output, get_json, has_exited, request_json, wait_until,
+    wait_until_or,
 };
 use nix::{
     sys::signal::{Signal, kill},
@@ -36,39 +37,78 @@ fn waiting(cluster: &Cluster, name: &str) -> u64 {
     report.and_then(|report| report["waiting"].as_u64()).unwrap_or_default()
 }
 
+/// Runs `purlin kv`. Returns `None` if the group did not decide the request in time, which happens
+/// during an election or a slow flush.
+fn decided_kv(
+    cluster: &Cluster,
+    node: u16,
+    args: &[&str],
+) -> Option<(Option<i32>, String, String)> {
+    let (code, out, err) = cluster.run_on(node, &[&["kv"], args].concat());
+    let is_undecided = match code {
+        Some(1) => err.contains("no_leader") || err.contains("no_quorum"),
+        // The outcome is unknown, or the node did not respond.
+        Some(3 | 4) => true,
+        _ => false,
+    };
+    (!is_undecided).then_some((code, out, err))
+}
+
 #[test]
 fn a_failed_kv_condition_exits_with_code_1() {
     let cluster = Cluster::start(3);
-    wait_for_leader(&cluster);
-    assert_eq!(cluster.run_ok(1, &["kv", "put", "a/b", "one", "--if-absent"]), "1");
+    // A conditional write with an unknown outcome cannot be repeated, so each attempt has new keys.
+    let mut prefixes = (1..).map(|attempt| format!("a{attempt}/"));
+    wait_until_or(
+        "the group decides every request of one attempt",
+        2 * TIMEOUT,
+        || check_kv_conditions(&cluster, &prefixes.next()?),
+        || cluster.logs(),
+    );
+}
+
+/// Panics at a wrong result. Returns `None` at the first request that has no result.
+fn check_kv_conditions(cluster: &Cluster, prefix: &str) -> Option<()> {
+    let run = |node: u16, args: &[&str]| decided_kv(cluster, node, args);
+    let run_ok = |node: u16, args: &[&str]| {
+        let (code, out, err) = run(node, args)?;
+        assert_eq!(code, Some(0), "{args:?}: {err}");
+        Some(out.trim_end().to_owned())
+    };
+    let keys = ["b", "c", "short"].map(|name| format!("{prefix}{name}"));
+    let [old, new, short] = keys.each_ref().map(String::as_str);
+    assert_eq!(run_ok(1, &["put", old, "one", "--if-absent"])?, "1");
     for node in 1..=3 {
-        assert_eq!(cluster.run_ok(node, &["kv", "get", "a/b"]), "one");
+        assert_eq!(run_ok(node, &["get", old])?, "one");
     }
-    let (code, _, err) = cluster.run_on(2, &["kv", "put", "a/b", "two", "--if-absent"]);
+    let (code, _, err) = run(2, &["put", old, "two", "--if-absent"])?;
     assert!(code == Some(1) && err.contains("version_mismatch"), "{err}");
-    assert_eq!(cluster.run_ok(2, &["kv", "cas", "a/b", "one", "two"]), "2");
-    let (code, _, err) = cluster.run_on(3, &["kv", "cas", "a/b", "one", "three"]);
+    assert_eq!(run_ok(2, &["cas", old, "one", "two"])?, "2");
+    let (code, _, err) = run(3, &["cas", old, "one", "three"])?;
     assert!(code == Some(1) && err.contains("\"two\""), "{err}");
-    let txn = r#"{"if": [{"key": "a/b", "version": 2}],
-                  "then": [{"put": {"key": "a/c", "value": "x"}}, {"delete": "a/b"}],
-                  "else": [{"get": "a/b"}]}"#;
-    let lines = cluster.run_ok(3, &["kv", "txn", txn]);
-    assert_eq!(lines, "written, version 1\nremoved");
-    let (code, out, _) = cluster.run_on(1, &["kv", "txn", txn]);
-    assert_eq!((code, out.as_str()), (Some(1), "absent\n"));
-    let (code, _, err) = cluster.run_on(1, &["kv", "txn", r#"{"then": [{"put": {}}]}"#]);
-    assert!(code == Some(1) && err.contains("bad_input"), "{err}");
-    assert!(cluster.run_ok(2, &["kv", "ls", "a/"]).contains("a/c"));
-    // Any node can replay all changes from revision 0.
-    let watched = cluster.run_ok(2, &["kv", "watch", "a/", "--from", "0", "--count", "4"]);
-    let keys: Vec<&str> = watched.lines().filter_map(|line| line.split(' ').nth(2)).collect();
-    assert_eq!(keys, ["a/b", "a/b", "a/c", "a/b"]);
-    cluster.run_ok(1, &["kv", "put", "short", "v", "--ttl", "200ms"]);
-    wait_until("the key expires", TIMEOUT, || {
-        (cluster.run_on(3, &["kv", "get", "short"]).0 == Some(1)).then_some(())
+    let txn = serde_json::json!({
+        "if": [{"key": old, "version": 2}],
+        "then": [{"put": {"key": new, "value": "x"}}, {"delete": old}],
+        "else": [{"get": old}],
     });
-    cluster.run_ok(3, &["kv", "delete", "a/c"]);
-    assert_eq!(cluster.run_on(1, &["kv", "get", "a/c"]).0, Some(1));
+    let txn = txn.to_string();
+    assert_eq!(run_ok(3, &["txn", &txn])?, "written, version 1\nremoved");
+    let (code, out, _) = run(1, &["txn", &txn])?;
+    assert_eq!((code, out.as_str()), (Some(1), "absent\n"));
+    let (code, _, err) = run(1, &["txn", r#"{"then": [{"put": {}}]}"#])?;
+    assert!(code == Some(1) && err.contains("bad_input"), "{err}");
+    assert!(run_ok(2, &["ls", prefix])?.contains(new));
+    // Any node can replay all changes from revision 0.
+    let watched = run_ok(2, &["watch", prefix, "--from", "0", "--count", "4"])?;
+    let changed: Vec<&str> = watched.lines().filter_map(|line| line.split(' ').nth(2)).collect();
+    assert_eq!(changed, [old, old, new, old]);
+    run_ok(1, &["put", short, "v", "--ttl", "200ms"])?;
+    wait_until("the key expires", TIMEOUT, || {
+        (run(3, &["get", short])?.0 == Some(1)).then_some(())
+    });
+    run_ok(3, &["delete", new])?;
+    assert_eq!(run(1, &["get", new])?.0, Some(1));
+    Some(())
 }
 
 #[test]
@@ -191,10 +231,19 @@ fn observers_see_each_leader_of_an_election() {
     let lead = format!("while [ ! -e {} ]; do sleep 0.05; done", flag.display());
     let elect = |node: u16, owner: &str, lead: &str| {
         let holding = ["--owner", owner, "--value", "at home", "--ttl", "60s"];
-        let command = ["--", "sh", "-c", lead];
+        let script = format!(": > {}; {lead}", cluster.sandbox.path(owner).display());
+        let command = ["--", "sh", "-c", &script];
         begin(&cluster, node, &[&["elect", "chief"][..], &holding, &command].concat())
     };
-    let mut first = elect(1, "ada", &lead);
+    // An observer can see a leader whose command has not started. If the reply to a campaign is lost,
+    // the candidate even queues behind its own lease, and a second candidate could overtake it.
+    let wait_for_command = |owner: &str| {
+        let has_started = || cluster.sandbox.path(owner).exists().then_some(());
+        let what = format!("the command of {owner} has started");
+        wait_until_or(&what, 2 * TIMEOUT, has_started, || cluster.logs());
+    };
+    let first = elect(1, "ada", &lead);
+    wait_for_command("ada");
     let seen = |node: u16, what: &str| {
         wait_until(what, TIMEOUT, || {
             let leader = cluster.run_on(node, &["elect", "chief", "--count", "1"]).1;
@@ -202,17 +251,18 @@ fn observers_see_each_leader_of_an_election() {
         })
     };
     assert!(seen(3, "ada leads with token").contains("at home"));
-    let started = cluster.sandbox.path("started");
-    let mut second = elect(2, "bob", &format!(": > {}; sleep 600", started.display()));
+    // Without `exec`, the shell blocks signals while it forks, and SIGTERM would not end it at once.
+    let second = elect(2, "bob", "exec sleep 600");
     fs::write(&flag, "").unwrap();
-    assert!(first.wait().unwrap().success());
+    let (code, _, err) = code_and_output(&first.wait_with_output().unwrap());
+    assert_eq!(code, Some(0), "{err}");
+    wait_for_command("bob");
     seen(1, "bob leads with token");
-    // An observer can learn the result before the winner does.
-    wait_until("bob's command has started", TIMEOUT, || started.exists().then_some(()));
     // On SIGTERM, `elect` stops its command, resigns and returns the command's exit code.
     let pid = i32::try_from(second.id()).unwrap();
     kill(Pid::from_raw(pid), Signal::SIGTERM).unwrap();
-    assert_eq!(second.wait().unwrap().code(), Some(143));
+    let (code, _, err) = code_and_output(&second.wait_with_output().unwrap());
+    assert_eq!(code, Some(143), "{err}");
     seen(1, "no leader");
 }
 
