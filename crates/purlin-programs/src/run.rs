@@ -378,8 +378,43 @@ impl RateLimiter {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicI64, Ordering};
+
+    use purlin_core::{Clock, Incarnation, NodeId, WallTime};
+    use purlin_services::lease::{Fencing, InMemoryLeases};
+
     use super::*;
-    use crate::{LogLimits, Logs};
+    use crate::{LogLimits, Logs, SingletonLeases};
+
+    const HOUR: i64 = 3_600_000;
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Monotonic time follows tokio's clock. Wall time changes only by jumps.
+    #[derive(Debug)]
+    struct PausedClock {
+        start: Instant,
+        wall_ms: AtomicI64,
+    }
+
+    impl PausedClock {
+        fn new() -> Arc<Self> {
+            Arc::new(Self { start: Instant::now(), wall_ms: AtomicI64::new(10 * HOUR) })
+        }
+
+        fn jump(&self, millis: i64) {
+            self.wall_ms.fetch_add(millis, Ordering::SeqCst);
+        }
+    }
+
+    impl Clock for PausedClock {
+        fn now(&self) -> purlin_core::Instant {
+            purlin_core::Instant::from_start(self.start.elapsed())
+        }
+
+        fn wall(&self) -> WallTime {
+            WallTime::from_millis(self.wall_ms.load(Ordering::SeqCst).unsigned_abs())
+        }
+    }
 
     #[test]
     fn an_exit_is_described_by_its_status_or_signal() {
@@ -435,5 +470,65 @@ mod tests {
         let page = log.log().after(0, usize::MAX);
         let lines: Vec<_> = page.lines.iter().map(|line| (&*line.text, line.is_part)).collect();
         assert_eq!(lines, [("continue? ", true), ("yes", false), ("bye", false)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_lease_and_the_grace_period_of_a_singleton_ignore_a_clock_jump() {
+        for jump in [HOUR, -HOUR] {
+            let clock = PausedClock::new();
+            let leases = Arc::new(InMemoryLeases::new(clock.clone()));
+            // The lease is lost after 6 s without a renewal, and the grace period is 1 s.
+            let leases = SingletonLeases::new(Fencing { leases, ttl: 8 * SECOND });
+            let node = NodeId::new("n1".parse().unwrap(), Incarnation(1));
+            let node_clock: Arc<dyn Clock> = clock.clone();
+            let lease = leases.acquire(&"job".into(), &node, 0, &node_clock).await.unwrap();
+            sleep(2 * SECOND).await;
+            clock.jump(jump);
+            assert_eq!(lease.watchdog().heartbeat_timeout_ms(), Some(5_000));
+            sleep(4 * SECOND).await;
+
+            let ((signals, mut received), (_end, ended)) = (mpsc::channel(8), watch::channel(None));
+            let program = RunningProgram { pid: 0, signals, ended };
+            tokio::spawn(lease.hold(program.downgrade(Signal::SIGTERM), |_| ()));
+            for (signal, after) in [(Signal::SIGTERM, 6 * SECOND), (Signal::SIGKILL, 7 * SECOND)] {
+                let next = timeout(60 * SECOND, received.recv()).await.unwrap();
+                assert_eq!((next, clock.start.elapsed()), (Some(signal), after));
+                clock.jump(jump);
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn log_timestamps_follow_the_wall_clock() {
+        let clock = PausedClock::new();
+        let log = Logs::new(LogLimits::default(), None, clock.clone()).open("job").await;
+        let expected = [HOUR, -2 * HOUR].map(|jump| {
+            clock.jump(jump);
+            log.push(LogStream::Out, false, "tick".to_owned());
+            clock.wall()
+        });
+        let page = log.log().after(0, usize::MAX);
+        assert_eq!(page.lines.iter().map(|line| line.at).collect::<Vec<_>>(), expected);
+    }
+
+    #[tokio::test]
+    async fn a_program_keeps_running_while_its_output_cannot_be_written() {
+        // No folder can be created below a file, so every write of the log fails.
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let dir = Some(file.path().join("exec"));
+        let limits = LogLimits { memory_bytes_max: 16 << 10, ..LogLimits::default() };
+        let logs = Logs::new(limits, dir, PausedClock::new());
+        let log = Arc::new(logs.open("job").await);
+        log.note("started");
+        logs.flushed().await;
+        // The output is larger than the pipe and the in-memory log together.
+        let mut program = Command::new("seq");
+        program.arg("50000").stdout(Stdio::piped()).kill_on_drop(true);
+        let mut program = program.spawn().unwrap();
+        let reading = read_output(program.stdout.take().unwrap(), LogStream::Out, Arc::clone(&log));
+        timeout(60 * SECOND, reading).await.unwrap();
+        assert!(program.wait().await.unwrap().success());
+        let last = log.log().after(log.log().before_last(1), usize::MAX);
+        assert_eq!(last.lines[0].text, "50000");
     }
 }

@@ -10,10 +10,12 @@
 //! - [`TestPostgres`]: a PostgreSQL server that a test can crash
 //! - [`TestServer`], [`KubeApi`]: etcd, Consul, Redis and the Kubernetes API server
 //! - [`FlakyLeases`]: a lease service that a test can make unreachable
+//! - [`JumpingClock`]: a clock whose wall time a test can move
 //! - [`in_own_process`]: for tests that change or inspect process-wide state
 //! - [`in_own_network`]: for tests that need multicast, or addresses other than loopback
 //! - [`simulation`]: a virtual network and membership view for seeded simulations of pure cores
 
+mod clock;
 #[cfg(feature = "node")]
 mod cluster;
 mod kubernetes;
@@ -26,6 +28,7 @@ pub mod simulation;
 mod subprocess;
 mod wait;
 
+pub use clock::JumpingClock;
 #[cfg(feature = "node")]
 pub use cluster::{ClusterBuilder, TestCluster, node_builder};
 pub use kubernetes::{KubeApi, PodEndpoint};

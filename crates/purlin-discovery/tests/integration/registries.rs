@@ -111,6 +111,43 @@ async fn check_entries(source: &dyn Fn() -> Source) {
     until_listed(&mut *observe(source()).await, &[9]).await;
 }
 
+/// Checks that nodes whose clocks are an hour behind and an hour ahead are listed while they run,
+/// and expire after a crash. The same two offsets apply to the readers.
+#[cfg(any(feature = "postgres", feature = "redis"))]
+async fn check_expiry_with_wrong_clocks(source: &dyn Fn() -> Source) {
+    use std::sync::Arc;
+
+    use purlin_core::Rng;
+
+    const HOUR: i64 = 3_600_000;
+    let start = async |source: Source, port: u16, jump: i64| {
+        let clock = Arc::new(purlin_testkit::JumpingClock::default());
+        let config = purlin_testkit::transport_config(&format!("n{port}"), 1);
+        let transport = purlin_net::Transport::bind(config, clock.clone(), Rng::from_os()).await;
+        let mut node = purlin_discovery::LocalNode::new(transport.unwrap());
+        node.address = local(port);
+        clock.jump(jump);
+        source.ttl(TTL).start(node, Rng::from_seed(1))
+    };
+    let (mut nodes, mut observers) = (JoinSet::new(), Vec::new());
+    for (port, jump) in [(2, -HOUR), (3, HOUR)] {
+        let (mut reports, _) = start(source(), port, jump).await;
+        nodes.spawn(async move {
+            loop {
+                drop(reports.next().await);
+            }
+        });
+        observers.push(start(source().without_registration(), 1, jump).await.0);
+    }
+    for observer in &mut observers {
+        until_listed(&mut **observer, &[2, 3]).await;
+    }
+    nodes.abort_all();
+    for observer in &mut observers {
+        until_listed(&mut **observer, &[]).await;
+    }
+}
+
 #[cfg(any(feature = "etcd", feature = "postgres", feature = "redis"))]
 fn cluster() -> String {
     purlin_testkit::transport_config("n1", 1).cluster.to_string()
@@ -226,6 +263,12 @@ mod postgres {
     }
 
     #[tokio::test]
+    async fn postgres_registrations_expire_by_the_clock_of_the_server() {
+        let Some((_server, options)) = server().await else { return };
+        check_expiry_with_wrong_clocks(&|| Source::postgres(options.clone())).await;
+    }
+
+    #[tokio::test]
     async fn discovery_leaves_nothing_in_the_session_of_a_transaction_pooler() {
         let Some((server, _)) = server().await else { return };
         let Some((_pooler, url)) = server.pooler(1).await else { return };
@@ -278,6 +321,12 @@ mod sorted_set {
     async fn redis_passes_the_conformance_check() {
         let Some((server, url)) = server().await else { return };
         Registry::new(Server::Process(server), move || Source::redis(&url).unwrap()).check().await;
+    }
+
+    #[tokio::test]
+    async fn redis_registrations_expire_by_the_clock_of_the_server() {
+        let Some((_server, url)) = server().await else { return };
+        check_expiry_with_wrong_clocks(&|| Source::redis(&url).unwrap()).await;
     }
 
     #[tokio::test]

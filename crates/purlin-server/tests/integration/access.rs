@@ -1,6 +1,7 @@
 //! Tokens, grants and the audit log, over real HTTP.
 
 mod audit;
+mod clock_jumps;
 mod grants;
 mod join;
 mod matrix;
@@ -115,6 +116,10 @@ impl Served {
 
     async fn start_with(builder: NodeBuilder, token: Token) -> Self {
         let config = HttpConfig::new("127.0.0.1:0".parse().unwrap()).with_token(token);
+        Self::serve(builder, config).await
+    }
+
+    async fn serve(builder: NodeBuilder, config: HttpConfig) -> Self {
         let bound = purlin_server::bind(config).await.unwrap();
         let node = builder.http_addr(bound.local_addr()).start().await.unwrap();
         let admin = Caller::admin(&format!("http://{}", bound.local_addr()));

@@ -187,6 +187,25 @@ fn only_a_replicated_cache_expires_entries_by_the_wall_clock() {
 }
 
 #[test]
+fn a_cache_lease_ignores_a_clock_jump() {
+    let read_until_distrusted = async |node: Node| {
+        let config = CacheConfig { lease: secs(2), ..CacheConfig::near() };
+        let cache = node.cache::<u8>("prices", config).unwrap();
+        cache.put("key", &1).await.unwrap();
+        while cache.get("key").await.unwrap().is_some() {
+            sleep(ms(50)).await;
+        }
+    };
+    for jump in [HOUR, -HOUR] {
+        let [connected, mut isolated] = [(); 2].map(|()| nodes(&["a", "b"], |it| it));
+        isolated.isolate("a");
+        assert_eq!(seconds_across_jump(isolated, jump, read_until_distrusted), Some(2));
+        let renewed = seconds_across_jump(connected, jump, read_until_distrusted);
+        assert_eq!(renewed, None, "polls renew the lease");
+    }
+}
+
+#[test]
 fn messages_arrive_in_order_across_clock_jumps() {
     let mut world = nodes(&["a", "b"], |it| it);
     let mut news = world.at("b", |node| node.pubsub().subscribe("news").unwrap()).unwrap();
