@@ -13,7 +13,7 @@ endpoints! {
         id: "tokens_list" in "access",
         access: Access::Token(Role::Administer),
         grant: GrantRule::Unrestricted,
-        traffic: Traffic::Critical,
+        traffic: Traffic::Emergency,
         audit: Audit::Always,
         response: 200 Json<TokensReport>,
         errors: [errors::ACCESS],
@@ -26,7 +26,7 @@ endpoints! {
         id: "tokens_create" in "access",
         access: Access::Token(Role::Administer),
         grant: GrantRule::Unrestricted,
-        traffic: Traffic::Critical,
+        traffic: Traffic::Emergency,
         audit: Audit::Always,
         body: Json<TokenRequest>,
         response: 200 Json<TokenCreated>,
@@ -38,7 +38,7 @@ endpoints! {
         id: "tokens_revoke" in "access",
         access: Access::Token(Role::Administer),
         grant: GrantRule::Unrestricted,
-        traffic: Traffic::Critical,
+        traffic: Traffic::Emergency,
         audit: Audit::Always,
         path: {
             /// The token's id

@@ -42,7 +42,7 @@ endpoints! {
         id: "alarms" in "cluster",
         access: Access::Read,
         grant: GrantRule::Unrestricted,
-        traffic: Traffic::Critical,
+        traffic: Traffic::Emergency,
         audit: Audit::Never,
         ignores_query: true,
         response: 200 Json<AlarmsReport>,
@@ -89,7 +89,7 @@ endpoints! {
         id: "drain" in "cluster",
         access: Access::Token(Role::Operate),
         grant: GrantRule::Unrestricted,
-        traffic: Traffic::Critical,
+        traffic: Traffic::Emergency,
         audit: Audit::Always,
         query: {
             /// 1 to 3,600,000; default: the node's configuration

@@ -16,7 +16,7 @@ endpoints! {
         id: "raft_groups" in "raft",
         access: Access::Read,
         grant: GrantRule::Unrestricted,
-        traffic: Traffic::Application,
+        traffic: Traffic::Critical,
         audit: Audit::Never,
         query: {
             /// `true`: include the groups of every member that responds within 2 s

@@ -15,7 +15,7 @@ endpoints! {
         id: "settings_list" in "settings",
         access: Access::Read,
         grant: GrantRule::Unrestricted,
-        traffic: Traffic::Critical,
+        traffic: Traffic::Emergency,
         audit: Audit::Never,
         response: 200 Json<SettingsReport>,
         errors: [errors::READ],
@@ -26,7 +26,7 @@ endpoints! {
         id: "settings_history" in "settings",
         access: Access::Read,
         grant: GrantRule::Unrestricted,
-        traffic: Traffic::Application,
+        traffic: Traffic::Emergency,
         audit: Audit::Never,
         response: 200 Json<SettingsHistory>,
         errors: [errors::READ],
@@ -40,7 +40,7 @@ endpoints! {
         id: "settings_change" in "settings",
         access: Access::Token(Role::Administer),
         grant: GrantRule::Unrestricted,
-        traffic: Traffic::Critical,
+        traffic: Traffic::Emergency,
         audit: Audit::Always,
         query: {
             /// `true`: validate the change and report its effect, but do not apply it
@@ -62,7 +62,7 @@ endpoints! {
         id: "settings_rollback" in "settings",
         access: Access::Token(Role::Administer),
         grant: GrantRule::Unrestricted,
-        traffic: Traffic::Critical,
+        traffic: Traffic::Emergency,
         audit: Audit::Always,
         query: {
             /// The revision to restore; by default the latest change is undone
@@ -85,7 +85,7 @@ endpoints! {
         id: "settings_reload" in "settings",
         access: Access::Token(Role::Administer),
         grant: GrantRule::Unrestricted,
-        traffic: Traffic::Critical,
+        traffic: Traffic::Emergency,
         audit: Audit::Always,
         query: {
             /// `true`: validate the change and report its effect, but do not apply it

@@ -6,13 +6,9 @@
 use std::fmt::Write as _;
 
 use futures_util::future::join_all;
-use purlin_api::{
-    cluster,
-    settings::{
-        self as api, SettingsChangeReport, SettingsHistory, SettingsReport, SettingsRequest,
-    },
+use purlin_api::settings::{
+    self as api, SettingsChangeReport, SettingsHistory, SettingsReport, SettingsRequest,
 };
-use purlin_client::Request;
 use purlin_endpoint::{
     Endpoint,
     content::{Empty, Json},
@@ -180,9 +176,7 @@ fn text(failure: &Failure) -> &str {
 /// Returns a client for each reachable member that serves HTTP, and names the others in a note.
 async fn members(client: &Client, output: &mut Output) -> Result<Vec<(String, Client)>, Failure> {
     let mut clients = Vec::new();
-    // With this query, a node answers even if all its connections are in use.
-    let request = Request::to(cluster::ListMembers::new(), ()).query("for", "settings");
-    let members = Members::from(client.json::<cluster::MembersReport>(request).await?).members;
+    let members = Members::of(client).await?.members;
     for member in members.iter().filter(|it| it.state != "left") {
         match member.client(client).await {
             Some(client) => clients.push((member.name.clone(), client)),

@@ -67,13 +67,16 @@ pub enum Traffic {
     File,
     /// Like `Application`, for a request that carries others. Only those count towards the rates.
     Multiplexed,
+    /// Like `Critical`, for the requests with which an operator examines and relieves a full node.
+    /// They are served above `http.connections_max`, as `Scrape` and `Probe` are.
+    Emergency,
 }
 
 impl Traffic {
     /// Whether the requests are shed last, and are exempt from the node's request rate.
     #[must_use]
     pub fn is_critical(self) -> bool {
-        matches!(self, Self::Critical | Self::Scrape | Self::Probe)
+        matches!(self, Self::Critical | Self::Emergency | Self::Scrape | Self::Probe)
     }
 
     /// Whether a request without a parent span may start a trace.

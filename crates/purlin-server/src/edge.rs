@@ -195,7 +195,7 @@ pub(crate) fn too_many_connections(connections_max: usize) -> Problem {
         _ => "http.connections_max",
     };
     let detail = format!(
-        "all {connections_max} HTTP connections of this node are in use ({limit}); `purlin settings` and `purlin token` still work"
+        "all {connections_max} HTTP connections of this node are in use ({limit}); `purlin status`, `settings` and `token` still work for an administrator"
     );
     let title = "Too many connections";
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", title, detail)

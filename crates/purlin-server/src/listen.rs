@@ -2,12 +2,13 @@
 //!
 //! It uses hyper directly to enforce three bounds that a plain accept loop lacks: the number of
 //! connections, the time to send a request head (including idle time), and the time to shut down. A
-//! connection above the limit gets one response, which is 503 unless the route is [`ALWAYS_SERVED`].
+//! connection above the limit gets one response, which is 503 unless [`OverLimit`] admits the request.
 //!
 //! A port with [`tls`] serves [`http1`] or [`http2`], as the client chooses in the handshake.
 
 mod http1;
 mod http2;
+mod over_limit;
 pub(crate) mod tls;
 
 use std::{
@@ -23,8 +24,8 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub(crate) use self::http2::RequestSlot;
 use self::tls::{Accepted, Acceptor};
+pub(crate) use self::{http2::RequestSlot, over_limit::OverLimit};
 use crate::{edge, limits::Limits, protocol_errors::Rejection};
 
 /// The client's address, stored in every request's extensions.
@@ -71,19 +72,6 @@ const OVER_LIMIT_HEAD_WITHIN: Duration = Duration::from_secs(2);
 /// The maximum number of connections served above the connection limit. Another one closes the
 /// oldest, which has most likely sent nothing.
 const OVER_LIMIT_MAX: usize = 128;
-
-/// The path prefixes that are served above the connection limit. Idle clients must not make the
-/// node appear down, or prevent an operator from seeing the problem, changing the limit or revoking
-/// the token that fills the node.
-const ALWAYS_SERVED: [&str; 7] = [
-    "/v1/health/",
-    "/metrics",
-    "/v1/alarms",
-    "/v1/settings",
-    "/v1/members?for=settings",
-    "/v1/tokens",
-    "/v1/drain",
-];
 
 /// Accepts connections until shutdown, and spawns a task in `open` for each.
 pub(crate) async fn run(listener: TcpListener, port: Port, open: TaskTracker) {
@@ -201,10 +189,9 @@ impl Connection {
     }
 
     async fn respond(self, mut request: Request<Incoming>) -> Response {
-        let path = request.uri().path_and_query().map_or("", |it| it.as_str());
-        if self.is_over_limit && !ALWAYS_SERVED.iter().any(|prefix| path.starts_with(prefix)) {
-            let problem = edge::too_many_connections(self.port.limits.connections.max());
-            return edge::refuse(request, problem, self.closing);
+        if self.is_over_limit {
+            let connections_max = self.port.limits.connections.max();
+            request.extensions_mut().insert(OverLimit { connections_max });
         }
         request.extensions_mut().insert(PeerAddr(self.peer));
         edge::respond(self.port.router.clone(), request, self.closing).await

@@ -17,7 +17,7 @@ use super::{Access, Caller, Identity, ending, query_pairs, refused, rules};
 use crate::{
     app::App,
     input::read_body,
-    listen::{Eviction, PeerAddr},
+    listen::{Eviction, OverLimit, PeerAddr},
     problem::Problem,
     request_span,
     routes::Route,
@@ -40,13 +40,16 @@ pub(crate) async fn serve(route: &Route, request: Request) -> Result<Response, P
         shedding::run(&app.http_guard, traffic, request, |it| request_span::run(route, it))
     };
     let (mut head, body) = request.into_parts();
+    let over_limit = head.extensions.get::<OverLimit>();
+    let over_limit = over_limit.map_or(Ok(None), |it| it.check_request(traffic, &head.headers))?;
     if traffic != Traffic::Probe {
         refuse_token_in_query(&head.uri)?;
     }
-    if access == Access::Open {
+    if access == Access::Open && over_limit.is_none() {
         return Ok(run(Request::from_parts(head, body)).await);
     }
     let identity = identify(app, access, &mut head).await?;
+    over_limit.map_or(Ok(()), |it| it.check_caller(&identity))?;
     let act = app.audit.act_of_route(endpoint, &identity, &head);
     let permissions = identity.permissions();
     if let Err(problem) = rules::authorize(permissions, endpoint, &head.uri) {

@@ -2,6 +2,7 @@
 
 mod audit;
 mod clock_jumps;
+mod full_node;
 mod grants;
 mod join;
 mod matrix;
