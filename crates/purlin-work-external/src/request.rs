@@ -72,6 +72,7 @@ impl Request {
             headers.push((name, value));
         }
         let content_type = headers.iter().find(|(name, _)| name == header::CONTENT_TYPE);
+        let is_json = content_type.is_none_or(|(_, value)| names_json(&value.prefix));
         let content_type = content_type.map_or("", |(_, value)| &value.prefix);
         let default = if matches!(method, Method::GET | Method::DELETE) { "" } else { "{args}" };
         let text = table.text("body")?;
@@ -83,6 +84,12 @@ impl Request {
             (place, None) => (place, Framing::None),
         };
         let body = table.template("body", text.unwrap_or(default), scope, place)?;
+        if is_json && text.is_some_and(|text| !text.is_empty()) {
+            body.check_json().map_err(|why| {
+                let advice = "correct it, or set headers.content-type";
+                table.error("body", &format!("is not valid JSON ({why}): {advice}"))
+            })?;
+        }
         Ok(Self { method, url, headers, body, framing })
     }
 
@@ -180,9 +187,19 @@ impl Request {
     }
 }
 
+fn media_type(content_type: &str) -> String {
+    content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
+}
+
+/// Whether the body is one JSON value. Other types, such as `application/x-ndjson`, only share the
+/// encoding of their placeholders with JSON.
+fn names_json(content_type: &str) -> bool {
+    let media_type = media_type(content_type);
+    media_type.ends_with("/json") || media_type.ends_with("+json")
+}
+
 fn body_place(content_type: &str) -> Place {
-    let media_type = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    match media_type.as_str() {
+    match media_type(content_type).as_str() {
         FORM => Place::Form,
         it if it.ends_with("xml") || it == "text/html" => Place::Xml,
         it if it.starts_with("text/") && !it.contains("json") => Place::Text,

@@ -119,6 +119,18 @@ impl Template {
         self.parts.iter().fold(self.prefix.clone(), |text, part| text + "0" + &part.rest)
     }
 
+    /// Checks that the text is JSON if its placeholders are numbers, or else if they are strings,
+    /// as the name of a field must be.
+    pub(crate) fn check_json(&self) -> Result<(), serde_json::Error> {
+        let parse_with = |value: &str| {
+            let text = self.parts.iter().fold(self.prefix.clone(), |text, part| {
+                text + if part.encoding == Encoding::JsonValue { value } else { "1" } + &part.rest
+            });
+            serde_json::from_str::<&serde_json::value::RawValue>(&text).map(drop)
+        };
+        parse_with("1").or_else(|_not_with_numbers| parse_with("\"\""))
+    }
+
     /// Replaces each placeholder with its value in the JSON object `values`.
     pub(crate) fn fill(&self, values: &str) -> Result<String, String> {
         let mut text = self.prefix.clone();

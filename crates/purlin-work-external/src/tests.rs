@@ -271,6 +271,23 @@ fn a_file_name_stays_within_its_directory() {
 }
 
 #[test]
+fn a_json_body_that_is_malformed_is_refused() {
+    let job = |body: &str, headers: &str| {
+        parse(&format!("[jobs.a]\nurl = 'http://a.test/'\nbody = '{body}'\n{headers}"))
+    };
+    for body in [r#"{"a": {args.a}"#, r#"{"a": "{args.a}}"#, r#"{"a": 1,}"#, "{a: 1}", "a={args}"] {
+        for headers in ["", "headers.content-type = 'application/ld+json; charset=utf-8'"] {
+            let error = job(body, headers).unwrap_err().0;
+            assert!(error.contains("jobs.a.body: is not valid JSON"), "{body}: {error}");
+        }
+        job(body, "headers.content-type = 'application/x-ndjson'").unwrap();
+    }
+    for body in ["", "{args}", r#"{"a": ["Hi {args.a}", -{job.id}]}"#, "{ {args.k}: {args.v} }"] {
+        job(body, "").unwrap();
+    }
+}
+
+#[test]
 fn forms_and_headers_carry_their_values_unchanged() {
     let build = |keys: &str, args: &str| {
         let action = action(&format!("url = 'http://a.test/'\n{keys}"));
@@ -329,7 +346,8 @@ fn serve(text: &str) -> (TestWork, PubSub, purlin_work::Alarms) {
 async fn numbers_keep_their_digits_from_a_message_to_the_result_of_a_workflow() {
     const NUMBERS: &str = "[1.10,2500000000000000000001,51.248178375505404]";
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("url = 'http://{}'", listener.local_addr().unwrap());
+    let address = listener.local_addr().unwrap();
+    let url = format!("url = 'http://{address}', headers.content-type = 'application/x-ndjson'");
     let (work, pubsub, _) = serve(&format!(
         "triggers = [{{topic = 't', workflow = 'w', key = '0'}}]\nworkflows.w.steps = [\
          {{name = 'a', {url}, body = '{{args}}\"END\"'}},\
