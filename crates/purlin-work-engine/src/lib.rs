@@ -22,7 +22,7 @@ pub mod sabotage;
 
 #[doc(hidden)]
 pub use deprecated::Answer;
-pub use engine::{Engine, Restore, RestoreError, jobs_in_backup};
+pub use engine::{Engine, Restore, RestoreError, jobs_in_backup, kinds_in_backup};
 pub use model::*;
 
 /// The behaviour version. It rises with each new command, and whenever the same commands would

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use purlin_core::Instant;
 use purlin_host::Alarm;
 use purlin_work_engine::Command;
 
@@ -11,6 +12,8 @@ use crate::Work;
 /// The alarms of one code that are listed. The rest are only counted.
 const NAMED_MAX: usize = 5;
 const STORE: &str = "job_store";
+/// How long the store must fail before that is an alarm. It covers an election.
+const ALARM_AFTER: Duration = Duration::from_secs(5);
 const PROBE_WITHIN: Duration = Duration::from_millis(300);
 
 /// The alarms of one [`Work`]. A clone does not keep the service alive.
@@ -57,11 +60,55 @@ impl Alarms {
     }
 }
 
+/// When the current series of failures of the store began.
+///
+/// Reads and writes are separate, because a store with a full disk still answers queries.
+#[derive(Debug, Default)]
+pub(crate) struct FailingSince {
+    reads: Option<Instant>,
+    writes: Option<Instant>,
+}
+
 impl Work {
     /// Returns the problems that this node has found.
     #[must_use]
     pub fn alarms(&self) -> &Alarms {
         &self.inner.alarms
+    }
+
+    /// Records that the store has failed a write.
+    pub(crate) fn write_failed(&self, error: &dyn Display) {
+        let (now, mut failing) = (self.clock().continuous(), self.inner.failing_since.lock());
+        self.alarm_after(*failing.writes.get_or_insert(now), error);
+    }
+
+    /// Records that the store has failed a query that began at `started`.
+    pub(crate) fn read_failed(&self, started: Instant, error: &dyn Display) {
+        let mut failing = self.inner.failing_since.lock();
+        self.alarm_after(*failing.reads.get_or_insert(started), error);
+    }
+
+    /// Clears the alarm of the store.
+    pub(crate) fn write_succeeded(&self) {
+        let mut failing = self.inner.failing_since.lock();
+        let FailingSince { reads, writes } = std::mem::take(&mut *failing);
+        if reads.or(writes).is_some() {
+            self.alarms().set_store_error(None);
+        }
+    }
+
+    /// Clears the alarm of the store, unless writes fail too.
+    pub(crate) fn read_succeeded(&self) {
+        let mut failing = self.inner.failing_since.lock();
+        if failing.reads.take().is_some() && failing.writes.is_none() {
+            self.alarms().set_store_error(None);
+        }
+    }
+
+    fn alarm_after(&self, failing_since: Instant, error: &dyn Display) {
+        if self.clock().continuous().saturating_since(failing_since) >= ALARM_AFTER {
+            self.alarms().set_store_error(Some(error));
+        }
     }
 
     /// Sends a command without effect if the store has an alarm, which a success clears. A node

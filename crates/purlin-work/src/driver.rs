@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
     future::{Future, pending},
     mem,
     ops::Range,
@@ -34,8 +33,6 @@ const HOLD_MAX: Duration = Duration::from_millis(1);
 const SLEEP_MAX: Duration = Duration::from_millis(250);
 /// How often the output of running jobs is stored.
 const LOG_INTERVAL: Duration = Duration::from_secs(2);
-/// How long the store must fail before that is an alarm. It covers an election.
-const ALARM_AFTER: Duration = Duration::from_secs(5);
 const MESSAGES_MAX: usize = 4096;
 
 pub(crate) enum Message {
@@ -74,8 +71,6 @@ pub(crate) struct Driver {
     /// Bounded, because each heartbeat is abandoned after one lease.
     heartbeats: FuturesUnordered<BoxFuture<'static, Option<Executed>>>,
     held: Option<BoxFuture<'static, ()>>,
-    /// When the first request of the current series of failures ended.
-    failing_since: Option<Instant>,
 }
 
 impl Driver {
@@ -93,7 +88,6 @@ impl Driver {
             batched: 0..0,
             heartbeats: FuturesUnordered::new(),
             held: None,
-            failing_since: None,
         }
     }
 
@@ -184,25 +178,11 @@ impl Driver {
         async move { Executed { sent_at, replies: store.execute(&commands).await, commands } }
     }
 
-    /// Raises or clears the alarm of the store. `error` is `None` after a success.
-    fn record_health(&mut self, error: Option<&dyn fmt::Display>) {
-        let Some(error) = error else {
-            if self.failing_since.take().is_some() {
-                self.work.alarms().set_store_error(None);
-            }
-            return;
-        };
-        let now = self.now();
-        if now.saturating_since(*self.failing_since.get_or_insert(now)) >= ALARM_AFTER {
-            self.work.alarms().set_store_error(Some(error));
-        }
-    }
-
     fn heartbeat_ended(&mut self, executed: Option<Executed>) {
         match executed.as_ref().map(|it| &it.replies) {
-            Some(Ok(_)) => self.record_health(None),
-            Some(Err(error)) => self.record_health(Some(error)),
-            None => self.record_health(Some(&"it does not reply")),
+            Some(Ok(_)) => self.work.write_succeeded(),
+            Some(Err(error)) => self.work.write_failed(error),
+            None => self.work.write_failed(&"it does not reply"),
         }
         let Some(Executed { sent_at, commands, replies: Ok(replies) }) = executed else { return };
         for (command, reply) in commands.into_iter().zip(replies) {
@@ -216,11 +196,11 @@ impl Driver {
         metrics::counter!("purlin_work_batches_total", "outcome" => outcome).increment(1);
         let replies = match replies {
             Ok(replies) => {
-                self.record_health(None);
+                self.work.write_succeeded();
                 replies
             }
             Err(error) => {
-                self.record_health(Some(&error));
+                self.work.write_failed(&error);
                 tracing::debug!(%error, "the job store did not acknowledge a batch");
                 let commands = commands.drain(self.batched.clone()).collect();
                 return self.batcher.failed(now, commands, error, self.work.random());

@@ -75,7 +75,8 @@ impl<R> Enqueue<R> {
         self
     }
 
-    /// Sets the number of failed tries after which the job is discarded.
+    /// Sets the number of failed tries after which the job is discarded. The steps of a workflow
+    /// have their own tries, which this does not change.
     pub fn tries(mut self, tries: u32) -> Self {
         self.draft.job.tries = Some(tries);
         self
@@ -99,7 +100,8 @@ impl<R> Enqueue<R> {
         self
     }
 
-    /// Sets the key for fair turns and for limits by key.
+    /// Sets the key for fair turns and for limits by key. The enqueue is refused if the kind
+    /// [derives](Kind::per) a different tenant from the arguments.
     pub fn tenant(mut self, tenant: impl Into<String>) -> Self {
         self.draft.job.tenant = Some(tenant.into());
         self

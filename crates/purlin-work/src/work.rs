@@ -26,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Alarms, Archive, Keys, WorkError, Worker,
+    alarms::FailingSince,
     backoff::millis,
     driver::{Delivery, Driver, Message},
     duties,
@@ -125,6 +126,7 @@ pub(crate) struct Inner {
     pub(crate) workflows: crate::workflow::Registry,
     pub(crate) waiters: Waiters,
     pub(crate) alarms: Alarms,
+    pub(crate) failing_since: Mutex<FailingSince>,
     pub(crate) status: watch::Sender<Status>,
     /// The continuous time after which no handler may be polled.
     pub(crate) must_stop_at_ms: AtomicU64,
@@ -179,6 +181,7 @@ impl Work {
             workflows: crate::workflow::Registry::default(),
             waiters: Waiters::default(),
             alarms: Alarms::default(),
+            failing_since: Mutex::default(),
             status: watch::Sender::new(Status::default()),
             must_stop_at_ms: AtomicU64::new(0),
             stopped: CancellationToken::new(),
@@ -402,8 +405,16 @@ impl Work {
             }
         };
         let limit = within.unwrap_or_default().saturating_add(self.inner.request_timeout);
-        let answer = timeout(limit, self.unless_stopped(attempts)).await;
-        answer.unwrap_or(Err(last_error))
+        let started = self.clock().continuous();
+        let answer = timeout(limit, self.unless_stopped(attempts)).await.unwrap_or(Err(last_error));
+        match &answer {
+            // A poll may be answered from a stale copy, so it does not show the store's health.
+            _ if within.is_some() => {}
+            Ok(_) | Err(WorkError::Refused(_)) => self.read_succeeded(),
+            Err(WorkError::Stopped | WorkError::Store(StoreError::Closed)) => {}
+            Err(error) => self.read_failed(started, error),
+        }
+        answer
     }
 
     /// Returns a handle that does not keep the service alive.

@@ -350,7 +350,7 @@ pub(crate) struct EnqueueArgs {
     /// From 0, which runs first, to 9
     #[arg(long, value_name = "N", help_heading = JOB)]
     pub(crate) priority: Option<String>,
-    /// Most tries
+    /// Most tries; not for a workflow
     #[arg(long, value_name = "N", help_heading = JOB)]
     pub(crate) tries: Option<String>,
     /// Time limit of one try
@@ -374,8 +374,8 @@ pub(crate) struct EnqueueArgs {
     /// Age up to which that job counts, such as 1h [default: as long as it is stored]
     #[arg(long, alias = "unique-within", value_name = "DURATION", help_heading = JOB)]
     pub(crate) unique_for: Option<String>,
-    /// Give that job the new arguments and options, if it is waiting for a try. It keeps its queue
-    /// and tenant. Without the two options above, a job that is running or has ended does not count
+    /// Give that job the new arguments and options, if it is waiting for a try. Another --queue or
+    /// --tenant is refused. Without the two options above, a job that is running or has ended does not count
     #[arg(long, help_heading = JOB)]
     pub(crate) replace: bool,
     /// Label for filters; may be given several times

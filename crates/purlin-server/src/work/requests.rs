@@ -57,7 +57,8 @@ pub(crate) struct JobRequest {
     /// The age up to which that job counts, such as `1h`.
     #[schema(value_type = Option<String>)]
     unique_within: Option<u64>,
-    /// Gives that job the new arguments and options, if it is waiting for a try.
+    /// Gives that job the new arguments and options, if it is waiting for a try. A `queue` or
+    /// `tenant` that differs from that job's is refused.
     #[schema(required = false)]
     replace: bool,
     #[schema(required = false)]
@@ -151,7 +152,14 @@ impl JobRequest {
             let message = "a workflow has no timeout: set one on each step, or cancel the workflow";
             return Err(WorkError::Invalid(message.to_owned()));
         }
-        Ok(self.apply_to(job))
+        if self.workflow && self.tries.is_some() {
+            let message = "a workflow has no tries: set them on each step";
+            return Err(WorkError::Invalid(message.to_owned()));
+        }
+        let (queue, tenant) = (self.queue.clone(), self.tenant.clone());
+        let job = self.apply_to(job);
+        check_replacement(work, &job, queue, tenant).await?;
+        Ok(job)
     }
 
     /// Overrides the options that `job` has from its kind.
@@ -179,6 +187,39 @@ impl JobRequest {
             workflow: self.workflow,
             ..job
         }
+    }
+}
+
+/// Refuses a `queue` or `tenant` that would be ignored, because `job` replaces a job with another.
+async fn check_replacement(
+    work: &Work,
+    job: &NewJob,
+    queue: Option<String>,
+    tenant: Option<String>,
+) -> Result<(), WorkError> {
+    use purlin::work::engine::{JobRef, Query, QueryResult};
+    let is_affected = |it: &&UniqueKey| it.replace && (queue.is_some() || tenant.is_some());
+    let Some(unique) = job.unique.as_ref().filter(is_affected) else { return Ok(()) };
+    let query = Query::Job(JobRef::Key { kind: job.kind.clone(), key: unique.key.clone() });
+    // Unlike a query, a poll does not wait for the outbox. Reading the kinds has made it current.
+    let old = match Box::pin(work.poll(query, std::time::Duration::ZERO)).await {
+        Ok(QueryResult::Job(old)) if old.journal.is_empty() => old.job,
+        Ok(_) | Err(WorkError::Refused(_)) => return Ok(()),
+        Err(error) => return Err(error),
+    };
+    let age = work.clock().wall().as_millis().saturating_sub(old.created_at);
+    let waiting = [JobState::Available, JobState::Scheduled, JobState::Retrying, JobState::Waiting];
+    let is_replaced = waiting.contains(&old.state)
+        && (unique.states.is_empty() || unique.states.contains(&old.state))
+        && unique.within_ms.is_none_or(|window| age < window);
+    let kept = [("queue", old.queue, queue), ("tenant", old.tenant.unwrap_or_default(), tenant)];
+    match kept.iter().find(|(_, old, new)| new.as_ref().is_some_and(|new| new != old)) {
+        Some((option, value, _)) if is_replaced => Err(WorkError::Invalid(format!(
+            "replace cannot change the {option} {value:?} of job {}: cancel that job first, or \
+             omit the {option}",
+            old.id
+        ))),
+        _ => Ok(()),
     }
 }
 

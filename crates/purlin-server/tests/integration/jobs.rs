@@ -290,3 +290,34 @@ async fn a_bulk_action_selects_by_argument_across_pages() {
     assert_eq!(api.post("jobs/delete", r#"{"args": {"order": "7"}}"#).await["changed"], 3);
     api.0.stop().await;
 }
+
+#[tokio::test]
+async fn a_workflow_refuses_the_options_that_only_its_steps_have() {
+    let api = Api::with_order().await;
+    for kind in [r#""kind": "order""#, r#""kind": "later", "workflow": true"#] {
+        for (option, cause) in [(r#""tries": 2"#, "no tries"), (r#""timeout": "1s""#, "no timeout")]
+        {
+            let (status, problem) = api.send("jobs", None, &format!("{{{kind}, {option}}}")).await;
+            assert!(status == 422 && problem.to_string().contains(cause), "{problem}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn replace_refuses_a_queue_or_tenant_that_the_waiting_job_would_not_take() {
+    let api = Api::start().await;
+    let job = |options: &str| {
+        format!(r#"{{"kind": "echo", "unique": "k", "replace": true, "after": "1h", {options}}}"#)
+    };
+    let (first, moved) = (job(r#""queue": "a", "tenant": "t""#), job(r#""queue": "b""#));
+    api.post("jobs", &first).await;
+    for (body, cause) in [(&moved, "the queue"), (&job(r#""tenant": "u""#), "the tenant")] {
+        let (status, problem) = api.send("jobs", None, body).await;
+        assert!(status == 422 && problem.to_string().contains(cause), "{problem}");
+    }
+    for body in [&first, &job(r#""args": 2"#)] {
+        assert_eq!(api.post("jobs", body).await["jobs"][0]["replaced"], true);
+    }
+    api.post("jobs/cancel", r#"{"ids": [1]}"#).await;
+    assert_eq!(api.post("jobs", &moved).await["jobs"][0]["duplicate"], false);
+}

@@ -1,5 +1,7 @@
 //! Backups, which are read from and loaded into a running engine in pages.
 
+use std::collections::BTreeSet;
+
 use minicbor::{Decode, Encode};
 
 use super::{
@@ -12,7 +14,7 @@ use super::{
     validate,
 };
 use crate::{
-    Command, JobId, JobState, JobView, QueryResult, QueueSettings, Refusal,
+    Command, JobId, JobState, JobView, KindSpec, QueryResult, QueueSettings, Refusal,
     RefusalKind::{Conflict, Invalid},
     Reply,
     limits::TABLE_MAX,
@@ -41,6 +43,10 @@ struct Page {
     outboxes: Vec<Outbox>,
     #[n(6)]
     jobs: Vec<SavedJob>,
+    /// The registered kinds with unfinished jobs. A load ignores them, because replicas of version 1
+    /// skip this field.
+    #[n(7)]
+    kinds: Option<Vec<KindSpec>>,
 }
 
 #[derive(Encode, Decode)]
@@ -98,6 +104,9 @@ impl Engine {
                 .map(|(name, queue)| (name.to_owned(), self.queue(queue).settings.clone()))
                 .collect();
             (page.cron, page.outboxes) = (self.cron.clone(), self.outboxes.clone());
+            let unfinished = self.index.by_class.keys().filter(|class| !class.state.is_ended());
+            let kinds: BTreeSet<u16> = unfinished.map(|class| class.kind).collect();
+            page.kinds = Some(kinds.into_iter().filter_map(|it| self.kind(it).cloned()).collect());
         } else {
             let mut fits = fits_page(|job| job.bytes() + job.log_bytes());
             while let Some(job) = rest.next_if(&mut fits) {
@@ -216,6 +225,15 @@ pub fn jobs_in_backup(page: &[u8]) -> std::result::Result<Vec<JobView>, Refusal>
     Ok(decode(page)?.jobs.into_iter().map(view).collect())
 }
 
+/// Lists the registered kinds that had unfinished jobs at a backup. Only the first page has them,
+/// and only if engine version 2 or later wrote it.
+///
+/// # Errors
+/// The page is damaged, or of a newer release.
+pub fn kinds_in_backup(page: &[u8]) -> std::result::Result<Vec<KindSpec>, Refusal> {
+    Ok(decode(page)?.kinds.unwrap_or_default())
+}
+
 fn decode(bytes: &[u8]) -> Result<Page> {
     let damaged = |error| Invalid.with(format!("the backup of jobs is damaged: {error}"));
     let mut decoder = minicbor::Decoder::new(bytes);
@@ -232,6 +250,22 @@ fn decode(bytes: &[u8]) -> Result<Page> {
 mod tests {
     use super::*;
     use crate::Now;
+
+    #[test]
+    fn a_reader_that_lacks_the_last_fields_of_a_page_skips_them() {
+        #[derive(Decode)]
+        struct EarlierPage {
+            #[n(1)]
+            is_first: bool,
+        }
+        let page =
+            Page { is_first: true, kinds: Some(vec![KindSpec::default()]), ..Page::default() };
+        let bytes = page.encoded();
+        let mut decoder = minicbor::Decoder::new(&bytes);
+        assert_eq!(decoder.u32().unwrap(), 1);
+        assert!(decoder.decode::<EarlierPage>().unwrap().is_first);
+        assert_eq!(decoder.position(), bytes.len());
+    }
 
     #[test]
     fn a_later_restore_of_one_backup_issues_greater_tokens() {

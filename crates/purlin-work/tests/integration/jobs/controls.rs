@@ -138,13 +138,72 @@ async fn early_jobs_are_adopted_although_the_store_was_unreachable_at_the_regist
 }
 
 #[tokio::test(start_paused = true)]
-async fn failing_writes_raise_an_alarm_until_the_store_accepts_one() {
+async fn a_failing_store_raises_an_alarm_until_it_accepts_a_request() {
     let (work, link) = Cluster::new().node(1);
     link.partitioned.store(true, Relaxed);
-    work.queue("q").pause().await.unwrap_err();
+    work.job("k", &()).enqueue().await.unwrap_err();
     let alarms = work.alarms().current();
     assert!(alarms[0].code == "job_store" && alarms[0].text.contains("partitioned"), "{alarms:?}");
     link.partitioned.store(false, Relaxed);
     work.job("k", &()).enqueue().await.unwrap();
     assert_eq!(work.alarms().current(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_successful_query_clears_the_alarm_of_failed_queries_but_not_of_failed_writes() {
+    let (work, link) = Cluster::new().node(1);
+    for (command, alarms_left) in [(None, 0), (Some(Command::Tick), 1)] {
+        link.partitioned.store(true, Relaxed);
+        match command {
+            Some(command) => drop(work.execute(command).await.unwrap_err()),
+            None => drop(work.query(Query::Status).await.unwrap_err()),
+        }
+        assert_eq!(work.alarms().current().len(), 1);
+        link.partitioned.store(false, Relaxed);
+        work.query(Query::Status).await.unwrap();
+        assert_eq!(work.alarms().current().len(), alarms_left);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_early_job_gets_the_tenant_that_its_kind_derives() {
+    let work = TestWork::manual();
+    let enqueue = async |args| work.job("k", &args).tenant("own").enqueue().await.unwrap();
+    let jobs = [
+        (enqueue(json!({"shop": "s", "order": 1})).await, "s"),
+        (enqueue(json!({"shop": "s"})).await, "s"),
+        (enqueue(json!({"order": 2})).await, "own"),
+        (enqueue(json!({})).await, "own"),
+    ];
+    serve(&work, kind().queue("mail").per("shop").unique(Unique::by(&["order"])), echo).await;
+    for (job, tenant) in jobs {
+        let job = job.status().await.unwrap();
+        assert_eq!((&*job.queue, job.tenant.as_deref()), ("mail", Some(tenant)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_registration_after_a_restore_changes_only_early_jobs() {
+    let (old, new) = (TestWork::manual(), TestWork::manual());
+    let kinds = [kind(), Kind::new("late")].map(|kind| kind.queue("mail").priority(5));
+    serve(&old, kinds[0].clone(), echo).await;
+    old.job("k", &()).queue("default").priority(0).after(HOUR).enqueue().await.unwrap();
+    old.job("late", &()).enqueue().await.unwrap();
+    let mut cursor = None;
+    while let QueryResult::Backup { page, next } =
+        old.query(Query::Backup { cursor }).await.unwrap()
+    {
+        new.restore_kinds(&page).await.unwrap();
+        new.execute(Command::LoadBackup { page }).await.unwrap();
+        cursor = next;
+        if cursor.is_none() {
+            break;
+        }
+    }
+    for (kind, (id, queue, priority)) in kinds.into_iter().zip([(1, "default", 0), (2, "mail", 5)])
+    {
+        serve(&new, kind, echo).await;
+        let job = new.handle::<()>(id).status().await.unwrap();
+        assert_eq!((&*job.queue, job.priority), (queue, priority));
+    }
 }

@@ -87,6 +87,18 @@ async fn encrypted_arguments_outlast_a_key_rotation() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_encrypts_although_an_older_node_registered_the_kind_without_encryption() {
+    let cluster = Cluster::new();
+    let keys = |settings: &mut Settings| settings.keys = Keys::parse(&"a".repeat(64)).unwrap();
+    let ((new, _), (old, _)) = (cluster.node_with(1, &keys), cluster.node(2));
+    serve(&new, kind().encrypted(), echo).await;
+    serve(&old, kind(), echo).await;
+    // The HTTP API passes the stored kind, which is now that of the older node.
+    let (_, job) = purlin_work::Enqueue::<()>::new(&new, &kind(), "secret").build().await.unwrap();
+    assert!(job.args.starts_with(r#"{"$encrypted""#), "{:?}", job.args);
+}
+
+#[tokio::test(start_paused = true)]
 async fn encrypted_arguments_appear_in_neither_keys_nor_errors() {
     let work = TestWork::inline();
     serve(&work, kind().encrypted().unique(Unique::args()), slow).await;
