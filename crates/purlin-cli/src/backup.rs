@@ -106,6 +106,9 @@ pub(crate) async fn restore(
     if !failed.is_empty() {
         return Err(incomplete(&format!("all but {} of its records were restored", failed.len())));
     }
+    if args.overwrite {
+        note_kept_crdts(&node, &backup, output).await;
+    }
     if output.is_json() {
         return output.json(
             &json!({ "file": path, "url": url, "expired": expired, "summary": backup.summary }),
@@ -116,6 +119,31 @@ pub(crate) async fn restore(
         output.line(&format!("records skipped because they have expired: {expired}"))?;
     }
     Ok(())
+}
+
+/// Names the CRDTs that the backup does not have. An empty set or map leaves no record, so a restore
+/// cannot distinguish it from a name that was first used later, which it must keep.
+async fn note_kept_crdts(node: &Client, backup: &Backup, output: &mut Output) {
+    let (mut next_page, mut kept) = (purlin_api::state::ListKeys::new("crdt"), Vec::new());
+    loop {
+        let page = match node.call(next_page.clone(), ()).await {
+            Ok(page) => page,
+            Err(failure) => {
+                let reason = failure.text().unwrap_or_default();
+                return output.note(&format!("cannot list the CRDTs that were kept: {reason}"));
+            }
+        };
+        let names = page.rows.into_iter().filter_map(|row| row.name);
+        kept.extend(names.filter(|name| !backup.crdt_names.contains(name.as_bytes())));
+        let Some(next) = page.next else { break };
+        next_page = next_page.after(next);
+    }
+    if !kept.is_empty() {
+        let (count, shown) = (kept.len(), &kept[..kept.len().min(FAILURES_SHOWN)]);
+        output.note(&format!(
+            "kept the CRDTs that were empty or did not exist at the backup ({count}): {shown:?}"
+        ));
+    }
 }
 
 /// Returns a client for `--record-in`, after checking that the backup is from that cluster.

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::support::{Cluster, Sandbox};
+use crate::support::{Cluster, Sandbox, code_and_output};
 
 const RESTORE: &str = "restore file --passphrase-file passphrase";
 
@@ -96,6 +96,24 @@ fn overwrite_removes_the_entries_that_were_added_after_the_backup() {
         assert!(listed.contains(kept) && !listed.contains(removed), "{listed}");
     }
     assert!(user.expect_exit(0, "set ls admins2").contains("bob"));
+}
+
+#[test]
+fn overwrite_names_a_set_that_it_keeps_because_it_was_empty_at_the_backup() {
+    let cluster = Cluster::start(1);
+    let user = &cluster.sandbox;
+    user.wait_for_output("kv ls", "");
+    for command in [
+        "set add tags red",
+        "set add admins ada",
+        "set remove admins ada",
+        "backup monday",
+        "set add admins eve",
+    ] {
+        user.expect_exit(0, command);
+    }
+    let (code, _, said) = code_and_output(&user.run(&["restore", "monday", "--overwrite"]));
+    assert!(code == Some(0) && said.contains(r#"at the backup (1): ["admins"]"#), "{said}");
 }
 
 #[test]

@@ -169,6 +169,8 @@ pub struct Backup {
     pub programs: Vec<Bytes>,
     /// The positions in `data` of the batches that begin in the middle of a set or map.
     pub continuing: BTreeSet<usize>,
+    /// The names of the CRDTs. An empty set or map is not stored, so its name is missing.
+    pub crdt_names: BTreeSet<Bytes>,
 }
 
 /// Returns the name of the CRDT to which the replica's key `key` belongs.
@@ -183,8 +185,9 @@ impl Backup {
     /// [`FormatError`].
     pub fn parse(mut bytes: Bytes) -> Result<Self, FormatError> {
         let summary = serde_json::from_slice(&take_frame(&mut bytes)?).map_err(undecodable)?;
+        let (continuing, crdt_names) = (BTreeSet::new(), BTreeSet::new());
         let mut backup =
-            Self { summary, data: Vec::new(), programs: Vec::new(), continuing: BTreeSet::new() };
+            Self { summary, data: Vec::new(), programs: Vec::new(), continuing, crdt_names };
         let mut last_name = None;
         let (mut unbatched, mut records, mut found) = (bytes.clone(), 0, BackupCounts::default());
         while !bytes.is_empty() {
@@ -197,6 +200,7 @@ impl Backup {
                 if records == 0 && name == last_name {
                     backup.continuing.insert(backup.data.len());
                 }
+                backup.crdt_names.extend(name.clone());
                 last_name = name;
             }
             records += 1;
