@@ -126,3 +126,31 @@ fn a_delete_by_prefix_removes_only_the_keys_with_that_prefix() {
     assert_eq!(cluster.run_ok(1, &["kv", "delete", "--prefix", "a/"]).trim(), "200");
     assert_eq!(cluster.run_ok(1, &["kv", "export", "a"]).lines().count(), 100);
 }
+
+#[test]
+fn a_delete_by_prefix_skips_the_founders_of_groups() {
+    let cluster = Cluster::start(1);
+    let user = &cluster.sandbox;
+    // The first job opens the Raft group of the job store.
+    user.wait_for_output("jobs enqueue mail", "");
+    user.expect_exit(0, "kv put raft/mine v");
+    assert_eq!(user.expect_exit(0, "kv delete --prefix raft/"), "1");
+    assert!(user.expect_exit(0, "kv ls raft/").contains("raft/founders/"));
+}
+
+#[test]
+fn an_administrator_reads_the_status_of_a_full_node() {
+    let cluster = Cluster::start(1);
+    wait_for_status(&cluster, 0, "leader n1");
+    let user = &cluster.sandbox;
+    user.expect_exit(0, "settings set http.connections_max=8 http.streams_max=4");
+    let mut idle = Vec::new();
+    let connect = || std::net::TcpStream::connect(("127.0.0.1", cluster.http_port)).unwrap();
+    let is_full = || {
+        idle.extend(std::iter::repeat_with(connect).take(8));
+        cluster.run_on(1, &["kv", "ls"]).2.contains("http.connections_max").then_some(())
+    };
+    wait_until_or("the node is full", TIMEOUT, is_full, || cluster.logs());
+    assert!(user.expect_exit(0, "status").contains("leader n1"));
+    user.expect_exit(0, "settings set http.connections_max=100 --all");
+}

@@ -310,3 +310,16 @@ async fn responses_match_the_openapi_description() {
     assert!(good > 45, "{good} operations succeeded");
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_that_resumes_after_the_current_revision_reports_a_gap() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = TestCluster::start_with_voters(1, 1, dir.path()).await;
+    let foreign = (put(&cluster, 0, "a/1", "x").await + 1_000).to_string();
+    let mut watch = cluster.open_after(0, "/v1/kv-watch?prefix=a/", Some(&foreign)).await;
+    assert_eq!(watch.next().await.unwrap().name, "ready");
+    put(&cluster, 0, "a/2", "x").await;
+    assert_eq!(watch.next().await.unwrap().name, "gap");
+    assert_eq!(watch.next().await.unwrap().data["key"], "a/2");
+    cluster.stop().await;
+}

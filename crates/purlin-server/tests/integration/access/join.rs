@@ -142,3 +142,23 @@ async fn a_join_token_works_only_for_its_name_on_its_issuer_while_it_is_valid() 
     n2.stop().await;
     n1.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_join_passes_on_the_job_store_and_the_path_of_its_key_but_not_the_key() {
+    let dir = tempfile::tempdir().unwrap();
+    prepare(dir.path());
+    let (path, key) = (dir.path().join("work.key"), "cd".repeat(32));
+    write_private(&path, &key);
+    let n1 = builder(dir.path(), "n1", None).set("raft.voters", "n1");
+    let n1 = n1.set("work.store", "replicated").set("work.key_file", path.display().to_string());
+    let n1 = Served::start(n1).await;
+    let attempt =
+        JoinAttempt::new(Token::new(&n1.admin.token).unwrap(), Some("n4".into())).unwrap();
+    let reply =
+        n1.admin.with("").json("POST /v1/join", &json!(attempt.request()).to_string()).await;
+    let grant = attempt.open(&serde_json::from_value(reply).unwrap()).unwrap();
+    assert!(grant.settings["work.store"].contains("replicated"));
+    assert!(grant.settings["work.key_file"].contains("work.key"));
+    assert!(!grant.files.unwrap_or_default().contains_key("work.key_file"));
+    n1.stop().await;
+}

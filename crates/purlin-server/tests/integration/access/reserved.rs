@@ -97,3 +97,20 @@ async fn the_history_of_a_flag_names_the_token() {
     assert_eq!(flag["last_change"]["who"], format!("token:test:{} (ada)", caller.id()));
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleting_the_founders_of_a_group_needs_the_admin_token_and_the_version() {
+    let (dir, authority) = (tempfile::tempdir().unwrap(), DevAuthority::new().unwrap());
+    let n1 = Served::start(Served::builder("n1", &authority, dir.path()).set("raft.voters", "n1"));
+    let n1 = n1.await;
+    let kv = n1.node.coordinator().unwrap().kv();
+    let put = async || kv.put("raft/founders/a", "n9").await.ok();
+    let version = eventually("the group has a leader", put).await.version;
+    let plain = "DELETE /v1/kv/raft/founders/a";
+    let versioned = format!("{plain}?if_version={version}");
+    let issued = n1.admin.issue(json!({"role": "administer"})).await;
+    assert_eq!(n1.admin.code(plain, "").await, "reserved");
+    assert_eq!(issued.code(&versioned, "").await, "reserved");
+    assert_eq!(n1.admin.json(&versioned, "").await["removed"], true);
+    n1.stop().await;
+}
