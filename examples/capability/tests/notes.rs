@@ -1,6 +1,6 @@
-//! Runs the example capability on real nodes, through their HTTP API.
+//! Runs the example capability on real nodes, through their HTTP API and its binary.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use example_capability::{Notes, NotesCapability};
 use purlin::{DevAuthority, LocalNode, Node, NodeBuilder, Sources, settings::Change};
@@ -21,7 +21,8 @@ impl Member {
     async fn start(builder: NodeBuilder) -> Result<Self> {
         let node = builder.start().await?;
         let config = HttpConfig::new("127.0.0.1:0".parse()?).with_token(Token::new(TOKEN)?);
-        Ok(Self { server: purlin_server::serve(node.clone(), config).await?, node })
+        let bound = purlin_server::bind(config).await?.module(example_capability::module());
+        Ok(Self { server: bound.serve(node.clone()), node })
     }
 
     async fn alone(builder: NodeBuilder) -> Result<Self> {
@@ -78,6 +79,14 @@ impl Member {
             (_, problem) => Ok(problem),
         }
     }
+}
+
+/// Runs the example's binary in `dir`. Returns its exit code and its output.
+async fn run(dir: &Path, arguments: &[&str]) -> Result<(Option<i32>, String)> {
+    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_purlin-notes"));
+    command.args(arguments).current_dir(dir).env_clear().env("HOME", dir);
+    let output = command.output().await?;
+    Ok((output.status.code(), String::from_utf8([output.stdout, output.stderr].concat())?))
 }
 
 fn with_notes() -> NodeBuilder {
@@ -193,5 +202,46 @@ async fn a_local_node_keeps_its_notes_across_a_restart() -> Result {
         notes.put(node.host(), "a", "text").await?;
         node.shutdown(Duration::ZERO).await;
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_command_writes_only_the_notes_that_its_token_is_granted() -> Result {
+    let (n1, dir) = (Member::alone(with_notes()).await?, tempfile::tempdir()?);
+    let url = format!("http://{}", n1.server.local_addr());
+    let with = async |token: &str, arguments: &[&str]| {
+        std::fs::write(dir.path().join("token"), token)?;
+        run(dir.path(), &[&["--node", &url, "--token-file", "token"], arguments].concat()).await
+    };
+    let request = json!({ "name": "team", "role": "operate", "grants": ["modules:notes/team-"] });
+    let (_, created) = n1.post("/v1/tokens", request.to_string().into()).await?;
+    let limited = created["secret"].as_str().ok_or_else(|| created.to_string())?;
+
+    assert_eq!(with(limited, &["notes", "put", "team-a", "hello"]).await?, (Some(0), String::new()));
+    let (code, refusal) = with(limited, &["notes", "put", "other", "hello"]).await?;
+    assert!(code == Some(1) && refusal.contains("modules:notes/other"), "{refusal}");
+    let (_, listing) = with(TOKEN, &["notes", "ls", "--output", "json"]).await?;
+    assert_eq!(serde_json::from_str::<Value>(&listing)?, json!({ "notes": { "team-a": "hello" } }));
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_binary_shows_the_key() -> Result {
+    let dir = tempfile::tempdir()?;
+    std::fs::write(dir.path().join("n.toml"), "[node]\nname = 'n1'\n[notes]\ncount_max = 77")?;
+    let (code, shown) = run(dir.path(), &["config", "show", "--config", "n.toml"]).await?;
+    let has_key = shown.lines().any(|line| line.contains("count_max") && line.contains("77"));
+    assert!(code == Some(0) && has_key, "{shown}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_console_has_the_page_and_its_script() -> Result {
+    let n1 = Member::alone(with_notes()).await?;
+    let page = n1.get("/").await?.text().await?;
+    for part in ["id=\"nav-notes\"", "id=\"page-notes\"", "src=\"./console/notes.js\""] {
+        assert!(page.contains(part), "{part}");
+    }
+    assert!(n1.get("/console/notes.js").await?.text().await?.contains("/v1/notes"));
     Ok(())
 }
