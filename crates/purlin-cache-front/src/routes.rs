@@ -13,9 +13,8 @@ use base64::{Engine as _, prelude::BASE64_STANDARD as STANDARD};
 use purlin::cache::{
     CacheConfig, CacheError, CacheStats, Kind, RawCache, cache::Ttl, config::VALUE_BYTES_LIMIT,
 };
-use purlin_api::{
-    caches as api,
-    caches::{CacheAnswer, CacheReport, CacheWritten, CachesReport, NodeCachesReport},
+use purlin_api::caches::{
+    self as api, CacheAnswer, CacheReport, CacheWritten, CachesReport, NodeCachesReport,
 };
 use purlin_core::Outcome;
 use purlin_route::{

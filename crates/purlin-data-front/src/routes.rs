@@ -14,8 +14,7 @@ mod watch;
 
 use axum::{Json, extract::State, http::StatusCode, response::Response};
 use purlin_api::{
-    state as api,
-    state::{CatalogueReport, SpliceReport, StateChange, StateReport, ValueReport},
+    state::{self as api, CatalogueReport, SpliceReport, StateChange, StateReport, ValueReport},
     text_or_base64,
 };
 use purlin_replica::{

@@ -10,10 +10,9 @@ use axum::{
     response::Response,
 };
 use purlin_api::{
-    flags as api,
     flags::{
-        AskerRequest, AuditReport, EvaluationReport, FlagDefinition, FlagReport, FlagsReport,
-        KillRequest, RolloutDefinition, RuleDefinition,
+        self as api, AskerRequest, AuditReport, EvaluationReport, FlagDefinition, FlagReport,
+        FlagsReport, KillRequest, RolloutDefinition, RuleDefinition,
     },
     state::RemovedReport,
 };

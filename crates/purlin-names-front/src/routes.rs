@@ -7,12 +7,9 @@ use purlin::{
     names::{Cursor, DistError, Event, Groups, Registry},
     process::{Processes, Registration},
 };
-use purlin_api::{
-    names as api,
-    names::{
-        GroupMember, GroupMembersReport, GroupReport, GroupsReport, NameChange, RegistryEntry,
-        RegistryReport, ScopesReport,
-    },
+use purlin_api::names::{
+    self as api, GroupMember, GroupMembersReport, GroupReport, GroupsReport, NameChange,
+    RegistryEntry, RegistryReport, ScopesReport,
 };
 use purlin_route::{
     Context, Module, Params, Problem,

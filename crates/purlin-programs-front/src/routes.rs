@@ -19,10 +19,9 @@ use purlin::{
     },
 };
 use purlin_api::{
-    programs as api,
     programs::{
-        LogLineReport, LogSourceReport, ProgramReport, RanReport, RunRequest, StoppedReport,
-        SupervisedReport,
+        self as api, LogLineReport, LogSourceReport, ProgramReport, RanReport, RunRequest,
+        StoppedReport, SupervisedReport,
     },
     streams::End,
 };

@@ -15,8 +15,7 @@ use futures_util::StreamExt as _;
 use purlin_access::{Role, Service};
 use purlin_api::{
     streams::{End, LagReport},
-    topics as api,
-    topics::{PublishReport, StreamReport, TopicsReport},
+    topics::{self as api, PublishReport, StreamReport, TopicsReport},
 };
 use purlin_core::{Advice, Outcome};
 use purlin_pubsub::{

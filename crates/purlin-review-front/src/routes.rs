@@ -12,10 +12,7 @@ use purlin::{
     DrillKind, Node, RecordError,
     review::{Check, Drill, OperatorAnswer},
 };
-use purlin_api::{
-    review as api,
-    review::{AnswerRequest, DrillRequest},
-};
+use purlin_api::review::{self as api, AnswerRequest, DrillRequest};
 use purlin_route::{Caller, Context, JsonObject, Module, Problem, input::Path};
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;

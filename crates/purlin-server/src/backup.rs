@@ -20,14 +20,13 @@ pub use self::format::{
     Backup, BackupCounts, BackupSummary, FormatError, RestoreReport, RestoreRequest,
 };
 
-/// Lists the capabilities with records of their own kind for which this crate lacks the feature, each
-/// with the number of its records in `counts`.
-fn missing_features(counts: &BackupCounts) -> impl Iterator<Item = (&'static str, u64)> + use<> {
-    let kinds = [
+/// Lists the capabilities that have records of their own kind. Each comes with whether this crate has
+/// its feature, and with the number of its records in `counts`.
+fn kinds(counts: &BackupCounts) -> [(&'static str, bool, u64); 4] {
+    [
         ("coordination", cfg!(feature = "coordination"), counts.keys.max(counts.sequences)),
         ("flags", cfg!(feature = "flags"), counts.flag_records),
         ("programs", cfg!(feature = "programs"), counts.programs),
         ("work", cfg!(feature = "work"), counts.jobs),
-    ];
-    kinds.into_iter().filter(|(_, is_on, _)| !is_on).map(|(name, _, count)| (name, count))
+    ]
 }

@@ -13,10 +13,9 @@ use purlin::{
 };
 use purlin_api::{
     programs::StoppedReport,
-    supervisors as api,
     supervisors::{
-        ChildEvent, ChildReport, ChildrenReport, MoveReport, PlanReport, RebalanceReport,
-        SupervisorNode, SupervisorReport, SupervisorsReport,
+        self as api, ChildEvent, ChildReport, ChildrenReport, MoveReport, PlanReport,
+        RebalanceReport, SupervisorNode, SupervisorReport, SupervisorsReport,
     },
 };
 use purlin_core::{Advice, Outcome};

@@ -84,7 +84,8 @@ impl Request {
             (place, None) => (place, Framing::None),
         };
         let body = table.template("body", text.unwrap_or(default), scope, place)?;
-        if is_json && text.is_some_and(|text| !text.is_empty()) {
+        // Released files may send other text with the default type, to a server that ignores it.
+        if is_json && body.prefix.trim_start().starts_with(['{', '[']) {
             body.check_json().map_err(|why| {
                 let advice = "correct it, or set headers.content-type";
                 table.error("body", &format!("is not valid JSON ({why}): {advice}"))

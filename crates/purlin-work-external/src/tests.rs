@@ -275,14 +275,16 @@ fn a_json_body_that_is_malformed_is_refused() {
     let job = |body: &str, headers: &str| {
         parse(&format!("[jobs.a]\nurl = 'http://a.test/'\nbody = '{body}'\n{headers}"))
     };
-    for body in [r#"{"a": {args.a}"#, r#"{"a": "{args.a}}"#, r#"{"a": 1,}"#, "{a: 1}", "a={args}"] {
+    for body in [r#"{"a": {args.a}"#, r#"{"a": "{args.a}}"#, r#"{"a": 1,}"#, "{a: 1}"] {
         for headers in ["", "headers.content-type = 'application/ld+json; charset=utf-8'"] {
             let error = job(body, headers).unwrap_err().0;
             assert!(error.contains("jobs.a.body: is not valid JSON"), "{body}: {error}");
         }
         job(body, "headers.content-type = 'application/x-ndjson'").unwrap();
     }
-    for body in ["", "{args}", r#"{"a": ["Hi {args.a}", -{job.id}]}"#, "{ {args.k}: {args.v} }"] {
+    for body in
+        ["", "a={args}", "{args}", r#"{"a": ["Hi {args.a}", -{job.id}]}"#, "{ {args.k}: {args.v} }"]
+    {
         job(body, "").unwrap();
     }
 }

@@ -136,20 +136,15 @@ impl Work {
     async fn rebuild(&self, kind: &Kind, stored: &JobView) -> Result<NewJob, WorkError> {
         let mut draft = Enqueue::<()>::new(self, kind, &stored.args);
         draft = stored.tags.iter().fold(draft, Enqueue::tag);
-        // The job may lack an argument from which the kind derives a key. It gets the rest.
-        let mut built = draft.clone().build().await;
-        for (has_tenant, is_unique) in [(true, false), (false, true), (false, false)] {
-            if built.is_ok() {
-                break;
+        draft = stored.tenant.iter().fold(draft, Enqueue::tenant);
+        let mut job = match draft.clone().build().await {
+            Ok((_, job)) => job,
+            // The job lacks an argument from which the kind derives a key. It gets the rest.
+            Err(_) => {
+                let (_, job) = draft.tenant("").unique(Unique::key("")).build().await?;
+                NewJob { unique: None, ..job }
             }
-            let draft = if has_tenant { draft.clone() } else { draft.clone().tenant("") };
-            let draft = if is_unique { draft } else { draft.unique(Unique::key("")) };
-            built = draft.build().await.map(|(work, mut job)| {
-                job.unique.take_if(|_| !is_unique);
-                (work, job)
-            });
-        }
-        let (_, mut job) = built?;
+        };
         let args: Json = mem::take(&mut job.args);
         if job.validate().is_err() {
             (job.tags, job.tenant, job.unique) = (Vec::new(), None, None);

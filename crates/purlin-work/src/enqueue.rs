@@ -100,8 +100,8 @@ impl<R> Enqueue<R> {
         self
     }
 
-    /// Sets the key for fair turns and for limits by key. The enqueue is refused if the kind
-    /// [derives](Kind::per) a different tenant from the arguments.
+    /// Sets the key for fair turns and for limits by key. It overrides the tenant that the kind
+    /// [derives](Kind::per) from the arguments.
     pub fn tenant(mut self, tenant: impl Into<String>) -> Self {
         self.draft.job.tenant = Some(tenant.into());
         self

@@ -103,8 +103,7 @@ impl Kind {
     }
 
     /// Uses the value of `argument` as the tenant. Tenants take fair turns, and each has its own
-    /// [`rate`](Self::rate) and [`limit`](Self::limit). An enqueue that gives a different tenant is
-    /// refused.
+    /// [`rate`](Self::rate) and [`limit`](Self::limit).
     pub fn per(self, argument: impl Into<String>) -> Self {
         self.with(|options| options.rules.per = Some(argument.into()))
     }
@@ -245,35 +244,20 @@ impl Kind {
             None => (rules.unique.as_ref(), &rules.unique_by),
         };
         job.unique = key.cloned().map(|key| if spec.workflow { key } else { key.debouncing() });
-        if rules.per.is_none() && unique_by.is_none() {
+        let per = rules.per.as_ref().filter(|_| job.tenant.is_none());
+        if per.is_none() && unique_by.is_none() {
             return Ok(());
         }
         let args = json::canonical(&job.args)
             .map_err(|error| WorkError::Invalid(format!("invalid arguments: {error}")))?;
-        if let Some(name) = &rules.per {
-            job.tenant = Some(self.tenant(&args, name, job.tenant.take())?);
+        if let Some(name) = per {
+            let value = self.argument(&args, name)?;
+            job.tenant = Some(serde_json::from_str(&value).unwrap_or_else(|_| value.clone()));
         }
         if let (Some(unique), Some(names)) = (&mut job.unique, unique_by) {
             unique.key = self.unique_key(&args, names)?;
         }
         Ok(())
-    }
-
-    /// Returns the value of the argument `per`, or `given` if the job lacks that argument.
-    fn tenant(&self, args: &str, per: &str, given: Option<String>) -> Result<String, WorkError> {
-        let derived = match self.argument(args, per) {
-            Ok(value) => serde_json::from_str(&value).unwrap_or(value),
-            Err(missing) => return given.ok_or(missing),
-        };
-        match given {
-            // Another tenant would have a limit and a rate of its own.
-            Some(given) if given != derived => Err(WorkError::Invalid(format!(
-                "kind {:?} takes the tenant from the argument {per:?}, which is {derived:?} and \
-                 not {given:?}: omit the tenant",
-                self.name()
-            ))),
-            _ => Ok(derived),
-        }
     }
 
     /// The result is stored, so it must be the same in every release.
@@ -401,20 +385,6 @@ mod tests {
     fn a_misspelt_unique_argument_is_an_error() {
         let error = key(&Kind::new("k").unique(Unique::by(&["ordr"])), r#"{"order":1}"#);
         assert!(error.unwrap_err().to_string().ends_with(r#"the arguments are ["order"]"#));
-    }
-
-    #[test]
-    fn a_given_tenant_cannot_contradict_the_argument_that_is_the_tenant() {
-        let tenant = |args, given: &str| {
-            let mut job = NewJob { tenant: Some(given.into()), ..NewJob::new("k", args) };
-            Kind::new("k").per("shop").apply(&mut job, None).map(|()| job.tenant.unwrap())
-        };
-        for other in ["8", ""] {
-            let error = tenant(r#"{"shop": 7}"#, other).unwrap_err();
-            assert!(error.to_string().ends_with("omit the tenant"), "{error}");
-        }
-        assert_eq!(tenant(r#"{"shop": 7}"#, "7").unwrap(), "7");
-        assert_eq!(tenant("{}", "8").unwrap(), "8");
     }
 
     #[test]

@@ -217,7 +217,10 @@ async fn the_command_writes_only_the_notes_that_its_token_is_granted() -> Result
     let (_, created) = n1.post("/v1/tokens", request.to_string().into()).await?;
     let limited = created["secret"].as_str().ok_or_else(|| created.to_string())?;
 
-    assert_eq!(with(limited, &["notes", "put", "team-a", "hello"]).await?, (Some(0), String::new()));
+    assert_eq!(
+        with(limited, &["notes", "put", "team-a", "hello"]).await?,
+        (Some(0), String::new())
+    );
     let (code, refusal) = with(limited, &["notes", "put", "other", "hello"]).await?;
     assert!(code == Some(1) && refusal.contains("modules:notes/other"), "{refusal}");
     let (_, listing) = with(TOKEN, &["notes", "ls", "--output", "json"]).await?;

@@ -20,10 +20,9 @@ use purlin::{
 };
 use purlin_access::Service;
 use purlin_api::{
-    kv as api,
     kv::{
-        KvChange, KvDeleted, KvPage, KvWritten, LeaseReport, TxnCondition, TxnOperation, TxnReport,
-        TxnRequest, TxnResult,
+        self as api, KvChange, KvDeleted, KvPage, KvWritten, LeaseReport, TxnCondition,
+        TxnOperation, TxnReport, TxnRequest, TxnResult,
     },
     locks::ReleasedReport,
     streams::ReadyReport,

@@ -12,10 +12,9 @@ use purlin::{
     },
 };
 use purlin_api::{
-    locks as api,
     locks::{
-        ClaimReport, ElectionReport, ElectionsReport, GrantReport, LeaderReport, LockReport,
-        LocksReport, ReleasedReport,
+        self as api, ClaimReport, ElectionReport, ElectionsReport, GrantReport, LeaderReport,
+        LockReport, LocksReport, ReleasedReport,
     },
     streams::End,
     text_or_base64,

@@ -13,10 +13,10 @@ use purlin::consensus::{
 };
 use purlin_api::{
     cluster::RetireReport,
-    raft as api,
     raft::{
-        RaftEndRequest, RaftGroupsReport, RaftLeaveRequest, RaftMembersReport, RaftMembersRequest,
-        RaftRecoverRequest, RaftRecoveryReport, RaftResumeRequest, RaftTransferRequest,
+        self as api, RaftEndRequest, RaftGroupsReport, RaftLeaveRequest, RaftMembersReport,
+        RaftMembersRequest, RaftRecoverRequest, RaftRecoveryReport, RaftResumeRequest,
+        RaftTransferRequest,
     },
 };
 use purlin_core::{Advice, NodeName, Outcome};

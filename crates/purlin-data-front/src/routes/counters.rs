@@ -1,10 +1,7 @@
 //! Routes for replicated counters.
 
 use axum::Json;
-use purlin_api::{
-    state as api,
-    state::{CounterReport, CounterRequest, RemovedReport},
-};
+use purlin_api::state::{self as api, CounterReport, CounterRequest, RemovedReport};
 use purlin_core::Advice;
 use purlin_replica::Kind;
 use purlin_route::{JsonObject, Module, Problem};

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use axum::{Json, body::Body, extract::State, http::HeaderMap, response::Response};
 use purlin_api::{
-    ephemeral as api,
-    ephemeral::{EphemeralChange, EphemeralReport},
+    ephemeral::{self as api, EphemeralChange, EphemeralReport},
     state::RemovedReport,
     text_or_base64,
 };

@@ -2,10 +2,7 @@
 
 use axum::{Json, body::Body, http::HeaderMap, response::Response};
 use bytes::Bytes;
-use purlin_api::{
-    state as api,
-    state::{MapReport, RemovedReport},
-};
+use purlin_api::state::{self as api, MapReport, RemovedReport};
 use purlin_core::Advice;
 use purlin_replica::{Kind, Map, StampedValue};
 use purlin_route::{

@@ -3,10 +3,7 @@
 use axum::{Json, body::Body, http::HeaderMap, response::Response};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use purlin_api::{
-    state as api,
-    state::{RemovedReport, ValuesReport, WrittenReport},
-};
+use purlin_api::state::{self as api, RemovedReport, ValuesReport, WrittenReport};
 use purlin_core::Advice;
 use purlin_replica::Kind;
 use purlin_route::{Module, Problem, input::value, problem::absent, replica::written_response};

@@ -3,8 +3,7 @@
 use axum::Json;
 use bytes::Bytes;
 use purlin_api::{
-    state as api,
-    state::{ElementReport, RemovedReport, SetReport},
+    state::{self as api, ElementReport, RemovedReport, SetReport},
     text_or_base64,
 };
 use purlin_core::Advice;

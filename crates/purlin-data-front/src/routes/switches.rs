@@ -1,10 +1,7 @@
 //! Switches: on or off, with a chosen winner between concurrent changes.
 
 use axum::Json;
-use purlin_api::{
-    state as api,
-    state::{RemovedReport, SwitchReport, SwitchRequest},
-};
+use purlin_api::state::{self as api, RemovedReport, SwitchReport, SwitchRequest};
 use purlin_core::Advice;
 use purlin_replica::{Kind, Wins};
 use purlin_route::{JsonObject, Module, Problem};

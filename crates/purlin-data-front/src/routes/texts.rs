@@ -6,10 +6,7 @@ use axum::{
     http::{HeaderMap, HeaderValue, header},
     response::{IntoResponse as _, Response},
 };
-use purlin_api::{
-    state as api,
-    state::{RemovedReport, SpliceRequest, TextReport},
-};
+use purlin_api::state::{self as api, RemovedReport, SpliceRequest, TextReport};
 use purlin_core::Advice;
 use purlin_replica::{Kind, StateError, TextError, WriteError};
 use purlin_route::{JsonObject, Module, Problem, input::value, problem::absent};

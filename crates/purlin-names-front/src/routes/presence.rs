@@ -12,10 +12,9 @@ use purlin::names::{
     CountFeed, Cursor, DRAIN_LEAVE_DELAY, DistError, Event, Feed, FeedItem, FeedOptions,
 };
 use purlin_api::{
-    presence as api,
     presence::{
-        PresenceChange, PresenceCounts, PresenceDiff, PresenceEntry, PresencePage, PresenceReport,
-        PresenceTopic, PresenceTracked, PresencesReport,
+        self as api, PresenceChange, PresenceCounts, PresenceDiff, PresenceEntry, PresencePage,
+        PresenceReport, PresenceTopic, PresenceTracked, PresencesReport,
     },
     state::RemovedReport,
 };

@@ -30,8 +30,10 @@ impl Snapshot {
     /// Copies the keys at one revision, then the jobs, CRDTs, flags, parts and programs.
     pub(crate) async fn take(host: &NodeAdapter) -> Result<Self, Problem> {
         let node = host.node().clone();
-        let mut missing = super::missing_features(&BackupCounts::default());
-        if let Some((name, _)) = missing.find(|(name, _)| has_capability(&node, name)) {
+        let mut kinds = super::kinds(&BackupCounts::default()).into_iter();
+        if let Some((name, ..)) =
+            kinds.find(|(name, is_on, _)| !is_on && has_capability(&node, name))
+        {
             let reason = format!("has the capability {name}, but its server lacks that feature");
             return Err(partial_node(&node, &reason));
         }

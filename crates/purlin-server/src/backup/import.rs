@@ -44,12 +44,10 @@ pub(crate) async fn begin(host: &NodeAdapter, request: &RestoreRequest) -> Resul
         let detail = format!("revision or fencing token {highest} exceeds limit {COUNTER_MAX}");
         return Err(Problem::bad_input("summary", &highest.to_string(), "at most 2^62", detail));
     }
-    if let Some((name, _)) = super::missing_features(&summary.counts).find(|(_, count)| *count > 0)
-    {
-        return Err(partial_node(
-            host.node(),
-            &format!("lacks the feature {name}, which the backup needs"),
-        ));
+    let mut kinds = super::kinds(&summary.counts).into_iter();
+    if let Some((name, ..)) = kinds.find(|(_, is_on, count)| !is_on && *count > 0) {
+        let reason = format!("lacks the feature {name}, which the backup needs");
+        return Err(partial_node(host.node(), &reason));
     }
     let existing = Snapshot::take(host).await?.summary.counts;
     if existing != BackupCounts::default() && !request.overwrite {
@@ -109,11 +107,11 @@ pub(crate) async fn write(
             }
             #[cfg(feature = "coordination")]
             Record::Sequence { name, last } => {
-                sequences.push((name, last.saturating_add(sequence_gap)))
+                sequences.push((name, last.saturating_add(sequence_gap)));
             }
             #[cfg(feature = "work")]
             Record::Jobs { page, .. } => {
-                report.failed.extend(super::jobs::write(host.node(), &page).await?)
+                report.failed.extend(super::jobs::write(host.node(), &page).await?);
             }
             // A backup without jobs may still have a page, with queues and cron entries.
             #[cfg(not(feature = "work"))]

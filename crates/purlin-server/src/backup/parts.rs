@@ -13,9 +13,13 @@ use purlin_core::{Advice, Outcome};
 use purlin_net::rpc::Method;
 use purlin_route::Problem;
 
-use super::{export::partial_node, format::Record};
+use super::{
+    export::partial_node,
+    format::{BackupCounts, Record},
+};
+use crate::host::has_capability;
 
-/// Returns the names of the member's capabilities that have a part. Older releases reject it.
+/// Returns the names of the member's capabilities that a backup holds. Older releases reject it.
 const PARTS: Method<(), Vec<String>> = Method::new("purlin.backup.parts");
 
 /// The timeout for replies from other nodes.
@@ -25,21 +29,28 @@ const PAGE_WITHIN: Duration = Duration::from_secs(60);
 
 /// Registers the RPC handler that reports this node's parts to other nodes.
 pub(crate) fn register_rpc(node: &Node) {
-    let names: Vec<_> =
-        node.host().backup_parts().iter().map(|(name, _)| (*name).to_owned()).collect();
+    let names = names(node);
     if let Err(error) = node.rpc().serve(PARTS, move |_, ()| std::future::ready(Ok(names.clone())))
     {
         tracing::debug!(%error, "the backup RPC is already registered");
     }
 }
 
+/// Lists the capabilities of `node` that have a part, or records of their own kind.
+fn names(node: &Node) -> Vec<String> {
+    let kinds = super::kinds(&BackupCounts::default()).map(|(name, ..)| name);
+    let kinds = kinds.into_iter().filter(|name| has_capability(node, name));
+    let parts = node.host().backup_parts().into_iter().map(|(name, _)| name);
+    kinds.chain(parts).map(str::to_owned).collect()
+}
+
 /// Copies all parts. Refuses if another member has a part that this node would leave out.
 pub(super) async fn export(node: &Node) -> Result<Vec<Record>, Problem> {
-    let parts = node.host().backup_parts();
+    let (parts, own) = (node.host().backup_parts(), names(node));
     for (member, reply) in node.rpc().multi_call(&Selector::all(), PARTS, &(), REPLY_TIMEOUT).await
     {
         let names = reply.unwrap_or_default();
-        if let Some(name) = names.iter().find(|name| !parts.iter().any(|(own, _)| own == name)) {
+        if let Some(name) = names.iter().find(|name| !own.contains(name)) {
             return Err(partial_node(
                 node,
                 &format!("lacks the capability {name} of {}", member.name),

@@ -15,11 +15,9 @@
 use axum::http::HeaderMap;
 use purlin_access::Role;
 use purlin_endpoint::Traffic;
-use purlin_route::Problem;
+use purlin_route::{Problem, caller::Credential as _};
 
 use crate::{access::Identity, edge};
-
-
 
 /// The extension of a request that arrived above the connection limit.
 #[derive(Debug, Clone, Copy)]
@@ -45,7 +43,9 @@ impl OverLimit {
 
     /// Refuses a caller without a token of the role `administer`.
     pub(crate) fn check_caller(self, identity: &Identity) -> Result<(), Problem> {
-        if !matches!(identity, Identity::Anonymous) && identity.has_role(Role::Administer) {
+        if !matches!(identity, Identity::Anonymous)
+            && identity.permissions().role >= Role::Administer
+        {
             return Ok(());
         }
         Err(edge::too_many_connections(self.connections_max))

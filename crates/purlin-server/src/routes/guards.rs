@@ -4,10 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use axum::{Json, extract::State};
 use purlin::{cluster::MemberCallError, net::rpc::CallError};
-use purlin_api::{
-    cluster as api,
-    cluster::{GuardsReport, MissingGuards, NodeGuards},
-};
+use purlin_api::cluster::{self as api, GuardsReport, MissingGuards, NodeGuards};
 use purlin_route::build;
 
 use crate::{app::App, routes::Routes};

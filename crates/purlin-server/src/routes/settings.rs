@@ -7,7 +7,7 @@ use purlin::{
     config::EffectiveSetting,
     settings::{Change, SettingsError},
 };
-use purlin_api::{settings as api, settings::SettingsRequest};
+use purlin_api::settings::{self as api, SettingsRequest};
 use purlin_route::{JsonObject, Params, Problem, build, caller::Credential as _};
 use serde_json::Value;
 

@@ -62,7 +62,7 @@ impl Engine {
         if !new.tags.is_empty() {
             job.links.get_or_insert_default().tags = new.tags;
         }
-        if let Some(tenant) = new.tenant.filter(|it| !it.is_empty()) {
+        if let Some(tenant) = new.tenant.filter(|it| !it.is_empty() && job.tenant().is_empty()) {
             job.keys.get_or_insert_default().tenant = tenant.into();
         }
         if let Some(unique) = new.unique.filter(|_| job.unique_key().is_none()) {

@@ -397,8 +397,8 @@ pub struct Adoption {
     /// The hash of the arguments that the sender read. A job with other arguments is skipped.
     #[n(1)]
     pub args_hash: u64,
-    /// The job as an enqueue would store it now. Its arguments, tags and tenant apply. So do its
-    /// queue, priority and unique key, where the stored job has the default.
+    /// The job as an enqueue would store it now. Its arguments and tags apply. So do its queue,
+    /// priority, tenant and unique key, where the stored job has the default.
     #[n(2)]
     pub job: NewJob,
 }

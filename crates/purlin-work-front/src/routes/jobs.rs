@@ -12,8 +12,7 @@ use purlin::work::{
     store::StoreError,
 };
 use purlin_api::{
-    jobs as api,
-    jobs::{ChangedJobs, EnqueueReport, JobLogs},
+    jobs::{self as api, ChangedJobs, EnqueueReport, JobLogs},
     streams::{End, ReadyReport},
 };
 use purlin_route::{

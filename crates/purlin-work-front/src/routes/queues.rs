@@ -4,10 +4,7 @@ use axum::{Json, extract::State};
 use purlin::work::engine::{
     Command, Query, QueryResult, QueueChange, QueueView, limits::DEFAULT_QUEUE,
 };
-use purlin_api::{
-    jobs as api,
-    jobs::{CronChangeReport, CronReport, KindsReport, QueuesReport},
-};
+use purlin_api::jobs::{self as api, CronChangeReport, CronReport, KindsReport, QueuesReport};
 use purlin_core::{Advice, Outcome};
 use purlin_route::{Context, Module, Params, Problem, build, input::Path};
 

@@ -11,7 +11,7 @@ use purlin::work::{
     engine::{self, Command, Query, QueryResult, Reply},
     workflow::{Rehearsal, Resolution, rehearse},
 };
-use purlin_api::{workflows as api, workflows::WorkflowId};
+use purlin_api::workflows::{self as api, WorkflowId};
 use purlin_route::{
     Context, Module, Params, Problem, build,
     input::{Path, read_body},

@@ -166,23 +166,6 @@ async fn a_successful_query_clears_the_alarm_of_failed_queries_but_not_of_failed
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_early_job_gets_the_tenant_that_its_kind_derives() {
-    let work = TestWork::manual();
-    let enqueue = async |args| work.job("k", &args).tenant("own").enqueue().await.unwrap();
-    let jobs = [
-        (enqueue(json!({"shop": "s", "order": 1})).await, "s"),
-        (enqueue(json!({"shop": "s"})).await, "s"),
-        (enqueue(json!({"order": 2})).await, "own"),
-        (enqueue(json!({})).await, "own"),
-    ];
-    serve(&work, kind().queue("mail").per("shop").unique(Unique::by(&["order"])), echo).await;
-    for (job, tenant) in jobs {
-        let job = job.status().await.unwrap();
-        assert_eq!((&*job.queue, job.tenant.as_deref()), ("mail", Some(tenant)));
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn the_first_registration_after_a_restore_changes_only_early_jobs() {
     let (old, new) = (TestWork::manual(), TestWork::manual());
     let kinds = [kind(), Kind::new("late")].map(|kind| kind.queue("mail").priority(5));
