@@ -31,14 +31,14 @@ async fn run(
 ) -> CommandResult {
     match command {
         NotesCommand::Put { title, text } => {
-            client.call(Put::new(title), Note { text: text.clone() }).await
+            client.call(Put::new(title), &Note { text: text.clone() }).await
         }
         NotesCommand::Ls => {
             let listing = client.call(List::new(), ()).await?;
             if output.is_json() {
                 return output.json(&listing);
             }
-            let row = |(title, text)| vec![(Tone::Strong, title), (Tone::Plain, text)];
+            let row = |(title, text)| vec![(Tone::Strong, title), (Tone::Quiet, text)];
             table(&["TITLE", "TEXT"], &Vec::from_iter(listing.notes.into_iter().map(row)), output)
         }
     }
