@@ -909,7 +909,8 @@ class JobRequest(TypedDict):
     #: From 0, which runs first, to 9.
     priority: NotRequired[int | None]
     queue: NotRequired[str | None]
-    #: Gives that job the new arguments and options, if it is waiting for a try.
+    #: Gives that job the new arguments and options, if it is waiting for a try. A `queue` or
+    #: `tenant` that differs from that job's is refused.
     replace: NotRequired[bool]
     #: How they must end: `completed` (default), `failed` or `ended`.
     run_if: NotRequired[str | None]

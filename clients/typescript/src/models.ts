@@ -941,7 +941,10 @@ export interface JobRequest {
   /** From 0, which runs first, to 9. */
   priority?: number | null;
   queue?: string | null;
-  /** Gives that job the new arguments and options, if it is waiting for a try. */
+  /**
+   * Gives that job the new arguments and options, if it is waiting for a try. A `queue` or
+   * `tenant` that differs from that job's is refused.
+   */
   replace?: boolean;
   /** How they must end: `completed` (default), `failed` or `ended`. */
   run_if?: string | null;
