@@ -10,7 +10,7 @@ pub use self::bodies::*;
 use crate::errors;
 
 /// The group of the replicated job store. It follows the members of the group `main`.
-pub const JOB_GROUP: &str = "work";
+pub const JOB_GROUP: &str = "purlin.work";
 
 endpoints! {
     /// Lists the Raft groups that this node is a member of. With `everywhere`, also lists the groups of

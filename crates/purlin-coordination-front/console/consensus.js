@@ -38,7 +38,7 @@ function startGroupSummary() {
     byId("summary-panel").hidden = groups.length === 0;
     if (groups.length > NAMED) setText(byId("summary-note"), `${NAMED} of ${count(groups.length)} groups`);
     reconcile(byId("summary").querySelector("tbody"), groups.slice(0, NAMED), (one) => one.name,
-      () => h("tr", {}, h("td"), h("td"), h("td"), h("td", { class: "num" })),
+      () => h("tr", {}, h("td"), h("td", { "data-label": "leader" }), h("td", { "data-label": "voters" }), h("td", { class: "num", "data-label": "lag" })),
       (row, one) => {
         const worst = [...(one.leaderReport?.followers ?? [])].sort((a, b) => b.lag - a.lag)[0];
         const lag = !one.leader ? "–" : worst?.lag ? `${count(worst.lag)} (${worst.node})` : "0";

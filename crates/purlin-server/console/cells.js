@@ -23,11 +23,11 @@ export const small = (...children) => el("small", {}, ...children);
 export const cell = (label, ...children) => el("td", { "data-label": label }, ...children);
 export const button = (text, onclick) => h("button", { type: "button", class: "ghost", "data-action": text, onclick }, text);
 
-/** Fetches JSON that contains values of users. Where the browser can, it keeps all digits of 64-bit integers. */
+/** Fetches JSON that contains values of users. Where the browser can, each number keeps its digits, as in `1.10`. */
 export async function requestExact(path) {
   return JSON.parse(await requestText(path), (_, value, context) => {
-    const isRounded = context?.source && typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER;
-    return isRounded ? { toJSON: () => JSON.rawJSON(context.source), valueOf: () => value } : value;
+    const isChanged = context?.source && typeof value === "number" && String(value) !== context.source;
+    return isChanged ? { toJSON: () => JSON.rawJSON(context.source), valueOf: () => value } : value;
   });
 }
 

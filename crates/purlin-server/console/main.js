@@ -82,7 +82,8 @@ const live = follow("/v1/live", {
   received() { state.receivedAt = Date.now(); },
   lost(problem) {
     state.lostAt ||= Date.now();
-    state.refused = problem?.status && problem.status < 500 ? problem.message : null;
+    // The connection ends without a problem after the node has refused its only stream.
+    if (problem) state.refused = problem.status && problem.status < 500 ? problem.message : null;
     // Prompt only once, so that retries do not interrupt the user.
     if (problem?.status === 401 && !state.prompted) { state.prompted = true; askForToken(); }
     showConnection();

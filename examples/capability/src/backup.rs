@@ -1,10 +1,10 @@
-//! The notes in a backup: one page for each node that has notes.
+//! The notes in a backup: those of all nodes, which a restore puts on one node.
 
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use purlin::{
-    cluster::{MemberCallError, swim::State},
+    cluster::MemberCallError,
     host::{BackupError, BackupPart, BoxFuture, BoxStream, Host, Page},
     net::rpc::CallError,
 };
@@ -15,25 +15,32 @@ const VERSION: u32 = 1;
 const LIST_WITHIN: Duration = Duration::from_secs(5);
 
 impl Notes {
-    /// Returns the notes of each node. A member that does not reply is an error, not an empty list.
-    async fn of_all_nodes(&self, host: &Host) -> Vec<Result<Texts, BackupError>> {
-        let mut all = vec![Ok(self.texts.lock().await.clone())];
-        let Ok(rpc) = host.rpc() else { return all };
+    /// Merges the notes of all nodes. A title that has several texts is kept once for each node.
+    async fn of_all_nodes(&self, host: &Host) -> Result<Texts, BackupError> {
+        let mut all = self.all().await;
+        let Ok(rpc) = host.rpc() else { return Ok(all) };
         let view = rpc.cluster().view();
-        for member in &view.members {
-            if member.id == view.me || member.state == State::Left {
-                continue;
-            }
-            match rpc.call(member.name(), LIST, &(), LIST_WITHIN).await {
+        // A drained member is asked too, because its disk still has its notes.
+        for member in view.members.iter().filter(|member| member.id != view.me) {
+            let name = member.name();
+            let texts = match rpc.call(name, LIST, &(), LIST_WITHIN).await {
                 // The member does not have this capability.
-                Err(MemberCallError::Call(CallError::NoMethod(_))) => {}
-                reply => all.push(reply.map_err(|why| BackupError::Unavailable(why.to_string()))),
+                Err(MemberCallError::Call(CallError::NoMethod(_))) => continue,
+                reply => reply.map_err(|why| {
+                    let advice = format!("start {name}, or give up its notes with `forget {name}`");
+                    BackupError::Unavailable(format!("{why}: {advice}"))
+                })?,
+            };
+            for (title, text) in texts {
+                let is_taken = all.get(&title).is_some_and(|other| *other != text);
+                all.insert(if is_taken { format!("{title} ({name})") } else { title }, text);
             }
         }
-        all
+        Ok(all)
     }
 }
 
+/// A node has at most 1,000 short notes, so one page is enough for a small cluster.
 fn page(texts: &Texts) -> Option<Page> {
     let json = serde_json::to_vec(texts).expect("a map of strings is valid JSON");
     (!texts.is_empty()).then(|| Page::new(VERSION, json))
@@ -41,11 +48,8 @@ fn page(texts: &Texts) -> Option<Page> {
 
 impl BackupPart for Notes {
     fn export<'a>(&'a self, host: &'a Host) -> BoxStream<'a, Result<Page, BackupError>> {
-        let pages = async {
-            let all = self.of_all_nodes(host).await.into_iter();
-            let pages: Vec<_> = all.filter_map(|it| it.map(|it| page(&it)).transpose()).collect();
-            stream::iter(pages)
-        };
+        let pages =
+            async { stream::iter(self.of_all_nodes(host).await.map(|all| page(&all)).transpose()) };
         pages.flatten_stream().boxed()
     }
 
@@ -59,7 +63,7 @@ impl BackupPart for Notes {
             let texts: Texts = serde_json::from_slice(&page.bytes)
                 .map_err(|why| BackupError::Refused(why.to_string()))?;
             for (title, text) in &texts {
-                let written = self.put(host, title, text).await;
+                let written = self.store(host, title, text).await;
                 written.map_err(|why| BackupError::Unavailable(why.to_string()))?;
             }
             Ok(())

@@ -14,7 +14,13 @@ enum Command {
 #[derive(clap::Subcommand)]
 enum NotesCommand {
     /// Add or replace a note
-    Put { title: String, text: String },
+    Put {
+        /// The name of the note
+        #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        title: String,
+        /// Its content
+        text: String,
+    },
     /// List the notes
     Ls,
 }

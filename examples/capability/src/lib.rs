@@ -90,7 +90,10 @@ impl Capability for NotesCapability {
 
     async fn start(self, host: &Host, (): ()) -> Result<Notes, BoxError> {
         let stored = host.data_dir().ok().map(|data| data.read(FILE)).transpose()?.flatten();
-        let texts: Texts = serde_json::from_str(stored.as_deref().unwrap_or("{}"))?;
+        let texts: Texts =
+            serde_json::from_str(stored.as_deref().unwrap_or("{}")).map_err(|why| {
+                format!("{FILE} in the data dir is damaged ({why}): repair or remove it")
+            })?;
         let texts = Arc::new(Mutex::new(texts));
         if let Ok(rpc) = host.rpc() {
             let served = Arc::clone(&texts);
@@ -119,17 +122,21 @@ impl Notes {
     /// # Errors
     /// The note is too large, the node is full, or the write failed.
     pub async fn put(&self, host: &Host, title: &str, text: &str) -> Result<(), PutError> {
-        let mut texts = self.texts.lock().await;
-        let (bytes, count_max) = (title.len() + text.len(), host.settings().count(COUNT_MAX));
-        if bytes > NOTE_BYTES_MAX {
-            return Err(PutError::TooLarge(bytes));
-        } else if texts.len() >= count_max && !texts.contains_key(title) {
-            return Err(PutError::Full(count_max));
+        match title.len() + text.len() {
+            bytes if bytes > NOTE_BYTES_MAX => Err(PutError::TooLarge(bytes)),
+            _ => self.store(host, title, text).await,
+        }
+    }
+
+    async fn store(&self, host: &Host, title: &str, text: &str) -> Result<(), PutError> {
+        let (mut texts, count_max) = (self.texts.lock().await, host.settings().count(COUNT_MAX));
+        if texts.len() >= count_max && !texts.contains_key(title) {
+            return Err(PutError::Full(texts.len()));
         }
         let mut changed = texts.clone();
         changed.insert(title.to_owned(), text.to_owned());
         if let Ok(data) = host.data_dir() {
-            store(data, &changed).await.map_err(PutError::Write)?;
+            write_file(data, &changed).await.map_err(PutError::Write)?;
         }
         *texts = changed;
         Ok(())
@@ -140,7 +147,7 @@ impl Notes {
     }
 }
 
-async fn store(data: &Arc<DataDir>, texts: &Texts) -> Result<(), BoxError> {
+async fn write_file(data: &Arc<DataDir>, texts: &Texts) -> Result<(), BoxError> {
     let json = serde_json::to_string(texts)?;
     let write = move |data: &DataDir| data.replace(&data.path().join(FILE), &json);
     Ok(Arc::clone(data).without_blocking(write).await.ok_or("the node is stopping")??)

@@ -154,6 +154,27 @@ async fn a_backup_carries_the_notes_of_all_members_to_a_new_cluster() -> Result 
 }
 
 #[tokio::test]
+async fn a_backup_keeps_both_texts_of_one_title() -> Result {
+    let [n1, n2] = Member::pair(with_notes(), with_notes()).await?;
+    n1.put("a").await?;
+    n2.notes()?.put(n2.node.host(), "a", "other").await?;
+    let new = Member::alone(with_notes()).await?;
+    new.restore(&n1.backup().await?).await?;
+    assert_eq!(json!(new.notes()?.all().await), json!({ "a": "text", "a (n2)": "other" }));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_backup_is_refused_while_a_member_with_notes_is_drained() -> Result {
+    let [n1, n2] = Member::pair(with_notes(), with_notes()).await?;
+    n2.put("a").await?;
+    n2.node.shutdown().await;
+    let refusal = n1.get("/v1/backup").await?.text().await?;
+    assert!(refusal.contains("start n2"), "{refusal}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_restore_reports_a_part_that_no_capability_takes() -> Result {
     let source = Member::alone(with_notes()).await?;
     source.put("a").await?;
@@ -188,6 +209,19 @@ async fn a_review_sees_the_limit() -> Result {
     let facts = member.node.review().facts().await;
     let purlin::review::Reply::Facts(own) = &facts.members[0].reply else { panic!("no facts") };
     assert!(own.limits.iter().flatten().any(|limit| limit.name == "notes.count_max"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_review_suggests_a_limit_above_the_present_use() -> Result {
+    let dir = tempfile::tempdir()?;
+    let n1 = Member::alone(with_notes().data_dir(dir.path())).await?;
+    for title in ["a", "b", "c"] {
+        n1.put(title).await?;
+    }
+    n1.node.settings().change(Change::new().set("notes.count_max", "1")).await?;
+    let report = n1.get("/v1/review").await?.text().await?;
+    assert!(report.contains("notes.count_max = 6"), "{report}");
     Ok(())
 }
 

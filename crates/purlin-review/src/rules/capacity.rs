@@ -24,7 +24,7 @@ fn near_bound(run: &mut Evaluation<'_>, prefix: &str, read: fn(&NodeFacts) -> Op
                 run.problem(percent >= 95, text)
                     .with("name", name)
                     .with("key", name)
-                    .with("count", &of.saturating_mul(2).to_string());
+                    .with("count", &of.max(used).saturating_mul(2).to_string());
             }
         }
         Some(())

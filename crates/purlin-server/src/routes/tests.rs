@@ -187,12 +187,13 @@ fn only_job_traffic_and_reads_of_the_audit_log_need_a_token_and_are_not_audited(
     let unaudited = endpoints.filter(|it| {
         Access::from(it.access) == Access::Admin && it.audit == purlin_endpoint::Audit::Never
     });
-    let paths: Vec<_> = unaudited.map(|it| it.path).collect();
+    let mut paths: Vec<_> = unaudited.map(|it| it.path).collect();
+    paths.sort_unstable();
     assert_eq!(paths, ["/v1/audit", "/v1/jobs", "/v1/workflows/{id}/signals/{name}"]);
 }
 
 #[test]
-fn the_access_rules_know_the_supervisor_of_programs() {
+fn the_api_repeats_the_names_of_the_job_group_and_the_supervisor_of_programs() {
     assert_eq!(purlin_api::raft::JOB_GROUP, purlin::work::store::ReplicatedStore::GROUP);
     assert_eq!(purlin_api::supervisors::PROGRAMS, purlin::programs::PROGRAMS);
 }
