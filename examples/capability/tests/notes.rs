@@ -219,7 +219,7 @@ async fn a_review_suggests_a_limit_above_the_present_use() -> Result {
     for title in ["a", "b", "c"] {
         n1.put(title).await?;
     }
-    n1.node.settings().change(Change::new().set("notes.count_max", "1")).await?;
+    n1.node.settings().change(Change::set("notes.count_max", "1")).await?;
     let report = n1.get("/v1/review").await?.text().await?;
     assert!(report.contains("notes.count_max = 6"), "{report}");
     Ok(())
