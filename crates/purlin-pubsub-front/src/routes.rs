@@ -12,10 +12,12 @@ use axum::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use purlin::Node;
 use purlin_access::{Role, Service};
 use purlin_api::{
     streams::{End, LagReport},
-    topics::{self as api, PublishReport, StreamReport, TopicsReport},
+    topics as api,
+    topics::{PublishReport, StreamReport, TopicsReport},
 };
 use purlin_core::{Advice, Outcome};
 use purlin_pubsub::{
@@ -90,9 +92,7 @@ async fn publish(
         context.node().pubsub().topic(&text).map_err(|error| bad_topic("topic", &text, &error))?;
     check_job_topics(&caller, &text)?;
     // Triggers rely on these topics. Release 0.1.0 allowed them, so they are reserved only where jobs are used.
-    if topic.topic().as_str().starts_with(JOB_ENDINGS)
-        && context.node().jobs_if_used().await.is_some()
-    {
+    if topic.topic().as_str().starts_with(JOB_ENDINGS) && may_use_jobs(context.node()).await {
         let detail = format!("only nodes publish under {JOB_ENDINGS}: choose another topic");
         return Err(Problem::bad_input("topic", &text, "a topic that is not reserved", detail));
     }
@@ -123,6 +123,16 @@ async fn publish(
     let mut counts = PublishCounts::default();
     counts.publish(&topic, stamp.on(payload), MESSAGE_WITHIN).await?;
     Ok(Json(counts.report(&topic)))
+}
+
+#[cfg(feature = "work")]
+async fn may_use_jobs(node: &Node) -> bool {
+    node.jobs_if_used().await.is_some()
+}
+
+#[cfg(not(feature = "work"))]
+fn may_use_jobs(node: &Node) -> std::future::Ready<bool> {
+    std::future::ready(node.host().declarations().any(|it| it.name == "work"))
 }
 
 /// Requires the grant `jobs` for a topic or pattern that names the endings of jobs.

@@ -8,14 +8,14 @@ use axum::{
 };
 use purlin::{
     process::Restart,
-    programs::PROGRAMS,
     supervisor::{Cause, ChildInfo, Supervisor, SupervisorError, core::Gate},
 };
 use purlin_api::{
     programs::StoppedReport,
+    supervisors as api,
     supervisors::{
-        self as api, ChildEvent, ChildReport, ChildrenReport, MoveReport, PlanReport,
-        RebalanceReport, SupervisorNode, SupervisorReport, SupervisorsReport,
+        ChildEvent, ChildReport, ChildrenReport, MoveReport, PROGRAMS, PlanReport, RebalanceReport,
+        SupervisorNode, SupervisorReport, SupervisorsReport,
     },
 };
 use purlin_core::{Advice, Outcome};
@@ -135,7 +135,7 @@ async fn release(
 }
 
 async fn stop(
-    State(context): State<Context>,
+    #[cfg(feature = "programs")] State(context): State<Context>,
     SupervisorPath(supervisor): SupervisorPath,
     Path((_name, id)): Path<(String, String)>,
 ) -> Result<Json<StoppedReport>, Problem> {

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use purlin::{
     programs::{ExecRestart, ExecSpec, Line, Program, SpecError, StopSignal},
-    supervisor::{ChildInfo, ChildStatus, StopOutcome, placement::Constraints},
+    supervisor::{ChildStatus, placement::Constraints},
 };
 
-use super::{LogLineReport, ProgramReport, RunRequest, StoppedReport};
+use super::{LogLineReport, ProgramReport, RunRequest};
 use crate::supervisors::conversions::{reason, starts_in_ms};
 
 impl RunRequest {
@@ -114,23 +114,6 @@ impl LogLineReport {
             text: line.text,
             part: line.is_part,
         }
-    }
-}
-
-impl StoppedReport {
-    /// Builds the report for a stop. `child` is the child's record from before the stop.
-    #[must_use]
-    pub fn of(child: Option<&ChildInfo>, stopped: StopOutcome) -> Self {
-        let reason = (stopped != StopOutcome::Ended).then(|| {
-            match child.and_then(ChildInfo::node) {
-                Some(node) => format!(
-                    "{} did not confirm the exit; the child stops within its grace period, or when that node is reachable again",
-                    node.name
-                ),
-                None => "a node that may be running the child did not respond".to_owned(),
-            }
-        });
-        Self { ended: stopped == StopOutcome::Ended, reason }
     }
 }
 

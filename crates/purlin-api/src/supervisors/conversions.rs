@@ -1,8 +1,28 @@
 //! Converts between the bodies and the node's own types.
 
-use purlin::supervisor::{ChildInfo, ChildStatus, events::RecordedEvent, placement::Move};
+use purlin::supervisor::{
+    ChildInfo, ChildStatus, StopOutcome, events::RecordedEvent, placement::Move,
+};
 
 use super::{ChildEvent, ChildReport, MoveReport};
+use crate::programs::StoppedReport;
+
+impl StoppedReport {
+    /// Builds the report for a stop. `child` is the child's record from before the stop.
+    #[must_use]
+    pub fn of(child: Option<&ChildInfo>, stopped: StopOutcome) -> Self {
+        let reason = (stopped != StopOutcome::Ended).then(|| {
+            match child.and_then(ChildInfo::node) {
+                Some(node) => format!(
+                    "{} did not confirm the exit; the child stops within its grace period, or when that node is reachable again",
+                    node.name
+                ),
+                None => "a node that may be running the child did not respond".to_owned(),
+            }
+        });
+        Self { ended: stopped == StopOutcome::Ended, reason }
+    }
+}
 
 impl ChildReport {
     /// Describes a child in its current status.

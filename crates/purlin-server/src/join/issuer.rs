@@ -127,7 +127,9 @@ impl Issuer {
     /// Returns `nN`, numbered above all members, configured voters and earlier results.
     fn next_name(&self, node: &Node) -> NodeName {
         let view = node.cluster().view();
-        let names = view.members.iter().map(|it| it.name()).chain(&node.config().raft.voters);
+        let names = view.members.iter().map(|it| it.name());
+        #[cfg(feature = "coordination")]
+        let names = names.chain(&node.config().raft.voters);
         let numbers = names.filter_map(|name| name.as_str().strip_prefix('n')?.parse::<u32>().ok());
         let mut last = self.last_number.lock();
         *last = numbers.map(u64::from).fold(*last, u64::max) + 1;
