@@ -207,6 +207,10 @@ async fn a_refused_request_shows_its_reason() {
         console.save("red");
         page.wait_for_text("#edit-error", "Not done");
         assert_eq!(console.get("shop/colour").unwrap(), "green");
+
+        // A new page opens the live view with the limited token.
+        page.navigate(&format!("{}/?again", cluster.url(0)));
+        page.wait_for_text("#notice", "the token has kv:shop/");
     })
     .await;
 }

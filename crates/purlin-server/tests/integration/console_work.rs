@@ -38,6 +38,22 @@ async fn an_operator_controls_jobs_and_follows_a_workflow_to_its_compensation() 
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_numbers_of_a_job_keep_their_digits() {
+    let Some(browser) = browser() else { return };
+    let cluster = TestCluster::start(1).await;
+    let request = cluster.http.post(format!("{}/v1/jobs", cluster.url(0))).bearer_auth(TOKEN);
+    let sent = request.body(r#"{"kind": "price", "args": {"eur":1.10}}"#).send().await.unwrap();
+    assert!(sent.status().is_success(), "{sent:?}");
+    block_in_place(|| {
+        let page = browser.open(&format!("{}/#token={TOKEN}", cluster.url(0)));
+        page.wait_for_text("#token-label", "Token set");
+        page.click("#nav-jobs");
+        page.wait_for_text("#jobs-table", r#"{"eur":1.10}"#);
+    });
+    cluster.stop().await;
+}
+
 async fn enqueue_work(work: &Work) {
     let refuse = || async { Err::<(), _>(JobError::discard(MARKUP)) };
     let succeed = |_: Step, (): ()| async { Ok::<_, JobError>(()) };
