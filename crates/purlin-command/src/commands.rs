@@ -60,7 +60,7 @@ impl Commands {
         })
     }
 
-    /// Like [`Commands::new`], for commands of which some need no node.
+    /// Like [`Commands::new`], but creates no client. Use it if some commands need no node.
     ///
     /// `run` calls [`Client::new`] where it needs a client. The other commands then work even if
     /// the user's context or token file is invalid.
