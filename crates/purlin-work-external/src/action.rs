@@ -212,11 +212,33 @@ pub(crate) fn result(output: &Tail, is_complete: bool) -> Json {
     }
 }
 
-/// Appends the end of `output` to `cause`, on one line.
+/// Appends the end of `output` to `cause`, on one line and without colours.
 pub(crate) fn with_excerpt(cause: &str, output: &Tail) -> String {
     let end = &output.bytes[output.bytes.len().saturating_sub(EXCERPT_BYTES)..];
-    match String::from_utf8_lossy(end).replace(char::is_control, " ").trim() {
+    match without_colours(&String::from_utf8_lossy(end)).replace(char::is_control, " ").trim() {
         "" => cause.to_owned(),
         excerpt => format!("{cause}: {excerpt}"),
+    }
+}
+
+/// Removes sequences such as `ESC [ 1 ; 31 m`.
+fn without_colours(text: &str) -> String {
+    let mut parts = text.split("\u{1b}[");
+    let first = parts.next();
+    let rest = parts.map(|part| {
+        let part = part.trim_start_matches(|c| matches!(c, '0'..='?'));
+        part.strip_prefix(|c| matches!(c, '@'..='~')).unwrap_or(part)
+    });
+    first.into_iter().chain(rest).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_excerpt_keeps_no_part_of_a_colour() {
+        let text = "\u{1b}[1;31m\u{1b}[Kerror\u{1b}[m: [31m]\u{1b}[";
+        assert_eq!(without_colours(text), "error: [31m]");
     }
 }
