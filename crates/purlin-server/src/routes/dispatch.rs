@@ -128,9 +128,17 @@ pub(super) fn router(routes: &[Route]) -> Router {
         router = router.route(&pattern, on(filter, Candidates(group.into())));
     }
     router
-        .fallback(async |uri: Uri| no_such_route(uri.path(), "/openapi.json lists them all"))
+        .fallback(unknown_path)
         .method_not_allowed_fallback(method_not_allowed)
         .layer(middleware::from_fn(harden))
+}
+
+async fn unknown_path(uri: Uri) -> Problem {
+    let hint = match uri.path().split('/').skip(1).any(str::is_empty) {
+        true => "a name or key in it is empty, or it has an extra `/`",
+        false => "/openapi.json lists them all",
+    };
+    no_such_route(uri.path(), hint)
 }
 
 async fn method_not_allowed(method: Method, uri: Uri) -> Problem {

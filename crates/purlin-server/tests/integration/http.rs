@@ -751,3 +751,11 @@ async fn chaos_commands_are_refused_without_the_token_or_chaos_allow() {
     }
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn a_path_with_an_empty_name_is_refused_with_that_cause() {
+    let cluster = TestCluster::start(1).await;
+    let request = cluster.http.get(format!("{}/v1/ping/", cluster.url(0))).bearer_auth(TOKEN);
+    let problem = request.send().await.unwrap().text().await.unwrap();
+    assert!(problem.contains("a name or key in it is empty"), "{problem}");
+}
