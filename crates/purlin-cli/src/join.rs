@@ -91,7 +91,8 @@ pub(crate) async fn prepare(
         output.json(&json!({ "node": name, "cluster": cluster, "dir": path, "url": url }))?;
     } else {
         output.line(&format!("{name} is set up for cluster {cluster}, with its API at {url}"))?;
-        output.line(&format!("to start it later: purlin node --data {path}"))?;
+        output
+            .line(&format!("to start it later: {} node --data {path}", crate::program::name()))?;
     }
     output.flush()?;
     let config = ConfigArgs { data: Some(dir), ..ConfigArgs::default() };

@@ -1,6 +1,6 @@
 //! Builds and runs the command-line program.
 
-use std::process::ExitCode;
+use std::{ffi::OsStr, path::PathBuf, process::ExitCode};
 
 use purlin::host::Capability;
 use purlin_command::{Commands, Failure, Output, OutputForm};
@@ -80,6 +80,12 @@ impl Program {
             Err(error) => report_usage(&parser, &error),
         }
     }
+}
+
+/// Returns the name of this binary, for hints. A binary with more capabilities may have its own.
+pub(crate) fn name() -> String {
+    let path = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
+    path.file_name().and_then(OsStr::to_str).unwrap_or("purlin").to_owned()
 }
 
 fn execute(Invocation { global, action }: Invocation<'_>) -> ExitCode {

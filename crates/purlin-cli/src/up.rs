@@ -265,7 +265,8 @@ impl RunningCluster {
     ) -> CommandResult {
         let node = self.node(&exit.name);
         node.process = None;
-        let command = format!("purlin node --data {}", node.files.dir.display());
+        let command =
+            format!("{} node --data {}", crate::program::name(), node.files.dir.display());
         if exit.is_drained() {
             return output.line(&format!("{} has left; start it again with: {command}", exit.name));
         }

@@ -282,3 +282,10 @@ async fn the_console_has_the_page_and_its_script() -> Result {
     assert!(n1.get("/console/notes.js").await?.text().await?.contains("/v1/notes"));
     Ok(())
 }
+
+#[tokio::test]
+async fn completions_are_for_the_name_of_the_binary() -> Result {
+    let (_, script) = run(tempfile::tempdir()?.path(), &["completions", "fish"]).await?;
+    assert!(script.contains("complete -c purlin-notes "), "{script}");
+    Ok(())
+}

@@ -6,7 +6,7 @@ use clap::Subcommand;
 use purlin_command::{CommandResult, Output};
 
 use super::Parser;
-use crate::man;
+use crate::{man, program};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum HelpCommand {
@@ -35,7 +35,7 @@ pub(super) fn run(parser: &Parser, command: &HelpCommand, output: &mut Output) -
         HelpCommand::Man { dir } => man::write_pages(parser, dir, output),
         HelpCommand::Completions { shell } => {
             let mut script = Vec::new();
-            clap_complete::generate(*shell, &mut parser.command(), "purlin", &mut script);
+            clap_complete::generate(*shell, &mut parser.command(), program::name(), &mut script);
             output.bytes_line(&script)
         }
     }

@@ -93,11 +93,12 @@ fn print_hints(nodes: &[NodeSummary<'_>], context: &str, output: &mut Output) ->
     let contexts = Contexts::load().unwrap_or_default();
     let is_selected =
         contexts.selected(None).is_ok_and(|it| it.is_none_or(|it| it.name == context));
+    let program = crate::program::name();
     let purlin =
-        if is_selected { "purlin".to_owned() } else { format!("purlin --cluster {context}") };
+        if is_selected { program.clone() } else { format!("{program} --cluster {context}") };
     if !is_selected {
         output.line(&format!(
-            "Commands use another cluster by default. Switch with: purlin context use {context}"
+            "Commands use another cluster by default. Switch with: {program} context use {context}"
         ))?;
     }
     output.line("Try in another terminal:")?;
@@ -118,7 +119,7 @@ fn print_hints(nodes: &[NodeSummary<'_>], context: &str, output: &mut Output) ->
             format!("{purlin} run web -- sleep 1000"),
             "keep a command running on some node".to_owned(),
         ),
-        (format!("purlin join {}", first.url), "add a node".to_owned()),
+        (format!("{program} join {}", first.url), "add a node".to_owned()),
     ];
     if let Some(second) = nodes.get(1) {
         hints.push((
@@ -126,7 +127,7 @@ fn print_hints(nodes: &[NodeSummary<'_>], context: &str, output: &mut Output) ->
             format!("watch the others declare {} down", second.name),
         ));
         hints.push((
-            format!("purlin node --data {}", second.dir.display()),
+            format!("{program} node --data {}", second.dir.display()),
             "restart it".to_owned(),
         ));
         hints.push((
