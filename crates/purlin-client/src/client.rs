@@ -157,10 +157,15 @@ impl Client {
     /// # Errors
     /// Every status other than 200 to 299 is [`Error::Refused`].
     pub async fn send(&self, request: Request) -> Result<Response, Error> {
+        self.send_boxed(&request).await
+    }
+
+    /// Each crate that awaits an `async fn` compiles it again, but not a boxed future.
+    fn send_boxed<'a>(&'a self, request: &'a Request) -> BoxFuture<'a, Result<Response, Error>> {
         if request.is_read() {
-            self.read(&request, Self::receive_all).boxed().await
+            self.read(request, Self::receive_all).boxed()
         } else {
-            self.write(&request).boxed().await
+            self.write(request).boxed()
         }
     }
 

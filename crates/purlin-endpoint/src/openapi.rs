@@ -87,12 +87,17 @@ impl Document {
 
     fn insert(&mut self, schemas: Vec<(String, RefOr<utoipa::openapi::Schema>)>) {
         for (name, schema) in schemas {
-            let schema = json!(schema);
+            let schema = to_json(&schema);
             if *self.schemas.entry(&name).or_insert_with(|| schema.clone()) != schema {
                 self.conflicts.push(name);
             }
         }
     }
+}
+
+/// Not generic, so that the serializer is compiled only in this crate.
+fn to_json(schema: &RefOr<utoipa::openapi::Schema>) -> Value {
+    json!(schema)
 }
 
 fn parameter(parameter: &Parameter) -> Value {
@@ -156,7 +161,7 @@ impl<T: ToSchema> Schema for T {
             schemas.push((name.to_string(), T::schema()));
         }
         document.insert(schemas);
-        if is_inline { json!(T::schema()) } else { reference(&name) }
+        if is_inline { to_json(&T::schema()) } else { reference(&name) }
     }
 }
 

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use purlin_core::{Deadline, Instant, NodeId};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Notify;
@@ -23,7 +23,7 @@ use crate::{
     channel::ChannelId,
     environment::{Environment, nanos},
     error::{Bound, Cause, SendError},
-    fault::{Direction, Lane},
+    fault::{Direction, FaultEffects, Lane},
     frame::{CloseReason, Kind, ServiceId},
     handshake::Window,
     link::ConnectionNumber,
@@ -551,7 +551,7 @@ impl Connection {
             self.env.counters.faults_lost(1);
             return Ok(());
         }
-        let mut delayed = self.delayed.lock();
+        let delayed = self.delayed.lock();
         if effects.delay.is_zero() && !effects.duplicated && delayed.is_empty() {
             drop(delayed);
             return self.send_now(service, urgency, write);
@@ -562,6 +562,18 @@ impl Connection {
         if let Some(text) = buffer.take_failure() {
             return Err(SendError::Encode(text));
         }
+        self.delay(delayed, service, payload, effects)
+    }
+
+    /// Queues a message that a fault delays or duplicates. It is not generic, so that the crates
+    /// that send do not each compile it and its task.
+    fn delay(
+        &self,
+        mut delayed: MutexGuard<'_, VecDeque<DelayedMessage>>,
+        service: ServiceId,
+        payload: Vec<u8>,
+        effects: FaultEffects,
+    ) -> Result<(), SendError> {
         let held: usize = delayed.iter().map(|message| message.payload.len()).sum();
         let max = self.outbox.lock().backlog_bytes_max();
         if held + payload.len() > max {
