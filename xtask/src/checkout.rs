@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use cargo_metadata::{Metadata, MetadataCommand};
+use cargo_metadata::{Metadata, MetadataCommand, Package};
 
 /// A task's failure, as a message for the user.
 #[derive(Debug)]
@@ -48,6 +48,12 @@ impl Checkout {
     /// Returns a checkout whose cargo commands print no progress and run at the lowest priority.
     pub(crate) fn in_background(&self) -> Self {
         Self { is_background: true, ..self.clone() }
+    }
+
+    /// The workspace's packages, except the one that only selects features.
+    pub(crate) fn packages_with_code(&self) -> impl Iterator<Item = &Package> {
+        let all = self.metadata.workspace_packages().into_iter();
+        all.filter(|package| package.name != crate::features::INDIRECT)
     }
 
     /// Cargo's target directory, which respects `CARGO_TARGET_DIR`.

@@ -1,5 +1,6 @@
 //! The packages of the published crates: their README, their licences, and that they compile.
 
+use std::collections::BTreeMap;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Command;
@@ -88,10 +89,18 @@ fn package(checkout: &Checkout) -> Result<PathBuf, Failure> {
     execute(Command::new("cp").arg("-R").arg(checkout.root.join(EXAMPLE)).arg(&workspace))?;
     let example = without_paths(&checkout.read(&format!("{EXAMPLE}/Cargo.toml"))?);
     fs::write(workspace.join("capability/Cargo.toml"), example).map_err(cannot)?;
-    fs::write(workspace.join("Cargo.toml"), manifest).map_err(cannot)?;
+    fs::write(workspace.join("Cargo.toml"), manifest + &dev_profile(checkout)?).map_err(cannot)?;
     fs::copy(checkout.root.join("Cargo.lock"), workspace.join("Cargo.lock")).map_err(cannot)?;
     execute(checkout.cargo().args(["update", "--quiet", "--workspace"]).current_dir(&workspace))?;
     Ok(workspace)
+}
+
+/// Returns the repository's profile `dev`. With it, cargo reuses the dependencies of other steps.
+fn dev_profile(checkout: &Checkout) -> Result<String, Failure> {
+    let manifest: toml::Table = checkout.read("Cargo.toml")?.parse().map_err(Failure::new)?;
+    let dev = &manifest["profile"]["dev"];
+    let profile = BTreeMap::from([("profile", BTreeMap::from([("dev", dev)]))]);
+    toml::to_string(&profile).map_err(Failure::new)
 }
 
 /// Checks that the crates and the example capability compile from the packages alone, as they do

@@ -252,7 +252,7 @@ fn direct_dependencies(checkout: &Checkout) -> BTreeMap<&'static str, BTreeSet<S
         .map(|package| package.name.as_str())
         .collect();
     let (mut product, mut tests, mut tools) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    for package in checkout.metadata.workspace_packages() {
+    for package in checkout.packages_with_code() {
         let is_product = matches!(layers::position(package), Ok(Position::Layer(_)));
         for dependency in &package.dependencies {
             if members.contains(dependency.name.as_str()) {

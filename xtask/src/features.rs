@@ -11,6 +11,10 @@ const CRATES_MAX: &[(&str, usize)] = &[("", 60), ("cluster,pubsub", 120)];
 /// Selections of `purlin-server`. With the build of all features, they compile each `cfg` both ways.
 const SERVER: &[&str] = &["", "coordination,supervisor"];
 
+/// The package that keeps the features of indirect dependencies equal in all selections. It has no
+/// code.
+pub(crate) const INDIRECT: &str = "indirect";
+
 /// Fails if a selection exceeds its number of crates, or if a feature does not compile alone.
 pub(crate) fn run(checkout: &Checkout) -> Result<(), Failure> {
     for &(features, limit) in CRATES_MAX {
@@ -31,7 +35,8 @@ pub(crate) fn run(checkout: &Checkout) -> Result<(), Failure> {
 
 fn lint(checkout: &Checkout, package: &str, features: &str) -> Result<(), Failure> {
     println!("checking {package} with features [{features}]");
-    execute(cargo(checkout, "clippy", package, features).args(["--quiet", "--", "-D", "warnings"]))
+    let mut command = cargo(checkout, "clippy", package, features);
+    execute(command.args(["--package", INDIRECT, "--quiet", "--", "-D", "warnings"]))
 }
 
 fn crate_count(checkout: &Checkout, features: &str) -> Result<usize, Failure> {

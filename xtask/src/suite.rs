@@ -288,6 +288,7 @@ fn rustdoc(checkout: &Checkout, _: &Suite<'_>) -> Result<(), Failure> {
     command.args(["doc", "--workspace", "--all-features", "--no-deps", "--lib"]);
     // Module docs link to private modules. In the public docs these links become plain text.
     command.env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links");
+    command.env("RUSTDOC", checkout.root.join("xtask/rustdoc"));
     // Rustdoc needs every crate checked. Cargo reuses the results of the step `clippy` if the
     // features and the compiler are the same: `--examples` adds the features of dev-dependencies,
     // and `cargo clippy` sets these two variables. A mismatch costs only time.

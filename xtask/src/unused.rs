@@ -29,7 +29,7 @@ pub(crate) fn run(checkout: &Checkout) -> Result<(), Failure> {
 fn unused(checkout: &Checkout) -> Result<Vec<String>, Failure> {
     let renamed: BTreeMap<&str, &str> = RENAMED.iter().copied().collect();
     let mut found = Vec::new();
-    for package in checkout.metadata.workspace_packages() {
+    for package in checkout.packages_with_code() {
         let sources = Sources::of(package)?;
         for dependency in &package.dependencies {
             let name = dependency.rename.as_ref().unwrap_or(&dependency.name);

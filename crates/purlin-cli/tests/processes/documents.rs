@@ -1,6 +1,7 @@
 //! Checks the commands in README.md, the tour and the operations pages against the binary's help.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
@@ -17,6 +18,10 @@ fn every_documented_command_exists() {
         .collect();
     let commands = commands(&text);
     assert!(!commands.is_empty(), "README.md shows no command");
+    let known = RefCell::new(BTreeMap::new());
+    let help = |path: &[&str]| {
+        known.borrow_mut().entry(path.join(" ")).or_insert_with(|| help(path)).clone()
+    };
     let wrong: Vec<String> = commands.iter().flat_map(|command| problems(command, help)).collect();
     assert_eq!(wrong, Vec::<String>::new());
 }
