@@ -45,7 +45,7 @@ impl Checkout {
         Ok(Self { root, metadata, is_background: false })
     }
 
-    /// Returns a checkout whose cargo commands print no progress and run at the lowest priority.
+    /// Returns a checkout whose cargo commands print no progress and run at a low priority.
     pub(crate) fn in_background(&self) -> Self {
         Self { is_background: true, ..self.clone() }
     }
@@ -67,7 +67,7 @@ impl Checkout {
         let mut command = Command::new(&cargo);
         if self.is_background {
             command = Command::new("nice");
-            command.args(["-n", "19"]).arg(cargo).env("CARGO_TERM_QUIET", "true");
+            command.args(["-n", "12"]).arg(cargo).env("CARGO_TERM_QUIET", "true");
         }
         command.current_dir(&self.root);
         // These variables describe the xtask package. Build scripts that watch them (ring's does)

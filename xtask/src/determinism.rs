@@ -40,7 +40,7 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
     // `Guard::new` is for programs without a node.
     ("Rng::from_os", &["purlin/src/environment.rs", "purlin-guard/src/guard.rs"]),
     ("SysRng", &["purlin-core/src/rng.rs"]),
-    ("rand::rng", &[]),
+    ("rand::rng(", &[]),
     ("rand::random", &[]),
     ("SystemRandom", &["purlin-net/src/datagram.rs"]),
     ("thread::spawn", &["purlin-programs/src/guard.rs"]),

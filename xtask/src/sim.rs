@@ -112,8 +112,9 @@ pub(crate) fn once<'a>(
 
 fn built(checkout: &Checkout) -> Result<std::process::Command, Failure> {
     let xtask = std::env::current_exe().map_err(Failure::new)?;
-    let mut command = std::process::Command::new(xtask.with_file_name(PROGRAM));
-    command.current_dir(&checkout.root);
+    // Simulations use virtual time, so they can take what the suite's other steps leave.
+    let mut command = std::process::Command::new("nice");
+    command.args(["-n", "19"]).arg(xtask.with_file_name(PROGRAM)).current_dir(&checkout.root);
     Ok(command)
 }
 

@@ -93,7 +93,7 @@ const STAGES: &[Stage] = &[
             Step { name: "dist", does: "packages, unit file and Dockerfile", run: dist },
             Step { name: ON_REQUEST, does: "the tests of the benchmark program", run: bench_tests },
         ],
-        // The feature matrix keeps only one processor busy, so it runs while the tests leave no more.
+        // The feature matrix keeps only one processor busy, so it runs beside tests and simulations.
         background: &[
             Step {
                 name: "features",
