@@ -131,11 +131,11 @@ impl Task {
         let clock = Arc::clone(self.node.transport.clock());
         loop {
             sleep(self.tracker.round_at().saturating_since(clock.now())).await;
-            let round = self.tracker.begin_round(clock.now());
+            let mut round = self.tracker.begin_round(clock.now());
             let Source { backend, ttl, .. } = &mut self.source;
             if round.registers {
-                let registered = in_time(REQUEST_TIMEOUT, backend.register(&self.node, *ttl));
-                self.tracker.on_registered(registered.await);
+                let registered = in_time(REQUEST_TIMEOUT, backend.register(&self.node, *ttl)).await;
+                self.tracker.on_registered(clock.now(), registered, &mut round);
             }
             let read = backend.read(&self.node, round.wait);
             let read = in_time(round.wait + REQUEST_TIMEOUT, read).await;

@@ -45,6 +45,7 @@ pub(crate) struct Tracker {
     register_at: Option<Instant>,
     round_at: Instant,
     failed_reads: u32,
+    failed_registrations: u32,
     /// The error of the latest registration.
     unregistered: Option<Failure>,
     list: Option<BTreeSet<SocketAddr>>,
@@ -62,6 +63,7 @@ impl Tracker {
             register_at: registers.then_some(Instant::ZERO),
             round_at: Instant::ZERO,
             failed_reads: 0,
+            failed_registrations: 0,
             unregistered: None,
             list: None,
             zone: None,
@@ -88,8 +90,22 @@ impl Tracker {
         Round { registers, wait: register_at.saturating_since(now) }
     }
 
-    pub(crate) fn on_registered(&mut self, result: Result<(), Failure>) {
+    /// Shortens the wait of `round` after a failure, so that the registration is retried soon.
+    pub(crate) fn on_registered(
+        &mut self,
+        now: Instant,
+        result: Result<(), Failure>,
+        round: &mut Round,
+    ) {
         self.unregistered = result.err();
+        let Some(failure) = &self.unregistered else {
+            self.failed_registrations = 0;
+            return;
+        };
+        self.failed_registrations = self.failed_registrations.saturating_add(1);
+        let backoff = self.schedule.retry_delay(self.failed_registrations, &mut self.rng);
+        round.wait = round.wait.min(backoff.max(failure.retry_after.min(RETRY_AFTER_MAX)));
+        self.register_at = Some(now + round.wait);
     }
 
     pub(crate) fn on_read(&mut self, now: Instant, read: Result<Listing, Failure>) -> Vec<Output> {
@@ -222,9 +238,27 @@ mod tests {
     }
 
     #[test]
+    fn a_failed_registration_is_retried_with_a_backoff_although_reads_succeed() {
+        let (mut tracker, mut now) = (tracker(), at(0));
+        let mut wait = |result| {
+            let mut round = tracker.begin_round(now);
+            assert!(round.registers);
+            tracker.on_registered(now, result, &mut round);
+            now = now + round.wait;
+            tracker.on_read(now, Ok(listing()));
+            round.wait
+        };
+        let waits = [(); 20].map(|()| wait(Err(down())));
+        assert!(waits[0] <= ROUND_INTERVAL_MIN && waits[19] >= INTERVAL / 2, "{waits:?}");
+        assert_eq!(wait(Ok(())), INTERVAL);
+        assert!(wait(Err(down())) <= ROUND_INTERVAL_MIN);
+    }
+
+    #[test]
     fn a_node_that_cannot_register_still_uses_the_list() {
         let mut tracker = tracker();
-        tracker.on_registered(Err(down()));
+        let mut round = tracker.begin_round(at(0));
+        tracker.on_registered(at(0), Err(down()), &mut round);
         let error = Output::Error("cannot register this node: down".into());
         assert_eq!(tracker.on_read(at(0), Ok(listing())), [list(), Output::CountError, error]);
     }
