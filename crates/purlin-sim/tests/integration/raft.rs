@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use purlin::{
     consensus::{GroupStatus, Role},
     coordination::client::{LockError, LockOptions},
+    core::Outcome,
 };
 use purlin_sim::{Failure, World, condition::members, ms, secs};
 
@@ -49,6 +50,49 @@ fn put(world: &mut World, name: &str, key: &'static str, value: String) -> Resul
     };
     let put = world.on(name, put)?;
     put.map_err(|error| world.failure(error.to_string()))
+}
+
+/// The successor may store the removal without the old leader learning of it, and then sends the
+/// old leader nothing.
+#[test]
+fn a_leader_that_removes_itself_stops_waiting_when_it_is_replaced() -> Result<(), Failure> {
+    let mut stored = 0;
+    for seed in 1..=4 {
+        stored += u32::from(leave_without_reply(seed)?);
+    }
+    assert!(stored > 0, "in each run the successor took over before the removal");
+    Ok(())
+}
+
+/// Returns whether the successor stored the removal.
+fn leave_without_reply(seed: u64) -> Result<bool, Failure> {
+    const PAIR: [&str; 2] = ["a", "b"];
+    let mut world = World::new(seed);
+    for name in PAIR {
+        world.start_with(name, |node| node.raft_voters(PAIR))?;
+    }
+    world.until(members(PAIR), secs(10))?;
+    put(&mut world, "a", "key", String::new())?;
+    let leads = status(&world, "a").is_some_and(|it| it.role == Role::Leader);
+    let (old, new) = if leads { ("a", "b") } else { ("b", "a") };
+    let outcome = Arc::new(Mutex::new(None));
+    let ended = Arc::clone(&outcome);
+    world.delay_between(old, new, ms(3), ms(0)).spawn(old, async move |node| {
+        let left = node.raft().unwrap().leave("main", secs(600)).await;
+        *ended.lock() = Some(left.map_err(|error| error.outcome()));
+    });
+    let has_removed = |world: &World, name| {
+        status(world, name).is_some_and(|it| it.voters.len() + it.learners.len() == 1)
+    };
+    while !has_removed(&world, old) && outcome.lock().is_none() {
+        world.run_for(ms(1))?;
+    }
+    world.run_for(ms(2))?.cut_one_way(new, old).run_for(secs(20))?;
+    let is_stored = has_removed(&world, new);
+    world.heal().run_for(secs(10))?;
+    assert_eq!(*outcome.lock(), Some(Err(Outcome::Unknown)), "seed {seed}");
+    world.on(old, async |node| node.raft().unwrap().leave("main", secs(10)).await)?.unwrap();
+    Ok(is_stored)
 }
 
 /// NATS flushed every two minutes, and lost what it had acknowledged.
