@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use openraft::{
     ChangeMembers, RaftState,
     async_runtime::watch::WatchReceiver as _,
-    errors::{ClientWriteError, RaftError},
+    errors::{ClientWriteError, Fatal, RaftError},
     raft::{ClientWriteResponse, Precondition},
 };
 use purlin_core::NodeName;
@@ -141,8 +141,12 @@ impl Engine {
         let retain = !matches!(change, ChangeMembers::RemoveNodes(_));
         let committed_leader_id = CommittedLeaderId::new(term);
         let leads = Precondition::CommittedLeaderId { committed_leader_id };
-        let done =
-            super::without_logs(self.0.raft.change_membership_if(change, retain, [leads])).await?;
+        let changing = self.0.raft.change_membership_if(change, retain, [leads]);
+        let done = tokio::select! {
+            biased;
+            done = super::without_logs(changing) => done?,
+            () = self.abandoned(term) => return Err(RaftError::Fatal(Fatal::Stopped)),
+        };
         // openraft can reply before it updates its metrics, from which the next change starts.
         let mut metrics = self.0.raft.metrics();
         while *metrics.borrow_and_update().membership_config.log_id() < Some(done.log_id) {
@@ -151,6 +155,14 @@ impl Engine {
             }
         }
         Ok(done)
+    }
+
+    /// Waits until `term` has ended, and its successor has had time to decide the last entries. A
+    /// successor sends nothing to a leader that has removed itself, so the outcome stays unknown.
+    async fn abandoned(&self, term: u64) {
+        let mut leadership = self.watch_leadership();
+        while leadership.now().term <= term && leadership.changed().await {}
+        tokio::time::sleep(self.0.config.election_max).await;
     }
 
     /// Adds the log `id` of `name` as a learner. If `catches_up`, waits until it is nearly current.
@@ -223,7 +235,7 @@ impl Engine {
     ) -> Result<(), ChangeError> {
         let Err(error) = step else { return Ok(()) };
         // A step may write two entries and fail on the second, so check whether anything changed.
-        // If openraft has stopped, the outcome is unknown.
+        // If openraft has stopped or the step was abandoned, the outcome is unknown.
         let members = |state: &RaftState<Types>| Arc::clone(state.membership_state.effective());
         let now = self.0.raft.with_raft_state(members).await;
         let is_unchanged = now.is_ok_and(|now| now.membership() == before);
