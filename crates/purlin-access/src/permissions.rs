@@ -81,9 +81,11 @@ pub enum Service {
     Metrics,
     /// The endpoints that a program adds to its server, by `MODULE/NAME`.
     Modules,
+    /// The event store, by `SCOPE/STREAM`.
+    Events,
 }
 
-const SERVICES: [(Service, &str); 17] = [
+const SERVICES: [(Service, &str); 18] = [
     (Service::Topics, "topics"),
     (Service::State, "state"),
     (Service::Ephemeral, "ephemeral"),
@@ -101,6 +103,7 @@ const SERVICES: [(Service, &str); 17] = [
     (Service::Members, "members"),
     (Service::Metrics, "metrics"),
     (Service::Modules, "modules"),
+    (Service::Events, "events"),
 ];
 
 impl Service {

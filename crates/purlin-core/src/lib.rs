@@ -27,6 +27,8 @@ pub mod fnv;
 pub mod hlc;
 pub mod ids;
 pub mod rng;
+#[doc(hidden)]
+pub mod sabotage;
 pub mod text;
 pub mod time;
 pub mod trace;

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-pub use purlin_review::{GroupFacts, NodeFacts, ReplicaFacts, Usage, VerdictFacts, WorkFacts};
+pub use purlin_review::{
+    EventFacts, GroupFacts, NodeFacts, ReplicaFacts, Usage, VerdictFacts, WorkFacts,
+};
 
 /// The maximum length of a list of facts. The worst items are kept.
 pub const ITEMS_MAX: usize = 16;

@@ -9,6 +9,7 @@
 //!
 //! `#[cached]`, `#[cache_put]` and `#[cache_evict]` wrap a function with a cache (module `cached`).
 //! `#[worker]` and `#[workflow]` define durable jobs and workflows (module `work`).
+//! `#[event]`, `#[aggregate]` and `#[projection]` define the types of an event store (module `events`).
 //!
 //! In reading order: `server` (parses the block), `method` (parses one method), `expand` (generates
 //! the code).
@@ -17,6 +18,7 @@ mod cached;
 mod call_options;
 #[expect(unreachable_pub, reason = "the file is a link to a public part of purlin-core")]
 mod duration;
+mod events;
 mod expand;
 mod method;
 mod server;
@@ -244,6 +246,89 @@ pub fn cache_put(options: TokenStream, function: TokenStream) -> TokenStream {
 #[proc_macro_attribute]
 pub fn cache_evict(options: TokenStream, function: TokenStream) -> TokenStream {
     decorate(cached::Decorator::Evict, options, function)
+}
+
+/// Makes a struct the type of an event. Its fields are stored as JSON, so it must derive serde's
+/// `Serialize` and `Deserialize`.
+///
+/// ```text
+/// #[purlin::event(tag = student, tag = course, upcast = [add_course])]
+/// #[derive(Serialize, Deserialize)]
+/// struct Enrolled { student: u32, course: u32 }
+/// ```
+///
+/// # Options
+/// - `name = "Enrolled"`: the stored type. Set it when you rename the struct.
+/// - `tag = student`: adds the tag `student:VALUE`. It may be repeated.
+/// - `subject = student`: encrypts the data with the key of the subject `student:VALUE`, so that it
+///   can be forgotten.
+/// - `upcast = [first_to_second, second_to_third]`: functions from each earlier struct to the next.
+///   The schema version is their number plus one.
+/// - `crate = path`: the path of `purlin::events`.
+#[proc_macro_attribute]
+pub fn event(options: TokenStream, item: TokenStream) -> TokenStream {
+    events::event(options.into(), item.into()).into()
+}
+
+/// Makes a type an aggregate: its commands decide on events, and its events change its state.
+///
+/// ```text
+/// #[purlin::aggregate(snapshot = "500 events")]
+/// impl Account {
+///     #[command]
+///     fn withdraw(&self, sum: u64) -> Result<Withdrawn, Refused> { .. }
+///
+///     #[apply]
+///     fn withdrawn(&mut self, event: &Withdrawn) { .. }
+/// }
+///
+/// AccountHandle::of(&scope, "ada").withdraw(5).await?;
+/// Account::given(Deposited { sum: 3 }).withdraw(5).refused(Refused::TooLittle);
+/// ```
+///
+/// The type implements `Default`, `Serialize` and `Deserialize`. A command takes `&self` and owned
+/// arguments that implement `Clone`, because it runs again after a conflict. It returns one event,
+/// or an `Option`, a `Vec` or a tuple of events. Neither kind of method may have other effects.
+///
+/// # Options
+/// - `name = "account"`: the stream of the identity `ada` is `account-ada`. Set it when you rename
+///   the type.
+/// - `snapshot = "500 events"`: stores the state after this many events.
+/// - `snapshot_version = 2`: raise it when the fields or an `#[apply]` change. Snapshots of other
+///   versions are ignored.
+/// - `crate = path`: the path of `purlin::events`.
+#[proc_macro_attribute]
+pub fn aggregate(options: TokenStream, item: TokenStream) -> TokenStream {
+    events::aggregate(options.into(), item.into()).into()
+}
+
+/// Makes a type a projection, which builds a read model from events.
+///
+/// ```text
+/// #[purlin::projection(lanes = 4, batch = 500)]
+/// impl Balances {
+///     #[on]
+///     async fn withdrawn(&self, tx: &mut Tx, at: &Event, event: Withdrawn) -> Result<(), EventError> { .. }
+/// }
+///
+/// let running = scope.project(Balances).await?;
+/// ```
+///
+/// An `#[on]` method takes `&self`, the transaction, optionally `&Event`, and the decoded event. The
+/// transaction is `&mut Tx` for Purlin's storage, or `&mut PgConnection` for your database. One
+/// `#[setup]` method with only the transaction may create tables. Errors must implement `Display`.
+///
+/// # Options
+/// - `name = "balances"`: the stored name. Set it when you rename the type.
+/// - `version = 2`: raise it to build the read model again, beside the live one.
+/// - `lanes = 4`: handles this many batches at once. Events of one stream share a lane, or with
+///   `lane_tag = "customer:"` those with the same such tag.
+/// - `batch = 500`: the most events in one transaction.
+/// - `on_failure = "retry"`, `"park"` or `"skip"`, and `tries = 5` before the latter two.
+/// - `crate = path`: the path of `purlin::events`.
+#[proc_macro_attribute]
+pub fn projection(options: TokenStream, item: TokenStream) -> TokenStream {
+    events::projection(options.into(), item.into()).into()
 }
 
 fn decorate(

@@ -5,8 +5,8 @@
 
 mod body;
 mod cron;
-mod handler;
-mod options;
+pub(crate) mod handler;
+pub(crate) mod options;
 #[cfg(test)]
 mod tests;
 mod worker;
@@ -21,7 +21,7 @@ use self::{handler::Handler, options::Options};
 use crate::server::{Errors, most_visible};
 
 /// An attribute's name, and its options separated by spaces.
-type Grammar = (&'static str, &'static str);
+pub(crate) type Grammar = (&'static str, &'static str);
 
 /// What distinguishes the two macros.
 pub(crate) struct Macro {
@@ -92,7 +92,7 @@ impl Block {
 }
 
 impl Errors {
-    fn add(&mut self, at: impl ToTokens, message: impl std::fmt::Display) {
+    pub(crate) fn add(&mut self, at: impl ToTokens, message: impl std::fmt::Display) {
         self.record::<()>(Err(Error::new_spanned(at, message)));
     }
 }
@@ -118,7 +118,7 @@ pub(crate) fn expand(which: &Macro, options: TokenStream, input: TokenStream) ->
     quote!(#errors #item #generated)
 }
 
-fn read_impl(word: &str, input: TokenStream) -> syn::Result<(ItemImpl, Ident)> {
+pub(crate) fn read_impl(word: &str, input: TokenStream) -> syn::Result<(ItemImpl, Ident)> {
     let message = format!("`#[{word}]` needs an `impl Type` block without a trait or generics");
     let item: ItemImpl = match syn::parse2(input)? {
         syn::Item::Impl(item) => item,
@@ -145,7 +145,7 @@ fn read_handlers(
     let mut methods = Vec::new();
     for member in &mut item.items {
         if let ImplItem::Fn(method) = member {
-            methods.push((take_role(which, method, errors), method));
+            methods.push((take_role(which.roles, method, errors), method));
         }
     }
     let undos: Vec<Ident> =
@@ -179,16 +179,15 @@ fn read_handlers(
 }
 
 /// Removes the attribute that marks `method`, and returns its name and options.
-fn take_role(
-    which: &Macro,
+pub(crate) fn take_role(
+    roles: &[Grammar],
     method: &mut ImplItemFn,
     errors: &mut Errors,
 ) -> Option<(&'static str, Options)> {
     let (name, mut found) = (&method.sig.ident, None);
     method.attrs.retain(|attr| {
         let word = attr.path().get_ident().map(Ident::to_string).unwrap_or_default();
-        let Some(&grammar) = which.roles.iter().find(|(role, _)| levenshtein(&word, role) <= 1)
-        else {
+        let Some(&grammar) = roles.iter().find(|(role, _)| levenshtein(&word, role) <= 1) else {
             return true;
         };
         let role = grammar.0;
@@ -224,7 +223,7 @@ fn check_distinct<'a>(names: impl Iterator<Item = (&'a Handler, String)>, errors
 }
 
 /// Returns the end of a message about an unknown `word`: the nearest match, or all candidates.
-fn suggest(word: &str, candidates: &[String]) -> String {
+pub(crate) fn suggest(word: &str, candidates: &[String]) -> String {
     match candidates.iter().min_by_key(|candidate| levenshtein(word, candidate)) {
         Some(nearest) if levenshtein(word, nearest) <= 2 => format!("; did you mean `{nearest}`?"),
         Some(_) => format!("; expected one of {}", candidates.join(", ")),
@@ -232,7 +231,7 @@ fn suggest(word: &str, candidates: &[String]) -> String {
     }
 }
 
-fn snake_case(name: &str) -> String {
+pub(crate) fn snake_case(name: &str) -> String {
     let (mut snake, mut follows_lowercase) = (String::new(), false);
     for letter in name.chars() {
         if letter.is_uppercase() && follows_lowercase {

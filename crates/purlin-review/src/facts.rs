@@ -171,6 +171,8 @@ pub struct NodeFacts {
     pub verdicts: Option<Vec<VerdictFacts>>,
     /// The job store. Empty if the node does not use jobs.
     pub work: Option<WorkFacts>,
+    /// The event store. Empty if the node does not use events.
+    pub events: Option<EventFacts>,
 }
 
 impl NodeFacts {
@@ -292,6 +294,19 @@ pub struct WorkFacts {
     pub long_journals: Vec<u64>,
     /// Why rows of an outbox do not become jobs.
     pub outbox: Option<String>,
+}
+
+/// The state of the event store. Only the collecting node reports subscriptions.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct EventFacts {
+    /// Why scopes did not answer, or which of their replicas on this node are damaged.
+    pub errors: Vec<String>,
+    /// The age of the oldest unhandled event of each subscription, by `SCOPE/NAME`.
+    pub lag_ms: Vec<(String, u64)>,
+    /// The number of dead letters of each subscription, by `SCOPE/NAME`.
+    pub dead_letters: Vec<(String, u64)>,
 }
 
 /// A verdict of a detector.

@@ -30,8 +30,8 @@ pub use self::{
     catalogue::Check,
     evaluation::review,
     facts::{
-        ClusterFacts, GroupFacts, MemberFacts, NodeFacts, ReplicaFacts, Reply, Timeouts, Usage,
-        VerdictFacts, WorkFacts,
+        ClusterFacts, EventFacts, GroupFacts, MemberFacts, NodeFacts, ReplicaFacts, Reply,
+        Timeouts, Usage, VerdictFacts, WorkFacts,
     },
     records::{Change, Drill, HISTORY_MAX, OperatorAnswer, Records, Snapshot},
     report::{Finding, Outcome, Report, Severity, Unanswered},

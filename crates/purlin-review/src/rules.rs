@@ -4,6 +4,7 @@ mod capacity;
 mod configuration;
 mod consensus;
 mod credentials;
+mod events;
 mod jobs;
 mod network;
 mod practices;
@@ -14,11 +15,12 @@ use crate::{Check, evaluation::Evaluation};
 type Rule = fn(&mut Evaluation<'_>);
 
 /// The rules of the measured checks, by id.
-pub(crate) const MEASURED: [&[(&str, Rule)]; 8] = [
+pub(crate) const MEASURED: [&[(&str, Rule)]; 9] = [
     capacity::RULES,
     configuration::RULES,
     consensus::RULES,
     credentials::RULES,
+    events::RULES,
     jobs::RULES,
     network::RULES,
     practices::RULES,

@@ -161,6 +161,21 @@ fn falling_headroom_is_an_issue_before_it_is_a_failure() {
 }
 
 #[test]
+fn each_problem_of_the_event_store_has_its_outcome() {
+    for (events, id, expected) in [
+        (json!({"errors": ["no leader"]}), "EVENTS-001", Fail),
+        (json!({"errors": ["no leader"]}), "EVENTS-002", Skipped),
+        (json!({"lag_ms": [["default/mail", 59_999]]}), "EVENTS-002", Pass),
+        (json!({"lag_ms": [["default/mail", 60_000]]}), "EVENTS-002", Issues),
+        (json!({"lag_ms": [["default/mail", 3_600_000]]}), "EVENTS-002", Fail),
+        (json!({"dead_letters": [["default/mail", 1]]}), "EVENTS-003", Issues),
+    ] {
+        let facts = cluster(2, |_| json!({"events": events}));
+        assert_eq!(finding(&facts, id).outcome, expected, "{events}");
+    }
+}
+
+#[test]
 fn each_problem_of_the_job_store_has_its_outcome() {
     for (work, id, expected) in [
         (json!({"error": "no leader"}), "JOBS-001", Fail),

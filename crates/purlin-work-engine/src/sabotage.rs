@@ -13,25 +13,25 @@ pub enum Sabotage {
     SlotReleasedTwice,
 }
 
-#[cfg(feature = "sabotage")]
-thread_local! {
-    static ACTIVE: std::cell::Cell<Option<Sabotage>> = const { std::cell::Cell::new(None) };
-}
-
 impl Sabotage {
     /// Returns whether this bug is switched on for the current thread.
     #[inline]
     #[must_use]
     pub fn is_active(self) -> bool {
-        #[cfg(feature = "sabotage")]
-        return ACTIVE.get() == Some(self);
-        #[cfg(not(feature = "sabotage"))]
-        false
+        purlin_core::sabotage::is_active(self.name())
     }
 
     /// Selects the bug, or none, for the current thread. A simulation runs on one thread.
     #[cfg(feature = "sabotage")]
     pub fn select(sabotage: Option<Self>) {
-        ACTIVE.set(sabotage);
+        purlin_core::sabotage::select(sabotage.map(Self::name));
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::ClaimWithoutFence => "claim-without-fence",
+            Self::AcknowledgeBeforeStore => "acknowledge-before-store",
+            Self::SlotReleasedTwice => "slot-released-twice",
+        }
     }
 }

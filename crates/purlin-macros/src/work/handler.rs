@@ -151,7 +151,7 @@ pub(super) fn field_name(argument: &Ident) -> String {
 }
 
 /// Allows the lints that generated items with the user's names and types would trigger.
-pub(super) fn allowed_lints() -> TokenStream {
+pub(crate) fn allowed_lints() -> TokenStream {
     quote! {
         #[allow(
             dead_code, unreachable_pub, unused_qualifications, non_camel_case_types,

@@ -16,14 +16,14 @@ const FLAGS: [&str; 7] =
     ["skip_unfinished", "encrypted", "outlive_lease", "replace", "pivot", "strict", "by_key"];
 
 #[derive(Default)]
-pub(super) struct Options {
+pub(crate) struct Options {
     /// The expression of `#[cron]`.
     pub(super) schedule: Option<LitStr>,
     given: Vec<(Ident, Option<Expr>)>,
 }
 
 impl Options {
-    pub(super) fn read(grammar: Grammar, tokens: TokenStream, errors: &mut Errors) -> Self {
+    pub(crate) fn read(grammar: Grammar, tokens: TokenStream, errors: &mut Errors) -> Self {
         let mut options = Self::default();
         let parser = |input: ParseStream<'_>| {
             while !input.is_empty() {
@@ -56,7 +56,9 @@ impl Options {
             _ if word != "tag" && self.has(&word) => "is given twice",
             (_, Some(_)) if is_flag => "takes no value",
             (_, None) if !is_flag && word != "unique" => &format!("needs a value: `{word} = ..`"),
-            ("name" | "missed" | "rate", Some(value)) if text(value).is_none() => {
+            ("name" | "missed" | "rate" | "snapshot" | "on_failure" | "lane_tag", Some(value))
+                if text(value).is_none() =>
+            {
                 "needs a string literal"
             }
             ("undo", Some(value)) if ident(value).is_none() => {
@@ -65,7 +67,12 @@ impl Options {
             ("signals", Some(value)) if types(value).is_none() => {
                 "needs a list of type names, as in `signals = [Approval, Refusal]`"
             }
-            ("tries" | "limit", Some(value)) if number(value) == Some(0) => "must be at least 1",
+            ("upcast", Some(value)) if types(value).is_none() => {
+                "needs a list of functions, as in `upcast = [first_to_second]`"
+            }
+            ("tries" | "limit" | "lanes" | "batch", Some(value)) if number(value) == Some(0) => {
+                "must be at least 1"
+            }
             ("priority", Some(value)) if number(value) > Some(9) => "must be from 0 (first) to 9",
             _ => {
                 self.given.push((name, value));
@@ -79,12 +86,17 @@ impl Options {
         self.given.iter().any(|(name, _)| name == word)
     }
 
-    pub(super) fn value(&self, word: &str) -> Option<&Expr> {
+    pub(crate) fn value(&self, word: &str) -> Option<&Expr> {
         self.given.iter().find(|(name, _)| name == word)?.1.as_ref()
     }
 
-    pub(super) fn text(&self, word: &str) -> Option<String> {
+    pub(crate) fn text(&self, word: &str) -> Option<String> {
         Some(text(self.value(word)?)?.value())
+    }
+
+    /// Returns each value of an option that may be repeated.
+    pub(crate) fn values(&self, word: &str) -> impl Iterator<Item = &Expr> {
+        self.given.iter().filter(move |(name, _)| name == word).filter_map(|it| it.1.as_ref())
     }
 
     pub(super) fn undo(&self) -> Option<&Ident> {
@@ -95,7 +107,7 @@ impl Options {
         types(self.value("signals")?)
     }
 
-    pub(super) fn krate(&self) -> syn::Result<Option<TokenStream>> {
+    pub(crate) fn krate(&self) -> syn::Result<Option<TokenStream>> {
         let Some(value) = self.value("crate") else { return Ok(None) };
         Ok(Some(match text(value) {
             Some(path) => path.parse::<Path>()?.into_token_stream(),
@@ -170,12 +182,12 @@ fn number(value: &Expr) -> Option<u64> {
     number.base10_parse().ok()
 }
 
-fn ident(value: &Expr) -> Option<&Ident> {
+pub(crate) fn ident(value: &Expr) -> Option<&Ident> {
     let Expr::Path(path) = ungroup(value) else { return None };
     path.path.get_ident()
 }
 
-fn types(value: &Expr) -> Option<Vec<&Path>> {
+pub(crate) fn types(value: &Expr) -> Option<Vec<&Path>> {
     let Expr::Array(list) = ungroup(value) else { return None };
     let path = |item| if let Expr::Path(it) = ungroup(item) { Some(&it.path) } else { None };
     list.elems.iter().map(path).collect()

@@ -1,0 +1,35 @@
+//! Deliberate bugs, which the simulator switches on to show that its checkers detect them.
+//!
+//! Without the cargo feature `sabotage` they cannot be switched on, and the compiler removes them.
+
+#[cfg(feature = "sabotage")]
+thread_local! {
+    static ACTIVE: std::cell::Cell<Option<&'static str>> = const { std::cell::Cell::new(None) };
+}
+
+/// The names of all deliberate bugs.
+pub const ALL: [&str; 6] = [
+    "claim-without-fence",
+    "slot-released-twice",
+    "acknowledge-before-store",
+    "acknowledge-before-flush",
+    "checkpoint-before-write",
+    "condition-ignored",
+];
+
+/// Returns whether the bug `name` is switched on for the current thread.
+#[inline]
+#[must_use]
+pub fn is_active(name: &str) -> bool {
+    debug_assert!(ALL.contains(&name), "{name} is not listed");
+    #[cfg(feature = "sabotage")]
+    return ACTIVE.get() == Some(name);
+    #[cfg(not(feature = "sabotage"))]
+    false
+}
+
+/// Selects the bug, or none, for the current thread. A simulation runs on one thread.
+#[cfg(feature = "sabotage")]
+pub fn select(name: Option<&'static str>) {
+    ACTIVE.set(name);
+}
