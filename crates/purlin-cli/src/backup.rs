@@ -1,15 +1,19 @@
 //! `purlin backup` and `purlin restore`.
 //!
-//! Both hold the whole backup in memory, as every node does with the same data. They validate all
-//! of it before they write anything.
+//! Both stream the pages of capabilities, which may be larger than memory. They hold the other
+//! records in memory, as every node does with the same data. A backup replaces its file only when it
+//! is complete, and a restore verifies the whole file before it writes anything.
 
 mod file;
+mod pages;
+mod segments;
 
-use std::{fmt::Display, fs, path::Path, time::Duration};
+use std::{fmt::Display, fs::File, path::Path, time::Duration};
 
+use bytes::Bytes;
 use purlin::{DrillKind, core::WallTime, net::certs::date};
 use purlin_api::review::{self, DrillRequest};
-use purlin_client::Request;
+use purlin_client::{Download, Request, Timeouts};
 use purlin_command::{
     Client, CommandResult, Failure, Global, Output,
     files::{self, Secret},
@@ -18,11 +22,16 @@ use purlin_command::{
     progress::progress_bar,
 };
 use purlin_server::{
-    backup::{Backup, BackupSummary, RestoreReport, RestoreRequest},
+    backup::{Backup, BackupReader, BackupSummary, RestoreReport, RestoreRequest},
     endpoints::{BeginRestore, RestoreRecords, TakeBackup},
 };
 use serde_json::json;
 
+use self::{
+    file::{Contents, PartialFile},
+    pages::Pages,
+    segments::SegmentWriter,
+};
 use crate::args::{BackupArgs, RestoreArgs};
 
 /// How long a node may take to write one batch.
@@ -41,20 +50,19 @@ pub(crate) async fn backup(
     output: &mut Output,
 ) -> CommandResult {
     let path = args.file.display().to_string();
-    let unwritable = |error| Failure::NotDone(format!("cannot write {path}: {error}"));
     let passphrase = read_passphrase(args.passphrase_file.as_deref())?;
-    file::check_destination(&args.file).map_err(unwritable)?;
+    file::check_destination(&args.file).map_err(|error| unwritable(&args.file, &error))?;
     let progress = progress_bar("{spinner} backing up  {bytes}  {elapsed}", output);
-    let download = async |node: &Client| {
-        node.download(Request::to(TakeBackup::new(), ()), |n| progress.inc(n)).await
+    let begin = async |node: &Client| -> Result<Download, Failure> {
+        let request = Request::to(TakeBackup::new(), ()).timeout(Timeouts::default().idle);
+        node.api()?.download(request).await.map_err(|error| node.failure(error))
     };
-    let (node, contents) = on_node_with_all_data(client, download).await?;
-    let summary = Backup::parse(contents.clone()).map_err(Failure::not_done)?.summary;
-    let encoded = file::encode(&contents, passphrase.as_ref());
-    file::write(&args.file, &encoded).map_err(unwritable)?;
+    let (node, download) = on_node_with_all_data(client, begin).await?;
+    let (summary, bytes) =
+        save(&node, download, &args.file, passphrase.as_ref(), |bytes| progress.inc(bytes)).await?;
     drop(progress);
     record_or_warn(&node, DrillKind::Backup, true, &summary, output).await;
-    let (bytes, encrypted) = (encoded.len() as u64, passphrase.is_some());
+    let encrypted = passphrase.is_some();
     if output.is_json() {
         return output.json(
             &json!({ "file": path, "bytes": bytes, "encrypted": encrypted, "summary": summary }),
@@ -64,18 +72,61 @@ pub(crate) async fn backup(
     print_summary(&format!("wrote {path} ({}, {encryption})", human_bytes(bytes)), &summary, output)
 }
 
+/// Validates `download` and writes it to `path`. Returns its summary and the size of the file.
+///
+/// A backup without parts gets format 1, which earlier releases can restore.
+async fn save(
+    node: &Client,
+    mut download: Download,
+    path: &Path,
+    passphrase: Option<&Secret>,
+    on_chunk: impl Fn(u64),
+) -> Result<(BackupSummary, u64), Failure> {
+    let failed = |error: std::io::Error| unwritable(path, &error);
+    let (mut reader, mut unwritten) = (BackupReader::without_records(), Vec::<u8>::new());
+    let mut segments: Option<SegmentWriter<PartialFile>> = None;
+    while let Some(chunk) = download.chunk().await.map_err(|error| node.failure(error))? {
+        on_chunk(chunk.len() as u64);
+        reader.push(&chunk).map_err(Failure::not_done)?;
+        unwritten.extend_from_slice(&chunk);
+        if segments.is_none() && reader.summary().is_some_and(|it| !it.parts.is_empty()) {
+            let partial = PartialFile::create(path).map_err(failed)?;
+            segments = Some(SegmentWriter::new(partial, passphrase).map_err(failed)?);
+        }
+        if let Some(segments) = &mut segments {
+            segments.append(&unwritten).map_err(failed)?;
+            unwritten.clear();
+        }
+    }
+    let summary = reader.finish().map_err(Failure::not_done)?.summary;
+    let written = match segments {
+        Some(segments) => segments.finish().and_then(PartialFile::commit),
+        None => file::write(path, &file::encode(&unwritten, passphrase)),
+    };
+    Ok((summary, written.map_err(failed)?))
+}
+
+fn unwritable(path: &Path, error: &dyn Display) -> Failure {
+    Failure::NotDone(format!("cannot write {}: {error}", path.display()))
+}
+
 pub(crate) async fn restore(
     global: &Global,
     args: &RestoreArgs,
     output: &mut Output,
 ) -> CommandResult {
     let path = args.file.display().to_string();
-    let mut backup = read_backup(args)?;
+    let (mut backup, mut pages) = read_backup(args, output)?;
     if args.check {
         return match output.is_json() {
             true => output.json(&json!({ "file": path, "summary": backup.summary })),
             false => print_summary(&format!("{path} is intact"), &backup.summary, output),
         };
+    }
+    if let Some(pages) = &mut pages {
+        pages.rewind().map_err(|error| {
+            Failure::NotDone(format!("cannot read {path} twice: {error}; use a regular file"))
+        })?;
     }
     if args.skip_programs {
         backup.programs.clear();
@@ -92,7 +143,7 @@ pub(crate) async fn restore(
             "the restore through {url} is incomplete: {reason}; fix the cause and repeat it with --overwrite"
         ))
     };
-    let uploaded = upload(&node, &backup, args, output).await;
+    let uploaded = upload(&node, &backup, pages.as_deref_mut(), args, output).await;
     let passed = uploaded.as_ref().is_ok_and(|report| report.failed.is_empty());
     for cluster in [Some(&node), origin.as_ref()].into_iter().flatten() {
         record_or_warn(cluster, DrillKind::RestoreTest, passed, &backup.summary, output).await;
@@ -103,7 +154,11 @@ pub(crate) async fn restore(
         output.note(&format!("{name}: {reason}"));
     }
     if !failed.is_empty() {
-        return Err(incomplete(&format!("all but {} of its records were restored", failed.len())));
+        let mut reason = format!("all but {} of its records were restored", failed.len());
+        if failed.keys().any(|name| name.starts_with("capability ")) {
+            reason += ", and the later pages of a capability that refused one were skipped";
+        }
+        return Err(incomplete(&reason));
     }
     if args.overwrite {
         note_kept_crdts(&node, &backup, output).await;
@@ -197,14 +252,26 @@ async fn record_or_warn(
     }
 }
 
-fn read_backup(args: &RestoreArgs) -> Result<Backup, Failure> {
+/// Verifies the whole file. The pages stay in the file, and the other records are returned.
+fn read_backup(
+    args: &RestoreArgs,
+    output: &Output,
+) -> Result<(Backup, Option<Box<Pages<File>>>), Failure> {
     let unusable = |error: &dyn Display| {
         Failure::NotDone(format!("cannot use {}: {error}", args.file.display()))
     };
     let passphrase = read_passphrase(args.passphrase_file.as_deref())?;
-    let bytes = fs::read(&args.file).map_err(|error| unusable(&error))?;
-    let contents = file::decode(bytes, passphrase.as_ref()).map_err(|error| unusable(&error))?;
-    Backup::parse(contents).map_err(|error| unusable(&error))
+    match file::open(&args.file, passphrase.as_ref()).map_err(|error| unusable(&error))? {
+        Contents::Whole(bytes) => {
+            Ok((Backup::parse(bytes).map_err(|error| unusable(&error))?, None))
+        }
+        Contents::Segments(segments) => {
+            let progress = progress_bar("{spinner} verifying  {bytes}  {elapsed}", output);
+            let verified = Pages::verify(*segments, |bytes| progress.inc(bytes));
+            let (backup, pages) = verified.map_err(|error| unusable(&error))?;
+            Ok((backup, Some(Box::new(pages))))
+        }
+    }
 }
 
 fn read_passphrase(path: Option<&Path>) -> Result<Option<Secret>, Failure> {
@@ -212,41 +279,57 @@ fn read_passphrase(path: Option<&Path>) -> Result<Option<Secret>, Failure> {
     passphrase.map_err(|error| Failure::NotDone(format!("--passphrase-file: {error}")))
 }
 
+/// Sends the data, then the pages, and then the programs, which may need both.
 async fn upload(
     node: &Client,
     backup: &Backup,
+    pages: Option<&mut Pages<File>>,
     args: &RestoreArgs,
     output: &mut Output,
 ) -> Result<RestoreReport, Failure> {
     let progress = progress_bar("{spinner} restoring  {bar:30} {percent}%  {elapsed}", output);
-    progress.set_length((backup.data.len() + backup.programs.len()) as u64);
+    let in_memory: usize = backup.data.iter().chain(&backup.programs).map(Bytes::len).sum();
+    progress.set_length(in_memory as u64 + pages.as_ref().map_or(0, |pages| pages.bytes));
     let endpoint = RestoreRecords::new().sequence_gap(args.sequence_gap);
+    let send = async |batch: Bytes, replace: Option<&str>| -> Result<RestoreReport, Failure> {
+        let bytes = batch.len() as u64;
+        let report =
+            node.call_within(endpoint.clone().replace(replace), batch, BATCH_WITHIN).await?;
+        progress.inc(bytes);
+        Ok(report)
+    };
     let mut total = RestoreReport::default();
     let mut replaces = args.overwrite;
-    for (position, batch) in backup.data.iter().chain(&backup.programs).enumerate() {
-        let send = async |replace: Option<&str>| {
-            node.call_within(endpoint.clone().replace(replace), batch.clone(), BATCH_WITHIN).await
-        };
+    for (position, batch) in backup.data.iter().enumerate() {
         let replace = match (replaces, backup.continuing.contains(&position)) {
             (false, _) => None,
             (true, false) => Some("all"),
             (true, true) => Some("all_but_first"),
         };
-        let report = match send(replace).await {
+        let report = match send(batch.clone(), replace).await {
             Err(failure) if replaces && is_unknown_parameter(&failure) => {
                 output.note(
                     "the node runs an older release: sets and maps have kept the entries that the backup does not have",
                 );
                 replaces = false;
-                send(None).await?
+                send(batch.clone(), None).await?
             }
             result => result?,
         };
-        total.expired += report.expired;
-        total.failed.extend(report.failed);
-        progress.inc(1);
+        add_report(&mut total, report);
+    }
+    if let Some(pages) = pages {
+        add_report(&mut total, pages.upload(async |batch: Bytes| send(batch, None).await).await?);
+    }
+    for batch in &backup.programs {
+        add_report(&mut total, send(batch.clone(), None).await?);
     }
     Ok(total)
+}
+
+fn add_report(total: &mut RestoreReport, report: RestoreReport) {
+    total.expired += report.expired;
+    total.failed.extend(report.failed);
 }
 
 fn is_unknown_parameter(failure: &Failure) -> bool {
@@ -288,6 +371,9 @@ fn print_summary(headline: &str, summary: &BackupSummary, output: &mut Output) -
     output.line(&format!("{headline}: {counts}"))?;
     output
         .line(&format!("taken {taken} on {node} of cluster {cluster}, at revision {revision}"))?;
+    if !summary.parts.is_empty() {
+        output.line(&format!("capabilities with pages: {}", summary.parts.join(", ")))?;
+    }
     if summary.omitted_leased_keys > 0 {
         output.line(&format!("leased keys not included: {}", summary.omitted_leased_keys))?;
     }

@@ -3,6 +3,9 @@
 //! A backup is a series of frames. Each frame is a little-endian `u32` length and that many bytes.
 //! The first frame is a [`BackupSummary`] in JSON. Every other frame is one record in postcard.
 //! The summary counts the records, which reveals a truncated stream.
+//!
+//! The pages of capabilities are sent as they are read, so the summary cannot count them. If it
+//! names any parts, their pages follow the other records, and an end record has their number.
 
 pub(crate) mod export;
 mod format;
@@ -14,10 +17,12 @@ mod keys;
 pub(crate) mod parts;
 #[cfg(feature = "programs")]
 mod programs;
+mod reader;
 
 pub(crate) use self::format::{BATCH_BYTES_MAX, decode_records};
-pub use self::format::{
-    Backup, BackupCounts, BackupSummary, FormatError, RestoreReport, RestoreRequest,
+pub use self::{
+    format::{Backup, BackupCounts, BackupSummary, FormatError, RestoreReport, RestoreRequest},
+    reader::{BackupPage, BackupReader},
 };
 
 /// Lists the capabilities that have records of their own kind. Each comes with whether this crate has

@@ -69,12 +69,16 @@ impl Member {
         Ok(Backup::parse(self.get("/v1/backup").await?.error_for_status()?.bytes().await?)?)
     }
 
-    /// Returns the problem of a refused restore, or else the report of its only batch.
+    /// Returns the problem of a refused restore, or else the report of its last batch.
     async fn restore(&self, backup: &Backup) -> Result<Value> {
         let request = json!({ "summary": backup.summary }).to_string();
         match self.post("/v1/restore", request.into()).await? {
             (StatusCode::OK, _) => {
-                Ok(self.post("/v1/restore/records", backup.data[0].to_vec()).await?.1)
+                let mut report = Value::Null;
+                for batch in &backup.data {
+                    report = self.post("/v1/restore/records", batch.to_vec()).await?.1;
+                }
+                Ok(report)
             }
             (_, problem) => Ok(problem),
         }
@@ -150,6 +154,23 @@ async fn a_backup_carries_the_notes_of_all_members_to_a_new_cluster() -> Result 
     assert_eq!(target.restore(&backup).await?["failed"], json!({}));
     assert!(target.notes()?.get("a").await.is_some() && target.notes()?.get("b").await.is_some());
     assert_eq!(target.restore(&backup).await?["type"], "urn:purlin:problem:not_empty");
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_commands_carry_the_notes_in_a_file_of_format_2() -> Result {
+    let (source, target) = (Member::alone(with_notes()).await?, Member::alone(with_notes()).await?);
+    source.put("a").await?;
+    let dir = tempfile::tempdir()?;
+    std::fs::write(dir.path().join("token"), TOKEN)?;
+    for (member, command) in [(&source, "backup"), (&target, "restore")] {
+        let url = format!("http://{}", member.server.local_addr());
+        let arguments = ["--node", url.as_str(), "--token-file", "token", command, "file"];
+        let (code, output) = run(dir.path(), &arguments).await?;
+        assert!(code == Some(0) && output.contains("1 capability page"), "{output}");
+    }
+    assert!(std::fs::read(dir.path().join("file"))?.starts_with(b"PURLINBK\x02"));
+    assert!(target.notes()?.get("a").await.is_some());
     Ok(())
 }
 

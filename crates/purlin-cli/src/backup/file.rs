@@ -1,13 +1,15 @@
 //! The backup file: a header, the optionally encrypted contents, and a checksum.
 //!
-//! docs/operations/backup.md specifies the layout. The checksum covers the encrypted bytes, so
-//! damage and a wrong passphrase give different errors.
+//! docs/operations/backup.md specifies the layouts. In format 1 the contents are one piece. The
+//! checksum covers the encrypted bytes, so damage and a wrong passphrase give different errors.
+//! Format 2 has the same header, and is for backups with pages: see [`super::segments`].
 
 use std::{
-    fs::{self, File},
-    io::{self, Read as _},
+    fs::{self, File, OpenOptions},
+    io::{self, Read as _, Write},
     num::NonZeroU32,
-    path::Path,
+    os::unix::fs::OpenOptionsExt as _,
+    path::{Path, PathBuf},
 };
 
 use bytes::{Buf as _, Bytes};
@@ -19,73 +21,139 @@ use ring::{
     rand::{SecureRandom as _, SystemRandom},
 };
 
+use super::segments::SegmentReader;
+
 const MAGIC: &[u8] = b"PURLINBK";
-const FORMAT: u32 = 1;
+const FORMAT_WHOLE: u32 = 1;
+pub(super) const FORMAT_SEGMENTS: u32 = 2;
 const SALT_BYTES: usize = 16;
 /// The magic, the format, the number of iterations and the salt.
-const HEADER_BYTES: usize = MAGIC.len() + 4 + 4 + SALT_BYTES;
+pub(super) const HEADER_BYTES: usize = MAGIC.len() + 4 + 4 + SALT_BYTES;
 /// The PBKDF2 iterations for new files.
 const ITERATIONS: u32 = if cfg!(test) { 10 } else { 600_000 };
 /// Bounds the time that opening a file can take.
 const ITERATIONS_MAX: u32 = 20_000_000;
 
-/// Wraps `contents` in the file format.
+/// The start of a file, and the key that follows from it.
+pub(super) struct Header {
+    pub(super) bytes: Vec<u8>,
+    /// `None` if the file is not encrypted. The random salt makes the key unique to the file.
+    pub(super) key: Option<LessSafeKey>,
+}
+
+impl Header {
+    /// Creates the header of a new file.
+    pub(super) fn new(format: u32, passphrase: Option<&Secret>) -> Self {
+        let iterations = passphrase.map_or(0, |_| ITERATIONS);
+        let mut salt = [0; SALT_BYTES];
+        SystemRandom::new()
+            .fill(&mut salt)
+            .expect("the operating system gives randomness after boot");
+        let bytes = [MAGIC, &format.to_le_bytes(), &iterations.to_le_bytes(), &salt].concat();
+        let key = passphrase
+            .zip(NonZeroU32::new(iterations))
+            .map(|(passphrase, iterations)| derive_key(passphrase, iterations, &salt));
+        Self { bytes, key }
+    }
+
+    /// Derives the key from `bytes`, which are the first [`HEADER_BYTES`] of a file.
+    pub(super) fn open(bytes: &[u8], passphrase: Option<&Secret>) -> Result<Self, String> {
+        let mut fields = &bytes[MAGIC.len() + 4..];
+        let (iterations, salt) = (fields.get_u32_le(), fields);
+        if iterations > ITERATIONS_MAX {
+            return Err(format!(
+                "{iterations} key derivation rounds exceed limit {ITERATIONS_MAX}"
+            ));
+        }
+        let key = match (NonZeroU32::new(iterations), passphrase) {
+            (None, None) => None,
+            // A passphrase also authenticates the file, so a plain substitute must not pass.
+            (None, Some(_)) => {
+                return Err("the file is not encrypted, but a passphrase was given".into());
+            }
+            (Some(_), None) => {
+                return Err("the file is encrypted: pass --passphrase-file".to_owned());
+            }
+            (Some(iterations), Some(passphrase)) => Some(derive_key(passphrase, iterations, salt)),
+        };
+        Ok(Self { bytes: bytes.to_vec(), key })
+    }
+}
+
+/// The contents of an opened file.
+pub(super) enum Contents {
+    /// The verified contents of a file of format 1.
+    Whole(Bytes),
+    /// A file of format 2, of which only the header has been read.
+    Segments(Box<SegmentReader<File>>),
+}
+
+/// Opens a file of either format.
+pub(super) fn open(path: &Path, passphrase: Option<&Secret>) -> Result<Contents, String> {
+    let unreadable = |error: io::Error| error.to_string();
+    let (mut file, mut bytes) = (File::open(path).map_err(unreadable)?, Vec::new());
+    (&mut file).take(HEADER_BYTES as u64).read_to_end(&mut bytes).map_err(unreadable)?;
+    if !bytes.starts_with(MAGIC) {
+        return Err("the file is not a Purlin backup".to_owned());
+    }
+    let format = (bytes.len() == HEADER_BYTES).then(|| (&bytes[MAGIC.len()..]).get_u32_le());
+    match format {
+        None | Some(FORMAT_WHOLE) => {
+            file.read_to_end(&mut bytes).map_err(unreadable)?;
+            decode(bytes, passphrase).map(Contents::Whole)
+        }
+        Some(FORMAT_SEGMENTS) => {
+            let header = Header::open(&bytes, passphrase)?;
+            Ok(Contents::Segments(Box::new(SegmentReader::new(file, header))))
+        }
+        Some(format) => Err(format!(
+            "the file has format {format}, not {FORMAT_WHOLE} or {FORMAT_SEGMENTS}: it is damaged, or needs a newer release"
+        )),
+    }
+}
+
+/// Wraps `contents` in file format 1.
 pub(super) fn encode(contents: &[u8], passphrase: Option<&Secret>) -> Vec<u8> {
-    let iterations = passphrase.map_or(0, |_| ITERATIONS);
-    let mut salt = [0; SALT_BYTES];
-    SystemRandom::new().fill(&mut salt).expect("the operating system gives randomness after boot");
-    let mut file =
-        [MAGIC, &FORMAT.to_le_bytes(), &iterations.to_le_bytes(), &salt, contents].concat();
-    if let Some((passphrase, iterations)) = passphrase.zip(NonZeroU32::new(iterations)) {
-        let (key, nonce) = derive_key(passphrase, iterations, &salt);
-        let (header, body) = file.split_at_mut(HEADER_BYTES);
-        let tag = key.seal_in_place_separate_tag(nonce, Aad::from(header), body);
+    let header = Header::new(FORMAT_WHOLE, passphrase);
+    let mut file = [header.bytes.as_slice(), contents].concat();
+    if let Some(key) = &header.key {
+        let aad = Aad::from(&header.bytes);
+        let tag = key.seal_in_place_separate_tag(only_nonce(), aad, &mut file[HEADER_BYTES..]);
         file.extend(tag.expect("a backup is below the cipher's limit of 256 GiB").as_ref());
     }
     file.extend(digest(&SHA256, &file).as_ref());
     file
 }
 
-/// Verifies and decrypts `file`, and returns its contents.
-pub(super) fn decode(mut file: Vec<u8>, passphrase: Option<&Secret>) -> Result<Bytes, String> {
-    if !file.starts_with(MAGIC) {
-        return Err("the file is not a Purlin backup".to_owned());
-    }
+/// Verifies and decrypts a `file` of format 1, and returns its contents.
+fn decode(mut file: Vec<u8>, passphrase: Option<&Secret>) -> Result<Bytes, String> {
     let checksum = file.split_off(file.len().saturating_sub(SHA256_OUTPUT_LEN));
     if file.len() < HEADER_BYTES || digest(&SHA256, &file).as_ref() != checksum {
         return Err("the file is damaged or truncated: its checksum does not match".to_owned());
     }
-    let (header, body) = file.split_at_mut(HEADER_BYTES);
-    let mut fields = &header[MAGIC.len()..];
-    let (format, iterations, salt) = (fields.get_u32_le(), fields.get_u32_le(), fields);
-    if format != FORMAT {
-        return Err(format!("the file has format {format}, not {FORMAT}: use a newer release"));
-    }
-    if iterations > ITERATIONS_MAX {
-        return Err(format!("{iterations} key derivation rounds exceed limit {ITERATIONS_MAX}"));
-    }
-    let length = match (NonZeroU32::new(iterations), passphrase) {
-        (None, None) => body.len(),
-        // A passphrase also authenticates the file, so a plain substitute must not pass.
-        (None, Some(_)) => {
-            return Err("the file is not encrypted, but a passphrase was given".into());
-        }
-        (Some(_), None) => return Err("the file is encrypted: pass --passphrase-file".to_owned()),
-        (Some(iterations), Some(passphrase)) => {
-            let (key, nonce) = derive_key(passphrase, iterations, salt);
-            let opened = key.open_in_place(nonce, Aad::from(header), body);
+    let header = Header::open(&file[..HEADER_BYTES], passphrase)?;
+    let body = &mut file[HEADER_BYTES..];
+    let length = match &header.key {
+        None => body.len(),
+        Some(key) => {
+            let opened = key.open_in_place(only_nonce(), Aad::from(&header.bytes), body);
             opened.map_err(|_unspecified| "the passphrase is wrong, or the file was altered")?.len()
         }
     };
     Ok(Bytes::from(file).slice(HEADER_BYTES..HEADER_BYTES + length))
 }
 
-/// Derives the key of one file. The random salt makes it unique, so the nonce is constant.
-fn derive_key(passphrase: &Secret, iterations: NonZeroU32, salt: &[u8]) -> (LessSafeKey, Nonce) {
+/// Returns the nonce of format 1. It is constant, because a key encrypts only one message.
+fn only_nonce() -> Nonce {
+    Nonce::assume_unique_for_key([0; NONCE_LEN])
+}
+
+fn derive_key(passphrase: &Secret, iterations: NonZeroU32, salt: &[u8]) -> LessSafeKey {
     let (mut key, passphrase) = ([0; 32], passphrase.reveal().as_bytes());
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, salt, passphrase, &mut key);
-    let key = UnboundKey::new(&CHACHA20_POLY1305, &key).expect("ChaCha20 keys have 32 bytes");
-    (LessSafeKey::new(key), Nonce::assume_unique_for_key([0; NONCE_LEN]))
+    LessSafeKey::new(
+        UnboundKey::new(&CHACHA20_POLY1305, &key).expect("ChaCha20 keys have 32 bytes"),
+    )
 }
 
 /// Checks that the directory of `path` exists, and that writing would replace at most a backup.
@@ -105,11 +173,54 @@ pub(super) fn check_destination(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Replaces `path` atomically and durably, even if another backup to the same path is running.
-pub(super) fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let partial = path.with_added_extension(format!("{}.partial", files::random_hex::<4>()));
-    files::write_through(&partial, path, bytes, files::Access::Private)?;
-    directory_of(path)?.sync_all()
+/// Replaces `path` with `bytes`, and returns their number.
+pub(super) fn write(path: &Path, bytes: &[u8]) -> io::Result<u64> {
+    let mut partial = PartialFile::create(path)?;
+    partial.write_all(bytes)?;
+    partial.commit()
+}
+
+/// A file that is being written beside its destination. Dropping it removes it.
+pub(super) struct PartialFile {
+    file: File,
+    path: PathBuf,
+    destination: PathBuf,
+}
+
+impl PartialFile {
+    /// Creates the file under a random name, so that two backups to `destination` can run at once.
+    pub(super) fn create(destination: &Path) -> io::Result<Self> {
+        let path =
+            destination.with_added_extension(format!("{}.partial", files::random_hex::<4>()));
+        let file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&path)?;
+        Ok(Self { file, path, destination: destination.to_owned() })
+    }
+
+    /// Replaces the destination atomically and durably. Returns the size of the file.
+    pub(super) fn commit(self) -> io::Result<u64> {
+        self.file.sync_all()?;
+        let bytes = self.file.metadata()?.len();
+        fs::rename(&self.path, &self.destination)?;
+        directory_of(&self.destination)?.sync_all()?;
+        Ok(bytes)
+    }
+}
+
+impl Write for PartialFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+impl Drop for PartialFile {
+    fn drop(&mut self) {
+        // After a commit, the path no longer exists.
+        drop(fs::remove_file(&self.path));
+    }
 }
 
 fn directory_of(path: &Path) -> io::Result<File> {
@@ -149,10 +260,20 @@ mod tests {
 
     #[test]
     fn a_newer_format_is_refused() {
-        let mut file = encode(b"", None)[..HEADER_BYTES].to_vec();
-        file[MAGIC.len()] = 2;
-        file.extend(digest(&SHA256, &file).as_ref());
-        assert!(decode(file, None).unwrap_err().contains("format 2"));
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        write(&path, &Header::new(3, None).bytes).unwrap();
+        assert!(open(&path, None).err().unwrap().contains("format 3"));
+    }
+
+    #[test]
+    fn an_unfinished_backup_leaves_only_the_earlier_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        write(&path, b"earlier").unwrap();
+        PartialFile::create(&path).unwrap().write_all(b"later").unwrap();
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+        assert_eq!(fs::read(&path).unwrap(), b"earlier");
     }
 
     #[test]

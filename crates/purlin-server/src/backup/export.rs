@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use axum::http::StatusCode;
+use futures_util::{Stream, StreamExt as _, stream};
 use purlin::Node;
 use purlin_core::{Advice, Outcome};
 use purlin_replica::ReplicaSet;
@@ -18,8 +19,10 @@ use crate::{
 pub(super) const READ_WITHIN: Duration = Duration::from_secs(10);
 /// The group that stores keys and sequences.
 const MAIN_GROUP: &str = "main";
+/// The names of the event store's groups begin with this. Its part copies their data.
+const EVENT_GROUP_PREFIX: &str = "purlin.events.";
 
-/// A copy of the cluster's data. Values share their memory with the running node.
+/// A copy of the cluster's data, without the pages of parts. Values share their memory with the running node.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     pub(super) summary: BackupSummary,
@@ -27,7 +30,8 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Copies the keys at one revision, then the jobs, CRDTs, flags, parts and programs.
+    /// Copies the keys at one revision, then the jobs, CRDTs, flags and programs. Reads only the
+    /// first page of each part, to name the parts that have data.
     pub(crate) async fn take(host: &NodeAdapter) -> Result<Self, Problem> {
         let node = host.node().clone();
         let mut kinds = super::kinds(&BackupCounts::default()).into_iter();
@@ -42,6 +46,7 @@ impl Snapshot {
         if groups.remove(MAIN_GROUP) && !groups::has_main(&node) {
             return Err(partial_node(&node, "has no raft.voters"));
         }
+        groups.retain(|name| !name.starts_with(EVENT_GROUP_PREFIX));
         if !node.crdt().status().keeps.is_all() {
             return Err(partial_node(&node, "replicates only some CRDTs (replica.interest)"));
         }
@@ -50,12 +55,13 @@ impl Snapshot {
         let machine = super::keys::read(&node).await?;
         #[cfg(feature = "work")]
         let jobs = super::jobs::read(&node, &mut groups).await?;
-        let parts = super::parts::export(&node).await?;
+        let parts = super::parts::with_data(&node).await?;
         let summary = BackupSummary {
             cluster: node.config().cluster.name.to_string(),
             node: node.id().name.to_string(),
             taken_at_ms: node.clock().wall().as_millis(),
             omitted_groups: groups.into_iter().collect(),
+            parts,
             ..BackupSummary::default()
         };
         let copy = tokio::task::spawn_blocking(move || {
@@ -66,12 +72,18 @@ impl Snapshot {
             jobs.into_iter().for_each(|record| snapshot.push(record));
             let crdts = node.crdt().export().into_iter().map(Record::Crdt);
             let flags = flags(&node).into_iter().flat_map(ReplicaSet::export).map(Record::Flag);
-            crdts.chain(flags).chain(parts).for_each(|record| snapshot.push(record));
+            crdts.chain(flags).for_each(|record| snapshot.push(record));
             #[cfg(feature = "programs")]
             snapshot.add_programs(&node)?;
             Ok(snapshot)
         });
         copy.await.expect("the copying task is never aborted")
+    }
+
+    /// Encodes the whole backup: the snapshot, then the pages of the parts as `node` reads them.
+    pub(crate) fn into_stream(self, node: Node) -> impl Stream<Item = Vec<u8>> + Send + 'static {
+        let names = self.summary.parts.clone();
+        stream::iter(self.into_chunks()).chain(super::parts::export(node, names))
     }
 
     /// Encodes the snapshot one chunk at a time.

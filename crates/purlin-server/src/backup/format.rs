@@ -1,21 +1,23 @@
-//! Encodes and validates the frames of a backup. Backup files store these bytes, so they are fixed.
+//! Encodes and decodes the frames of a backup. Backup files store these bytes, so they are fixed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
 };
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 #[cfg(feature = "programs")]
 use purlin::{programs::programs::StoredSpec, supervisor::placement::Constraints};
 use purlin_replica::{ExportedEntry, collection::entry_of};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::reader::BackupReader;
+
 /// The size at which a batch of records is full.
 pub(super) const BATCH_BYTES: usize = 1 << 20;
-/// The number of records at which a batch is full.
-const BATCH_RECORDS: usize = 1_000;
+/// The size of the length at the start of a frame.
+pub(super) const LENGTH_BYTES: usize = 4;
 /// The largest batch that a node accepts. One record holds a whole CRDT collection.
 pub(crate) const BATCH_BYTES_MAX: usize = 1 << 30;
 
@@ -41,6 +43,9 @@ pub struct BackupSummary {
     pub omitted_programs: Vec<String>,
     /// The application's own Raft groups, which a backup does not contain.
     pub omitted_groups: Vec<String>,
+    /// The capabilities whose pages follow the other records.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub parts: Vec<String>,
 }
 
 /// The number of records of each kind.
@@ -60,9 +65,14 @@ pub struct BackupCounts {
     /// The jobs and workflows that were stored when their copy began.
     #[serde(default)]
     pub jobs: u64,
-    /// The pages of all other capabilities, including those of the application.
-    #[serde(default)]
+    /// The pages of all other capabilities, including those of the application. The first frame of a
+    /// backup lacks this number, and the end record has it.
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub pages: u64,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 impl BackupCounts {
@@ -75,6 +85,7 @@ impl BackupCounts {
             Record::Program { .. } => &mut self.programs,
             Record::Part { .. } => &mut self.pages,
             Record::Jobs { count, .. } => return self.jobs = self.jobs.saturating_add(*count),
+            Record::End { .. } => return,
         } += 1;
     }
 }
@@ -157,13 +168,18 @@ pub(crate) enum Record {
         version: u32,
         bytes: Bytes,
     },
+    // Ends a backup whose summary names parts. An error makes the whole backup unusable.
+    End {
+        pages: u64,
+        error: Option<String>,
+    },
 }
 
 /// Why bytes are not a complete backup.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FormatError {
-    /// The bytes end inside a frame.
+    /// The bytes end inside a frame, or before the end record.
     #[error("the backup is truncated")]
     Truncated,
     /// A frame cannot be decoded.
@@ -180,6 +196,9 @@ pub enum FormatError {
         /// The counts of the records.
         found: BackupCounts,
     },
+    /// A capability failed after the node had begun to send the backup. Take a new backup.
+    #[error("the node could not finish the backup: {0}")]
+    Aborted(String),
 }
 
 /// A validated backup, divided into bodies for `POST /v1/restore/records`.
@@ -188,7 +207,8 @@ pub enum FormatError {
 pub struct Backup {
     /// The origin and the contents.
     pub summary: BackupSummary,
-    /// Batches of keys, sequences, CRDTs, flags, jobs and the pages of capabilities.
+    /// Batches of keys, sequences, CRDTs, flags and jobs. [`Backup::parse`] appends one batch for each
+    /// page of a capability.
     pub data: Vec<Bytes>,
     /// One batch per program. Restore them last, so that the programs find their data.
     pub programs: Vec<Bytes>,
@@ -206,44 +226,18 @@ pub(super) fn name_of(key: &Bytes) -> Bytes {
 impl Backup {
     /// Decodes every record of `bytes` and checks that none is missing.
     ///
+    /// Use a [`BackupReader`] if the pages of capabilities may not fit in memory.
+    ///
     /// # Errors
     /// [`FormatError`].
-    pub fn parse(mut bytes: Bytes) -> Result<Self, FormatError> {
-        let summary = serde_json::from_slice(&take_frame(&mut bytes)?).map_err(undecodable)?;
-        let (continuing, crdt_names) = (BTreeSet::new(), BTreeSet::new());
-        let mut backup =
-            Self { summary, data: Vec::new(), programs: Vec::new(), continuing, crdt_names };
-        let mut last_name = None;
-        let (mut unbatched, mut records, mut found) = (bytes.clone(), 0, BackupCounts::default());
-        while !bytes.is_empty() {
-            let start = unbatched.len() - bytes.len();
-            let record = take_record(&mut bytes)?;
-            let end = unbatched.len() - bytes.len();
-            found.add(&record);
-            if let Record::Crdt(entry) = &record {
-                let name = Some(name_of(&entry.key));
-                if records == 0 && name == last_name {
-                    backup.continuing.insert(backup.data.len());
-                }
-                backup.crdt_names.extend(name.clone());
-                last_name = name;
-            }
-            records += 1;
-            if matches!(record, Record::Program { .. }) {
-                backup.data.extend((start > 0).then(|| unbatched.split_to(start)));
-                backup.programs.push(unbatched.split_to(end - start));
-                records = 0;
-            } else if end >= BATCH_BYTES || records == BATCH_RECORDS || bytes.is_empty() {
-                backup.data.push(unbatched.split_to(end));
-                records = 0;
-            }
+    pub fn parse(bytes: Bytes) -> Result<Self, FormatError> {
+        let (mut reader, mut pages) = (BackupReader::new(), Vec::new());
+        for chunk in bytes.chunks(BATCH_BYTES) {
+            pages.extend(reader.push(chunk)?);
         }
-        let expected = backup.summary.counts;
-        if found == expected {
-            Ok(backup)
-        } else {
-            Err(FormatError::Incomplete { expected, found })
-        }
+        let mut backup = reader.finish()?;
+        backup.data.extend(pages.into_iter().map(|page| page.batch));
+        Ok(backup)
     }
 }
 
@@ -258,15 +252,26 @@ pub(super) fn encode(
         while chunk.len() < BATCH_BYTES
             && let Some(record) = records.next()
         {
-            put_frame(&postcard::to_stdvec(&record).expect("a record is plain data"), &mut chunk);
+            put_record(&record, &mut chunk);
         }
         (!chunk.is_empty()).then(|| std::mem::take(&mut chunk))
     })
 }
 
+/// Encodes one record as a frame.
+pub(super) fn encode_record(record: &Record) -> Vec<u8> {
+    let mut frame = Vec::new();
+    put_record(record, &mut frame);
+    frame
+}
+
 /// Decodes a batch of records.
 pub(crate) fn decode_records(mut batch: Bytes) -> Result<Vec<Record>, FormatError> {
     std::iter::from_fn(|| (!batch.is_empty()).then(|| take_record(&mut batch))).collect()
+}
+
+fn put_record(record: &Record, into: &mut Vec<u8>) {
+    put_frame(&postcard::to_stdvec(record).expect("a record is plain data"), into);
 }
 
 fn put_frame(frame: &[u8], into: &mut Vec<u8>) {
@@ -275,19 +280,23 @@ fn put_frame(frame: &[u8], into: &mut Vec<u8>) {
     into.extend(frame);
 }
 
-fn take_frame(bytes: &mut Bytes) -> Result<Bytes, FormatError> {
-    match bytes.try_get_u32_le().map_err(|_short| FormatError::Truncated)? as usize {
-        length if length > bytes.len() => Err(FormatError::Truncated),
-        length if length > BATCH_BYTES_MAX - 2 * BATCH_BYTES => Err(FormatError::TooLarge(length)),
-        length => Ok(bytes.split_to(length)),
+/// Returns the size of the first frame of `bytes` with its length, or `None` if it is incomplete.
+pub(super) fn frame_length(bytes: &[u8]) -> Result<Option<usize>, FormatError> {
+    let Some(length) = bytes.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
+    let length = u32::from_le_bytes(*length) as usize;
+    if length > BATCH_BYTES_MAX - 2 * BATCH_BYTES {
+        return Err(FormatError::TooLarge(length));
     }
+    Ok((LENGTH_BYTES + length <= bytes.len()).then_some(LENGTH_BYTES + length))
 }
 
 fn take_record(bytes: &mut Bytes) -> Result<Record, FormatError> {
-    postcard::from_bytes(&take_frame(bytes)?).map_err(undecodable)
+    let length = frame_length(bytes)?.ok_or(FormatError::Truncated)?;
+    let frame = bytes.split_to(length);
+    postcard::from_bytes(&frame[LENGTH_BYTES..]).map_err(undecodable)
 }
 
-fn undecodable(error: impl fmt::Display) -> FormatError {
+pub(super) fn undecodable(error: impl fmt::Display) -> FormatError {
     FormatError::Undecodable(error.to_string())
 }
 
@@ -338,6 +347,17 @@ mod tests {
     fn the_encoding_of_a_page_is_fixed() {
         let page = Record::Part { capability: "a".to_owned(), version: 2, bytes: "xy".into() };
         assert_eq!(postcard::to_stdvec(&page).unwrap(), b"\x06\x01a\x02\x02xy");
+    }
+
+    #[test]
+    fn the_encoding_of_the_end_record_is_fixed() {
+        assert_eq!(encode_record(&Record::End { pages: 2, error: None }), [3, 0, 0, 0, 7, 2, 0]);
+    }
+
+    #[test]
+    fn a_summary_without_parts_has_only_the_fields_of_format_1() {
+        let json = serde_json::to_string(&BackupSummary::default()).unwrap();
+        assert!(!json.contains("parts") && !json.contains("pages"), "{json}");
     }
 
     #[test]

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     export::{Snapshot, partial_node},
-    format::{BackupCounts, Record, RestoreReport, RestoreRequest, name_of},
+    format::{BackupCounts, BackupSummary, Record, RestoreReport, RestoreRequest, name_of},
 };
 use crate::{groups, host::NodeAdapter};
 
@@ -49,10 +49,15 @@ pub(crate) async fn begin(host: &NodeAdapter, request: &RestoreRequest) -> Resul
         let reason = format!("lacks the feature {name}, which the backup needs");
         return Err(partial_node(host.node(), &reason));
     }
-    let existing = Snapshot::take(host).await?.summary.counts;
-    if existing != BackupCounts::default() && !request.overwrite {
+    let BackupSummary { counts: existing, parts, .. } = Snapshot::take(host).await?.summary;
+    let mut contents: Vec<_> = parts.iter().map(|name| format!("data of {name}")).collect();
+    if existing != BackupCounts::default() {
+        contents.insert(0, existing.to_string());
+    }
+    if !contents.is_empty() && !request.overwrite {
+        let contents = contents.join(", ");
         let advice = "restore into a new cluster, or pass --overwrite";
-        return refuse("not_empty", format!("the cluster already has {existing}: {advice}"));
+        return refuse("not_empty", format!("the cluster already has {contents}: {advice}"));
     }
     #[cfg(feature = "programs")]
     if summary.counts.programs > 0 && host.node().programs().hosts().is_empty() {
@@ -122,6 +127,9 @@ pub(crate) async fn write(
             }
             Record::Part { capability, version, bytes } => {
                 parts.push((capability, Page::new(version, bytes)));
+            }
+            Record::End { error, .. } => {
+                report.failed.extend(error.map(|why| ("backup".to_owned(), why)));
             }
             Record::Crdt(entry) => crdts.push(entry),
             #[cfg(feature = "flags")]

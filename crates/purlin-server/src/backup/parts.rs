@@ -3,19 +3,20 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use futures_util::StreamExt as _;
+use futures_util::{Stream, StreamExt as _, stream};
 use purlin::{
     Node,
-    host::{BackupError, Page},
+    host::{BackupError, BoxStream, Page},
 };
 use purlin_cluster::view::Selector;
 use purlin_core::{Advice, Outcome};
 use purlin_net::rpc::Method;
 use purlin_route::Problem;
+use tokio::sync::mpsc;
 
 use super::{
     export::partial_node,
-    format::{BackupCounts, Record},
+    format::{BackupCounts, Record, encode_record},
 };
 use crate::host::has_capability;
 
@@ -44,8 +45,9 @@ fn names(node: &Node) -> Vec<String> {
     kinds.chain(parts).map(str::to_owned).collect()
 }
 
-/// Copies all parts. Refuses if another member has a part that this node would leave out.
-pub(super) async fn export(node: &Node) -> Result<Vec<Record>, Problem> {
+/// Names the parts that have a first page. Refuses if another member has a part that this node would
+/// leave out.
+pub(super) async fn with_data(node: &Node) -> Result<Vec<String>, Problem> {
     let (parts, own) = (node.host().backup_parts(), names(node));
     for (member, reply) in node.rpc().multi_call(&Selector::all(), PARTS, &(), REPLY_TIMEOUT).await
     {
@@ -57,18 +59,77 @@ pub(super) async fn export(node: &Node) -> Result<Vec<Record>, Problem> {
             ));
         }
     }
-    let mut records = Vec::new();
+    let mut found = Vec::new();
     for (name, part) in parts {
+        // The export begins again later, so that no part waits while the parts before it are sent.
         let mut pages = part.export(node.host());
-        while let Some(page) = in_time(async { pages.next().await.transpose() })
-            .await
-            .map_err(|error| problem(node, name, &error))?
-        {
-            let (capability, version) = (name.to_owned(), page.version);
-            records.push(Record::Part { capability, version, bytes: page.bytes.into() });
+        if next_page(&mut pages).await.map_err(|error| problem(node, name, &error))?.is_some() {
+            found.push(name.to_owned());
         }
     }
-    Ok(records)
+    Ok(found)
+}
+
+/// Returns the frames of the pages of the parts `names`, and then the end record. Without names, the
+/// stream is empty.
+///
+/// At most two pages are read ahead. Dropping the stream stops the export.
+pub(super) fn export(
+    node: Node,
+    names: Vec<String>,
+) -> impl Stream<Item = Vec<u8>> + Send + 'static {
+    let (sender, mut receiver) = mpsc::channel::<Vec<u8>>(1);
+    if !names.is_empty() {
+        // The stream of a part borrows the node, so a task owns both.
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = sender.closed() => {}
+                _ = send_pages(&node, &names, &sender) => {}
+            }
+        });
+    }
+    stream::poll_fn(move |context| receiver.poll_recv(context))
+}
+
+/// Sends the pages and the end record. Fails if the receiver was dropped.
+async fn send_pages(
+    node: &Node,
+    names: &[String],
+    sender: &mpsc::Sender<Vec<u8>>,
+) -> Result<(), mpsc::error::SendError<Vec<u8>>> {
+    let (mut count, mut error) = (0, None);
+    'parts: for (name, part) in node.host().backup_parts() {
+        let capability = name.to_owned();
+        if !names.contains(&capability) {
+            continue;
+        }
+        let mut pages = part.export(node.host());
+        loop {
+            let page = match next_page(&mut pages).await {
+                Ok(Some(page)) => page,
+                Ok(None) => break,
+                Err(reason) => {
+                    tracing::warn!(capability = name, %reason, "cannot finish the backup");
+                    error = Some(format!("{name}: {reason}"));
+                    break 'parts;
+                }
+            };
+            let (capability, version) = (capability.clone(), page.version);
+            let frame =
+                encode_record(&Record::Part { capability, version, bytes: page.bytes.into() });
+            sender.send(frame).await?;
+            count += 1;
+        }
+    }
+    let end = encode_record(&Record::End { pages: count, error });
+    sender.send(end).await
+}
+
+async fn next_page(
+    pages: &mut BoxStream<'_, Result<Page, BackupError>>,
+) -> Result<Option<Page>, BackupError> {
+    in_time(async { pages.next().await.transpose() }).await
 }
 
 /// Restores one page. Returns a refusal as text, so that the rest of the backup is restored.

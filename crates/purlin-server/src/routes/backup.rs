@@ -9,7 +9,7 @@ use axum::{
     http::{HeaderMap, header},
     response::{IntoResponse as _, Response},
 };
-use futures_util::stream;
+use futures_util::StreamExt as _;
 use purlin_core::{Advice, Outcome};
 use purlin_route::{
     JsonObject, Params, Problem,
@@ -33,9 +33,9 @@ pub(super) fn routes() -> Routes {
 }
 
 async fn backup(State(app): State<Arc<App>>) -> Result<Response, Problem> {
-    let chunks = Snapshot::take(&app.host).await?.into_chunks();
+    let chunks = Snapshot::take(&app.host).await?.into_stream(app.host.node().clone());
     tracing::info!("sending a backup");
-    let body = Body::from_stream(stream::iter(chunks.map(Ok::<_, Infallible>)));
+    let body = Body::from_stream(chunks.map(Ok::<_, Infallible>));
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], body).into_response())
 }
 
