@@ -3,6 +3,7 @@
 //! This module adds the following to openraft:
 //! - one log shared by all groups of a node ([`log`]), snapshot files ([`snapshots`]), and
 //!   snapshots triggered by bytes as well as entry count ([`compaction`]);
+//! - state in a file of rows, for machines on disk ([`rows`]);
 //! - seeded randomness and deterministic wake-ups ([`runtime`]);
 //! - a filter for its logs ([`logs`]);
 //! - members identified by their log instead of their node, which detects a lost disk
@@ -56,6 +57,7 @@ mod network;
 pub(crate) mod progress;
 mod quiet;
 mod recovery;
+mod rows;
 mod runtime;
 mod snapshots;
 mod status;
@@ -112,12 +114,14 @@ use self::{
     progress::Progress,
     quiet::Quiet,
     recovery::RecoveryState,
+    rows::RowStore,
     runtime::seeded,
     types::{CallbackResponder, MemberNode, Proposal, Types, Vote},
     watermarks::Watermarks,
 };
 pub(crate) use self::{
     identity::Identity,
+    rows::OpenRows,
     snapshots::{SnapshotCheck, Snapshots},
 };
 use inbox::IncomingSnapshot;
@@ -142,6 +146,12 @@ pub(crate) struct EngineConfig {
     pub(crate) proposed_bytes_max: usize,
     /// Maximum size of a received snapshot, in bytes.
     pub(crate) snapshot_bytes_max: u64,
+    /// Size of the page cache of a file of rows, in bytes.
+    pub(crate) disk_cache_bytes: usize,
+    /// Bytes of changed rows that trigger a checkpoint.
+    pub(crate) checkpoint_bytes: usize,
+    /// The pause between two scrubs of a file of rows.
+    pub(crate) scrub_every: Duration,
 }
 
 impl EngineConfig {
@@ -170,6 +180,8 @@ pub(crate) struct EngineDependencies {
     pub(crate) log: GroupLog,
     pub(crate) snapshots: Snapshots,
     pub(crate) machine: Box<dyn ErasedMachine>,
+    /// The machine's file, if it is on disk.
+    pub(crate) rows: Option<OpenRows>,
     pub(crate) seed: u64,
     /// The log number to assign if the log has none yet.
     pub(crate) id: u64,
@@ -273,8 +285,19 @@ impl Engine {
         config: EngineConfig,
         dependencies: EngineDependencies,
     ) -> io::Result<Self> {
-        let EngineDependencies { group, me, rpc, clock, log, snapshots, machine, seed, id, watch } =
-            dependencies;
+        let EngineDependencies {
+            group,
+            me,
+            rpc,
+            clock,
+            log,
+            snapshots,
+            machine,
+            rows,
+            seed,
+            id,
+            watch,
+        } = dependencies;
         let id = identity::id_of(&log, id).await?;
         let was_discarded = identity::is_discarded(&log);
         let bounds = Arc::new(VoteAndLogBounds::default());
@@ -283,7 +306,8 @@ impl Engine {
         let (shared, is_excluded) = (log.clone(), recovery_state.is_excluded);
         let recovery_state = Arc::new(Mutex::new(recovery_state));
         let watermarks = Arc::new(Watermarks::default());
-        let applied = AppliedState::new(group, machine);
+        let rows = rows.map(|rows| RowStore::new(rows, snapshots.clone(), config.clone()));
+        let applied = AppliedState::open(group, machine, rows)?;
         let log =
             Log::open(log, Arc::clone(&bounds), Arc::clone(&watermarks), Arc::clone(&applied))?;
         // A member with a vote or entries may have acknowledged a leader lease just before it
@@ -299,7 +323,11 @@ impl Engine {
             install_snapshot_timeout: 60_000,
             max_payload_entries: 1024,
             replication_lag_threshold: config.lag_max(),
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_every),
+            snapshot_policy: match applied.rows {
+                // Each checkpoint triggers a snapshot.
+                Some(_) => SnapshotPolicy::Never,
+                None => SnapshotPolicy::LogsSinceLast(config.snapshot_every),
+            },
             // Disables openraft's own purging. See `compaction`.
             max_in_snapshot_log_to_keep: u64::MAX,
             api_channel_size: Some(4096),
@@ -430,7 +458,7 @@ impl Engine {
 
     /// Whether the local disk has space for more entries.
     pub(crate) fn has_disk_space(&self) -> bool {
-        self.0.disk_space.has_space()
+        self.0.disk_space.has_space() && !self.rows().is_some_and(RowStore::lacks_space)
     }
 
     /// Waits until a command is refused here because the disk is full.
@@ -460,7 +488,11 @@ impl Engine {
         if self.overdue().is_some() {
             return Err(ProposeError::Stopped);
         }
-        self.0.applied.read_async().await.machine.check(request).map_err(ProposeError::Refused)?;
+        let checked = match self.rows() {
+            Some(store) => store.checker.check(request),
+            None => inner.applied.read_async().await.machine.check(request),
+        };
+        checked.map_err(ProposeError::Refused)?;
         let stamp = self.stamp(term);
         let entry = stamp.entry(request);
         let waiting = self.reserve(entry.len())?;
@@ -636,6 +668,9 @@ impl Engine {
 
     /// Takes a snapshot now.
     pub(crate) async fn snapshot(&self) -> Result<(), ProposeError> {
+        if let Some(store) = self.rows() {
+            store.request_checkpoint();
+        }
         check_running(&self.0.raft.trigger().snapshot().await)
     }
 
@@ -677,6 +712,9 @@ impl Engine {
         // An error is a task panic, which has already been reported.
         drop(without_logs(self.0.raft.shutdown()).await);
         self.0.rounds.end();
+        if let Some(store) = self.rows() {
+            store.close().await;
+        }
         self.0.log.lock().take();
     }
 }

@@ -8,6 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use purlin_core::{NodeName, WallTime};
+use purlin_rows::Rows;
 
 use crate::{
     machine::{Effect, EffectKey, LogTime, NodeStatus, Process, QueryReply, Refused},
@@ -163,4 +164,15 @@ pub trait ErasedMachine: Send + Sync + 'static {
 
     /// Returns the user's machine for reading. Use `downcast_ref` to recover its type.
     fn machine(&self) -> &dyn Any;
+
+    /// Returns the rows of an [`OnDisk`](crate::OnDisk), which the engine keeps in a file.
+    #[doc(hidden)]
+    fn disk_rows(&self) -> Option<&Rows> {
+        None
+    }
+
+    #[doc(hidden)]
+    fn disk_rows_mut(&mut self) -> Option<&mut Rows> {
+        None
+    }
 }

@@ -569,6 +569,24 @@ impl<M: Machine> Group<M> {
         self.group_state.query(QueryMode::Linearizable, query, deadline).await.map(ReadResult::new)
     }
 
+    /// Runs an encoded query ([`Machine::query`]) on a state that includes every command
+    /// acknowledged before this call. A member reads its own state, and any other node asks the
+    /// leader. Prefer this for a [`DiskMachine`](crate::DiskMachine), because it does not block the
+    /// calling thread on the disk.
+    ///
+    /// # Errors
+    /// As [`Group::query`].
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub async fn read(
+        &self,
+        query: &[u8],
+        within: Duration,
+    ) -> Result<ReadResult<Vec<u8>, Linearizable>, ReadError> {
+        self.group_state.read(query, Instant::now() + within).await.map(ReadResult::new)
+    }
+
     /// Long-polls an encoded query on a member that has applied entry `min_index`, locally if this
     /// node is a member. Returns as soon as the machine reports something new. Also returns
     /// periodically without a change, so that the caller can advance its position. Retries until a

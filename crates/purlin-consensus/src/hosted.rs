@@ -17,11 +17,13 @@ use std::{
     any::Any,
     collections::{BTreeMap, BTreeSet},
     io::{self, Read, Write},
+    ops::Bound,
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
 use minicbor::{Decode, Encode};
 use purlin_core::{Fnv1a, NodeName, WallTime};
+use purlin_rows::Rows;
 
 use crate::{
     erased::{Applied, CannotApply, ErasedMachine, IssuedEffect, Position, Status},
@@ -518,7 +520,9 @@ impl<M: Machine> ErasedMachine for Hosted<M> {
         let Request::Command { since, body, .. } = Request::decode(request)? else {
             return Ok(());
         };
-        if since > self.state.version {
+        // An empty instance checks the commands of a machine on disk, without the group's version.
+        let version = if self.disk_rows().is_some() { M::VERSION } else { self.state.version };
+        if since > version {
             return Ok(());
         }
         let checked = catch_unwind(AssertUnwindSafe(|| {
@@ -573,6 +577,10 @@ impl<M: Machine> ErasedMachine for Hosted<M> {
     }
 
     fn outbox(&self, after: Option<EffectKey>, most: usize) -> Vec<IssuedEffect> {
+        // The last command may have computed its effects from incomplete rows.
+        if self.disk_rows().is_some_and(|rows| rows.check().is_err()) {
+            return Vec::new();
+        }
         self.state.outbox.after(after, most)
     }
 
@@ -589,7 +597,13 @@ impl<M: Machine> ErasedMachine for Hosted<M> {
         let mut digest = DigestWriter(Fnv1a::new());
         self.snapshot(&mut digest)
             .expect("hashing cannot fail, and records are within their limit");
-        digest.0.finish()
+        let stored = self.disk_rows().filter(|rows| rows.has_file());
+        let rows =
+            stored.into_iter().flat_map(|rows| rows.range(Bound::Unbounded, Bound::Unbounded));
+        let add = |hash: Fnv1a, bytes: &[u8]| {
+            hash.update(&(bytes.len() as u64).to_le_bytes()).update(bytes)
+        };
+        rows.fold(digest.0, |hash, (key, value)| add(add(hash, &key), &value)).finish()
     }
 
     fn tell(&self, query: &[u8]) -> Option<QueryReply> {
@@ -598,6 +612,14 @@ impl<M: Machine> ErasedMachine for Hosted<M> {
 
     fn machine(&self) -> &dyn Any {
         &self.machine
+    }
+
+    fn disk_rows(&self) -> Option<&Rows> {
+        self.machine.disk_rows()
+    }
+
+    fn disk_rows_mut(&mut self) -> Option<&mut Rows> {
+        self.machine.disk_rows_mut()
     }
 }
 

@@ -7,6 +7,7 @@
 //!
 //! In reading order:
 //! - [`machine`]: the state machine that a user writes: [`Machine`], [`Meta`] and [`Effects`]
+//! - [`disk`]: [`DiskMachine`], a state machine whose state is in a file
 //! - [`snapshot`]: state as a sequence of records, written and read back; `stored`: their bound
 //! - [`hosted`]: the pure wrapper around a user's machine, which adds sessions, timers, monitors,
 //!   an outbox, versions and panic handling
@@ -27,6 +28,7 @@
 //! machine approach).
 
 mod deprecated;
+pub mod disk;
 mod effect_queues;
 mod election_backoff;
 mod engine;
@@ -45,6 +47,7 @@ pub mod replay;
 pub mod snapshot;
 mod stored;
 
+pub use disk::{DiskMachine, OnDisk, Rows};
 pub use engine::logs::show_engine_logs;
 pub use erased::ErasedMachine;
 pub use error::{CommandError, ReadError};

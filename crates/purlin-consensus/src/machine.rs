@@ -15,6 +15,7 @@ mod effects;
 use minicbor::{Decode, Encode};
 use purlin_core::{Incarnation, NodeId, NodeName, WallTime};
 use purlin_process::{ExitReason, Pid, ProcessId};
+use purlin_rows::Rows;
 pub use purlin_services::{LogTime, error::Refused};
 
 pub use self::effects::{Destination, Effect, EffectError, EffectKey, Effects};
@@ -199,7 +200,7 @@ pub trait Machine: Default + Send + Sync + 'static {
     /// Writes the whole state, as records.
     ///
     /// Commands are blocked meanwhile, so the state should fit comfortably in memory. A few hundred
-    /// megabytes take about a second.
+    /// megabytes take about a second. Use a [`DiskMachine`](crate::DiskMachine) for more.
     ///
     /// # Errors
     /// Any error from the writer.
@@ -211,6 +212,17 @@ pub trait Machine: Default + Send + Sync + 'static {
     /// [`SnapshotError`] when the records end early or are not what was expected. The member then
     /// takes an older snapshot, or one from the leader.
     fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, SnapshotError>;
+
+    /// Returns the rows of an [`OnDisk`](crate::OnDisk), which the engine keeps in a file.
+    #[doc(hidden)]
+    fn disk_rows(&self) -> Option<&Rows> {
+        None
+    }
+
+    #[doc(hidden)]
+    fn disk_rows_mut(&mut self) -> Option<&mut Rows> {
+        None
+    }
 }
 
 /// A machine's answer to a query from a node that has no replica.

@@ -4,10 +4,12 @@
 //! errors. `inbox` dispatches incoming messages, and `management` sends management requests to
 //! leaders. `admission`, `voter_choice` and `leaving` add, choose and remove members. `reopen` and
 //! `recovery` restore a group, and `ending` deletes it. `quiet` stops the heartbeats of idle
-//! groups. `founding` reports which founding of a group a log belongs to.
+//! groups. `founding` reports which founding of a group a log belongs to. `damage` opens and
+//! replaces a group's file of rows.
 
 mod admission;
 mod config;
+mod damage;
 mod ending;
 mod error;
 mod founding;
@@ -21,7 +23,7 @@ mod voter_choice;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
+    fmt, io,
     sync::Arc,
     time::Duration,
 };
@@ -37,6 +39,7 @@ use purlin_store::{
 
 use crate::{
     ErasedMachine,
+    disk::read_checked,
     election_backoff::ElectionBackoff,
     engine::{Engine, EngineDependencies, SnapshotCheck, Snapshots, wire},
     group::{
@@ -51,6 +54,7 @@ use crate::{
 
 use admission::Admission;
 pub use config::{RaftConfig, Timing};
+use damage::Opening;
 pub use ending::ENDED_MAX;
 use ending::Tombstone;
 pub use error::{GroupError, ManageError, StartError};
@@ -314,7 +318,10 @@ impl Raft {
         // Run an engine if this node is a configured voter, is joining or already has a log.
         let is_voter = voters.contains(&self.0.me);
         let engine = match is_voter || joins || log.groups().contains(&GroupId(id)) {
-            true => Some(self.open(name, id, kind, &log).await?),
+            true => {
+                let opening = Opening { name, id, kind, contacts: voters, previous: None };
+                Some(self.open(opening, &log).await?)
+            }
             false => None,
         };
         let (me, rpc, disk_space) = (self.0.me.clone(), self.0.rpc.clone(), log.health());
@@ -365,17 +372,10 @@ impl Raft {
         self.0.groups.write().insert(group_state.id, running);
     }
 
-    async fn open(
-        &self,
-        name: &str,
-        id: u64,
-        kind: Kind,
-        log: &SharedLog,
-    ) -> Result<Engine, GroupError> {
-        let inner = &self.0;
-        let io = |error| GroupError::Io { group: name.to_owned(), error };
+    /// Prepares the snapshot of a machine in memory, and discards the log if that is impossible.
+    async fn check_snapshot(&self, name: &str, id: u64, log: &SharedLog) -> io::Result<()> {
         let first = log.group(GroupId(id)).bounds().start;
-        match self.snapshots(id).check(first).await.map_err(io)? {
+        match self.snapshots(id).check(first).await? {
             SnapshotCheck::Intact => {}
             SnapshotCheck::Older => {
                 tracing::warn!(
@@ -389,9 +389,20 @@ impl Raft {
                     "the snapshot is damaged and the log is incomplete without it: rejoining as \
                      a new member"
                 );
-                self.discard_log(log, id).await.map_err(io)?;
+                self.discard_log(log, id).await?;
             }
         }
+        Ok(())
+    }
+
+    async fn open(&self, opening: Opening<'_>, log: &SharedLog) -> Result<Engine, GroupError> {
+        let (inner, name, id) = (&self.0, opening.name, opening.id);
+        let io = |error| GroupError::Io { group: name.to_owned(), error };
+        let machine = (opening.kind.make)();
+        let rows = match machine.disk_rows() {
+            Some(_) => Some(Box::pin(self.open_rows(&opening, log)).await.map_err(io)?),
+            None => self.check_snapshot(name, id, log).await.map(|()| None).map_err(io)?,
+        };
         let (seed, drawn) = {
             let mut rng = inner.rng.lock();
             (rng.next_u64(), rng.next_u64())
@@ -403,7 +414,8 @@ impl Raft {
             clock: Arc::clone(&inner.clock),
             log: log.group(GroupId(id)),
             snapshots: self.snapshots(id),
-            machine: (kind.make)(),
+            machine,
+            rows,
             seed,
             id: drawn,
             watch: Arc::clone(&inner.watch),
@@ -481,12 +493,17 @@ impl Raft {
     }
 
     /// Returns the last applied index of group `name` on this node, and a hash of its state for
-    /// comparison between members. Costs as much as a snapshot.
+    /// comparison between members. Costs as much as a snapshot. For a machine on disk, it reads all
+    /// rows, and commands wait meanwhile.
     ///
     /// # Errors
-    /// [`ManageError::NoGroup`].
+    /// [`ManageError::NoGroup`], or [`ManageError::Refused`] if the rows cannot be read.
     pub fn digest(&self, name: &str) -> Result<(u64, u64), ManageError> {
-        Ok(self.engine(name)?.read_local(|machine| machine.digest()))
+        let (index, digest) = self.engine(name)?.read_local(|machine| match machine.disk_rows() {
+            Some(rows) => read_checked(rows, || machine.digest()),
+            None => Ok(machine.digest()),
+        });
+        Ok((index, digest.map_err(|fault| ManageError::Refused(fault.to_string()))?))
     }
 
     fn group_state(&self, name: &str) -> Result<Arc<GroupState>, ManageError> {

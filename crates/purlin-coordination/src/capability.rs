@@ -58,6 +58,9 @@ impl CoordinationCapability {
         config.snapshot_every = section.snapshot_every;
         config.snapshot_every_bytes = section.snapshot_every_bytes;
         config.keep_behind = section.keep_behind;
+        config.disk_cache_bytes = section.disk_cache_bytes;
+        config.checkpoint_bytes = section.checkpoint_bytes;
+        config.scrub_every = section.scrub_every;
         config.groups_max = section.groups_max;
         config.leader_zones.clone_from(&section.leader_zones);
         config.lasting = [vec![MAIN.to_owned()], self.lasting].concat();
@@ -85,6 +88,7 @@ impl Capability for CoordinationCapability {
         ("raft.vote", Grant::Vote),
         ("raft.transfer", Grant::Vote),
         ("raft.snapshot", Grant::Vote),
+        ("raft.rows", Grant::Vote),
         ("raft.confirm", Grant::Vote),
         ("raft.invite", Grant::Vote),
         ("raft.epoch", Grant::Vote),
@@ -196,7 +200,13 @@ impl Service for CoordinationService {
 
     async fn alarms(&self, _: &Host) -> Vec<Alarm> {
         let problems = self.raft().map(Raft::health_problems).unwrap_or_default();
-        problems.into_iter().map(|text| Alarm::error("group", text)).collect()
+        let statuses = self.raft().map(Raft::statuses).unwrap_or_default();
+        let damaged = statuses.into_iter().filter_map(|status| {
+            let (name, why) = (status.name, status.damage?);
+            let text = format!("the file of group {name} is damaged on this node: {why}");
+            Some(Alarm::error("damaged_rows", text))
+        });
+        problems.into_iter().map(|text| Alarm::error("group", text)).chain(damaged).collect()
     }
 
     async fn facts(&self, _: &Host, facts: &mut Facts) {

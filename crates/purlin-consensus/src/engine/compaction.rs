@@ -15,7 +15,7 @@ use super::Engine;
 
 /// Minimum number of entries per purge, because each purge costs a flush. Does not apply once the
 /// byte limit is reached.
-const PURGED_MIN: u64 = 256;
+pub(super) const PURGED_MIN: u64 = 256;
 
 /// Returns the last index that can be purged, given a snapshot at index `snapshot`.
 fn purge_target(
@@ -37,6 +37,9 @@ impl Engine {
     /// Purges unneeded entries, and triggers a snapshot if too many bytes were applied since the
     /// last one. Call it periodically while entries are being applied.
     pub(crate) async fn compact(&self) {
+        if let Some(store) = self.rows() {
+            return Box::pin(self.compact_rows(store)).await;
+        }
         let inner = &self.0;
         let bytes = inner.applied.bytes_since_snapshot.load(Ordering::Relaxed);
         let exceeds_bytes = bytes >= inner.config.snapshot_every_bytes;

@@ -27,7 +27,7 @@ use super::{
 };
 
 /// How long the rejection of a snapshot is delayed, to throttle the leader's retries.
-const REJECTION_DELAY: Duration = Duration::from_secs(5);
+pub(super) const REJECTION_DELAY: Duration = Duration::from_secs(5);
 
 /// A partially received snapshot.
 pub(super) struct IncomingSnapshot {
@@ -114,6 +114,11 @@ impl Engine {
                 .reject(&Rejection::here("a recovery has excluded the sender's or receiver's log"));
             return Ok(());
         }
+        // Such a member may discard its log, so it must not help to confirm a majority.
+        if self.rows_fault().is_some() {
+            stopped(responder);
+            return Ok(());
+        }
         macro_rules! take {
             ($taken:expr) => {
                 match $taken {
@@ -196,6 +201,11 @@ impl Engine {
                         });
                     }
                 }
+            }
+            wire::Kind::Rows => {
+                let (chunk, rows) = take!(wire::take_rows(body));
+                let rows = rows.to_vec();
+                tokio::spawn(async move { engine.receive_rows(chunk, rows, responder).await });
             }
             wire::Kind::Confirm => {
                 let term = take!(wire::take_confirm(body));
@@ -313,7 +323,13 @@ impl Engine {
             None => return InstallResult::Busy(stored),
         }
         // Stage it first. A failed write would make openraft stop, restart and receive it again.
-        if let Err(error) = self.0.snapshots.stage(&stored).await {
+        let staged = match self.rows() {
+            // openraft ignores a snapshot of entries that are applied, so its rows were not sent.
+            Some(_) if last <= self.0.applied.last() => Ok(()),
+            Some(store) => store.stage(&stored).await,
+            None => self.0.snapshots.stage(&stored).await,
+        };
+        if let Err(error) = staged {
             return InstallResult::WriteFailed(stored, error);
         }
         self.0.snapshot_write_failure.lock().take();

@@ -18,6 +18,7 @@ use openraft::{
     storage::{IOFlushed, RaftLogStorage},
 };
 use parking_lot::Mutex;
+use purlin_core::sabotage;
 use purlin_store::{AppendError, shared::GroupLog};
 use tokio::sync::oneshot;
 
@@ -147,12 +148,23 @@ impl RaftLogReader<Types> for Log {
         range: RB,
     ) -> impl Stream<Item = io::Result<Entry>> + Send {
         let (from, to) = limits(&range);
-        let (entries, error) = match self.try_get_log_entries(from..to).await {
-            Ok(entries) if from + entries.len() as u64 == to => (entries, None),
-            Ok(_) => (Vec::new(), Some(io::Error::other("the disk refused committed entries"))),
-            Err(error) => (Vec::new(), Some(error)),
-        };
-        stream::iter(entries.into_iter().map(Ok).chain(error.map(Err)))
+        let (log, mut next) = (self.clone(), from);
+        // Reads on demand, because the entries of a replay may not fit in memory together.
+        let batches = std::iter::from_fn(move || {
+            if next >= to {
+                return None;
+            }
+            let (entries, error) = match log.read(next, to, READ_BYTES_MAX) {
+                Ok(entries) if entries.first().is_some_and(|first| first.log_id.index == next) => {
+                    (entries, None)
+                }
+                Ok(_) => (Vec::new(), Some(io::Error::other("the disk refused committed entries"))),
+                Err(error) => (Vec::new(), Some(error)),
+            };
+            next = entries.last().map_or(to, |last| last.log_id.index + 1);
+            Some(entries.into_iter().map(Ok).chain(error.map(Err)))
+        });
+        stream::iter(batches.flatten())
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -208,6 +220,10 @@ impl RaftLogStorage<Types> for Log {
     /// Capped at the last local entry. A full disk may have refused entries that the others
     /// committed, and openraft does not start if committed entries are missing.
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        // openraft would replay up to this index while it starts, before checkpoints can run.
+        if self.applied.rows.is_some() {
+            return Ok(None);
+        }
         let Some(bytes) = self.log.meta(COMMITTED) else { return Ok(None) };
         Ok(decode_log_id(&bytes)?.min(self.get_log_state().await?.last_log_id))
     }
@@ -222,7 +238,11 @@ impl RaftLogStorage<Types> for Log {
         if let Some((last, _)) = entries.last() {
             self.bounds.raise_next_index(last + 1);
         }
-        let flushed = Arc::new(Mutex::new(Some(flushed)));
+        let mut flushed = Some(flushed);
+        if let Some(early) = flushed.take_if(|_| sabotage::is_active("acknowledge-before-flush")) {
+            early.io_completed(Ok(()));
+        }
+        let flushed = Arc::new(Mutex::new(flushed));
         loop {
             let is_busy = Arc::new(AtomicBool::new(false));
             let (waits, refused) = (Arc::clone(&flushed), Arc::clone(&is_busy));

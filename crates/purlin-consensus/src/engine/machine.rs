@@ -16,10 +16,12 @@ use openraft::{
     storage::{EntryResponder, RaftStateMachine},
 };
 use parking_lot::{Mutex, RwLock};
-use purlin_core::watch;
+use purlin_core::{NodeName, watch};
+use purlin_rows::{Checkpoint, Fault, Rows};
 
 use super::{
     codec::{decode_meta, encode_meta, term_of},
+    rows::{RowStore, snapshot_of},
     snapshots::{Snapshots, StoredSnapshot},
     types::{LogId, Proposal, SnapshotMeta, StoredMembership, Types},
 };
@@ -30,6 +32,8 @@ use crate::{
 
 /// Maximum number of entries applied per write lock, which bounds how long readers wait.
 const BATCH_MAX: usize = 256;
+/// The bytes of commands after which a machine on disk releases the write lock.
+const DISK_BATCH_BYTES: usize = 64 << 10;
 
 /// How long a status query waits for the lock, so that a hung machine does not block it.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(20);
@@ -41,6 +45,8 @@ const BUSY_PAUSE: Duration = Duration::from_millis(10);
 pub(crate) struct AppliedState {
     pub(super) group: u64,
     state: RwLock<State>,
+    /// The machine's file, if it is on disk.
+    pub(super) rows: Option<RowStore>,
     /// Held by the one task that may block its thread on `state`.
     blocking_reader: tokio::sync::Mutex<()>,
     /// The last applied entry, readable without locking `state`.
@@ -67,12 +73,51 @@ pub(crate) struct State {
     pub(crate) machine: Box<dyn ErasedMachine>,
     pub(super) last: Option<LogId>,
     members: StoredMembership,
+    /// Whether the entry that ends the group is applied.
+    pub(super) has_ended: bool,
+}
+
+/// Why a batch was not applied completely.
+enum ApplyError {
+    Unsupported(CannotApply),
+    Rows(Fault),
 }
 
 impl State {
     /// The last entry applied: its term and index.
     pub(crate) fn position(&self) -> Option<(u64, u64)> {
         self.last.map(|id| (term_of(&id), id.index))
+    }
+
+    pub(super) fn snapshot_meta(&self) -> SnapshotMeta {
+        SnapshotMeta { last_log_id: self.last, last_membership: self.members.clone() }
+    }
+
+    /// Returns the voters as of the last applied entry.
+    pub(super) fn voter_names(&self) -> impl Iterator<Item = &NodeName> {
+        let members = self.members.membership();
+        members.voter_ids().filter_map(|id| members.get_node(&id)).map(|node| &node.0)
+    }
+
+    /// Replaces the state with `snapshot`, and with `rows` for a machine on disk.
+    pub(super) fn restore(
+        &mut self,
+        snapshot: &Snapshot,
+        rows: Option<Checkpoint>,
+    ) -> io::Result<()> {
+        self.machine
+            .restore(&mut &snapshot.snapshot[..])
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+        self.last = snapshot.meta.last_log_id;
+        self.members = snapshot.meta.last_membership.clone();
+        self.attach(rows);
+        Ok(())
+    }
+
+    fn attach(&mut self, checkpoint: Option<Checkpoint>) {
+        if let (Some(rows), Some(checkpoint)) = (self.machine.disk_rows_mut(), checkpoint) {
+            *rows = Rows::from(checkpoint);
+        }
     }
 
     /// Returns the last applied index and the result of `read`.
@@ -82,15 +127,34 @@ impl State {
 }
 
 impl AppliedState {
+    #[cfg(test)]
     pub(super) fn new(group: u64, machine: Box<dyn ErasedMachine>) -> Arc<Self> {
-        let cached_status = Mutex::new((machine.kind(), machine.status()));
-        let state = State { machine, last: None, members: StoredMembership::default() };
-        Arc::new(Self {
+        Self::open(group, machine, None).expect("there is no file to read")
+    }
+
+    /// Creates the state. A machine on disk starts from its last checkpoint.
+    pub(super) fn open(
+        group: u64,
+        machine: Box<dyn ErasedMachine>,
+        rows: Option<RowStore>,
+    ) -> io::Result<Arc<Self>> {
+        let members = StoredMembership::default();
+        let mut state = State { machine, last: None, members, has_ended: false };
+        if let Some(checkpoint) = rows.as_ref().map(RowStore::newest) {
+            match snapshot_of(&checkpoint)? {
+                Some(snapshot) => state.restore(&snapshot, Some(checkpoint))?,
+                None => state.attach(Some(checkpoint)),
+            }
+        }
+        let cached_status = Mutex::new((state.machine.kind(), state.machine.status()));
+        let last = state.last;
+        Ok(Arc::new(Self {
             group,
             state: RwLock::new(state),
+            rows,
             blocking_reader: tokio::sync::Mutex::default(),
-            last: Mutex::new(None),
-            index: watch::Sender::new(0),
+            last: Mutex::new(last),
+            index: watch::Sender::new(last.map_or(0, |id| id.index)),
             installed: AtomicU64::new(0),
             bytes_since_snapshot: AtomicU64::new(0),
             backlog: Mutex::new(0),
@@ -98,7 +162,11 @@ impl AppliedState {
             ended: watch::Sender::new(false),
             issued: tokio::sync::Notify::new(),
             cached_status,
-        })
+        }))
+    }
+
+    pub(super) fn write(&self) -> parking_lot::RwLockWriteGuard<'_, State> {
+        self.state.write()
     }
 
     /// Takes the read lock on the state. Hold it only briefly.
@@ -231,13 +299,27 @@ impl Machine {
         Self { applied, snapshots }
     }
 
+    /// Applies `batch`, on a blocking thread if the machine is on disk.
+    async fn apply_batch(&self, batch: Vec<EntryResponder<Types>>) -> Result<(), ApplyError> {
+        let Some(store) = &self.applied.rows else { return self.applied.apply_batch(batch) };
+        if batch.is_empty() {
+            return Ok(());
+        }
+        store.wait_for_capacity().await.map_err(ApplyError::Rows)?;
+        let applied = Arc::clone(&self.applied);
+        let result = self.snapshots.offload(move || applied.apply_batch(batch)).await;
+        result.map_err(|error| ApplyError::Rows(error.into()))?
+    }
+}
+
+impl AppliedState {
     /// Applies `batch` and replies to its proposers.
-    fn apply_batch(&self, batch: Vec<EntryResponder<Types>>) -> Result<(), CannotApply> {
+    fn apply_batch(&self, batch: Vec<EntryResponder<Types>>) -> Result<(), ApplyError> {
+        let entries = batch.len() as u64;
         let mut answers = Vec::with_capacity(batch.len());
         let mut has_issued = false;
         let mut bytes = 0;
-        let mut has_ended = *self.applied.ended.borrow();
-        let mut state = self.applied.state.write();
+        let mut state = self.state.write();
         let mut result = Ok(());
         for (entry, responder) in batch {
             let id = entry.log_id;
@@ -248,18 +330,21 @@ impl Machine {
                     Bytes::new()
                 }
                 // The group has ended and no member keeps this command, so it gets no reply.
-                EntryPayload::Normal(_) if has_ended => {
+                EntryPayload::Normal(_) if state.has_ended => {
                     state.last = Some(id);
                     continue;
                 }
                 EntryPayload::Normal(Proposal(body)) => {
                     bytes += body.len() as u64;
-                    let at =
-                        Position { group: self.applied.group, index: id.index, term: term_of(&id) };
-                    match super::logs::with_logs(|| state.machine.apply(at, &body)) {
+                    let at = Position { group: self.group, index: id.index, term: term_of(&id) };
+                    let applied = super::logs::with_logs(|| state.machine.apply(at, &body));
+                    // A reply that was computed from incomplete rows must not leave this member.
+                    let rows = state.machine.disk_rows().map_or(Ok(()), Rows::check);
+                    let applied = applied.map_err(ApplyError::Unsupported);
+                    match rows.map_err(ApplyError::Rows).and(applied) {
                         Ok(applied) => {
                             has_issued |= !applied.effects.is_empty();
-                            has_ended |= applied.is_last;
+                            state.has_ended |= applied.is_last;
                             applied.answer
                         }
                         Err(error) => {
@@ -274,19 +359,23 @@ impl Machine {
                 answers.push((responder, answer));
             }
         }
-        let last = state.last;
+        let (last, has_ended) = (state.last, state.has_ended);
+        if let (Some(store), Some(rows), Some(last)) = (&self.rows, state.machine.disk_rows(), last)
+        {
+            store.record_applied(last.index, entries, bytes, rows.active_bytes());
+        }
         drop(state);
-        self.applied.bytes_since_snapshot.fetch_add(bytes, Ordering::Relaxed);
-        self.applied.publish_applied(last);
+        self.bytes_since_snapshot.fetch_add(bytes, Ordering::Relaxed);
+        self.publish_applied(last);
         if has_issued {
-            self.applied.issued.notify_one();
+            self.issued.notify_one();
         }
         // Reply after the state is published, so that a read after the reply sees the command.
         for (responder, answer) in answers {
             responder.send(answer);
         }
         if has_ended {
-            self.applied.ended.send_replace(true);
+            self.ended.send_replace(true);
         }
         result
     }
@@ -310,19 +399,28 @@ impl RaftStateMachine<Types> for Machine {
             let mut backlog = self.applied.backlog.lock();
             *backlog = backlog.saturating_sub(1);
         }
-        let mut batch = Vec::new();
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let bytes_max = if self.applied.rows.is_some() { DISK_BATCH_BYTES } else { usize::MAX };
         loop {
             let next = entries.next().await.transpose()?;
             let is_last = next.is_none();
+            if let Some(EntryPayload::Normal(body)) = next.as_ref().map(|next| &next.0.payload) {
+                bytes += body.0.len();
+            }
             batch.extend(next);
-            if !is_last && batch.len() < BATCH_MAX {
+            if !is_last && batch.len() < BATCH_MAX && bytes < bytes_max {
                 continue;
             }
-            if let Err(error) = self.apply_batch(std::mem::take(&mut batch)) {
-                self.applied.mark_stuck(error.to_string());
-                // Block instead of returning an error, which would also stop replication and
-                // voting. The operator must restart the node with a newer release.
-                std::future::pending::<()>().await;
+            bytes = 0;
+            match self.apply_batch(std::mem::take(&mut batch)).await {
+                Ok(()) => {}
+                Err(ApplyError::Rows(fault)) => return Err(io::Error::other(fault)),
+                Err(ApplyError::Unsupported(error)) => {
+                    self.applied.mark_stuck(error.to_string());
+                    // Block instead of returning an error, which would also stop replication and
+                    // voting. The operator must restart the node with a newer release.
+                    std::future::pending::<()>().await;
+                }
             }
             if is_last {
                 return Ok(());
@@ -331,10 +429,17 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
+        let group = self.applied.group;
+        if let Some(store) = &self.applied.rows {
+            // The checkpoint is already on disk, and openraft needs only its metadata.
+            let newest = snapshot_of(&store.newest()).ok().flatten();
+            let meta = newest.map(|snapshot| snapshot.meta).unwrap_or_default();
+            return Builder { group, meta, taken: Ok(Bytes::new()), snapshots: None };
+        }
         let state = self.applied.read();
         // Reset even if the snapshot fails, so that it is not retried immediately.
         self.applied.bytes_since_snapshot.store(0, Ordering::Relaxed);
-        let meta = SnapshotMeta { last_log_id: state.last, last_membership: state.members.clone() };
+        let meta = state.snapshot_meta();
         let mut bytes = Vec::new();
         let taken = match *self.applied.ended.borrow() {
             // A snapshot would hide the end of the group from a restarted member.
@@ -342,28 +447,29 @@ impl RaftStateMachine<Types> for Machine {
             // Writing to memory fails only for an oversized record. `build_snapshot` logs that.
             false => state.machine.snapshot(&mut bytes).map(|()| Bytes::from(bytes)),
         };
-        let group = self.applied.group;
-        Builder { group, meta, taken, snapshots: self.snapshots.clone() }
+        Builder { group, meta, taken, snapshots: Some(self.snapshots.clone()) }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Bytes) -> io::Result<()> {
-        {
-            let mut state = self.applied.state.write();
-            state
-                .machine
-                .restore(&mut &snapshot[..])
-                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-            state.last = meta.last_log_id;
-            state.members = meta.last_membership.clone();
+        let received = Snapshot { meta: meta.clone(), snapshot: snapshot.clone() };
+        match &self.applied.rows {
+            Some(store) => store.install(&self.applied, received).await?,
+            None => self.applied.write().restore(&received, None)?,
         }
         self.applied.installed.fetch_add(1, Ordering::Relaxed);
         self.applied.bytes_since_snapshot.store(0, Ordering::Relaxed);
         self.applied.publish_applied(meta.last_log_id);
         self.applied.issued.notify_one();
+        if self.applied.rows.is_some() {
+            return Ok(());
+        }
         self.snapshots.keep(StoredSnapshot { meta: encode_meta(meta), bytes: snapshot }).await
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        if let Some(store) = &self.applied.rows {
+            return snapshot_of(&store.exportable());
+        }
         let Some(stored) = self.snapshots.newest().await? else { return Ok(None) };
         let meta = decode_meta(&stored.meta)?;
         Ok(Some(Snapshot { meta, snapshot: stored.bytes }))
@@ -378,7 +484,8 @@ pub(super) struct Builder {
     group: u64,
     meta: SnapshotMeta,
     taken: io::Result<Bytes>,
-    snapshots: Snapshots,
+    /// Where to store it. `None` for a checkpoint.
+    snapshots: Option<Snapshots>,
 }
 
 impl RaftSnapshotBuilder<Types> for Builder {
@@ -389,7 +496,9 @@ impl RaftSnapshotBuilder<Types> for Builder {
         let kept = async {
             let snapshot = taken?;
             let stored = StoredSnapshot { meta: encode_meta(&self.meta), bytes: snapshot.clone() };
-            self.snapshots.keep(stored).await?;
+            if let Some(snapshots) = &self.snapshots {
+                snapshots.keep(stored).await?;
+            }
             io::Result::Ok(Snapshot { meta: self.meta.clone(), snapshot })
         };
         Ok(kept.await.unwrap_or_else(|error| {
@@ -419,7 +528,7 @@ mod tests {
         let last = Some(log_id(1, 5));
         let build = async |taken| {
             let meta = SnapshotMeta { last_log_id: last, ..SnapshotMeta::default() };
-            let mut builder = Builder { group: 1, meta, taken, snapshots: snapshots.clone() };
+            let mut builder = Builder { group: 1, meta, taken, snapshots: Some(snapshots.clone()) };
             builder.build_snapshot().await.expect("an error would end the group").meta.last_log_id
         };
         let state = || Ok(Bytes::from_static(b"all of it"));

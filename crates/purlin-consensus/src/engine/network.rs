@@ -45,11 +45,13 @@ use super::{
     gate::LeaderGate,
     machine::{AppliedState, Snapshot},
     recovery::RecoveryState,
+    rows::RowStore,
     runtime::VOTE_TIMEOUT_FACTOR,
     types::{LogId, MemberNode, Types, Vote},
     wire::{
-        APPEND, Address, Chunk, ChunkReply, DecodeError, SNAPSHOT, TRANSFER, VOTE, put_append,
-        put_chunk, put_transfer, put_vote_request, take_append_response, take_vote_response,
+        APPEND, Address, Chunk, ChunkReply, DecodeError, ROWS, RowsChunk, RowsReply, SNAPSHOT,
+        TRANSFER, VOTE, put_append, put_chunk, put_rows, put_transfer, put_vote_request,
+        take_append_response, take_vote_response,
     },
 };
 
@@ -355,6 +357,40 @@ impl Link {
         take_vote_response(&reply).map_err(|error| decode_error(&error))
     }
 
+    /// Sends the rows of the checkpoint with the metadata `meta`. Returns the member's vote if it
+    /// has seen a later term.
+    async fn send_rows(
+        &self,
+        store: &RowStore,
+        vote: &Vote,
+        meta: &[u8],
+    ) -> Result<Option<Vote>, RPCError<Types>> {
+        // After an error, openraft asks for the current snapshot again.
+        let unavailable = |error: std::io::Error| RPCError::from(Unreachable::new(&error));
+        // A member that is down must not hold the export, and with it the log.
+        self.rpc.peer(&self.to).map_err(|error| unreachable(&error))?;
+        store.hold_export(meta).map_err(unavailable)?;
+        // An empty first chunk asks where an interrupted transfer continues.
+        let (mut chunk, mut rows) = (RowsChunk::new(vote, meta, None, false, &[]), Vec::new());
+        loop {
+            let reply = self
+                .call(ROWS, CHUNK_TIMEOUT, |into| put_rows(into, self.address(), &chunk, &rows))
+                .map_err(|error| unreachable(&error))?
+                .await
+                .map_err(|error| failed(&error.into()))?;
+            self.snapshot_bytes.fetch_add(rows.len() as u64, Ordering::Relaxed);
+            let after = match postcard::from_bytes(&reply) {
+                Ok(RowsReply::After(after)) => after,
+                Ok(RowsReply::Complete) => return Ok(None),
+                Ok(RowsReply::Higher(higher)) => return Ok(Some(higher.vote())),
+                Err(error) => return Err(decode_error(&error.into())),
+            };
+            let is_last;
+            (rows, is_last) = store.export_chunk(meta, after.clone()).await.map_err(unavailable)?;
+            chunk = RowsChunk::new(vote, meta, after, is_last, &rows);
+        }
+    }
+
     async fn send_chunk(
         &self,
         vote: &Vote,
@@ -389,6 +425,16 @@ impl NetSnapshot<Types> for Link {
         let meta = encode_meta(&snapshot.meta);
         let bytes = snapshot.snapshot;
         let mut cancel = std::pin::pin!(cancel);
+        if let Some(store) = &self.applied.rows {
+            let higher = tokio::select! {
+                biased;
+                closed = &mut cancel => return Err(closed.into()),
+                higher = self.send_rows(store, &vote, &meta) => higher?,
+            };
+            if let Some(higher) = higher {
+                return Ok(SnapshotResponse::new(higher));
+            }
+        }
         // A large transfer may have been interrupted, so an empty first chunk asks for the offset.
         let mut range = if bytes.len() > CHUNK_BYTES { 0..0 } else { 0..bytes.len() };
         loop {

@@ -6,6 +6,7 @@
 
 use std::{
     io,
+    panic::resume_unwind,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -19,6 +20,12 @@ use super::codec::decode_meta;
 const MAGIC: &[u8; 8] = b"purlSNP1";
 /// Magic, checksum, length of the meta.
 const HEAD_BYTES: usize = 8 + 4 + 4;
+
+/// The extensions of the files of a machine on disk: its rows, the rows that a leader is sending,
+/// and a file that is being created.
+pub(super) const ROWS: &str = "rows";
+pub(super) const ROWS_INCOMING: &str = "incoming";
+pub(super) const ROWS_TEMPORARY: &str = "creating";
 
 /// A snapshot and its metadata, as stored on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -123,17 +130,17 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Removes the current, previous and temporary snapshot files.
+    /// Removes the current, previous and temporary snapshot files, and the files of rows.
     pub(crate) async fn forget(&self) -> io::Result<()> {
         let _guard = self.writing.lock().await;
         self.current_meta.lock().take();
         let older = self.older.clone();
         self.run(move |disk, path| {
             for path in [path, &older, &temp_path(path)] {
-                match disk.remove(path) {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                    _ => {}
-                }
+                remove_if_present(disk, path)?;
+            }
+            for extension in [ROWS, ROWS_INCOMING, ROWS_TEMPORARY] {
+                remove_if_present(disk, &path.with_extension(extension))?;
             }
             Ok(())
         })
@@ -172,8 +179,27 @@ impl Snapshots {
         Ok(Some(stored))
     }
 
+    /// Returns the free space of the disk, if it is known.
+    pub(super) fn free_bytes(&self) -> Option<u64> {
+        self.disk.space(self.path.parent()?).map(|(free, _)| free)
+    }
+
+    /// As [`Snapshots::run`], for work that flushes nothing and so takes no simulated time. A panic
+    /// of `work` continues in the caller.
+    pub(super) async fn offload<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> io::Result<T> {
+        match self.disk.pace() {
+            Pace::Sleeps(_) => Ok(work()),
+            Pace::Blocks => tokio::task::spawn_blocking(work).await.map_err(|error| {
+                error.try_into_panic().map_or_else(io::Error::other, |panic| resume_unwind(panic))
+            }),
+        }
+    }
+
     /// Runs `work` in a context where it may block on the disk.
-    async fn run<T: Send + 'static>(
+    pub(super) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Disk, &Path) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
@@ -189,6 +215,13 @@ impl Snapshots {
                     .map_err(io::Error::other)?
             }
         }
+    }
+}
+
+pub(super) fn remove_if_present(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    match disk.remove(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
     }
 }
 

@@ -7,6 +7,7 @@ use std::{
 
 use openraft::{ServerState, async_runtime::watch::WatchReceiver as _};
 use purlin_core::NodeName;
+use purlin_rows::Fault;
 use tokio::time::Instant;
 
 use super::{Engine, Role};
@@ -102,6 +103,9 @@ impl Engine {
         }
         drop(metrics);
         status.stopped = status.stopped.or_else(|| self.recent_snapshot_failure());
+        if let Some(fault) = self.rows_fault().filter(|fault| *fault != Fault::Closed) {
+            (status.role, status.stopped) = (Role::Stopped, Some(fault.to_string()));
+        }
         if let Some(leading) = self.0.gate.leader_status()
             && status.role == Role::Leader
             && !self.0.gate.has_quorum(leading)

@@ -92,12 +92,16 @@ impl Member {
             election_max: TIMEOUT * 2,
             snapshot_every: 1_000_000,
             snapshot_every_bytes: 1 << 30,
+            disk_cache_bytes: 1 << 20,
+            checkpoint_bytes: 1 << 20,
+            scrub_every: Duration::from_secs(3_600),
             keep_behind: 10,
             proposed_bytes_max: 1 << 20,
             snapshot_bytes_max: 1 << 20,
         };
         let watch = Arc::new(Mutex::new(LeaderLiveness::new(TIMEOUT)));
         let dependencies = EngineDependencies {
+            rows: None,
             group: GROUP,
             me: name("b"),
             rpc,

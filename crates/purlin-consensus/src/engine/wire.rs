@@ -32,6 +32,8 @@ pub(crate) const VOTE: Method<(), ()> = Method::new("raft.vote");
 pub(crate) const TRANSFER: Method<(), ()> = Method::new("raft.transfer");
 /// A snapshot chunk.
 pub(crate) const SNAPSHOT: Method<(), ()> = Method::new("raft.snapshot");
+/// A chunk of the rows that belong to a snapshot of a machine on disk.
+pub(crate) const ROWS: Method<(), ()> = Method::new("raft.rows");
 /// Asks whether a member has voted in a later term.
 pub(crate) const CONFIRM: Method<(), ()> = Method::new("raft.confirm");
 
@@ -54,17 +56,19 @@ pub(crate) enum Kind {
     Vote,
     Transfer,
     Snapshot,
+    Rows,
     Confirm,
     Watermarks,
 }
 
 impl Kind {
     /// Every message type with its RPC method.
-    pub(crate) const ALL: [(Self, Method<(), ()>); 6] = [
+    pub(crate) const ALL: [(Self, Method<(), ()>); 7] = [
         (Self::Append, APPEND),
         (Self::Vote, VOTE),
         (Self::Transfer, TRANSFER),
         (Self::Snapshot, SNAPSHOT),
+        (Self::Rows, ROWS),
         (Self::Confirm, CONFIRM),
         (Self::Watermarks, WATERMARKS),
     ];
@@ -435,6 +439,89 @@ pub(super) enum ChunkReply {
     Next(u64),
     /// The whole snapshot is installed.
     Installed,
+    /// The receiver has seen a later term.
+    Higher(HigherVote),
+}
+
+/// The header of a chunk of rows. The rows follow, as [`put_row`] writes them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct RowsChunk {
+    vote: WireVote,
+    /// The snapshot's metadata in its stored encoding.
+    pub(super) meta: Vec<u8>,
+    /// The last key of the previous chunk.
+    pub(super) after: Option<Vec<u8>>,
+    pub(super) is_last: bool,
+    /// CRC32C of the rows.
+    sum: u32,
+}
+
+impl RowsChunk {
+    pub(super) fn new(
+        vote: &Vote,
+        meta: &[u8],
+        after: Option<Vec<u8>>,
+        is_last: bool,
+        rows: &[u8],
+    ) -> Self {
+        Self { vote: vote.into(), meta: meta.to_vec(), after, is_last, sum: crc32c::crc32c(rows) }
+    }
+
+    pub(super) fn vote(&self) -> Vote {
+        self.vote.into()
+    }
+
+    /// Decodes the keys and values in `bytes`. Returns `None` if they are damaged or out of order.
+    pub(super) fn rows<'a>(&self, mut bytes: &'a [u8]) -> Option<Vec<(&'a [u8], &'a [u8])>> {
+        if crc32c::crc32c(bytes) != self.sum {
+            return None;
+        }
+        let mut rows: Vec<(&[u8], &[u8])> = Vec::new();
+        while !bytes.is_empty() {
+            let (key, value) = (take_sized(&mut bytes)?, take_sized(&mut bytes)?);
+            if rows.last().map(|(last, _)| *last).or(self.after.as_deref()) >= Some(key) {
+                return None;
+            }
+            rows.push((key, value));
+        }
+        Some(rows)
+    }
+}
+
+/// Appends a key and its value, each after its length.
+pub(super) fn put_row(into: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+    for bytes in [key, value] {
+        let len = u32::try_from(bytes.len()).expect("a row has a few MiB at most");
+        into.extend_from_slice(&len.to_le_bytes());
+        into.extend_from_slice(bytes);
+    }
+}
+
+fn take_sized<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (len, rest) = bytes.split_first_chunk()?;
+    let (taken, rest) = rest.split_at_checked(usize::try_from(u32::from_le_bytes(*len)).ok()?)?;
+    *bytes = rest;
+    Some(taken)
+}
+
+pub(super) fn put_rows(into: &mut PayloadBuf<'_>, to: Address, chunk: &RowsChunk, rows: &[u8]) {
+    to.put(into);
+    into.encode(chunk);
+    into.put(rows);
+}
+
+/// Decodes the header of a chunk of rows, and returns it with the encoded rows.
+pub(super) fn take_rows(bytes: &[u8]) -> Result<(RowsChunk, &[u8]), DecodeError> {
+    Ok(postcard::take_from_bytes(bytes)?)
+}
+
+/// The reply to a chunk of rows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum RowsReply {
+    /// Continue after this key, or from the start.
+    After(Option<Vec<u8>>),
+    /// The receiver needs no more rows.
+    Complete,
     /// The receiver has seen a later term.
     Higher(HigherVote),
 }

@@ -76,7 +76,9 @@ impl QueryMode {
             return QueryResponse::NotLeader(None);
         }
         loop {
-            let (index, reply) = engine.read_local_async(|machine| machine.tell(query)).await;
+            let Ok((index, reply)) = engine.query(query).await else {
+                return QueryResponse::Stopped;
+            };
             match reply {
                 None => return QueryResponse::Unsupported,
                 Some(reply) if reply.is_news || Instant::now() >= ends => {
@@ -216,6 +218,38 @@ impl GroupState {
             }
         }
         unreachable!("the retry loop exits only by returning")
+    }
+
+    /// Runs a linearizable query on this member, or on the leader if this node cannot answer it.
+    pub(super) async fn read(
+        &self,
+        query: &[u8],
+        deadline: Instant,
+    ) -> Result<(u64, Vec<u8>), ReadError> {
+        if self.member().is_ok_and(|engine| engine.rows_fault().is_none()) {
+            match self.read_here(query, deadline).await {
+                Err(ReadError::NotMember { .. } | ReadError::Stopped { .. }) => {}
+                read => return read,
+            }
+        }
+        self.query(QueryMode::Linearizable, query, deadline).await
+    }
+
+    async fn read_here(
+        &self,
+        query: &[u8],
+        deadline: Instant,
+    ) -> Result<(u64, Vec<u8>), ReadError> {
+        let least = self.caught_up(deadline).await?;
+        let engine = self.member()?;
+        let answered = tokio::time::timeout_at(deadline, engine.query(query)).await;
+        match answered.map_err(|_busy| self.behind(least))? {
+            // The group was reopened meanwhile, and is replaying its log.
+            Ok((index, _)) if index < least => Err(self.engine_error(EngineReadError::Stopped)),
+            Ok((index, Some(reply))) => Ok((index, reply.answer)),
+            Ok((_, None)) => Err(self.not_member()),
+            Err(error) => Err(self.engine_error(error)),
+        }
     }
 
     async fn query_once(

@@ -98,6 +98,9 @@ pub struct GroupStatus {
     pub stopped: Option<String>,
     /// Whether heartbeats are suspended because the group is idle. They resume automatically.
     pub is_quiet: bool,
+    /// The damage in this member's file of rows, until the file is replaced or passes a scrub. The
+    /// group stops briefly on this member whenever it reads a damaged row.
+    pub damage: Option<String>,
 }
 
 impl GroupStatus {
@@ -181,6 +184,7 @@ impl GroupState {
             overdue: engine.overdue(),
             stopped: status.stopped.or(stuck),
             is_quiet: engine.is_quiet(),
+            damage: engine.damage(),
         })
     }
 }

@@ -7,6 +7,9 @@ use purlin_store::shared::SharedLogConfig;
 use super::StartError;
 use crate::engine::EngineConfig;
 
+/// Keeps the time of the next scrub from overflowing.
+const SCRUB_EVERY_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3_600);
+
 /// Heartbeat and election timeouts. All members of a group must use the same values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
@@ -92,8 +95,17 @@ pub struct RaftConfig {
     /// empty, which disables these transfers.
     pub leader_zones: Vec<String>,
     /// Groups that [`Raft::end`](crate::Raft::end) refuses to end, because other components depend
-    /// on them. Default none.
+    /// on them. An entry that ends in `.` covers all names that start with it. Default none.
     pub lasting: Vec<String>,
+    /// Size of the page cache of each group that runs a [`DiskMachine`](crate::DiskMachine), in
+    /// bytes. Default 32 MiB.
+    pub disk_cache_bytes: usize,
+    /// Bytes of changed rows after which such a group writes a checkpoint. It keeps up to four
+    /// times as much in memory while the disk lags. At least 4 KiB. Default 32 MiB.
+    pub checkpoint_bytes: usize,
+    /// The pause between two checks of all checksums in such a group's file. At least 1 s. Default
+    /// 24 hours.
+    pub scrub_every: Duration,
 }
 
 impl RaftConfig {
@@ -112,6 +124,9 @@ impl RaftConfig {
             groups_max: 10_000,
             leader_zones: Vec::new(),
             lasting: Vec::new(),
+            disk_cache_bytes: 32 << 20,
+            checkpoint_bytes: 32 << 20,
+            scrub_every: Duration::from_secs(24 * 3_600),
         }
     }
 
@@ -125,6 +140,9 @@ impl RaftConfig {
             keep_behind: self.keep_behind,
             proposed_bytes_max: self.proposed_bytes_max,
             snapshot_bytes_max: self.snapshot_bytes_max,
+            disk_cache_bytes: self.disk_cache_bytes,
+            checkpoint_bytes: self.checkpoint_bytes.max(4 << 10),
+            scrub_every: self.scrub_every.clamp(Duration::from_secs(1), SCRUB_EVERY_MAX),
         }
     }
 }

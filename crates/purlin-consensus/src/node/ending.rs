@@ -147,7 +147,9 @@ impl Raft {
     /// # Cancel safety
     /// If the future is dropped, the outcome is unknown. Call again.
     pub async fn end(&self, name: &str, within: Duration) -> Result<(), ManageError> {
-        if self.0.config.lasting.iter().any(|lasting| lasting == name) {
+        let covers =
+            |entry: &String| entry == name || (entry.ends_with('.') && name.starts_with(entry));
+        if self.0.config.lasting.iter().any(covers) {
             let why = format!("group {name} cannot be ended: other services depend on it");
             return Err(ManageError::Refused(why));
         }

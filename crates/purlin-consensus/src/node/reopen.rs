@@ -12,13 +12,14 @@ use purlin_core::backoff::Backoff;
 use purlin_store::{SharedLog, shared::GroupId};
 use tokio::{sync::oneshot, task::AbortHandle};
 
-use super::{GroupError, Inner, Raft, ending};
+use super::{GroupError, Inner, Opening, Raft, ending};
 use crate::engine::{self, Engine};
 
 /// Initial and maximum delay between checks for free space and attempts to reopen.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 
-/// Handle to the task that reopens a stopped group or deletes an ended one.
+/// Handle to the task that reopens a stopped group or deletes an ended one. Until then, it
+/// maintains the group's file of rows.
 pub(super) struct ReopenTask(AbortHandle);
 
 impl ReopenTask {
@@ -29,6 +30,10 @@ impl ReopenTask {
                 biased;
                 () = engine.applied().ended() => drop(tokio::spawn(ending::end(owner, group, engine))),
                 () = engine.ended() => drop(tokio::spawn(reopen_when_possible(owner, group))),
+                () = engine.maintain_rows() => drop(tokio::spawn(async move {
+                    engine.stop().await;
+                    reopen_when_possible(owner, group).await;
+                })),
             }
         };
         Self(tokio::spawn(task).abort_handle())
@@ -115,7 +120,9 @@ impl Raft {
             ReopenMode::Discard => self.discard_log(&log, id).await,
         };
         prepared.map_err(|error| GroupError::Io { group: group_state.name.clone(), error })?;
-        let engine = self.open(&group_state.name, id, kind, &log).await?;
+        let previous = group_state.engine().filter(|_| before != ReopenMode::Discard);
+        let (name, contacts) = (&group_state.name, &group_state.voters);
+        let engine = self.open(Opening { name, id, kind, contacts, previous }, &log).await?;
         group_state.set_engine(engine.clone());
         self.start_tasks(running, Some(engine));
         Ok(())

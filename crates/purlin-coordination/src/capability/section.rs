@@ -29,6 +29,12 @@ pub struct RaftSection {
     pub singleton_lease: Duration,
     /// Size of a log segment in bytes.
     pub segment_bytes: u64,
+    /// Size of the page cache of each group whose state is on disk, in bytes.
+    pub disk_cache_bytes: usize,
+    /// Bytes of changed rows after which such a group writes a checkpoint.
+    pub checkpoint_bytes: usize,
+    /// The pause between two checks of all checksums in such a group's file.
+    pub scrub_every: Duration,
 }
 
 pub(super) fn read(settings: &Settings, problems: &mut Vec<Problem>) -> RaftSection {
@@ -50,6 +56,9 @@ pub(super) fn read(settings: &Settings, problems: &mut Vec<Problem>) -> RaftSect
         leader_zones: settings.list("raft.leader_zones"),
         singleton_lease: settings.duration("raft.singleton_lease"),
         segment_bytes: settings.count("raft.segment_bytes") as u64,
+        disk_cache_bytes: settings.count("raft.disk_cache_bytes"),
+        checkpoint_bytes: settings.count("raft.checkpoint_bytes"),
+        scrub_every: settings.duration("raft.scrub_every"),
     }
 }
 
@@ -136,4 +145,26 @@ pub(super) const KEYS: &[KeySpec] = &[
         "segment size of the log that all groups share; the log uses at least two segments",
     )
     .default("4MiB"),
+    KeySpec::new(
+        "raft",
+        "disk_cache_bytes",
+        Kind::Bytes { min: 64 << 10, max: 2048 << 20 },
+        "page cache of each group whose state is on disk (default is an estimate)",
+    )
+    .default("32MiB"),
+    KeySpec::new(
+        "raft",
+        "checkpoint_bytes",
+        Kind::Bytes { min: 4 << 10, max: 1024 << 20 },
+        "bytes of changed rows after which a group on disk writes a checkpoint; the group keeps \
+         up to four times as much in memory (default is an estimate)",
+    )
+    .default("32MiB"),
+    KeySpec::new(
+        "raft",
+        "scrub_every",
+        Kind::Duration { min: Duration::from_secs(1), max: Duration::from_secs(365 * 86_400) },
+        "pause between two checks of all checksums in the file of a group on disk",
+    )
+    .default("24h"),
 ];
