@@ -640,10 +640,16 @@ impl Engine {
     fn stamp(&self, term: u64) -> Stamp {
         let mut clock = self.0.log_clock.lock();
         // The base is needed only once per term. See `LogClock`.
-        let base = match clock.0 == term {
-            true => crate::LogTime::ZERO,
-            false => self.0.applied.read().machine.status().time,
-        };
+        let mut base = crate::LogTime::ZERO;
+        if clock.0 != term {
+            let state = self.0.applied.read();
+            base = state.machine.status().time;
+            // A machine on disk may be replaying entries that are hours newer than its checkpoint.
+            // A clock started now would hold the group's time still for those hours.
+            if self.rows().is_some() && state.position().is_none_or(|(last, _)| last < term) {
+                return Stamp { term, time: base, wall: self.0.clock.wall() };
+            }
+        }
         clock.0 = term;
         let time = clock.1.read(term, base, self.0.clock.now());
         Stamp { term, time, wall: self.0.clock.wall() }

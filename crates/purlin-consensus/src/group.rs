@@ -460,11 +460,13 @@ impl<M: Machine> Group<M> {
         read: impl FnOnce(&M) -> R,
     ) -> Result<ReadResult<R, Linearizable>, ReadError> {
         let deadline = Instant::now() + within;
-        self.group_state.caught_up(deadline).await?;
-        self.group_state
-            .read_local_by(deadline, |machine| read(downcast(machine)))
-            .await
-            .map(ReadResult::new)
+        let least = self.group_state.caught_up(deadline).await?;
+        let seen = self.group_state.read_local_by(deadline, |machine| read(downcast(machine)));
+        match seen.await? {
+            // The group was reopened meanwhile, and is replaying its log.
+            (index, _) if index < least => Err(self.group_state.behind(least)),
+            seen => Ok(ReadResult::new(seen)),
+        }
     }
 
     /// Reads on the leader under its lease, without contacting other members.

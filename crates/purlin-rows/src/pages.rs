@@ -113,6 +113,10 @@ impl Pages {
         let copies = both.chunks(PAGE_BYTES / 2).filter_map(Header::decode);
         let header = copies.max_by_key(|header| header.sequence);
         let header = header.ok_or_else(|| Fault::Damaged("no header is intact".to_owned()))?;
+        // redb would take a file without pages for a new one.
+        if file.len()? < page_offset(1) {
+            return Err(Fault::Damaged("it ends after its header".to_owned()));
+        }
         // After a failed flush, the length and the header may exist only in the page cache, and a
         // later flush would skip them. Writing them again makes them durable.
         file.set_len(file.len()?)?;

@@ -420,7 +420,7 @@ impl GroupState {
         seen.map_err(|_busy| self.behind(engine.applied().index() + 1))
     }
 
-    fn behind(&self, index: u64) -> ReadError {
+    pub(super) fn behind(&self, index: u64) -> ReadError {
         ReadError::Behind { group: self.name.clone(), node: self.me.clone(), index }
     }
 

@@ -6,6 +6,7 @@ mod disks;
 mod fixture;
 mod logs;
 mod members;
+mod on_disk;
 mod quiet;
 mod upgrade;
 
