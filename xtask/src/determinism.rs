@@ -42,7 +42,7 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
     ("SysRng", &["purlin-core/src/rng.rs"]),
     ("rand::rng(", &[]),
     ("rand::random", &[]),
-    ("SystemRandom", &["purlin-net/src/datagram.rs"]),
+    ("SystemRandom", &["purlin-net/src/datagram.rs", "purlin-events/src/subjects.rs"]),
     ("thread::spawn", &["purlin-programs/src/guard.rs"]),
     ("thread::sleep", &["purlin-programs/src/os.rs"]),
     (

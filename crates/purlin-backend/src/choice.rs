@@ -11,7 +11,7 @@ pub struct StoreSpec {
     pub section: &'static str,
     /// One stored item in messages, such as `job`. An appended `s` must form its plural.
     pub item: &'static str,
-    /// The name of the Raft group.
+    /// The name of the Raft group, or the start of each name if the store has several.
     pub group: &'static str,
     /// The method with which the members start the store on each other.
     pub method: &'static str,

@@ -30,7 +30,10 @@ impl FirstUse {
     pub fn add(&self, task: BoxFuture<'static, ()>) {
         match &mut *self.state.lock() {
             State::Unused(waiting) => waiting.push(task),
-            State::Running(running) => drop(running.spawn_on(task, &self.runtime)),
+            State::Running(running) => {
+                while running.try_join_next().is_some() {}
+                running.spawn_on(task, &self.runtime);
+            }
             State::Stopped => {}
         }
     }

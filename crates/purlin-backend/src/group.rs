@@ -36,6 +36,8 @@ const CHANGE_WITHIN: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone)]
 pub struct GroupManager {
     spec: StoreSpec,
+    /// Which of the store's groups this is, if it has several.
+    instance: Option<String>,
     raft: Raft,
     main: Group<Coordination>,
     kv: Kv,
@@ -50,6 +52,7 @@ impl GroupManager {
         let (raft, main) = (service.raft()?.clone(), service.main()?.clone());
         Some(Self {
             spec,
+            instance: None,
             raft,
             main,
             kv: service.coordinator()?.kv(),
@@ -76,6 +79,41 @@ impl GroupManager {
         })
     }
 
+    /// Returns the manager of one of several groups, whose name is that of the store's group and `name`.
+    #[must_use]
+    pub fn instance(&self, name: &str) -> Self {
+        Self { instance: Some(name.to_owned()), ..self.clone() }
+    }
+
+    /// Lets other members open an instance on this node. `open` returns whether it has done so.
+    ///
+    /// # Errors
+    /// The method is already served.
+    pub fn serve_instances(
+        self: &Arc<Self>,
+        open: impl Fn(&str) -> bool + Send + Sync + 'static,
+    ) -> Result<(), ServeError> {
+        let manager = Arc::downgrade(self);
+        self.rpc.serve(Method::<String, MemberState>::new(self.spec.method), move |_, name| {
+            let state =
+                manager.upgrade().filter(|_| open(&name)).map(|manager| manager.state(true));
+            std::future::ready(
+                state.ok_or_else(|| Rejection::new("the node cannot open the group")),
+            )
+        })
+    }
+
+    /// Lists the instances that any member has formed.
+    ///
+    /// # Errors
+    /// The group `main` did not answer.
+    pub async fn instances(&self) -> Result<Vec<String>, StoreError> {
+        let prefix = self.founders_key();
+        let listing = self.kv.scan(&prefix, None, 1_000).await;
+        let listing = listing.map_err(|error| StoreError::Unavailable(error.to_string()))?;
+        Ok(listing.entries.iter().map(|entry| entry.0[prefix.len()..].to_owned()).collect())
+    }
+
     /// Whether any alive member has started the service.
     pub async fn is_used(&self) -> bool {
         self.call_members(false, &[]).await.iter().any(|(_, (is_started, ..))| *is_started)
@@ -92,7 +130,7 @@ impl GroupManager {
                 StoreError::Unavailable(format!("the Raft group for {item}s cannot form: {why}"))
             })?;
         }
-        let group = self.raft.group(self.spec.group, founders).await;
+        let group = self.raft.group(&self.group(), founders).await;
         group.map_err(|error| StoreError::Unusable(error.to_string()))
     }
 
@@ -109,6 +147,14 @@ impl GroupManager {
         tokio::join!(self.start_members(), self.follow_main(&group), record);
     }
 
+    fn group(&self) -> String {
+        format!("{}{}", self.spec.group, self.instance.as_deref().unwrap_or_default())
+    }
+
+    fn founders_key(&self) -> String {
+        format!("raft/founders/{}", self.group())
+    }
+
     /// Returns the member's state. The request `true` starts the service first.
     fn method(&self) -> Method<bool, MemberState> {
         Method::new(self.spec.method)
@@ -116,7 +162,7 @@ impl GroupManager {
 
     /// Uses the key of `Coordinator::founders`, which backups omit.
     async fn agree_on_founders(&self) -> Result<Founders, String> {
-        let key = format!("raft/founders/{}", self.spec.group);
+        let key = self.founders_key();
         let all_until = Instant::now() + ALL_VOTERS_WITHIN;
         loop {
             if let Some(entry) = self.kv.get(&key).await.map_err(|it| it.to_string())?.entry {
@@ -197,8 +243,13 @@ impl GroupManager {
         let mut calls = Vec::new();
         for member in view.alive().filter(|it| it.id != view.me && !except.contains(&it.id)) {
             calls.push(async move {
-                let state =
-                    self.rpc.call(member.name(), self.method(), &starts, CALL_TIMEOUT).await;
+                let (rpc, to) = (&self.rpc, member.name());
+                let state = match &self.instance {
+                    None => rpc.call(to, self.method(), &starts, CALL_TIMEOUT).await,
+                    Some(name) => {
+                        rpc.call(to, Method::new(self.spec.method), name, CALL_TIMEOUT).await
+                    }
+                };
                 Some((member.id.clone(), state.ok()?))
             });
         }

@@ -11,6 +11,8 @@ use purlin_store::disk;
 use crate::{StoreError, StoreKind, StoreSpec};
 
 const VERSION: &str = "1";
+/// Ends the name of an instance's file.
+const INSTANCE: &str = ".instance";
 
 /// The first voters of the Raft group. Empty for other stores, and until the group has formed.
 pub type Founders = BTreeSet<NodeName>;
@@ -19,6 +21,7 @@ pub type Founders = BTreeSet<NodeName>;
 #[derive(Debug, Clone)]
 pub struct Record {
     data: Option<Arc<DataDir>>,
+    spec: StoreSpec,
     file: String,
     store: StoreKind,
     /// The content of the file. `None` if the node has never used the store.
@@ -34,7 +37,39 @@ impl Record {
         let (data, file) = (host.data_dir().ok().cloned(), format!("{}_store", spec.section));
         let founders = data.as_ref().map_or(Ok(None), |data| read(data, &file, spec, store));
         let founders = founders.map_err(|why| host.settings().problem(&spec.key(), why))?;
-        Ok(Self { data, file, store, founders })
+        Ok(Self { data, spec: *spec, file, store, founders })
+    }
+
+    /// Returns the record of one of several groups of the store, and notes that the node uses it.
+    ///
+    /// # Errors
+    /// A record cannot be read or written.
+    pub async fn instance(&self, name: &str) -> Result<Self, StoreError> {
+        let mut record = self.clone();
+        for file in [self.file.clone(), format!("{}_{name}{INSTANCE}", self.file)] {
+            let data = self.data.as_ref();
+            let stored = data.map_or(Ok(None), |data| read(data, &file, &self.spec, self.store));
+            let unusable = |why| StoreError::Unusable(format!("{} {why}", self.spec.key()));
+            (record.founders, record.file) = (stored.map_err(unusable)?, file);
+            if record.founders.is_none() {
+                record.write(Founders::new()).await?;
+            }
+        }
+        Ok(record)
+    }
+
+    /// Lists the names that this node has passed to [`Record::instance`].
+    ///
+    /// # Errors
+    /// The data dir cannot be listed.
+    pub fn instances(&self) -> std::io::Result<Vec<String>> {
+        let Some(data) = self.data.as_ref().filter(|_| self.founders.is_some()) else {
+            return Ok(Vec::new());
+        };
+        let prefix = format!("{}_", self.file);
+        let name =
+            |file: &String| Some(file.strip_prefix(&prefix)?.strip_suffix(INSTANCE)?.to_owned());
+        Ok(data.disk().list(data.path())?.iter().filter_map(name).collect())
     }
 
     /// Records the store with `founders`, durably.

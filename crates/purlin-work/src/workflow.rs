@@ -48,6 +48,8 @@ pub use self::{
     signals::{HasSignal, TypedHandle},
     step::Step,
 };
+#[doc(hidden)]
+pub use self::flow::signal_name;
 use crate::{Job, Running, Work, WorkError, Worker};
 
 /// The workflows that this node serves.

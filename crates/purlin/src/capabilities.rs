@@ -41,6 +41,8 @@ pub(crate) const BUILT_IN: &[BuiltIn] = &[
     any_node::<purlin_work_external::ExternalCapability>(),
     #[cfg(feature = "chaos")]
     cluster_node::<purlin_chaos::ChaosCapability>(),
+    #[cfg(feature = "events")]
+    cluster_node::<purlin_events::EventsCapability>(),
 ];
 
 pub(crate) struct BuiltIn {
@@ -65,6 +67,8 @@ fn coordination() -> Registration {
     Registration::new(purlin_coordination::CoordinationCapability::with_lasting(&[
         #[cfg(feature = "work")]
         purlin_work::store::ReplicatedStore::GROUP,
+        #[cfg(feature = "events")]
+        purlin_events::EventStore::GROUP_PREFIX,
     ]))
 }
 

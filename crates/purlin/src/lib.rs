@@ -27,6 +27,7 @@
 //! | 2 | [`Node::supervisor`], [`Node::singleton`], [`Node::programs`] | runs on one node and fails over to another; runs on both sides of a partition unless a split policy or a lease prevents it |
 //! | 3 | [`Node::kv`], [`Node::locks`], [`Node::elections`], [`Node::raft`] | linearizable; refuses requests without a majority of the voters |
 //! | 3 | [`Node::jobs`], [`Node::workflows`], also on [`LocalNode`] | runs at least once; only the latest fencing token stores a result |
+//! | 3 | [`Node::event_store`] | durable, with one order for each scope; conditions are checked with the append |
 //! | 4 | [`Node::crdt`], [`Node::ephemeral`], [`Node::flags`] | strong eventual consistency; writable on every side of a partition |
 //! | 4 | [`Node::cache`], also on [`LocalNode`] | may drop entries at any time; staleness depends on the cache kind |
 //!
@@ -52,7 +53,8 @@
 //! | `chaos` | [`chaos`]: fault experiments, if `chaos.allow` is set | `pubsub`, `review` |
 //! | `work` | [`work`], [`worker`], [`workflow`]: jobs, cron, workflows and sagas | |
 //! | `work-external` | [`work_external`]: commands and HTTP calls as jobs; jobs from topics | `work`, `programs`, `pubsub` |
-//! | `postgres` | jobs stored in PostgreSQL, and enqueued in its transactions; seeds from a table | `work` |
+//! | `events` | [`events`], [`event`], [`aggregate`], [`projection`]; with `work`, [`ProcessManager`] | `coordination` |
+//! | `postgres` | jobs and events stored in PostgreSQL, also within your transactions; seeds from a table | `work` |
 //! | `redis` | seeds from Redis | `discovery` |
 //! | `etcd` | `etcd`: the traits of [`services`] on an etcd cluster; seeds from etcd | |
 //! | `otel` | `otel`: export of spans and metrics over OTLP | |
@@ -106,6 +108,7 @@
         feature = "cache",
         feature = "chaos",
         feature = "coordination",
+        feature = "events",
         feature = "flags",
         feature = "health",
         feature = "programs",
@@ -131,6 +134,8 @@ mod local;
 mod node;
 #[cfg(feature = "otel")]
 pub mod otel;
+#[cfg(all(feature = "events", feature = "work"))]
+mod process_manager;
 #[cfg(feature = "cluster")]
 pub mod settings;
 
@@ -145,6 +150,8 @@ pub use error::StartError;
 pub use local::{LocalBuilder, LocalNode};
 #[cfg(feature = "cluster")]
 pub use node::{Node, NodeBuilder, Service, Stop};
+#[cfg(all(feature = "events", feature = "work"))]
+pub use process_manager::ProcessManager;
 #[doc(inline)]
 pub use purlin_host::{DataDir, DataDirError, resident_bytes};
 #[cfg(feature = "review")]
@@ -177,6 +184,9 @@ pub use purlin_discovery as discovery;
 #[cfg(feature = "etcd")]
 #[doc(inline)]
 pub use purlin_etcd as etcd;
+#[cfg(feature = "events")]
+#[doc(inline)]
+pub use purlin_events as events;
 #[doc(inline)]
 pub use purlin_guard as guard;
 #[cfg(feature = "health")]
@@ -185,6 +195,8 @@ pub use purlin_health as health;
 #[doc(inline)]
 pub use purlin_host as host;
 pub use purlin_macros::server;
+#[cfg(feature = "events")]
+pub use purlin_macros::{aggregate, event, projection};
 #[cfg(feature = "cache")]
 pub use purlin_macros::{cache_evict, cache_put, cached};
 #[cfg(feature = "work")]

@@ -26,6 +26,8 @@ mod coordination;
 mod data;
 #[cfg(feature = "discovery")]
 mod discovery;
+#[cfg(feature = "events")]
+mod events;
 #[cfg(feature = "flags")]
 mod flags;
 #[cfg(feature = "health")]

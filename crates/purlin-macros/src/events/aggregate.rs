@@ -147,7 +147,7 @@ fn command(block: &Block, method: &ImplItemFn) -> syn::Result<(TokenStream, Toke
         /// Runs the command on the given state.
         #[track_caller]
         #vis fn #name(self, #(#names: #types),*) -> #krate::testing::When<#ty, #refusal> {
-            self.0.when(move |__state| __state.#name(#(#names),*))
+            self.0.when(move |__state| __state.#name(#(::core::clone::Clone::clone(&#names)),*))
         }
     };
     Ok((send, test))

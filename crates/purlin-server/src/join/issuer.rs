@@ -32,6 +32,7 @@ const INHERITED: &[&str] = &[
     "exec.split",
     "exec.voters",
     "detectors",
+    "events",
     "work.store",
     "work.postgres_url_file",
     "work.key_file",

@@ -158,7 +158,8 @@ impl fmt::Debug for Flow {
 }
 
 /// Returns the name of `T` without its module and its type parameters.
-pub(super) fn signal_name<T>() -> &'static str {
+#[must_use]
+pub fn signal_name<T>() -> &'static str {
     let name = std::any::type_name::<T>().trim_start_matches('&');
     name.split('<').next().and_then(|path| path.rsplit("::").next()).unwrap_or(name)
 }

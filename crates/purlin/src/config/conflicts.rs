@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Origin, Problem, Settings, value::Value};
 
 /// Key prefixes, the cargo feature that they need, and whether that feature is compiled.
-const FEATURES: [(&str, &str, bool); 17] = [
+const FEATURES: [(&str, &str, bool); 19] = [
     ("discovery.etcd_", "etcd", cfg!(feature = "etcd")),
     ("discovery.postgres_", "postgres", cfg!(feature = "postgres")),
     ("discovery.redis_", "redis", cfg!(feature = "redis")),
@@ -19,8 +19,10 @@ const FEATURES: [(&str, &str, bool); 17] = [
     ("work.file", "work-external", cfg!(feature = "work-external")),
     ("work.publish_endings", "work-external", cfg!(feature = "work-external")),
     ("work.postgres_url_file", "postgres", cfg!(feature = "postgres")),
+    ("events.postgres_url_file", "postgres", cfg!(feature = "postgres")),
     ("work.outbox_url_file", "postgres", cfg!(feature = "postgres")),
     ("work.", "work", cfg!(feature = "work")),
+    ("events.", "events", cfg!(feature = "events")),
     ("detectors.", "health", cfg!(feature = "health")),
     ("chaos.", "chaos", cfg!(feature = "chaos")),
 ];

@@ -149,16 +149,14 @@ fn every_key_can_come_from_its_variable() {
             "cluster.advertise" => "10.0.0.1:7400",
             "cluster.seeds" => "a:1,b:2",
             "discovery.multicast" => "239.255.74.0:7399",
-            "discovery.postgres_url_file" if !cfg!(feature = "postgres") => continue,
+            path if path.ends_with("postgres_url_file") && !cfg!(feature = "postgres") => continue,
             "discovery.redis_url_file" if !cfg!(feature = "redis") => continue,
             path if path.starts_with("discovery.etcd_") && !cfg!(feature = "etcd") => continue,
             "node.labels" => "disk=ssd,rack=7",
             "oidc.issuer" | "oidc.keys_url" => "https://id.example",
             "work.retention" => "7d",
             "work.jobs_max" | "work.bytes_max" => "5000000",
-            "work.postgres_url_file" | "work.outbox_url_file" if !cfg!(feature = "postgres") => {
-                continue;
-            }
+            "work.outbox_url_file" if !cfg!(feature = "postgres") => continue,
             path => match path {
                 "node.zone" | "node.region" | "node.roles" | "cluster.dns" => "x",
                 _ => key.default.unwrap_or("file"),

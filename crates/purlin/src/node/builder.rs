@@ -154,6 +154,14 @@ impl NodeBuilder {
         Self { base: self.base.outbox_url(url), ..self }
     }
 
+    /// Keeps events in the PostgreSQL database at `url`. Overrides `events.postgres_url_file`.
+    #[cfg(all(feature = "events", feature = "postgres"))]
+    #[must_use]
+    pub fn events_url(mut self, url: impl Into<String>) -> Self {
+        self.base.settings.secrets.0.insert("events.postgres_url_file", url.into());
+        self
+    }
+
     /// Takes the certificate, private key and gossip key from a development authority. For tests,
     /// examples and development. Unless a bind address is set, the node listens on a free loopback
     /// port.

@@ -1,0 +1,220 @@
+//! Runs one command of an aggregate.
+
+use std::{fmt, time::Duration};
+
+use futures_util::future::{BoxFuture, join_all};
+
+use super::{Aggregate, Handle, Loaded};
+use crate::{
+    Appended, Conflict, DecisionError, Done, Event, EventError, NewEvent, Projection, StoreError,
+    event::{Stamp, body::Body},
+};
+
+const SEEN_WITHIN: Duration = Duration::from_secs(5);
+/// How long a command waits for the earlier commands of its identity on this node.
+const TURN_WITHIN: Duration = Duration::from_secs(30);
+
+type Decide<A, E> = Box<dyn Fn(&A) -> Result<Vec<NewEvent>, E> + Send + Sync>;
+
+/// A command for an aggregate. Await it.
+///
+/// # Guarantees
+/// The command decides on the latest state: after a conflict with another node it runs again. Its events
+/// are stored together or not at all.
+///
+/// # Errors
+/// After an unknown outcome, repeat the command only with the same key for [`Dispatch::once`].
+///
+/// # Cancel safety
+/// If the future is dropped, the outcome is unknown.
+#[must_use = "a command does not run until `.await`"]
+pub struct Dispatch<A, E> {
+    handle: Handle<A>,
+    decide: Decide<A, E>,
+    key: Option<String>,
+    causation: Option<String>,
+    correlation: Option<String>,
+    metadata: Option<String>,
+    projections: Vec<&'static str>,
+    seen_within: Duration,
+}
+
+impl<A: Aggregate, E> Dispatch<A, E> {
+    pub(super) fn new(handle: Handle<A>, decide: Decide<A, E>) -> Self {
+        let (key, causation, correlation, metadata, projections) = Default::default();
+        Self {
+            handle,
+            decide,
+            key,
+            causation,
+            correlation,
+            metadata,
+            projections,
+            seen_within: SEEN_WITHIN,
+        }
+    }
+
+    /// Makes the command safe to repeat: once a command with `key` has stored events in this stream,
+    /// later ones store nothing and succeed. In a workflow, pass the key of the step.
+    pub fn once(self, key: impl fmt::Display) -> Self {
+        Self { key: Some(format!("{}/{key}", self.handle.stream)), ..self }
+    }
+
+    /// Takes the causation and the correlation of the events from `cause`.
+    pub fn caused_by(self, cause: &Event) -> Self {
+        let id = cause.id();
+        self.correlation(cause.correlation().unwrap_or(&id)).causation(&*id)
+    }
+
+    /// Sets the causation of the events.
+    pub fn causation(self, id: impl Into<String>) -> Self {
+        Self { causation: Some(id.into()), ..self }
+    }
+
+    /// Sets the correlation of the events.
+    pub fn correlation(self, id: impl Into<String>) -> Self {
+        Self { correlation: Some(id.into()), ..self }
+    }
+
+    /// Attaches JSON to the events, such as the user who sent the command.
+    pub fn metadata(self, json: impl Into<String>) -> Self {
+        Self { metadata: Some(json.into()), ..self }
+    }
+
+    /// Also waits until the read model of `P` has the events. If it is late, the command is still done,
+    /// and [`Done::is_seen`] is `false`.
+    pub fn seen_by<P: Projection>(mut self) -> Self {
+        self.projections.push(P::NAME);
+        self
+    }
+
+    /// Sets how long [`Dispatch::seen_by`] waits. The default is 5 s.
+    pub fn seen_within(self, seen_within: Duration) -> Self {
+        Self { seen_within, ..self }
+    }
+
+    async fn run(&self) -> Result<Done, DecisionError<E>> {
+        let Handle { scope, stream, .. } = &self.handle;
+        let actor = scope.0.aggregates.actor(stream);
+        let Ok(mut cache) = tokio::time::timeout(TURN_WITHIN, actor.lock()).await else {
+            let text = format!("too many commands wait for {stream:?}");
+            return Err(EventError::from(StoreError::Unavailable(text)).into());
+        };
+        // A panic or a cancellation leaves the cache empty.
+        let cached = cache.take().and_then(|cached| cached.downcast::<Loaded<A>>().ok());
+        let is_cached = cached.is_some();
+        let mut loaded = cached.unwrap_or_default();
+        let result = self.decide_on(&mut loaded, is_cached).await;
+        if !loaded.is_personal && !matches!(result, Err(DecisionError::Store(_))) {
+            *cache = Some(loaded);
+        }
+        result
+    }
+
+    async fn decide_on(
+        &self,
+        loaded: &mut Loaded<A>,
+        is_cached: bool,
+    ) -> Result<Done, DecisionError<E>> {
+        let Handle { scope, stream, .. } = &self.handle;
+        // A repetition must be recognised before it is refused, so it cannot begin with a stale state.
+        let (mut may_be_stale, mut retries) = (is_cached && self.key.is_none(), 0);
+        loop {
+            if !may_be_stale {
+                loaded.catch_up(scope, stream, u64::MAX).await?;
+                if let Some(done) = self.find_earlier().await? {
+                    return Ok(done);
+                }
+            }
+            // An append proves that the state was current. Any other result needs a read.
+            let needs_read = std::mem::take(&mut may_be_stale);
+            let events = match (self.decide)(&loaded.state) {
+                Ok(events) if !events.is_empty() => self.describe(events)?,
+                _ if needs_read => continue,
+                Ok(_) => {
+                    let (position, version) = (loaded.position, loaded.version);
+                    return Ok(Done { position, version, stored: 0, is_seen: true });
+                }
+                Err(refusal) => return Err(DecisionError::Refused(refusal)),
+            };
+            match scope.append_to(stream, loaded.version, events.clone()).await {
+                Ok(appended) => {
+                    self.follow(loaded, &events, appended).await;
+                    return Ok(appended.into());
+                }
+                // Another node has run the same command at the same time.
+                Err(EventError::Conflict(Conflict::Id { .. }))
+                    if self.key.is_some() && retries == 0 =>
+                {
+                    retries += 1;
+                }
+                Err(error) => scope.pause_after(error, &mut retries).await?,
+            }
+        }
+    }
+
+    /// Finds the result of an earlier command with the same key. Its last event has the key as its id.
+    async fn find_earlier(&self) -> Result<Option<Done>, EventError> {
+        let Some(key) = &self.key else { return Ok(None) };
+        let done = |it: Event| Done {
+            position: it.position(),
+            version: it.version(),
+            stored: 0,
+            is_seen: true,
+        };
+        Ok(self.handle.scope.find(key).await?.map(done))
+    }
+
+    /// Adds the options to `events`, and refuses a type that would make the stream unreadable.
+    fn describe(&self, events: Vec<NewEvent>) -> Result<Vec<NewEvent>, EventError> {
+        let last = events.len() - 1;
+        let describe = |(at, event): (usize, NewEvent)| {
+            let kind = event.text(crate::event::body::Field::Kind).unwrap_or_default();
+            if !A::TYPES.contains(&kind) {
+                return Err(EventError::UnknownType { kind: kind.to_owned(), reader: A::NAME });
+            }
+            let event = self.key.iter().filter(|_| at == last).fold(event, NewEvent::id);
+            let event = self.causation.iter().fold(event, NewEvent::causation);
+            let event = self.correlation.iter().fold(event, NewEvent::correlation);
+            Ok(self.metadata.iter().fold(event, NewEvent::metadata).stream(&self.handle.stream))
+        };
+        events.into_iter().enumerate().map(describe).collect()
+    }
+
+    /// Applies the stored events to the state. The command is done, so a failure only drops the state.
+    async fn follow(&self, loaded: &mut Loaded<A>, events: &[NewEvent], appended: Appended) {
+        let Handle { scope, stream, .. } = &self.handle;
+        let mut apply = |event: &NewEvent| {
+            let body = Body::parse(event.encode("")?.into()).expect("it was just encoded");
+            let stamp = Stamp { version: loaded.version + 1, at_ms: scope.now_ms(), nonce: 0 };
+            loaded
+                .apply(stream, &Event { position: appended.last, stamp, body, is_forgotten: false })
+        };
+        match events.iter().take(appended.stored).try_for_each(&mut apply) {
+            Ok(()) => Box::pin(loaded.snapshot_if_due(scope, stream)).await,
+            Err(_) => *loaded = Loaded::default(),
+        }
+    }
+}
+
+impl<A: Aggregate, E: Send + 'static> IntoFuture for Dispatch<A, E> {
+    type Output = Result<Done, DecisionError<E>>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move {
+            let done = self.run().await?;
+            let scope = &self.handle.scope;
+            let waits =
+                self.projections.iter().map(|it| scope.seen(it, done.position, self.seen_within));
+            let is_seen = !join_all(waits.collect::<Vec<_>>()).await.contains(&false);
+            Ok(Done { is_seen, ..done })
+        })
+    }
+}
+
+impl<A, E> fmt::Debug for Dispatch<A, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Dispatch").field(&self.handle).finish()
+    }
+}

@@ -1,0 +1,222 @@
+//! The event store's part of a backup. A page is a scope's name and a [`Piece`] in postcard: format 1.
+//!
+//! Checkpoints and snapshots are copied before the events, so none is ahead of them. Keys are copied
+//! afterwards, so each event has its key. Projections are omitted: a read model cannot be copied at
+//! one moment, and its code builds it again.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use futures_util::stream;
+use purlin_host::{BackupError, BackupPart, BoxFuture, BoxStream, Host, Page};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Event, EventError, EventStore, Query, Scope, StoreError,
+    aggregate::snapshot_key,
+    append::{AppendCommand, Draft},
+    backend::{CUT_EVENTS_MAX, Commit, Cut, Freshness, ReadRequest},
+    limits::EVENTS_MAX,
+    machine::encode,
+    scope::RECORDS_PER_PAGE,
+    subjects,
+    subscription::{DEAD_LETTERS, State},
+};
+
+const FORMAT: u32 = 1;
+
+#[derive(Serialize, Deserialize)]
+enum Piece {
+    /// The records of one subscription, with its name.
+    Subscription(String, Vec<(String, Option<Bytes>)>),
+    Records(Vec<(String, Option<Bytes>)>),
+    /// Events with their ids, positions and times, and encrypted as they are stored.
+    Events(Vec<Draft>),
+    /// The head, which deleted events may have raised.
+    Head(u64),
+    /// Streams that have no event left.
+    Emptied(Vec<Cut>),
+}
+
+/// What an export reads next.
+enum Step {
+    Scopes,
+    Begin(Scope),
+    Subscription(Scope, Box<State>),
+    Records { scope: Scope, prefix: String, after: String },
+    Events { scope: Scope, after: u64, head: Option<u64> },
+    Streams { scope: Scope, after: String },
+}
+
+impl Step {
+    fn records(scope: &Scope, prefix: String) -> Self {
+        Self::Records { scope: scope.clone(), prefix, after: String::new() }
+    }
+
+    /// Returns the steps that follow at once, and the piece that this step has read.
+    async fn run(
+        self,
+        store: &EventStore,
+    ) -> Result<(Vec<Self>, Option<(Scope, Piece)>), EventError> {
+        Ok(match self {
+            Self::Scopes => {
+                (store.scopes().await?.iter().map(|it| Self::Begin(store.open(it))).collect(), None)
+            }
+            Self::Begin(scope) => {
+                let mut steps = Vec::new();
+                for state in State::all(&scope, Freshness::Latest).await? {
+                    if !state.name().contains('@') {
+                        let parked =
+                            Self::records(&scope, format!("{DEAD_LETTERS}{}/", state.name()));
+                        steps.extend([Self::Subscription(scope.clone(), Box::new(state)), parked]);
+                    }
+                }
+                steps.extend([
+                    Self::records(&scope, snapshot_key("")),
+                    Self::Events { scope: scope.clone(), after: 0, head: None },
+                    Self::Streams { scope: scope.clone(), after: String::new() },
+                    Self::records(&scope, subjects::PREFIX.to_owned()),
+                ]);
+                (steps, None)
+            }
+            Self::Subscription(scope, mut state) => {
+                let records = state.copy(scope.now_ms());
+                (Vec::new(), Some((scope, Piece::Subscription(state.name().to_owned(), records))))
+            }
+            Self::Records { scope, prefix, after } => {
+                let records =
+                    scope.scan((&prefix, &after), RECORDS_PER_PAGE, Freshness::Latest).await?;
+                let Some(after) = records.last().map(|it| it.key.clone()) else {
+                    return Ok((Vec::new(), None));
+                };
+                let piece = Piece::Records(
+                    records.into_iter().map(|it| (it.key, Some(it.value))).collect(),
+                );
+                (vec![Self::Records { scope: scope.clone(), prefix, after }], Some((scope, piece)))
+            }
+            Self::Events { scope, after, head: Some(head) } if after >= head => {
+                (Vec::new(), (head > 0).then_some((scope, Piece::Head(head))))
+            }
+            Self::Events { scope, after, head } => {
+                let before = head.map_or(u64::MAX, |head| head + 1);
+                let request = ReadRequest {
+                    query: Query::all(),
+                    after,
+                    before,
+                    is_backward: false,
+                    limit: EVENTS_MAX,
+                };
+                let page = scope.backend().await?.read(&request, Freshness::Latest).await?;
+                let head = head.unwrap_or(page.head);
+                let next = Self::Events {
+                    scope: scope.clone(),
+                    after: page.next.unwrap_or(head),
+                    head: Some(head),
+                };
+                let piece = Piece::Events(page.events.iter().map(draft).collect());
+                (vec![next], (!page.events.is_empty()).then_some((scope, piece)))
+            }
+            Self::Streams { scope, after } => {
+                let streams = scope.streams("", &after, EVENTS_MAX).await?;
+                let next = streams
+                    .last()
+                    .map(|it| Self::Streams { scope: scope.clone(), after: it.name.clone() });
+                let emptied = streams.into_iter().filter(|it| it.events == 0 || it.is_deleted);
+                let cut = |it: crate::StreamInfo| Cut {
+                    stream: it.name,
+                    before: it.version + 1,
+                    deletes: it.is_deleted,
+                    version_min: it.version,
+                };
+                let cuts: Vec<_> = emptied.map(cut).collect();
+                (
+                    next.into_iter().collect(),
+                    (!cuts.is_empty()).then_some((scope, Piece::Emptied(cuts))),
+                )
+            }
+        })
+    }
+}
+
+fn draft(event: &Event) -> Draft {
+    Draft {
+        body: event.body.bytes.clone(),
+        position: Some(event.position),
+        version: event.stream().map(|_| event.stamp.version),
+        at_ms: Some(event.stamp.at_ms),
+        nonce: Some(event.stamp.nonce),
+    }
+}
+
+async fn write(scope: &Scope, piece: Piece) -> Result<(), EventError> {
+    let backend = scope.backend().await?;
+    let import = AppendCommand { is_import: true, ..AppendCommand::default() };
+    match piece {
+        Piece::Subscription(name, writes) => {
+            crate::Consumer::new(scope, name).delete().await?;
+            scope.commit(&Commit { checks: Vec::new(), writes }).await.map(drop)
+        }
+        Piece::Records(writes) => {
+            scope.commit(&Commit { checks: Vec::new(), writes }).await.map(drop)
+        }
+        Piece::Events(events) => {
+            let command = AppendCommand { events, ..import };
+            command.bodies()?;
+            backend.append(command).await.map(drop)
+        }
+        Piece::Head(floor) => backend.append(AppendCommand { floor, ..import }).await.map(drop),
+        Piece::Emptied(cuts) => {
+            for some in cuts.chunks(256) {
+                let each = some.iter().map(async |cut| {
+                    crate::limits::check_text("the stream", &cut.stream)?;
+                    while backend.cut(cut.clone()).await? == CUT_EVENTS_MAX as u64 {}
+                    Ok::<_, EventError>(())
+                });
+                futures_util::future::try_join_all(each.collect::<Vec<_>>()).await?;
+            }
+            Ok(())
+        }
+    }
+}
+
+fn convert(error: EventError) -> BackupError {
+    match error {
+        EventError::Store(StoreError::Unusable(why)) => BackupError::Refused(why),
+        EventError::Store(error) => BackupError::Unavailable(error.to_string()),
+        error => BackupError::Refused(error.to_string()),
+    }
+}
+
+impl BackupPart for EventStore {
+    fn export<'a>(&'a self, _: &'a Host) -> BoxStream<'a, Result<Page, BackupError>> {
+        Box::pin(stream::try_unfold(VecDeque::from([Step::Scopes]), move |mut steps| async move {
+            while let Some(step) = steps.pop_front() {
+                let (next, piece) = Box::pin(step.run(self)).await.map_err(convert)?;
+                next.into_iter().rev().for_each(|step| steps.push_front(step));
+                if let Some((scope, piece)) = piece {
+                    return Ok(Some((Page::new(FORMAT, encode(&(scope.name(), piece))), steps)));
+                }
+            }
+            Ok(None)
+        }))
+    }
+
+    fn restore<'a>(&'a self, _: &'a Host, page: Page) -> BoxFuture<'a, Result<(), BackupError>> {
+        Box::pin(async move {
+            let decoded = postcard::from_bytes::<(String, Piece)>(&page.bytes).ok();
+            let Some((name, piece)) = decoded.filter(|_| page.version == FORMAT) else {
+                let text =
+                    format!("a page of format {} is damaged or from a newer release", page.version);
+                return Err(BackupError::Refused(text));
+            };
+            let scope = self.scope(&name).map_err(convert)?;
+            // The first page of a scope waits until its group has formed.
+            for _ in 0..10 {
+                if !scope.info().await.is_err_and(|error| error.is_temporary()) {
+                    break;
+                }
+            }
+            write(&scope, piece).await.map_err(convert)
+        })
+    }
+}

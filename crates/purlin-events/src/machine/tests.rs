@@ -1,0 +1,103 @@
+use std::ops::Bound::Unbounded;
+
+use purlin_core::Rng;
+
+use super::*;
+use crate::{Event, NewEvent, Query, append::Draft, replicated::decode_page};
+
+fn append(rows: &mut Rows, events: &[NewEvent]) {
+    let draft = |it: &NewEvent| Draft { body: it.encode("").unwrap().into(), ..Draft::default() };
+    let command = AppendCommand {
+        events: events.iter().map(draft).collect(),
+        nonce: 7,
+        ..Default::default()
+    };
+    events::append(rows, &command, 1_000).unwrap();
+}
+
+fn read(
+    rows: &Rows,
+    query: &Query,
+    range: (u64, u64),
+    is_backward: bool,
+    limit: usize,
+) -> Vec<Event> {
+    let (after, before) = range;
+    let mut request = ReadRequest { query: query.clone(), after, before, is_backward, limit };
+    let mut all = Vec::new();
+    loop {
+        let answer = EventMachine::query(rows, &encode(&Question::Read(request.clone()))).unwrap();
+        let page = decode_page(answer.answer.into()).unwrap();
+        all.extend(page.events);
+        let Some(next) = page.next else { return all };
+        *(if is_backward { &mut request.before } else { &mut request.after }) = next;
+    }
+}
+
+#[test]
+fn the_index_agrees_with_a_plain_filter_after_appends_and_cuts() {
+    let (mut rng, mut rows) = (Rng::from_seed(1), Rows::default());
+    let name = |rng: &mut Rng, letter: char| format!("{letter}{}", rng.below(3));
+    for round in 0..60_u64 {
+        let event = |_| {
+            let event = NewEvent::new(name(&mut rng, 'k'), "{}").stream(name(&mut rng, 's'));
+            event.tag(name(&mut rng, 't')).tag(name(&mut rng, 't'))
+        };
+        append(&mut rows, &(0..12).map(event).collect::<Vec<_>>());
+        if round % 7 == 6 {
+            let (stream, before) = (name(&mut rng, 's'), rng.next_u64() % (5 * round));
+            events::cut(&mut rows, &Cut { stream, before, deletes: false, version_min: 0 });
+        }
+        let query = match rng.below(4) {
+            0 => Query::stream(name(&mut rng, 's')),
+            1 => Query::tag(name(&mut rng, 't')).with_tag(name(&mut rng, 't')),
+            2 => Query::all().of_kinds([name(&mut rng, 'k'), name(&mut rng, 'k')]),
+            _ => Query::tag(name(&mut rng, 't')).or(Query::stream(name(&mut rng, 's'))),
+        };
+        let range =
+            (rng.next_u64() % (6 * round + 1), 6 * round + rng.next_u64() % (9 * round + 1));
+        let mut expected = read(&rows, &Query::all(), range, false, 1_000);
+        expected.retain(|event| query.matches(event));
+        assert_eq!(read(&rows, &query, range, false, 17), expected, "{query} in {range:?}");
+        expected.reverse();
+        assert_eq!(read(&rows, &query, range, true, 17), expected, "{query} in {range:?}");
+    }
+}
+
+#[test]
+fn a_deleted_stream_leaves_no_tag_and_no_id() {
+    let mut rows = Rows::default();
+    let event = |n| NewEvent::new("Paid", "{}").stream("s").tag("email:ada").id(format!("id{n}"));
+    append(&mut rows, &(0..70).map(event).collect::<Vec<_>>());
+    let cut = Cut { stream: "s".to_owned(), before: u64::MAX, deletes: true, version_min: 0 };
+    assert_eq!(events::cut(&mut rows, &cut), 70);
+    let keys: Vec<_> = rows.range(Unbounded, Unbounded).map(|(key, _)| key.to_vec()).collect();
+    assert_eq!(keys, [&b"hss"[..], b"p"]);
+}
+
+#[test]
+fn format_1_is_written_unchanged() {
+    let mut rows = Rows::default();
+    let body = NewEvent::new("A", "1").stream("s").id("x").encode("").unwrap().into();
+    let events = vec![Draft { body, ..Draft::default() }];
+    let command = AppendCommand { events, nonce: 7, ..AppendCommand::default() };
+    events::append(&mut rows, &command, 5).unwrap();
+    assert_eq!(
+        encode(&Command::Append(command)),
+        b"\0\x01\x0a\x1b\x01\x01\x01\x01\x01As1x\0\0\0\0\0\0\x07\0\0"
+    );
+    commit(&mut rows, &Commit { checks: Vec::new(), writes: vec![("k".into(), Some("v".into()))] });
+    let show = |bytes: &[u8]| bytes.escape_ascii().to_string().replace("\\x0", "");
+    let all =
+        rows.range(Unbounded, Unbounded).map(|(key, row)| format!("{} {}", show(&key), show(&row)));
+    let expected = [
+        "e00000001 1570000000\\x1b11111As1x",
+        "hkA 00111",
+        "hss 10111",
+        "ix 00000001",
+        "p 00000001",
+        "rk 00000001v",
+        "v 00000001",
+    ];
+    assert_eq!(all.collect::<Vec<_>>(), expected);
+}

@@ -1,0 +1,252 @@
+//! Appends, in a transaction of the store or of the caller.
+
+use std::any::Any;
+
+use sqlx::{Executor as _, PgConnection, Row as _};
+
+use super::{Postgres, bigint, locks::Locks, number, pool::Session, watermark::VISIBLE};
+use crate::{
+    Append, Appended, Conflict, EventError, Expected, StoreError,
+    append::{AppendCommand, Facts, Plan, Planned},
+    event::{
+        assigned_id,
+        body::{Body, Field},
+    },
+};
+
+/// The end of the year 9999.
+const AT_MS_MAX: u64 = 253_402_300_799_999;
+const NO_ACTIVE_TRANSACTION: &str = "25P01";
+
+const INSERT: &str = "
+    WITH stored AS (
+        INSERT INTO @purlin_events (scope, position, version, schema, at, id, data, data_bytes, type,
+            stream, tags, metadata, causation, correlation, trace, subject)
+        SELECT $1, position, nullif(version, 0), schema,
+            to_timestamp(at_ms / 1000) + at_ms % 1000 * interval '1 millisecond', id, data, data_bytes,
+            type, stream, coalesce(string_to_array(rtrim(tags, chr(10)), chr(10)), '{}'), metadata,
+            causation, correlation, trace, subject
+        FROM unnest($2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16) AS given (position,
+            version, schema, at_ms, id, data, data_bytes, type, stream, tags, metadata, causation,
+            correlation, trace, subject)
+        RETURNING stream, version)
+    INSERT INTO @purlin_event_streams AS known (scope, name, version, events)
+    SELECT $1, stream, max(version), count(*) FROM stored WHERE stream IS NOT NULL GROUP BY stream
+    ON CONFLICT (scope, name)
+    DO UPDATE SET version = excluded.version, events = known.events + excluded.events";
+
+/// The fields in the last parameters of [`INSERT`].
+const TEXTS: [Field; 8] = [
+    Field::Kind,
+    Field::Stream,
+    Field::Tags,
+    Field::Metadata,
+    Field::Causation,
+    Field::Correlation,
+    Field::Trace,
+    Field::Subject,
+];
+
+impl Append {
+    /// Stores the events in the caller's open transaction, so that they commit or roll back with its rows.
+    ///
+    /// # Limits
+    /// Until the transaction ends, subscribers receive no later event of the scope, reads that span
+    /// streams wait, and so do conflicting appends. Append last, and commit soon. The `lock_timeout` of
+    /// the transaction limits how long this call waits for other appends.
+    ///
+    /// # Errors
+    /// As [`Append`]. After an error nothing is stored, and the transaction can continue. It is
+    /// [`EventError::Invalid`] if:
+    /// - the scope is not in the database of `transaction`, or no transaction is open
+    /// - the append has a condition or expects a version, and the isolation level is not `READ COMMITTED`
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the transaction has all of the events or none. Roll it back.
+    pub async fn append_in(self, transaction: &mut PgConnection) -> Result<Appended, EventError> {
+        let scope = self.scope.clone();
+        let appended = Box::pin(async {
+            let backend: &(dyn Any + Send + Sync) = scope.backend().await?;
+            let Some(postgres) = backend.downcast_ref::<Postgres>() else {
+                let text =
+                    "`append_in` needs the PostgreSQL back end: set events.postgres_url_file";
+                return Err(EventError::Invalid(text.to_owned()));
+            };
+            postgres.append_in(transaction, &self.prepare().await?).await
+        });
+        let appended = appended.await;
+        scope.count_append(&appended);
+        appended
+    }
+}
+
+impl Postgres {
+    pub(super) async fn append_and_commit(
+        &self,
+        command: &AppendCommand,
+    ) -> Result<Appended, EventError> {
+        let bodies = command.bodies()?;
+        let latest = command.events.iter().filter_map(|draft| draft.at_ms).max().unwrap_or(0);
+        if latest > AT_MS_MAX {
+            let text = format!("the time {latest} ms of an event is after the year 9999");
+            return Err(EventError::Invalid(text));
+        }
+        let mut tx = self.pool.begin_writer().await?;
+        match self.write(&mut tx.session(), command, &bodies).await.map_err(not_stored)? {
+            Ok(appended) => {
+                tx.commit().await?;
+                self.appended.notify_waiters();
+                Ok(appended)
+            }
+            Err(conflict) => {
+                tx.rollback().await;
+                Err(conflict.into())
+            }
+        }
+    }
+
+    async fn append_in(
+        &self,
+        tx: &mut PgConnection,
+        command: &AppendCommand,
+    ) -> Result<Appended, EventError> {
+        const KEEP: &str = "RELEASE SAVEPOINT purlin_append";
+        // This also releases the locks.
+        const UNDO: &str = "ROLLBACK TO SAVEPOINT purlin_append; RELEASE SAVEPOINT purlin_append";
+        let bodies = command.bodies()?;
+        tx.execute("SAVEPOINT purlin_append").await.map_err(not_stored)?;
+        let mut session = Session::Caller(tx);
+        let written = async {
+            self.check_caller(&mut session, command).await?;
+            Ok(self.write(&mut session, command, &bodies).await.map_err(not_stored)??)
+        };
+        let written: Result<Appended, EventError> = written.await;
+        let ended = tx.execute(if written.is_ok() { KEEP } else { UNDO }).await;
+        written.and_then(|appended| ended.map(|_| appended).map_err(not_stored))
+    }
+
+    async fn check_caller(
+        &self,
+        session: &mut Session<'_>,
+        command: &AppendCommand,
+    ) -> Result<(), EventError> {
+        const CHECK: &str = "
+            SELECT current_setting('transaction_isolation') FROM @purlin_formats WHERE id = $2";
+        let rows = match session.rows(self.statement(CHECK).bind(&self.installation)).await {
+            Err(error) if matches!(code(&error).as_str(), "42P01" | "3F000") => Vec::new(),
+            rows => rows.map_err(not_stored)?,
+        };
+        let Some(row) = rows.first() else {
+            let text = format!("the transaction is not in the database of scope {}", self.scope);
+            return Err(EventError::Invalid(text));
+        };
+        let isolation: &str = row.try_get(0).map_err(not_stored)?;
+        // An older snapshot would miss a conflict. Without a condition, the server detects a stale version.
+        let expects = command.expected.iter().any(|(_, expected)| *expected != Expected::Any);
+        if (expects || command.unless.is_some()) && !isolation.starts_with("read ") {
+            return Err(EventError::Invalid(format!(
+                "cannot check a condition at the isolation level {isolation}: use READ COMMITTED"
+            )));
+        }
+        Ok(())
+    }
+
+    async fn write(
+        &self,
+        session: &mut Session<'_>,
+        command: &AppendCommand,
+        bodies: &[Body<&[u8]>],
+    ) -> sqlx::Result<Result<Appended, Conflict>> {
+        // An import has no concurrent writer, so it can choose positions above all visible ones.
+        let is_alone = command.is_import || command.floor > 0;
+        let locks = if is_alone { Locks::of_scope() } else { Locks::of_append(command, bodies) };
+        let now_ms = self.lock(session, locks).await?;
+        let stored = self.stored(session, &command.ids(bodies)).await?;
+        let streams = self.versions(session, command.streams(bodies)).await?;
+        let head = if is_alone { self.visible(session).await? } else { 0 };
+        let mut planned = match command.plan(bodies, Facts { stored, streams, head, now_ms }) {
+            Ok(Plan::Write(planned)) => planned,
+            Ok(Plan::Repeated(appended)) if command.floor > 0 => {
+                return self.raise(session, command.floor).await.map(|()| Ok(appended));
+            }
+            Ok(Plan::Repeated(appended)) => return Ok(Ok(appended)),
+            Err(conflict) => return Ok(Err(conflict)),
+        };
+        if let Some((query, after)) = &command.unless
+            && let Some(position) = self.first_match(session, query, *after).await?
+        {
+            return Ok(Err(Conflict::Condition { position }));
+        }
+        if is_alone {
+            self.raise(session, command.floor.max(Appended::of(&planned).last)).await?;
+        } else {
+            let positions = self.draw(session, planned.len()).await?;
+            planned.iter_mut().zip(positions).for_each(|(it, position)| it.position = position);
+        }
+        self.insert(session, &planned, bodies).await?;
+        Ok(Ok(Appended::of(&planned)))
+    }
+
+    async fn visible(&self, session: &mut Session<'_>) -> sqlx::Result<u64> {
+        number(&session.row(self.statement(&format!("SELECT {VISIBLE}"))).await?, 0)
+    }
+
+    /// Makes later positions exceed `head`. The caller must hold the exclusive lock of the scope.
+    async fn raise(&self, session: &mut Session<'_>, head: u64) -> sqlx::Result<()> {
+        const RAISE: &str = "
+            WITH raised AS (UPDATE @purlin_event_scopes SET head_min = $3 WHERE name = $1 AND head_min < $3)
+            SELECT setval($2::regclass, $3) WHERE $3 > coalesce(pg_sequence_last_value($2::regclass), 0)";
+        session.rows(self.statement(RAISE).bind(&self.sequence).bind(bigint(head))).await.map(drop)
+    }
+
+    async fn insert(
+        &self,
+        session: &mut Session<'_>,
+        planned: &[Planned],
+        bodies: &[Body<&[u8]>],
+    ) -> sqlx::Result<()> {
+        let numbers = |of: &dyn Fn(&Planned) -> u64| -> Vec<i64> {
+            planned.iter().map(|it| bigint(of(it))).collect()
+        };
+        let id = |it: &Planned| {
+            let assigned = || assigned_id(it.stamp.nonce, it.position);
+            bodies[it.at].text(Field::Id).map_or_else(assigned, str::to_owned)
+        };
+        let data = |it: &Planned| {
+            let bytes = bodies[it.at].field(Field::Data);
+            let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+            (text, text.is_none().then_some(bytes))
+        };
+        let (texts, bytes): (Vec<_>, Vec<_>) = planned.iter().map(data).unzip();
+        let mut insert = self
+            .statement(INSERT)
+            .bind(numbers(&|it| it.position))
+            .bind(numbers(&|it| it.stamp.version))
+            .bind(numbers(&|it| bodies[it.at].schema.into()))
+            .bind(numbers(&|it| it.stamp.at_ms))
+            .bind(planned.iter().map(id).collect::<Vec<_>>())
+            .bind(texts)
+            .bind(bytes);
+        for field in TEXTS {
+            insert =
+                insert.bind(planned.iter().map(|it| bodies[it.at].text(field)).collect::<Vec<_>>());
+        }
+        session.rows(insert).await.map(drop)
+    }
+}
+
+fn code(error: &sqlx::Error) -> String {
+    error.as_database_error().and_then(|error| error.code()).unwrap_or_default().into_owned()
+}
+
+/// Converts the error of a statement before the commit.
+fn not_stored(error: sqlx::Error) -> EventError {
+    match code(&error).as_str() {
+        NO_ACTIVE_TRANSACTION => {
+            EventError::Invalid("`append_in` needs an open transaction".to_owned())
+        }
+        // The server cannot represent a value, for example in its encoding.
+        code if code.starts_with("22") => EventError::Invalid(StoreError::from(error).to_string()),
+        _ => StoreError::from(error).into(),
+    }
+}

@@ -1,0 +1,191 @@
+//! The scopes of one node, and how each one opens.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use purlin_backend::{FirstUse, GroupManager, Record, StoreError, StoreKind, wait_after};
+use purlin_consensus::OnDisk;
+use purlin_core::{Clock, Rng};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use crate::{
+    EventError, Scope,
+    backend::Backend,
+    limits::{check_name, check_size},
+    machine::EventMachine,
+    replicated::Replicated,
+};
+
+/// The event store of a node. Cheap to clone.
+#[derive(Clone)]
+pub struct EventStore(pub(crate) Arc<Inner>);
+
+pub(crate) struct Inner {
+    pub(crate) kind: StoreKind,
+    pub(crate) source: Source,
+    /// The file that prevents an accidental change of the back end.
+    pub(crate) record: Record,
+    pub(crate) scopes_max: usize,
+    pub(crate) scopes: Mutex<BTreeMap<String, Scope>>,
+    pub(crate) runtime: Arc<Runtime>,
+}
+
+/// Where the scopes are stored.
+pub(crate) enum Source {
+    /// The node has neither Raft nor a database.
+    Missing,
+    Replicated(Arc<GroupManager>),
+    #[cfg(feature = "postgres")]
+    Postgres(Arc<crate::postgres::Pool>),
+}
+
+/// What the scopes take from their node.
+pub(crate) struct Runtime {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) rng: Mutex<Rng>,
+    /// The name of this incarnation in claims.
+    pub(crate) holder: String,
+    pub(crate) tasks: FirstUse,
+    /// The tasks that a stopping node waits for.
+    pub(crate) handlers: TaskTracker,
+    /// Cancelled when the node begins to stop. Consumers then claim no further batch.
+    pub(crate) stopping: CancellationToken,
+    pub(crate) closed: CancellationToken,
+}
+
+type Opened = (Box<dyn Backend>, BoxFuture<'static, ()>);
+
+impl EventStore {
+    /// The scope that always exists.
+    pub const DEFAULT: &str = "default";
+    /// The start of the name of each scope's Raft group.
+    pub const GROUP_PREFIX: &str = crate::capability::STORE.group;
+
+    /// Returns the scope `default`. Its first use opens it, and requests wait until it is open.
+    #[must_use]
+    pub fn default_scope(&self) -> Scope {
+        self.open(Self::DEFAULT)
+    }
+
+    /// Returns the scope `name`, and creates it in the background if it is new. A scope is never deleted.
+    ///
+    /// # Errors
+    /// The name is invalid, or the node has `events.scopes_max` scopes.
+    pub fn scope(&self, name: &str) -> Result<Scope, EventError> {
+        check_name("scope", name)?;
+        let scopes = self.0.scopes.lock();
+        if !scopes.contains_key(name) && name != Self::DEFAULT {
+            let others = scopes.keys().filter(|it| *it != Self::DEFAULT).count();
+            check_size("the number of scopes (events.scopes_max)", others + 2, self.0.scopes_max)?;
+        }
+        drop(scopes);
+        Ok(self.open(name))
+    }
+
+    /// Returns the scope `name` if any node has used it. Does not create it.
+    ///
+    /// # Errors
+    /// The name is invalid, or the back end did not answer.
+    pub async fn existing(&self, name: &str) -> Result<Option<Scope>, EventError> {
+        check_name("scope", name)?;
+        let is_open = self.0.scopes.lock().contains_key(name);
+        let exists = is_open || self.scopes().await?.iter().any(|other| other == name);
+        Ok(exists.then(|| self.open(name)))
+    }
+
+    /// Lists the scopes that any node has used, in the order of their names.
+    ///
+    /// # Errors
+    /// The back end did not answer.
+    pub async fn scopes(&self) -> Result<Vec<String>, EventError> {
+        let mut names = match &self.0.source {
+            Source::Missing => Vec::new(),
+            Source::Replicated(manager) => Box::pin(manager.instances()).await?,
+            #[cfg(feature = "postgres")]
+            Source::Postgres(pool) => Box::pin(pool.scopes()).await?,
+        };
+        names.retain(|name| check_name("scope", name).is_ok());
+        names.extend(self.0.scopes.lock().keys().cloned());
+        names.sort();
+        names.dedup();
+        Ok(names)
+    }
+
+    /// Returns `replicated` or `postgres`, or `None` if the node has neither `raft.voters` nor a database.
+    #[must_use]
+    pub fn backend(&self) -> Option<&'static str> {
+        (!matches!(self.0.source, Source::Missing)).then(|| self.0.kind.as_str())
+    }
+
+    /// Returns the scopes that this node has opened.
+    pub(crate) fn opened(&self) -> Vec<Scope> {
+        self.0.scopes.lock().values().cloned().collect()
+    }
+
+    pub(crate) fn open(&self, name: &str) -> Scope {
+        let mut scopes = self.0.scopes.lock();
+        if let Some(scope) = scopes.get(name) {
+            return scope.clone();
+        }
+        let scope = Scope::new(name, self.0.kind, Arc::clone(&self.0.runtime));
+        if matches!(self.0.source, Source::Missing) {
+            scope.0.backend.set_error(missing());
+            return scope;
+        }
+        scopes.insert(name.to_owned(), scope.clone());
+        drop(scopes);
+        self.0.runtime.tasks.start();
+        scope.spawn(Box::pin(self.clone().serve(scope.clone())));
+        scope
+    }
+
+    /// Opens the back end of `scope`, and then maintains it.
+    async fn serve(self, scope: Scope) {
+        let mut last_error = None;
+        let (backend, maintenance) = loop {
+            match Box::pin(self.connect(scope.name())).await {
+                Ok(opened) => break opened,
+                Err(error) => {
+                    scope.0.backend.set_error(error.clone());
+                    wait_after(&format!("{scope:?}"), error, &mut last_error).await;
+                }
+            }
+        };
+        scope.0.backend.set_store(backend);
+        tokio::join!(maintenance, scope.watch_head());
+    }
+
+    async fn connect(&self, name: &str) -> Result<Opened, StoreError> {
+        let mut record = self.0.record.instance(name).await?;
+        match &self.0.source {
+            Source::Missing => Err(missing()),
+            Source::Replicated(manager) => {
+                let manager = Arc::new(manager.instance(name));
+                let founders = record.founders.get_or_insert_default();
+                let group = manager.open::<OnDisk<EventMachine>>(founders).await?;
+                Ok((
+                    Box::new(Replicated::new(group.clone())),
+                    Box::pin(manager.maintain(group, record)),
+                ))
+            }
+            #[cfg(feature = "postgres")]
+            Source::Postgres(pool) => {
+                let backend = crate::postgres::Postgres::open(Arc::clone(pool), name).await?;
+                Ok((Box::new(backend), Box::pin(async {})))
+            }
+        }
+    }
+}
+
+fn missing() -> StoreError {
+    let text = "the event store needs raft.voters, which may name only this node, or \
+                events.postgres_url_file";
+    StoreError::Unusable(text.to_owned())
+}
+
+impl fmt::Debug for EventStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} event store", self.0.kind)
+    }
+}
