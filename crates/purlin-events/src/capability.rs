@@ -23,7 +23,8 @@ pub(crate) const STORE: StoreSpec = StoreSpec {
     section: "events",
     item: "event",
     group: "purlin.events.",
-    method: "purlin.events.state",
+    // The member policy gives a new method under `purlin.` the grant of operations.
+    method: "events.state",
     unused_url_advice: "remove one of the two keys",
 };
 

@@ -119,6 +119,7 @@ impl<A: Aggregate, E> Dispatch<A, E> {
         let Handle { scope, stream, .. } = &self.handle;
         // A repetition must be recognised before it is refused, so it cannot begin with a stale state.
         let (mut may_be_stale, mut retries) = (is_cached && self.key.is_none(), 0);
+        let mut may_be_repetition = self.key.is_some();
         loop {
             if !may_be_stale {
                 loaded.catch_up(scope, stream, u64::MAX).await?;
@@ -143,10 +144,8 @@ impl<A: Aggregate, E> Dispatch<A, E> {
                     return Ok(appended.into());
                 }
                 // Another node has run the same command at the same time.
-                Err(EventError::Conflict(Conflict::Id { .. }))
-                    if self.key.is_some() && retries == 0 =>
-                {
-                    retries += 1;
+                Err(EventError::Conflict(Conflict::Id { .. })) if may_be_repetition => {
+                    may_be_repetition = false;
                 }
                 Err(error) => scope.pause_after(error, &mut retries).await?,
             }
