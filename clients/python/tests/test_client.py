@@ -104,6 +104,11 @@ class Node(unittest.TestCase):
         self.assertEqual(first["jobs"], second["jobs"])
         self.assertEqual(self.client.jobs.get(first["jobs"][0]["id"], wait_ms=120_000)["job"]["result"], "Hello, Py")
 
+    def test_a_subscriber_receives_a_stored_event(self) -> None:
+        self.client.eventstore.append("py", {"events": [{"stream": "a", "type": "Paid", "data": 9}], "expect": "none"})
+        with self.client.eventstore.subscribe("py", type=["Paid", "Refunded"]) as events:
+            self.assertEqual(data(events)["data"], 9)
+
     def test_a_response_without_a_body_is_none(self) -> None:
         self.assertIsNone(self.client.cluster.drain(dry_run=True))
 

@@ -97,6 +97,13 @@ test("an idempotency key enqueues once", async () => {
   assert.equal((await client.jobs.get(jobs[0].id, { wait_ms: 120_000 })).job.result, "Hello, TS");
 });
 
+test("a subscriber receives a stored event", async () => {
+  await client.eventstore.append("ts", { events: [{ stream: "a", type: "Paid", data: 9 }], expect: "none" });
+  const events = await client.eventstore.subscribe("ts", { type: ["Paid", "Refunded"] });
+  assert.equal((await data(events)).data, 9);
+  events.close();
+});
+
 test("a response without a body is null", async () => {
   assert.equal(await client.cluster.drain(undefined, { dry_run: true }), null);
 });

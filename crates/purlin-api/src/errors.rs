@@ -147,6 +147,17 @@ pub(crate) const JOB_WRITE: Errors = &[
     (507, "The job store or the workflow's inbox is full"),
 ];
 
+/// Changes to events, streams and subscriptions.
+pub(crate) const EVENT_WRITE: Errors = &[
+    (404, "Not found"),
+    (408, "The body did not arrive"),
+    (409, "The stored events do not allow the append, or the batch is no longer claimed"),
+    (413, "The body or an event is too large"),
+    (503, "The event store is unavailable"),
+    (504, "The request may have taken effect: outcome `unknown`"),
+    (507, "The event store is full"),
+];
+
 /// Management of Raft groups.
 pub(crate) const GROUP: Errors = &[
     (404, "This node is not a member of the group"),

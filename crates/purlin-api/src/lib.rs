@@ -19,6 +19,7 @@ pub mod chaos;
 pub mod cluster;
 pub mod ephemeral;
 mod errors;
+pub mod eventstore;
 pub mod flags;
 mod group;
 pub mod inspect;
@@ -49,4 +50,22 @@ pub fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
         Ok(text) => (Some(text.to_owned()), None),
         Err(_) => (None, Some(STANDARD.encode(bytes))),
     }
+}
+
+/// Whether the JSON `text` has more than `levels` nested arrays and objects. Does not validate it.
+#[doc(hidden)]
+#[must_use]
+pub fn is_nested_beyond(text: &[u8], levels: usize) -> bool {
+    let (mut bytes, mut depth, mut is_in_string) = (text.iter(), 0_usize, false);
+    while let Some(byte) = bytes.next() {
+        match (byte, is_in_string) {
+            (b'\\', true) => _ = bytes.next(),
+            (b'"', _) => is_in_string = !is_in_string,
+            (b'[' | b'{', false) if depth == levels => return true,
+            (b'[' | b'{', false) => depth += 1,
+            (b']' | b'}', false) => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+    }
+    false
 }

@@ -11,6 +11,8 @@ use crate::errors;
 
 /// The group of the replicated job store. It follows the members of the group `main`.
 pub const JOB_GROUP: &str = "purlin.work";
+/// The start of the group name of each scope of the event store. These groups also follow `main`.
+pub const EVENT_GROUP_PREFIX: &str = "purlin.events.";
 
 endpoints! {
     /// Lists the Raft groups that this node is a member of. With `everywhere`, also lists the groups of

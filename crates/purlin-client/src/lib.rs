@@ -24,12 +24,14 @@
 //! - [`Client`]: chooses a node, and calls an endpoint of [`api`] or sends any [`Request`]
 //! - [`Error`]: says whether a failed request may have taken effect
 //! - [`stream`]: event streams that reconnect and resume
-//! - [`keys`], [`locks`], [`topics`], [`data`], [`flags`], [`jobs`], [`members`]: typed methods
+//! - [`keys`], [`locks`], [`topics`], [`data`], [`flags`], [`jobs`], [`eventstore`], [`members`]:
+//!   typed methods
 
 mod builder;
 mod client;
 pub mod data;
 mod error;
+pub mod eventstore;
 pub mod flags;
 pub mod jobs;
 pub mod keys;

@@ -73,7 +73,7 @@ async fn members(
     };
     let is_empty = named.voters.is_empty() && named.learners.is_empty();
     let group = request.group;
-    if group == api::JOB_GROUP {
+    if group == api::JOB_GROUP || group.starts_with(api::EVENT_GROUP_PREFIX) {
         let detail = format!("group {group} follows group main: change the members of main");
         return Err(Problem::bad_input("group", &group, "a group with its own members", detail));
     }

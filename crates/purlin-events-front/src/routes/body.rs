@@ -1,0 +1,57 @@
+//! Reads JSON bodies from their text. `JsonObject` would change the bytes of an event's data.
+
+use axum::extract::{FromRequest, OptionalFromRequest, Request};
+use purlin_core::text::{self, Nearness};
+use purlin_route::{Context, Problem, input::read_body, json::check_media};
+use serde::de::DeserializeOwned;
+
+use super::problem::invalid;
+
+/// Holds the 2 MiB of one append as both `data` and `data_base64`, with the field names of 10,000 events.
+const BODY_BYTES_MAX: usize = 8 << 20;
+
+/// A request body that is a JSON object.
+pub(super) struct Body<T>(pub(super) T);
+
+impl<T: DeserializeOwned> FromRequest<Context> for Body<T> {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, context: &Context) -> Result<Self, Problem> {
+        let body = <Self as OptionalFromRequest<_>>::from_request(request, context).await?;
+        body.ok_or_else(|| invalid("the body is empty; this route needs a JSON object"))
+    }
+}
+
+impl<T: DeserializeOwned> OptionalFromRequest<Context> for Body<T> {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, context: &Context) -> Result<Option<Self>, Problem> {
+        let text = receive(request, context).await?;
+        match text.trim_ascii_start().bytes().next() {
+            None => Ok(None),
+            Some(b'{') => parse("body", &text).map(|body| Some(Self(body))),
+            Some(_) => Err(invalid("the body is not a JSON object")),
+        }
+    }
+}
+
+async fn receive(request: Request, context: &Context) -> Result<String, Problem> {
+    let (head, body) = request.into_parts();
+    check_media(&head.headers)?;
+    let body = read_body("the request", body, BODY_BYTES_MAX, context.body_within()).await?;
+    text::decode(&body).map_err(|error| invalid(format!("invalid body: {error}")))
+}
+
+/// Parses `json`, which the error calls `what`.
+pub(super) fn parse<T: DeserializeOwned>(what: &str, json: &str) -> Result<T, Problem> {
+    serde_json::from_str(json).map_err(|error| explain(what, &error.to_string()))
+}
+
+/// Adds the nearest known name to serde's error for an unknown field.
+fn explain(what: &str, error: &str) -> Problem {
+    let mut names = error.strip_prefix("unknown field `").unwrap_or_default().split('`').step_by(2);
+    let unknown = format!("{:.64}", names.next().unwrap_or_default());
+    let hint = text::nearest(&unknown, names, Nearness::Similarity(0.8));
+    let hint = hint.map(|name| format!("; did you mean `{name:.64}`?")).unwrap_or_default();
+    invalid(format!("invalid {what}: {error:.500}{hint}"))
+}
