@@ -144,6 +144,17 @@ impl Subscription {
         self.name.contains('@')
     }
 
+    /// Checks the definition and the name of its scope, without the store.
+    ///
+    /// # Errors
+    /// [`EventError::Invalid`] names the problem.
+    #[doc(hidden)]
+    pub fn check_in(&self, scope: &str) -> Result<(), EventError> {
+        crate::limits::check_name("scope", scope)?;
+        crate::limits::check_name("subscription", &self.name)?;
+        self.check()
+    }
+
     pub(crate) fn check(&self) -> Result<(), EventError> {
         self.query.check()?;
         self.lane_tag.iter().try_for_each(|prefix| check_text("the lane tag", prefix))?;

@@ -35,13 +35,21 @@ pub struct Host {
     pub(crate) work: Work,
     pub(crate) pubsub: PubSub,
     pub(crate) runners: Runners,
+    #[cfg(feature = "events")]
+    pub(crate) events: Option<purlin_events::EventStore>,
 }
 
 impl Host {
     /// Creates a host that makes HTTP calls but runs no commands.
     #[must_use]
     pub fn new(work: Work, pubsub: PubSub) -> Self {
-        Self { work, pubsub, runners: Runners::default() }
+        Self {
+            work,
+            pubsub,
+            runners: Runners::default(),
+            #[cfg(feature = "events")]
+            events: None,
+        }
     }
 
     /// Runs commands on `exec`. A command is killed if the node pauses for half of `lease`, or for

@@ -28,7 +28,7 @@ impl Capability for ExternalCapability {
     const KEYS: &[KeySpec] = &[];
     const METRICS: &[Metric] = &[];
     const METHODS: &[(&str, Grant)] = &[];
-    const AFTER: &[&str] = &[PubSubCapability::NAME, WorkCapability::NAME];
+    const AFTER: &[&str] = &[PubSubCapability::NAME, WorkCapability::NAME, "events"];
 
     type Config = WorkSection;
     type Service = ExternalService;
@@ -65,6 +65,11 @@ impl Capability for ExternalCapability {
                 turns: None,
             };
             runner = runner.commands(exec, section.lease);
+        }
+        #[cfg(feature = "events")]
+        if !file.scope_triggers.is_empty() {
+            let store = host.get::<purlin_events::EventsCapability>().map(|it| it.store().clone());
+            runner.events = store.ok().filter(|store| store.backend().is_some());
         }
         let served = file.serve(runner).map_err(|error| settings.problem("work.file", error));
         tasks.add(served.map_err(ConfigError::from)?);

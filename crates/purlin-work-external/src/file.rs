@@ -36,6 +36,8 @@ const JOB_KEYS: &[&str] = &[
     "encrypted",
     "outlive_lease",
 ];
+const TARGET_KEYS: &[&str] = &["job", "workflow", "signal", "key"];
+const SCOPE_KEYS: &[&str] = &["subscription", "scope", "types", "tags", "streams", "from"];
 /// Marks the stored cron entries that came from a file, and so are removed with their table.
 pub(crate) const CRON_PREFIX: &str = "file.";
 
@@ -52,6 +54,8 @@ pub struct WorkFile {
     pub(crate) workflows: Vec<Arc<Definition>>,
     pub(crate) cron: Vec<CronEntry>,
     triggers: Vec<Trigger>,
+    #[cfg(feature = "events")]
+    pub(crate) scope_triggers: Vec<crate::scopes::ScopeTrigger>,
     encrypted: Vec<String>,
 }
 
@@ -122,7 +126,7 @@ impl WorkFile {
             file.cron.push(file.parse_cron(format!("{CRON_PREFIX}{name}"), &table, args)?);
         }
         for table in root.tables("triggers")? {
-            file.triggers.push(file.parse_trigger(&table)?);
+            file.add_trigger(&table)?;
             check_trigger_key(&root, &table)?;
         }
         let counts = [
@@ -169,7 +173,7 @@ impl WorkFile {
     /// # Errors
     /// `host` does not run commands although the file has some, or a trigger cannot subscribe.
     pub fn serve(mut self, host: Host) -> Result<BoxFuture<'static, ()>, FileError> {
-        let Host { work, pubsub, runners } = host;
+        let Host { work, pubsub, runners, .. } = host;
         if self.has_commands() && runners.exec.is_none() {
             return Err(FileError("the file has commands, but the host runs none".to_owned()));
         }
@@ -179,6 +183,15 @@ impl WorkFile {
         });
         let triggers: Result<Vec<_>, _> = triggers.collect();
         let triggers = triggers.map_err(|error| FileError(format!("triggers: {error}")))?;
+        #[cfg(feature = "events")]
+        let triggers = self.scope_triggers.drain(..).try_fold(triggers, |mut all, trigger| {
+            let Some(store) = host.events.clone() else {
+                let text = "a trigger on events needs raft.voters or events.postgres_url_file";
+                return Err(FileError(text.to_owned()));
+            };
+            all.push((trigger.target.kind.clone(), trigger.follow(store, work.clone())));
+            Ok(all)
+        })?;
         Ok(Box::pin(registration::serve(self, work, Arc::new(runners), triggers)))
     }
 
@@ -228,10 +241,37 @@ impl WorkFile {
         missing.map_or(Ok(()), |path| Err(format!("{name} reads {{{path}}}, which has no value")))
     }
 
-    fn parse_trigger(&self, table: &Table<'_>) -> Parsed<Trigger> {
-        table.allow(&[&["topic", "job", "workflow", "signal", "key"]])?;
-        let (topic, kind) = (table.required("topic")?, self.target(table)?);
+    fn add_trigger(&mut self, table: &Table<'_>) -> Parsed<()> {
+        if table.get("topic").is_none() && SCOPE_KEYS.iter().any(|key| table.get(key).is_some()) {
+            table.allow(&[SCOPE_KEYS, TARGET_KEYS])?;
+            return self.add_scope_trigger(table);
+        }
+        table.allow(&[&["topic"], TARGET_KEYS])?;
+        let topic = table.required("topic")?;
         purlin_pubsub::Pattern::parse(topic).map_err(|error| table.error("topic", &error))?;
+        self.triggers.push(self.parse_trigger(table, topic)?);
+        Ok(())
+    }
+
+    #[cfg(feature = "events")]
+    fn add_scope_trigger(&mut self, table: &Table<'_>) -> Parsed<()> {
+        let new = crate::scopes::ScopeTrigger::parse(table, self.parse_trigger(table, "")?)?;
+        if self.scope_triggers.iter().any(|it| it.name == new.name && it.scope == new.scope) {
+            return Err(table.error("subscription", &"another trigger has the same name"));
+        }
+        self.scope_triggers.push(new);
+        Ok(())
+    }
+
+    #[cfg(not(feature = "events"))]
+    #[expect(clippy::unused_self, reason = "the feature adds the field")]
+    fn add_scope_trigger(&self, table: &Table<'_>) -> Parsed<()> {
+        Err(table
+            .error("", &"a trigger on events needs the feature \"events\" of the purlin crate"))
+    }
+
+    fn parse_trigger(&self, table: &Table<'_>, topic: &str) -> Parsed<Trigger> {
+        let kind = self.target(table)?;
         match table.name("signal")? {
             Some(signal) => {
                 let (name, key) = (table.required("workflow")?, table.required("key")?);

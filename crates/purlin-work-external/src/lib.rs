@@ -10,7 +10,7 @@
 //! - `action`: one try, of a `command` or of an HTTP `request`; `json` reads its values
 //! - `script`: the commands that would run a value as code
 //! - `workflow`: a list of steps as a workflow
-//! - `topics`: [`Trigger`] and [`publish_endings`]
+//! - `topics`: [`Trigger`] and [`publish_endings`]; `scopes`: triggers on the event store
 
 #![cfg(unix)]
 
@@ -21,6 +21,8 @@ mod file;
 mod json;
 mod registration;
 mod request;
+#[cfg(feature = "events")]
+mod scopes;
 mod script;
 mod table;
 mod template;

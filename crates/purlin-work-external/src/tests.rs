@@ -100,6 +100,23 @@ fn an_invalid_file_is_refused_with_its_key_and_cause() {
     }
 }
 
+#[cfg(feature = "events")]
+#[test]
+fn a_trigger_on_events_is_checked_without_the_store() {
+    for (keys, expected) in [
+        ("types = ['A']", "subscription"),
+        ("subscription = 'a b'", "invalid subscription"),
+        ("subscription = 'a', scope = ''", "invalid scope"),
+        ("subscription = 'a', from = 'then'", "now or start"),
+        ("subscription = 'a', type = 'A'", "types"),
+        ("subscription = 'a', job = 'a'}, {subscription = 'a'", "the same name"),
+    ] {
+        let text = format!("jobs.a.command = ['x']\ntriggers = [{{{keys}, job = 'a'}}]");
+        let error = parse(&text).unwrap_err().0;
+        assert!(error.contains(expected), "{text}: {error}");
+    }
+}
+
 #[test]
 fn a_value_stays_one_argument_and_is_not_expanded_again() {
     let args = json!({"a": "two words; {args.b}", "b": [7]});

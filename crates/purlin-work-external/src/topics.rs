@@ -19,7 +19,7 @@ use crate::json::{self, lookup, plain};
 const KEY_HEADER: &str = "idempotency-key";
 /// The messages or events that are handled together.
 const BATCH_MAX: u16 = 256;
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(500);
 const POLL_WITHIN: Duration = Duration::from_secs(60);
 
 /// Turns each message of a topic into a job, a workflow or a signal.
@@ -44,7 +44,7 @@ const POLL_WITHIN: Duration = Duration::from_secs(60);
 pub struct Trigger {
     pattern: String,
     pub(crate) kind: String,
-    signal: Option<String>,
+    pub(crate) signal: Option<String>,
     key: Option<String>,
 }
 
@@ -97,14 +97,19 @@ impl Trigger {
         }))
     }
 
-    async fn handle(&self, work: &Work, message: &Message) -> Result<(), String> {
-        let text = str::from_utf8(message.payload()).map_err(|error| error.to_string())?;
+    /// Returns the key in `bytes`, and the payload.
+    pub(crate) fn read(&self, bytes: &[u8]) -> Result<(Option<String>, Json), String> {
+        let text = str::from_utf8(bytes).map_err(|error| error.to_string())?;
         let payload = Json::from(json::from_text(text));
         let key = self.key.as_ref().map(|field| {
             let key = lookup(&payload, field).filter(|key| *key != "null").map(plain);
             key.ok_or_else(|| format!("the payload has no field {field}"))
         });
-        let (key, request) = (key.transpose()?, self.request_key(message));
+        Ok((key.transpose()?, payload))
+    }
+
+    async fn handle(&self, work: &Work, message: &Message) -> Result<(), String> {
+        let ((key, payload), request) = (self.read(message.payload())?, self.request_key(message));
         loop {
             match self.store(work, &request, key.as_deref(), &payload).await {
                 // The full inbox of one workflow must not block the signals for all others.
@@ -119,7 +124,7 @@ impl Trigger {
         }
     }
 
-    async fn store(
+    pub(crate) async fn store(
         &self,
         work: &Work,
         request: &str,
@@ -235,6 +240,6 @@ fn announcement(event: &JobEvent, job: Option<&JobView>) -> (String, Publication
     (topic, Publication::new(body).content_type("application/json"))
 }
 
-fn is_temporary(error: &WorkError) -> bool {
+pub(crate) fn is_temporary(error: &WorkError) -> bool {
     !matches!(error.advice(), Advice::GiveUp | Advice::RetryElsewhere(_))
 }

@@ -42,7 +42,7 @@ pub(crate) const BUILT_IN: &[BuiltIn] = &[
     #[cfg(feature = "chaos")]
     cluster_node::<purlin_chaos::ChaosCapability>(),
     #[cfg(feature = "events")]
-    cluster_node::<purlin_events::EventsCapability>(),
+    any_node::<purlin_events::EventsCapability>(),
 ];
 
 pub(crate) struct BuiltIn {

@@ -62,6 +62,14 @@ impl LocalBuilder {
         self
     }
 
+    /// Keeps events in the PostgreSQL database at `url`. Overrides `events.postgres_url_file`.
+    #[cfg(all(feature = "events", feature = "postgres"))]
+    #[must_use]
+    pub fn events_url(mut self, url: impl Into<String>) -> Self {
+        self.settings.secrets.0.insert("events.postgres_url_file", url.into());
+        self
+    }
+
     /// Drains the outbox of the PostgreSQL database at `url`. Overrides `work.outbox_url_file`.
     #[cfg(feature = "postgres")]
     #[must_use]

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed set-up fails the test")]
 
+mod bank;
 mod chat_web;
 mod examples;
 mod guide;

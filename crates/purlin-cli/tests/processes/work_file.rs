@@ -80,6 +80,26 @@ fn the_undo_of_a_cancelled_workflow_is_terminated_by_a_drain() {
     wait_for("terminated");
 }
 
+#[test]
+fn a_trigger_enqueues_each_stored_event_once_and_in_order() {
+    let cluster = start(
+        "queues.default.at_once = 1
+        jobs.note.command = ['sh', '-c', 'echo $0 >> notes', '{args.order}']
+        [[triggers]]
+        subscription = 'notes'
+        types = ['Placed']
+        from = 'START'
+        job = 'note'",
+    );
+    let user = &cluster.sandbox;
+    for (kind, order) in [("Placed", 1), ("Paid", 2), ("Placed", 3)] {
+        let event = format!(r#"eventstore append orders {kind} {{"order":{order}}} --id {order}"#);
+        user.wait_for_output(&event, "");
+    }
+    let notes = || fs::read_to_string(user.path("notes")).ok().filter(|it| it.ends_with("3\n"));
+    assert_eq!(wait_until("both jobs run", TIMEOUT, notes), "1\n3\n");
+}
+
 /// Starts one node with `text` as its work file, saved as Windows editors do.
 fn start(text: &str) -> Cluster {
     let sandbox = Sandbox::new();

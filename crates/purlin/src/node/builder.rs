@@ -157,9 +157,8 @@ impl NodeBuilder {
     /// Keeps events in the PostgreSQL database at `url`. Overrides `events.postgres_url_file`.
     #[cfg(all(feature = "events", feature = "postgres"))]
     #[must_use]
-    pub fn events_url(mut self, url: impl Into<String>) -> Self {
-        self.base.settings.secrets.0.insert("events.postgres_url_file", url.into());
-        self
+    pub fn events_url(self, url: impl Into<String>) -> Self {
+        Self { base: self.base.events_url(url), ..self }
     }
 
     /// Takes the certificate, private key and gossip key from a development authority. For tests,

@@ -14,3 +14,14 @@ impl Node {
         self.built_in::<EventsCapability>().store()
     }
 }
+
+#[cfg(feature = "postgres")]
+impl crate::LocalNode {
+    /// The event store in the database of `events.postgres_url_file`. Without a database, use a [`Node`]
+    /// that is its own only voter.
+    #[must_use]
+    #[expect(clippy::missing_panics_doc, reason = "the capability is built in")]
+    pub fn event_store(&self) -> &EventStore {
+        self.capability::<EventsCapability>().expect("it starts with the node").store()
+    }
+}
