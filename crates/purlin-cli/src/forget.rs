@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use purlin::work::store::ReplicatedStore;
+use purlin::{events::EventStore, work::store::ReplicatedStore};
 use purlin_api::cluster::{self, ForgottenReport, RetireReport};
 use purlin_command::{Client, CommandResult, Failure, Output, members::Members};
 use serde_json::json;
@@ -109,8 +109,10 @@ fn print_voters(groups: &VotersByGroup, output: &mut Output) -> CommandResult {
             output.line(&format!("voters of group {group}: {}", voters.join(", ")))?;
             output.flush()?;
         }
-        // The group of the jobs follows the members of `main`, which gets its own note.
-        if voters.len() < 3 && group != ReplicatedStore::GROUP {
+        // The groups of jobs and events follow the members of `main`, which gets its own note.
+        let follows_main =
+            group == ReplicatedStore::GROUP || group.starts_with(EventStore::GROUP_PREFIX);
+        if voters.len() < 3 && !follows_main {
             output.note(&format!(
                 "group {group} cannot survive the loss of a voter: add nodes, then run `purlin raft members {group} --spread 3`"
             ));

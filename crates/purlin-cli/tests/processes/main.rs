@@ -18,6 +18,7 @@ mod contexts;
 mod discovery;
 mod documents;
 mod embedded_programs;
+mod eventstore;
 mod experiments;
 mod failure;
 mod job_commands;
