@@ -89,6 +89,24 @@ pub(crate) struct RowSpec {
     pub(crate) bar: Bar,
 }
 
+/// Defines a contender that needs no third-party program.
+pub(crate) const fn contender(
+    name: &'static str,
+    start: fn(&Harness) -> Result<Deployment, Failure>,
+) -> Contender {
+    Contender { name, needs: &[], start }
+}
+
+/// Defines a row whose ratio must be at least `least`.
+pub(crate) const fn rate(
+    name: &'static str,
+    unit: Unit,
+    peers: &'static [&str],
+    least: f64,
+) -> RowSpec {
+    RowSpec { name, unit, peers, bar: Bar::AtLeast(least) }
+}
+
 /// The unit in which a round's result is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unit {

@@ -77,12 +77,21 @@ pub(crate) fn pids(data: &Path, nodes: usize) -> Result<Vec<u32>, Failure> {
 }
 
 pub(crate) fn resident_megabytes(pid: u32) -> Result<f64, Failure> {
+    status_megabytes(pid, "VmRSS:")
+}
+
+/// Returns the resident memory of process `pid` without its code and other mapped files.
+pub(crate) fn private_megabytes(pid: u32) -> Result<f64, Failure> {
+    status_megabytes(pid, "RssAnon:")
+}
+
+fn status_megabytes(pid: u32, label: &str) -> Result<f64, Failure> {
     let status = proc_file(pid, "status")?;
     let kilobytes = status
         .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:"))
+        .find_map(|line| line.strip_prefix(label))
         .and_then(|rest| rest.split_whitespace().next()?.parse::<f64>().ok())
-        .ok_or_else(|| Failure::Role(format!("no VmRSS for process {pid}")))?;
+        .ok_or_else(|| Failure::Role(format!("no `{label}` for process {pid}")))?;
     Ok(kilobytes * 1_024.0 / 1e6)
 }
 

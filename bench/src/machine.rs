@@ -25,7 +25,7 @@ pub(crate) const ETCD: Software = Software { program: "etcd", package: "etcd-ser
 /// RabbitMQ, which has ra, its Raft library, among its plugins. The server itself is never started.
 pub(crate) const RABBITMQ: Software =
     Software { program: "rabbitmq-server", package: "rabbitmq-server" };
-/// Python, which runs the Temporal worker.
+/// Python, which runs the Temporal worker and the UmaDB server.
 pub(crate) const PYTHON: Software = Software { program: "python3", package: "python3-pip" };
 
 impl Software {

@@ -15,6 +15,7 @@ mod case;
 mod children;
 mod deployment;
 mod detectors;
+mod events;
 mod failure;
 mod guard;
 mod handshake;
@@ -115,6 +116,7 @@ fn cases() -> Vec<Case> {
         raft::cases(),
         work::cases(),
         job_failover::cases(),
+        events::cases(),
         membership::cases(),
         mesh::cases(),
         detectors::cases(),
@@ -141,6 +143,7 @@ fn role(name: &str) -> Option<Role> {
         raft::ROLES,
         job_failover::ROLES,
         work::ROLES,
+        events::ROLES,
     ]
     .into_iter()
     .flatten()

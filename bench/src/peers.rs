@@ -3,14 +3,17 @@
 pub(crate) mod duroxide;
 pub(crate) mod erlang;
 pub(crate) mod etcd;
+mod grpc;
 pub(crate) mod kameo;
 pub(crate) mod mpsc;
 pub(crate) mod nats;
 pub(crate) mod postgres;
+pub(crate) mod postgres_events;
 pub(crate) mod ractor;
 pub(crate) mod ractor_cluster;
 pub(crate) mod tcp_echo;
 pub(crate) mod temporal;
+pub(crate) mod umadb;
 
 use crate::worker::Role;
 
@@ -27,6 +30,8 @@ pub(crate) const ROLES: &[(&str, Role)] = &[
     ("etcd-client", etcd::client),
     ("postgres-server", postgres::server),
     ("postgres-client", postgres::client),
+    ("postgres-events-client", postgres_events::client),
+    ("umadb-client", umadb::client),
     ("ractor-cluster-counter", ractor_cluster::counter),
     ("ractor-cluster-caster", ractor_cluster::caster),
 ];

@@ -9,7 +9,8 @@ mod node;
 use std::time::{Duration, Instant};
 
 use crate::case::{
-    Bar, Case, Comparison, Contender, LimitRow, Measurement, Readings, RowSpec, Unit,
+    Bar, Case, Comparison, Contender, LimitRow, Measurement, Readings, RowSpec, Unit, contender,
+    rate,
 };
 use crate::deployment::{Deployment, Process};
 use crate::failure::Failure;
@@ -142,17 +143,6 @@ const MEASUREMENTS: [Measurement; 4] = [
 pub(crate) fn cases() -> Vec<Case> {
     let comparisons = COMPARISONS.into_iter().map(Case::Comparison);
     comparisons.chain(MEASUREMENTS.map(Case::Measurement)).collect()
-}
-
-const fn contender(
-    name: &'static str,
-    start: fn(&Harness) -> Result<Deployment, Failure>,
-) -> Contender {
-    Contender { name, needs: &[], start }
-}
-
-const fn rate(name: &'static str, unit: Unit, peers: &'static [&str], least: f64) -> RowSpec {
-    RowSpec { name, unit, peers, bar: Bar::AtLeast(least) }
 }
 
 /// Starts a single node and waits until it has registered its handlers.

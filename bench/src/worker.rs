@@ -150,6 +150,13 @@ pub(crate) fn runtime() -> Result<Runtime, Failure> {
         .map_err(Failure::os("starting the runtime"))
 }
 
+/// The runtime of clients whose server is another process. One thread serves all connections with
+/// the least processor time, which the server needs.
+pub(crate) fn client_runtime() -> Result<Runtime, Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(Failure::os("starting the runtime"))
+}
+
 /// Runs one round as a spawned task and returns the latencies of its operations.
 pub(crate) fn run_timed_round(
     runtime: &Runtime,

@@ -12,7 +12,7 @@ use sqlx::{Connection as _, PgConnection};
 use crate::deployment::{Deployment, Process};
 use crate::failure::Failure;
 use crate::harness::Harness;
-use crate::worker::{Arguments, Worker, runtime};
+use crate::worker::{Arguments, Worker, client_runtime, runtime};
 
 const SCHEMA: &str = "
     CREATE TABLE jobs (
@@ -62,9 +62,7 @@ pub(crate) fn server(worker: &mut Worker, _: &Arguments) -> Result<(), Failure> 
 
 pub(crate) fn client(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let (url, clients, batch) = (arguments.text(0)?, arguments.number(1)?, arguments.number(2)?);
-    // One thread serves all connections with the least processor time, which the server needs.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(Failure::os("starting the runtime"))?;
+    let runtime = client_runtime()?;
     let mut connections =
         runtime.block_on(connect(url, clients)).map_err(Failure::role("connecting"))?;
     worker.ready("");
