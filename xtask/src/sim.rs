@@ -42,8 +42,10 @@ pub(crate) struct Options {
     /// The number of simulations to run in parallel. Default: one per processor.
     #[arg(long)]
     threads: Option<usize>,
-    /// Switches on a deliberate bug, so that `work` or `work-embedded` must fail:
-    /// claim-without-fence, slot-released-twice or acknowledge-before-store (embedded only).
+    /// Switches on a deliberate bug, so that the scenario must fail. For `work` and
+    /// `work-embedded`: claim-without-fence, slot-released-twice or acknowledge-before-store
+    /// (embedded only). For `events`: acknowledge-before-flush, checkpoint-before-write or
+    /// condition-ignored.
     #[arg(long, value_name = "BUG", requires = "scenario")]
     sabotage: Option<String>,
     /// Lists the scenarios.

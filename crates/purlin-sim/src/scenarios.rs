@@ -12,6 +12,7 @@ pub use crate::deprecated::{Play, Played};
 use crate::{Builder, Failure, World, trace::RETAINED_EVENTS};
 
 mod departures;
+mod events;
 mod health;
 mod interruptions;
 mod membership;
@@ -91,6 +92,7 @@ pub const ALL: &[Scenario] = &[
     work::REPLICATED,
     work::EMBEDDED,
     work::deploy::SCENARIO,
+    events::SCENARIO,
     steady::SCENARIO,
 ];
 

@@ -20,13 +20,13 @@ use std::{
 
 use clap::Parser;
 use purlin::chaos::{self, Experiment, Verdict};
+use purlin_core::sabotage;
 use purlin_sim::{
     World, add_steps,
     experiment::Runner,
     scenarios::{self, RunOptions, RunReport, Scenario},
 };
 use purlin_store::disk::{Step, StepCount};
-use purlin_work_engine::sabotage::Sabotage;
 use serde::Deserialize;
 
 /// Runs scenarios on a simulated cluster.
@@ -64,10 +64,12 @@ struct Arguments {
     /// Also fails if any step of a background job was never followed by an injected crash.
     #[arg(long)]
     every_step: bool,
-    /// Switches on a deliberate bug, so that `work` or `work-embedded` must fail:
-    /// claim-without-fence, slot-released-twice or acknowledge-before-store (embedded only).
+    /// Switches on a deliberate bug, so that the scenario must fail. For `work` and
+    /// `work-embedded`: claim-without-fence, slot-released-twice or acknowledge-before-store
+    /// (embedded only). For `events`: acknowledge-before-flush, checkpoint-before-write or
+    /// condition-ignored.
     #[arg(long, value_name = "BUG", requires = "scenario", value_parser = parse_sabotage)]
-    sabotage: Option<Sabotage>,
+    sabotage: Option<&'static str>,
     /// Lists the scenarios.
     #[arg(long)]
     list: bool,
@@ -130,14 +132,9 @@ fn main() -> ExitCode {
     })
 }
 
-fn parse_sabotage(name: &str) -> Result<Sabotage, String> {
-    const ALL: [(&str, Sabotage); 3] = [
-        ("claim-without-fence", Sabotage::ClaimWithoutFence),
-        ("slot-released-twice", Sabotage::SlotReleasedTwice),
-        ("acknowledge-before-store", Sabotage::AcknowledgeBeforeStore),
-    ];
-    let found = ALL.into_iter().find_map(|(known, sabotage)| (known == name).then_some(sabotage));
-    found.ok_or_else(|| format!("use one of {}", ALL.map(|(known, _)| known).join(", ")))
+fn parse_sabotage(name: &str) -> Result<&'static str, String> {
+    let found = sabotage::ALL.into_iter().find(|known| *known == name);
+    found.ok_or_else(|| format!("use one of {}", sabotage::ALL.join(", ")))
 }
 
 fn load_experiment(source: &str) -> Result<Experiment, String> {
@@ -238,7 +235,7 @@ fn sweep(jobs: &[Job], arguments: &Arguments) -> ExitCode {
         for _ in 0..threads {
             let (sender, next) = (sender.clone(), &next);
             scope.spawn(move || {
-                Sabotage::select(arguments.sabotage);
+                sabotage::select(arguments.sabotage);
                 while let Ok(at) = usize::try_from(next.fetch_add(1, Ordering::Relaxed))
                     && let Some(job) = jobs.get(at)
                 {

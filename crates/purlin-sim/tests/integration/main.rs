@@ -5,6 +5,7 @@
 mod clock_jumps;
 mod detectors;
 mod determinism;
+mod events;
 mod experiments;
 mod full_disks;
 mod guards;

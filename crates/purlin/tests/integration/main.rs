@@ -9,6 +9,9 @@ mod deferred;
 mod discovery;
 mod drain;
 mod environment;
+mod events;
+#[cfg(all(feature = "events", feature = "postgres"))]
+mod events_postgres;
 mod jobs;
 mod member_policy;
 mod node;
