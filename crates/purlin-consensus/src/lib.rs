@@ -56,7 +56,7 @@ pub use hosted::Hosted;
 pub use machine::{Effects, LogTime, Machine, Meta};
 /// The encoding of commands, replies and snapshots. Import it by this name to use its derives.
 pub use minicbor;
-pub use node::{Dependencies, ManageError, Raft, RaftConfig, Recovery, Timing};
+pub use node::{Dependencies, ManageError, Raft, RaftConfig, Recovery, RowsConfig, Timing};
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "released names")]

@@ -53,7 +53,7 @@ use crate::{
 };
 
 use admission::Admission;
-pub use config::{RaftConfig, Timing};
+pub use config::{RaftConfig, RowsConfig, Timing};
 use damage::Opening;
 pub use ending::ENDED_MAX;
 use ending::Tombstone;
@@ -98,6 +98,7 @@ pub struct Raft(Arc<Inner>);
 struct Inner {
     me: NodeName,
     config: RaftConfig,
+    rows: RowsConfig,
     cluster: Cluster,
     rpc: MembersRpc,
     clock: Arc<dyn Clock>,
@@ -180,6 +181,18 @@ impl Raft {
     /// # Errors
     /// [`StartError`].
     pub fn start(config: RaftConfig, dependencies: Dependencies) -> Result<Self, StartError> {
+        Self::start_with(config, RowsConfig::default(), dependencies)
+    }
+
+    /// As [`Raft::start`], with settings for the groups whose state is on disk.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub fn start_with(
+        config: RaftConfig,
+        rows: RowsConfig,
+        dependencies: Dependencies,
+    ) -> Result<Self, StartError> {
         config.timing.check()?;
         let Dependencies { cluster, rpc, clock, disk, courier, remote, mut rng } = dependencies;
         let snapshots = config.dir.join("snapshots");
@@ -190,6 +203,7 @@ impl Raft {
         let inner = Arc::new(Inner {
             me: cluster.node().name.clone(),
             config,
+            rows,
             cluster,
             rpc,
             clock,
@@ -420,7 +434,7 @@ impl Raft {
             id: drawn,
             watch: Arc::clone(&inner.watch),
         };
-        Engine::open(inner.config.engine(), dependencies).await.map_err(io)
+        Engine::open(inner.config.engine(inner.rows), dependencies).await.map_err(io)
     }
 
     fn snapshots(&self, id: u64) -> Snapshots {

@@ -58,9 +58,6 @@ impl CoordinationCapability {
         config.snapshot_every = section.snapshot_every;
         config.snapshot_every_bytes = section.snapshot_every_bytes;
         config.keep_behind = section.keep_behind;
-        config.disk_cache_bytes = section.disk_cache_bytes;
-        config.checkpoint_bytes = section.checkpoint_bytes;
-        config.scrub_every = section.scrub_every;
         config.groups_max = section.groups_max;
         config.leader_zones.clone_from(&section.leader_zones);
         config.lasting = [vec![MAIN.to_owned()], self.lasting].concat();
@@ -139,7 +136,7 @@ impl Capability for CoordinationCapability {
             remote: host.remote()?.clone(),
             rng: host.fork_rng(),
         };
-        let raft = Raft::start(self.raft_config(&section, data), dependencies)?;
+        let raft = Raft::start_with(self.raft_config(&section, data), section.rows, dependencies)?;
         let main = raft.group(MAIN, voters).await?;
         let coordinator = Coordinator::new(main.clone());
         let leases = Arc::new(GroupLeases::new(&coordinator, rpc.cluster(), voters));

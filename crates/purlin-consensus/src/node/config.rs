@@ -97,15 +97,26 @@ pub struct RaftConfig {
     /// Groups that [`Raft::end`](crate::Raft::end) refuses to end, because other components depend
     /// on them. An entry that ends in `.` covers all names that start with it. Default none.
     pub lasting: Vec<String>,
-    /// Size of the page cache of each group that runs a [`DiskMachine`](crate::DiskMachine), in
-    /// bytes. Default 32 MiB.
-    pub disk_cache_bytes: usize,
-    /// Bytes of changed rows after which such a group writes a checkpoint. It keeps up to four
-    /// times as much in memory while the disk lags. At least 4 KiB. Default 32 MiB.
+}
+
+/// Settings of the groups that run a [`DiskMachine`](crate::DiskMachine).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RowsConfig {
+    /// Size of the page cache of each group, in bytes. Default 32 MiB.
+    pub cache_bytes: usize,
+    /// Bytes of changed rows after which a group writes a checkpoint. It keeps up to four times as
+    /// much in memory while the disk lags. At least 4 KiB. Default 32 MiB.
     pub checkpoint_bytes: usize,
-    /// The pause between two checks of all checksums in such a group's file. At least 1 s. Default
-    /// 24 hours.
+    /// The pause between two checks of all checksums in a group's file. At least 1 s. Default 24 hours.
     pub scrub_every: Duration,
+}
+
+impl Default for RowsConfig {
+    fn default() -> Self {
+        let scrub_every = Duration::from_secs(24 * 3_600);
+        Self { cache_bytes: 32 << 20, checkpoint_bytes: 32 << 20, scrub_every }
+    }
 }
 
 impl RaftConfig {
@@ -124,13 +135,10 @@ impl RaftConfig {
             groups_max: 10_000,
             leader_zones: Vec::new(),
             lasting: Vec::new(),
-            disk_cache_bytes: 32 << 20,
-            checkpoint_bytes: 32 << 20,
-            scrub_every: Duration::from_secs(24 * 3_600),
         }
     }
 
-    pub(super) fn engine(&self) -> EngineConfig {
+    pub(super) fn engine(&self, rows: RowsConfig) -> EngineConfig {
         EngineConfig {
             heartbeat: self.timing.heartbeat,
             election_min: self.timing.election_min,
@@ -140,9 +148,9 @@ impl RaftConfig {
             keep_behind: self.keep_behind,
             proposed_bytes_max: self.proposed_bytes_max,
             snapshot_bytes_max: self.snapshot_bytes_max,
-            disk_cache_bytes: self.disk_cache_bytes,
-            checkpoint_bytes: self.checkpoint_bytes.max(4 << 10),
-            scrub_every: self.scrub_every.clamp(Duration::from_secs(1), SCRUB_EVERY_MAX),
+            disk_cache_bytes: rows.cache_bytes,
+            checkpoint_bytes: rows.checkpoint_bytes.max(4 << 10),
+            scrub_every: rows.scrub_every.clamp(Duration::from_secs(1), SCRUB_EVERY_MAX),
         }
     }
 }

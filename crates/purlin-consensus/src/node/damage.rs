@@ -40,7 +40,7 @@ impl Raft {
     ) -> io::Result<OpenRows> {
         let (group, files) = (opening.name, self.snapshots(opening.id));
         let first = log.group(GroupId(opening.id)).bounds().start;
-        let cache_bytes = self.0.config.disk_cache_bytes;
+        let cache_bytes = self.0.rows.cache_bytes;
         let opened = files.open_rows(first, cache_bytes, false).await;
         let damage = match &opened {
             Ok(_) => opening.previous.as_ref().and_then(Engine::damage),

@@ -18,7 +18,8 @@ use bytes::Bytes;
 use minicbor::{Decode, Encode};
 use purlin_cluster::Cluster;
 use purlin_consensus::{
-    Dependencies, Effects, Group, GroupStatus, Machine, Meta, Raft, RaftConfig, Role, Timing,
+    Dependencies, Effects, Group, GroupStatus, Machine, Meta, Raft, RaftConfig, Role, RowsConfig,
+    Timing,
     machine::{Destination, EffectKey},
     node::MessageSink,
     snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
@@ -156,6 +157,16 @@ impl Node {
         seeds: &[SocketAddr],
         config: RaftConfig,
     ) -> Self {
+        Self::with_rows(disk, text, incarnation, seeds, (config, RowsConfig::default())).await
+    }
+
+    pub(crate) async fn with_rows(
+        disk: Arc<dyn Disk>,
+        text: &str,
+        incarnation: u64,
+        seeds: &[SocketAddr],
+        (config, rows): (RaftConfig, RowsConfig),
+    ) -> Self {
         let transport = purlin_testkit::transport(text, incarnation).await;
         // Each node has its own zone.
         let TestMember { transport, cluster, rpc, remote, clock, .. } =
@@ -170,7 +181,7 @@ impl Node {
             rng: Rng::from_os(),
         };
         let dir = config.dir.clone();
-        let raft = Raft::start(config, dependencies).unwrap();
+        let raft = Raft::start_with(config, rows, dependencies).unwrap();
         Self { name: name(text), dir, incarnation, transport, cluster, raft }
     }
 

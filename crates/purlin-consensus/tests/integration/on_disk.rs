@@ -2,7 +2,9 @@
 
 use std::ops::Bound;
 
-use purlin_consensus::{DiskMachine, Group, GroupStatus, OnDisk, Rows, machine::QueryReply};
+use purlin_consensus::{
+    DiskMachine, Group, GroupStatus, OnDisk, Rows, RowsConfig, machine::QueryReply,
+};
 use purlin_services::error::Refused;
 use purlin_store::{Disk, RealDisk, disk::CrashStyle};
 
@@ -90,13 +92,13 @@ struct World {
     scrub_every: Duration,
 }
 
-fn config(dir: PathBuf) -> RaftConfig {
+fn config(dir: PathBuf, scrub_every: Duration) -> (RaftConfig, RowsConfig) {
     let mut config = RaftConfig::new(dir);
     config.log.segment_bytes = 64 << 10;
     config.snapshot_every_bytes = 1 << 10;
-    config.checkpoint_bytes = 16 << 10;
-    config.disk_cache_bytes = 64 << 10;
-    config
+    let mut rows = RowsConfig::default();
+    (rows.checkpoint_bytes, rows.cache_bytes, rows.scrub_every) = (16 << 10, 64 << 10, scrub_every);
+    (config, rows)
 }
 
 fn rows_path() -> PathBuf {
@@ -123,8 +125,8 @@ impl World {
         let seeds: Vec<_> = running.map(|member| member.node.transport.local_addr()).collect();
         self.incarnation += 1;
         let (disk, name) = (self.disks[n].mount(), format!("n{n}"));
-        let config = RaftConfig { scrub_every: self.scrub_every, ..config("/raft".into()) };
-        Node::on(disk, &name, self.incarnation, &seeds, config).await
+        let config = config("/raft".into(), self.scrub_every);
+        Node::with_rows(disk, &name, self.incarnation, &seeds, config).await
     }
 
     async fn start(&mut self, n: usize) {
@@ -174,8 +176,8 @@ impl World {
 async fn a_restart_restores_the_checkpoint_and_replays_the_rest_once() {
     let dir = tempfile::tempdir().unwrap();
     for incarnation in 1..=3 {
-        let config = config(dir.path().to_owned());
-        let node = Node::on(RealDisk::shared(), "n0", incarnation, &[], config).await;
+        let config = config(dir.path().to_owned(), Duration::MAX);
+        let node = Node::with_rows(RealDisk::shared(), "n0", incarnation, &[], config).await;
         let group = node.raft.group("notes", &names(["n0"])).await.unwrap();
         let member = Member { node, group };
         assert_eq!(member.total("").await, (incarnation - 1) * 110);

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use purlin_consensus::Timing;
+use purlin_consensus::{RowsConfig, Timing};
 use purlin_core::NodeName;
 use purlin_host::config::{KeySpec, Kind, Problem, Settings};
 
@@ -29,12 +29,8 @@ pub struct RaftSection {
     pub singleton_lease: Duration,
     /// Size of a log segment in bytes.
     pub segment_bytes: u64,
-    /// Size of the page cache of each group whose state is on disk, in bytes.
-    pub disk_cache_bytes: usize,
-    /// Bytes of changed rows after which such a group writes a checkpoint.
-    pub checkpoint_bytes: usize,
-    /// The pause between two checks of all checksums in such a group's file.
-    pub scrub_every: Duration,
+    /// `raft.disk_cache_bytes`, `raft.checkpoint_bytes` and `raft.scrub_every`.
+    pub rows: RowsConfig,
 }
 
 pub(super) fn read(settings: &Settings, problems: &mut Vec<Problem>) -> RaftSection {
@@ -42,6 +38,10 @@ pub(super) fn read(settings: &Settings, problems: &mut Vec<Problem>) -> RaftSect
         problems.push(problem);
         BTreeSet::new()
     });
+    let mut rows = RowsConfig::default();
+    rows.cache_bytes = settings.count("raft.disk_cache_bytes");
+    rows.checkpoint_bytes = settings.count("raft.checkpoint_bytes");
+    rows.scrub_every = settings.duration("raft.scrub_every");
     RaftSection {
         voters,
         timing: match settings.text("raft.timing").as_deref() {
@@ -56,9 +56,7 @@ pub(super) fn read(settings: &Settings, problems: &mut Vec<Problem>) -> RaftSect
         leader_zones: settings.list("raft.leader_zones"),
         singleton_lease: settings.duration("raft.singleton_lease"),
         segment_bytes: settings.count("raft.segment_bytes") as u64,
-        disk_cache_bytes: settings.count("raft.disk_cache_bytes"),
-        checkpoint_bytes: settings.count("raft.checkpoint_bytes"),
-        scrub_every: settings.duration("raft.scrub_every"),
+        rows,
     }
 }
 

@@ -29,6 +29,7 @@ async fn the_postgres_back_end_conforms_with_and_without_a_pooler() {
         node.shutdown().await;
     }))
     .await;
+    a_local_node_reads_the_same_events(&server.url()).await;
     server.crash().await;
 }
 
@@ -356,6 +357,15 @@ impl<const VERSION: u32> Projection for Log<VERSION> {
 }
 
 /// Starts a node with its events at `url`, or else in Raft.
+async fn a_local_node_reads_the_same_events(url: &str) {
+    let start = || purlin::LocalNode::builder().name("local").events_url(url).start();
+    let (one, other) = (start().await.unwrap(), start().await.unwrap());
+    one.event_store().scope("local").unwrap().append(note(7)).await.unwrap();
+    assert_eq!(stored(&other.event_store().scope("local").unwrap(), Query::all()).await, [7]);
+    one.shutdown(Duration::from_secs(5)).await;
+    other.shutdown(Duration::from_secs(5)).await;
+}
+
 async fn start(url: Option<&str>) -> (Node, TempDir) {
     let (dir, authority) = (tempfile::tempdir().unwrap(), DevAuthority::new().unwrap());
     let node = Node::builder().name("n1").dev(&authority).data_dir(dir.path());
