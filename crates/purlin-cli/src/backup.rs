@@ -252,11 +252,13 @@ async fn record_or_warn(
     }
 }
 
+type FilePages = Box<Pages<File>>;
+
 /// Verifies the whole file. The pages stay in the file, and the other records are returned.
 fn read_backup(
     args: &RestoreArgs,
     output: &Output,
-) -> Result<(Backup, Option<Box<Pages<File>>>), Failure> {
+) -> Result<(Backup, Option<FilePages>), Failure> {
     let unusable = |error: &dyn Display| {
         Failure::NotDone(format!("cannot use {}: {error}", args.file.display()))
     };
