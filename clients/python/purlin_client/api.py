@@ -43,6 +43,10 @@ class Client(BaseClient):
         return Ephemeral(self)
 
     @property
+    def eventstore(self) -> Eventstore:
+        return Eventstore(self)
+
+    @property
     def flags(self) -> Flags:
         return Flags(self)
 
@@ -625,6 +629,254 @@ class Ephemeral(Group):
         """
         request = Request("GET", "/v1/ephemeral-watch", query={"prefix": prefix})
         return self._client.stream(request, "never")
+
+
+class Eventstore(Group):
+    def ack(self, scope: str, name: str, body: models.BatchAck) -> None:
+        """Acknowledges a batch, on any node. If it is no longer claimed, the code is `claim_ended`.
+
+        POST /v1/eventstore/{scope}/subscriptions/{name}/ack
+
+        :param scope: The name of the scope
+        :param name: The name of the subscription
+        """
+        request = Request("POST", f"/v1/eventstore/{segment(scope)}/subscriptions/{segment(name)}/ack", json=body)
+        return self._client.send(request).json()
+
+    def append(self, scope: str, body: models.AppendRequest) -> models.AppendReport:
+        """Appends events: all of them or none.
+
+        If every event has an `id`, a repetition stores nothing and returns the same positions. A
+        conflict has the code `version_mismatch` with the stream's `version`, `condition_matched`,
+        `id_reused` or `stream_deleted`. The events keep the request's `traceparent`.
+
+        POST /v1/eventstore/{scope}/events
+
+        :param scope: The name of the scope
+        :param body: At most 10,000 events, of 1 MiB each and 2 MiB together, in 8 MiB of JSON
+        """
+        request = Request("POST", f"/v1/eventstore/{segment(scope)}/events", json=body)
+        return self._client.send(request).json()
+
+    def change_subscription(self, scope: str, name: str, action: str, *, position: int | None = None) -> models.SubscriptionChange:
+        """Replays, discards or parks dead letters, moves a subscription, or rebuilds a projection.
+
+        `replay` delivers dead letters again, at most 1,000 at once. `discard` deletes them. `park`
+        parks the event that blocks each failing lane. `seek` continues after `position`. `rebuild`
+        builds a projection's read model again beside the live one.
+
+        POST /v1/eventstore/{scope}/subscriptions/{name}/{action}
+
+        :param scope: The name of the scope
+        :param name: The name of the subscription or projection
+        :param action: `replay`, `discard`, `park`, `seek` or `rebuild`
+        :param position: For `replay` and `discard`: only this dead letter. `seek` requires it
+        """
+        request = Request("POST", f"/v1/eventstore/{segment(scope)}/subscriptions/{segment(name)}/{segment(action)}", query={"position": position})
+        return self._client.send(request).json()
+
+    def claim(self, scope: str, name: str, *, wait_ms: int | None = None, consumer: str | None = None) -> models.ClaimedEvents:
+        """Claims the next batch of a subscription, and can wait for one.
+
+        End the batch with `ack` or `fail`. Otherwise it fails after the subscription's `ack_within_ms`.
+
+        POST /v1/eventstore/{scope}/subscriptions/{name}/claim
+
+        :param scope: The name of the scope
+        :param name: The name of the subscription
+        :param wait_ms: The longest wait for a batch, at most 300,000; default 0
+        :param consumer: The name that the status shows as the holder of the claim; default: the node's name
+        """
+        request = Request("POST", f"/v1/eventstore/{segment(scope)}/subscriptions/{segment(name)}/claim", query={"wait_ms": wait_ms, "consumer": consumer})
+        return self._client.send(request).json()
+
+    def dead_letters(self, scope: str, name: str, *, after: int | None = None, limit: int | None = None) -> models.ParkedEvents:
+        """Lists a page of the events that a subscription or projection has parked, oldest first.
+
+        GET /v1/eventstore/{scope}/subscriptions/{name}/dead-letters
+
+        :param scope: The name of the scope
+        :param name: The name of the subscription or projection
+        :param after: Cursor: the `next` value of the previous page
+        :param limit: 1 to 1,000; default 100
+        """
+        request = Request("GET", f"/v1/eventstore/{segment(scope)}/subscriptions/{segment(name)}/dead-letters", query={"after": after, "limit": limit})
+        return self._client.send(request).json()
+
+    def delete_stream(self, scope: str, stream: str, *, before: int | None = None) -> models.RemovedEvents:
+        """Deletes a stream for ever, or truncates it. Safe to repeat.
+
+        A deleted stream accepts no further event. A truncated stream keeps its version.
+
+        DELETE /v1/eventstore/{scope}/streams/{stream}
+
+        :param scope: The name of the scope
+        :param stream: The name of the stream
+        :param before: Truncate: remove only the events below this version
+        """
+        request = Request("DELETE", f"/v1/eventstore/{segment(scope)}/streams/{segment(stream)}", query={"before": before})
+        return self._client.send(request).json()
+
+    def delete_subscription(self, scope: str, name: str) -> None:
+        """Deletes a subscription with its dead letters.
+
+        For a projection it also deletes the read model in Purlin's storage, which a node that runs the
+        projection builds again.
+
+        DELETE /v1/eventstore/{scope}/subscriptions/{name}
+
+        :param scope: The name of the scope
+        :param name: The name of the subscription or projection
+        """
+        request = Request("DELETE", f"/v1/eventstore/{segment(scope)}/subscriptions/{segment(name)}")
+        return self._client.send(request).json()
+
+    def fail(self, scope: str, name: str, body: models.BatchFailure) -> None:
+        """Reports that a batch was not handled. Its events are delivered again, in smaller batches.
+
+        POST /v1/eventstore/{scope}/subscriptions/{name}/fail
+
+        :param scope: The name of the scope
+        :param name: The name of the subscription
+        """
+        request = Request("POST", f"/v1/eventstore/{segment(scope)}/subscriptions/{segment(name)}/fail", json=body)
+        return self._client.send(request).json()
+
+    def forget(self, scope: str, subject: str) -> models.ForgottenSubject:
+        """Deletes the key of a subject, which makes the data of its events unreadable. Safe to repeat.
+
+        DELETE /v1/eventstore/{scope}/subjects/{subject}
+
+        :param scope: The name of the scope
+        :param subject: The subject
+        """
+        request = Request("DELETE", f"/v1/eventstore/{segment(scope)}/subjects/{segment(subject)}")
+        return self._client.send(request).json()
+
+    def get(self, scope: str, position: str, *, id: str | int | None = None) -> models.EventGraph:
+        """Returns an event with its causes, its effects and the events of the same correlation.
+
+        GET /v1/eventstore/{scope}/events/{position}
+
+        :param scope: The name of the scope
+        :param position: The position, or `by-id` together with the parameter `id`
+        :param id: The id of the event
+        """
+        request = Request("GET", f"/v1/eventstore/{segment(scope)}/events/{segment(position)}", query={"id": id})
+        return self._client.send(request).json()
+
+    def import_(self, scope: str, body: models.EventImport) -> models.ImportedEvents:
+        """Stores events from another store, and skips those whose ids are already stored.
+
+        It accepts events as a read returns them. An event keeps its `position`, `version` and `at_ms`
+        if it has them. A position or version that is taken is the conflict `position_taken`.
+
+        POST /v1/eventstore/{scope}/import
+
+        :param scope: The name of the scope
+        :param body: With the limits of an append
+        """
+        request = Request("POST", f"/v1/eventstore/{segment(scope)}/import", json=body)
+        return self._client.send(request).json()
+
+    def put_subscription(self, scope: str, name: str, body: models.SubscriptionDefinition | None = None) -> models.EventSubscription:
+        """Creates a persistent subscription, or replaces its definition. An existing one keeps its position.
+
+        PUT /v1/eventstore/{scope}/subscriptions/{name}
+
+        :param scope: The name of the scope
+        :param name: The name of the subscription
+        """
+        request = Request("PUT", f"/v1/eventstore/{segment(scope)}/subscriptions/{segment(name)}", json=body)
+        return self._client.send(request).json()
+
+    def read(self, scope: str, *, stream: str | None = None, prefix: str | None = None, tag: List[str] | None = None, type: List[str] | None = None, causation: str | None = None, correlation: str | None = None, query: str | None = None, after: int | None = None, before: int | None = None, backward: bool | None = None, limit: int | None = None) -> models.EventPage:
+        """Reads a page of events, oldest first.
+
+        A page can be short or empty although more events match. Continue until `next` is null.
+
+        GET /v1/eventstore/{scope}/events
+
+        :param scope: The name of the scope
+        :param stream: Only the events of this stream
+        :param prefix: Only the events of streams whose names begin with this text
+        :param tag: Only events with this tag. If it is repeated, an event needs all the tags
+        :param type: Only events of this type. If it is repeated, an event needs one of the types
+        :param causation: Only events that this id has caused
+        :param correlation: Only events with this correlation
+        :param query: In place of the other filters: alternatives as JSON, such as `[{"tags": ["a"]}, {"types": ["B"]}]`
+        :param after: Only events after this position. As a cursor: the `next` value of the previous page
+        :param before: Only events before this position. It is the cursor with `backward`
+        :param backward: `true`: newest first
+        :param limit: 1 to 10,000; default 1,000
+        """
+        request = Request("GET", f"/v1/eventstore/{segment(scope)}/events", query={"stream": stream, "prefix": prefix, "tag": tag, "type": type, "causation": causation, "correlation": correlation, "query": query, "after": after, "before": before, "backward": backward, "limit": limit})
+        return self._client.send(request).json()
+
+    def scopes(self) -> models.EventScopes:
+        """Lists the scopes with their heads, and names the back end.
+
+        GET /v1/eventstore
+        """
+        request = Request("GET", "/v1/eventstore")
+        return self._client.send(request).json()
+
+    def state(self, scope: str, stream: str, *, version: int | None = None) -> models.AggregateState:
+        """Returns the state of an aggregate at a version. This node must have the aggregate's code.
+
+        GET /v1/eventstore/{scope}/state/{stream}
+
+        :param scope: The name of the scope
+        :param stream: The name of the aggregate's stream
+        :param version: Default: the current version
+        """
+        request = Request("GET", f"/v1/eventstore/{segment(scope)}/state/{segment(stream)}", query={"version": version})
+        return self._client.send(request).json()
+
+    def streams(self, scope: str, *, prefix: str | None = None, after: str | None = None, limit: int | None = None) -> models.EventStreams:
+        """Lists a page of streams, in order of name.
+
+        GET /v1/eventstore/{scope}/streams
+
+        :param scope: The name of the scope
+        :param prefix: Only streams whose names begin with this text
+        :param after: Cursor: the `next` value of the previous page
+        :param limit: 1 to 10,000; default 1,000
+        """
+        request = Request("GET", f"/v1/eventstore/{segment(scope)}/streams", query={"prefix": prefix, "after": after, "limit": limit})
+        return self._client.send(request).json()
+
+    def subscribe(self, scope: str, *, stream: str | None = None, prefix: str | None = None, tag: List[str] | None = None, type: List[str] | None = None, causation: str | None = None, correlation: str | None = None, query: str | None = None, after: int | None = None, last_event_id: str | None = None) -> Stream[models.StoredEvent]:
+        """Streams the stored events in order, and then the new ones.
+
+        Events: `ready` once, then `event`, whose id is the position. A client can resume with
+        `Last-Event-ID` on any node. A slow client misses nothing.
+
+        GET /v1/eventstore/{scope}/subscribe
+
+        :param scope: The name of the scope
+        :param stream: Only the events of this stream
+        :param prefix: Only the events of streams whose names begin with this text
+        :param tag: Only events with this tag. If it is repeated, an event needs all the tags
+        :param type: Only events of this type. If it is repeated, an event needs one of the types
+        :param causation: Only events that this id has caused
+        :param correlation: Only events with this correlation
+        :param query: In place of the other filters: alternatives as JSON, such as `[{"tags": ["a"]}, {"types": ["B"]}]`
+        :param after: Start after this position; default 0
+        :param last_event_id: The id of the last event seen. It overrides `after`
+        """
+        request = Request("GET", f"/v1/eventstore/{segment(scope)}/subscribe", query={"stream": stream, "prefix": prefix, "tag": tag, "type": type, "causation": causation, "correlation": correlation, "query": query, "after": after}, headers={"Last-Event-ID": last_event_id})
+        return self._client.stream(request, "any_node")
+
+    def subscriptions(self, scope: str) -> models.EventSubscriptions:
+        """Lists the persistent subscriptions and projections with their lag.
+
+        GET /v1/eventstore/{scope}/subscriptions
+
+        :param scope: The name of the scope
+        """
+        request = Request("GET", f"/v1/eventstore/{segment(scope)}/subscriptions")
+        return self._client.send(request).json()
 
 
 class Flags(Group):

@@ -44,6 +44,16 @@ class ActivitySample(TypedDict):
     uptime_ms: int
 
 
+class AggregateState(TypedDict):
+    """The state of an aggregate."""
+    #: The state.
+    state: Json
+    #: The name of its stream.
+    stream: str
+    #: The version of the last event that was applied.
+    version: int
+
+
 class AlarmReport(TypedDict):
     """One current problem and its effect."""
     #: `no_majority`, `no_leader`, `voter_down`,
@@ -79,6 +89,38 @@ class AnswerRequest(TypedDict):
     note: NotRequired[str]
     #: Whether the answer is yes, which passes the check.
     yes: bool
+
+
+class AppendCondition(TypedDict):
+    """Refuses an append if an event after a position matches a query."""
+    #: The `position` of the read on which the append is based. The default 0 checks all events.
+    after: NotRequired[int | None]
+    #: The alternatives. An empty list matches all events.
+    query: NotRequired[List[EventFilter]]
+    #: The scope of that read. Any other than that of the append is refused with `cross_scope`.
+    scope: NotRequired[str | None]
+
+
+class AppendReport(TypedDict):
+    """The result of an append."""
+    #: The position of the first event.
+    first: int
+    #: The position of the last event.
+    last: int
+    #: The number of events that this request stored. It is 0 for a repetition.
+    stored: int
+    #: The version of the last event in its stream. Null if it has no stream.
+    version: NotRequired[int | None]
+
+
+class AppendRequest(TypedDict):
+    """Events to append, and the conditions."""
+    #: The events, in order.
+    events: List[EventInput]
+    #: A version, `"none"`, `"exists"` or `"any"` for the one stream of the events. An object gives
+    #: such a value for each stream that it names.
+    expect: NotRequired[Any]
+    unless: NotRequired[AppendCondition | None]
 
 
 class AskerRequest(TypedDict):
@@ -129,7 +171,8 @@ class BackupCounts(TypedDict):
     jobs: NotRequired[int]
     #: Keys of the key-value store.
     keys: int
-    #: The pages of all other capabilities, including those of the application.
+    #: The pages of all other capabilities, including those of the application. The first frame of a
+    #: backup lacks this number, and the end record has it.
     pages: NotRequired[int]
     #: Supervised programs.
     programs: int
@@ -153,10 +196,28 @@ class BackupSummary(TypedDict):
     omitted_leased_keys: int
     #: The programs omitted because they must run only once.
     omitted_programs: List[str]
+    #: The capabilities whose pages follow the other records.
+    parts: NotRequired[List[str]]
     #: The revision at which all keys were read.
     revision: int
     #: When the backup was taken, in Unix milliseconds.
     taken_at_ms: int
+
+
+class BatchAck(TypedDict):
+    """The acknowledgement of a batch."""
+    #: The receipt of the claim.
+    receipt: str
+
+
+class BatchFailure(TypedDict):
+    """The failure of a batch."""
+    #: The cause, which the status and a dead letter show.
+    error: str
+    #: The receipt of the claim.
+    receipt: str
+    #: The failure is not the events' fault, such as an outage, so it never parks an event.
+    temporary: NotRequired[bool]
 
 
 #: What keeps an available job from starting.
@@ -324,6 +385,18 @@ class ClaimReport(TypedDict):
     #: The `owner` name that the client supplied.
     owner: str
     #: The fencing token of the grant, or `null` while the client waits.
+    token: NotRequired[int | None]
+
+
+class ClaimedEvents(TypedDict):
+    """A claimed batch. If the wait ended without one, `events` is empty and the other fields are null."""
+    #: The events, in order.
+    events: List[StoredEvent]
+    #: The number of the lane, from 0.
+    lane: NotRequired[int | None]
+    #: The text that `ack` and `fail` need.
+    receipt: NotRequired[str | None]
+    #: The fencing token. Each later batch of the same lane has a greater one.
     token: NotRequired[int | None]
 
 
@@ -627,6 +700,91 @@ class EvaluationReport(TypedDict):
     rule: NotRequired[int | None]
 
 
+class EventFilter(TypedDict):
+    """One alternative of a query. An event must meet all its requirements."""
+    #: The event has this causation.
+    causation: NotRequired[str | None]
+    #: The event has this correlation.
+    correlation: NotRequired[str | None]
+    #: The name of the event's stream begins with this text.
+    prefix: NotRequired[str | None]
+    #: The event is in this stream.
+    stream: NotRequired[str | None]
+    #: The event has all of these tags.
+    tags: NotRequired[List[str]]
+    #: The event has one of these types. Any type matches if there is none.
+    types: NotRequired[List[str]]
+
+
+class EventGraph(TypedDict):
+    """An event and its related events. It omits events that the token's grants do not cover."""
+    #: Its cause, the cause of that event, and so on.
+    ancestors: List[StoredEvent]
+    #: The other events with the same correlation, in order of position.
+    correlated: List[StoredEvent]
+    #: The events that it has caused, directly or not, in order of position.
+    descendants: List[StoredEvent]
+    #: The event.
+    event: StoredEvent
+    #: Whether a list was cut short. Each holds up to 100 events and about 1 MiB of data.
+    truncated: bool
+
+
+class EventImport(TypedDict):
+    """Events from another store."""
+    #: The events, in order.
+    events: List[EventInput]
+    #: Ignored, so that a page of a read is a valid body.
+    next: NotRequired[int | None]
+    #: Ignored, like `next`.
+    position: NotRequired[int | None]
+
+
+class EventInput(TypedDict):
+    """An event to append or import."""
+    #: Only for an import: when the source stored the event.
+    at_ms: NotRequired[int | None]
+    #: The id of the event or request that caused this event.
+    causation: NotRequired[str | None]
+    #: The id that all events of one business process share.
+    correlation: NotRequired[str | None]
+    #: Any JSON. The store keeps its bytes. The default is `null`.
+    data: NotRequired[Json]
+    #: The data as bytes in base64 (RFC 4648, padded). It overrides `data`.
+    data_base64: NotRequired[str | None]
+    #: Only for an import: the source has forgotten the subject.
+    forgotten: NotRequired[bool]
+    #: An id that is unique in the scope, which makes the request safe to repeat. Default: a UUID.
+    id: NotRequired[str | None]
+    metadata: NotRequired[Json | None]
+    #: Only for an import: the position to keep.
+    position: NotRequired[int | None]
+    #: The version of the data's schema. The default is 1.
+    schema: NotRequired[int | None]
+    #: The stream, in which the event gets the next version.
+    stream: NotRequired[str | None]
+    #: Encrypts the data with this subject's key, so that it can be forgotten.
+    subject: NotRequired[str | None]
+    #: Up to 32 tags, by which queries and conditions find the event.
+    tags: NotRequired[List[str]]
+    #: A W3C trace context. The default of an append is that of the request.
+    traceparent: NotRequired[str | None]
+    #: The type.
+    type: str
+    #: Only for an import, with `position`: the version to keep.
+    version: NotRequired[int | None]
+
+
+class EventPage(TypedDict):
+    """A page of events."""
+    #: The events.
+    events: List[StoredEvent]
+    #: The value of `after` for the next page, or of `before` with `backward`. Null on the last page.
+    next: NotRequired[int | None]
+    #: The position up to which the scope was read. Use it in a condition, or to subscribe.
+    position: int
+
+
 class EventReport(TypedDict):
     """An event of `GET /v1/events`: a membership change that this node observed."""
     #: When this node observed the event, in Unix milliseconds by its own clock.
@@ -649,6 +807,72 @@ class EventReport(TypedDict):
     text: str
     #: A hint for the display colour: `alive`, `suspect`, `down`, `left` or `plain`.
     tone: str
+
+
+class EventScope(TypedDict):
+    """A set of events with one total order."""
+    #: Why the scope is unavailable.
+    error: NotRequired[str | None]
+    #: The greatest position. Null if the scope is unavailable.
+    head: NotRequired[int | None]
+    #: The name.
+    name: str
+
+
+class EventScopes(TypedDict):
+    """The scopes of the event store."""
+    #: `replicated` or `postgres`. Null if the node has neither Raft nor a database.
+    backend: NotRequired[str | None]
+    #: The scopes in order of name. `default` is always listed.
+    scopes: List[EventScope]
+
+
+class EventStream(TypedDict):
+    """The state of a stream."""
+    #: Whether it was deleted.
+    deleted: bool
+    #: The number of events that it still has.
+    events: int
+    #: The name.
+    name: str
+    #: The version of the last event that was appended.
+    version: int
+
+
+class EventStreams(TypedDict):
+    """A page of streams."""
+    #: The value of `after` for the next page. Null on the last page.
+    next: NotRequired[str | None]
+    #: The streams.
+    streams: List[EventStream]
+
+
+class EventSubscription(TypedDict):
+    """The state of a subscription, or of one generation of a projection."""
+    #: The number of positions from the oldest waiting event to the head.
+    behind: int
+    #: The number of parked events.
+    dead_letters: int
+    #: The age of the oldest waiting event, or 0 if there is none.
+    lag_ms: int
+    #: The lanes.
+    lanes: List[SubscriptionLane]
+    #: The name. That of a projection is `NAME@GENERATION`.
+    name: str
+    #: The position up to which no event is waiting.
+    position: int
+    #: Whether it belongs to a projection.
+    projection: bool
+    #: The query, in words.
+    query: str
+    #: Whether it builds a read model that will replace the live one.
+    rebuilding: bool
+
+
+class EventSubscriptions(TypedDict):
+    """The persistent subscriptions and projections of a scope."""
+    #: The subscriptions, in order of name.
+    subscriptions: List[EventSubscription]
 
 
 class FailedTry(TypedDict):
@@ -721,6 +945,12 @@ class ForgottenReport(TypedDict):
     confirmed: List[str]
     #: The members that may still list the node, each with the reason.
     unconfirmed: Dict[str, str]
+
+
+class ForgottenSubject(TypedDict):
+    """The result of forgetting a subject."""
+    #: Whether the subject had a key.
+    existed: bool
 
 
 class GapReport(TypedDict):
@@ -810,6 +1040,14 @@ class HotKeyReport(TypedDict):
     key_base64: NotRequired[str | None]
     #: A lower bound on the key's share of recent reads, in thousandths.
     per_mille: int
+
+
+class ImportedEvents(TypedDict):
+    """The result of an import."""
+    #: The number of events whose ids were already stored.
+    skipped: int
+    #: The number of new events.
+    stored: int
 
 
 class JobCounts(TypedDict):
@@ -1513,6 +1751,26 @@ class NodeReport(TypedDict):
     version: str
     #: Failure domain inside the region.
     zone: NotRequired[str | None]
+
+
+class ParkedEvent(TypedDict):
+    """A dead letter: an event that a subscription has parked."""
+    #: When it was parked.
+    at_ms: int
+    #: The cause of the last failure.
+    error: str
+    #: The event's position.
+    position: int
+    #: How often it has failed.
+    tries: int
+
+
+class ParkedEvents(TypedDict):
+    """A page of dead letters."""
+    #: The dead letters.
+    dead_letters: List[ParkedEvent]
+    #: The value of `after` for the next page. Null on the last page.
+    next: NotRequired[int | None]
 
 
 class PendingSignal(TypedDict):
@@ -2271,6 +2529,12 @@ class ReleasedReport(TypedDict):
     released: bool
 
 
+class RemovedEvents(TypedDict):
+    """The result of deleting or truncating a stream."""
+    #: The number of events that this request removed.
+    removed: int
+
+
 class RemovedReport(TypedDict):
     """Response to every `DELETE` of replicated state."""
     #: Whether this node had anything to remove.
@@ -2655,6 +2919,83 @@ class StoppedReport(TypedDict):
     ended: bool
     #: If `ended` is `false`: the child's last node, and why its exit is unconfirmed.
     reason: NotRequired[str | None]
+
+
+class StoredEvent(TypedDict):
+    """A stored event."""
+    #: When the event was stored. Only positions give the order.
+    at_ms: int
+    #: The id of the event or request that caused this event.
+    causation: NotRequired[str | None]
+    #: The id that all events of one business process share.
+    correlation: NotRequired[str | None]
+    #: The data. It is `null` if the bytes are not JSON of at most 100 levels, or if the subject is forgotten.
+    data: Json
+    #: The exact bytes, if `data` cannot hold them, or if they have line breaks or outer white space.
+    data_base64: NotRequired[str | None]
+    #: Whether the data is lost because its subject was forgotten.
+    forgotten: NotRequired[bool]
+    #: The id.
+    id: str
+    metadata: NotRequired[Json | None]
+    #: The position in the scope's order, from 1. Positions may have gaps.
+    position: int
+    #: The version of the data's schema.
+    schema: int
+    #: The stream.
+    stream: NotRequired[str | None]
+    #: The subject with whose key the data is stored.
+    subject: NotRequired[str | None]
+    #: The tags.
+    tags: List[str]
+    #: The W3C trace context of the append.
+    traceparent: NotRequired[str | None]
+    #: The type.
+    type: str
+    #: The version in the stream, from 1. Null without a stream.
+    version: NotRequired[int | None]
+
+
+class SubscriptionChange(TypedDict):
+    """The result of an operator's action on a subscription."""
+    #: The number of dead letters that were replayed, discarded or parked. 1 for `seek` and `rebuild`.
+    changed: int
+
+
+class SubscriptionDefinition(TypedDict):
+    """The definition of a persistent subscription. An omitted field has its default."""
+    #: How long a claim lasts: 100 to 86,400,000; default 30,000.
+    ack_within_ms: NotRequired[int | None]
+    #: A new subscription starts after this position; default 0.
+    after: NotRequired[int | None]
+    #: The most events in one batch: 1 to 10,000; default 100.
+    batch: NotRequired[int | None]
+    #: Chooses the lane by an event's first tag that begins with this text.
+    lane_tag: NotRequired[str | None]
+    #: 1 to 64; default 1. A lane has one claimed batch at a time. The events of a stream share a lane.
+    lanes: NotRequired[int | None]
+    #: `park` (the default), `retry` or `skip`.
+    on_failure: NotRequired[str | None]
+    #: In place of `after`: a new subscription starts after the events that are already stored.
+    only_new: NotRequired[bool]
+    #: The alternatives that select its events. An empty list selects all events.
+    query: NotRequired[List[EventFilter]]
+    #: How often an event is tried alone before `on_failure` applies; default 10.
+    tries: NotRequired[int | None]
+
+
+class SubscriptionLane(TypedDict):
+    """The state of one lane of a subscription."""
+    #: The cause of that failure.
+    error: NotRequired[str | None]
+    #: The first event of the batch that failed last, unless the lane has succeeded since.
+    failing: NotRequired[int | None]
+    #: The consumer that has claimed a batch.
+    holder: NotRequired[str | None]
+    #: The checkpoint.
+    position: int
+    #: How often that event has failed alone.
+    tries: int
 
 
 class SupervisedReport(TypedDict):

@@ -12,6 +12,7 @@ export class Client extends BaseClient {
   readonly counters = new Counters(this);
   readonly elections = new Elections(this);
   readonly ephemeral = new Ephemeral(this);
+  readonly eventstore = new Eventstore(this);
   readonly flags = new Flags(this);
   readonly inspect = new Inspect(this);
   readonly jobs = new Jobs(this);
@@ -598,6 +599,295 @@ export class Ephemeral extends Group {
     prefix?: string;
   } = {}): Promise<Stream<models.EphemeralChange>> {
     return this.client.stream({ method: "GET", path: `/v1/ephemeral-watch`, query: { prefix: options.prefix } }, "never");
+  }
+}
+
+export class Eventstore extends Group {
+  /**
+   * Acknowledges a batch, on any node. If it is no longer claimed, the code is `claim_ended`.
+   *
+   * `POST /v1/eventstore/{scope}/subscriptions/{name}/ack`
+   * @param scope The name of the scope
+   * @param name The name of the subscription
+   */
+  async ack(scope: string, name: string, body: models.BatchAck): Promise<null> {
+    return (await this.client.send({ method: "POST", path: `/v1/eventstore/${segment(scope)}/subscriptions/${segment(name)}/ack`, json: body })).json();
+  }
+
+  /**
+   * Appends events: all of them or none.
+   *
+   * If every event has an `id`, a repetition stores nothing and returns the same positions. A
+   * conflict has the code `version_mismatch` with the stream's `version`, `condition_matched`,
+   * `id_reused` or `stream_deleted`. The events keep the request's `traceparent`.
+   *
+   * `POST /v1/eventstore/{scope}/events`
+   * @param scope The name of the scope
+   * @param body At most 10,000 events, of 1 MiB each and 2 MiB together, in 8 MiB of JSON
+   */
+  async append(scope: string, body: models.AppendRequest): Promise<models.AppendReport> {
+    return (await this.client.send({ method: "POST", path: `/v1/eventstore/${segment(scope)}/events`, json: body })).json();
+  }
+
+  /**
+   * Replays, discards or parks dead letters, moves a subscription, or rebuilds a projection.
+   *
+   * `replay` delivers dead letters again, at most 1,000 at once. `discard` deletes them. `park`
+   * parks the event that blocks each failing lane. `seek` continues after `position`. `rebuild`
+   * builds a projection's read model again beside the live one.
+   *
+   * `POST /v1/eventstore/{scope}/subscriptions/{name}/{action}`
+   * @param scope The name of the scope
+   * @param name The name of the subscription or projection
+   * @param action `replay`, `discard`, `park`, `seek` or `rebuild`
+   */
+  async changeSubscription(scope: string, name: string, action: string, options: {
+    /** For `replay` and `discard`: only this dead letter. `seek` requires it */
+    position?: models.Int64;
+  } = {}): Promise<models.SubscriptionChange> {
+    return (await this.client.send({ method: "POST", path: `/v1/eventstore/${segment(scope)}/subscriptions/${segment(name)}/${segment(action)}`, query: { position: options.position } })).json();
+  }
+
+  /**
+   * Claims the next batch of a subscription, and can wait for one.
+   *
+   * End the batch with `ack` or `fail`. Otherwise it fails after the subscription's `ack_within_ms`.
+   *
+   * `POST /v1/eventstore/{scope}/subscriptions/{name}/claim`
+   * @param scope The name of the scope
+   * @param name The name of the subscription
+   */
+  async claim(scope: string, name: string, options: {
+    /** The longest wait for a batch, at most 300,000; default 0 */
+    wait_ms?: models.Int64;
+    /** The name that the status shows as the holder of the claim; default: the node's name */
+    consumer?: string;
+  } = {}): Promise<models.ClaimedEvents> {
+    return (await this.client.send({ method: "POST", path: `/v1/eventstore/${segment(scope)}/subscriptions/${segment(name)}/claim`, query: { wait_ms: options.wait_ms, consumer: options.consumer } })).json();
+  }
+
+  /**
+   * Lists a page of the events that a subscription or projection has parked, oldest first.
+   *
+   * `GET /v1/eventstore/{scope}/subscriptions/{name}/dead-letters`
+   * @param scope The name of the scope
+   * @param name The name of the subscription or projection
+   */
+  async deadLetters(scope: string, name: string, options: {
+    /** Cursor: the `next` value of the previous page */
+    after?: models.Int64;
+    /** 1 to 1,000; default 100 */
+    limit?: number;
+  } = {}): Promise<models.ParkedEvents> {
+    return (await this.client.send({ method: "GET", path: `/v1/eventstore/${segment(scope)}/subscriptions/${segment(name)}/dead-letters`, query: { after: options.after, limit: options.limit } })).json();
+  }
+
+  /**
+   * Deletes a stream for ever, or truncates it. Safe to repeat.
+   *
+   * A deleted stream accepts no further event. A truncated stream keeps its version.
+   *
+   * `DELETE /v1/eventstore/{scope}/streams/{stream}`
+   * @param scope The name of the scope
+   * @param stream The name of the stream
+   */
+  async deleteStream(scope: string, stream: string, options: {
+    /** Truncate: remove only the events below this version */
+    before?: models.Int64;
+  } = {}): Promise<models.RemovedEvents> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/eventstore/${segment(scope)}/streams/${segment(stream)}`, query: { before: options.before } })).json();
+  }
+
+  /**
+   * Deletes a subscription with its dead letters.
+   *
+   * For a projection it also deletes the read model in Purlin's storage, which a node that runs the
+   * projection builds again.
+   *
+   * `DELETE /v1/eventstore/{scope}/subscriptions/{name}`
+   * @param scope The name of the scope
+   * @param name The name of the subscription or projection
+   */
+  async deleteSubscription(scope: string, name: string): Promise<null> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/eventstore/${segment(scope)}/subscriptions/${segment(name)}` })).json();
+  }
+
+  /**
+   * Reports that a batch was not handled. Its events are delivered again, in smaller batches.
+   *
+   * `POST /v1/eventstore/{scope}/subscriptions/{name}/fail`
+   * @param scope The name of the scope
+   * @param name The name of the subscription
+   */
+  async fail(scope: string, name: string, body: models.BatchFailure): Promise<null> {
+    return (await this.client.send({ method: "POST", path: `/v1/eventstore/${segment(scope)}/subscriptions/${segment(name)}/fail`, json: body })).json();
+  }
+
+  /**
+   * Deletes the key of a subject, which makes the data of its events unreadable. Safe to repeat.
+   *
+   * `DELETE /v1/eventstore/{scope}/subjects/{subject}`
+   * @param scope The name of the scope
+   * @param subject The subject
+   */
+  async forget(scope: string, subject: string): Promise<models.ForgottenSubject> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/eventstore/${segment(scope)}/subjects/${segment(subject)}` })).json();
+  }
+
+  /**
+   * Returns an event with its causes, its effects and the events of the same correlation.
+   *
+   * `GET /v1/eventstore/{scope}/events/{position}`
+   * @param scope The name of the scope
+   * @param position The position, or `by-id` together with the parameter `id`
+   */
+  async get(scope: string, position: string, options: {
+    /** The id of the event */
+    id?: string | models.Int64;
+  } = {}): Promise<models.EventGraph> {
+    return (await this.client.send({ method: "GET", path: `/v1/eventstore/${segment(scope)}/events/${segment(position)}`, query: { id: options.id } })).json();
+  }
+
+  /**
+   * Stores events from another store, and skips those whose ids are already stored.
+   *
+   * It accepts events as a read returns them. An event keeps its `position`, `version` and `at_ms`
+   * if it has them. A position or version that is taken is the conflict `position_taken`.
+   *
+   * `POST /v1/eventstore/{scope}/import`
+   * @param scope The name of the scope
+   * @param body With the limits of an append
+   */
+  async import(scope: string, body: models.EventImport): Promise<models.ImportedEvents> {
+    return (await this.client.send({ method: "POST", path: `/v1/eventstore/${segment(scope)}/import`, json: body })).json();
+  }
+
+  /**
+   * Creates a persistent subscription, or replaces its definition. An existing one keeps its position.
+   *
+   * `PUT /v1/eventstore/{scope}/subscriptions/{name}`
+   * @param scope The name of the scope
+   * @param name The name of the subscription
+   */
+  async putSubscription(scope: string, name: string, body?: models.SubscriptionDefinition): Promise<models.EventSubscription> {
+    return (await this.client.send({ method: "PUT", path: `/v1/eventstore/${segment(scope)}/subscriptions/${segment(name)}`, json: body })).json();
+  }
+
+  /**
+   * Reads a page of events, oldest first.
+   *
+   * A page can be short or empty although more events match. Continue until `next` is null.
+   *
+   * `GET /v1/eventstore/{scope}/events`
+   * @param scope The name of the scope
+   */
+  async read(scope: string, options: {
+    /** Only the events of this stream */
+    stream?: string;
+    /** Only the events of streams whose names begin with this text */
+    prefix?: string;
+    /** Only events with this tag. If it is repeated, an event needs all the tags */
+    tag?: Array<string>;
+    /** Only events of this type. If it is repeated, an event needs one of the types */
+    type?: Array<string>;
+    /** Only events that this id has caused */
+    causation?: string;
+    /** Only events with this correlation */
+    correlation?: string;
+    /** In place of the other filters: alternatives as JSON, such as `[{"tags": ["a"]}, {"types": ["B"]}]` */
+    query?: string;
+    /** Only events after this position. As a cursor: the `next` value of the previous page */
+    after?: models.Int64;
+    /** Only events before this position. It is the cursor with `backward` */
+    before?: models.Int64;
+    /** `true`: newest first */
+    backward?: boolean;
+    /** 1 to 10,000; default 1,000 */
+    limit?: number;
+  } = {}): Promise<models.EventPage> {
+    return (await this.client.send({ method: "GET", path: `/v1/eventstore/${segment(scope)}/events`, query: { stream: options.stream, prefix: options.prefix, tag: options.tag, type: options.type, causation: options.causation, correlation: options.correlation, query: options.query, after: options.after, before: options.before, backward: options.backward, limit: options.limit } })).json();
+  }
+
+  /**
+   * Lists the scopes with their heads, and names the back end.
+   *
+   * `GET /v1/eventstore`
+   */
+  async scopes(): Promise<models.EventScopes> {
+    return (await this.client.send({ method: "GET", path: `/v1/eventstore` })).json();
+  }
+
+  /**
+   * Returns the state of an aggregate at a version. This node must have the aggregate's code.
+   *
+   * `GET /v1/eventstore/{scope}/state/{stream}`
+   * @param scope The name of the scope
+   * @param stream The name of the aggregate's stream
+   */
+  async state(scope: string, stream: string, options: {
+    /** Default: the current version */
+    version?: models.Int64;
+  } = {}): Promise<models.AggregateState> {
+    return (await this.client.send({ method: "GET", path: `/v1/eventstore/${segment(scope)}/state/${segment(stream)}`, query: { version: options.version } })).json();
+  }
+
+  /**
+   * Lists a page of streams, in order of name.
+   *
+   * `GET /v1/eventstore/{scope}/streams`
+   * @param scope The name of the scope
+   */
+  async streams(scope: string, options: {
+    /** Only streams whose names begin with this text */
+    prefix?: string;
+    /** Cursor: the `next` value of the previous page */
+    after?: string;
+    /** 1 to 10,000; default 1,000 */
+    limit?: number;
+  } = {}): Promise<models.EventStreams> {
+    return (await this.client.send({ method: "GET", path: `/v1/eventstore/${segment(scope)}/streams`, query: { prefix: options.prefix, after: options.after, limit: options.limit } })).json();
+  }
+
+  /**
+   * Streams the stored events in order, and then the new ones.
+   *
+   * Events: `ready` once, then `event`, whose id is the position. A client can resume with
+   * `Last-Event-ID` on any node. A slow client misses nothing.
+   *
+   * `GET /v1/eventstore/{scope}/subscribe`
+   * @param scope The name of the scope
+   */
+  async subscribe(scope: string, options: {
+    /** Only the events of this stream */
+    stream?: string;
+    /** Only the events of streams whose names begin with this text */
+    prefix?: string;
+    /** Only events with this tag. If it is repeated, an event needs all the tags */
+    tag?: Array<string>;
+    /** Only events of this type. If it is repeated, an event needs one of the types */
+    type?: Array<string>;
+    /** Only events that this id has caused */
+    causation?: string;
+    /** Only events with this correlation */
+    correlation?: string;
+    /** In place of the other filters: alternatives as JSON, such as `[{"tags": ["a"]}, {"types": ["B"]}]` */
+    query?: string;
+    /** Start after this position; default 0 */
+    after?: models.Int64;
+    /** The id of the last event seen. It overrides `after` */
+    last_event_id?: string;
+  } = {}): Promise<Stream<models.StoredEvent>> {
+    return this.client.stream({ method: "GET", path: `/v1/eventstore/${segment(scope)}/subscribe`, query: { stream: options.stream, prefix: options.prefix, tag: options.tag, type: options.type, causation: options.causation, correlation: options.correlation, query: options.query, after: options.after }, headers: { "Last-Event-ID": options.last_event_id } }, "any_node");
+  }
+
+  /**
+   * Lists the persistent subscriptions and projections with their lag.
+   *
+   * `GET /v1/eventstore/{scope}/subscriptions`
+   * @param scope The name of the scope
+   */
+  async subscriptions(scope: string): Promise<models.EventSubscriptions> {
+    return (await this.client.send({ method: "GET", path: `/v1/eventstore/${segment(scope)}/subscriptions` })).json();
   }
 }
 

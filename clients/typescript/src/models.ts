@@ -42,6 +42,16 @@ export interface ActivitySample {
   uptime_ms: Int64;
 }
 
+/** The state of an aggregate. */
+export interface AggregateState {
+  /** The state. */
+  state: Json;
+  /** The name of its stream. */
+  stream: string;
+  /** The version of the last event that was applied. */
+  version: Int64;
+}
+
 /** One current problem and its effect. */
 export interface AlarmReport {
   /**
@@ -79,6 +89,40 @@ export interface AnswerRequest {
   note?: string;
   /** Whether the answer is yes, which passes the check. */
   yes: boolean;
+}
+
+/** Refuses an append if an event after a position matches a query. */
+export interface AppendCondition {
+  /** The `position` of the read on which the append is based. The default 0 checks all events. */
+  after?: Int64 | null;
+  /** The alternatives. An empty list matches all events. */
+  query?: Array<EventFilter>;
+  /** The scope of that read. Any other than that of the append is refused with `cross_scope`. */
+  scope?: string | null;
+}
+
+/** The result of an append. */
+export interface AppendReport {
+  /** The position of the first event. */
+  first: Int64;
+  /** The position of the last event. */
+  last: Int64;
+  /** The number of events that this request stored. It is 0 for a repetition. */
+  stored: Int64;
+  /** The version of the last event in its stream. Null if it has no stream. */
+  version?: Int64 | null;
+}
+
+/** Events to append, and the conditions. */
+export interface AppendRequest {
+  /** The events, in order. */
+  events: Array<EventInput>;
+  /**
+   * A version, `"none"`, `"exists"` or `"any"` for the one stream of the events. An object gives
+   * such a value for each stream that it names.
+   */
+  expect?: unknown;
+  unless?: AppendCondition | null;
 }
 
 /**
@@ -132,7 +176,10 @@ export interface BackupCounts {
   jobs?: Int64;
   /** Keys of the key-value store. */
   keys: Int64;
-  /** The pages of all other capabilities, including those of the application. */
+  /**
+   * The pages of all other capabilities, including those of the application. The first frame of a
+   * backup lacks this number, and the end record has it.
+   */
   pages?: Int64;
   /** Supervised programs. */
   programs: Int64;
@@ -156,10 +203,28 @@ export interface BackupSummary {
   omitted_leased_keys: Int64;
   /** The programs omitted because they must run only once. */
   omitted_programs: Array<string>;
+  /** The capabilities whose pages follow the other records. */
+  parts?: Array<string>;
   /** The revision at which all keys were read. */
   revision: Int64;
   /** When the backup was taken, in Unix milliseconds. */
   taken_at_ms: Int64;
+}
+
+/** The acknowledgement of a batch. */
+export interface BatchAck {
+  /** The receipt of the claim. */
+  receipt: string;
+}
+
+/** The failure of a batch. */
+export interface BatchFailure {
+  /** The cause, which the status and a dead letter show. */
+  error: string;
+  /** The receipt of the claim. */
+  receipt: string;
+  /** The failure is not the events' fault, such as an outage, so it never parks an event. */
+  temporary?: boolean;
 }
 
 /** What keeps an available job from starting. */
@@ -333,6 +398,18 @@ export interface ClaimReport {
   /** The `owner` name that the client supplied. */
   owner: string;
   /** The fencing token of the grant, or `null` while the client waits. */
+  token?: Int64 | null;
+}
+
+/** A claimed batch. If the wait ended without one, `events` is empty and the other fields are null. */
+export interface ClaimedEvents {
+  /** The events, in order. */
+  events: Array<StoredEvent>;
+  /** The number of the lane, from 0. */
+  lane?: number | null;
+  /** The text that `ack` and `fail` need. */
+  receipt?: string | null;
+  /** The fencing token. Each later batch of the same lane has a greater one. */
   token?: Int64 | null;
 }
 
@@ -650,6 +727,91 @@ export interface EvaluationReport {
   rule?: Int64 | null;
 }
 
+/** One alternative of a query. An event must meet all its requirements. */
+export interface EventFilter {
+  /** The event has this causation. */
+  causation?: string | null;
+  /** The event has this correlation. */
+  correlation?: string | null;
+  /** The name of the event's stream begins with this text. */
+  prefix?: string | null;
+  /** The event is in this stream. */
+  stream?: string | null;
+  /** The event has all of these tags. */
+  tags?: Array<string>;
+  /** The event has one of these types. Any type matches if there is none. */
+  types?: Array<string>;
+}
+
+/** An event and its related events. It omits events that the token's grants do not cover. */
+export interface EventGraph {
+  /** Its cause, the cause of that event, and so on. */
+  ancestors: Array<StoredEvent>;
+  /** The other events with the same correlation, in order of position. */
+  correlated: Array<StoredEvent>;
+  /** The events that it has caused, directly or not, in order of position. */
+  descendants: Array<StoredEvent>;
+  /** The event. */
+  event: StoredEvent;
+  /** Whether a list was cut short. Each holds up to 100 events and about 1 MiB of data. */
+  truncated: boolean;
+}
+
+/** Events from another store. */
+export interface EventImport {
+  /** The events, in order. */
+  events: Array<EventInput>;
+  /** Ignored, so that a page of a read is a valid body. */
+  next?: Int64 | null;
+  /** Ignored, like `next`. */
+  position?: Int64 | null;
+}
+
+/** An event to append or import. */
+export interface EventInput {
+  /** Only for an import: when the source stored the event. */
+  at_ms?: Int64 | null;
+  /** The id of the event or request that caused this event. */
+  causation?: string | null;
+  /** The id that all events of one business process share. */
+  correlation?: string | null;
+  /** Any JSON. The store keeps its bytes. The default is `null`. */
+  data?: Json;
+  /** The data as bytes in base64 (RFC 4648, padded). It overrides `data`. */
+  data_base64?: string | null;
+  /** Only for an import: the source has forgotten the subject. */
+  forgotten?: boolean;
+  /** An id that is unique in the scope, which makes the request safe to repeat. Default: a UUID. */
+  id?: string | null;
+  metadata?: Json | null;
+  /** Only for an import: the position to keep. */
+  position?: Int64 | null;
+  /** The version of the data's schema. The default is 1. */
+  schema?: number | null;
+  /** The stream, in which the event gets the next version. */
+  stream?: string | null;
+  /** Encrypts the data with this subject's key, so that it can be forgotten. */
+  subject?: string | null;
+  /** Up to 32 tags, by which queries and conditions find the event. */
+  tags?: Array<string>;
+  /** A W3C trace context. The default of an append is that of the request. */
+  traceparent?: string | null;
+  /** The type. */
+  type: string;
+  /** Only for an import, with `position`: the version to keep. */
+  version?: Int64 | null;
+}
+
+/** A page of events. */
+export interface EventPage {
+  /** The events. */
+  events: Array<StoredEvent>;
+  /** The value of `after` for the next page, or of `before` with `backward`. Null on the last page. */
+  next?: Int64 | null;
+  /** The position up to which the scope was read. Use it in a condition, or to subscribe. */
+  position: Int64;
+}
+
 /** An event of `GET /v1/events`: a membership change that this node observed. */
 export interface EventReport {
   /** When this node observed the event, in Unix milliseconds by its own clock. */
@@ -674,6 +836,72 @@ export interface EventReport {
   text: string;
   /** A hint for the display colour: `alive`, `suspect`, `down`, `left` or `plain`. */
   tone: string;
+}
+
+/** A set of events with one total order. */
+export interface EventScope {
+  /** Why the scope is unavailable. */
+  error?: string | null;
+  /** The greatest position. Null if the scope is unavailable. */
+  head?: Int64 | null;
+  /** The name. */
+  name: string;
+}
+
+/** The scopes of the event store. */
+export interface EventScopes {
+  /** `replicated` or `postgres`. Null if the node has neither Raft nor a database. */
+  backend?: string | null;
+  /** The scopes in order of name. `default` is always listed. */
+  scopes: Array<EventScope>;
+}
+
+/** The state of a stream. */
+export interface EventStream {
+  /** Whether it was deleted. */
+  deleted: boolean;
+  /** The number of events that it still has. */
+  events: Int64;
+  /** The name. */
+  name: string;
+  /** The version of the last event that was appended. */
+  version: Int64;
+}
+
+/** A page of streams. */
+export interface EventStreams {
+  /** The value of `after` for the next page. Null on the last page. */
+  next?: string | null;
+  /** The streams. */
+  streams: Array<EventStream>;
+}
+
+/** The state of a subscription, or of one generation of a projection. */
+export interface EventSubscription {
+  /** The number of positions from the oldest waiting event to the head. */
+  behind: Int64;
+  /** The number of parked events. */
+  dead_letters: Int64;
+  /** The age of the oldest waiting event, or 0 if there is none. */
+  lag_ms: Int64;
+  /** The lanes. */
+  lanes: Array<SubscriptionLane>;
+  /** The name. That of a projection is `NAME@GENERATION`. */
+  name: string;
+  /** The position up to which no event is waiting. */
+  position: Int64;
+  /** Whether it belongs to a projection. */
+  projection: boolean;
+  /** The query, in words. */
+  query: string;
+  /** Whether it builds a read model that will replace the live one. */
+  rebuilding: boolean;
+}
+
+/** The persistent subscriptions and projections of a scope. */
+export interface EventSubscriptions {
+  /** The subscriptions, in order of name. */
+  subscriptions: Array<EventSubscription>;
 }
 
 /** An error of a job. */
@@ -749,6 +977,12 @@ export interface ForgottenReport {
   confirmed: Array<string>;
   /** The members that may still list the node, each with the reason. */
   unconfirmed: Record<string, string>;
+}
+
+/** The result of forgetting a subject. */
+export interface ForgottenSubject {
+  /** Whether the subject had a key. */
+  existed: boolean;
 }
 
 /** The data of a `gap` event: the stream cannot deliver some events. */
@@ -842,6 +1076,14 @@ export interface HotKeyReport {
   key_base64?: string | null;
   /** A lower bound on the key's share of recent reads, in thousandths. */
   per_mille: number;
+}
+
+/** The result of an import. */
+export interface ImportedEvents {
+  /** The number of events whose ids were already stored. */
+  skipped: Int64;
+  /** The number of new events. */
+  stored: Int64;
 }
 
 /** The number of stored jobs in each state. */
@@ -1569,6 +1811,26 @@ export interface NodeReport {
   version: string;
   /** Failure domain inside the region. */
   zone?: string | null;
+}
+
+/** A dead letter: an event that a subscription has parked. */
+export interface ParkedEvent {
+  /** When it was parked. */
+  at_ms: Int64;
+  /** The cause of the last failure. */
+  error: string;
+  /** The event's position. */
+  position: Int64;
+  /** How often it has failed. */
+  tries: number;
+}
+
+/** A page of dead letters. */
+export interface ParkedEvents {
+  /** The dead letters. */
+  dead_letters: Array<ParkedEvent>;
+  /** The value of `after` for the next page. Null on the last page. */
+  next?: Int64 | null;
 }
 
 /** A signal that the workflow has not consumed yet. */
@@ -2364,6 +2626,12 @@ export interface ReleasedReport {
   released: boolean;
 }
 
+/** The result of deleting or truncating a stream. */
+export interface RemovedEvents {
+  /** The number of events that this request removed. */
+  removed: Int64;
+}
+
 /** Response to every `DELETE` of replicated state. */
 export interface RemovedReport {
   /** Whether this node had anything to remove. */
@@ -2775,6 +3043,83 @@ export interface StoppedReport {
   ended: boolean;
   /** If `ended` is `false`: the child's last node, and why its exit is unconfirmed. */
   reason?: string | null;
+}
+
+/** A stored event. */
+export interface StoredEvent {
+  /** When the event was stored. Only positions give the order. */
+  at_ms: Int64;
+  /** The id of the event or request that caused this event. */
+  causation?: string | null;
+  /** The id that all events of one business process share. */
+  correlation?: string | null;
+  /** The data. It is `null` if the bytes are not JSON of at most 100 levels, or if the subject is forgotten. */
+  data: Json;
+  /** The exact bytes, if `data` cannot hold them, or if they have line breaks or outer white space. */
+  data_base64?: string | null;
+  /** Whether the data is lost because its subject was forgotten. */
+  forgotten?: boolean;
+  /** The id. */
+  id: string;
+  metadata?: Json | null;
+  /** The position in the scope's order, from 1. Positions may have gaps. */
+  position: Int64;
+  /** The version of the data's schema. */
+  schema: number;
+  /** The stream. */
+  stream?: string | null;
+  /** The subject with whose key the data is stored. */
+  subject?: string | null;
+  /** The tags. */
+  tags: Array<string>;
+  /** The W3C trace context of the append. */
+  traceparent?: string | null;
+  /** The type. */
+  type: string;
+  /** The version in the stream, from 1. Null without a stream. */
+  version?: Int64 | null;
+}
+
+/** The result of an operator's action on a subscription. */
+export interface SubscriptionChange {
+  /** The number of dead letters that were replayed, discarded or parked. 1 for `seek` and `rebuild`. */
+  changed: Int64;
+}
+
+/** The definition of a persistent subscription. An omitted field has its default. */
+export interface SubscriptionDefinition {
+  /** How long a claim lasts: 100 to 86,400,000; default 30,000. */
+  ack_within_ms?: Int64 | null;
+  /** A new subscription starts after this position; default 0. */
+  after?: Int64 | null;
+  /** The most events in one batch: 1 to 10,000; default 100. */
+  batch?: number | null;
+  /** Chooses the lane by an event's first tag that begins with this text. */
+  lane_tag?: string | null;
+  /** 1 to 64; default 1. A lane has one claimed batch at a time. The events of a stream share a lane. */
+  lanes?: number | null;
+  /** `park` (the default), `retry` or `skip`. */
+  on_failure?: string | null;
+  /** In place of `after`: a new subscription starts after the events that are already stored. */
+  only_new?: boolean;
+  /** The alternatives that select its events. An empty list selects all events. */
+  query?: Array<EventFilter>;
+  /** How often an event is tried alone before `on_failure` applies; default 10. */
+  tries?: number | null;
+}
+
+/** The state of one lane of a subscription. */
+export interface SubscriptionLane {
+  /** The cause of that failure. */
+  error?: string | null;
+  /** The first event of the batch that failed last, unless the lane has succeeded since. */
+  failing?: Int64 | null;
+  /** The consumer that has claimed a batch. */
+  holder?: string | null;
+  /** The checkpoint. */
+  position: Int64;
+  /** How often that event has failed alone. */
+  tries: number;
 }
 
 /** `GET /v1/supervised`: the programs of the cluster. */

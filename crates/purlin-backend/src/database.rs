@@ -284,7 +284,7 @@ fn convert(context: &str, error: &sqlx::Error) -> StoreError {
     let code = error.as_database_error().and_then(|error| error.code()).unwrap_or_default();
     if code == INSUFFICIENT_PRIVILEGE {
         return StoreError::Unusable(format!(
-            "{text}: grant the privileges that docs/operations/jobs.md lists"
+            "{text}: grant the privileges that docs/operations/jobs.md or events-postgres.md lists"
         ));
     }
     // The SQLSTATE classes for a failed login and a missing database, schema, table or privilege.

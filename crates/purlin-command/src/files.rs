@@ -93,7 +93,7 @@ pub fn write(path: &Path, content: &[u8], access: Access) -> io::Result<()> {
 
 /// Creates the file `aside` with `content`, flushes it and renames it to `path`. The file has its
 /// final permissions before it has any content, and is removed after a failure.
-pub fn write_through(aside: &Path, path: &Path, content: &[u8], access: Access) -> io::Result<()> {
+fn write_through(aside: &Path, path: &Path, content: &[u8], access: Access) -> io::Result<()> {
     let mode = match access {
         Access::Private => 0o600,
         Access::Public => 0o644,

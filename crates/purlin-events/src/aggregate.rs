@@ -31,6 +31,10 @@ pub trait Aggregate: Default + Serialize + DeserializeOwned + Send + Sync + 'sta
     const SNAPSHOT_EVERY: Option<u64> = None;
     /// Snapshots of another version are ignored.
     const SNAPSHOT_VERSION: u32 = 1;
+    /// Whether [`apply`](Self::apply) reads only an event's type and data. A command then need not
+    /// read its events back.
+    #[doc(hidden)]
+    const READS_ONLY_DATA: bool = false;
 
     /// Changes the state for one event. Forgotten events are skipped.
     ///

@@ -24,7 +24,7 @@ pub(crate) const STORE: StoreSpec = StoreSpec {
     item: "event",
     group: "purlin.events.",
     // The member policy gives a new method under `purlin.` the grant of operations.
-    method: "events.state",
+    method: "purlin.events.state",
     unused_url_advice: "remove one of the two keys",
 };
 

@@ -66,7 +66,8 @@ impl Query {
         self
     }
 
-    /// Requires one of these types in each alternative, in place of earlier types.
+    /// Requires one of these types in each alternative, in place of earlier types. An empty list
+    /// requires none.
     pub fn of_kinds(self, kinds: impl IntoIterator<Item = impl Into<String>>) -> Self {
         let kinds: Vec<String> = kinds.into_iter().map(Into::into).collect();
         self.each(kinds, |it, kinds| it.types = kinds)

@@ -42,7 +42,8 @@ pub trait BackupPart: Send + Sync {
     /// earlier or a later release. A restore can be repeated, so this must be idempotent.
     ///
     /// # Errors
-    /// [`BackupError::Refused`] skips the page and reports it. Any other error ends the restore.
+    /// [`BackupError::Refused`] skips this page and the later pages of the part, and reports it. Any
+    /// other error ends the restore.
     fn restore<'a>(&'a self, host: &'a Host, page: Page) -> BoxFuture<'a, Result<(), BackupError>>;
 }
 

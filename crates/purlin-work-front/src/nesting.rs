@@ -10,20 +10,10 @@ const DEPTH_MAX: usize = 128;
 
 /// Refuses `text` if its arrays and objects are nested too deeply. Does not validate it otherwise.
 pub(crate) fn check(text: &[u8]) -> Result<(), Problem> {
-    let (mut bytes, mut depth, mut is_in_string) = (text.iter(), 0_usize, false);
-    while let Some(byte) = bytes.next() {
-        match (byte, is_in_string) {
-            (b'\\', true) => _ = bytes.next(),
-            (b'"', _) => is_in_string = !is_in_string,
-            (b'[' | b'{', false) => depth += 1,
-            (b']' | b'}', false) => depth = depth.saturating_sub(1),
-            _ => {}
-        }
-        if depth > DEPTH_MAX {
-            let bound = format!("{DEPTH_MAX} levels");
-            let detail = format!("the nesting of the body exceeds limit {bound}");
-            return Err(Problem::bad_input("body", "", &bound, detail));
-        }
+    if purlin_api::is_nested_beyond(text, DEPTH_MAX) {
+        let bound = format!("{DEPTH_MAX} levels");
+        let detail = format!("the nesting of the body exceeds limit {bound}");
+        return Err(Problem::bad_input("body", "", &bound, detail));
     }
     Ok(())
 }

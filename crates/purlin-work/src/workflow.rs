@@ -39,6 +39,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use purlin_work_engine::limits::DEFAULT_QUEUE;
 
+#[doc(hidden)]
+pub use self::flow::signal_name;
 pub use self::{
     call::{Call, ChildCall, FlowError, FlowErrorKind, IntoDuration, SignalCall},
     definition::{StepOptions, Workflow},
@@ -48,8 +50,6 @@ pub use self::{
     signals::{HasSignal, TypedHandle},
     step::Step,
 };
-#[doc(hidden)]
-pub use self::flow::signal_name;
 use crate::{Job, Running, Work, WorkError, Worker};
 
 /// The workflows that this node serves.

@@ -189,7 +189,13 @@ impl<A: Aggregate, E> Dispatch<A, E> {
             loaded
                 .apply(stream, &Event { position: appended.last, stamp, body, is_forgotten: false })
         };
-        match events.iter().take(appended.stored).try_for_each(&mut apply) {
+        let applied = if A::READS_ONLY_DATA {
+            events.iter().take(appended.stored).try_for_each(&mut apply)
+        } else {
+            // Only the store knows their positions, times and assigned ids.
+            Box::pin(loaded.catch_up(scope, stream, appended.version)).await.map(drop)
+        };
+        match applied {
             Ok(()) => Box::pin(loaded.snapshot_if_due(scope, stream)).await,
             Err(_) => *loaded = Loaded::default(),
         }

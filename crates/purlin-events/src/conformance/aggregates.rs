@@ -8,7 +8,7 @@ use crate::{DecisionError, EventError, NewEvent, Query, Scope, testing::verify_s
 
 pub(super) fn all(scope: &Scope) -> Vec<Case<'_>> {
     cases![scope:
-        a_refused_command_stores_nothing,
+        a_refused_command_stores_nothing, a_cached_state_equals_a_replay,
         a_command_decides_again_after_another_writer,
         a_command_with_a_key_runs_once,
         a_snapshot_replaces_the_events_before_it,
@@ -57,6 +57,32 @@ impl Shelf {
     fn picked(&mut self, _: &Picked) {
         self.count -= 1;
     }
+}
+
+/// Keeps what only the store knows of an event.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Stamps(Vec<(u64, String, u64)>);
+
+impl crate::Aggregate for Stamps {
+    const NAME: &'static str = "stamps";
+    const TYPES: &'static [&'static str] = &["Stamped"];
+
+    fn apply(&mut self, event: &crate::Event) -> Result<(), EventError> {
+        self.0.push((event.position(), event.id().into_owned(), event.at().as_millis()));
+        Ok(())
+    }
+}
+
+async fn a_cached_state_equals_a_replay(scope: &Scope) -> Checked {
+    let (stamps, event) = (scope.aggregate::<Stamps>(1), || NewEvent::new("Stamped", "{}"));
+    stamps.dispatch(move |_| Ok::<_, String>(vec![event(), event()])).await?;
+    let stored = stamps.load().await?.state;
+    let compare = move |cached: &Stamps| {
+        assert_eq!(*cached, stored);
+        Ok::<_, String>(event())
+    };
+    stamps.dispatch(compare).await?;
+    Ok(())
 }
 
 async fn a_refused_command_stores_nothing(scope: &Scope) -> Checked {

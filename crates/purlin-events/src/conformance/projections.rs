@@ -1,7 +1,5 @@
 //! Cases for projections whose read models are in the scope.
 
-#![allow(clippy::needless_question_mark, reason = "`#[projection]` converts each error")]
-
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};

@@ -34,6 +34,7 @@ fn generate(block: &Block, errors: &mut Errors) -> TokenStream {
             #(const SNAPSHOT_EVERY: ::core::option::Option<u64> =
                 ::core::option::Option::Some(#every);)*
             #(const SNAPSHOT_VERSION: u32 = #version;)*
+            const READS_ONLY_DATA: bool = true;
 
             fn apply(&mut self, event: &#krate::Event)
                 -> ::core::result::Result<(), #krate::EventError>

@@ -33,6 +33,7 @@ fn generate(block: &Block, errors: &mut Errors) -> TokenStream {
     let (types, options) = (distinct_names(krate, &events), options(block, errors));
     let result = quote!(::core::result::Result<(), #krate::HandlerError>);
     quote! {
+        #[allow(clippy::needless_question_mark, reason = "it converts other error types")]
         impl #krate::Projection for #ty {
             const NAME: &'static str = #name;
             const TYPES: &'static [&'static str] = #types;

@@ -63,7 +63,7 @@ pub(super) fn of_method(name: &str) -> Option<Action<'static>> {
             "propose" | "turn" | "read_index" | "question" | "room" | "supported" | "identify"
             | "speak" | "manage",
         )
-        | ("purlin", "work.state") => Action::Use(BuiltIn::Coordination),
+        | ("purlin", "work.state" | "events.state") => Action::Use(BuiltIn::Coordination),
         // Only a leader delivers the messages of a state machine.
         ("raft", _) | ("purlin", "mail") => Action::Vote,
         ("supervisor", _) | ("purlin", "exec.log" | "exec.runs") => Action::Use(BuiltIn::Programs),
