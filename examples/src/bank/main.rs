@@ -32,7 +32,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     if let Some(url) = std::env::args().nth(1) {
         let file = data.path().join("postgres-url");
         std::fs::write(&file, url)?;
-        builder = builder.set("events.postgres_url_file", &file.display().to_string());
+        builder = builder.set("events.postgres_url_file", file.display().to_string());
     } else {
         builder = builder.raft_voters(["n1"]);
     }
