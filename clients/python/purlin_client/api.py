@@ -779,13 +779,14 @@ class Eventstore(Group):
         request = Request("POST", f"/v1/eventstore/{segment(scope)}/import", json=body)
         return self._client.send(request).json()
 
-    def put_subscription(self, scope: str, name: str, body: models.SubscriptionDefinition | None = None) -> models.EventSubscription:
+    def put_subscription(self, scope: str, name: str, body: models.SubscriptionDefinition) -> models.EventSubscription:
         """Creates a persistent subscription, or replaces its definition. An existing one keeps its position.
 
         PUT /v1/eventstore/{scope}/subscriptions/{name}
 
         :param scope: The name of the scope
         :param name: The name of the subscription
+        :param body: It replaces the whole definition; {} selects all events
         """
         request = Request("PUT", f"/v1/eventstore/{segment(scope)}/subscriptions/{segment(name)}", json=body)
         return self._client.send(request).json()

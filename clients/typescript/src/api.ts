@@ -768,8 +768,9 @@ export class Eventstore extends Group {
    * `PUT /v1/eventstore/{scope}/subscriptions/{name}`
    * @param scope The name of the scope
    * @param name The name of the subscription
+   * @param body It replaces the whole definition; {} selects all events
    */
-  async putSubscription(scope: string, name: string, body?: models.SubscriptionDefinition): Promise<models.EventSubscription> {
+  async putSubscription(scope: string, name: string, body: models.SubscriptionDefinition): Promise<models.EventSubscription> {
     return (await this.client.send({ method: "PUT", path: `/v1/eventstore/${segment(scope)}/subscriptions/${segment(name)}`, json: body })).json();
   }
 

@@ -9,7 +9,7 @@ mod objects;
 
 use purlin_endpoint::{
     Access, Audit, GrantRule, Role, Service, Traffic,
-    content::{Empty, Events, Json, Optional},
+    content::{Empty, Events, Json},
     endpoints,
 };
 
@@ -284,7 +284,7 @@ endpoints! {
             /// The name of the subscription
             name: Segment,
         },
-        body: Optional<Json<SubscriptionDefinition>>,
+        body: Json<SubscriptionDefinition> = "It replaces the whole definition; {} selects all events",
         response: 200 Json<EventSubscription>,
         errors: [errors::EVENT_WRITE],
     }

@@ -35,6 +35,9 @@ pub trait Aggregate: Default + Serialize + DeserializeOwned + Send + Sync + 'sta
     /// read its events back.
     #[doc(hidden)]
     const READS_ONLY_DATA: bool = false;
+    /// A hash of the code of `apply`. A snapshot with another is used only if the stream is truncated.
+    #[doc(hidden)]
+    const CODE: u64 = 0;
 
     /// Changes the state for one event. Forgotten events are skipped.
     ///

@@ -7,7 +7,7 @@ use std::fmt;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::plan::{AppendCommand, Draft, Facts, Plan, Planned};
+pub(crate) use self::plan::{AppendCommand, Draft, Facts, Plan, Planned, beyond_head};
 use crate::{
     EventError, IntoEvents, NewEvent, Page, Query, Scope, event::Origin, event::body::Field,
 };

@@ -294,8 +294,8 @@ pub fn event(options: TokenStream, item: TokenStream) -> TokenStream {
 /// - `name = "account"`: the stream of the identity `ada` is `account-ada`. Set it when you rename
 ///   the type.
 /// - `snapshot = "500 events"`: stores the state after this many events.
-/// - `snapshot_version = 2`: raise it when the fields or an `#[apply]` change. Snapshots of other
-///   versions are ignored.
+/// - `snapshot_version = 2`: snapshots of other versions are ignored. A change within an `#[apply]` is
+///   noticed without it. Raise it when the fields change, or a function that an `#[apply]` calls.
 /// - `crate = path`: the path of `purlin::events`.
 #[proc_macro_attribute]
 pub fn aggregate(options: TokenStream, item: TokenStream) -> TokenStream {

@@ -142,7 +142,7 @@ This cannot be undone, and the name cannot be used again. Needs the token.")]
     /// Delete the key of a subject, which makes the data of its events unreadable
     #[command(after_help = "\
 Examples:
-  purlin eventstore forget customer-ada
+  purlin eventstore forget customer:ada
 
 It affects the events that were appended with this --subject. Earlier backups and exports are not
 changed. This cannot be undone. Needs the token.")]
@@ -267,7 +267,7 @@ fn expected(text: &str) -> Result<Expected, String> {
     }
 }
 
-/// A node ignores an empty filter, so an unset shell variable would select all events.
+/// Refuses an unset shell variable before a request is sent.
 fn filter_text(text: &str) -> Result<String, &'static str> {
     if text.is_empty() { Err("it is empty") } else { Ok(text.to_owned()) }
 }

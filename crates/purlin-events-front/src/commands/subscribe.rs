@@ -62,6 +62,9 @@ async fn follow(
                 output.note(&format!("following scope {} on {}", scope.name, stream.url()));
             }
             StreamItem::Events(events) => {
+                if events.iter().any(|event| event.kind == "gap") {
+                    output.note("the position is beyond the head, as after a restore: following from the head");
+                }
                 let events = events.iter().filter(|event| event.kind == "event");
                 for event in events.take(usize::try_from(left).unwrap_or(usize::MAX)) {
                     print(&event.data, output)?;

@@ -83,6 +83,9 @@ fn state(it: &EventSubscription) -> (Tone, String) {
     let failure = it.lanes.iter().find_map(|lane| Some((lane.failing?, lane.error.as_ref()?)));
     match (failure, it.lanes.iter().find_map(|lane| lane.holder.as_ref())) {
         (Some((position, error)), _) => (Tone::Bad, format!("failing at {position}: {error}")),
+        _ if let Some(error) = it.lanes.iter().find_map(|lane| lane.error.clone()) => {
+            (Tone::Bad, error)
+        }
         _ if it.rebuilding => (Tone::Warning, "rebuilding".to_owned()),
         (_, Some(holder)) => (Tone::Good, format!("claimed by {holder}")),
         _ if it.behind == 0 => (Tone::Good, "up to date".to_owned()),

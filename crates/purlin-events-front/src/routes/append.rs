@@ -37,7 +37,12 @@ async fn append(
     let trace = TraceHeaders::read(&headers).parent;
     let events = convert(events, |event| appended_event(event, trace))?;
 
-    let mut append = request.create()?.append(events);
+    // A scope cannot be deleted, so an append that needs earlier events must not create one.
+    let needs_events =
+        expected.iter().any(|(_, it)| matches!(it, Expected::Exists | Expected::Version(1..)))
+            || matches!(unless, Some((_, 1..)));
+    let found = if needs_events { request.find().await? } else { None };
+    let mut append = found.map_or_else(|| request.create(), Ok)?.append(events);
     for (stream, expected) in expected {
         append = append.expect(stream, expected);
     }

@@ -1,6 +1,6 @@
 //! Reads JSON bodies from their text. `JsonObject` would change the bytes of an event's data.
 
-use axum::extract::{FromRequest, OptionalFromRequest, Request};
+use axum::extract::{FromRequest, Request};
 use purlin_core::text::{self, Nearness};
 use purlin_route::{Context, Problem, input::read_body, json::check_media};
 use serde::de::DeserializeOwned;
@@ -17,19 +17,10 @@ impl<T: DeserializeOwned> FromRequest<Context> for Body<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, context: &Context) -> Result<Self, Problem> {
-        let body = <Self as OptionalFromRequest<_>>::from_request(request, context).await?;
-        body.ok_or_else(|| invalid("the body is empty; this route needs a JSON object"))
-    }
-}
-
-impl<T: DeserializeOwned> OptionalFromRequest<Context> for Body<T> {
-    type Rejection = Problem;
-
-    async fn from_request(request: Request, context: &Context) -> Result<Option<Self>, Problem> {
         let text = receive(request, context).await?;
         match text.trim_ascii_start().bytes().next() {
-            None => Ok(None),
-            Some(b'{') => parse("body", &text).map(|body| Some(Self(body))),
+            None => Err(invalid("the body is empty; this route needs a JSON object")),
+            Some(b'{') => parse("body", &text).map(Self),
             Some(_) => Err(invalid("the body is not a JSON object")),
         }
     }

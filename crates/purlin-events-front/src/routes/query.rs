@@ -9,13 +9,14 @@ use super::{ScopeRequest, body::parse, problem::invalid};
 
 /// Returns the query of a read, and checks the caller's grants for it.
 pub(super) fn from_params(request: &ScopeRequest) -> Result<Query, Problem> {
-    let one = |name| request.text(name).map(str::to_owned);
-    let all = |name| request.params.all(name).filter(|it| !it.is_empty()).map(str::to_owned);
+    // An empty value is refused later. To ignore it would select every event.
+    let one = |name| request.params.get(name).map(str::to_owned);
+    let all = |name| request.params.all(name).map(str::to_owned);
     let filter = build!(EventFilter {
         types: all("type").collect(),
         tags: all("tag").collect(),
         stream: one("stream"),
-        prefix: one("prefix"),
+        prefix: request.text("prefix").map(str::to_owned),
         causation: one("causation"),
         correlation: one("correlation"),
     });

@@ -73,10 +73,9 @@ fn describe(status: SubscriptionStatus) -> EventSubscription {
 
 async fn put(
     request: ScopeRequest,
-    body: Option<Body<SubscriptionDefinition>>,
+    Body(definition): Body<SubscriptionDefinition>,
 ) -> Result<Json<EventSubscription>, Problem> {
     request.require_scope()?;
-    let definition = body.map(|Body(definition)| definition).unwrap_or_default();
     let subscription = define(request.params.path("name")?, definition)?;
     let consumer = Box::pin(request.create()?.subscribe(subscription)).await.map_err(problem)?;
     Ok(Json(describe(Box::pin(consumer.status()).await.map_err(problem)?)))

@@ -30,6 +30,7 @@ pub struct Loaded<A> {
 #[derive(Serialize, Deserialize)]
 struct Snapshot {
     snapshot_version: u32,
+    code: u64,
     version: u64,
     position: u64,
     json: String,
@@ -73,7 +74,7 @@ impl<A: Aggregate> Loaded<A> {
         let (until, before) = (until.min(info.version), self.version);
         if A::SNAPSHOT_EVERY.is_some_and(|every| until >= self.version + every || self.version == 0)
         {
-            self.restore(scope, stream, until).await?;
+            self.restore(scope, stream, until, info.events < info.version).await?;
         }
         let mut after = self.position;
         while self.version < until {
@@ -110,11 +111,18 @@ impl<A: Aggregate> Loaded<A> {
     }
 
     /// Replaces the state with the snapshot, if that is newer and usable.
-    async fn restore(&mut self, scope: &Scope, stream: &str, until: u64) -> Result<(), EventError> {
+    async fn restore(
+        &mut self,
+        scope: &Scope,
+        stream: &str,
+        until: u64,
+        is_truncated: bool,
+    ) -> Result<(), EventError> {
         let record = scope.record(&snapshot_key(stream), Freshness::Monotonic).await?;
-        if let Some(Ok(Snapshot { snapshot_version, version, position, json })) =
+        if let Some(Ok(Snapshot { snapshot_version, code, version, position, json })) =
             record.map(|record| postcard::from_bytes(&record.value))
             && snapshot_version == A::SNAPSHOT_VERSION
+            && (code == A::CODE || is_truncated)
             && (self.version + 1..=until).contains(&version)
             && let Ok(state) = from_json(&json)
         {
@@ -132,8 +140,13 @@ impl<A: Aggregate> Loaded<A> {
         self.snapshot = self.version;
         let stored = async {
             let (snapshot_version, json) = (A::SNAPSHOT_VERSION, to_json(&self.state)?);
-            let snapshot =
-                Snapshot { snapshot_version, version: self.version, position: self.position, json };
+            let snapshot = Snapshot {
+                snapshot_version,
+                code: A::CODE,
+                version: self.version,
+                position: self.position,
+                json,
+            };
             let value = Bytes::from(postcard::to_stdvec(&snapshot).expect("it is plain data"));
             let writes = vec![(snapshot_key(stream), Some(value))];
             scope.commit(&Commit { checks: Vec::new(), writes }).await

@@ -119,15 +119,20 @@ impl AppendCommand {
                 return Err(Conflict::Id { id: stored.id().into(), position: stored.position });
             }
         }
-        if let Some((first, last)) = facts.stored.values().next().zip(facts.stored.values().last())
+        let stored = || facts.stored.values();
+        let ends = stored().min_by_key(|it| it.position).zip(stored().max_by_key(|it| it.position));
+        if let Some((first, last)) = ends
             && is_whole
         {
             let (first, version, last) = (first.position, last.version(), last.position);
             return Ok(Plan::Repeated(Appended { first, last, version, stored: 0 }));
         }
         for (stream, expected) in &self.expected {
-            let actual = facts.streams.get(stream.as_str()).map_or(0, |(version, _)| *version);
-            if !expected.allows(actual) {
+            let (actual, is_deleted) =
+                facts.streams.get(stream.as_str()).copied().unwrap_or_default();
+            if !expected.allows(actual) && is_deleted {
+                return Err(Conflict::Deleted { stream: stream.clone() });
+            } else if !expected.allows(actual) {
                 return Err(Conflict::Version {
                     stream: stream.clone(),
                     expected: *expected,
@@ -155,6 +160,11 @@ impl AppendCommand {
         }
         Ok(Plan::Write(planned))
     }
+}
+
+/// Describes a condition that could never match, such as one with a position from before a restore.
+pub(crate) fn beyond_head(after: u64, head: u64) -> String {
+    format!("the condition's position {after} is beyond the head {head}: read again from the start")
 }
 
 /// Raises `reached` to `wanted`, or by one.

@@ -4,7 +4,7 @@
 //! afterwards, so each event has its key. Projections are omitted: a read model cannot be copied at
 //! one moment, and its code builds it again.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use futures_util::stream;
@@ -16,6 +16,7 @@ use crate::{
     aggregate::snapshot_key,
     append::{AppendCommand, Draft},
     backend::{CUT_EVENTS_MAX, Commit, Cut, Freshness, ReadRequest},
+    event::body::Field,
     limits::EVENTS_MAX,
     machine::encode,
     scope::RECORDS_PER_PAGE,
@@ -36,6 +37,8 @@ enum Piece {
     Head(u64),
     /// Streams that have no event left.
     Emptied(Vec<Cut>),
+    /// The position and id of the oldest event. It comes first, and tells another history from this one.
+    Origin(u64, String),
 }
 
 /// What an export reads next.
@@ -77,7 +80,8 @@ impl Step {
                     Self::Streams { scope: scope.clone(), after: String::new() },
                     Self::records(&scope, subjects::PREFIX.to_owned()),
                 ]);
-                (steps, None)
+                let oldest = scope.read(Query::all()).limit(1).await?.events.pop();
+                (steps, oldest.map(|it| (scope, Piece::Origin(it.position, it.id().into()))))
             }
             Self::Subscription(scope, mut state) => {
                 let records = state.copy(scope.now_ms());
@@ -156,12 +160,21 @@ async fn write(scope: &Scope, piece: Piece) -> Result<(), EventError> {
             crate::Consumer::new(scope, name).delete().await?;
             scope.commit(&Commit { checks: Vec::new(), writes }).await.map(drop)
         }
-        Piece::Records(writes) => {
-            scope.commit(&Commit { checks: Vec::new(), writes }).await.map(drop)
-        }
+        Piece::Origin(position, id) => match scope.event_at(position).await? {
+            Some(stored) if stored.id() != id => Err(EventError::Invalid(format!(
+                "scope {} has other events than the backup: restore into a new cluster",
+                scope.name()
+            ))),
+            _ => Ok(()),
+        },
+        Piece::Records(writes) => loop {
+            if scope.commit(&keeping_keys(scope, writes.clone()).await?).await? {
+                return Ok(());
+            }
+        },
         Piece::Events(events) => {
-            let command = AppendCommand { events, ..import };
-            command.bodies()?;
+            let mut command = AppendCommand { events, ..import };
+            skip_removed(scope, &mut command).await?;
             backend.append(command).await.map(drop)
         }
         Piece::Head(floor) => backend.append(AppendCommand { floor, ..import }).await.map(drop),
@@ -177,6 +190,36 @@ async fn write(scope: &Scope, piece: Piece) -> Result<(), EventError> {
             Ok(())
         }
     }
+}
+
+/// Returns the commit of `writes` that replaces no subject's key, because later events may need it.
+async fn keeping_keys(
+    scope: &Scope,
+    mut writes: Vec<(String, Option<Bytes>)>,
+) -> Result<Commit, EventError> {
+    let names = writes.iter().map(|(name, _)| name.clone());
+    let mut keys: Vec<_> = names.filter(|name| name.starts_with(subjects::PREFIX)).collect();
+    let stored = scope.records(&keys, Freshness::Latest).await?.into_iter().flatten();
+    let stored: BTreeSet<_> = stored.map(|record| record.key).collect();
+    writes.retain(|(name, _)| !stored.contains(name));
+    keys.retain(|name| !stored.contains(name));
+    Ok(Commit { checks: keys.into_iter().map(|name| (name, 0)).collect(), writes })
+}
+
+/// Drops the events that the scope has truncated or deleted since the backup.
+async fn skip_removed(scope: &Scope, command: &mut AppendCommand) -> Result<(), EventError> {
+    let (head, mut removed, mut keeps) = (scope.info().await?.head, BTreeMap::new(), Vec::new());
+    for (draft, body) in command.events.iter().zip(command.bodies()?) {
+        let stream = body.text(Field::Stream).filter(|_| draft.position <= Some(head));
+        if let Some(stream) = stream.filter(|it| !removed.contains_key(*it)) {
+            let info = scope.stream(stream).await?.unwrap_or_default();
+            removed.insert(stream.to_owned(), info.version.saturating_sub(info.events));
+        }
+        keeps.push(stream.is_none_or(|stream| draft.version > Some(removed[stream])));
+    }
+    let mut keeps = keeps.into_iter();
+    command.events.retain(|_| keeps.next() == Some(true));
+    Ok(())
 }
 
 fn convert(error: EventError) -> BackupError {

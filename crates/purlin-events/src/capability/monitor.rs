@@ -129,6 +129,10 @@ fn alarms_of(scope: &str, status: &SubscriptionStatus) -> impl Iterator<Item = A
         );
         Alarm::warning("event_lag", text)
     });
+    let mut waiting = status.lanes.iter().filter(|lane| lane.failing.is_none());
+    let obstacle = waiting.find_map(|lane| lane.error.as_deref()).map(|error| {
+        Alarm::warning("event_lag", format!("{name} in scope {scope} {}", shortened(error)))
+    });
     // A rebuild begins with the oldest event, so its lag says nothing.
     let late = (status.lag_ms >= LAG_ALARM_MS && !status.is_rebuilding).then(|| {
         let seconds = status.lag_ms / 1_000;
@@ -142,7 +146,7 @@ fn alarms_of(scope: &str, status: &SubscriptionStatus) -> impl Iterator<Item = A
             format!("{name} in scope {scope} has dead letters ({count}): replay or discard them");
         Alarm::warning("dead_letters", text)
     });
-    blocked.or(late).into_iter().chain(parked).map(|alarm| alarm.cluster_wide(None))
+    blocked.or(obstacle).or(late).into_iter().chain(parked).map(|alarm| alarm.cluster_wide(None))
 }
 
 pub(super) async fn add_facts(store: &EventStore, facts: &mut Facts) {

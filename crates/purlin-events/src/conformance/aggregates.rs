@@ -8,7 +8,10 @@ use crate::{DecisionError, EventError, NewEvent, Query, Scope, testing::verify_s
 
 pub(super) fn all(scope: &Scope) -> Vec<Case<'_>> {
     cases![scope:
-        a_refused_command_stores_nothing, a_cached_state_equals_a_replay,
+        a_refused_command_stores_nothing,
+        a_cached_state_equals_a_replay,
+        a_snapshot_of_other_code_is_ignored,
+        an_event_that_would_not_decode_is_refused,
         a_command_decides_again_after_another_writer,
         a_command_with_a_key_runs_once,
         a_snapshot_replaces_the_events_before_it,
@@ -131,6 +134,47 @@ async fn a_snapshot_replaces_the_events_before_it(scope: &Scope) -> Checked {
     assert!(matches!(shelf.load_at(2).await, Err(EventError::Undecodable(_))));
     scope.delete(shelf.stream()).await?;
     assert!(shelf.load().await.is_err() && shelf.stock(1).await.is_err());
+    Ok(())
+}
+
+/// A later release of a shelf, which counts deliveries.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Deliveries {
+    count: u32,
+}
+
+#[purlin_macros::aggregate(name = "shelf", snapshot = "2 events", crate = crate)]
+impl Deliveries {
+    #[command]
+    fn deliver(&self) -> Result<Stocked, String> {
+        self.count.checked_add(1).map(|_| Stocked { count: 1 }).ok_or_else(String::new)
+    }
+
+    #[apply]
+    fn stocked(&mut self, _: &Stocked) {
+        self.count += 1;
+    }
+}
+
+async fn a_snapshot_of_other_code_is_ignored(scope: &Scope) -> Checked {
+    let shelf = ShelfHandle::of(scope, "changed");
+    for _ in 0..5 {
+        shelf.stock(2).await?;
+    }
+    let deliveries = DeliveriesHandle::of(scope, "changed");
+    assert_eq!((deliveries.stream(), deliveries.load().await?.state.count), (shelf.stream(), 5));
+    Ok(())
+}
+
+#[purlin_macros::event(crate = crate)]
+#[derive(Debug, Serialize, Deserialize)]
+struct Weighed {
+    grams: f64,
+}
+
+async fn an_event_that_would_not_decode_is_refused(scope: &Scope) -> Checked {
+    let refused = scope.append(Weighed { grams: f64::NAN }).await;
+    assert!(matches!(refused, Err(EventError::Invalid(_))), "{refused:?}");
     Ok(())
 }
 

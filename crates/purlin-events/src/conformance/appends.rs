@@ -133,6 +133,8 @@ async fn a_condition_fails_only_for_a_later_matching_event(scope: &Scope) -> Che
     ] {
         scope.append(note(0)).unless(query, 0).await?;
     }
+    let beyond = scope.append(note(0)).unless(Query::all(), 1 << 40).await;
+    assert!(matches!(beyond, Err(EventError::Invalid(_))), "{beyond:?}");
     Ok(())
 }
 

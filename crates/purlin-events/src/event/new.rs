@@ -37,9 +37,14 @@ impl NewEvent {
 
     /// Encodes a typed event, with its schema version, tags and subject.
     pub fn of<E: EventType>(event: &E) -> Self {
-        let (data, error) = match serde_json::to_vec(event) {
+        // JSON writes NaN as null, which no reader could decode.
+        let checked = |data: Vec<u8>| serde_json::from_slice::<E>(&data).map(|_| data);
+        let (data, error) = match serde_json::to_vec(event).and_then(checked) {
             Ok(data) => (data, None),
-            Err(error) => (Vec::new(), Some(format!("cannot write {} as JSON: {error}", E::NAME))),
+            Err(error) => (
+                Vec::new(),
+                Some(format!("cannot write {} as JSON and read it back: {error}", E::NAME)),
+            ),
         };
         let mut new = Self::new(E::NAME, data).schema(crate::typed::schema_of::<E>());
         new.error = error.map(|error| Box::new(EventError::Invalid(error))).or(new.error);
@@ -72,7 +77,8 @@ impl NewEvent {
 
     /// Sets the version of the data's schema. The default is 1.
     pub fn schema(self, schema: u32) -> Self {
-        Self { schema, ..self }
+        let invalid = || Box::new(EventError::Invalid("a schema version begins at 1".to_owned()));
+        Self { schema, error: self.error.or_else(|| (schema == 0).then(invalid)), ..self }
     }
 
     /// Sets the id of the event or request that caused this event.

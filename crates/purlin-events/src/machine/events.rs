@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     Appended, Conflict, Event, Query, StreamInfo,
-    append::{AppendCommand, Facts, Plan, Planned},
+    append::{AppendCommand, Facts, Plan, Planned, beyond_head},
     backend::{CUT_EVENTS_MAX, Cut, Listing, ReadRequest},
     event::{
         Stamp,
@@ -64,6 +64,9 @@ pub(super) fn append(
     if let Some((query, after)) = &command.unless
         && !purlin_core::sabotage::is_active("condition-ignored")
     {
+        if *after > reached {
+            return Err(Rejection::Invalid(beyond_head(*after, reached)));
+        }
         check_condition(rows, query, *after)?;
     }
     let mut row = Vec::new();

@@ -7,7 +7,7 @@ use sqlx::{Executor as _, PgConnection, Row as _};
 use super::{Postgres, bigint, locks::Locks, number, pool::Session, watermark::VISIBLE};
 use crate::{
     Append, Appended, Conflict, EventError, Expected, StoreError,
-    append::{AppendCommand, Facts, Plan, Planned},
+    append::{AppendCommand, Facts, Plan, Planned, beyond_head},
     event::{
         assigned_id,
         body::{Body, Field},
@@ -98,9 +98,9 @@ impl Postgres {
                 self.appended.notify_waiters();
                 Ok(appended)
             }
-            Err(conflict) => {
+            Err(refusal) => {
                 tx.rollback().await;
-                Err(conflict.into())
+                Err(refusal)
             }
         }
     }
@@ -118,7 +118,7 @@ impl Postgres {
         let mut session = Session::Caller(tx);
         let written = async {
             self.check_caller(&mut session, command).await?;
-            Ok(self.write(&mut session, command, &bodies).await.map_err(not_stored)??)
+            self.write(&mut session, command, &bodies).await.map_err(not_stored)?
         };
         let written: Result<Appended, EventError> = written.await;
         let ended = tx.execute(if written.is_ok() { KEEP } else { UNDO }).await;
@@ -156,7 +156,7 @@ impl Postgres {
         session: &mut Session<'_>,
         command: &AppendCommand,
         bodies: &[Body<&[u8]>],
-    ) -> sqlx::Result<Result<Appended, Conflict>> {
+    ) -> sqlx::Result<Result<Appended, EventError>> {
         // An import has no concurrent writer, so it can choose positions above all visible ones.
         let is_alone = command.is_import || command.floor > 0;
         let locks = if is_alone { Locks::of_scope() } else { Locks::of_append(command, bodies) };
@@ -170,12 +170,18 @@ impl Postgres {
                 return self.raise(session, command.floor).await.map(|()| Ok(appended));
             }
             Ok(Plan::Repeated(appended)) => return Ok(Ok(appended)),
-            Err(conflict) => return Ok(Err(conflict)),
+            Err(conflict) => return Ok(Err(conflict.into())),
         };
+        if let Some((_, after @ 1..)) = command.unless
+            && let head = self.visible(session).await?
+            && after > head
+        {
+            return Ok(Err(EventError::Invalid(beyond_head(after, head))));
+        }
         if let Some((query, after)) = &command.unless
             && let Some(position) = self.first_match(session, query, *after).await?
         {
-            return Ok(Err(Conflict::Condition { position }));
+            return Ok(Err(Conflict::Condition { position }.into()));
         }
         if is_alone {
             self.raise(session, command.floor.max(Appended::of(&planned).last)).await?;

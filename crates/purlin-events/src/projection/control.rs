@@ -21,6 +21,8 @@ pub(crate) struct Control {
     pub(super) is_frozen: bool,
     /// The generations whose records must be deleted.
     pub(super) retired: Vec<u64>,
+    /// Why the last swap failed.
+    pub(crate) obstacle: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,9 +90,17 @@ impl Control {
         }
     }
 
+    /// Builds a successor of the generation `number`, unless it has one.
+    #[cfg(feature = "postgres")]
+    pub(super) fn replace(&mut self, number: u64, version: u32) {
+        if self.building.or(self.live).is_some_and(|newest| newest.number == number) {
+            self.build(Some(version));
+        }
+    }
+
     fn build(&mut self, version: Option<u32>) {
         self.retired.extend(self.building.map(|it| it.number));
-        self.building = self.next(version);
+        (self.building, self.obstacle) = (self.next(version), None);
     }
 
     fn next(&mut self, version: Option<u32>) -> Option<Generation> {
@@ -100,7 +110,7 @@ impl Control {
 
     pub(super) fn swap(&mut self) {
         self.retired.extend(self.live.map(|it| it.number));
-        (self.live, self.is_frozen) = (self.building.take(), false);
+        (self.live, self.is_frozen, self.obstacle) = (self.building.take(), false, None);
     }
 
     fn retire(&mut self, number: u64) {

@@ -7,7 +7,7 @@
 use purlin_backend::database::Statement;
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection, PgPool, Row as _, postgres::PgRow};
 
-use super::{Projection, Sink, runner};
+use super::{Projection, Sink, control::Control, runner};
 use crate::{
     Batch, Event, EventError, EventStore, HandlerError, Running, Scope, StoreError,
     backend::{Commit, Freshness},
@@ -34,6 +34,7 @@ const INSTALL: &str = "
         CREATE TABLE IF NOT EXISTS purlin_projection_lanes (
             scope text, name text, generation bigint, lane bigint,
             position bigint NOT NULL DEFAULT 0, replayed bigint NOT NULL DEFAULT 0,
+            last_position bigint NOT NULL DEFAULT 0, last_id text,
             PRIMARY KEY (scope, name, generation, lane),
             FOREIGN KEY (scope, name, generation) REFERENCES purlin_projections ON DELETE CASCADE);
     END $$";
@@ -88,6 +89,8 @@ struct Checkpoint {
     position: u64,
     /// The last dead letter that was applied out of order.
     replayed: u64,
+    /// The position and id of the newest event in it.
+    last: (u64, Option<String>),
 }
 
 impl<P: Projection<Tx = PgConnection>> Sink for DatabaseSink<P> {
@@ -115,6 +118,13 @@ impl<P: Projection<Tx = PgConnection>> Sink for DatabaseSink<P> {
             );
             return Ok(batch.rewind(position).await?);
         }
+        if checkpoint.position > batch.handled && !Box::pin(self.is_stored(&checkpoint)).await? {
+            tx.rollback().await.map_err(outage)?;
+            let replace = |control: &mut Control| control.replace(generation, P::VERSION);
+            Box::pin(self.scope.change_control(P::NAME, replace)).await?;
+            let text = "the read model has events that the store lacks, so it is being rebuilt";
+            return Err(HandlerError::temporary(text));
+        }
         if let Err(error) = self.apply(&mut tx, generation, batch, &checkpoint).await {
             return Err(abort(tx, error).await);
         }
@@ -128,6 +138,12 @@ impl<P: Projection<Tx = PgConnection>> Sink for DatabaseSink<P> {
 }
 
 impl<P: Projection<Tx = PgConnection>> DatabaseSink<P> {
+    /// Whether the store has the newest event of the lane. After a restore it may have another history.
+    async fn is_stored(&self, checkpoint: &Checkpoint) -> Result<bool, EventError> {
+        let (position, Some(id)) = &checkpoint.last else { return Ok(true) };
+        Ok(self.scope.event_at(*position).await?.is_some_and(|event| event.id() == **id))
+    }
+
     /// Begins the transaction of a batch, and locks its lane. Returns `None` if the schema is missing.
     async fn enter(
         &self,
@@ -143,7 +159,7 @@ impl<P: Projection<Tx = PgConnection>> DatabaseSink<P> {
                 WHERE (scope, name, generation) = ($1, $2, $3))
             INSERT INTO purlin_projection_lanes AS known SELECT $1, $2, $3, $4 FROM found
             ON CONFLICT (scope, name, generation, lane) DO UPDATE SET position = known.position
-            RETURNING position, replayed, (SELECT schema FROM found)";
+            RETURNING position, replayed, (SELECT schema FROM found), last_position, last_id";
         let mut tx = self.pool.begin_with(BEGIN).await?;
         if !rows(&mut tx, self.statement(LOCK)).await?.iter().any(|row| row.get(0)) {
             return Ok(None);
@@ -151,7 +167,8 @@ impl<P: Projection<Tx = PgConnection>> DatabaseSink<P> {
         let lock = self.statement(LOCK_LANE).bind(bigint(generation)).bind(bigint(batch.lane));
         let Some(row) = rows(&mut tx, lock).await?.pop() else { return Ok(None) };
         put_first(&mut tx, row.try_get(2)?).await?;
-        Ok(Some((tx, Checkpoint { position: number(&row, 0)?, replayed: number(&row, 1)? })))
+        let last = (number(&row, 3)?, row.try_get(4)?);
+        Ok(Some((tx, Checkpoint { position: number(&row, 0)?, replayed: number(&row, 1)?, last })))
     }
 
     async fn apply(
@@ -159,10 +176,10 @@ impl<P: Projection<Tx = PgConnection>> DatabaseSink<P> {
         tx: &mut PgConnection,
         generation: u64,
         batch: &Batch,
-        &Checkpoint { position, replayed }: &Checkpoint,
+        &Checkpoint { position, replayed, ref last }: &Checkpoint,
     ) -> Result<(), HandlerError> {
         const ADVANCE: &str = "
-            UPDATE purlin_projection_lanes SET position = $5, replayed = $6
+            UPDATE purlin_projection_lanes SET position = $5, replayed = $6, last_position = $7, last_id = $8
             WHERE (scope, name, generation, lane) = ($1, $2, $3, $4)";
         let (through, is_replay) = (batch.claim.through, batch.claim.is_replay);
         let is_new =
@@ -176,10 +193,10 @@ impl<P: Projection<Tx = PgConnection>> DatabaseSink<P> {
             if is_replay { (position, through) } else { (position.max(through), replayed) };
         // This comes last. It fails if a handler has ignored an error, and `COMMIT` would not.
         let advance = self.statement(ADVANCE).bind(bigint(generation)).bind(bigint(batch.lane));
-        rows(tx, advance.bind(bigint(position)).bind(bigint(replayed)))
-            .await
-            .map(drop)
-            .map_err(classify)
+        let newest = batch.events().last().filter(|it| it.position() > last.0);
+        let last = newest.map_or_else(|| last.clone(), |it| (it.position(), Some(it.id().into())));
+        let advance = advance.bind(bigint(position)).bind(bigint(replayed));
+        rows(tx, advance.bind(bigint(last.0)).bind(last.1)).await.map(drop).map_err(classify)
     }
 
     /// Drops abandoned generations, and creates `generation` if it is missing. Gives it the live schema

@@ -59,7 +59,14 @@ pub(super) async fn start<P: Projection>(
     };
     // The first check reports a failing setup to the caller.
     match Box::pin(runner.check()).await {
-        Ok(_) => Ok(Running::spawn(scope, |stop| runner.run(stop))),
+        Ok(_) => {
+            let (control, _) = scope.control(P::NAME, Freshness::Monotonic).await?;
+            if control.running(P::VERSION).is_empty() {
+                let text = "a greater version has replaced this one: after a rollback, rebuild it";
+                tracing::warn!(scope = scope.name(), projection = P::NAME, "{text}");
+            }
+            Ok(Running::spawn(scope, |stop| runner.run(stop)))
+        }
         Err(error) if error.is_temporary => Err(StoreError::Unavailable(error.text).into()),
         Err(error) => Err(EventError::Invalid(format!("cannot start {}: {}", P::NAME, error.text))),
     }
@@ -173,7 +180,21 @@ impl<S: Sink> Runner<S> {
                 }
                 sleep(BUILD_INTERVAL / 10).await;
             }
-            self.sink.swap(number).await?;
+            match self.sink.swap(number).await {
+                // The status shows it. An error would keep a restarted service from running.
+                Err(error) if !error.is_temporary => {
+                    let why = Some(format!("cannot replace the live read model: {}", error.text));
+                    if why != control.obstacle {
+                        tracing::warn!(scope = scope.name(), projection = name, why, "retrying");
+                        control.obstacle = why;
+                        commit.replace(control::key(name), revision, &control);
+                        scope.commit(&commit).await?;
+                    }
+                    sleep(CHECK_INTERVAL).await;
+                    return Ok(());
+                }
+                swapped => swapped?,
+            }
             control.swap();
             tracing::info!(scope = scope.name(), projection = name, "the new read model is live");
         }

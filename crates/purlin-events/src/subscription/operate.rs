@@ -49,7 +49,7 @@ pub struct LaneStatus {
     pub failing: Option<u64>,
     /// How often that event has failed alone.
     pub tries: u32,
-    /// The cause of that failure.
+    /// The cause of that failure. Without `failing`, why a rebuilt read model cannot become live.
     pub error: Option<String>,
 }
 
@@ -244,18 +244,20 @@ impl Consumer {
         let head = self.scope.backend().await?.info(Freshness::Monotonic).await?.head;
         let (position, waiting) = self.oldest_waiting(&state, head).await?;
         let age = |event: Event| self.scope.now_ms().saturating_sub(event.at().as_millis());
-        let is_rebuilding = match self.name.split_once('@') {
+        let (is_rebuilding, obstacle) = match self.name.split_once('@') {
             Some((name, generation)) => {
-                self.scope.control(name, Freshness::Monotonic).await?.0.is_building(generation)
+                let (control, _) = self.scope.control(name, Freshness::Monotonic).await?;
+                let is_building = control.is_building(generation);
+                (is_building, control.obstacle.filter(|_| is_building))
             }
-            None => false,
+            None => (false, None),
         };
         let lane = |(lane, _): (Lane, u64)| LaneStatus {
             position: lane.position,
             holder: lane.claim.map(|it| it.holder.split('#').next().unwrap_or_default().to_owned()),
             failing: lane.failure.as_ref().map(|it| it.position),
             tries: lane.failure.as_ref().map_or(0, |it| it.tries),
-            error: lane.failure.map(|it| it.error),
+            error: lane.failure.map(|it| it.error).or_else(|| obstacle.clone()),
         };
         Ok(SubscriptionStatus {
             name: self.name.clone(),

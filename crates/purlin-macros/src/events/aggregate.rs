@@ -16,6 +16,15 @@ pub(crate) fn aggregate(options: TokenStream, input: TokenStream) -> TokenStream
     Block::expand((attribute, &[("command", ""), ("apply", "")]), (options, input), generate)
 }
 
+/// FNV-1a of the tokens. The white space between them depends on the compiler.
+fn hash<'a>(bodies: impl Iterator<Item = &'a syn::Block>) -> u64 {
+    let text = quote!(#(#bodies)*).to_string();
+    let bytes = text.bytes().filter(|byte| !byte.is_ascii_whitespace());
+    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    })
+}
+
 fn generate(block: &Block, errors: &mut Errors) -> TokenStream {
     let (krate, ty, name) = (&block.krate, &block.item.self_ty, block.stored_name());
     let applies = block.role("apply").filter_map(|method| errors.record(apply(method)));
@@ -24,6 +33,7 @@ fn generate(block: &Block, errors: &mut Errors) -> TokenStream {
     let (sends, tests): (Vec<_>, Vec<_>) = commands.unzip();
     let every = errors.record(snapshot_every(block)).flatten().into_iter();
     let version = block.options.value("snapshot_version").into_iter();
+    let code = hash(block.role("apply").map(|method| &method.block));
     let vis = most_visible(block.role("command").map(|method| &method.vis));
     let [handle, given] = ["Handle", "Given"].map(|it| format_ident!("{}{it}", block.name));
     let (allowed, types) = (allowed_lints(), distinct_names(krate, &events));
@@ -35,6 +45,7 @@ fn generate(block: &Block, errors: &mut Errors) -> TokenStream {
                 ::core::option::Option::Some(#every);)*
             #(const SNAPSHOT_VERSION: u32 = #version;)*
             const READS_ONLY_DATA: bool = true;
+            const CODE: u64 = #code;
 
             fn apply(&mut self, event: &#krate::Event)
                 -> ::core::result::Result<(), #krate::EventError>

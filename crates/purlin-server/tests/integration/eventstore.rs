@@ -130,6 +130,9 @@ async fn reads_and_malformed_writes_create_no_scope() {
         assert_eq!(api.verdict(line, "").await, "404 absent", "{line}");
     }
     assert_eq!(api.verdict("POST /shop/events", r#"{"events": []}"#).await, "422 bad_input");
+    let later = r#"{"events": [{"stream": "a", "type": "A"}], "expect": 5}"#;
+    assert_eq!(api.verdict("POST /shop/events", later).await, "404 absent");
+    assert_eq!(api.verdict("PUT /shop/subscriptions/mail", "").await, "422 bad_input");
     let scopes = json!([{"name": "default", "head": 0, "error": null}]);
     assert_eq!(api.call("GET ").await, json!({"backend": "replicated", "scopes": scopes}));
     assert!(api.cluster.node(0).event_store().scopes().await.unwrap().is_empty());
@@ -171,7 +174,7 @@ async fn a_read_selects_and_pages_in_both_directions() {
     ]))
     .await;
     for (params, expected) in [
-        ("stream=&tag=&type=", &[1, 2, 3, 4][..]),
+        ("prefix=", &[1, 2, 3, 4][..]),
         ("stream=a-1", &[1]),
         ("prefix=a-", &[1, 2]),
         ("tag=x&tag=y", &[1]),
@@ -183,6 +186,9 @@ async fn a_read_selects_and_pages_in_both_directions() {
         ("backward=true&before=4&limit=2", &[3, 2]),
     ] {
         assert_eq!(api.positions(params).await, expected, "{params}");
+    }
+    for name in ["stream", "tag", "type", "causation", "correlation"] {
+        assert_eq!(api.verdict(&format!("GET /default/events?{name}="), "").await, "422 bad_input");
     }
     assert_eq!(api.call("GET /default/events?limit=3").await["next"], 3);
     assert_eq!(api.call("GET /default/streams?limit=2").await["next"], "a-2");

@@ -63,6 +63,7 @@ async fn events_and_read_models_commit_with_the_rows_of_the_database() {
         racing_conditions_admit_one_append(both("race")).boxed_local(),
         a_follower_misses_no_concurrent_append(both("follow")).boxed_local(),
         a_rebuild_replaces_the_schema(store.default_scope(), pool).boxed_local(),
+        a_read_model_of_another_history_is_rebuilt(pool).boxed_local(),
         a_foreign_schema_is_refused(scope("foreign"), pool).boxed_local(),
         a_read_model_recovers_lost_commits(scope("lost"), pool).boxed_local(),
         a_replayed_dead_letter_is_applied_once(scope("parked"), pool).boxed_local(),
@@ -79,7 +80,7 @@ async fn append_in_commits_and_rolls_back_with_the_callers_rows(scope: Scope, po
     // These are the documented grants.
     const SETUP: &str = "
         CREATE ROLE app; CREATE TABLE orders (number bigint); GRANT INSERT ON orders TO app;
-        GRANT SELECT ON purlin_formats TO app;
+        GRANT SELECT ON purlin_formats, purlin_event_scopes TO app;
         GRANT SELECT, INSERT ON purlin_events TO app;
         GRANT SELECT, INSERT, UPDATE ON purlin_event_streams TO app;
         GRANT USAGE ON SEQUENCE purlin_scope_rows TO app";
@@ -223,10 +224,30 @@ async fn a_rebuild_replaces_the_schema(scope: Scope, pool: &PgPool) {
     first.stop().await;
     assert_eq!(numbers(pool, "SELECT number FROM report ORDER BY arrival").await, [1, 2]);
 
+    until_async("the status names the view", async || {
+        let mut lanes = scope.subscriptions().await.unwrap().into_iter().flat_map(|it| it.lanes);
+        lanes.any(|lane| lane.error.is_some_and(|it| it.contains("cannot replace the live")))
+    })
+    .await;
+
     pool.execute("DROP VIEW report").await.unwrap();
     scope.append(note(3)).await.unwrap();
     reach(schemas, &[3]).await;
     reach(rows, &[2, 4, 6]).await;
+}
+
+async fn a_read_model_of_another_history_is_rebuilt(pool: &PgPool) {
+    let rows = "SELECT number FROM history_log.notes ORDER BY arrival";
+    for history in [&[1, 2, 3][..], &[4, 5]] {
+        let (node, _dir) = start(None).await;
+        let scope = node.event_store().scope("history").unwrap();
+        until_async("the scope opens", async || scope.info().await.is_ok()).await;
+        scope.append(history.iter().copied().map(note).collect::<Vec<_>>()).await.unwrap();
+        scope.project_into(pool.clone(), Log::<1>).await.unwrap();
+        assert!(scope.seen_by::<Log<1>>(history.len() as u64, TIMEOUT).await);
+        assert_eq!(numbers(pool, rows).await, history);
+        node.shutdown().await;
+    }
 }
 
 async fn a_foreign_schema_is_refused(scope: Scope, pool: &PgPool) {

@@ -35,6 +35,25 @@ fn a_restore_brings_back_events_keys_and_subscriptions() {
     assert_eq!(new.sandbox.json("eventstore append a Sent --expect 2")["position"], 4);
 }
 
+#[test]
+fn an_overwriting_restore_keeps_later_events_keys_and_deletions() {
+    let (cluster, other) = (Cluster::start(1), Cluster::start(1));
+    let (user, file) = (&cluster.sandbox, cluster.sandbox.path("backup"));
+    user.expect_exit(0, "eventstore append a Named 1 --subject ada");
+    user.expect_exit(0, "eventstore append gone Noted 2");
+    let restore = format!("restore {} --overwrite", file.display());
+    user.expect_exit(0, &format!("backup {}", file.display()));
+    for change in ["forget ada", "append a Named 3 --subject ada", "delete gone"] {
+        user.expect_exit(0, &format!("eventstore {change}"));
+    }
+    let before = user.expect_exit(0, "eventstore export");
+    user.expect_exit(0, &restore);
+    assert_eq!(user.expect_exit(0, "eventstore export"), before);
+
+    other.sandbox.expect_exit(0, "eventstore append b Noted 4");
+    assert!(other.sandbox.expect_exit(3, &restore).contains("other events than the backup"));
+}
+
 /// `PURLIN_KILL_ROUNDS` sets the number of rounds. Each kills one, two or all nodes.
 #[test]
 fn killing_random_nodes_under_load_loses_no_acknowledged_event() {
