@@ -448,7 +448,7 @@ async fn an_event_that_is_never_acknowledged_is_parked_and_can_be_replayed() {
     );
     assert_eq!(claim(0).await["receipt"], Value::Null);
 
-    assert_eq!(api.call(&format!("PUT {MAIL}")).await["dead_letters"], 1);
+    assert_eq!(api.ok(&format!("PUT {MAIL}"), json!({})).await["dead_letters"], 1);
     assert_eq!(api.call(&format!("POST {MAIL}/replay")).await["changed"], 1);
     let batch = claim(30_000).await;
     assert_eq!(positions(&batch["events"]), [1]);
