@@ -36,7 +36,7 @@ const CHANGE_WITHIN: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone)]
 pub struct GroupManager {
     spec: StoreSpec,
-    /// Which of the store's groups this is, if it has several.
+    /// The end of the group's name, such as a scope's name. `None` if the store has one group.
     instance: Option<String>,
     raft: Raft,
     main: Group<Coordination>,

@@ -84,7 +84,7 @@ impl Header {
 pub(super) enum Contents {
     /// The verified contents of a file of format 1.
     Whole(Bytes),
-    /// A file of format 2, of which only the header has been read.
+    /// An open file of format 2. Its header is read, and its segments are read on demand.
     Segments(Box<SegmentReader<File>>),
 }
 

@@ -166,8 +166,8 @@ fn candidates<'r>(
     Box::new(positions.filter_map(|position| Some((position, rows.get(&event_key(position))?))))
 }
 
-/// Returns terms of which each matching event has one, with as few events after `after` as the counts
-/// show. Returns `None` if nothing in `alternative` is indexed.
+/// Chooses the index terms to read for `alternative`: those that list the fewest events after `after`.
+/// Every matching event is under one of them. Returns `None` if `alternative` has no indexed field.
 fn narrowest<'q>(
     rows: &Rows,
     alternative: &'q Alternative,

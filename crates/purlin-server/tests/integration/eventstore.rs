@@ -20,7 +20,7 @@ struct Api {
 }
 
 impl Api {
-    /// Starts `count` nodes, of which the first is the only voter.
+    /// Starts `count` nodes. The first is the only voter.
     async fn start(count: usize) -> Self {
         let dir = tempfile::tempdir().unwrap();
         Self { cluster: TestCluster::start_with_voters(count, 1, dir.path()).await, _dir: dir }
