@@ -126,6 +126,7 @@ impl EventsRun<'_> {
                 self.world.crash(&host).tally(Fault::Crash.as_str(), 1);
             }
             38..55 => drop(self.chaos.end(self.world)?),
+            55..60 if self.world.is_running(&host) => self.tear_checkpoint(&host)?,
             _ => {}
         }
         self.observe();
@@ -162,6 +163,23 @@ impl EventsRun<'_> {
         for host in hosts {
             self.world.power_off(host).tally(Fault::PowerLoss.as_str(), 1);
         }
+        self.chaos.end(self.world).map(drop)
+    }
+
+    /// Powers off `host` in one of the two flushes of its next checkpoint, and restarts it.
+    fn tear_checkpoint(&mut self, host: &str) -> Result<(), Failure> {
+        let crashes = self.world.disk(host).faults().crashes;
+        let has_crashed = |run: &Self| run.world.disk(host).faults().crashes > crashes;
+        self.world.disk(host).crash_in_flush(&file("rows"), self.rng.below(2));
+        // A checkpoint is due after about ten events.
+        for _ in 0..4 {
+            self.append();
+            if self.wait(ms(150), has_crashed)? {
+                self.world.tally("torn checkpoints", 1);
+                break;
+            }
+        }
+        self.world.power_off(host).tally(Fault::PowerLoss.as_str(), 1);
         self.chaos.end(self.world).map(drop)
     }
 

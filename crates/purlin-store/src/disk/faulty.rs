@@ -79,6 +79,8 @@ struct State {
     planned: Option<(Step, CrashStyle)>,
     /// The step that triggered the latest crash, if that crash was planned.
     interrupted: Option<Step>,
+    /// The file in whose flush the power fails, and the number of its flushes that succeed before.
+    fatal_flush: Option<(SharedContents, usize)>,
 }
 
 type SharedContents = Arc<Mutex<Contents>>;
@@ -146,6 +148,7 @@ impl FaultyDisk {
             steps: BTreeMap::new(),
             planned: None,
             interrupted: None,
+            fatal_flush: None,
         };
         Self { shared: Arc::new(Mutex::new(state)), incarnation: None }
     }
@@ -192,6 +195,13 @@ impl FaultyDisk {
         self.shared.lock().planned = planned;
     }
 
+    /// Plans a power failure with torn writes during a flush of the existing file at `path`, after
+    /// `spared` other flushes of it. Any crash cancels the plan.
+    pub fn crash_in_flush(&self, path: &Path, spared: usize) {
+        let mut state = self.shared.lock();
+        state.fatal_flush = state.files.get(path).map(|contents| (Arc::clone(contents), spared));
+    }
+
     /// Returns and clears the step that triggered the planned crash, so that the caller can stop
     /// the rest of the simulated process.
     #[must_use]
@@ -235,6 +245,7 @@ impl FaultyDisk {
         state.incarnation += 1;
         state.planned = None;
         state.interrupted = None;
+        state.fatal_flush = None;
         state.locks.clear();
         state.faults.crashes += 1;
         if style != CrashStyle::Killed {
@@ -542,6 +553,16 @@ impl DiskFile for FaultyFile {
 
     fn sync_data(&self) -> io::Result<()> {
         let mut state = self.mounted_state()?;
+        match state.fatal_flush.as_mut().filter(|(file, _)| Arc::ptr_eq(file, &self.contents)) {
+            Some((_, 0)) => {
+                drop(state);
+                let disk = FaultyDisk { shared: Arc::clone(&self.shared), incarnation: None };
+                disk.crash(CrashStyle::Torn);
+                return Err(crashed_error());
+            }
+            Some((_, spared)) => *spared -= 1,
+            None => {}
+        }
         let Contents { flushed, pending, .. } = &mut *self.contents.lock();
         if state.fail_syncs > 0 {
             state.fail_syncs -= 1;
