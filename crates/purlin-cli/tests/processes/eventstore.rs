@@ -122,6 +122,9 @@ fn subscribe_continues_from_stored_events_to_new_ones() {
     let script = r#"purlin eventstore subscribe a --after 1 --count 2 |
         { read -r stored; purlin eventstore append a Sent 1e400 >&2; echo "$stored"; cat; }"#;
     let printed = shell(user, 0, script);
+    let beyond = r#"purlin eventstore subscribe a --after 99 --count 1 2>&1 |
+        { grep -m 1 'no longer has'; purlin eventstore append a Sent >&2; }"#;
+    assert!(shell(user, 0, beyond).contains("restore"));
     assert!(printed.starts_with("3 ") && printed.ends_with("a@3  Sent  1e400\n"), "{printed}");
 }
 
@@ -209,6 +212,9 @@ fn a_failed_import_names_its_line() {
         let error = user.expect_exit(code, "eventstore import events");
         assert!(error.contains(expected), "{error}");
     }
+    let opened = |door| json!({ "specversion": "1.0", "id": "1", "source": door, "type": "T" });
+    fs::write(user.path("events"), format!("{}\n{}", opened("/a"), opened("/b"))).unwrap();
+    assert!(user.expect_exit(3, "eventstore import events").contains("--source-in-id"));
 }
 
 #[test]

@@ -38,13 +38,14 @@ pub(super) fn encode(event: &StoredEvent, scope: &str) -> Result<String, Failure
         let metadata = json!(event.metadata.as_deref());
         attributes.extend(members([("source", source), ("purlinmetadata", metadata)]));
     }
+    attributes.extend(data_of(event, is_json(&attributes)));
     serde_json::to_string(&attributes).map_err(Failure::not_done)
 }
 
 fn attributes_of(event: &StoredEvent) -> Attributes {
     let time = i64::try_from(event.at_ms).ok().and_then(|it| Timestamp::from_millisecond(it).ok());
     let tags = (!event.tags.is_empty()).then(|| json!(event.tags).to_string());
-    let mut attributes = members([
+    members([
         ("specversion", json!("1.0")),
         ("id", json!(event.id)),
         ("type", json!(event.kind)),
@@ -53,7 +54,6 @@ fn attributes_of(event: &StoredEvent) -> Attributes {
         ("causationid", json!(event.causation)),
         ("correlationid", json!(event.correlation)),
         ("traceparent", json!(event.traceparent)),
-        ("data_base64", json!(event.data_base64)),
         // The integers of CloudEvents have only 32 bits, so numbers are strings.
         ("purlinposition", json!(event.position.to_string())),
         ("purlinversion", json!(event.version.map(|it| it.to_string()))),
@@ -61,11 +61,32 @@ fn attributes_of(event: &StoredEvent) -> Attributes {
         ("purlintags", json!(tags)),
         ("purlinsubject", json!(event.subject)),
         ("purlinforgotten", json!(event.forgotten.then_some(true))),
-    ]);
-    if event.data_base64.is_none() {
-        attributes.insert("data".to_owned(), event.data.clone());
+    ])
+}
+
+/// Returns the member that holds the data, unless the event has none.
+fn data_of(event: &StoredEvent, is_json: bool) -> Attributes {
+    let text = event.bytes().filter(|_| !is_json).and_then(|it| String::from_utf8(it).ok());
+    match (text, &event.data_base64) {
+        (Some(text), _) => members([("data", json!(Some(text).filter(|it| !it.is_empty())))]),
+        (None, Some(base64)) => members([("data_base64", json!(base64))]),
+        (None, None) if event.data.as_str() == "null" => Attributes::new(),
+        (None, None) => [("data".to_owned(), event.data.clone())].into(),
     }
-    attributes
+}
+
+/// Whether `data` is the JSON itself. For other content types it is a string that holds the data.
+fn is_json(attributes: &Attributes) -> bool {
+    let kind = attributes.get("datacontenttype").and_then(|it| parse::<String>("", it).ok());
+    kind.is_none_or(|kind| {
+        let media = kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+        media.ends_with("/json") || media.ends_with("+json")
+    })
+}
+
+/// Whether `metadata` is that of an imported CloudEvent.
+pub(super) fn has_attributes(metadata: &str) -> bool {
+    serde_json::from_str::<Metadata>(metadata).is_ok()
 }
 
 /// Omits the values that are null.
@@ -92,7 +113,12 @@ pub(super) fn decode(mut attributes: Attributes, source_in_id: bool) -> Result<E
     if event.data_base64.is_some() && all.contains_key("data") {
         return Err("a CloudEvent cannot have both data and data_base64".to_owned());
     }
-    event.data = all.remove("data").unwrap_or_default();
+    if event.data_base64.is_none() && !is_json(all) {
+        let text = EventInput::new("", take::<String>(all, "data")?.unwrap_or_default().as_bytes());
+        (event.data, event.data_base64) = (text.data, text.data_base64);
+    } else {
+        event.data = all.remove("data").unwrap_or_default();
+    }
     event.position = take_embedded(all, "purlinposition")?;
     event.version = take_embedded(all, "purlinversion")?;
     event.schema = take_embedded(all, "purlinschema")?;
@@ -159,6 +185,27 @@ mod tests {
         assert_eq!((event.at_ms, event.data.as_str()), (Some(1_577_836_800_500), r#"{"n":1.10}"#));
         let exported: Value = serde_json::from_str(&exported(event.metadata)).unwrap();
         assert_eq!((&exported["source"], &exported["region"]), (&json!("/shop"), &json!("eu")));
+    }
+
+    #[test]
+    fn data_keeps_its_bytes_under_each_content_type() {
+        for (kind, member, bytes) in [
+            ("application/xml", r#","data":"<a b=\"c\"/>""#, &br#"<a b="c"/>"#[..]),
+            ("text/plain", r#","data_base64":"ImEi""#, br#""a""#),
+            ("text/plain", "", b""),
+            ("application/octet-stream", r#","data_base64":"/wA=""#, b"\xff\0"),
+            ("Application/LD+JSON; charset=utf-8", r#","data":"a""#, br#""a""#),
+        ] {
+            let typed = format!(r#","datacontenttype":"{kind}"{member}"#);
+            let event = decoded(&FOREIGN.replace(r#","data":{"n":1.10}"#, &typed)).unwrap();
+            assert_eq!(event.bytes().unwrap(), bytes, "{typed}");
+            let mut stored = StoredEvent::default();
+            (stored.id, stored.kind, stored.metadata) = ("7".into(), event.kind, event.metadata);
+            stored.set_bytes(bytes);
+            let exported = encode(&stored, "default").unwrap();
+            assert!(exported.contains(kind), "{exported}");
+            assert_eq!(decoded(&exported).unwrap().bytes().unwrap(), bytes, "{exported}");
+        }
     }
 
     #[test]

@@ -14,12 +14,13 @@ use purlin_command::{CommandResult, Failure, Output};
 use purlin_endpoint::content::Unchecked;
 use serde::Serialize;
 
-use super::{Scope, args::ImportArgs, count, reason};
+use super::{Scope, args::ImportArgs, cloud_event::has_attributes, count, reason};
 
 /// The most events in one request.
 const BATCH_EVENTS_MAX: usize = 5_000;
 /// The size of a batch with several events, as its source measures it.
 const BATCH_BYTES_MAX: usize = 1 << 20;
+const SOURCE_HINT: &str = "; if several sources use the same ids, pass --source-in-id";
 
 pub(super) async fn import(
     scope: Scope<'_>,
@@ -94,7 +95,9 @@ impl<'a> Uploader<'a> {
                 }
                 Err(Failure::Refused { code, text }) if is_about_an_event(&code) => {
                     if events.len() == 1 {
-                        let text = format!("{} {}: {text}", self.unit, self.numbers[start]);
+                        let has_source = events[0].metadata.as_deref().is_some_and(has_attributes);
+                        let hint = if has_source && code == "id_reused" { SOURCE_HINT } else { "" };
+                        let text = format!("{} {}: {text}{hint}", self.unit, self.numbers[start]);
                         return Err(Failure::Refused { code, text });
                     }
                     length = events.len() / 2;
@@ -131,8 +134,9 @@ impl<'a> Uploader<'a> {
             return failure;
         }
         let (cause, summary) = (reason(&failure), self.summary());
+        let first = if is_about_an_event(failure.word()) { "correct that event, and " } else { "" };
         Failure::Unknown(format!(
-            "{cause}; so far {summary}; repeat the command to continue without duplicates"
+            "{cause}; so far {summary}; {first}repeat the command to continue without duplicates"
         ))
     }
 }

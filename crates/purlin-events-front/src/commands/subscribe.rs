@@ -17,6 +17,8 @@ use super::{Scope, args::SubscribeArgs, read::print};
 
 /// The length of one wait for a batch. Ctrl-C takes effect between waits, so no batch stays claimed.
 const CLAIM_WAIT_MS: u64 = 1_000;
+const LOST_EVENTS: &str = "the scope no longer has the events up to this position, as after a restore: \
+                           continuing with new events";
 
 #[derive(Deserialize)]
 struct Batch {
@@ -63,7 +65,7 @@ async fn follow(
             }
             StreamItem::Events(events) => {
                 if events.iter().any(|event| event.kind == "gap") {
-                    output.note("the position is beyond the head, as after a restore: following from the head");
+                    output.note(LOST_EVENTS);
                 }
                 let events = events.iter().filter(|event| event.kind == "event");
                 for event in events.take(usize::try_from(left).unwrap_or(usize::MAX)) {
