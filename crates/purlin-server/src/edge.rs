@@ -50,17 +50,19 @@ pub(crate) async fn respond(
 
 /// Passes `request` to `router`. Responds with 500 if the handler panics.
 pub(crate) async fn handle(mut router: Router, request: Request) -> Response {
-    let path = request.uri().path().to_owned();
+    let uri = request.uri().clone();
     let trace = TraceHeaders::read(request.headers()).parent;
     let handling = AssertUnwindSafe(router.call(request)).catch_unwind();
     let handled = match trace {
         Some(trace) => with_trace(trace, handling).await,
         None => handling.await,
     };
-    match handled {
+    let mut response = match handled {
         Ok(response) => response.unwrap_or_else(|never| match never {}),
-        Err(_panic) => panicked(&path),
-    }
+        Err(_panic) => panicked(uri.path()),
+    };
+    harden_headers(response.headers_mut());
+    response
 }
 
 /// Records a handler panic and builds the 500 response. Any such panic is a bug.
@@ -69,16 +71,14 @@ fn panicked(path: &str) -> Response {
     // The rest of the path has names, and a client may have put a secret there.
     let route = path.match_indices('/').nth(2).map_or(path, |(at, _)| &path[..at]);
     tracing::error!(route, "an HTTP handler panicked");
-    let mut response = Problem::new(
+    Problem::new(
         StatusCode::INTERNAL_SERVER_ERROR,
         "panicked",
         "Internal error",
         format!("the handler of {path} panicked; the node's log has the message"),
     )
     .with_outcome(Outcome::Unknown, &Advice::GiveUp)
-    .into_response();
-    harden_headers(response.headers_mut());
-    response
+    .into_response()
 }
 
 /// Replaces the segments `%FF.` and `%FF..` with `.` and `..`. Returns `None` if there are none.

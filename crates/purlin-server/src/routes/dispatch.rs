@@ -9,7 +9,6 @@ use axum::{
     Router,
     extract::Request,
     http::{Method, StatusCode, Uri},
-    middleware,
     response::{IntoResponse as _, Response},
     routing::{MethodFilter, on},
 };
@@ -20,10 +19,7 @@ use purlin_route::{
     ErasedHandler, Problem, context::Admitted, input::Query, problem::no_such_route,
 };
 
-use crate::{
-    access,
-    app::{App, harden},
-};
+use crate::{access, app::App};
 
 /// An endpoint of one server.
 #[derive(Clone)]
@@ -127,10 +123,7 @@ pub(super) fn router(routes: &[Route]) -> Router {
         let filter = MethodFilter::try_from(method).expect("axum routes every declared method");
         router = router.route(&pattern, on(filter, Candidates(group.into())));
     }
-    router
-        .fallback(unknown_path)
-        .method_not_allowed_fallback(method_not_allowed)
-        .layer(middleware::from_fn(harden))
+    router.fallback(unknown_path).method_not_allowed_fallback(method_not_allowed)
 }
 
 async fn unknown_path(uri: Uri) -> Problem {
