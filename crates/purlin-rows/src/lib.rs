@@ -12,6 +12,7 @@
 
 mod fault;
 mod file;
+mod key;
 mod pages;
 mod range;
 mod rows;

@@ -28,6 +28,8 @@ const SUM_BYTES: usize = 4;
 /// The number of pages that one page of checksums covers.
 const EXTENT: u64 = PAGE / SUM_BYTES as u64;
 const HEADER_PAGES: u64 = 2;
+/// The most pages that wait for a flush. The log's flushes queue behind them on the same disk.
+const UNFLUSHED_PAGES_MAX: usize = 256;
 
 const MAGIC: &[u8; 8] = b"purlROW1";
 /// The space for redb's header, which has 320 bytes.
@@ -54,11 +56,13 @@ struct Header {
 
 #[derive(Default)]
 struct Sums {
-    /// The checksums of the pages written since the last flush.
+    /// The checksums of the pages written since the last commit.
     dirty: BTreeMap<u64, u32>,
     /// One bit for each page that was read or written since the file was opened. Other pages may be
     /// unused and torn.
     touched: Vec<u64>,
+    /// The number of page writes since the last flush of any kind.
+    unflushed: usize,
 }
 
 impl Sums {
@@ -218,7 +222,7 @@ impl Pages {
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), Fault> {
-        let _gate = self.gate.read();
+        let gate = self.gate.read();
         self.check()?;
         if let Some(range) = header_range(offset, bytes.len()) {
             let mut header = self.header.lock();
@@ -233,9 +237,16 @@ impl Pages {
                 let mut sums = self.sums.lock();
                 sums.dirty.insert(page, sum);
                 sums.touch(page);
+                sums.unflushed += 1;
             }
         }
-        Ok(())
+        drop(gate);
+        if self.sums.lock().unflushed >= UNFLUSHED_PAGES_MAX { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&self) -> Result<(), Fault> {
+        self.sums.lock().unflushed = 0;
+        Ok(self.file.sync_data()?)
     }
 
     fn sync(&self) -> Result<(), Fault> {
@@ -250,7 +261,7 @@ impl Pages {
                 self.file.write_all_at(&page, header.sequence % 2 * PAGE)?;
             }
         }
-        Ok(self.file.sync_data()?)
+        self.flush()
     }
 
     /// Writes the dirty checksums, with one write for each extent.

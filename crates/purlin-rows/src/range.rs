@@ -4,7 +4,6 @@ use std::{
     collections::btree_map,
     fmt,
     ops::{Bound, Deref},
-    sync::Arc,
 };
 
 use redb::{AccessGuard, ReadableTable as _};
@@ -12,6 +11,7 @@ use redb::{AccessGuard, ReadableTable as _};
 use crate::{
     Checkpoint, RowFile,
     file::Bytes,
+    key::Key,
     rows::{Changes, Value},
 };
 
@@ -68,7 +68,7 @@ pub struct Range<'a> {
 
 #[derive(Default)]
 struct Layer<'a> {
-    rest: btree_map::Range<'a, Arc<[u8]>, Value>,
+    rest: btree_map::Range<'a, Key, Value>,
     head: Option<(&'a [u8], Option<&'a [u8]>)>,
 }
 

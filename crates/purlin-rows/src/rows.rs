@@ -2,21 +2,24 @@
 
 use std::{collections::BTreeMap, fmt, ops::Bound, sync::Arc};
 
+use bytes::{Bytes, BytesMut};
 use redb::ReadableTable as _;
 
-use crate::{Checkpoint, Fault, Label, Range, Row};
+use crate::{Checkpoint, Fault, Label, Range, Row, key::Key};
 
 /// Maximum size of a key, in bytes.
 pub const KEY_BYTES_MAX: usize = 2 << 10;
 /// Maximum size of a value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 2 << 20;
 
-/// The memory that a change takes apart from its key and value: two allocations and a map entry.
+/// The memory of a change's entry in the map, whose nodes may be half empty.
 const CHANGE_OVERHEAD: usize = 96;
+/// Small values share allocations of this size.
+const CHUNK_BYTES: usize = 32 << 10;
 
 /// A row's new value. `None` marks a deletion.
-pub(crate) type Value = Option<Box<[u8]>>;
-pub(crate) type Changes = BTreeMap<Arc<[u8]>, Value>;
+pub(crate) type Value = Option<Bytes>;
+pub(crate) type Changes = BTreeMap<Key, Value>;
 
 /// A map from byte keys to byte values, sorted by key.
 ///
@@ -29,11 +32,13 @@ pub(crate) type Changes = BTreeMap<Arc<[u8]>, Value>;
 pub struct Rows {
     active: Changes,
     active_bytes: usize,
+    /// The unused rest of the newest chunk.
+    chunk: BytesMut,
     /// The writes that a checkpoint is moving to the file.
     frozen: Option<Arc<Changes>>,
     base: Option<Checkpoint>,
     /// The previous entries of `active` for the keys that the running command has written.
-    undo: Vec<(Arc<[u8]>, Option<Value>)>,
+    undo: Vec<(Key, Option<Value>)>,
     is_recording: bool,
 }
 
@@ -41,7 +46,11 @@ impl Rows {
     /// Returns the value of `key`.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<Row<'_>> {
-        if let Some(value) = self.active.get(key).or_else(|| self.frozen.as_ref()?.get(key)) {
+        let short = Key::short(key);
+        let mut layers = self.layers().into_iter().flatten();
+        if let Some(value) =
+            layers.find_map(|it| short.as_ref().map_or_else(|| it.get(key), |short| it.get(short)))
+        {
             return value.as_deref().map(Row::in_memory);
         }
         let base = self.base.as_ref()?;
@@ -59,7 +68,8 @@ impl Rows {
             "key of {key_bytes} bytes exceeds limit {KEY_BYTES_MAX}"
         );
         assert!(bytes <= VALUE_BYTES_MAX, "value of {bytes} bytes exceeds limit {VALUE_BYTES_MAX}");
-        self.change(key, Some(Some(value.into())));
+        let value = self.copy(value);
+        self.change(key, Some(Some(value)));
     }
 
     /// Removes `key`, if it exists.
@@ -86,25 +96,46 @@ impl Rows {
     }
 
     fn change(&mut self, key: &[u8], entry: Option<Value>) {
-        let key: Arc<[u8]> = key.into();
-        let previous = self.replace(&key, entry);
+        let key = Key::new(key);
+        let previous = self.replace(key.clone(), entry);
         if self.is_recording {
             self.undo.push((key, previous));
         }
     }
 
     /// Sets or removes the entry of `key` in `active`, and returns the previous entry.
-    fn replace(&mut self, key: &Arc<[u8]>, entry: Option<Value>) -> Option<Value> {
-        let size =
-            |value: &Value| CHANGE_OVERHEAD + key.len() + value.as_deref().map_or(0, <[u8]>::len);
+    fn replace(&mut self, key: Key, entry: Option<Value>) -> Option<Value> {
+        let (overhead, has_file) = (CHANGE_OVERHEAD + key.len(), self.has_file());
+        let size = |value: &Value| {
+            overhead
+                + value.as_ref().map(Bytes::len).filter(|it| !is_small(*it, has_file)).unwrap_or(0)
+        };
         self.active_bytes += entry.as_ref().map_or(0, size);
         let previous = match entry {
-            Some(value) => self.active.insert(Arc::clone(key), value),
-            None => self.active.remove(key),
+            Some(value) => self.active.insert(key, value),
+            None => self.active.remove(&key),
         };
         self.active_bytes -= previous.as_ref().map_or(0, size);
         previous
     }
+
+    fn copy(&mut self, value: &[u8]) -> Bytes {
+        if !is_small(value.len(), self.has_file()) {
+            return Bytes::copy_from_slice(value);
+        }
+        if self.chunk.capacity() < value.len() {
+            self.chunk = BytesMut::with_capacity(CHUNK_BYTES);
+        }
+        // Other values may keep the chunk, so these bytes count until the next checkpoint.
+        self.active_bytes += value.len();
+        self.chunk.extend_from_slice(value);
+        self.chunk.split().freeze()
+    }
+}
+
+/// Whether a value shares a chunk. Without a file, no checkpoint would ever free the chunks.
+fn is_small(bytes: usize, has_file: bool) -> bool {
+    has_file && bytes <= CHUNK_BYTES / 16
 }
 
 /// The methods for the owner of the rows. A state machine must not call them.
@@ -118,7 +149,7 @@ impl Rows {
             fn drop(&mut self) {
                 self.0.is_recording = false;
                 while let Some((key, previous)) = self.0.undo.pop() {
-                    self.0.replace(&key, previous);
+                    self.0.replace(key, previous);
                 }
             }
         }

@@ -109,7 +109,9 @@ fn a_panic_undoes_only_the_writes_of_its_command() {
             rows.put(&[0; KEY_BYTES_MAX + 1], b"");
         };
         catch_unwind(AssertUnwindSafe(|| rows.atomically(command))).unwrap_err();
-        assert_eq!((contents(&rows).unwrap(), rows.active_bytes()), (model, bytes));
+        assert_eq!(contents(&rows).unwrap(), model);
+        // With a file, the undone values still fill their chunk.
+        assert!(rows.active_bytes() == bytes || (rows.has_file() && rows.active_bytes() > bytes));
     }
 }
 

@@ -106,7 +106,7 @@ pub struct RowsConfig {
     /// Size of the page cache of each group, in bytes. Default 32 MiB.
     pub cache_bytes: usize,
     /// Bytes of changed rows after which a group writes a checkpoint. It keeps up to four times as
-    /// much in memory while the disk lags. At least 4 KiB. Default 32 MiB.
+    /// much in memory while the disk lags. At least 4 KiB. Default 16 MiB.
     pub checkpoint_bytes: usize,
     /// The pause between two checks of all checksums in a group's file. At least 1 s. Default 24 hours.
     pub scrub_every: Duration,
@@ -115,7 +115,7 @@ pub struct RowsConfig {
 impl Default for RowsConfig {
     fn default() -> Self {
         let scrub_every = Duration::from_secs(24 * 3_600);
-        Self { cache_bytes: 32 << 20, checkpoint_bytes: 32 << 20, scrub_every }
+        Self { cache_bytes: 32 << 20, checkpoint_bytes: 16 << 20, scrub_every }
     }
 }
 

@@ -155,9 +155,9 @@ pub(super) const KEYS: &[KeySpec] = &[
         "checkpoint_bytes",
         Kind::Bytes { min: 4 << 10, max: 1024 << 20 },
         "bytes of changed rows after which a group on disk writes a checkpoint; the group keeps \
-         up to four times as much in memory (default is an estimate)",
+         up to four times as much in memory",
     )
-    .default("32MiB"),
+    .default("16MiB"),
     KeySpec::new(
         "raft",
         "scrub_every",
