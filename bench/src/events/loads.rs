@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use purlin::events::{
     Aggregate, Event, EventError, EventType, Expected, NewEvent, Query, Scope, Subscription,
+    limits::EVENTS_MAX,
 };
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
@@ -73,11 +74,11 @@ impl Batches {
     }
 }
 
-/// Reads all events, which must number `events`, and returns the time that it took.
+/// Reads all events in the largest pages. They must number `events`. Returns the time that it took.
 pub(super) async fn read(scope: &Scope, events: usize) -> Fallible<Duration> {
     let (began, mut next, mut bytes) = (Instant::now(), Some(0), 0);
     while let Some(after) = next {
-        let page = scope.read(Query::all()).after(after).await?;
+        let page = scope.read(Query::all()).after(after).limit(EVENTS_MAX).await?;
         bytes += page.events.iter().map(|event| event.data().len()).sum::<usize>();
         next = page.next;
     }

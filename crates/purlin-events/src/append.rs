@@ -4,6 +4,7 @@ mod plan;
 
 use std::fmt;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
@@ -95,6 +96,8 @@ pub struct Imported {
 pub struct Append {
     pub(crate) scope: Scope,
     events: Vec<NewEvent>,
+    /// The stream of all events.
+    stream: Option<String>,
     command: AppendCommand,
     error: Option<EventError>,
 }
@@ -103,7 +106,7 @@ impl Scope {
     /// Prepares an append. Events without a stream need only tags.
     pub fn append(&self, events: impl IntoEvents) -> Append {
         let (events, command) = (events.into_events(), AppendCommand::default());
-        Append { scope: self.clone(), events, command, error: None }
+        Append { scope: self.clone(), events, stream: None, command, error: None }
     }
 
     /// Prepares an append of `events` to `stream`, which must have the `expected` version.
@@ -113,9 +116,7 @@ impl Scope {
         expected: impl Into<Expected>,
         events: impl IntoEvents,
     ) -> Append {
-        let mut append = self.append(());
-        append.events = events.into_events().into_iter().map(|it| it.stream(stream)).collect();
-        append.expect(stream, expected)
+        Append { stream: Some(stream.to_owned()), ..self.append(events) }.expect(stream, expected)
     }
 
     /// Stores events from another store in one step, and skips each one whose id is already stored.
@@ -157,15 +158,22 @@ impl Append {
 
     /// Encodes, encrypts and checks the events.
     pub(crate) async fn prepare(self) -> Result<AppendCommand, EventError> {
-        let Self { scope, events, mut command, error } = self;
+        let Self { scope, events, stream, mut command, error } = self;
         error.map_or(Ok(()), Err)?;
         if events.is_empty() {
             return Err(EventError::Invalid("an append needs at least one event".to_owned()));
         }
         let trace = purlin_net::rpc::tracer::context(&tracing::Span::current());
         let trace = trace.filter(|_| !command.is_import).map(|it| it.to_string());
-        let mut sealed = Vec::new();
+        // All bodies share one allocation.
+        let (mut bodies, mut ends) = (Vec::new(), Vec::with_capacity(events.len()));
         for event in &events {
+            event.encode(&mut bodies, stream.as_deref(), trace.as_deref().unwrap_or_default())?;
+            ends.push(bodies.len());
+        }
+        let (bodies, mut start, mut sealed) = (Bytes::from(bodies), 0, Vec::new());
+        command.events.reserve(events.len());
+        for (event, end) in events.iter().zip(ends) {
             let Origin { position, version, at_ms, is_forgotten } = event.origin;
             if event.origin != Origin::default() && !command.is_import {
                 let text = "only an import keeps the time or position of an event";
@@ -174,7 +182,7 @@ impl Append {
             if let Some(subject) = event.text(Field::Subject).filter(|_| !is_forgotten) {
                 sealed.push((command.events.len(), subject));
             }
-            let body = event.encode(trace.as_deref().unwrap_or_default())?.into();
+            let body = bodies.slice(std::mem::replace(&mut start, end)..end);
             command.events.push(Draft { body, position, version, at_ms, nonce: None });
         }
         command.bodies()?;

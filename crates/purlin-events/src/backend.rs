@@ -32,8 +32,19 @@ pub(crate) trait Backend: std::any::Any + Send + Sync {
     /// Returns the scope's size.
     fn info(&self, age: Freshness) -> Answer<'_, ScopeInfo>;
 
+    /// Returns the greatest position that any reader can have received.
+    fn last_position(&self) -> Answer<'_, u64> {
+        Box::pin(async { Ok(self.info(Freshness::Latest).await?.head) })
+    }
+
     /// Waits until events beyond `known` can be read, and returns the head. It may return earlier.
     fn head_after(&self, known: u64) -> Answer<'_, u64>;
+
+    /// Returns a number that grows when the back end may have lost acknowledged events. It has grown
+    /// before any read returns the state after such a loss.
+    fn history(&self) -> u64 {
+        0
+    }
 
     /// Reads records at one moment. The result has an element for each of the first keys: for at least
     /// one, and for all unless they exceed `PAGE_BYTES`.

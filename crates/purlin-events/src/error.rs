@@ -59,6 +59,18 @@ pub enum EventError {
     /// A batch is no longer claimed: it expired, or was already acknowledged. Claim the next one.
     #[error("the batch is no longer claimed: it has expired or was already acknowledged")]
     Fenced,
+    /// The store has lost events that a [`Follow`](crate::Follow) had passed, in a restore or a failover
+    /// of PostgreSQL. Other events may now have those positions. Discard what you derived from
+    /// the events, or call again to continue with new ones.
+    #[error(
+        "the store no longer has the events that were read up to position {position}, as after a \
+         failover or a restore"
+    )]
+    #[non_exhaustive]
+    HistoryChanged {
+        /// The position that the follower had reached.
+        position: u64,
+    },
     /// The back end did not answer. After an unknown outcome, repeat an append only if its events
     /// have ids or it has a condition.
     #[error(transparent)]
@@ -67,7 +79,7 @@ pub enum EventError {
 
 purlin_core::outcomes!(EventError {
     Invalid | TooLarge | Conflict | CrossScope | UnknownType | Undecodable | NotFound | Fenced
-        => NotDone, GiveUp;
+        | HistoryChanged => NotDone, GiveUp;
     Store(error) => error.outcome(), error.advice();
 });
 

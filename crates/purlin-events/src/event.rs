@@ -60,9 +60,15 @@ pub(crate) fn position_in(id: &str) -> Option<u64> {
 }
 
 impl Event {
-    pub(crate) fn from_row(position: u64, row: &Bytes) -> Option<Self> {
+    /// `row` must be a part of `page`, whose memory the event shares.
+    pub(crate) fn from_row(position: u64, row: &[u8], page: &Bytes) -> Option<Self> {
         let (stamp, body) = Stamp::split(row)?;
-        Some(Self { position, stamp, body: Body::parse(row.slice_ref(body))?, is_forgotten: false })
+        Some(Self {
+            position,
+            stamp,
+            body: Body::parse(page.slice_ref(body))?,
+            is_forgotten: false,
+        })
     }
 
     /// Returns the position as a varint, and then the row.

@@ -10,7 +10,7 @@ use purlin_backend::StoreError;
 use purlin_core::watch;
 use tokio::sync::Notify;
 
-use crate::{Event, EventError, Query, Scope};
+use crate::{Event, EventError, Query, Scope, backend::Backend};
 
 /// The pause after the back end has failed to report its head.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -19,7 +19,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 ///
 /// # Guarantees
 /// It returns each matching event once. It reads from the store at the caller's pace, so a slow caller
-/// misses nothing and delays nobody. On the minority side of a partition it waits.
+/// misses nothing and delays nobody. On the minority side of a partition it waits. If PostgreSQL loses
+/// events that it has returned, it returns [`EventError::HistoryChanged`] once.
 #[derive(Debug)]
 pub struct Follow {
     scope: Scope,
@@ -28,22 +29,41 @@ pub struct Follow {
     unread: VecDeque<Event>,
     /// Whether the last page reached the head.
     is_live: bool,
+    /// The history of the back end in which `position` was read.
+    history: u64,
+    /// The position at the start, or of the newest event that was read, with that event's id.
+    anchor: (u64, Option<String>),
 }
 
 impl Scope {
     /// Follows the events that `query` selects after the position `after`. Pass 0 for all of them.
     #[must_use]
     pub fn follow(&self, query: Query, after: u64) -> Follow {
-        let unread = VecDeque::new();
-        Follow { scope: self.clone(), query, position: after, unread, is_live: false }
+        Follow {
+            scope: self.clone(),
+            query,
+            position: after,
+            unread: VecDeque::new(),
+            is_live: false,
+            history: self.history(),
+            anchor: (after, None),
+        }
+    }
+
+    fn history(&self) -> u64 {
+        self.0.backend.get().map_or(0, Backend::history)
     }
 
     /// Waits until events after `position` can be read. All waiters of a node share one request.
     pub(crate) async fn beyond(&self, position: u64) -> Result<(), EventError> {
+        self.beyond_mark((self.history(), position)).await
+    }
+
+    async fn beyond_mark(&self, mark: Mark) -> Result<(), EventError> {
         let head = &self.0.head;
         let _waiter = Waiter::new(head);
         let mut known = head.known.subscribe();
-        let reached = async { drop(known.wait_for(|head| *head > position).await) };
+        let reached = async { drop(known.wait_for(|head| *head > mark).await) };
         let reached = self.0.runtime.closed.run_until_cancelled(reached).await;
         reached.ok_or(EventError::Store(StoreError::Closed))
     }
@@ -56,8 +76,12 @@ impl Scope {
                 head.wanted.notified().await;
             }
             let known = *head.known.borrow();
-            match async { self.backend().await?.head_after(known).await }.await {
-                Ok(newer) if newer > known => drop(head.known.send_replace(newer)),
+            match async { self.backend().await?.head_after(known.1).await }.await {
+                // The head may belong to either history, so the next request reads it again.
+                Ok(_) if self.history() > known.0 => {
+                    head.known.send_replace((self.history(), 0));
+                }
+                Ok(newer) if newer > known.1 => drop(head.known.send_replace((known.0, newer))),
                 Ok(_) => {}
                 Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
@@ -66,10 +90,32 @@ impl Scope {
 }
 
 impl Follow {
+    /// Checks the query, and that the scope has reached the position. Call it first if the position was
+    /// stored elsewhere, because a follower beyond the head skips the next events.
+    ///
+    /// # Errors
+    /// [`EventError::HistoryChanged`] if the position is beyond the head, as after a restore. The follower
+    /// then continues from the head. Otherwise as [`Follow::next`].
+    pub async fn check(&mut self) -> Result<(), EventError> {
+        self.query.check()?;
+        let (head, position) = (self.scope.backend().await?.last_position().await?, self.position);
+        if position <= head {
+            return Ok(());
+        }
+        (self.position, self.anchor) = (head, (head, None));
+        Err(EventError::HistoryChanged { position })
+    }
+
+    /// Returns the position up to which all matching events have been returned.
+    #[must_use]
+    pub fn position(&self) -> u64 {
+        self.unread.front().map_or(self.position, |next| next.position() - 1)
+    }
+
     /// Waits for the next event.
     ///
     /// # Errors
-    /// The query is invalid, or the back end did not answer. Call again to continue.
+    /// The query is invalid, the back end did not answer, or it has lost events. Call again to continue.
     ///
     /// # Cancel safety
     /// Safe: no event is lost.
@@ -93,30 +139,57 @@ impl Follow {
     async fn fill(&mut self) -> Result<(), EventError> {
         while self.unread.is_empty() {
             if self.is_live {
-                self.scope.beyond(self.position).await?;
+                self.scope.beyond_mark((self.history, self.position)).await?;
             }
             let page = self.scope.read(self.query.clone()).after(self.position).monotonic().await?;
-            if self.is_live && page.position == self.position {
-                // The head is known, but cannot be read: a database may have lost its last commits.
-                tokio::time::sleep(RETRY_DELAY).await;
+            if self.scope.history() != self.history {
+                Box::pin(self.enter_history()).await?;
+                continue;
+            }
+            if let Some(last) = page.events.last() {
+                self.anchor = (last.position(), Some(last.id().into_owned()));
             }
             (self.position, self.is_live) = (page.position, page.next.is_none());
             self.unread = page.events.into();
         }
         Ok(())
     }
+
+    /// Continues in the current history, and fails if that lacks the anchor.
+    async fn enter_history(&mut self) -> Result<(), EventError> {
+        let (history, backend) = (self.scope.history(), self.scope.backend().await?);
+        let (head, position) = (backend.last_position().await?, self.position);
+        let is_kept = match &self.anchor {
+            (at, Some(id)) => backend.find(id).await?.is_some_and(|it| it.position() == *at),
+            // Without a page, the follower has passed nothing.
+            (at, None) => *at <= head || (!self.is_live && *at == position),
+        };
+        if !is_kept {
+            self.anchor = (self.anchor.0.min(head), None);
+        }
+        // No event after the anchor had matched, but the events there may have been replaced.
+        (self.history, self.position, self.is_live) = (history, self.anchor.0, false);
+        if is_kept { Ok(()) } else { Err(EventError::HistoryChanged { position }) }
+    }
 }
+
+/// A history of the back end, and a position in it. Every later history is greater.
+type Mark = (u64, u64);
 
 /// The greatest position that this node knows to be readable.
 pub(crate) struct Head {
-    known: watch::Sender<u64>,
+    known: watch::Sender<Mark>,
     waiters: AtomicUsize,
     wanted: Notify,
 }
 
 impl Default for Head {
     fn default() -> Self {
-        Self { known: watch::Sender::new(0), waiters: AtomicUsize::new(0), wanted: Notify::new() }
+        Self {
+            known: watch::Sender::new((0, 0)),
+            waiters: AtomicUsize::new(0),
+            wanted: Notify::new(),
+        }
     }
 }
 

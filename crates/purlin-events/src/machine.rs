@@ -38,10 +38,12 @@ pub(crate) struct EventMachine;
 
 /// The reply is a `Result<T, Rejection>` in postcard, with the `T` of the method of `Backend`.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Command {
-    Append(AppendCommand),
+pub(crate) enum Command<B = Bytes> {
+    Append(AppendCommand<B>),
     Cut(Cut),
     Commit(Commit),
+    /// Encoded commands of the other kinds, which succeed or fail separately. `T` lists their replies.
+    Merged(Vec<B>),
 }
 
 /// The answer is in postcard, unless its variant says otherwise.
@@ -84,8 +86,22 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     postcard::to_stdvec(value).expect("it is plain data")
 }
 
-fn reply<T: Serialize>(result: Result<T, Rejection>) -> ByteVec {
-    encode(&result).into()
+fn apply(rows: &mut Rows, command: &[u8], now_ms: u64, may_merge: bool) -> Vec<u8> {
+    fn done(value: impl Serialize) -> Vec<u8> {
+        encode(&Ok::<_, Rejection>(value))
+    }
+    let invalid =
+        |why| encode(&Err::<(), _>(Rejection::Invalid(format!("invalid command: {why}"))));
+    match postcard::from_bytes::<Command<&[u8]>>(command) {
+        Ok(Command::Append(it)) => encode(&events::append(rows, &it, now_ms)),
+        Ok(Command::Cut(cut)) => done(events::cut(rows, &cut)),
+        Ok(Command::Commit(it)) => done(commit(rows, &it)),
+        Ok(Command::Merged(all)) if may_merge => {
+            done(all.iter().map(|it| apply(rows, it, now_ms, false)).collect::<Vec<_>>())
+        }
+        Ok(Command::Merged(_)) => invalid("merged commands are nested".to_owned()),
+        Err(why) => invalid(why.to_string()),
+    }
 }
 
 impl DiskMachine for EventMachine {
@@ -95,12 +111,7 @@ impl DiskMachine for EventMachine {
     type Reply = ByteVec;
 
     fn apply(rows: &mut Rows, meta: &Meta, command: ByteVec, _: &mut Effects) -> ByteVec {
-        match postcard::from_bytes(&command) {
-            Ok(Command::Append(it)) => reply(events::append(rows, &it, meta.wall.as_millis())),
-            Ok(Command::Cut(cut)) => reply(Ok(events::cut(rows, &cut))),
-            Ok(Command::Commit(it)) => reply(Ok(commit(rows, &it))),
-            Err(why) => reply::<()>(Err(Rejection::Invalid(format!("invalid command: {why}")))),
-        }
+        apply(rows, &command, meta.wall.as_millis(), true).into()
     }
 
     fn query(rows: &Rows, query: &[u8]) -> Option<QueryReply> {

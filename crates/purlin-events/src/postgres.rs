@@ -6,23 +6,25 @@
 //! - `schema.sql`: the tables; `pool`: connections and transactions
 //! - `locks`: which writers exclude each other; `append`: how they write
 //! - `watermark`: how far readers may go; `read`: queries and rows
-//! - `streams`, `records`: the other two tables
+//! - `streams`, `records`: the other two tables; `sequences`: their repair
 
 mod append;
 mod locks;
 mod pool;
 mod read;
 mod records;
+mod sequences;
 mod streams;
 mod watermark;
 
-use std::sync::{Arc, atomic::AtomicU64};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use sqlx::{AssertSqlSafe, Row as _};
 use tokio::sync::Notify;
 
 pub(crate) use self::pool::Pool;
-use self::pool::Statement;
+use self::{pool::Statement, watermark::Observed};
 use crate::{
     Appended, Event, ScopeInfo, StoreError, StreamInfo,
     append::AppendCommand,
@@ -41,8 +43,7 @@ pub(crate) struct Postgres {
     sequence: String,
     /// The random id of the tables, which differs between databases.
     installation: String,
-    /// The greatest watermark so far.
-    reached: AtomicU64,
+    observed: Mutex<Observed>,
     /// Notified when this node has ended an append.
     appended: Notify,
 }
@@ -64,8 +65,8 @@ impl Postgres {
             tx.session().rows(sqlx::query(AssertSqlSafe(create))).await?;
         }
         tx.end("COMMIT").await?;
-        let (scope, reached, appended) = (scope.to_owned(), AtomicU64::new(0), Notify::new());
-        Ok(Self { pool, scope, schema, sequence, installation, reached, appended })
+        let (scope, observed, appended) = (scope.to_owned(), Mutex::default(), Notify::new());
+        Ok(Self { pool, scope, schema, sequence, installation, observed, appended })
     }
 
     /// Prepares a statement in which `$1` is the scope and `@` stands before the name of each table.
@@ -77,7 +78,14 @@ impl Postgres {
 
 impl Backend for Postgres {
     fn append(&self, command: AppendCommand) -> Answer<'_, Appended> {
-        Box::pin(async move { self.append_and_commit(&command).await })
+        Box::pin(async move {
+            let appended = self.append_and_commit(&command).await;
+            if self.repairs(&appended).await? {
+                self.append_and_commit(&command).await
+            } else {
+                appended
+            }
+        })
     }
 
     fn read<'a>(&'a self, request: &'a ReadRequest, age: Freshness) -> Answer<'a, RawPage> {
@@ -100,8 +108,16 @@ impl Backend for Postgres {
         Box::pin(async move { Ok(ScopeInfo { head: self.head(age).await? }) })
     }
 
+    fn last_position(&self) -> Answer<'_, u64> {
+        Box::pin(async move { Ok(self.last_committed().await?) })
+    }
+
     fn head_after(&self, known: u64) -> Answer<'_, u64> {
         Box::pin(async move { Ok(self.poll_head(known).await?) })
+    }
+
+    fn history(&self) -> u64 {
+        self.observed.lock().history
     }
 
     fn get<'a>(&'a self, keys: &'a [String], _: Freshness) -> Answer<'a, Vec<Option<Record>>> {
@@ -113,7 +129,10 @@ impl Backend for Postgres {
     }
 
     fn commit<'a>(&'a self, commit: &'a Commit) -> Answer<'a, bool> {
-        Box::pin(async move { Ok(self.commit_records(commit).await?) })
+        Box::pin(async move {
+            let done = self.commit_records(commit).await.map_err(Into::into);
+            if self.repairs(&done).await? { Ok(self.commit_records(commit).await?) } else { done }
+        })
     }
 }
 
@@ -125,4 +144,9 @@ pub(crate) fn bigint(number: impl TryInto<i64>) -> i64 {
 /// Reads a `bigint` that is not negative.
 pub(crate) fn number(row: &sqlx::postgres::PgRow, column: usize) -> sqlx::Result<u64> {
     row.try_get(column).map(i64::cast_unsigned)
+}
+
+/// Returns the SQLSTATE of an error, or nothing if the server did not send it.
+pub(crate) fn code(error: &sqlx::Error) -> String {
+    error.as_database_error().and_then(|error| error.code()).unwrap_or_default().into_owned()
 }

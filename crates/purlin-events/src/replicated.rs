@@ -1,5 +1,7 @@
 //! The back end in a Raft group.
 
+mod merge;
+
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
@@ -12,6 +14,7 @@ use purlin_core::{Advice, Outcome};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
+use self::merge::Merger;
 use crate::{
     Appended, Event, EventError, ScopeInfo, StreamInfo,
     append::AppendCommand,
@@ -29,18 +32,20 @@ pub(crate) struct Replicated {
     pub(crate) group: Group<OnDisk<EventMachine>>,
     /// The highest log index that this node has seen. No read answers from before it.
     seen: AtomicU64,
+    merger: Merger,
 }
 
 impl Replicated {
-    pub(crate) fn new(group: Group<OnDisk<EventMachine>>) -> Self {
-        Self { group, seen: AtomicU64::new(0) }
+    /// Also returns the task that sends its commands.
+    pub(crate) fn new(group: Group<OnDisk<EventMachine>>) -> (Self, impl Future<Output = ()>) {
+        let (merger, task) = Merger::new(group.clone());
+        (Self { group, seen: AtomicU64::new(0), merger }, task)
     }
 
     async fn execute<T: DeserializeOwned>(&self, command: Command) -> Result<T, EventError> {
-        let done =
-            self.group.command(&encode(&command).into(), REQUEST_TIMEOUT).await.map_err(convert)?;
-        self.seen.fetch_max(done.index, Ordering::Relaxed);
-        let reply: Result<T, Rejection> = postcard::from_bytes(&done.reply)
+        let (index, reply) = self.merger.execute(&self.group, encode(&command)).await?;
+        self.seen.fetch_max(index, Ordering::Relaxed);
+        let reply: Result<T, Rejection> = postcard::from_bytes(&reply)
             .map_err(|why| StoreError::Unknown(format!("cannot decode the reply: {why}")))?;
         Ok(reply?)
     }
@@ -102,7 +107,7 @@ pub(crate) fn decode_page(answer: Bytes) -> Option<RawPage> {
     while !rest.is_empty() {
         let (position, length) = (take_varint(&mut rest)?, take_varint(&mut rest)?);
         let row = rest.split_off(..usize::try_from(length).ok()?)?;
-        events.push(Event::from_row(position, &answer.slice_ref(row))?);
+        events.push(Event::from_row(position, row, &answer)?);
     }
     let next = Some(u64::from_le_bytes(*next)).filter(|next| *next > 0);
     Some(RawPage { events, next, head: u64::from_le_bytes(*head) })
@@ -123,7 +128,7 @@ impl Backend for Replicated {
             let answer = self.ask(Question::Find(id.to_owned()), Freshness::Latest).await?;
             let mut row = &answer[..];
             let Some(position) = take_varint(&mut row) else { return Ok(None) };
-            Event::from_row(position, &answer.slice_ref(row)).map(Some).ok_or_else(unreadable)
+            Event::from_row(position, row, &answer).map(Some).ok_or_else(unreadable)
         })
     }
 

@@ -164,10 +164,9 @@ impl EventStore {
                 let manager = Arc::new(manager.instance(name));
                 let founders = record.founders.get_or_insert_default();
                 let group = manager.open::<OnDisk<EventMachine>>(founders).await?;
-                Ok((
-                    Box::new(Replicated::new(group.clone())),
-                    Box::pin(manager.maintain(group, record)),
-                ))
+                let (backend, sender) = Replicated::new(group.clone());
+                self.0.runtime.tasks.add(Box::pin(sender));
+                Ok((Box::new(backend), Box::pin(manager.maintain(group, record))))
             }
             #[cfg(feature = "postgres")]
             Source::Postgres(pool) => {

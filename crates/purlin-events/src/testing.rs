@@ -34,7 +34,7 @@ pub struct When<A, E> {
 
 #[track_caller]
 fn stored(event: &NewEvent) -> Event {
-    let body = Body::parse(event.encode("").expect("the event is valid").into());
+    let body = Body::parse(event.body().expect("the event is valid"));
     let body = body.expect("it was just encoded");
     Event { position: 0, stamp: Stamp::default(), body, is_forgotten: false }
 }

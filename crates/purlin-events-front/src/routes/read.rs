@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::{Json, http::HeaderMap, response::Response};
-use purlin::events::{Event, Follow, limits::EVENTS_MAX};
+use purlin::events::{Event, EventError, Follow, limits::EVENTS_MAX};
 use purlin_api::{
     eventstore::{self as api, EventPage, RawJson, StoredEvent},
     streams::{End, ReadyReport},
@@ -69,16 +69,14 @@ async fn subscribe(request: ScopeRequest, headers: HeaderMap) -> Result<Response
     let after = resumed.or(request.number("after")?).unwrap_or(0);
     let mut stream = request.context.open_stream()?;
     let scope = request.find().await?.map_or_else(|| request.create(), Ok)?;
-    let head = scope.info().await.map_err(problem)?.head;
-    // An invalid query must fail the request, and not the stream.
-    scope.read(query.clone()).after(head).limit(1).await.map_err(problem)?;
-    if after > head {
-        // The scope was restored from a backup, or the position belongs to another scope.
-        stream.frames.gap("restarted", None);
+    let mut follow = scope.follow(query, after);
+    match follow.check().await {
+        Err(EventError::HistoryChanged { .. }) => stream.frames.gap("restarted", None),
+        checked => checked.map_err(problem)?,
     }
-    let after = after.min(head);
+    let after = follow.position();
     stream.frames.json("ready", Some(&after.to_string()), &ReadyReport { revision: after });
-    Ok(stream.respond(EventSource { follow: scope.follow(query, after), failures: 0 }))
+    Ok(stream.respond(EventSource { follow, failures: 0 }))
 }
 
 struct EventSource {
@@ -91,6 +89,10 @@ impl Source for EventSource {
         let events = loop {
             match self.follow.next_page().await {
                 Ok(events) => break events,
+                Err(EventError::HistoryChanged { .. }) => {
+                    frames.gap("restarted", None);
+                    return Next::More;
+                }
                 Err(error) => {
                     self.failures += 1;
                     let is_temporary =

@@ -184,7 +184,7 @@ impl<A: Aggregate, E> Dispatch<A, E> {
     async fn follow(&self, loaded: &mut Loaded<A>, events: &[NewEvent], appended: Appended) {
         let Handle { scope, stream, .. } = &self.handle;
         let mut apply = |event: &NewEvent| {
-            let body = Body::parse(event.encode("")?.into()).expect("it was just encoded");
+            let body = Body::parse(event.body()?).expect("it was just encoded");
             let stamp = Stamp { version: loaded.version + 1, at_ms: scope.now_ms(), nonce: 0 };
             loaded
                 .apply(stream, &Event { position: appended.last, stamp, body, is_forgotten: false })

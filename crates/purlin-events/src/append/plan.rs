@@ -14,9 +14,10 @@ use crate::{
     limits::{APPEND_BYTES_MAX, EVENTS_MAX, POSITION_MAX, TERMS_MAX, check_size, check_text},
 };
 
+/// `B` holds a body. The machine borrows each one from the log's entry.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct AppendCommand {
-    pub(crate) events: Vec<Draft>,
+pub(crate) struct AppendCommand<B = Bytes> {
+    pub(crate) events: Vec<Draft<B>>,
     pub(crate) expected: Vec<(String, Expected)>,
     /// No event after this position may match the query.
     pub(crate) unless: Option<(Query, u64)>,
@@ -30,8 +31,8 @@ pub(crate) struct AppendCommand {
 
 /// An encoded event, with what it keeps from the source of an import.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Draft {
-    pub(crate) body: Bytes,
+pub(crate) struct Draft<B = Bytes> {
+    pub(crate) body: B,
     pub(crate) position: Option<u64>,
     pub(crate) version: Option<u64>,
     pub(crate) at_ms: Option<u64>,
@@ -67,7 +68,7 @@ pub(crate) struct Planned {
     pub(crate) stamp: Stamp,
 }
 
-impl AppendCommand {
+impl<B: AsRef<[u8]>> AppendCommand<B> {
     /// Checks the command against the limits, and returns the body of each draft.
     pub(crate) fn bodies(&self) -> Result<Vec<Body<&[u8]>>, EventError> {
         let invalid = |text: &str| EventError::Invalid(text.to_owned());
@@ -78,14 +79,14 @@ impl AppendCommand {
         let (mut bodies, mut ids) = (Vec::with_capacity(self.events.len()), BTreeSet::new());
         for draft in &self.events {
             let body =
-                Body::parse(&draft.body[..]).ok_or_else(|| invalid("an event is damaged"))?;
+                Body::parse(draft.body.as_ref()).ok_or_else(|| invalid("an event is damaged"))?;
             body.check()?;
             if draft.position.max(draft.version).unwrap_or(0).max(self.floor) > POSITION_MAX {
                 return Err(invalid("a position or version exceeds limit 2^47"));
             }
             bodies.push(body);
         }
-        let bytes = self.events.iter().map(|draft| draft.body.len()).sum();
+        let bytes = bodies.iter().map(|body| body.bytes.len()).sum();
         check_size("the size of the events", bytes, APPEND_BYTES_MAX)?;
         match bodies.iter().filter_map(|body| body.text(Field::Id)).find(|id| !ids.insert(*id)) {
             Some(id) => Err(invalid(&format!("two events have the id {id:?}"))),
@@ -95,7 +96,7 @@ impl AppendCommand {
 
     /// Lists the ids that may already be stored, each with the index of its draft.
     pub(crate) fn ids(&self, bodies: &[Body<&[u8]>]) -> Vec<(usize, String)> {
-        let id = |(at, (draft, body)): (usize, (&Draft, &Body<&[u8]>))| {
+        let id = |(at, (draft, body)): (usize, (&Draft<B>, &Body<&[u8]>))| {
             let assigned = || Some(crate::event::assigned_id(draft.nonce?, draft.position?));
             Some((at, body.text(Field::Id).map(str::to_owned).or_else(assigned)?))
         };
@@ -104,7 +105,9 @@ impl AppendCommand {
 
     /// Lists the streams that the command writes or expects.
     pub(crate) fn streams<'a>(&'a self, bodies: &'a [Body<&[u8]>]) -> BTreeSet<&'a str> {
-        let written = bodies.iter().filter_map(|body| body.text(Field::Stream));
+        let runs =
+            bodies.chunk_by(|one, next| one.field(Field::Stream) == next.field(Field::Stream));
+        let written = runs.filter_map(|run| run[0].text(Field::Stream));
         written.chain(self.expected.iter().map(|(stream, _)| stream.as_str())).collect()
     }
 
@@ -115,7 +118,10 @@ impl AppendCommand {
     ) -> Result<Plan, Conflict> {
         let is_whole = facts.stored.len() == bodies.len();
         for (at, stored) in &facts.stored {
-            if !(is_whole || self.is_import) || !stored.body.is_repeated_by(&bodies[*at]) {
+            // The metadata of an imported event names its source, and sources may use the same ids.
+            let is_imported = || stored.metadata() == bodies[*at].text(Field::Metadata);
+            let may_repeat = if self.is_import { is_imported() } else { is_whole };
+            if !may_repeat || !stored.body.is_repeated_by(&bodies[*at]) {
                 return Err(Conflict::Id { id: stored.id().into(), position: stored.position });
             }
         }

@@ -56,14 +56,20 @@ pub(crate) fn take_varint(from: &mut &[u8]) -> Option<u64> {
 
 /// Encodes `fields`, which are in the order of [`Field`].
 pub(crate) fn encode(schema: u32, fields: &[&[u8]; FIELDS]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(24 + fields.iter().map(|it| it.len()).sum::<usize>());
-    let mask = fields.iter().rev().fold(0, |mask, it| mask << 1 | u64::from(!it.is_empty()));
-    put_varint(&mut bytes, mask);
-    put_varint(&mut bytes, schema.into());
-    let present = fields.iter().filter(|field| !field.is_empty());
-    present.clone().for_each(|field| put_varint(&mut bytes, field.len() as u64));
-    present.for_each(|field| bytes.extend_from_slice(field));
+    let mut bytes = Vec::new();
+    put(&mut bytes, schema, fields);
     bytes
+}
+
+/// As [`encode`], at the end of `bytes`.
+pub(crate) fn put(bytes: &mut Vec<u8>, schema: u32, fields: &[&[u8]; FIELDS]) {
+    bytes.reserve(24 + fields.iter().map(|it| it.len()).sum::<usize>());
+    let mask = fields.iter().rev().fold(0, |mask, it| mask << 1 | u64::from(!it.is_empty()));
+    put_varint(bytes, mask);
+    put_varint(bytes, schema.into());
+    let present = fields.iter().filter(|field| !field.is_empty());
+    present.clone().for_each(|field| put_varint(bytes, field.len() as u64));
+    present.for_each(|field| bytes.extend_from_slice(field));
 }
 
 impl<B: AsRef<[u8]>> Body<B> {
@@ -125,6 +131,9 @@ impl<B: AsRef<[u8]>> Body<B> {
             self.text(field).map_or(Ok(()), |text| check_text(what, text))?;
         }
         let tags = self.tags().try_fold(0, |n, tag| check_text("a tag", tag).map(|()| n + 1))?;
+        if tags == 0 && !self.field(Field::Tags).is_empty() {
+            return Err(EventError::Invalid("a tag is not UTF-8".to_owned()));
+        }
         check_size("the number of an event's tags", tags, TAGS_MAX)
     }
 }

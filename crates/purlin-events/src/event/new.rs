@@ -63,6 +63,7 @@ impl NewEvent {
         self.note(check_text("a tag", tag));
         let tags = &mut self.texts[Field::Tags as usize];
         if !tags.split_terminator('\n').any(|other| other == tag) {
+            tags.reserve(tag.len() + 1);
             tags.extend([tag, "\n"]);
         }
         self
@@ -142,21 +143,37 @@ impl NewEvent {
     }
 
     fn note(&mut self, checked: Result<(), EventError>) {
-        self.error = self.error.take().or_else(|| checked.err().map(Box::new));
+        if let Err(error) = checked {
+            self.error.get_or_insert_with(|| Box::new(error));
+        }
     }
 
     pub(crate) fn text(&self, field: Field) -> Option<&str> {
         Some(&*self.texts[field as usize]).filter(|text| !text.is_empty())
     }
 
-    /// Returns the body. `trace` is used if the event has none.
-    pub(crate) fn encode(&self, trace: &str) -> Result<Vec<u8>, EventError> {
+    /// Appends the body to `into`. `stream` replaces the event's own, and `trace` is its default.
+    pub(crate) fn encode(
+        &self,
+        into: &mut Vec<u8>,
+        stream: Option<&str>,
+        trace: &str,
+    ) -> Result<(), EventError> {
         if let Some(error) = &self.error {
             return Err((**error).clone());
         }
         let mut fields = self.texts.each_ref().map(String::as_bytes);
         fields[Field::Data as usize] = &self.data;
+        fields[Field::Stream as usize] =
+            stream.or_else(|| self.text(Field::Stream)).unwrap_or("").as_bytes();
         fields[Field::Trace as usize] = self.text(Field::Trace).unwrap_or(trace).as_bytes();
-        Ok(body::encode(self.schema, &fields))
+        body::put(into, self.schema, &fields);
+        Ok(())
+    }
+
+    /// Returns the body.
+    pub(crate) fn body(&self) -> Result<Bytes, EventError> {
+        let mut bytes = Vec::new();
+        self.encode(&mut bytes, None, "").map(|()| bytes.into())
     }
 }

@@ -29,6 +29,8 @@ use crate::{
 pub(super) const HEAD: u8 = b'p';
 /// The most events that one page examines. Commands wait while it does.
 const EXAMINED_MAX: usize = 2 * EVENTS_MAX;
+/// The number of events after which a page is expected to reach its limit.
+const RESERVE_AFTER: usize = 128;
 
 fn event_key(position: u64) -> [u8; 9] {
     let mut key = [EVENTS; 9];
@@ -42,7 +44,7 @@ fn body_of(row: &[u8]) -> Option<Body<&[u8]>> {
 
 pub(super) fn append(
     rows: &mut Rows,
-    command: &AppendCommand,
+    command: &AppendCommand<impl AsRef<[u8]>>,
     now_ms: u64,
 ) -> Result<Appended, Rejection> {
     let bodies = command.bodies().map_err(|error| Rejection::Invalid(error.to_string()))?;
@@ -112,8 +114,8 @@ fn check_condition(rows: &Rows, query: &Query, after: u64) -> Result<(), Rejecti
 
 pub(super) fn find(rows: &Rows, id: &str) -> Option<Event> {
     let at = |position| {
-        let row = rows.get(&event_key(position))?.to_vec().into();
-        Event::from_row(position, &row).filter(|event| event.id() == id)
+        let row = bytes::Bytes::copy_from_slice(&rows.get(&event_key(position))?);
+        Event::from_row(position, &row, &row).filter(|event| event.id() == id)
     };
     let indexed = || Some(u64::from_be_bytes(*rows.get(&key(IDS, id))?.first_chunk()?));
     position_in(id).and_then(at).or_else(|| at(indexed()?))
@@ -132,6 +134,10 @@ pub(super) fn read(rows: &Rows, request: &ReadRequest, into: &mut Vec<u8>) -> Op
             return last;
         }
         if selects_all || body_of(&row).is_some_and(|body| query.selects(&body)) {
+            if count == RESERVE_AFTER {
+                // The rows so far estimate the page's size, which spares copies while it grows.
+                into.reserve((into.len() * limit / count).min(PAGE_BYTES));
+            }
             put_varint(into, position);
             put_varint(into, row.len() as u64);
             into.extend_from_slice(&row);

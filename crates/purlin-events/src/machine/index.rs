@@ -48,7 +48,8 @@ pub(super) fn terms_of<'a>(body: &'a Body<&[u8]>) -> impl Iterator<Item = Term<'
         (CORRELATION, Field::Correlation),
     ];
     let single = fields.into_iter().map(|(letter, field)| Term(letter, body.field(field)));
-    single.filter(|term| !term.1.is_empty()).chain(body.tags().map(|tag| Term(TAG, tag.as_bytes())))
+    let tags = body.field(Field::Tags).split(|byte| *byte == b'\n').map(|tag| Term(TAG, tag));
+    single.chain(tags).filter(|term| !term.1.is_empty())
 }
 
 fn decode(mut differences: &[u8]) -> Vec<u64> {
@@ -100,7 +101,8 @@ impl Term<'_> {
         let before = if head.recent.is_empty() { 0 } else { head.last };
         put_varint(&mut head.recent, position - before);
         (head.last, head.count) = (position, head.count + 1);
-        if head.recent.iter().filter(|byte| **byte < 0x80).count() == BLOCK_POSITIONS {
+        let count = || head.recent.iter().filter(|byte| **byte < 0x80).count();
+        if head.recent.len() >= BLOCK_POSITIONS && count() == BLOCK_POSITIONS {
             rows.put(&self.block_key(position), &head.recent);
             head.recent.clear();
         }

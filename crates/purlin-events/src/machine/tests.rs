@@ -3,10 +3,10 @@ use std::ops::Bound::Unbounded;
 use purlin_core::Rng;
 
 use super::*;
-use crate::{Event, NewEvent, Query, append::Draft, replicated::decode_page};
+use crate::{Appended, Event, NewEvent, Query, append::Draft, replicated::decode_page};
 
 fn append(rows: &mut Rows, events: &[NewEvent]) {
-    let draft = |it: &NewEvent| Draft { body: it.encode("").unwrap().into(), ..Draft::default() };
+    let draft = |it: &NewEvent| Draft { body: it.body().unwrap(), ..Draft::default() };
     let command = AppendCommand {
         events: events.iter().map(draft).collect(),
         nonce: 7,
@@ -76,9 +76,31 @@ fn a_deleted_stream_leaves_no_tag_and_no_id() {
 }
 
 #[test]
+fn merged_commands_succeed_or_fail_separately() {
+    let append = |expected: u64| {
+        let body = NewEvent::new("A", "1").stream("s").body().unwrap();
+        let (events, expected) =
+            (vec![Draft { body, ..Draft::default() }], vec![("s".into(), expected.into())]);
+        Bytes::from(encode(&Command::Append(AppendCommand {
+            events,
+            expected,
+            ..Default::default()
+        })))
+    };
+    let nested = encode(&Command::Merged(vec![append(1)])).into();
+    let merged = encode(&Command::Merged(vec![append(0), append(0), nested, append(1)]));
+    let reply = apply(&mut Rows::default(), &merged, 0, true);
+    let replies: Result<Vec<&[u8]>, Rejection> = postcard::from_bytes(&reply).unwrap();
+    let position = |it| postcard::from_bytes::<Result<Appended, Rejection>>(it).unwrap().ok();
+    let positions: Vec<_> =
+        replies.unwrap().into_iter().map(|it| Some(position(it)?.last)).collect();
+    assert_eq!(positions, [Some(1), None, None, Some(2)]);
+}
+
+#[test]
 fn format_1_is_written_unchanged() {
     let mut rows = Rows::default();
-    let body = NewEvent::new("A", "1").stream("s").id("x").encode("").unwrap().into();
+    let body = NewEvent::new("A", "1").stream("s").id("x").body().unwrap();
     let events = vec![Draft { body, ..Draft::default() }];
     let command = AppendCommand { events, nonce: 7, ..AppendCommand::default() };
     events::append(&mut rows, &command, 5).unwrap();

@@ -4,7 +4,7 @@ use std::any::Any;
 
 use sqlx::{Executor as _, PgConnection, Row as _};
 
-use super::{Postgres, bigint, locks::Locks, number, pool::Session, watermark::VISIBLE};
+use super::{Postgres, bigint, code, locks::Locks, pool::Session, sequences::behind};
 use crate::{
     Append, Appended, Conflict, EventError, Expected, StoreError,
     append::{AppendCommand, Facts, Plan, Planned, beyond_head},
@@ -17,6 +17,8 @@ use crate::{
 /// The end of the year 9999.
 const AT_MS_MAX: u64 = 253_402_300_799_999;
 const NO_ACTIVE_TRANSACTION: &str = "25P01";
+/// Locks last until the commit, and by default all sessions of a server share 6,400 of them.
+const TRANSACTION_LOCKS_MAX: i64 = 1_000;
 
 const INSERT: &str = "
     WITH stored AS (
@@ -60,6 +62,9 @@ impl Append {
     /// [`EventError::Invalid`] if:
     /// - the scope is not in the database of `transaction`, or no transaction is open
     /// - the append has a condition or expects a version, and the isolation level is not `READ COMMITTED`
+    /// - the transaction's appends need more than 1,000 locks, which is about 250 small appends
+    ///
+    /// After [`StoreError::Unavailable`], repeat the whole transaction, because its snapshot may be the cause.
     ///
     /// # Cancel safety
     /// If the future is dropped, the transaction has all of the events or none. Roll it back.
@@ -72,7 +77,12 @@ impl Append {
                     "`append_in` needs the PostgreSQL back end: set events.postgres_url_file";
                 return Err(EventError::Invalid(text.to_owned()));
             };
-            postgres.append_in(transaction, &self.prepare().await?).await
+            let command = self.prepare().await?;
+            let appended = postgres.append_in(transaction, &command).await;
+            if !postgres.repairs(&appended).await? {
+                return appended;
+            }
+            postgres.append_in(transaction, &command).await
         });
         let appended = appended.await;
         scope.count_append(&appended);
@@ -117,7 +127,7 @@ impl Postgres {
         tx.execute("SAVEPOINT purlin_append").await.map_err(not_stored)?;
         let mut session = Session::Caller(tx);
         let written = async {
-            self.check_caller(&mut session, command).await?;
+            self.check_caller(&mut session, command, &bodies).await?;
             self.write(&mut session, command, &bodies).await.map_err(not_stored)?
         };
         let written: Result<Appended, EventError> = written.await;
@@ -129,10 +139,18 @@ impl Postgres {
         &self,
         session: &mut Session<'_>,
         command: &AppendCommand,
+        bodies: &[Body<&[u8]>],
     ) -> Result<(), EventError> {
+        // The setting counts the locks of all appends in this transaction.
         const CHECK: &str = "
-            SELECT current_setting('transaction_isolation') FROM @purlin_formats WHERE id = $2";
-        let rows = match session.rows(self.statement(CHECK).bind(&self.installation)).await {
+            SELECT current_setting('transaction_isolation'), set_config('purlin.locks',
+                (coalesce(nullif(current_setting('purlin.locks', true), ''), '0')::bigint + $3)::text,
+                true)::bigint
+            FROM @purlin_formats WHERE id = $2";
+        // The advertisement is one more lock.
+        let locks = bigint(Locks::of_append(command, bodies).count() + 1);
+        let check = self.statement(CHECK).bind(&self.installation).bind(locks);
+        let rows = match session.rows(check).await {
             Err(error) if matches!(code(&error).as_str(), "42P01" | "3F000") => Vec::new(),
             rows => rows.map_err(not_stored)?,
         };
@@ -140,6 +158,12 @@ impl Postgres {
             let text = format!("the transaction is not in the database of scope {}", self.scope);
             return Err(EventError::Invalid(text));
         };
+        if row.try_get::<i64, _>(1).map_err(not_stored)? > TRANSACTION_LOCKS_MAX {
+            return Err(EventError::Invalid(format!(
+                "the appends of this transaction exceed limit {TRANSACTION_LOCKS_MAX} locks: pass \
+                 all events to one append, or commit sooner"
+            )));
+        }
         let isolation: &str = row.try_get(0).map_err(not_stored)?;
         // An older snapshot would miss a conflict. Without a condition, the server detects a stale version.
         let expects = command.expected.iter().any(|(_, expected)| *expected != Expected::Any);
@@ -186,23 +210,13 @@ impl Postgres {
         if is_alone {
             self.raise(session, command.floor.max(Appended::of(&planned).last)).await?;
         } else {
-            let positions = self.draw(session, planned.len()).await?;
+            let Some(positions) = self.draw(session, planned.len()).await? else {
+                return Ok(Err(behind().into()));
+            };
             planned.iter_mut().zip(positions).for_each(|(it, position)| it.position = position);
         }
         self.insert(session, &planned, bodies).await?;
         Ok(Ok(Appended::of(&planned)))
-    }
-
-    async fn visible(&self, session: &mut Session<'_>) -> sqlx::Result<u64> {
-        number(&session.row(self.statement(&format!("SELECT {VISIBLE}"))).await?, 0)
-    }
-
-    /// Makes later positions exceed `head`. The caller must hold the exclusive lock of the scope.
-    async fn raise(&self, session: &mut Session<'_>, head: u64) -> sqlx::Result<()> {
-        const RAISE: &str = "
-            WITH raised AS (UPDATE @purlin_event_scopes SET head_min = $3 WHERE name = $1 AND head_min < $3)
-            SELECT setval($2::regclass, $3) WHERE $3 > coalesce(pg_sequence_last_value($2::regclass), 0)";
-        session.rows(self.statement(RAISE).bind(&self.sequence).bind(bigint(head))).await.map(drop)
     }
 
     async fn insert(
@@ -241,10 +255,6 @@ impl Postgres {
     }
 }
 
-fn code(error: &sqlx::Error) -> String {
-    error.as_database_error().and_then(|error| error.code()).unwrap_or_default().into_owned()
-}
-
 /// Converts the error of a statement before the commit.
 fn not_stored(error: sqlx::Error) -> EventError {
     match code(&error).as_str() {
@@ -253,6 +263,11 @@ fn not_stored(error: sqlx::Error) -> EventError {
         }
         // The server cannot represent a value, for example in its encoding.
         code if code.starts_with("22") => EventError::Invalid(StoreError::from(error).to_string()),
+        // A duplicate key, a serialization failure or a deadlock. The same snapshot would fail again.
+        "23505" | "40001" | "40P01" => {
+            StoreError::Unavailable(format!("PostgreSQL: {error}: repeat the whole transaction"))
+                .into()
+        }
         _ => StoreError::from(error).into(),
     }
 }

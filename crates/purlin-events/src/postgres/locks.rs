@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use purlin_core::Fnv1a;
+
 use super::{Postgres, number, pool::Session};
 use crate::{
     append::AppendCommand,
@@ -74,6 +76,10 @@ impl Locks {
         locks.within(Term::AllRecords)
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.0.len()
+    }
+
     /// Excludes the writers of the events that `alternative` selects.
     fn guard(&mut self, alternative: &Alternative) {
         let Alternative { types, tags, stream, causation, correlation, prefix: _ } = alternative;
@@ -109,10 +115,11 @@ impl Locks {
     }
 }
 
-/// FNV-1a. A collision only makes a writer wait.
+/// A collision only makes a writer wait.
 fn key(term: Term, value: &str) -> i32 {
-    let step = |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
-    std::iter::once(term as u8).chain(value.bytes()).fold(0x811c_9dc5, step).cast_signed()
+    let [a, b, c, d, ..] =
+        Fnv1a::new().update(&[term as u8]).update(value.as_bytes()).finish().to_le_bytes();
+    i32::from_le_bytes([a, b, c, d])
 }
 
 impl Postgres {

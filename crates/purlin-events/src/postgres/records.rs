@@ -2,7 +2,7 @@
 
 use sqlx::{Row as _, postgres::PgRow};
 
-use super::{Postgres, bigint, locks::Locks, number};
+use super::{Postgres, bigint, locks::Locks, number, sequences::behind};
 use crate::{
     StoreError,
     backend::{Commit, Listing, Record},
@@ -60,8 +60,9 @@ impl Postgres {
             written AS (
                 INSERT INTO @purlin_event_records (scope, key, value)
                 SELECT $1, key, value FROM unnest($5, $6) AS given (key, value), checked WHERE holds
-                ON CONFLICT (scope, key) DO UPDATE SET version = DEFAULT, value = excluded.value)
-            SELECT holds FROM checked";
+                ON CONFLICT (scope, key) DO UPDATE SET version = DEFAULT, value = excluded.value
+                RETURNING version)
+            SELECT holds, (SELECT min(version) FROM written) FROM checked";
         let checks = commit.checks.iter().map(|(key, version)| (key.as_bytes(), bigint(*version)));
         let (checked, versions): (Vec<_>, Vec<_>) = checks.unzip();
         let (mut deleted, mut written, mut values) = (Vec::new(), Vec::new(), Vec::<&[u8]>::new());
@@ -69,13 +70,16 @@ impl Postgres {
             if value.is_some() { &mut written } else { &mut deleted }.push(key.as_bytes());
             values.extend(value.as_deref());
         }
+        let newest = versions.iter().copied().max();
         let statement = self.statement(COMMIT).bind(checked).bind(versions);
         let statement = statement.bind(deleted).bind(written).bind(values);
         let mut tx = self.pool.begin().await?;
         self.lock(&mut tx.session(), Locks::of_records(commit)).await?;
-        if !tx.session().row(statement).await?.try_get::<bool, _>(0)? {
+        let row = tx.session().row(statement).await?;
+        let is_behind = row.try_get::<Option<i64>, _>(1)?.is_some_and(|it| Some(it) <= newest);
+        if is_behind || !row.try_get::<bool, _>(0)? {
             tx.rollback().await;
-            return Ok(false);
+            return if is_behind { Err(behind()) } else { Ok(false) };
         }
         tx.commit().await.map(|()| true)
     }

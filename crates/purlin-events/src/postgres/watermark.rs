@@ -8,7 +8,7 @@
 //!
 //! Time limits only end a wait. They never move the watermark.
 
-use std::{pin::pin, sync::atomic::Ordering, time::Duration};
+use std::{pin::pin, time::Duration};
 
 use purlin_backend::database::POLL_INTERVAL;
 use purlin_core::backoff::Backoff;
@@ -38,6 +38,17 @@ pub(super) const VISIBLE: &str = "greatest(
     (SELECT max(position) FROM @purlin_events WHERE scope = $1),
     (SELECT head_min FROM @purlin_event_scopes WHERE name = $1))";
 
+/// What this node has seen of the server.
+#[derive(Debug, Default)]
+pub(super) struct Observed {
+    /// The greatest watermark of the current history.
+    reached: u64,
+    /// When the server started, in Unix microseconds.
+    started: i64,
+    /// Counts the restarts and replacements of the server, and the times that its head fell.
+    pub(super) history: u64,
+}
+
 struct Watermark {
     head: u64,
     visible: u64,
@@ -46,19 +57,24 @@ struct Watermark {
 }
 
 impl Postgres {
-    /// Advertises this writer, and then draws `count` positions, in ascending order.
+    /// Advertises this writer, and then draws `count` positions, in ascending order. Returns `None`
+    /// if the sequence is behind the stored events.
     pub(super) async fn draw(
         &self,
         session: &mut Session<'_>,
         count: usize,
-    ) -> sqlx::Result<Vec<u64>> {
+    ) -> sqlx::Result<Option<Vec<u64>>> {
         let draw = self.statement(&format!(
             "WITH advertised AS MATERIALIZED (SELECT pg_advisory_xact_lock_shared(
                 ({TAG} << 48) | coalesce(pg_sequence_last_value($2::regclass), 0)))
-            SELECT nextval($2::regclass) FROM advertised, generate_series(1, $3) ORDER BY 1"
+            SELECT nextval($2::regclass), {VISIBLE} FROM advertised, generate_series(1, $3) ORDER BY 1"
         ));
         let rows = session.rows(draw.bind(&self.sequence).bind(bigint(count))).await?;
-        rows.iter().map(|row| number(row, 0)).collect()
+        let position = |row| {
+            let (drawn, visible) = (number(row, 0)?, number(row, 1)?);
+            Ok((drawn > visible).then_some(drawn))
+        };
+        rows.iter().map(position).collect()
     }
 
     /// Begins a read of positions below `before`, and returns the head for its next statement. If the
@@ -91,6 +107,13 @@ impl Postgres {
         let (tx, mark, _) = self.approach(None, until, INFO_WAIT).await?;
         tx.end("COMMIT").await?;
         Ok(mark.head)
+    }
+
+    /// Returns the greatest committed position, even if an open transaction hides it.
+    pub(super) async fn last_committed(&self) -> Result<u64, StoreError> {
+        let (tx, mark, _) = self.approach(None, 0, INFO_WAIT).await?;
+        tx.end("COMMIT").await?;
+        Ok(mark.visible)
     }
 
     pub(super) async fn poll_head(&self, known: u64) -> Result<u64, StoreError> {
@@ -136,7 +159,8 @@ impl Postgres {
         // A statement takes its snapshot before it runs, so it reads the locks after the positions.
         let measure = self.statement(&format!(
             "SELECT {VISIBLE}, coalesce(oldest.value, {open}), oldest.pid, pg_is_in_recovery(),
-                coalesce((SELECT max(position) FROM @purlin_events WHERE scope = $1 AND stream = $3), 0)
+                coalesce((SELECT max(position) FROM @purlin_events WHERE scope = $1 AND stream = $3), 0),
+                (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint
             FROM (SELECT) AS always LEFT JOIN (
                 SELECT ((classid::bigint & 65535) << 32) | objid::bigint AS value, pid FROM pg_locks
                 WHERE locktype = 'advisory' AND objsubid = 1 AND mode = 'ShareLock'
@@ -145,21 +169,29 @@ impl Postgres {
                 ORDER BY 1 LIMIT 1) AS oldest ON true",
             open = i64::MAX,
         ));
-        let mut reached = self.reached.load(Ordering::SeqCst);
+        let (history, reached) = {
+            let observed = self.observed.lock();
+            (observed.history, observed.reached)
+        };
         let row = session.row(measure.bind(&self.sequence).bind(stream)).await?;
         if row.try_get(3)? {
             let text = "PostgreSQL is a standby, which lacks the locks of writers: use the primary";
             return Err(StoreError::Unavailable(text.to_owned()));
         }
         let (visible, advertised) = (number(&row, 0)?, number(&row, 1)?);
-        if visible < reached {
-            // The database has lost commits, so it may draw their positions again.
-            reached = 0;
-            self.reached.store(0, Ordering::SeqCst);
+        let (started, mut observed) = (row.try_get(5)?, self.observed.lock());
+        let is_same = observed.history == history;
+        let is_changed = started != observed.started || (is_same && visible < reached);
+        if is_changed {
+            // The database may have lost commits, and may draw their positions again.
+            *observed = Observed { reached: 0, started, history: observed.history + 1 };
         }
         // A slow writer may advertise a value that readers have passed. Its positions are still greater.
-        let head = visible.min(advertised).max(reached);
-        self.reached.fetch_max(head, Ordering::SeqCst);
+        let head = visible.min(advertised).max(if is_same && !is_changed { reached } else { 0 });
+        // A measurement that began in an earlier history says nothing about this one.
+        if is_same {
+            observed.reached = observed.reached.max(head);
+        }
         Ok(Watermark { head: head.max(number(&row, 4)?), visible, blocker: row.try_get(2)? })
     }
 }

@@ -4,9 +4,14 @@
 //! a batch may come again, and is then skipped. A batch holds the projection's advisory lock in shared
 //! mode, and a change of its schemas holds it exclusively.
 
-use purlin_backend::database::Statement;
-use sqlx::{AssertSqlSafe, Executor as _, PgConnection, PgPool, Row as _, postgres::PgRow};
+mod schema;
 
+use purlin_backend::database::Statement;
+use sqlx::{
+    AssertSqlSafe, Connection as _, Executor as _, PgConnection, PgPool, Row as _, postgres::PgRow,
+};
+
+use self::schema::quote;
 use super::{Projection, Sink, control::Control, runner};
 use crate::{
     Batch, Event, EventError, EventStore, HandlerError, Running, Scope, StoreError,
@@ -14,7 +19,7 @@ use crate::{
     postgres::{bigint, number},
 };
 
-type Transaction = sqlx::Transaction<'static, sqlx::Postgres>;
+type Transaction<'a> = sqlx::Transaction<'a, sqlx::Postgres>;
 
 /// Leaves room for `@GENERATION` in PostgreSQL's 63 bytes.
 const SCHEMA_BYTES_MAX: usize = 56;
@@ -38,18 +43,6 @@ const INSTALL: &str = "
             PRIMARY KEY (scope, name, generation, lane),
             FOREIGN KEY (scope, name, generation) REFERENCES purlin_projections ON DELETE CASCADE);
     END $$";
-
-/// Lists the statements that empty the schema `$1`. Without `CASCADE`, they drop nothing outside it.
-const LIST_DROPS: &str = "
-    SELECT format('DROP %s %s RESTRICT', kind, string_agg(name, ', ')) FROM (
-        SELECT step, kind, oid::regclass::text AS name, relnamespace AS schema FROM pg_class
-        JOIN (VALUES ('v', 1, 'VIEW'), ('m', 2, 'MATERIALIZED VIEW'), ('r', 3, 'TABLE'), ('p', 3, 'TABLE'),
-            ('S', 4, 'SEQUENCE IF EXISTS'), ('c', 6, 'TYPE')) AS kinds (code, step, kind)
-            ON code = relkind::text
-        UNION ALL SELECT 5, 'ROUTINE', oid::regprocedure::text, pronamespace FROM pg_proc
-        UNION ALL SELECT 6, 'TYPE', oid::regtype::text, typnamespace FROM pg_type WHERE typtype IN ('d', 'e')
-    ) AS objects
-    WHERE schema = (SELECT oid FROM pg_namespace WHERE nspname = $1) GROUP BY step, kind ORDER BY step";
 
 impl Scope {
     /// Runs `projection` on this node, with its read model in the database of `pool`. The events may be
@@ -99,13 +92,40 @@ impl<P: Projection<Tx = PgConnection>> Sink for DatabaseSink<P> {
     }
 
     async fn handle(&self, generation: u64, batch: &Batch) -> Result<(), HandlerError> {
-        let Some((mut tx, checkpoint)) = self.enter(generation, batch).await.map_err(outage)?
-        else {
-            // The schema was dropped, or the database was restored from an older backup.
-            let created = Box::pin(self.arrange(generation, false)).await;
-            let text =
-                created.map_or_else(|error| error.text, |()| "the schema was missing".to_owned());
-            return Err(HandlerError::temporary(text));
+        let mut connection = self.pool.acquire().await.map_err(outage)?;
+        let mut handled = Box::pin(self.handle_on(&mut connection, generation, batch)).await;
+        if handled.as_ref().is_err_and(|error| !error.is_temporary) {
+            // The connection may have cached the statements and types of another generation.
+            connection.clear_cached_statements().await.map_err(outage)?;
+            handled = Box::pin(self.handle_on(&mut connection, generation, batch)).await;
+        }
+        drop(connection);
+        if handled? {
+            return Ok(());
+        }
+        // The schema was dropped, or the database was restored from an older backup.
+        let created = Box::pin(self.arrange(generation, false)).await;
+        let text =
+            created.map_or_else(|error| error.text, |()| "the schema was missing".to_owned());
+        Err(HandlerError::temporary(text))
+    }
+
+    async fn swap(&self, generation: u64) -> Result<(), HandlerError> {
+        Box::pin(self.arrange(generation, true)).await
+    }
+}
+
+impl<P: Projection<Tx = PgConnection>> DatabaseSink<P> {
+    /// Returns `false` if the schema is missing.
+    async fn handle_on(
+        &self,
+        connection: &mut PgConnection,
+        generation: u64,
+        batch: &Batch,
+    ) -> Result<bool, HandlerError> {
+        let mut tx = connection.begin_with(BEGIN).await.map_err(outage)?;
+        let Some(checkpoint) = self.enter(&mut tx, generation, batch).await.map_err(outage)? else {
+            return tx.rollback().await.map(|()| false).map_err(outage);
         };
         if checkpoint.position < batch.handled {
             tx.rollback().await.map_err(outage)?;
@@ -116,7 +136,7 @@ impl<P: Projection<Tx = PgConnection>> Sink for DatabaseSink<P> {
                 position,
                 "the read model has lost commits"
             );
-            return Ok(batch.rewind(position).await?);
+            return Ok(batch.rewind(position).await.map(|()| true)?);
         }
         if checkpoint.position > batch.handled && !Box::pin(self.is_stored(&checkpoint)).await? {
             tx.rollback().await.map_err(outage)?;
@@ -129,27 +149,22 @@ impl<P: Projection<Tx = PgConnection>> Sink for DatabaseSink<P> {
             return Err(abort(tx, error).await);
         }
         tx.commit().await.map_err(classify)?;
-        Ok(batch.commit(&Commit::default()).await.map(drop)?)
+        Ok(batch.commit(&Commit::default()).await.map(|_| true)?)
     }
 
-    async fn swap(&self, generation: u64) -> Result<(), HandlerError> {
-        Box::pin(self.arrange(generation, true)).await
-    }
-}
-
-impl<P: Projection<Tx = PgConnection>> DatabaseSink<P> {
     /// Whether the store has the newest event of the lane. After a restore it may have another history.
     async fn is_stored(&self, checkpoint: &Checkpoint) -> Result<bool, EventError> {
         let (position, Some(id)) = &checkpoint.last else { return Ok(true) };
         Ok(self.scope.event_at(*position).await?.is_some_and(|event| event.id() == **id))
     }
 
-    /// Begins the transaction of a batch, and locks its lane. Returns `None` if the schema is missing.
+    /// Locks the lane of a batch. Returns `None` if the schema is missing.
     async fn enter(
         &self,
+        tx: &mut PgConnection,
         generation: u64,
         batch: &Batch,
-    ) -> sqlx::Result<Option<(Transaction, Checkpoint)>> {
+    ) -> sqlx::Result<Option<Checkpoint>> {
         const LOCK: &str = "
             SELECT to_regclass('purlin_projections') IS NOT NULL,
                 pg_advisory_xact_lock_shared(hashtext('purlin_projections'), hashtext($1 || '/' || $2))";
@@ -160,15 +175,14 @@ impl<P: Projection<Tx = PgConnection>> DatabaseSink<P> {
             INSERT INTO purlin_projection_lanes AS known SELECT $1, $2, $3, $4 FROM found
             ON CONFLICT (scope, name, generation, lane) DO UPDATE SET position = known.position
             RETURNING position, replayed, (SELECT schema FROM found), last_position, last_id";
-        let mut tx = self.pool.begin_with(BEGIN).await?;
-        if !rows(&mut tx, self.statement(LOCK)).await?.iter().any(|row| row.get(0)) {
+        if !rows(tx, self.statement(LOCK)).await?.iter().any(|row| row.get(0)) {
             return Ok(None);
         }
         let lock = self.statement(LOCK_LANE).bind(bigint(generation)).bind(bigint(batch.lane));
-        let Some(row) = rows(&mut tx, lock).await?.pop() else { return Ok(None) };
-        put_first(&mut tx, row.try_get(2)?).await?;
+        let Some(row) = rows(tx, lock).await?.pop() else { return Ok(None) };
+        schema::set_path(tx, &format!("{}, %s", quote(row.try_get(2)?))).await?;
         let last = (number(&row, 3)?, row.try_get(4)?);
-        Ok(Some((tx, Checkpoint { position: number(&row, 0)?, replayed: number(&row, 1)?, last })))
+        Ok(Some(Checkpoint { position: number(&row, 0)?, replayed: number(&row, 1)?, last }))
     }
 
     async fn apply(
@@ -204,6 +218,7 @@ impl<P: Projection<Tx = PgConnection>> DatabaseSink<P> {
     async fn arrange(&self, generation: u64, swaps: bool) -> Result<(), HandlerError> {
         const LOCK: &str = "SELECT pg_advisory_xact_lock(hashtext('purlin_projections'), hashtext($1 || '/' || $2))";
         let mut tx = self.pool.begin_with(BEGIN).await.map_err(classify)?;
+        schema::refuse_default(&mut tx, &self.schema).await?;
         tx.execute(INSTALL).await.map_err(classify)?;
         rows(&mut tx, self.statement(LOCK)).await.map_err(classify)?;
         // The caller may have waited for the lock while another node replaced its generation.
@@ -268,8 +283,11 @@ impl<P: Projection<Tx = PgConnection>> DatabaseSink<P> {
         const ADD: &str = "INSERT INTO purlin_projections VALUES ($1, $2, $3, $4)";
         let schema = format!("{}@{generation}", self.schema);
         tx.execute(AssertSqlSafe(format!("CREATE SCHEMA \"{schema}\""))).await.map_err(classify)?;
-        put_first(tx, &schema).await.map_err(classify)?;
+        // With the usual path, `DROP TABLE IF EXISTS` in the setup would find the user's tables.
+        let path = schema::set_path(tx, &quote(&schema)).await.map_err(classify)?;
         self.projection.setup(tx).await?;
+        schema::set_path(tx, &path).await.map_err(classify)?;
+        schema::refuse_extensions(tx, &schema).await?;
         rows(tx, self.statement(ADD).bind(bigint(generation)).bind(&schema))
             .await
             .map_err(classify)?;
@@ -296,10 +314,7 @@ impl<P: Projection<Tx = PgConnection>> DatabaseSink<P> {
     ) -> sqlx::Result<()> {
         const DELETE: &str =
             "DELETE FROM purlin_projections WHERE (scope, name, generation) = ($1, $2, $3)";
-        for row in rows(tx, sqlx::query(LIST_DROPS).bind(schema)).await? {
-            tx.execute(AssertSqlSafe(row.try_get::<String, _>(0)?)).await?;
-        }
-        tx.execute(AssertSqlSafe(format!("DROP SCHEMA {} RESTRICT", quote(schema)))).await?;
+        schema::remove(tx, schema).await?;
         rows(tx, self.statement(DELETE).bind(bigint(generation))).await.map(drop)
     }
 
@@ -314,19 +329,8 @@ async fn rows(tx: &mut PgConnection, statement: Statement<'_>) -> sqlx::Result<V
     tx.fetch_all(statement.persistent(false)).await
 }
 
-/// Puts `schema` first in the search path of this transaction.
-async fn put_first(tx: &mut PgConnection, schema: &str) -> sqlx::Result<()> {
-    const SET: &str =
-        "SELECT set_config('search_path', $1 || ', ' || current_setting('search_path'), true)";
-    rows(tx, sqlx::query(SET).bind(quote(schema))).await.map(drop)
-}
-
-fn quote(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
 /// Rolls back after `error` of the user's code. If that fails too, the cause was the connection.
-async fn abort(tx: Transaction, error: HandlerError) -> HandlerError {
+async fn abort(tx: Transaction<'_>, error: HandlerError) -> HandlerError {
     let is_temporary = tx.rollback().await.is_err() || error.is_temporary;
     HandlerError { is_temporary, ..error }
 }

@@ -448,11 +448,14 @@ impl Batch {
     #[cfg(feature = "postgres")]
     pub(crate) async fn rewind(&self, position: u64) -> Result<(), EventError> {
         let Consumer { scope, name, .. } = &self.consumer;
+        // The parked events are delivered again, so a later replay would apply them twice.
+        self.consumer.discard_in_lane(self.lane, position).await?;
         let mut state = State::load(scope, name, Freshness::Monotonic).await?;
         let lane = state.lanes.get_mut(self.lane).map(|(lane, _)| lane);
         let lane =
             lane.filter(|it| it.claim.as_ref() == Some(&self.claim)).ok_or(EventError::Fenced)?;
         (lane.position, lane.handled, lane.claim) = (position, position, None);
+        lane.replay.retain(|replayed| *replayed <= position);
         let mut commit = Commit::default();
         state.write_lane(self.lane, &mut commit);
         scope.commit(&commit).await?.then_some(()).ok_or(EventError::Fenced)

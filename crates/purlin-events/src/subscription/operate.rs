@@ -279,6 +279,23 @@ impl Consumer {
             .await
     }
 
+    /// Discards the dead letters of `lane` after the position `after`.
+    #[cfg(feature = "postgres")]
+    pub(super) async fn discard_in_lane(
+        &self,
+        lane: usize,
+        mut after: u64,
+    ) -> Result<(), EventError> {
+        let definition = self.state().await?.header.definition;
+        while let Some(record) = self.parked(after, 1).await?.pop() {
+            after = record.json::<DeadLetter>()?.position;
+            if self.scope.event_at(after).await?.is_some_and(|it| definition.lane_of(&it) == lane) {
+                self.unpark(Some(after), false).await?;
+            }
+        }
+        Ok(())
+    }
+
     async fn unpark(&self, position: Option<u64>, replays: bool) -> Result<u64, EventError> {
         loop {
             let (mut state, mut commit) = (self.state().await?, Commit::default());

@@ -64,14 +64,17 @@ async fn events_and_read_models_commit_with_the_rows_of_the_database() {
         a_follower_misses_no_concurrent_append(both("follow")).boxed_local(),
         a_rebuild_replaces_the_schema(store.default_scope(), pool).boxed_local(),
         a_read_model_of_another_history_is_rebuilt(pool).boxed_local(),
+        a_setup_cannot_harm_objects_outside_its_schema(scope("apart"), &server).boxed_local(),
         a_foreign_schema_is_refused(scope("foreign"), pool).boxed_local(),
         a_read_model_recovers_lost_commits(scope("lost"), pool).boxed_local(),
         a_replayed_dead_letter_is_applied_once(scope("parked"), pool).boxed_local(),
         replicated_events_reach_a_read_model_but_refuse_append_in(pool).boxed_local(),
     ])
     .await;
+    Box::pin(sequences_that_are_behind_their_tables_are_raised(scope("copied"), pool)).await;
     Box::pin(a_connection_lost_in_the_commit_gives_an_unknown_outcome(scope("cut"), pool)).await;
     Box::pin(a_server_restart_loses_nothing(scope("restart"), pool, &mut server)).await;
+    Box::pin(a_follower_reports_lost_commits(scope("failover"), &mut server)).await;
     tokio::join!(node.shutdown(), other.shutdown());
     server.crash().await;
 }
@@ -122,6 +125,14 @@ async fn append_in_refuses_a_transaction_that_cannot_keep_its_promise(
     scope.append(note(2)).append_in(&mut tx).await.unwrap();
     tx.commit().await.unwrap();
     assert_eq!(stored(&scope, Query::all()).await, [2]);
+
+    let mut tx = pool.begin().await.unwrap();
+    let tagged = || (0..30).fold(note(3), |event, tag| event.tag(tag.to_string()));
+    for _ in 0..30 {
+        scope.append(tagged()).append_in(&mut tx).await.unwrap();
+    }
+    let appended = scope.append(tagged()).append_in(&mut tx).await;
+    assert!(appended.unwrap_err().to_string().contains("exceed limit 1000 locks"));
 }
 
 async fn a_held_commit_reaches_every_projection_in_order(
@@ -142,6 +153,8 @@ async fn a_held_commit_reaches_every_projection_in_order(
     tokio::time::sleep(Duration::from_secs(env::var(HOLD).map_or(0, |it| it.parse().unwrap())))
         .await;
     assert_eq!(other.info().await.unwrap().head, 1);
+    // A reader of one stream has received this position, so it can resume there.
+    assert_eq!(other.follow(Query::all(), last).check().await, Ok(()));
     assert_eq!((list().await, numbers(pool, rows).await), (vec![1], vec![1]));
 
     tx.commit().await.unwrap();
@@ -250,6 +263,42 @@ async fn a_read_model_of_another_history_is_rebuilt(pool: &PgPool) {
     }
 }
 
+async fn a_setup_cannot_harm_objects_outside_its_schema(scope: Scope, server: &TestPostgres) {
+    let url = server.create_database("apart").await;
+    let pool = PgPool::connect_lazy(&url).unwrap();
+    pool.execute("CREATE TABLE notes AS SELECT 7::bigint AS number").await.unwrap();
+    scope.project_into(pool.clone(), Log::<1>).await.unwrap().stop().await;
+    assert_eq!(numbers(&pool, "SELECT number FROM public.notes").await, [7]);
+
+    let first = PgPool::connect_lazy(&format!("{url}?options=-csearch_path%3Dapart_log,public"));
+    let error = scope.project_into(first.unwrap(), Log::<1>).await.unwrap_err();
+    assert!(error.to_string().contains("first in the search_path"), "{error}");
+}
+
+async fn sequences_that_are_behind_their_tables_are_raised(scope: Scope, pool: &PgPool) {
+    const RESTART: &str = "
+        ALTER SEQUENCE purlin_scope_copied RESTART;
+        ALTER TABLE purlin_event_records ALTER version RESTART";
+    let consumer = scope.subscribe(Subscription::new("copy", Query::all()).batch(1)).await.unwrap();
+    let mut tx = pool.begin().await.unwrap();
+    scope.append(note(0)).append_in(&mut tx).await.unwrap();
+    tx.rollback().await.unwrap();
+    scope.append(vec![note(1), note(2)]).await.unwrap();
+    let batch = consumer.next().await.unwrap();
+    let token = batch.token();
+    batch.ack().await.unwrap();
+
+    pool.execute(RESTART).await.unwrap();
+    assert!(consumer.next().await.unwrap().token() > token);
+    pool.execute(RESTART).await.unwrap();
+    scope.append(note(3)).await.unwrap();
+    pool.execute(RESTART).await.unwrap();
+    let mut tx = pool.begin().await.unwrap();
+    scope.append(note(4)).append_in(&mut tx).await.unwrap();
+    tx.commit().await.unwrap();
+    assert_eq!(stored(&scope, Query::all()).await, [1, 2, 3, 4]);
+}
+
 async fn a_foreign_schema_is_refused(scope: Scope, pool: &PgPool) {
     pool.execute("CREATE SCHEMA foreign_log").await.unwrap();
     let error = scope.project_into(pool.clone(), Log::<1>).await.unwrap_err();
@@ -287,6 +336,21 @@ async fn a_replayed_dead_letter_is_applied_once(scope: Scope, pool: &PgPool) {
     let last = scope.append(note(4)).await.unwrap().last;
     assert!(scope.seen_by::<Log<1>>(last, TIMEOUT).await);
     assert_eq!(numbers(pool, rows).await, [1, 3, 2, 4]);
+
+    // After a loss of commits, the parked event is delivered in its order.
+    const LOSE: &str = "
+        ALTER TABLE parked_log.notes DROP CONSTRAINT odd; DELETE FROM parked_log.notes;
+        UPDATE purlin_projection_lanes SET position = 0, replayed = 0 WHERE scope = 'parked'";
+    pool.execute("ALTER TABLE parked_log.notes ADD CONSTRAINT odd CHECK (number <> 5)")
+        .await
+        .unwrap();
+    scope.append(note(5)).await.unwrap();
+    until_async("the failing event is parked", async || consumer.park().await.unwrap() == 1).await;
+    pool.execute(LOSE).await.unwrap();
+    let last = scope.append(note(6)).await.unwrap().last;
+    assert!(scope.seen_by::<Log<1>>(last, TIMEOUT).await);
+    assert_eq!(numbers(pool, rows).await, [1, 2, 3, 4, 5, 6]);
+    assert_eq!(consumer.replay(None).await, Ok(0));
 }
 
 async fn replicated_events_reach_a_read_model_but_refuse_append_in(pool: &PgPool) {
@@ -333,6 +397,43 @@ async fn a_server_restart_loses_nothing(scope: Scope, pool: &PgPool, server: &mu
     );
 }
 
+async fn a_follower_reports_lost_commits(scope: Scope, server: &mut TestPostgres) {
+    const LOSE: &str = "
+        DELETE FROM purlin_events WHERE scope = 'failover' AND position > 1;
+        SELECT setval('purlin_scope_failover', 1)";
+    const REPLACE: &str =
+        "UPDATE purlin_events SET id = 'other' WHERE scope = 'failover' AND position = 2";
+    let pool = PgPool::connect_lazy(&server.url()).unwrap();
+    let mut follow = scope.follow(Query::all(), 0);
+    let mut next = async || loop {
+        match tokio::time::timeout(TIMEOUT, follow.next()).await.unwrap() {
+            Err(EventError::Store(_)) => tokio::time::sleep(Duration::from_millis(20)).await,
+            next => break next.map(|event| number_of(&event)),
+        }
+    };
+    let append = async |number| {
+        eventually("an append succeeds", async || scope.append(note(number)).await.ok()).await;
+    };
+    scope.append(vec![note(1), note(2)]).await.unwrap();
+    assert_eq!((next().await, next().await), (Ok(1), Ok(2)));
+
+    pool.execute(LOSE).await.unwrap();
+    assert!(matches!(next().await, Err(EventError::HistoryChanged { position: 2, .. })));
+    append(3).await;
+    assert_eq!(next().await, Ok(3));
+
+    // The new history is already as long as the old one when the server answers again.
+    pool.execute(REPLACE).await.unwrap();
+    server.restart().await;
+    assert!(matches!(next().await, Err(EventError::HistoryChanged { position: 2, .. })));
+    append(4).await;
+    assert_eq!(next().await, Ok(4));
+
+    server.restart().await;
+    append(5).await;
+    assert_eq!(next().await, Ok(5), "a restart without a loss is no error");
+}
+
 /// Lists the numbers in one row of Purlin's storage.
 struct List;
 
@@ -364,20 +465,23 @@ impl<const VERSION: u32> Projection for Log<VERSION> {
     async fn setup(&self, tx: &mut PgConnection) -> Result<(), HandlerError> {
         // A swap must drop each kind of object.
         const SETUP: &str = "
+            DROP TABLE IF EXISTS notes;
             CREATE DOMAIN amount AS bigint;
             CREATE FUNCTION zero() RETURNS amount LANGUAGE sql AS 'SELECT 0';
             CREATE TABLE notes (arrival serial PRIMARY KEY, number bigint, unused amount DEFAULT zero());
-            CREATE VIEW total AS SELECT sum(number) FROM notes";
+            CREATE VIEW total AS SELECT sum(number) FROM notes;
+            CREATE MATERIALIZED VIEW earlier AS TABLE total;
+            CREATE FUNCTION listed() RETURNS SETOF notes LANGUAGE sql AS 'TABLE notes'";
         Ok(tx.execute(SETUP).await.map(drop)?)
     }
 
     async fn apply(&self, tx: &mut PgConnection, event: &Event) -> Result<(), HandlerError> {
-        let insert = sqlx::query("INSERT INTO notes (number) VALUES ($1)");
+        // The result has a type of this generation, so a statement that another one has prepared fails.
+        let insert = sqlx::query("INSERT INTO notes (number) VALUES ($1) RETURNING unused");
         Ok(tx.execute(insert.bind(number_of(event) * i64::from(VERSION))).await.map(drop)?)
     }
 }
 
-/// Starts a node with its events at `url`, or else in Raft.
 async fn a_local_node_reads_the_same_events(url: &str) {
     let start = || purlin::LocalNode::builder().name("local").events_url(url).start();
     let (one, other) = (start().await.unwrap(), start().await.unwrap());
@@ -387,6 +491,7 @@ async fn a_local_node_reads_the_same_events(url: &str) {
     other.shutdown(Duration::from_secs(5)).await;
 }
 
+/// Starts a node with its events at `url`, or else in Raft.
 async fn start(url: Option<&str>) -> (Node, TempDir) {
     let (dir, authority) = (tempfile::tempdir().unwrap(), DevAuthority::new().unwrap());
     let node = Node::builder().name("n1").dev(&authority).data_dir(dir.path());
