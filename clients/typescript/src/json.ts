@@ -18,10 +18,13 @@ export function parse(text: string): any {
   );
 }
 
-/** Serializes JSON, and writes a `bigint` as a number. */
+/** Serializes JSON, and writes a `bigint` as a number. Refuses `NaN` and infinities, which would become `null`. */
 export function stringify(value: unknown): string {
   const marker = newMarker();
-  const marked = JSON.stringify(value, (_, it) => (typeof it === "bigint" ? `${marker}${it}` : it));
+  const marked = JSON.stringify(value, (key, it) => {
+    if (typeof it === "number" && !Number.isFinite(it)) throw new TypeError(`"${key}" is ${it}, which JSON cannot hold`);
+    return typeof it === "bigint" ? `${marker}${it}` : it;
+  });
   return marked.includes(marker) ? marked.replace(new RegExp(`"${marker}(-?\\d+)"`, "g"), "$1") : marked;
 }
 

@@ -69,6 +69,11 @@ test("only integers beyond 2^53 become bigints", async () => {
   assert.equal((await client.counters.add(name, { by: -(2n ** 62n) - 3n })).value, 2n ** 53n - 2n ** 62n - 2n);
 });
 
+test("a number that JSON cannot hold is refused", async () => {
+  const events = [{ type: "Measured", data: { celsius: NaN } }];
+  await assert.rejects(client.eventstore.append("ts", { events }), /"celsius" is NaN/);
+});
+
 test("a watch starts after a revision", async () => {
   const { revision } = await client.kv.put("ts/w/1", "old");
   await client.kv.put("ts/w/2", "new");

@@ -60,7 +60,7 @@ impl<'a> Scope<'a> {
     /// node has answered, so that a wrong address fails at once.
     fn retry(self, request: Request) -> LocalBoxFuture<'a, Result<Response, Failure>> {
         Box::pin(async move {
-            let (started, mut is_unknown) = (Instant::now(), false);
+            let (mut failed_at, mut is_unknown) = (None, false);
             loop {
                 let error = match self.client.api()?.send(request.clone()).await {
                     Ok(response) => return Ok(response),
@@ -68,7 +68,7 @@ impl<'a> Scope<'a> {
                 };
                 let may_pass = error.advice() != Advice::GiveUp;
                 is_unknown |= error.outcome() == Outcome::Unknown;
-                if !may_pass || started.elapsed() > OUTAGE_MAX {
+                if !may_pass || failed_at.get_or_insert_with(Instant::now).elapsed() > OUTAGE_MAX {
                     return Err(match self.client.failure(error) {
                         failure if is_unknown && may_pass => Failure::Unknown(reason(&failure)),
                         failure => failure,

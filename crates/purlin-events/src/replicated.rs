@@ -72,11 +72,19 @@ impl Replicated {
         };
         let (index, answer) = tokio::select! {
             biased;
-            read = asked => read.map_err(|error| StoreError::Unavailable(error.to_string()))?,
+            read = asked => read.map_err(|error| self.unavailable(&error))?,
             _ = self.group.stopped() => return Err(StoreError::Closed.into()),
         };
         self.seen.fetch_max(index, Ordering::Relaxed);
         Ok(answer.into())
+    }
+
+    /// A member with a damaged file stops, so its readers would otherwise see only a missing leader.
+    fn unavailable(&self, error: &ReadError) -> StoreError {
+        StoreError::Unavailable(match self.group.status().and_then(|status| status.damage) {
+            Some(why) => format!("{error}; its file is damaged here (alarm damaged_rows): {why}"),
+            None => error.to_string(),
+        })
     }
 
     fn ask_for<T: DeserializeOwned>(&self, question: Question, age: Freshness) -> Answer<'_, T> {

@@ -66,6 +66,8 @@ impl Raft {
             return rows(opened, Some(why));
         }
         drop(opened);
+        metrics::counter!("purlin_raft_rows_replaced_total", "group" => group.to_owned())
+            .increment(1);
         rows(files.open_rows(0, cache_bytes, true).await, None)
     }
 

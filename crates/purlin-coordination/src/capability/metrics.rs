@@ -26,6 +26,11 @@ pub(super) const METRICS: &[Metric] = &[
         "group",
         "State machine effects awaiting confirmation",
     ),
+    Metric::counter(
+        "purlin_raft_rows_replaced_total",
+        "group",
+        "Damaged files of rows that this node has replaced",
+    ),
     Metric::gauge("purlin_raft_sessions", "group", "Open client sessions"),
     Metric::gauge("purlin_raft_term", "group", "Current term"),
     Metric::gauge(

@@ -1,5 +1,7 @@
 //! `purlin eventstore subscribe`.
 
+use std::time::Duration;
+
 use futures_util::FutureExt as _;
 use purlin::events::Query;
 use purlin_api::eventstore::{
@@ -17,6 +19,8 @@ use super::{Scope, args::SubscribeArgs, read::print};
 
 /// The length of one wait for a batch. Ctrl-C takes effect between waits, so no batch stays claimed.
 const CLAIM_WAIT_MS: u64 = 1_000;
+/// After this time, a consumer continues on the next node. A working node responds within 10 s.
+const NODE_TIMEOUT: Duration = Duration::from_secs(12);
 const LOST_EVENTS: &str = "the scope no longer has the events up to this position, as after a restore: \
                            continuing with new events";
 
@@ -128,7 +132,8 @@ async fn consume(
     let holder = format!("purlin-cli-{}", std::process::id());
     let claim = api::Claim::new(scope.name, name).wait_ms(CLAIM_WAIT_MS).consumer(&holder);
     while left > 0 && signals.next().now_or_never().is_none() {
-        let batch: Batch = scope.retry_json(Request::to(claim.clone(), ())).await?;
+        let batch: Batch =
+            scope.retry_json(Request::to(claim.clone(), ()).timeout(NODE_TIMEOUT)).await?;
         let Some(receipt) = batch.receipt else { continue };
         let printed = batch.events.iter().try_for_each(|event| print(event, output));
         if let Err(failure) = printed.and_then(|()| output.flush()) {
@@ -141,7 +146,8 @@ async fn consume(
         }
         let mut ack = BatchAck::default();
         ack.receipt = receipt;
-        match scope.retry(Request::to(api::Ack::new(scope.name, name), &ack)).await {
+        let ack = Request::to(api::Ack::new(scope.name, name), &ack).timeout(NODE_TIMEOUT);
+        match scope.retry(ack).await {
             Err(failure) if failure.word() == "claim_ended" => {
                 output.note("the claim of the last batch has ended, so its events may be repeated");
             }

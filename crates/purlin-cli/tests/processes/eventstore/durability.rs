@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::runtime::Runtime;
 
 use super::{append_three, read, subscribe};
-use crate::support::{Cluster, TIMEOUT, get_json, wait_until_or};
+use crate::support::{Cluster, TIMEOUT, get_json, wait_until, wait_until_or};
 
 /// The position and version of each acknowledged event, by its id.
 type Acknowledged = Arc<Mutex<BTreeMap<String, (u64, Option<u64>)>>>;
@@ -52,6 +52,20 @@ fn an_overwriting_restore_keeps_later_events_keys_and_deletions() {
 
     other.sandbox.expect_exit(0, "eventstore append b Noted 4");
     assert!(other.sandbox.expect_exit(3, &restore).contains("other events than the backup"));
+}
+
+#[test]
+fn a_named_consumer_leaves_a_paused_node() {
+    let cluster = Cluster::start(3);
+    let (user, second) = (&cluster.sandbox, cluster.url(2));
+    user.expect_exit(0, "eventstore append a Opened");
+    let mut consumer = user.spawn("eventstore subscribe --name mailer --count 2");
+    user.wait_for_output("eventstore subscriptions --output json", "\"behind\":0");
+    cluster.signal(1, Signal::SIGSTOP);
+    user.wait_for_output(&format!("--node {second} eventstore append a Paid --id paid"), "");
+    let ended = wait_until("the consumer ends", TIMEOUT, || consumer.0.try_wait().unwrap());
+    cluster.signal(1, Signal::SIGCONT);
+    assert!(ended.success());
 }
 
 /// `PURLIN_KILL_ROUNDS` sets the number of rounds. Each kills one, two or all nodes.
