@@ -37,6 +37,9 @@ fn holds(now: &Value, then: &Value) -> bool {
         (Value::Object(now), Value::Object(then)) => {
             then.iter().all(|(key, then)| now.get(key).is_some_and(|now| holds(now, then)))
         }
+        (Value::Array(now), Value::Array(then)) => {
+            now.len() == then.len() && now.iter().zip(then).all(|(now, then)| holds(now, then))
+        }
         _ => now == then,
     }
 }
@@ -105,4 +108,9 @@ fn data_of_format_1_is_read_back_whole() {
 #[test]
 fn data_of_format_2_is_read_back_whole() {
     all_is_read_back("format-2");
+}
+
+#[test]
+fn data_of_format_3_is_read_back_whole() {
+    all_is_read_back("format-3");
 }

@@ -30,6 +30,7 @@ async fn the_postgres_back_end_conforms_with_and_without_a_pooler() {
     }))
     .await;
     a_local_node_reads_the_same_events(&server.url()).await;
+    Box::pin(tables_of_format_1_open(&server.create_database("stored").await)).await;
     server.crash().await;
 }
 
@@ -489,6 +490,21 @@ async fn a_local_node_reads_the_same_events(url: &str) {
     assert_eq!(stored(&other.event_store().scope("local").unwrap(), Query::all()).await, [7]);
     one.shutdown(Duration::from_secs(5)).await;
     other.shutdown(Duration::from_secs(5)).await;
+}
+
+async fn tables_of_format_1_open(url: &str) {
+    let pool = PgPool::connect_lazy(url).unwrap();
+    pool.execute(include_str!("../stored/events-postgres-1.sql")).await.unwrap();
+    let (node, _dir) = start(Some(url)).await;
+    let scope = node.event_store().default_scope();
+    // The third event has a subject, and the stream of the fourth was deleted.
+    assert_eq!(stored(&scope, Query::all()).await, [1, 2, 3]);
+    assert_eq!(stored(&scope, Query::tag("red")).await, [1, 2]);
+    let batch = scope.consumer("mailer").await.unwrap().next().await.unwrap();
+    assert_eq!(number_of(&batch.events()[0]), 2);
+    assert_eq!(scope.append_to("a", 2, note(5)).await.unwrap().last, 5);
+    assert!(scope.stream("gone").await.unwrap().unwrap().is_deleted);
+    node.shutdown().await;
 }
 
 /// Starts a node with its events at `url`, or else in Raft.

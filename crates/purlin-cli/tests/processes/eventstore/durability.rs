@@ -36,6 +36,16 @@ fn a_restore_brings_back_events_keys_and_subscriptions() {
 }
 
 #[test]
+fn the_events_of_a_stored_backup_are_restored() {
+    let cluster = Cluster::start(1);
+    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/format-3");
+    cluster.run_ok(1, &["restore", &format!("{stored}/backup.purlin"), "--skip-programs"]);
+    let exported = cluster.sandbox.expect_exit(0, "eventstore export");
+    let recorded = std::fs::read_to_string(format!("{stored}/reads.txt")).unwrap();
+    assert!(recorded.contains(&format!("$ eventstore export\n{exported}$ ")), "{exported}");
+}
+
+#[test]
 fn an_overwriting_restore_keeps_later_events_keys_and_deletions() {
     let (cluster, other) = (Cluster::start(1), Cluster::start(1));
     let (user, file) = (&cluster.sandbox, cluster.sandbox.path("backup"));
