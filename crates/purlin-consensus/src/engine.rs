@@ -236,6 +236,8 @@ struct Inner {
     bounds: Arc<VoteAndLogBounds>,
     watermarks: Arc<Watermarks>,
     progress: Progress,
+    /// Counts only the committed entries that this member has.
+    local_progress: Progress,
     recovery_state: Arc<Mutex<RecoveryState>>,
     /// Keeps the shared log open. `None` after the group is stopped on this node.
     log: Mutex<Option<GroupLog>>,
@@ -389,6 +391,7 @@ impl Engine {
             bounds,
             watermarks,
             progress: Progress::default(),
+            local_progress: Progress::default(),
             recovery_state,
             log: Mutex::new(Some(shared)),
             rounds: Rounds::default(),

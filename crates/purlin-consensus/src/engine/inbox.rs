@@ -252,7 +252,7 @@ impl Engine {
             return ChunkResult::Refused(why);
         }
         // openraft persists no vote until the machine has installed the snapshot.
-        if let Some(overdue) = self.overdue() {
+        if let Some(overdue) = self.hung() {
             return ChunkResult::Refused(format!(
                 "the state machine has applied nothing for {overdue:?}"
             ));

@@ -11,9 +11,12 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Engine, runtime, types::Types};
+use super::{
+    Engine, runtime,
+    types::{LogId, Types},
+};
 
-/// How long a committed entry may stay unapplied. Longer than installing a large snapshot takes.
+/// How long a committed entry may stay unapplied.
 const OVERDUE_AFTER: Duration = Duration::from_secs(10);
 
 /// A committed index that is not yet applied, and when it was first observed.
@@ -62,18 +65,28 @@ impl Engine {
 
     /// Samples this member's progress. Returns whether committed entries are unapplied.
     pub(crate) fn sample_progress(&self) -> bool {
-        let committed = {
+        let (local, committed) = {
             let metrics = self.0.raft.metrics();
             let metrics = metrics.borrow_watched();
-            metrics.cluster_committed.max(metrics.local_committed).map_or(0, |id| id.index)
+            let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
+            let local = index(metrics.local_committed);
+            (local, local.max(index(metrics.cluster_committed)))
         };
-        self.0.progress.sample_progress(Instant::now(), committed, self.0.applied.index());
+        let (now, applied) = (Instant::now(), self.0.applied.index());
+        self.0.progress.sample_progress(now, committed, applied);
+        self.0.local_progress.sample_progress(now, local, applied);
         self.0.progress.has_unapplied()
     }
 
     /// Returns how long a committed entry has been unapplied, if that is `OVERDUE_AFTER` or more.
     pub(crate) fn overdue(&self) -> Option<Duration> {
         self.0.progress.overdue(Instant::now())
+    }
+
+    /// As [`Engine::overdue`], for the entries in this member's log. A member that waits for a
+    /// snapshot is overdue, but its machine is not hung.
+    pub(super) fn hung(&self) -> Option<Duration> {
+        self.0.local_progress.overdue(Instant::now())
     }
 }
 
