@@ -234,7 +234,9 @@ fn list(cases: &[Case]) -> Result<(), Failure> {
 
 fn show(rows: &[Row], machine: &Machine, effort: Effort) -> Result<(), Failure> {
     let missed: Vec<&str> = rows.iter().filter(|row| !row.holds).map(|row| row.name).collect();
-    let verdict = if missed.is_empty() {
+    let verdict = if rows.is_empty() {
+        "nothing was measured".to_owned()
+    } else if missed.is_empty() {
         format!("all {} bars hold", rows.len())
     } else {
         format!("{} of {} bars missed: {}", missed.len(), rows.len(), missed.join(", "))

@@ -146,9 +146,14 @@ impl EventsRun<'_> {
             };
             let (count, has_ids) = (1 + rng.below(3), rng.chance(0.5));
             let number = history.add(Request { stream, tag, guard, count, has_ids });
+            // On a paused host, the task begins only after the heal. It counts from now.
+            let client = history.client();
             drop(history);
             let (host, history) = (&hosts[rng.below(hosts.len())], self.history.clone());
-            self.world.spawn(host, |node| application::append(node, history, number));
+            self.world.spawn(host, |node| async move {
+                application::append(node, history, number).await;
+                drop(client);
+            });
         }
     }
 

@@ -102,7 +102,6 @@ pub(super) async fn open(node: Node) -> Result<(), EventError> {
 /// Sends the append `number`. With ids, it is sent twice, whatever the first outcome is.
 pub(super) async fn append(node: Node, history: SharedHistory, number: usize) {
     let scope = node.event_store().default_scope();
-    let _client = history.lock().client();
     let request = history.lock().appends[number].request;
     let (stream, tag) = (stream_name(request.stream), format!("tag:{}", request.tag));
     let event = |part| {
