@@ -42,7 +42,7 @@ fn the_events_of_a_stored_backup_are_restored() {
     cluster.run_ok(1, &["restore", &format!("{stored}/backup.purlin"), "--skip-programs"]);
     let exported = cluster.sandbox.expect_exit(0, "eventstore export");
     let recorded = std::fs::read_to_string(format!("{stored}/reads.txt")).unwrap();
-    assert!(recorded.contains(&format!("$ eventstore export\n{exported}$ ")), "{exported}");
+    assert!(recorded.contains(&format!("$ eventstore export\n{exported}\n$ ")), "{exported}");
 }
 
 #[test]
