@@ -83,9 +83,11 @@ pub enum Service {
     Modules,
     /// The event store, by `SCOPE/STREAM`.
     Events,
+    /// Tables, by name.
+    Tables,
 }
 
-const SERVICES: [(Service, &str); 18] = [
+const SERVICES: [(Service, &str); 19] = [
     (Service::Topics, "topics"),
     (Service::State, "state"),
     (Service::Ephemeral, "ephemeral"),
@@ -104,6 +106,7 @@ const SERVICES: [(Service, &str); 18] = [
     (Service::Metrics, "metrics"),
     (Service::Modules, "modules"),
     (Service::Events, "events"),
+    (Service::Tables, "tables"),
 ];
 
 impl Service {

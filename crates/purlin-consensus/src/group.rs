@@ -529,6 +529,30 @@ impl<M: Machine> Group<M> {
         Ok(ReadResult::new(engine.read_local(|machine| read(downcast(machine)))))
     }
 
+    /// As [`Group::stale`], for tasks. First waits until this member has applied entry `min_index`.
+    ///
+    /// # Errors
+    /// [`ReadError::NotMember`], or [`ReadError::Behind`] after `within`.
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub async fn stale_from<R>(
+        &self,
+        min_index: u64,
+        within: Duration,
+        read: impl FnOnce(&M) -> R,
+    ) -> Result<ReadResult<R, Stale>, ReadError> {
+        let (state, deadline) = (&self.group_state, Instant::now() + within);
+        if state.member()?.applied().index() < min_index {
+            let reached = Box::pin(tokio::time::timeout_at(deadline, state.reached(min_index)));
+            reached.await.map_err(|_late| state.behind(min_index))??;
+        }
+        match state.read_local_by(deadline, |machine| read(downcast(machine))).await? {
+            (index, _) if index < min_index => Err(state.behind(min_index)),
+            seen => Ok(ReadResult::new(seen)),
+        }
+    }
+
     /// Waits, with no timeout, until this member has applied entry `index`. Pass a command's
     /// [`Committed::index`] to make sure that [`Group::stale`] sees the command.
     ///

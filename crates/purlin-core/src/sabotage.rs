@@ -8,13 +8,14 @@ thread_local! {
 }
 
 /// The names of all deliberate bugs.
-pub const ALL: [&str; 6] = [
+pub const ALL: [&str; 7] = [
     "claim-without-fence",
     "slot-released-twice",
     "acknowledge-before-store",
     "acknowledge-before-flush",
     "checkpoint-before-write",
     "condition-ignored",
+    "range-not-validated",
 ];
 
 /// Returns whether the bug `name` is switched on for the current thread.

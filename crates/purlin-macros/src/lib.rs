@@ -10,6 +10,7 @@
 //! `#[cached]`, `#[cache_put]` and `#[cache_evict]` wrap a function with a cache (module `cached`).
 //! `#[worker]` and `#[workflow]` define durable jobs and workflows (module `work`).
 //! `#[event]`, `#[aggregate]` and `#[projection]` define the types of an event store (module `events`).
+//! `#[derive(Row)]` defines a table (module `row`).
 //!
 //! In reading order: `server` (parses the block), `method` (parses one method), `expand` (generates
 //! the code).
@@ -21,6 +22,7 @@ mod duration;
 mod events;
 mod expand;
 mod method;
+mod row;
 mod server;
 mod work;
 
@@ -315,8 +317,9 @@ pub fn aggregate(options: TokenStream, item: TokenStream) -> TokenStream {
 /// ```
 ///
 /// An `#[on]` method takes `&self`, the transaction, optionally `&Event`, and the decoded event. The
-/// transaction is `&mut Tx` for Purlin's storage, or `&mut PgConnection` for your database. One
-/// `#[setup]` method with only the transaction may create tables. Errors must implement `Display`.
+/// transaction is `&mut Tx` for values in the scope, `&mut Transaction` for tables, or
+/// `&mut PgConnection` for your database. One `#[setup]` method with only the transaction prepares the
+/// empty read model. Errors must implement `Display`.
 ///
 /// # Options
 /// - `name = "balances"`: the stored name. Set it when you rename the type.
@@ -329,6 +332,38 @@ pub fn aggregate(options: TokenStream, item: TokenStream) -> TokenStream {
 #[proc_macro_attribute]
 pub fn projection(options: TokenStream, item: TokenStream) -> TokenStream {
     events::projection(options.into(), item.into()).into()
+}
+
+/// Makes a struct the row of a table. It is stored as JSON, so it must derive serde's `Serialize` and
+/// `Deserialize`.
+///
+/// ```text
+/// #[derive(purlin::Row, Serialize, Deserialize)]
+/// #[row(table = "users", index = (city, age))]
+/// struct User {
+///     #[row(key)]
+///     id: u64,
+///     #[row(unique)]
+///     email: String,
+///     city: String,
+///     age: u8,
+/// }
+/// ```
+///
+/// # Options of a field
+/// - `key`: part of the key. Several such fields form a tuple, in their order.
+/// - `index`, `unique`: an index of this field. A unique one refuses a second row with its value.
+///
+/// # Options of the struct
+/// - `table = "users"`: the stored name, or `"GROUP.users"` for a table in another group. The default
+///   is the struct's name in snake case.
+/// - `index = (city, age)`, `unique = (shop, number)`: compound indexes. They may be repeated.
+/// - `upgrade = [first_to_second, second_to_third]`: functions from each earlier struct to the next.
+///   The version of the rows is their number plus one.
+/// - `crate = path`: the path of `purlin::tables`.
+#[proc_macro_derive(Row, attributes(row))]
+pub fn row(item: TokenStream) -> TokenStream {
+    row::expand(item.into()).into()
 }
 
 fn decorate(

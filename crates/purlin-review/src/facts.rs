@@ -173,6 +173,8 @@ pub struct NodeFacts {
     pub work: Option<WorkFacts>,
     /// The event store. Empty if the node does not use events.
     pub events: Option<EventFacts>,
+    /// The tables. Empty if the node does not use tables.
+    pub tables: Option<TableFacts>,
 }
 
 impl NodeFacts {
@@ -307,6 +309,19 @@ pub struct EventFacts {
     pub lag_ms: Vec<(String, u64)>,
     /// The number of dead letters of each subscription, by `SCOPE/NAME`.
     pub dead_letters: Vec<(String, u64)>,
+}
+
+/// The state of the tables. Only the collecting node reports replicated indexes.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct TableFacts {
+    /// Why groups did not answer, or which of their replicas on this node are damaged.
+    pub errors: Vec<String>,
+    /// The indexes whose build has failed or cannot continue, each with the reason.
+    pub stopped_indexes: Vec<String>,
+    /// Whether the tables are stored on this node only.
+    pub is_local: bool,
 }
 
 /// A verdict of a detector.

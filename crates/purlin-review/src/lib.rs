@@ -31,7 +31,7 @@ pub use self::{
     evaluation::review,
     facts::{
         ClusterFacts, EventFacts, GroupFacts, MemberFacts, NodeFacts, ReplicaFacts, Reply,
-        Timeouts, Usage, VerdictFacts, WorkFacts,
+        TableFacts, Timeouts, Usage, VerdictFacts, WorkFacts,
     },
     records::{Change, Drill, HISTORY_MAX, OperatorAnswer, Records, Snapshot},
     report::{Finding, Outcome, Report, Severity, Unanswered},

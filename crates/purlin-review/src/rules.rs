@@ -8,6 +8,7 @@ mod events;
 mod jobs;
 mod network;
 mod practices;
+mod tables;
 mod workload;
 
 use crate::{Check, evaluation::Evaluation};
@@ -15,7 +16,7 @@ use crate::{Check, evaluation::Evaluation};
 type Rule = fn(&mut Evaluation<'_>);
 
 /// The rules of the measured checks, by id.
-pub(crate) const MEASURED: [&[(&str, Rule)]; 9] = [
+pub(crate) const MEASURED: [&[(&str, Rule)]; 10] = [
     capacity::RULES,
     configuration::RULES,
     consensus::RULES,
@@ -24,6 +25,7 @@ pub(crate) const MEASURED: [&[(&str, Rule)]; 9] = [
     jobs::RULES,
     network::RULES,
     practices::RULES,
+    tables::RULES,
     workload::RULES,
 ];
 

@@ -176,6 +176,20 @@ fn each_problem_of_the_event_store_has_its_outcome() {
 }
 
 #[test]
+fn each_problem_of_tables_has_its_outcome() {
+    for (tables, id, expected) in [
+        (json!({"errors": ["no leader"]}), "TABLES-001", Fail),
+        (json!({"errors": ["no leader"]}), "TABLES-002", Skipped),
+        (json!({"stopped_indexes": ["email of users"]}), "TABLES-002", Fail),
+        (json!({"is_local": true}), "TABLES-003", Issues),
+        (json!({}), "TABLES-003", Pass),
+    ] {
+        let facts = cluster(2, |_| json!({"tables": tables}));
+        assert_eq!(finding(&facts, id).outcome, expected, "{tables}");
+    }
+}
+
+#[test]
 fn each_problem_of_the_job_store_has_its_outcome() {
     for (work, id, expected) in [
         (json!({"error": "no leader"}), "JOBS-001", Fail),

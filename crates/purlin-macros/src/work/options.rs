@@ -49,18 +49,20 @@ impl Options {
         let word = name.to_string();
         let known: Vec<String> = known.split_whitespace().map(str::to_owned).collect();
         let is_flag = FLAGS.contains(&word.as_str());
+        let is_repeatable = matches!((role, &*word), (_, "tag") | ("row", "index" | "unique"));
         let problem = match (word.as_str(), &value) {
             _ if !known.contains(&word) => {
                 &format!("is not an option of `#[{role}]`{}", suggest(&word, &known))
             }
-            _ if word != "tag" && self.has(&word) => "is given twice",
+            _ if self.has(&word) && !is_repeatable => "is given twice",
             (_, Some(_)) if is_flag => "takes no value",
-            (_, None) if !is_flag && word != "unique" => &format!("needs a value: `{word} = ..`"),
-            ("name" | "missed" | "rate" | "snapshot" | "on_failure" | "lane_tag", Some(value))
-                if text(value).is_none() =>
-            {
-                "needs a string literal"
+            (_, None) if !is_flag && (word != "unique" || role == "row") => {
+                &format!("needs a value: `{word} = ..`")
             }
+            (
+                "name" | "table" | "missed" | "rate" | "snapshot" | "on_failure" | "lane_tag",
+                Some(value),
+            ) if text(value).is_none() => "needs a string literal",
             ("undo", Some(value)) if ident(value).is_none() => {
                 "needs the name of a method, as in `undo = release`"
             }
@@ -69,6 +71,9 @@ impl Options {
             }
             ("upcast", Some(value)) if types(value).is_none() => {
                 "needs a list of functions, as in `upcast = [first_to_second]`"
+            }
+            ("upgrade", Some(value)) if types(value).is_none() => {
+                "needs a list of functions, as in `upgrade = [first_to_second]`"
             }
             ("tries" | "limit" | "lanes" | "batch", Some(value)) if number(value) == Some(0) => {
                 "must be at least 1"
@@ -172,7 +177,7 @@ fn ungroup(value: &Expr) -> &Expr {
     }
 }
 
-pub(super) fn text(value: &Expr) -> Option<&LitStr> {
+pub(crate) fn text(value: &Expr) -> Option<&LitStr> {
     let Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) = ungroup(value) else { return None };
     Some(text)
 }
