@@ -5,9 +5,9 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use purlin_cluster::MembersRpc;
-use purlin_consensus::{Group, GroupStatus, Machine, Raft, Role};
+use purlin_consensus::{Group, GroupStatus, Machine, OnDisk, Raft, Role};
 use purlin_coordination::{
     CoordinationCapability,
     client::{Kv, KvError},
@@ -18,7 +18,7 @@ use purlin_host::Host;
 use purlin_net::rpc::{Method, Rejection, ServeError};
 use tokio::time::{Instant, sleep};
 
-use crate::{FirstUse, Founders, Record, StoreError, StoreSpec};
+use crate::{FirstUse, Founders, GroupClient, Merging, Record, StoreError, StoreSpec};
 
 /// Whether the member has started the service, and its committed index and voters of `main`.
 type MemberState = (bool, u64, BTreeSet<NodeName>);
@@ -79,10 +79,20 @@ impl GroupManager {
         })
     }
 
-    /// Returns the manager of one of several groups, whose name is that of the store's group and `name`.
-    #[must_use]
-    pub fn instance(&self, name: &str) -> Self {
-        Self { instance: Some(name.to_owned()), ..self.clone() }
+    /// Opens one of several groups, whose name is that of the store's group and `name`. `record` comes from
+    /// [`Record::instance`]. Also returns the tasks that serve the client and maintain the group.
+    ///
+    /// # Errors
+    /// As [`GroupManager::open`].
+    pub async fn open_instance<M: Merging>(
+        &self,
+        name: &str,
+        mut record: Record,
+    ) -> Result<(GroupClient<M>, [BoxFuture<'static, ()>; 2]), StoreError> {
+        let manager = Arc::new(Self { instance: Some(name.to_owned()), ..self.clone() });
+        let group = manager.open::<OnDisk<M>>(record.founders.get_or_insert_default()).await?;
+        let (client, sender) = GroupClient::new(group.clone());
+        Ok((client, [Box::pin(sender), Box::pin(manager.maintain(group, record))]))
     }
 
     /// Lets other members open an instance on this node. `open` returns whether it has done so.

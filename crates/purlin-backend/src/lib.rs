@@ -8,9 +8,12 @@
 //! - [`Record`]: the file that prevents an accidental change of the store
 //! - [`FirstUse`], [`Deferred`]: no task and no file exists until the store is used
 //! - `GroupManager`, with the feature `replicated`: forms a group with the members of `main`
+//! - `GroupClient`, with the same feature: sends commands and queries to a machine on disk
 //! - `database`, with the feature `postgres`: connections that work behind a pooler
 
 mod choice;
+#[cfg(feature = "replicated")]
+mod client;
 #[cfg(feature = "postgres")]
 #[doc(hidden)]
 pub mod database;
@@ -23,12 +26,15 @@ mod record;
 
 #[cfg(feature = "postgres")]
 pub use self::database::{DatabaseUrl, postgres_options};
-#[cfg(feature = "replicated")]
-pub use self::group::GroupManager;
 pub use self::{
     choice::{StoreKind, StoreSpec},
     deferred::{Deferred, wait_after},
     error::{BATCH_BYTES_MAX, StoreError},
     first_use::FirstUse,
     record::{Founders, Record},
+};
+#[cfg(feature = "replicated")]
+pub use self::{
+    client::{GroupClient, Merging, POLL_TIMEOUT, REQUEST_TIMEOUT},
+    group::GroupManager,
 };

@@ -1,20 +1,9 @@
 //! The back end in a Raft group.
 
-mod merge;
-
-use std::{
-    sync::atomic::{AtomicU64, Ordering},
-    time::Duration,
-};
-
 use bytes::Bytes;
-use purlin_backend::StoreError;
-use purlin_consensus::{CommandError, Group, OnDisk, ReadError};
-use purlin_core::{Advice, Outcome};
+use purlin_backend::{GroupClient, Merging, POLL_TIMEOUT, REQUEST_TIMEOUT, StoreError};
 use serde::de::DeserializeOwned;
-use tokio::time::timeout;
 
-use self::merge::Merger;
 use crate::{
     Appended, Event, EventError, ScopeInfo, StreamInfo,
     append::AppendCommand,
@@ -23,67 +12,33 @@ use crate::{
     machine::{Command, EventMachine, Question, Rejection, encode},
 };
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longer than a member holds a long poll.
-const POLL_TIMEOUT: Duration = Duration::from_secs(30);
+/// One scope's group.
+pub(crate) struct Replicated(pub(crate) GroupClient<EventMachine>);
 
-/// One scope's group. It also works on a node without a replica.
-pub(crate) struct Replicated {
-    pub(crate) group: Group<OnDisk<EventMachine>>,
-    /// The highest log index that this node has seen. No read answers from before it.
-    seen: AtomicU64,
-    merger: Merger,
+impl Merging for EventMachine {
+    fn merge(commands: Vec<Bytes>) -> Vec<u8> {
+        encode(&Command::Merged(commands))
+    }
+
+    fn split(reply: &[u8]) -> Option<Vec<&[u8]>> {
+        postcard::from_bytes::<Result<_, Rejection>>(reply).ok()?.ok()
+    }
 }
 
 impl Replicated {
-    /// Also returns the task that sends its commands.
-    pub(crate) fn new(group: Group<OnDisk<EventMachine>>) -> (Self, impl Future<Output = ()>) {
-        let (merger, task) = Merger::new(group.clone());
-        (Self { group, seen: AtomicU64::new(0), merger }, task)
-    }
-
     async fn execute<T: DeserializeOwned>(&self, command: Command) -> Result<T, EventError> {
-        let (index, reply) = self.merger.execute(&self.group, encode(&command)).await?;
-        self.seen.fetch_max(index, Ordering::Relaxed);
+        let reply = self.0.execute(encode(&command)).await?;
         let reply: Result<T, Rejection> = postcard::from_bytes(&reply)
             .map_err(|why| StoreError::Unknown(format!("cannot decode the reply: {why}")))?;
         Ok(reply?)
     }
 
     async fn ask(&self, question: Question, age: Freshness) -> Result<Bytes, EventError> {
-        let within = if matches!(question, Question::Info(Some(_))) {
-            POLL_TIMEOUT
-        } else {
-            REQUEST_TIMEOUT
-        };
-        let (question, seen) = (encode(&question), self.seen.load(Ordering::Relaxed));
-        let asked = async {
-            match age {
-                Freshness::Latest => {
-                    self.group.read(&question, within).await.map(|it| (it.index, it.value))
-                }
-                Freshness::Monotonic => {
-                    match timeout(within, self.group.long_poll(&question, seen)).await {
-                        Ok(read) => read.map(|it| (it.index, it.value)),
-                        Err(_) => Err(ReadError::NoQuorum { group: self.group.name().to_owned() }),
-                    }
-                }
-            }
-        };
-        let (index, answer) = tokio::select! {
-            biased;
-            read = asked => read.map_err(|error| self.unavailable(&error))?,
-            _ = self.group.stopped() => return Err(StoreError::Closed.into()),
-        };
-        self.seen.fetch_max(index, Ordering::Relaxed);
-        Ok(answer.into())
-    }
-
-    /// A member with a damaged file stops, so its readers would otherwise see only a missing leader.
-    fn unavailable(&self, error: &ReadError) -> StoreError {
-        StoreError::Unavailable(match self.group.status().and_then(|status| status.damage) {
-            Some(why) => format!("{error}; its file is damaged here (alarm damaged_rows): {why}"),
-            None => error.to_string(),
+        let waits = matches!(question, Question::Info(Some(_)));
+        let within = if waits { POLL_TIMEOUT } else { REQUEST_TIMEOUT };
+        Ok(match age {
+            Freshness::Latest => self.0.read(&encode(&question)).await?,
+            Freshness::Monotonic => self.0.poll(&encode(&question), self.0.seen(), within).await?,
         })
     }
 
@@ -97,14 +52,6 @@ impl Replicated {
 fn unreadable() -> EventError {
     StoreError::Unusable("cannot decode the answer of a member: upgrade this node".to_owned())
         .into()
-}
-
-fn convert(error: CommandError) -> StoreError {
-    match (error.outcome(), error.advice()) {
-        (Outcome::Unknown, _) => StoreError::Unknown(error.to_string()),
-        (Outcome::NotDone, Advice::GiveUp) => StoreError::Unusable(error.to_string()),
-        (Outcome::NotDone, _) => StoreError::Unavailable(error.to_string()),
-    }
 }
 
 /// Decodes the answer to [`Question::Read`]. The events share its memory.

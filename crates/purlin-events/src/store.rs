@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use purlin_backend::{FirstUse, GroupManager, Record, StoreError, StoreKind, wait_after};
-use purlin_consensus::OnDisk;
 use purlin_core::{Clock, Rng};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -13,7 +12,6 @@ use crate::{
     EventError, Scope,
     backend::Backend,
     limits::{check_name, check_size},
-    machine::EventMachine,
     replicated::Replicated,
 };
 
@@ -157,16 +155,13 @@ impl EventStore {
     }
 
     async fn connect(&self, name: &str) -> Result<Opened, StoreError> {
-        let mut record = self.0.record.instance(name).await?;
+        let record = self.0.record.instance(name).await?;
         match &self.0.source {
             Source::Missing => Err(missing()),
             Source::Replicated(manager) => {
-                let manager = Arc::new(manager.instance(name));
-                let founders = record.founders.get_or_insert_default();
-                let group = manager.open::<OnDisk<EventMachine>>(founders).await?;
-                let (backend, sender) = Replicated::new(group.clone());
-                self.0.runtime.tasks.add(Box::pin(sender));
-                Ok((Box::new(backend), Box::pin(manager.maintain(group, record))))
+                let (client, [sender, maintenance]) = manager.open_instance(name, record).await?;
+                self.0.runtime.tasks.add(sender);
+                Ok((Box::new(Replicated(client)), maintenance))
             }
             #[cfg(feature = "postgres")]
             Source::Postgres(pool) => {

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use purlin_backend::StoreError;
 use purlin_consensus::{Group, OnDisk};
 use tokio::{
     sync::{mpsc, oneshot},
@@ -14,8 +13,8 @@ use tokio::{
 };
 use tracing::{Instrument as _, Span};
 
-use super::{REQUEST_TIMEOUT, convert};
-use crate::machine::{Command, EventMachine, Rejection, encode};
+use super::{Merging, REQUEST_TIMEOUT, convert};
+use crate::StoreError;
 
 /// The number of entries in flight at which further commands wait.
 const IN_FLIGHT: usize = 2;
@@ -24,10 +23,10 @@ const WAIT_MAX: Duration = Duration::from_millis(5);
 const COMMANDS_MAX: usize = 128;
 const COMMAND_BYTES_MAX: usize = 8 << 10;
 
-type Events = Group<OnDisk<EventMachine>>;
 /// The index of the command's entry, and its encoded reply.
 type Done = Result<(u64, Bytes), StoreError>;
 
+#[derive(Debug)]
 pub(super) struct Merger(mpsc::Sender<Waiting>);
 
 struct Waiting {
@@ -39,12 +38,16 @@ struct Waiting {
 
 impl Merger {
     /// Also returns the task that sends the commands.
-    pub(super) fn new(group: Events) -> (Self, impl Future<Output = ()>) {
+    pub(super) fn new<M: Merging>(group: Group<OnDisk<M>>) -> (Self, impl Future<Output = ()>) {
         let (sender, queue) = mpsc::channel(8 * COMMANDS_MAX);
         (Self(sender), run(group, queue))
     }
 
-    pub(super) async fn execute(&self, group: &Events, command: Vec<u8>) -> Done {
+    pub(super) async fn execute<M: Merging>(
+        &self,
+        group: &Group<OnDisk<M>>,
+        command: Vec<u8>,
+    ) -> Done {
         let since = Instant::now();
         if command.len() > COMMAND_BYTES_MAX {
             return Box::pin(send(group, command, since)).await;
@@ -56,7 +59,7 @@ impl Merger {
     }
 }
 
-async fn run(group: Events, mut queue: mpsc::Receiver<Waiting>) {
+async fn run<M: Merging>(group: Group<OnDisk<M>>, mut queue: mpsc::Receiver<Waiting>) {
     let (mut in_flight, mut waiting) = (FuturesUnordered::new(), Vec::<Waiting>::new());
     loop {
         let (due, free) =
@@ -77,27 +80,24 @@ async fn run(group: Events, mut queue: mpsc::Receiver<Waiting>) {
     }
 }
 
-async fn send(group: &Events, command: Vec<u8>, since: Instant) -> Done {
+async fn send<M: Merging>(group: &Group<OnDisk<M>>, command: Vec<u8>, since: Instant) -> Done {
     let within = REQUEST_TIMEOUT.saturating_sub(since.elapsed());
     let done = group.command(&command.into(), within).await.map_err(convert)?;
     Ok((done.index, Vec::from(done.reply).into()))
 }
 
-async fn send_all(group: &Events, all: Vec<Waiting>) {
+async fn send_all<M: Merging>(group: &Group<OnDisk<M>>, all: Vec<Waiting>) {
     let since = all[0].since;
     let (mut commands, callers): (Vec<_>, Vec<_>) =
         all.into_iter().map(|it| (it.command, it.done)).unzip();
     let is_merged = commands.len() > 1;
     let command = match is_merged {
-        true => encode(&Command::Merged(commands.into_iter().map(Bytes::from).collect())),
+        true => M::merge(commands.into_iter().map(Bytes::from).collect()),
         false => commands.remove(0),
     };
     let done = send(group, command, since).await;
     let replies = match &done {
-        Ok((_, reply)) if is_merged => {
-            let replies = postcard::from_bytes::<Result<Vec<&[u8]>, Rejection>>(reply);
-            replies.ok().and_then(Result::ok).unwrap_or_default()
-        }
+        Ok((_, reply)) if is_merged => M::split(reply).unwrap_or_default(),
         _ => Vec::new(),
     };
     for (at, caller) in callers.into_iter().enumerate() {
