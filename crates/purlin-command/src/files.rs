@@ -1,9 +1,9 @@
-//! File helpers: decoding text files, writing small files atomically, and keeping secrets private.
+//! File helpers: decoding text files, writing files atomically, and keeping secrets private.
 
 use std::{
     fmt,
-    fs::{self, DirBuilder, OpenOptions},
-    io::{self, Write as _},
+    fs::{self, DirBuilder, File, OpenOptions},
+    io::{self, BufWriter, Write as _},
     os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
@@ -79,6 +79,13 @@ pub fn new_private_dir(parent: &Path, prefix: &str) -> io::Result<PathBuf> {
     Ok(path)
 }
 
+/// Creates a private file in `TMPDIR` that has no name, so it disappears when it is closed.
+pub fn temporary() -> io::Result<File> {
+    let path = std::env::temp_dir().join(format!("purlin-{}", random_hex::<8>()));
+    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+    fs::remove_file(path).map(|()| file)
+}
+
 /// Writes `content` to `path` atomically: readers see the old file or the new one.
 pub fn write(path: &Path, content: &[u8], access: Access) -> io::Result<()> {
     let aside = path.with_added_extension("new");
@@ -112,6 +119,47 @@ pub fn random_hex<const N: usize>() -> String {
     let mut bytes = [0_u8; N];
     SystemRandom::new().fill(&mut bytes).expect("the operating system gives randomness after boot");
     text::hex(&bytes)
+}
+
+/// The file of an export. A regular file is replaced only by a complete export.
+#[derive(Debug)]
+pub struct Destination {
+    pub writer: BufWriter<File>,
+    /// The incomplete file and its final path. `None` for a pipe or a device.
+    paths: Option<(PathBuf, PathBuf)>,
+}
+
+impl Destination {
+    pub fn create(path: &Path) -> io::Result<Self> {
+        if fs::metadata(path).is_ok_and(|it| !it.is_file()) {
+            let writer = BufWriter::new(File::options().write(true).open(path)?);
+            return Ok(Self { writer, paths: None });
+        }
+        // A symbolic link must keep its target.
+        let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+        let partial = path.with_added_extension(format!("{}.partial", random_hex::<4>()));
+        // An export may hold personal data.
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&partial)?;
+        Ok(Self { writer: BufWriter::new(file), paths: Some((partial, path)) })
+    }
+
+    pub fn commit(mut self) -> io::Result<()> {
+        self.writer.flush()?;
+        if let Some((partial, path)) = &self.paths {
+            self.writer.get_ref().sync_all()?;
+            fs::rename(partial, path)?;
+        }
+        self.paths = None;
+        Ok(())
+    }
+}
+
+impl Drop for Destination {
+    fn drop(&mut self) {
+        if let Some((partial, _)) = &self.paths {
+            drop(fs::remove_file(partial));
+        }
+    }
 }
 
 #[cfg(test)]

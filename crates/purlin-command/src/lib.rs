@@ -53,7 +53,11 @@ pub mod parsers;
 #[doc(hidden)]
 pub mod progress;
 #[doc(hidden)]
+pub mod retry;
+#[doc(hidden)]
 pub mod signals;
+#[doc(hidden)]
+pub mod splitter;
 #[doc(hidden)]
 pub mod terminal;
 #[doc(hidden)]

@@ -331,6 +331,17 @@ pub fn table(head: &[&str], rows: &[Vec<(Tone, String)>], output: &mut Output) -
     Ok(())
 }
 
+/// Prints `line`, or `document` if the output is JSON.
+pub fn report(document: &impl Serialize, line: &str, output: &mut Output) -> CommandResult {
+    if output.is_json() { output.json(document) } else { output.line(&output.sanitize(line)) }
+}
+
+/// Formats a number with its noun, such as `1 event` or `2 events`.
+#[must_use]
+pub fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
 /// Formats a duration like `950 µs`, `12.3 ms`, `4.5 s`, `3 min` or `2 h`.
 #[must_use]
 pub fn human_micros(micros: u64) -> String {

@@ -1,14 +1,9 @@
 //! `purlin eventstore export`.
 
-use std::{
-    fs::{self, File},
-    io::{self, BufWriter, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
-    path::{Path, PathBuf},
-};
+use std::{io::Write as _, path::Path};
 
 use purlin_command::{
-    CommandResult, Failure, Output, files::random_hex, progress::progress_bar, signals::Signals,
+    CommandResult, Failure, Output, files::Destination, progress::progress_bar, signals::Signals,
 };
 use serde_json::json;
 
@@ -74,44 +69,4 @@ async fn write(
         write_line(if written == 0 { "[]" } else { "]" })?;
     }
     Ok(written)
-}
-
-/// The file of an export. A regular file is replaced only by a complete export.
-struct Destination {
-    writer: BufWriter<File>,
-    /// The incomplete file and its final path. `None` for a pipe or a device.
-    paths: Option<(PathBuf, PathBuf)>,
-}
-
-impl Destination {
-    fn create(path: &Path) -> io::Result<Self> {
-        if fs::metadata(path).is_ok_and(|it| !it.is_file()) {
-            let writer = BufWriter::new(File::options().write(true).open(path)?);
-            return Ok(Self { writer, paths: None });
-        }
-        // A symbolic link must keep its target.
-        let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-        let partial = path.with_added_extension(format!("{}.partial", random_hex::<4>()));
-        // The events may hold personal data.
-        let file = File::options().write(true).create_new(true).mode(0o600).open(&partial)?;
-        Ok(Self { writer: BufWriter::new(file), paths: Some((partial, path)) })
-    }
-
-    fn commit(mut self) -> io::Result<()> {
-        self.writer.flush()?;
-        if let Some((partial, path)) = &self.paths {
-            self.writer.get_ref().sync_all()?;
-            fs::rename(partial, path)?;
-        }
-        self.paths = None;
-        Ok(())
-    }
-}
-
-impl Drop for Destination {
-    fn drop(&mut self) {
-        if let Some((partial, _)) = &self.paths {
-            drop(fs::remove_file(partial));
-        }
-    }
 }

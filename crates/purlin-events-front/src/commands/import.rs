@@ -1,12 +1,11 @@
 //! `purlin eventstore import`. Every event has an id when it is sent, so every request is safe to repeat.
 //!
-//! - `splitter`, `file`: JSON lines and CloudEvents
+//! - `file`: JSON lines and CloudEvents
 //! - `database`: Commanded and Message DB
 
 #[cfg(feature = "postgres")]
 mod database;
 mod file;
-mod splitter;
 
 use purlin_api::eventstore::{self as api, EventInput, ImportedEvents};
 use purlin_client::Request;
@@ -84,7 +83,7 @@ impl<'a> Uploader<'a> {
                 Request::to(api::Import::new(self.scope.name), Unchecked(Body { events }));
             let sent: Result<ImportedEvents, _> = match self.handled() {
                 0 => self.scope.client.json(request).await,
-                _ => self.scope.retry_json(request).await,
+                _ => self.scope.client.retry_json(request).await,
             };
             match sent {
                 Ok(done) => {

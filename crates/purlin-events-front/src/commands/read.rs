@@ -48,7 +48,7 @@ impl<'a> Pages<'a> {
         let request = Request::to(read.clone().limit(limit), ());
         let page: Page = match self.position {
             None => self.scope.client.json(request).await?,
-            Some(_) => self.scope.retry_json(request).await?,
+            Some(_) => self.scope.client.retry_json(request).await?,
         };
         self.left = self.left.saturating_sub(page.events.len() as u64);
         self.position = self.position.max(Some(page.position));

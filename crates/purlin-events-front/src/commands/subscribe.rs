@@ -133,7 +133,7 @@ async fn consume(
     let claim = api::Claim::new(scope.name, name).wait_ms(CLAIM_WAIT_MS).consumer(&holder);
     while left > 0 && signals.next().now_or_never().is_none() {
         let batch: Batch =
-            scope.retry_json(Request::to(claim.clone(), ()).timeout(NODE_TIMEOUT)).await?;
+            scope.client.retry_json(Request::to(claim.clone(), ()).timeout(NODE_TIMEOUT)).await?;
         let Some(receipt) = batch.receipt else { continue };
         let printed = batch.events.iter().try_for_each(|event| print(event, output));
         if let Err(failure) = printed.and_then(|()| output.flush()) {
@@ -147,7 +147,7 @@ async fn consume(
         let mut ack = BatchAck::default();
         ack.receipt = receipt;
         let ack = Request::to(api::Ack::new(scope.name, name), &ack).timeout(NODE_TIMEOUT);
-        match scope.retry(ack).await {
+        match scope.client.retry(ack).await {
             Err(failure) if failure.word() == "claim_ended" => {
                 output.note("the claim of the last batch has ended, so its events may be repeated");
             }

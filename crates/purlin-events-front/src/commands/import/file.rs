@@ -11,13 +11,14 @@ use purlin::{
     events::limits::{EVENT_BYTES_MAX, TAGS_MAX, TEXT_BYTES_MAX},
 };
 use purlin_api::eventstore::EventInput;
-use purlin_command::{CommandResult, Failure, Output, progress::progress_bar};
-use ring::digest::{Context, SHA256};
-
-use super::{
-    Uploader,
+use purlin_command::{
+    CommandResult, Failure, Output,
+    progress::progress_bar,
     splitter::{Object, Splitter},
 };
+use ring::digest::{Context, SHA256};
+
+use super::Uploader;
 use crate::commands::{
     Scope,
     args::ImportArgs,

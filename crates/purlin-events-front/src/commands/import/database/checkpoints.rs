@@ -58,7 +58,7 @@ pub(super) async fn carry(
     head: u64,
 ) -> Result<Vec<Carried>, Failure> {
     let list = Request::to(api::ListSubscriptions::new(scope.name), ());
-    let existing = match scope.retry_json::<EventSubscriptions>(list).await {
+    let existing = match scope.client.retry_json::<EventSubscriptions>(list).await {
         Err(failure) if failure.word() == "absent" => Vec::new(),
         listed => listed?.subscriptions,
     };
@@ -101,7 +101,7 @@ async fn advance(
             Request::to(api::PutSubscription::new(scope.name, name), &definition)
         }
     };
-    scope.retry(request).await.map(|_| position)
+    scope.client.retry(request).await.map(|_| position)
 }
 
 /// Converts `name` to a valid name that is not in `taken`, and adds it there.

@@ -6,10 +6,8 @@ use purlin_backend::{
     DatabaseUrl, StoreError,
     database::{Connection, Database, RETRY_PAUSE},
 };
-use purlin_command::{CommandResult, Failure, files};
+use purlin_command::{CommandResult, Failure, files, retry::OUTAGE_MAX};
 use sqlx::{AssertSqlSafe, Decode, Postgres, Row as _, Type, postgres::PgRow};
-
-use crate::commands::OUTAGE_MAX;
 
 pub(super) struct Source {
     database: Database,

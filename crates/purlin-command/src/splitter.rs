@@ -2,18 +2,18 @@
 
 use std::io::{BufRead as _, BufReader, Chain, Cursor, Read};
 
-use purlin::core::text::{self, TextError};
+use purlin_core::text::{self, TextError};
 
-/// The size of one object. Escapes can make it six times as large as its event.
+/// The size of one object. Escapes can make it six times as large as its data.
 const OBJECT_BYTES_MAX: usize = 8 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// The JSON text of one object. Only its brackets and its encoding have been checked.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Object {
+pub struct Object {
     /// The line on which it begins.
-    pub(super) line: u64,
-    pub(super) text: String,
+    pub line: u64,
+    pub text: String,
 }
 
 /// What may follow, besides whitespace.
@@ -25,17 +25,18 @@ enum Next {
     Separator,
 }
 
-pub(super) struct Splitter<R> {
+#[derive(Debug)]
+pub struct Splitter<R> {
     input: BufReader<Chain<Cursor<Vec<u8>>, R>>,
     next: Next,
     line: u64,
     /// The number of bytes consumed so far.
-    pub(super) offset: u64,
+    pub offset: u64,
 }
 
 impl<R: Read> Splitter<R> {
     /// Checks the encoding, and skips a byte-order mark.
-    pub(super) fn new(mut input: R) -> Result<Self, String> {
+    pub fn new(mut input: R) -> Result<Self, String> {
         let mut start = Vec::new();
         input.by_ref().take(4).read_to_end(&mut start).map_err(|error| error.to_string())?;
         if let Err(error @ TextError::Wide) = text::decode(&start) {
@@ -47,12 +48,12 @@ impl<R: Read> Splitter<R> {
     }
 
     /// Whether the next object has yet to be read from the input, which may block.
-    pub(super) fn is_drained(&self) -> bool {
+    pub fn is_drained(&self) -> bool {
         self.input.buffer().trim_ascii_start().is_empty()
     }
 
     /// Returns the next object, or `None` at the end. An error names the line.
-    pub(super) fn next_object(&mut self) -> Result<Option<Object>, String> {
+    pub fn next_object(&mut self) -> Result<Option<Object>, String> {
         while let Some(&byte) = self.fill()?.first() {
             self.next = match (self.next, byte) {
                 (next, b' ' | b'\t' | b'\r' | b'\n') => next,
@@ -65,7 +66,7 @@ impl<R: Read> Splitter<R> {
                 (Next::FirstElement | Next::Separator, b']') => Next::ObjectOrArray,
                 (Next::Separator, b',') => Next::Element,
                 (Next::Separator, _) => return Err(self.unexpected("`,` or `]`", byte)),
-                _ => return Err(self.unexpected("an event as a JSON object", byte)),
+                _ => return Err(self.unexpected("a JSON object", byte)),
             };
             self.line += u64::from(byte == b'\n');
             self.consume(1);
@@ -168,7 +169,7 @@ mod tests {
     #[test]
     fn an_error_names_its_line() {
         for (input, expected) in [
-            (&b"{\n}\nid,type"[..], "line 3: expected an event"),
+            (&b"{\n}\nid,type"[..], "line 3: expected a JSON object"),
             (b"{}\n{\"a\":1\n{}\n", "line 2: the object lacks"),
             (b"[{},\n{}", "line 2: the input ends inside an array"),
             (b"[{}\n{}]", "line 2: expected `,`"),
