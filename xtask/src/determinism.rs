@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The highest layer that runs in a simulated node.
-const TOP: u64 = 10;
+const TOP: u64 = 11;
 
 /// The non-deterministic calls, each with the files that may contain it.
 const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
@@ -60,6 +60,7 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
         &[
             "purlin-host/src/data_dir.rs",
             "purlin-consensus/src/engine/snapshots.rs",
+            "purlin-tables/src/store/embedded.rs",
             "purlin-work/src/archive.rs",
             "purlin-work/src/store/replica.rs",
             // Certificates in files, which simulated nodes do not have.

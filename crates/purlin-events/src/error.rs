@@ -146,7 +146,7 @@ pub enum Conflict {
 /// The failure of a handler. `?` converts any error that implements `Display`.
 ///
 /// A failure counts as a try of its events, unless it is [temporary](Self::temporary). An
-/// [`EventError`] is temporary if the back end is unavailable.
+/// [`EventError`] or a `TableError` is temporary if its store is unavailable.
 // It must not implement `Display`, or the conversion would overlap with that from itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HandlerError {
@@ -171,6 +171,11 @@ impl<E: fmt::Display + 'static> From<E> for HandlerError {
     fn from(error: E) -> Self {
         let is_temporary =
             (&error as &dyn Any).downcast_ref().is_some_and(EventError::is_temporary);
+        #[cfg(feature = "tables")]
+        let is_temporary = is_temporary
+            || (&error as &dyn Any)
+                .downcast_ref::<purlin_tables::TableError>()
+                .is_some_and(|error| error.advice() != Advice::GiveUp);
         Self { text: error.to_string(), is_temporary }
     }
 }

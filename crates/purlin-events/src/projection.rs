@@ -4,13 +4,18 @@
 //!
 //! - `control`: which generation is live, and which is being built
 //! - `runner`: the task that builds and swaps generations, in any [`Sink`]
-//! - `rows`: the sink in Purlin's storage; `database`: the sink in the user's PostgreSQL
+//! - `rows`: the sink in the scope
+//! - `tables`, `database`: the sinks in tables and in the user's PostgreSQL, with their `checkpoint`
 
+#[cfg(any(feature = "postgres", feature = "tables"))]
+mod checkpoint;
 mod control;
 #[cfg(feature = "postgres")]
 mod database;
 mod rows;
 mod runner;
+#[cfg(feature = "tables")]
+mod tables;
 
 use std::time::Duration;
 
@@ -40,7 +45,7 @@ pub trait Projection: Send + Sync + 'static {
     const TYPES: &'static [&'static str];
     /// The version of the read model. A greater one is built beside the live one, and then replaces it.
     const VERSION: u32 = 1;
-    /// The transaction: [`Tx`], or sqlx's `PgConnection`.
+    /// The transaction: [`Tx`], a `Transaction` of tables, or sqlx's `PgConnection`.
     type Tx: Send;
 
     /// Sets the lanes, the batch size and what happens after a failure.

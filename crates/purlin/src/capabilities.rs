@@ -43,6 +43,8 @@ pub(crate) const BUILT_IN: &[BuiltIn] = &[
     cluster_node::<purlin_chaos::ChaosCapability>(),
     #[cfg(feature = "events")]
     any_node::<purlin_events::EventsCapability>(),
+    #[cfg(feature = "tables")]
+    any_node::<purlin_tables::TablesCapability>(),
 ];
 
 pub(crate) struct BuiltIn {
@@ -69,6 +71,8 @@ fn coordination() -> Registration {
         purlin_work::store::ReplicatedStore::GROUP,
         #[cfg(feature = "events")]
         purlin_events::EventStore::GROUP_PREFIX,
+        #[cfg(feature = "tables")]
+        purlin_tables::Tables::GROUP_PREFIX,
     ]))
 }
 

@@ -28,6 +28,7 @@
 //! | 3 | [`Node::kv`], [`Node::locks`], [`Node::elections`], [`Node::raft`] | linearizable; refuses requests without a majority of the voters |
 //! | 3 | [`Node::jobs`], [`Node::workflows`], also on [`LocalNode`] | runs at least once; only the latest fencing token stores a result |
 //! | 3 | [`Node::event_store`] | durable, with one order for each scope; conditions are checked with the append |
+//! | 3 | [`Node::tables`], also on [`LocalNode`] | durable; transactions are strictly serializable within a group |
 //! | 4 | [`Node::crdt`], [`Node::ephemeral`], [`Node::flags`] | strong eventual consistency; writable on every side of a partition |
 //! | 4 | [`Node::cache`], also on [`LocalNode`] | may drop entries at any time; staleness depends on the cache kind |
 //!
@@ -51,7 +52,8 @@
 //! | `health` | [`health`]: detectors for slow nodes, one-way partitions and other faults | `cluster` |
 //! | `review` | [`review`], [`Node::review`]: checks of production readiness | `cluster` |
 //! | `chaos` | [`chaos`]: fault experiments, if `chaos.allow` is set | `pubsub`, `review` |
-//! | `work` | [`work`], [`worker`], [`workflow`]: jobs, cron, workflows and sagas | |
+//! | `tables` | [`tables`], [`macro@Row`]: tables, indexes and transactions; replicated with `coordination` | |
+//! | `work` | [`work`], [`worker`], [`workflow`]: jobs, cron, workflows and sagas | `tables` |
 //! | `work-external` | [`work_external`]: commands and HTTP calls as jobs; jobs from topics | `work`, `programs`, `pubsub` |
 //! | `events` | [`events`], [`event`], [`aggregate`], [`projection`]; with `work`, [`ProcessManager`] | `coordination` |
 //! | `postgres` | jobs and events stored in PostgreSQL, also within your transactions; seeds from a table | `work` |
@@ -194,6 +196,8 @@ pub use purlin_guard as guard;
 pub use purlin_health as health;
 #[doc(inline)]
 pub use purlin_host as host;
+#[cfg(feature = "tables")]
+pub use purlin_macros::Row;
 pub use purlin_macros::server;
 #[cfg(feature = "events")]
 pub use purlin_macros::{aggregate, event, projection};
@@ -232,6 +236,9 @@ pub use purlin_store as store;
 #[cfg(feature = "supervisor")]
 #[doc(inline)]
 pub use purlin_supervisor as supervisor;
+#[cfg(feature = "tables")]
+#[doc(inline)]
+pub use purlin_tables as tables;
 #[cfg(feature = "work")]
 #[doc(inline)]
 pub use purlin_work as work;

@@ -245,6 +245,17 @@ impl LocalNode {
     }
 }
 
+#[cfg(feature = "tables")]
+impl LocalNode {
+    /// The tables in the data dir, with indexes and serializable transactions.
+    #[must_use]
+    pub fn tables(&self) -> &purlin_tables::Tables {
+        self.capability::<purlin_tables::TablesCapability>()
+            .expect("they start with the node")
+            .tables()
+    }
+}
+
 #[cfg(feature = "cache")]
 impl LocalNode {
     /// Returns the cache `name`, opening it if necessary. Every cache kind stores its entries in

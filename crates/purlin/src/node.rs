@@ -42,6 +42,8 @@ mod pubsub;
 mod review;
 #[cfg(feature = "supervisor")]
 mod supervisor;
+#[cfg(feature = "tables")]
+mod tables;
 #[cfg(feature = "work")]
 mod work;
 

@@ -1,8 +1,7 @@
 //! Read models in the user's PostgreSQL: one schema for each generation.
 //!
-//! The position of each lane commits with the read model. The subscription is acknowledged afterwards, so
-//! a batch may come again, and is then skipped. A batch holds the projection's advisory lock in shared
-//! mode, and a change of its schemas holds it exclusively.
+//! The checkpoint of each lane commits with the read model. A batch holds the projection's advisory lock
+//! in shared mode, and a change of its schemas holds it exclusively.
 
 mod schema;
 
@@ -12,9 +11,9 @@ use sqlx::{
 };
 
 use self::schema::quote;
-use super::{Projection, Sink, control::Control, runner};
+use super::{Projection, Sink, checkpoint::Checkpoint, runner};
 use crate::{
-    Batch, Event, EventError, EventStore, HandlerError, Running, Scope, StoreError,
+    Batch, EventError, EventStore, HandlerError, Running, Scope, StoreError,
     backend::{Commit, Freshness},
     postgres::{bigint, number},
 };
@@ -77,15 +76,6 @@ struct DatabaseSink<P> {
     projection: P,
 }
 
-/// What the read model has of one lane.
-struct Checkpoint {
-    position: u64,
-    /// The last dead letter that was applied out of order.
-    replayed: u64,
-    /// The position and id of the newest event in it.
-    last: (u64, Option<String>),
-}
-
 impl<P: Projection<Tx = PgConnection>> Sink for DatabaseSink<P> {
     async fn prepare(&self, generation: u64, _: bool) -> Result<Commit, HandlerError> {
         Box::pin(self.arrange(generation, false)).await.map(|()| Commit::default())
@@ -127,35 +117,17 @@ impl<P: Projection<Tx = PgConnection>> DatabaseSink<P> {
         let Some(checkpoint) = self.enter(&mut tx, generation, batch).await.map_err(outage)? else {
             return tx.rollback().await.map(|()| false).map_err(outage);
         };
-        if checkpoint.position < batch.handled {
+        if let Some(mismatch) = Box::pin(checkpoint.compare(&self.scope, batch)).await? {
             tx.rollback().await.map_err(outage)?;
-            let (scope, position) = (self.scope.name(), checkpoint.position);
-            tracing::warn!(
-                scope,
-                projection = P::NAME,
-                position,
-                "the read model has lost commits"
-            );
-            return Ok(batch.rewind(position).await.map(|()| true)?);
-        }
-        if checkpoint.position > batch.handled && !Box::pin(self.is_stored(&checkpoint)).await? {
-            tx.rollback().await.map_err(outage)?;
-            let replace = |control: &mut Control| control.replace(generation, P::VERSION);
-            Box::pin(self.scope.change_control(P::NAME, replace)).await?;
-            let text = "the read model has events that the store lacks, so it is being rebuilt";
-            return Err(HandlerError::temporary(text));
+            return Box::pin(mismatch.repair::<P>(&self.scope, generation, batch))
+                .await
+                .map(|()| true);
         }
         if let Err(error) = self.apply(&mut tx, generation, batch, &checkpoint).await {
             return Err(abort(tx, error).await);
         }
         tx.commit().await.map_err(classify)?;
         Ok(batch.commit(&Commit::default()).await.map(|_| true)?)
-    }
-
-    /// Whether the store has the newest event of the lane. After a restore it may have another history.
-    async fn is_stored(&self, checkpoint: &Checkpoint) -> Result<bool, EventError> {
-        let (position, Some(id)) = &checkpoint.last else { return Ok(true) };
-        Ok(self.scope.event_at(*position).await?.is_some_and(|event| event.id() == **id))
     }
 
     /// Locks the lane of a batch. Returns `None` if the schema is missing.
@@ -190,25 +162,17 @@ impl<P: Projection<Tx = PgConnection>> DatabaseSink<P> {
         tx: &mut PgConnection,
         generation: u64,
         batch: &Batch,
-        &Checkpoint { position, replayed, ref last }: &Checkpoint,
+        checkpoint: &Checkpoint,
     ) -> Result<(), HandlerError> {
         const ADVANCE: &str = "
             UPDATE purlin_projection_lanes SET position = $5, replayed = $6, last_position = $7, last_id = $8
             WHERE (scope, name, generation, lane) = ($1, $2, $3, $4)";
-        let (through, is_replay) = (batch.claim.through, batch.claim.is_replay);
-        let is_new =
-            |it: &Event| it.position() != replayed && (is_replay || it.position() > position);
-        for event in batch.events() {
-            if is_new(event) && !event.is_forgotten() {
-                self.projection.apply(tx, event).await?;
-            }
+        for event in checkpoint.missing(batch) {
+            self.projection.apply(tx, event).await?;
         }
-        let (position, replayed) =
-            if is_replay { (position, through) } else { (position.max(through), replayed) };
+        let Checkpoint { position, replayed, last } = checkpoint.after(batch);
         // This comes last. It fails if a handler has ignored an error, and `COMMIT` would not.
         let advance = self.statement(ADVANCE).bind(bigint(generation)).bind(bigint(batch.lane));
-        let newest = batch.events().last().filter(|it| it.position() > last.0);
-        let last = newest.map_or_else(|| last.clone(), |it| (it.position(), Some(it.id().into())));
         let advance = advance.bind(bigint(position)).bind(bigint(replayed));
         rows(tx, advance.bind(bigint(last.0)).bind(last.1)).await.map(drop).map_err(classify)
     }

@@ -52,8 +52,8 @@ pub struct Batch {
     pub(crate) claim: Claim,
     /// The checkpoint after the lane's last acknowledged batch.
     #[cfg_attr(
-        not(feature = "postgres"),
-        expect(dead_code, reason = "only PostgreSQL compares it")
+        not(any(feature = "postgres", feature = "tables")),
+        expect(dead_code, reason = "only a read model outside the scope compares it")
     )]
     pub(crate) handled: u64,
     pub(super) ack_within: Duration,
@@ -445,7 +445,7 @@ impl Batch {
     }
 
     /// Ends the claim, and moves the lane back to `position`, because the read model has lost commits.
-    #[cfg(feature = "postgres")]
+    #[cfg(any(feature = "postgres", feature = "tables"))]
     pub(crate) async fn rewind(&self, position: u64) -> Result<(), EventError> {
         let Consumer { scope, name, .. } = &self.consumer;
         // The parked events are delivered again, so a later replay would apply them twice.

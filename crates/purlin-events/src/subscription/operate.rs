@@ -280,7 +280,7 @@ impl Consumer {
     }
 
     /// Discards the dead letters of `lane` after the position `after`.
-    #[cfg(feature = "postgres")]
+    #[cfg(any(feature = "postgres", feature = "tables"))]
     pub(super) async fn discard_in_lane(
         &self,
         lane: usize,

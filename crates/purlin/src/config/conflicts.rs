@@ -23,6 +23,7 @@ const FEATURES: [(&str, &str, bool); 19] = [
     ("work.outbox_url_file", "postgres", cfg!(feature = "postgres")),
     ("work.", "work", cfg!(feature = "work")),
     ("events.", "events", cfg!(feature = "events")),
+    ("tables.", "tables", cfg!(feature = "tables")),
     ("detectors.", "health", cfg!(feature = "health")),
     ("chaos.", "chaos", cfg!(feature = "chaos")),
 ];

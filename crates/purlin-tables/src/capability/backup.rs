@@ -1,0 +1,282 @@
+//! The tables' part of a backup. A page is a group's name and a [`Piece`] in postcard: format 1.
+//!
+//! Each page of rows is followed by the changes up to that moment. After the last, a group is therefore
+//! restored as it was at one revision. Indexes come last, because earlier states may have duplicates.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::stream;
+use purlin_host::{BackupError, BackupPart, BoxFuture, BoxStream, Host, Page};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    ChangeKind, Consistency, Definition, Json, StoreError, Table, TableError, Tables,
+    definition::is_group,
+    limits::{PAGE_ROWS_MAX, TTL_MAX},
+    machine::{Changes, Command, Header, Question, Schema, Time, encode},
+    store::{Freshness, Group},
+};
+
+const FORMAT: u32 = 1;
+/// The lost history may have reached later revisions than the backup. No restored row repeats one.
+const REVISION_GAP: u64 = 1 << 36;
+/// A transaction of a restore ends with the row that reaches this size.
+const RESTORE_BYTES: usize = 256 << 10;
+/// How long a restore waits for each table's indexes. Longer builds continue in the background.
+const INDEXES_WITHIN: Duration = Duration::from_secs(5);
+
+#[derive(Serialize, Deserialize)]
+enum Piece {
+    /// The group's revision, and its tables without their indexes.
+    Tables(u64, Vec<Definition>),
+    Rows(Vec<Saved>),
+    Indexes(Definition),
+}
+
+#[derive(Serialize, Deserialize)]
+struct Saved {
+    table: String,
+    /// The row. If `version` is 0, this is the key of a deleted row.
+    json: String,
+    version: u32,
+    ttl_ms: Option<u64>,
+}
+
+/// The export of one group.
+struct Export {
+    group: Arc<Group>,
+    schemas: Vec<Schema>,
+    /// The table whose rows are read next, and the cursor in it.
+    at: (usize, Option<bytes::Bytes>),
+    /// The changes up to `copied` are exported. Those up to `needed` come before the next rows.
+    copied: u64,
+    needed: u64,
+}
+
+impl Schema {
+    fn definition(&self, with_indexes: bool) -> Definition {
+        let indexes = self.indexes.iter().filter(|index| with_indexes && index.is_maintained());
+        let indexes = indexes.map(|index| index.definition.clone()).collect();
+        Definition {
+            name: self.name.clone(),
+            key: self.key.clone(),
+            version: self.version,
+            indexes,
+        }
+    }
+}
+
+impl Export {
+    async fn begin(group: Arc<Group>) -> Result<(Self, Vec<Piece>), TableError> {
+        let (schemas, revision) = group.schemas(&Question::List, Freshness::LATEST).await?;
+        let definitions: Vec<_> = schemas.iter().map(|it| it.definition(false)).collect();
+        let first = (!schemas.is_empty()).then_some(Piece::Tables(revision, definitions));
+        Ok((
+            Self { group, schemas, at: (0, None), copied: revision, needed: revision },
+            Vec::from_iter(first),
+        ))
+    }
+
+    /// Returns `None` after the last row and change.
+    async fn next_rows(&mut self) -> Result<Option<Vec<Saved>>, TableError> {
+        if self.copied < self.needed {
+            let request = Changes { table: None, after: self.copied, through: self.needed };
+            let page = self.group.changes(request, Freshness::Monotonic).await?;
+            self.copied = page.position;
+            let saved = page.changes.iter().filter_map(|(table, kind, row)| {
+                let saved =
+                    self.save(self.schemas.iter().find(|it| it.id == *table)?, row, page.time);
+                Some(Saved {
+                    version: if *kind == ChangeKind::Put { saved.version } else { 0 },
+                    ..saved
+                })
+            });
+            return Ok(Some(saved.collect()));
+        }
+        let Some(schema) = self.schemas.get(self.at.0) else { return Ok(None) };
+        let query = Table::<Json>::new(Arc::clone(&self.group), schema.clone())
+            .query()
+            .limit(PAGE_ROWS_MAX);
+        let select = crate::machine::Select { after: self.at.1.take(), ..query.first_page(false)? };
+        let page = query.fetch(select, Freshness::Monotonic).await?;
+        let saved = page.rows.iter().map(|row| self.save(schema, &row.stored, page.time)).collect();
+        (self.at, self.needed) =
+            ((self.at.0 + usize::from(page.next.is_none()), page.next), page.revision);
+        Ok(Some(saved))
+    }
+
+    fn save(&self, schema: &Schema, stored: &[u8], time: Time) -> Saved {
+        let (header, json) = Header::split(stored);
+        let ttl_ms =
+            self.group.ttl(header, time).map(|ttl| ttl.as_millis().try_into().unwrap_or(u64::MAX));
+        let (table, json) = (schema.name.clone(), String::from_utf8_lossy(json).into_owned());
+        Saved { table, json, version: header.version, ttl_ms }
+    }
+
+    async fn end(&self) -> Result<Vec<Piece>, TableError> {
+        let (now, _) = self.group.schemas(&Question::List, Freshness::Monotonic).await?;
+        // A table that was created meanwhile may have rows from the transactions that were copied.
+        let is_new = |it: &&Schema| {
+            it.created <= self.copied && self.schemas.iter().all(|old| old.id != it.id)
+        };
+        let is_raised = |it: &&Schema| {
+            self.schemas.iter().any(|old| old.id == it.id && old.version < it.version)
+        };
+        if let Some(schema) = now.iter().find(|it| is_new(it) || is_raised(it)) {
+            return Err(TableError::NotFound(format!(
+                "the table {} was created or upgraded",
+                schema.name
+            )));
+        }
+        let indexed =
+            self.schemas.iter().map(|it| it.definition(true)).filter(|it| !it.indexes.is_empty());
+        Ok(indexed.map(Piece::Indexes).collect())
+    }
+}
+
+/// The state of the whole export.
+#[derive(Default)]
+struct Progress {
+    /// `None` until the groups are listed.
+    groups: Option<VecDeque<String>>,
+    current: Option<Export>,
+    ready: VecDeque<Page>,
+}
+
+impl Progress {
+    async fn next(&mut self, tables: &Tables) -> Result<Option<Page>, TableError> {
+        let groups = match &mut self.groups {
+            Some(groups) => groups,
+            unlisted => unlisted.insert(tables.group_names().await?.into()),
+        };
+        while self.ready.is_empty() {
+            let Some(name) = groups.front().cloned() else { return Ok(None) };
+            let pieces = match &mut self.current {
+                None => {
+                    let (export, pieces) = Export::begin(tables.open_group(&name)).await?;
+                    self.current = Some(export);
+                    pieces
+                }
+                Some(export) => match export.next_rows().await? {
+                    Some(rows) => Vec::from_iter((!rows.is_empty()).then_some(Piece::Rows(rows))),
+                    None => {
+                        let pieces = export.end().await?;
+                        (self.current, _) = (None, groups.pop_front());
+                        pieces
+                    }
+                },
+            };
+            self.ready
+                .extend(pieces.iter().map(|piece| Page::new(FORMAT, encode(&(&name, piece)))));
+        }
+        Ok(self.ready.pop_front())
+    }
+}
+
+async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), TableError> {
+    match piece {
+        Piece::Tables(revision, definitions) => {
+            let group = tables.open_group(group);
+            // The first page of a group waits until it has formed.
+            for _ in 0..10 {
+                if group.schemas(&Question::Find(""), Freshness::LATEST).await.is_ok() {
+                    break;
+                }
+            }
+            group.execute(&Command::Raise(revision.saturating_add(REVISION_GAP))).await?;
+            for definition in definitions {
+                Table::define(Arc::clone(&group), definition).await?;
+            }
+        }
+        Piece::Rows(rows) => {
+            let mut opened = BTreeMap::new();
+            for saved in &rows {
+                if !opened.contains_key(&saved.table) {
+                    opened.insert(
+                        saved.table.clone(),
+                        tables.table_with(&saved.table, Consistency::Leased).await?,
+                    );
+                }
+            }
+            let mut bytes = 0;
+            let is_full = |saved: &Saved| {
+                bytes = if bytes >= RESTORE_BYTES { 0 } else { bytes } + saved.json.len() + 32;
+                bytes >= RESTORE_BYTES
+            };
+            let (parts, opened): (Vec<_>, _) = (rows.split_inclusive(is_full).collect(), &opened);
+            for part in parts {
+                tables.transact(|tx| write_rows(tx, opened, part)).await?;
+            }
+        }
+        Piece::Indexes(definition) => {
+            let table = tables.create_reserved(&definition).await?;
+            // A build that stops raises an alarm.
+            tokio::time::timeout(INDEXES_WITHIN, table.indexes_ready()).await.ok();
+        }
+    }
+    Ok(())
+}
+
+async fn write_rows(
+    tx: crate::Transaction,
+    tables: &BTreeMap<String, Table<Json>>,
+    rows: &[Saved],
+) -> Result<(), TableError> {
+    for Saved { table, json, version, ttl_ms } in rows {
+        let (table, json) = (&tables[table], Json::parse(json)?);
+        let put = || table.put(&json).version(*version);
+        match ttl_ms {
+            _ if *version == 0 => tx.delete(table, &json)?,
+            Some(ms) => {
+                tx.write(put().ttl(Duration::from_millis(*ms.max(&1)).min(TTL_MAX))).await?
+            }
+            None => tx.write(put().permanent()).await?,
+        }
+    }
+    Ok(())
+}
+
+fn convert(error: TableError) -> BackupError {
+    match error {
+        TableError::Store(StoreError::Unusable(why)) => BackupError::Refused(why),
+        TableError::Store(_) | TableError::TimedOut(_) => {
+            BackupError::Unavailable(error.to_string())
+        }
+        error => BackupError::Refused(error.to_string()),
+    }
+}
+
+impl BackupPart for Tables {
+    fn export<'a>(&'a self, _: &'a Host) -> BoxStream<'a, Result<Page, BackupError>> {
+        Box::pin(stream::try_unfold(Progress::default(), move |mut progress| async move {
+            let next: BoxFuture<'_, _> = Box::pin(progress.next(self));
+            match next.await {
+                Ok(page) => Ok(page.map(|page| (page, progress))),
+                Err(error @ (TableError::Gap(_) | TableError::NotFound(_))) => {
+                    Err(BackupError::Unavailable(format!(
+                        "the tables have changed too much during the backup, so repeat it ({error})"
+                    )))
+                }
+                Err(error) => Err(convert(error)),
+            }
+        }))
+    }
+
+    fn restore<'a>(&'a self, _: &'a Host, page: Page) -> BoxFuture<'a, Result<(), BackupError>> {
+        Box::pin(async move {
+            let decoded = postcard::from_bytes::<(String, Piece)>(&page.bytes).ok();
+            let Some((group, piece)) =
+                decoded.filter(|(name, _)| page.version == FORMAT && is_group(name))
+            else {
+                let text =
+                    format!("a page of format {} is damaged or from a newer release", page.version);
+                return Err(BackupError::Refused(text));
+            };
+            Box::pin(restore(self, &group, piece)).await.map_err(convert)
+        })
+    }
+}

@@ -1,0 +1,113 @@
+//! Alarms, metrics and the facts for a review. They are measured on request, so an idle node is quiet.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use purlin_backend::StoreKind;
+use purlin_host::{Alarm, Facts};
+use tokio::time::timeout;
+
+use crate::{
+    Consistency, IndexState, Tables,
+    machine::{Question, Schema},
+    store::{Freshness, Group},
+};
+
+/// Below the time limits of an alarm list and of a scrape.
+const LOCAL_WITHIN: Duration = Duration::from_millis(400);
+/// The collecting node of a review waits 2 s for a member, and 5 s for itself.
+const MEMBER_WITHIN: Duration = Duration::from_millis(1_500);
+const COLLECTOR_WITHIN: Duration = Duration::from_secs(4);
+/// The most alarms and facts about the indexes of one group.
+const INDEXES_MAX: usize = 16;
+
+/// A group with its tables, or its error. It has neither if it did not answer in time.
+type Measured = (Arc<Group>, Option<Result<Vec<Schema>, String>>);
+
+async fn measure(tables: &Tables, consistency: Consistency, within: Duration) -> Vec<Measured> {
+    let each = tables.opened().into_iter().map(|group| async move {
+        let listed =
+            timeout(within, group.schemas(&Question::List, Freshness::Of(consistency))).await;
+        (
+            group,
+            listed.ok().map(|it| it.map(|(schemas, _)| schemas).map_err(|error| error.to_string())),
+        )
+    });
+    join_all(each.collect::<Vec<_>>()).await
+}
+
+fn stopped_indexes(schemas: &[Schema]) -> Vec<String> {
+    let mut stopped = Vec::new();
+    for schema in schemas {
+        let indexes = schema.indexes.iter();
+        let indexes =
+            indexes.filter(|it| matches!(it.state, IndexState::Waiting(_) | IndexState::Failed(_)));
+        stopped.extend(indexes.map(|index| index.obstacle(schema)));
+    }
+    stopped.truncate(INDEXES_MAX);
+    stopped
+}
+
+/// Raft has its own alarms for a group without a majority.
+pub(super) async fn alarms(tables: &Tables) -> Vec<Alarm> {
+    let mut alarms = Vec::new();
+    for (group, measured) in measure(tables, Consistency::Stale, LOCAL_WITHIN).await {
+        let unopened =
+            || group.store.get().is_none().then(|| Err("it has not opened yet".to_owned()));
+        match measured.or_else(unopened) {
+            Some(Ok(schemas)) => alarms.extend(stopped_indexes(&schemas).into_iter().map(|text| {
+                let alarm = Alarm::warning("table_index", text);
+                if tables.inner.kind == StoreKind::Embedded {
+                    alarm
+                } else {
+                    alarm.cluster_wide(None)
+                }
+            })),
+            Some(Err(why)) => {
+                let text = format!("the group {} of tables does not answer: {why}", group.name);
+                alarms.push(Alarm::error("table_store", text));
+            }
+            None => {}
+        }
+    }
+    alarms
+}
+
+#[expect(clippy::cast_precision_loss, reason = "gauges need not be exact")]
+pub(super) async fn publish(tables: &Tables) {
+    for (group, measured) in measure(tables, Consistency::Stale, LOCAL_WITHIN).await {
+        let Some(Ok(schemas)) = measured else { continue };
+        let labels = [("group", group.name.clone())];
+        let sum = |of: fn(&Schema) -> u64| schemas.iter().map(of).sum::<u64>() as f64;
+        metrics::gauge!("purlin_tables_rows", &labels).set(sum(|it| it.rows));
+        metrics::gauge!("purlin_tables_bytes", &labels).set(sum(|it| it.bytes));
+    }
+}
+
+pub(super) async fn add_facts(tables: &Tables, facts: &mut Facts) {
+    let within = if facts.is_collector() { COLLECTOR_WITHIN } else { MEMBER_WITHIN };
+    let measured = measure(tables, Consistency::Linearizable, within).await;
+    if measured.is_empty() {
+        return;
+    }
+    facts.used("tables");
+    facts.limit("tables.groups_max", measured.len() as u64, tables.inner.groups_max as u64);
+    let (mut errors, mut stopped) = (Vec::new(), Vec::new());
+    for (group, listed) in measured {
+        let listed = listed.unwrap_or_else(|| Err(format!("no answer within {within:?}")));
+        let problems = group.damage().into_iter().chain(listed.as_ref().err().cloned());
+        errors.extend(problems.map(|why| format!("group {}: {why:.200}", group.name)));
+        stopped.extend(stopped_indexes(&listed.unwrap_or_default()));
+    }
+    #[cfg(feature = "cluster")]
+    {
+        let mut found = purlin_host::measure::TableFacts::default();
+        found.is_local = tables.inner.kind == StoreKind::Embedded;
+        let reports_indexes = found.is_local || facts.is_collector();
+        found.errors.extend(errors.into_iter().take(INDEXES_MAX));
+        found
+            .stopped_indexes
+            .extend(stopped.into_iter().filter(|_| reports_indexes).take(INDEXES_MAX));
+        facts.node.tables = Some(found);
+    }
+}

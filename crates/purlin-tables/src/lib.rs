@@ -1,0 +1,74 @@
+//! Tables: typed rows with indexes and transactions, which may be larger than memory.
+//!
+//! Use them for the state of a service that needs no joins. For joins and analytics use a SQL
+//! database. For a few small values, keys are simpler.
+//!
+//! ```no_run
+//! # mod purlin { pub use purlin_tables::{self as tables, Row}; }
+//! use purlin::tables::{TableError, Tables};
+//!
+//! #[derive(purlin::Row, serde::Serialize, serde::Deserialize)]
+//! # #[row(crate = purlin_tables)]
+//! struct Seat {
+//!     #[row(key)]
+//!     number: u32,
+//!     #[row(index)]
+//!     guest: Option<String>,
+//! }
+//!
+//! /// Gives a free seat to `guest`. No two nodes give away the same one.
+//! async fn book(tables: &Tables, guest: &str) -> Result<Option<u32>, TableError> {
+//!     let seats = tables.open::<Seat>().await?;
+//!     let free = seats.query().eq("guest", &None::<String>).limit(1);
+//!     tables.transact(async |tx| {
+//!         let Some(seat) = tx.all(&free).await?.pop() else { return Ok(None) };
+//!         tx.put(&seats, &Seat { guest: Some(guest.to_owned()), ..seat })?;
+//!         Ok(Some(seat.number))
+//!     })
+//!     .await
+//! }
+//! ```
+//!
+//! # In reading order
+//! - [`Tables`], [`Definition`], [`trait@Row`], [`Json`]: creating and opening tables
+//! - [`Table`], [`Write`], [`Query`], [`Watch`]: single rows, ranges and changes
+//! - [`Transaction`]: reads at the caller, which the commit validates
+//! - `value`: the order of keys; `machine`: the state machine, which runs no code of the application
+//! - `store`: runs the machine on a local file or in a Raft group
+//!
+//! # Source
+//! Kung and Robinson 1981 (optimistic concurrency control).
+
+mod capability;
+mod definition;
+mod error;
+pub mod limits;
+mod machine;
+mod query;
+mod row;
+mod store;
+mod table;
+mod tables;
+mod transaction;
+mod value;
+mod watch;
+mod write;
+
+pub use purlin_backend::StoreError;
+pub use purlin_macros::Row;
+
+#[doc(hidden)]
+pub use self::value::encode as encode_value;
+pub use self::{
+    capability::{TablesCapability, TablesService},
+    definition::{Definition, IndexInfo, IndexState, TableInfo},
+    error::TableError,
+    query::{Comparison, Page, Query},
+    row::{Codec, Entry, Json, Row, Upgrade, upgrade},
+    store::Consistency,
+    table::{Get, Table},
+    tables::Tables,
+    transaction::Transaction,
+    watch::{Change, ChangeKind, Watch},
+    write::Write,
+};

@@ -1,0 +1,166 @@
+//! The types of rows: Rust structs with versions, and plain JSON.
+
+use std::{borrow::Cow, fmt, time::Duration};
+
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::value::RawValue;
+
+use crate::TableError;
+
+/// A Rust type that is stored as the rows of one table. `#[derive(purlin::Row)]` implements it.
+pub trait Row: Serialize + DeserializeOwned + Send + 'static {
+    /// The type of the key's field, or a tuple for several fields. It is `str` for a `String`.
+    type Key: Serialize + ?Sized;
+    /// The name of the table. It must never change.
+    const TABLE: &'static str;
+    /// The stored names of the key's fields. They must never change.
+    const KEY: &'static [&'static str];
+    /// The fields of each index.
+    const INDEXES: &'static [&'static [&'static str]] = &[];
+    /// The fields of each unique index.
+    const UNIQUE: &'static [&'static [&'static str]] = &[];
+    /// The conversions from version 1 to 2, from 2 to 3, and so on. Only add to the end. They must not
+    /// change the key.
+    const UPGRADES: &'static [Upgrade] = &[];
+}
+
+/// Converts the JSON of one version of a row to the next. It runs when the row is read.
+pub type Upgrade = fn(&[u8]) -> Result<Vec<u8>, String>;
+
+/// Applies `convert` to JSON. Use it to write an [`Upgrade`] with types.
+///
+/// # Errors
+/// `json` is not an `Old`.
+pub fn upgrade<Old: DeserializeOwned, New: Serialize>(
+    json: &[u8],
+    convert: impl FnOnce(Old) -> New,
+) -> Result<Vec<u8>, String> {
+    let converted = serde_json::from_slice(json).and_then(|old| serde_json::to_vec(&convert(old)));
+    converted.map_err(|error| error.to_string())
+}
+
+pub(crate) fn version_of<R: Row>() -> u32 {
+    u32::try_from(R::UPGRADES.len() + 1).expect("a type has few versions")
+}
+
+/// The type of a [`Table`](crate::Table)'s rows: any [`trait@Row`], or [`Json`]. Do not implement it.
+#[diagnostic::on_unimplemented(message = "`{Self}` is not a row: add `#[derive(purlin::Row)]`")]
+pub trait Codec: Sized + Send + 'static {
+    /// The type by which a row is found.
+    type Lookup: Serialize + ?Sized;
+
+    /// Returns the version that the code writes, or `None` if it handles rows of any version.
+    #[doc(hidden)]
+    fn row_version() -> Option<u32>;
+
+    #[doc(hidden)]
+    fn encode_row(&self) -> Result<Vec<u8>, String>;
+
+    #[doc(hidden)]
+    fn decode_row(version: u32, json: &[u8]) -> Result<Self, String>;
+}
+
+impl<R: Row> Codec for R {
+    type Lookup = R::Key;
+
+    fn row_version() -> Option<u32> {
+        Some(version_of::<R>())
+    }
+
+    fn encode_row(&self) -> Result<Vec<u8>, String> {
+        let json = serde_json::to_vec(self).map_err(|error| error.to_string())?;
+        // JSON has no NaN and no infinity, so they are written as null.
+        if json.windows(4).any(|word| word == b"null")
+            && let Err(why) = serde_json::from_slice::<R>(&json)
+        {
+            return Err(format!(
+                "it could not be read again, as with a number that is not finite: {why}"
+            ));
+        }
+        Ok(json)
+    }
+
+    fn decode_row(version: u32, json: &[u8]) -> Result<Self, String> {
+        let mut json = Cow::Borrowed(json);
+        for (from, upgrade) in (1..).zip(R::UPGRADES).filter(|(from, _)| *from >= version) {
+            json = upgrade(&json).map_err(|why| format!("version {from}: {why}"))?.into();
+        }
+        serde_json::from_slice(&json).map_err(|error| error.to_string())
+    }
+}
+
+/// Valid JSON whose text is kept as it was written. It is the row and the key of a table without a Rust
+/// type. The key of several fields is an array.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Json(Box<RawValue>);
+
+impl Json {
+    /// Checks `text`, and removes the white space around it.
+    ///
+    /// # Errors
+    /// `text` is not JSON.
+    pub fn parse(text: impl Into<String>) -> Result<Self, TableError> {
+        let parsed = RawValue::from_string(text.into());
+        parsed.map(Self).map_err(|why| TableError::Invalid(format!("invalid JSON: {why}")))
+    }
+
+    /// Writes `value` as JSON.
+    ///
+    /// # Errors
+    /// JSON cannot represent the value, as with a map whose keys are tuples.
+    pub fn from_value(value: &(impl Serialize + ?Sized)) -> Result<Self, TableError> {
+        let written = serde_json::value::to_raw_value(value);
+        written.map(Self).map_err(|why| TableError::Invalid(format!("cannot write JSON: {why}")))
+    }
+
+    /// Returns the text.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        self.0.get()
+    }
+}
+
+impl PartialEq for Json {
+    fn eq(&self, other: &Self) -> bool {
+        self.as_str() == other.as_str()
+    }
+}
+
+impl Eq for Json {}
+
+impl fmt::Display for Json {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+impl Codec for Json {
+    type Lookup = Self;
+
+    fn row_version() -> Option<u32> {
+        None
+    }
+
+    fn encode_row(&self) -> Result<Vec<u8>, String> {
+        Ok(self.as_str().into())
+    }
+
+    fn decode_row(_: u32, json: &[u8]) -> Result<Self, String> {
+        serde_json::from_slice(json).map_err(|error| error.to_string())
+    }
+}
+
+/// A row with what its table records about it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Entry<R> {
+    /// The row, upgraded to the version of `R`.
+    pub row: R,
+    /// The revision of its last write. It is 0 for a write of the running transaction.
+    pub revision: u64,
+    /// The version in which it is stored.
+    pub version: u32,
+    /// An estimate of the time until it expires.
+    pub ttl: Option<Duration>,
+}

@@ -1,0 +1,146 @@
+//! One group of tables on this node, and the store that runs its machine.
+
+mod embedded;
+#[cfg(feature = "replicated")]
+mod replicated;
+
+use std::sync::Arc;
+
+use purlin_backend::{Deferred, StoreError};
+use purlin_core::Clock;
+use purlin_rows::Rows;
+
+pub(crate) use self::embedded::Embedded;
+#[cfg(feature = "replicated")]
+pub(crate) use self::replicated::Replicated;
+use crate::{
+    TableError,
+    error::Rejection,
+    machine::{Answer, Command, Question, Reply, Schema, encode},
+    transaction::Turns,
+};
+
+/// How recent the state of a read must be. The embedded store always reads the newest state.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Consistency {
+    /// It includes every write that was acknowledged before, on any node. A majority confirms this.
+    #[default]
+    Linearizable,
+    /// The same, if no two clocks differ in rate by more than a tenth. The leader answers alone while it
+    /// has a lease. Other nodes read linearizably.
+    Leased,
+    /// This node's copy, which may be arbitrarily old. It needs no majority.
+    Stale,
+}
+
+/// A [`Consistency`], or the reads of transactions and watches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Freshness {
+    Of(Consistency),
+    /// It includes what this node has written or read.
+    Monotonic,
+    /// As `Monotonic`, but it waits some seconds for a change.
+    News,
+}
+
+impl Freshness {
+    pub(crate) const LATEST: Self = Self::Of(Consistency::Linearizable);
+}
+
+#[derive(Debug)]
+pub(crate) enum Store {
+    Embedded(Embedded),
+    #[cfg(feature = "replicated")]
+    Replicated(Replicated),
+}
+
+#[derive(Debug)]
+pub(crate) struct Group {
+    pub(crate) name: String,
+    pub(crate) store: Deferred<Store>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) turns: Arc<Turns>,
+    /// The value of `tables.index_batch_rows`.
+    pub(crate) step_rows: usize,
+}
+
+impl Group {
+    /// Waits briefly for the store to open.
+    pub(crate) async fn opened(&self) -> Result<&Store, StoreError> {
+        match self.store.get() {
+            Some(store) => Ok(store),
+            None => self.store.forward(|it| Box::pin(async move { Ok(it) })).await,
+        }
+    }
+
+    pub(crate) async fn execute(&self, command: &Command<'_>) -> Result<Reply, TableError> {
+        self.send(encode(command)).await
+    }
+
+    pub(crate) async fn send(&self, command: Vec<u8>) -> Result<Reply, TableError> {
+        let reply = match self.opened().await? {
+            Store::Embedded(store) => store.execute(command).await?,
+            #[cfg(feature = "replicated")]
+            Store::Replicated(store) => store.0.execute(command).await?,
+        };
+        let reply: Result<Reply, Rejection> = postcard::from_bytes(&reply)
+            .map_err(|why| StoreError::Unknown(format!("cannot decode the reply: {why}")))?;
+        Ok(reply?)
+    }
+
+    pub(crate) async fn ask(
+        &self,
+        question: &Question<'_>,
+        age: Freshness,
+    ) -> Result<Answer, TableError> {
+        match self.opened().await? {
+            Store::Embedded(store) => Box::pin(store.ask(question, age)).await,
+            #[cfg(feature = "replicated")]
+            Store::Replicated(store) => store.ask(question, age).await,
+        }
+    }
+
+    /// Returns the tables that `question` asks for, and the group's revision.
+    pub(crate) async fn schemas(
+        &self,
+        question: &Question<'_>,
+        age: Freshness,
+    ) -> Result<(Vec<Schema>, u64), TableError> {
+        match Box::pin(self.ask(question, age)).await? {
+            Answer::Tables(schemas, revision) => Ok((schemas, revision)),
+            _ => Err(TableError::unreadable()),
+        }
+    }
+
+    /// Reads this node's copy, and blocks the thread meanwhile.
+    pub(crate) fn local<T>(&self, read: impl FnOnce(&Rows) -> T) -> Result<T, StoreError> {
+        match self.store.get() {
+            Some(Store::Embedded(store)) => store.local(read),
+            #[cfg(feature = "replicated")]
+            Some(Store::Replicated(store)) => store.local(read),
+            None => Err(StoreError::Unavailable(format!("the group {} is not open", self.name))),
+        }
+    }
+
+    /// Returns the damage that is known in this node's file.
+    pub(crate) fn damage(&self) -> Option<String> {
+        match self.store.get()? {
+            Store::Embedded(store) => store.damage(),
+            #[cfg(feature = "replicated")]
+            Store::Replicated(store) => store.0.damage(),
+        }
+    }
+}
+
+impl Question<'_> {
+    /// Whether it reads so few rows that a task may answer it without another thread.
+    fn is_small(&self) -> bool {
+        matches!(self, Self::Get(_) | Self::Find(_) | Self::Describe(_))
+    }
+}
+
+/// Whether an answer ends the wait of a watch.
+fn is_news(answer: &Result<Answer, Rejection>) -> bool {
+    !matches!(answer, Ok(Answer::Changes(page)) if page.changes.is_empty() && page.position == page.head)
+}

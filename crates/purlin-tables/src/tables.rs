@@ -1,0 +1,307 @@
+//! The groups of one node, and the tables in them.
+
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use purlin_backend::{Deferred, FirstUse, Record, StoreError, StoreKind, wait_after};
+use purlin_core::{Advice, Clock};
+use purlin_host::DataDir;
+use tokio::time::Instant;
+
+use crate::{
+    Consistency, Definition, Json, Row, Table, TableError, TableInfo,
+    capability::STORE,
+    definition::{is_group, split_name},
+    limits::check_size,
+    machine::{Answer, Command, Question, Reply, Schema},
+    store::{Embedded, Freshness, Group, Store},
+};
+
+/// The group of Purlin's own tables.
+const SYSTEM_GROUP: &str = "purlin";
+/// How long the creation of a table waits for its group, whose other voters may start later.
+const FORM_WITHIN: Duration = Duration::from_secs(30);
+
+/// The tables of a node. Cheap to clone.
+///
+/// Each table belongs to a group, which its name gives: `billing.invoices` is in the group `billing`, and
+/// `users` in the default group. A group is one Raft group, or one file on a node without `raft.voters`.
+#[derive(Clone)]
+pub struct Tables {
+    pub(crate) inner: Arc<Inner>,
+    /// Whether this handle may use [`SYSTEM_GROUP`].
+    pub(crate) is_system: bool,
+}
+
+pub(crate) struct Inner {
+    pub(crate) kind: StoreKind,
+    pub(crate) source: Source,
+    /// The file that prevents an accidental change of the store.
+    pub(crate) record: Record,
+    pub(crate) groups_max: usize,
+    pub(crate) step_rows: usize,
+    pub(crate) groups: Mutex<BTreeMap<String, Arc<Group>>>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) tasks: FirstUse,
+}
+
+/// Where the groups are stored.
+pub(crate) enum Source {
+    /// The node has no data dir.
+    Missing,
+    Embedded(Arc<DataDir>),
+    #[cfg(feature = "replicated")]
+    Replicated(Arc<purlin_backend::GroupManager>),
+}
+
+impl Tables {
+    /// The group of a table whose name has no dot.
+    pub const DEFAULT_GROUP: &str = "default";
+    /// The start of the name of each group's Raft group.
+    pub const GROUP_PREFIX: &str = STORE.group;
+
+    /// Opens the table of `R`. Creates it or its new indexes if necessary, and waits until they are built.
+    /// If a new index needs a field that stored rows lack, this rewrites those rows.
+    ///
+    /// An index that `R` does not declare is kept, so older code can open the table too.
+    ///
+    /// # Errors
+    /// The stored table has another key, an index cannot be built, or the group did not answer. It is safe
+    /// to repeat.
+    pub async fn open<R: Row>(&self) -> Result<Table<R>, TableError> {
+        let table = Box::pin(self.create(&Definition::of::<R>())).await?.with_type::<R>();
+        Box::pin(table.complete_indexes()).await?;
+        Ok(table)
+    }
+
+    /// Creates a table with JSON rows, or adds the indexes that it lacks. Those of a large table are built
+    /// in the background: see [`Table::indexes_ready`].
+    ///
+    /// # Errors
+    /// The definition is invalid, the stored table has another key, or the group did not answer. It is
+    /// safe to repeat.
+    pub async fn create(&self, definition: &Definition) -> Result<Table<Json>, TableError> {
+        if split_name(&definition.name)?.1.starts_with('_') {
+            let text = format!(
+                "cannot create {}: names that begin with `_` are reserved",
+                definition.name
+            );
+            return Err(TableError::Invalid(text));
+        }
+        self.create_reserved(definition).await
+    }
+
+    /// As [`Tables::create`], also for names that begin with `_`. For Purlin's own crates.
+    #[doc(hidden)]
+    pub async fn create_reserved(
+        &self,
+        definition: &Definition,
+    ) -> Result<Table<Json>, TableError> {
+        definition.check()?;
+        let group = self.group(self.group_of(&definition.name)?)?;
+        let until = Instant::now() + FORM_WITHIN;
+        let is_complete = |schema: &Schema| {
+            schema.version >= definition.version
+                && schema.missing_indexes(definition).is_ok_and(|missing| missing.is_empty())
+        };
+        let found = loop {
+            match group.schemas(&Question::Find(&definition.name), Freshness::LATEST).await {
+                Err(error) if error.advice() == Advice::Retry && Instant::now() < until => {
+                    tracing::info!(table = definition.name, %error, "waiting for the table's group");
+                    tokio::time::sleep(FORM_WITHIN / 300).await;
+                }
+                found => break found?.0.pop(),
+            }
+        };
+        match found.filter(is_complete) {
+            Some(schema) => Ok(Table::new(group, schema)),
+            None => Table::define(group, definition.clone()).await,
+        }
+    }
+
+    /// Opens an existing table with JSON rows, whether or not a Rust type defines it.
+    ///
+    /// # Errors
+    /// [`TableError::NotFound`], or the group did not answer.
+    pub async fn table(&self, name: &str) -> Result<Table<Json>, TableError> {
+        self.table_with(name, Consistency::Linearizable).await
+    }
+
+    /// As [`Tables::table`]. With [`Consistency::Stale`] it needs no majority if this node knows the table.
+    ///
+    /// # Errors
+    /// As [`Tables::table`].
+    pub async fn table_with(
+        &self,
+        name: &str,
+        read: Consistency,
+    ) -> Result<Table<Json>, TableError> {
+        let group = self.group_of(name)?;
+        let is_open = self.inner.groups.lock().contains_key(group);
+        if is_open || Box::pin(self.group_names()).await?.iter().any(|other| other == group) {
+            let group = self.open_group(group);
+            for age in [Freshness::Of(read), Freshness::LATEST] {
+                if let Some(schema) = group.schemas(&Question::Find(name), age).await?.0.pop() {
+                    return Ok(Table::new(group, schema));
+                }
+            }
+        }
+        Err(TableError::NotFound(format!("the table {name} does not exist")))
+    }
+
+    /// Lists the tables of all groups, in the order of their names.
+    ///
+    /// # Errors
+    /// A group did not answer.
+    pub async fn list(&self) -> Result<Vec<TableInfo>, TableError> {
+        let mut all = Vec::new();
+        for name in Box::pin(self.group_names()).await? {
+            let (schemas, _) =
+                self.open_group(&name).schemas(&Question::List, Freshness::LATEST).await?;
+            all.extend(schemas.into_iter().map(TableInfo::from));
+        }
+        all.sort_by(|left, right| left.name.cmp(&right.name));
+        Ok(all)
+    }
+
+    /// Removes a table with its rows and indexes. Later writes reuse its space in the file.
+    ///
+    /// # Errors
+    /// As [`Tables::table`].
+    pub async fn remove(&self, name: &str) -> Result<(), TableError> {
+        let table = self.table(name).await?;
+        table.group.execute(&Command::RemoveTable(table.schema.id)).await.map(drop)
+    }
+
+    /// Returns `embedded` or `replicated`.
+    #[must_use]
+    pub fn store(&self) -> &'static str {
+        self.inner.kind.as_str()
+    }
+
+    /// Rebuilds the sizes and indexes from this node's copy of a group, and lists the differences.
+    #[doc(hidden)]
+    pub async fn verify(&self, group: &str) -> Result<Vec<String>, TableError> {
+        match self.group(group)?.ask(&Question::Verify, Freshness::LATEST).await? {
+            Answer::Differences(differences) => Ok(differences),
+            _ => Err(TableError::unreadable()),
+        }
+    }
+
+    fn group_of<'a>(&self, table: &'a str) -> Result<&'a str, TableError> {
+        match split_name(table)?.0 {
+            SYSTEM_GROUP if !self.is_system => Err(TableError::Invalid(format!(
+                "the group {SYSTEM_GROUP} is reserved: use another name"
+            ))),
+            group => Ok(group),
+        }
+    }
+
+    /// Lists the groups that any node has used.
+    #[cfg_attr(
+        not(feature = "replicated"),
+        expect(clippy::unused_async, reason = "only Raft waits")
+    )]
+    pub(crate) async fn group_names(&self) -> Result<Vec<String>, TableError> {
+        let mut names: Vec<_> = self.inner.groups.lock().keys().cloned().collect();
+        #[cfg(feature = "replicated")]
+        if let Source::Replicated(manager) = &self.inner.source {
+            names.extend(manager.instances().await?);
+        }
+        names.retain(|name| is_group(name) && (self.is_system || name != SYSTEM_GROUP));
+        names.sort();
+        names.dedup();
+        Ok(names)
+    }
+
+    /// Returns the groups that this node has opened.
+    pub(crate) fn opened(&self) -> Vec<Arc<Group>> {
+        self.inner.groups.lock().values().cloned().collect()
+    }
+
+    /// Returns a group, and creates it if the limit allows that. A group is never deleted.
+    pub(crate) fn group(&self, name: &str) -> Result<Arc<Group>, TableError> {
+        let is_counted = |name: &str| ![Self::DEFAULT_GROUP, SYSTEM_GROUP].contains(&name);
+        let groups = self.inner.groups.lock();
+        if is_counted(name) && !groups.contains_key(name) {
+            let count = groups.keys().filter(|it| is_counted(it)).count() + 2;
+            check_size("the number of groups (tables.groups_max)", count, self.inner.groups_max)?;
+        }
+        drop(groups);
+        Ok(self.open_group(name))
+    }
+
+    pub(crate) fn open_group(&self, name: &str) -> Arc<Group> {
+        let mut groups = self.inner.groups.lock();
+        if let Some(group) = groups.get(name) {
+            return Arc::clone(group);
+        }
+        let group = Arc::new(Group {
+            name: name.to_owned(),
+            store: Deferred::new(&STORE, self.inner.kind),
+            clock: Arc::clone(&self.inner.clock),
+            turns: Arc::default(),
+            step_rows: self.inner.step_rows,
+        });
+        if matches!(self.inner.source, Source::Missing) {
+            group.store.set_error(missing());
+            return group;
+        }
+        groups.insert(name.to_owned(), Arc::clone(&group));
+        drop(groups);
+        self.inner.tasks.start();
+        let (tables, opening) = (self.clone(), Arc::clone(&group));
+        self.inner.tasks.add(Box::pin(async move {
+            let mut last_error = None;
+            while let Err(error) = Box::pin(tables.connect(&opening)).await {
+                opening.store.set_error(error.clone());
+                wait_after(&format!("group {} of tables", opening.name), error, &mut last_error)
+                    .await;
+            }
+        }));
+        group
+    }
+
+    async fn connect(&self, group: &Group) -> Result<(), StoreError> {
+        let Inner { source, record, clock, tasks, .. } = &*self.inner;
+        let store = match (source, record.instance(&group.name).await?) {
+            (Source::Missing, _) => return Err(missing()),
+            (Source::Embedded(data), _) => {
+                let (store, writer) =
+                    Embedded::open(Arc::clone(data), &group.name, Arc::clone(clock)).await?;
+                tasks.add(writer);
+                Store::Embedded(store)
+            }
+            #[cfg(feature = "replicated")]
+            (Source::Replicated(manager), record) => {
+                let (client, started) = manager.open_instance(&group.name, record).await?;
+                started.into_iter().for_each(|task| tasks.add(task));
+                Store::Replicated(crate::store::Replicated(client))
+            }
+        };
+        group.store.set_store(Box::new(store));
+        Ok(())
+    }
+}
+
+impl Table<Json> {
+    pub(crate) async fn define(
+        group: Arc<Group>,
+        definition: Definition,
+    ) -> Result<Self, TableError> {
+        match group.execute(&Command::Define(definition, group.step_rows)).await? {
+            Reply::Defined(schema) => Ok(Self::new(group, *schema)),
+            _ => Err(TableError::unreadable()),
+        }
+    }
+}
+
+fn missing() -> StoreError {
+    StoreError::Unusable("tables need a data dir: set node.data_dir".to_owned())
+}
+
+impl fmt::Debug for Tables {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} tables", self.store())
+    }
+}
