@@ -10,6 +10,7 @@
 //! - [`convergence`]: after healing, all replicas are equal
 //! - [`updates`]: no write is lost, and no removed write reappears
 //! - [`linearizability`]: every operation takes effect at one moment between invocation and return
+//! - [`serializability`]: transactions take effect one at a time, in an order that respects real time
 //! - [`ownership`]: at most one owner at any time
 //! - [`fencing`]: tokens increase, and no older token is accepted after a newer one
 //! - [`coordination`]: the combined checks for a service with keys, locks and sequences
@@ -20,4 +21,5 @@ mod deprecated;
 pub mod fencing;
 pub mod linearizability;
 pub mod ownership;
+pub mod serializability;
 pub mod updates;
