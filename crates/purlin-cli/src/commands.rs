@@ -24,6 +24,7 @@ pub(crate) fn built_in(extensions: Extensions) -> Commands {
         .merge(purlin_data_front::commands())
         .merge(purlin_cache_front::commands())
         .merge(purlin_flags_front::commands())
+        .merge(purlin_tables_front::commands())
         .merge(purlin_events_front::commands())
         .merge(purlin_work_front::commands())
         .merge(purlin_review_front::commands())

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use purlin::{events::EventStore, work::store::ReplicatedStore};
+use purlin::{events::EventStore, tables::Tables, work::store::ReplicatedStore};
 use purlin_api::cluster::{self, ForgottenReport, RetireReport};
 use purlin_command::{Client, CommandResult, Failure, Output, members::Members};
 use serde_json::json;
@@ -109,9 +109,11 @@ fn print_voters(groups: &VotersByGroup, output: &mut Output) -> CommandResult {
             output.line(&format!("voters of group {group}: {}", voters.join(", ")))?;
             output.flush()?;
         }
-        // The groups of jobs and events follow the members of `main`, which gets its own note.
-        let follows_main =
-            group == ReplicatedStore::GROUP || group.starts_with(EventStore::GROUP_PREFIX);
+        // The groups of jobs, events and tables follow the members of `main`, which gets its own note.
+        let follows_main = group == ReplicatedStore::GROUP
+            || [EventStore::GROUP_PREFIX, Tables::GROUP_PREFIX]
+                .iter()
+                .any(|it| group.starts_with(it));
         if voters.len() < 3 && !follows_main {
             output.note(&format!(
                 "group {group} cannot survive the loss of a voter: add nodes, then run `purlin raft members {group} --spread 3`"

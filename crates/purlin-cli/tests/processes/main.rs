@@ -42,6 +42,7 @@ mod settings;
 mod status;
 mod stored;
 mod support;
+mod tables;
 mod topics;
 mod tour;
 mod up;

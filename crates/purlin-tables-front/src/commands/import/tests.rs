@@ -1,0 +1,179 @@
+use futures_util::FutureExt as _;
+
+use super::*;
+use crate::commands::{args::ColumnType, cell::Decimal, export::CsvWriter};
+
+/// Returns a table with the key `id`, a unique `email` and an index on `home.city`.
+fn table() -> TableReport {
+    let index = |field: &str, unique| {
+        let mut index = api::IndexReport::default();
+        (index.fields, index.unique) = (vec![field.to_owned()], unique);
+        index
+    };
+    let mut table = TableReport::default();
+    table.key = vec!["id".to_owned()];
+    table.indexes = vec![index("email", true), index("home.city", false)];
+    table
+}
+
+/// Returns the rows of `file`, one on each line.
+fn read_with(file: &[u8], options: &CsvOptions, sample: &[RawJson]) -> Result<String, String> {
+    let (table, notes) = (table(), &mut Vec::new());
+    let input = Input::new(input::spool(file)?, None, notes)?;
+    let source = Source::new(input, None, options, &table, sample, notes)?;
+    source.check(&table, &|| (), notes)?;
+    let rows = source.rows()?.map(|row| Ok(json::on_one_line(&row?.text)));
+    Ok(rows.collect::<Result<Vec<_>, String>>()?.join("\n"))
+}
+
+fn read(file: impl AsRef<[u8]>) -> Result<String, String> {
+    read_with(file.as_ref(), &CsvOptions::default(), &[])
+}
+
+/// Imports a column with these cells, and returns its values, separated by spaces.
+fn column(cells: &[&str], options: &CsvOptions) -> Result<String, String> {
+    let rows: String = (1..).zip(cells).map(|(id, cell)| format!("{id};{cell}\n")).collect();
+    let rows = read_with(format!("id;v\n{rows}").as_bytes(), options, &[])?;
+    let values = rows.lines().map(|row| json::Fields::parse(row).unwrap().get("v").unwrap());
+    Ok(values.collect::<Vec<_>>().join(" "))
+}
+
+fn export(rows: &[String]) -> String {
+    let (mut writer, mut file) = (CsvWriter::new().unwrap(), String::new());
+    rows.iter().for_each(|row| writer.push(row).unwrap());
+    let mut write_line = |line: &str| {
+        file.extend([line, "\n"]);
+        Ok(())
+    };
+    writer.finish(&[], ",", false, &mut write_line).now_or_never().unwrap().unwrap();
+    file
+}
+
+#[test]
+fn files_as_spreadsheets_save_them_give_the_same_rows() {
+    let plain = "id,name,price\n1,\"Zoë, A.\",1.10\n2,Bob,3\n";
+    let semicolons = "id;name;price\n1;Zoë, A.;1,10\n2;Bob;3\n";
+    let expected =
+        "{\"id\":1,\"name\":\"Zoë, A.\",\"price\":1.10}\n{\"id\":2,\"name\":\"Bob\",\"price\":3}";
+    let utf16 =
+        |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
+    let encoded: [Vec<u8>; 4] = [
+        utf16(&format!("\u{feff}{plain}"), u16::to_le_bytes),
+        utf16(&format!("\u{feff}{expected}"), u16::to_le_bytes),
+        utf16(plain, u16::to_be_bytes),
+        encoding_rs::WINDOWS_1252.encode(semicolons).0.into(),
+    ];
+    let texts = [
+        plain.trim_end().to_owned(),
+        format!("\u{feff}{}", plain.replace('\n', "\r\n")),
+        plain.replace('\n', "\r"),
+        plain.replace('\n', ",,\n \n,,,,\n"),
+        plain.replace("id,", " ID ,"),
+        plain.replace("1,\"", "1, \"").replace("Bob", " Bob "),
+        format!("[Report] \"Q3\"\n\"Q3\" sales,,\nID,7\n\n{plain}"),
+        format!("sep=;\n{semicolons}"),
+        semicolons.replace(';', "\t").replace("1,10", "1.10"),
+        format!("[\n{}\n]", expected.replace('\n', ",").replace('{', "{\n  ")),
+    ];
+    for file in texts.map(String::into_bytes).into_iter().chain(encoded) {
+        assert_eq!(read(&file).as_deref(), Ok(expected), "{}", file.escape_ascii());
+    }
+}
+
+#[test]
+fn an_error_names_its_line_and_cause() {
+    for (file, expected) in [
+        (&b" \n"[..], "it is empty"),
+        (b"PK\x03\x04\x14", "it is a workbook"),
+        (b"id,a\n1,\xc3\xa9\n2,\xe9\n", "line 3: the text is not UTF-8"),
+        (b"id,a\n1,\xc4\xe5\xef\xee\n", "line 2: the text is not UTF-8"),
+        (b"nr,a\n1,2\n", "line 1: no header names the key id"),
+        (b"id,a,a\n", "line 1: columns 2 and 3 are both \"a\""),
+        (b"id,a\r1,\"x\ry\"\r\r2\r", "line 5: the row has only 1 of"),
+        (b"id,a\r\n1,x\r\n2,x,y\r\n", "line 3: the row has 3 cells"),
+        (b"id,,a\n1,x,y\n", "line 2: column 2 has the value \"x\", but no name"),
+        (b"id,a\n1,\"x\n2,y\n", "line 2: the quote in column 2 is not closed"),
+        (b"id,a\n1,\"x\n2,\"y\"\n", "line 2: the quote in column 2 is not closed"),
+        (b"id,a\n1,x\nid,a\n", "line 3: the header is repeated"),
+        (b"id,a\n1,x\n,y\n", "line 3: the key \"id\" is empty"),
+        (b"id,a\n1,2\n2,3\nTotal,5\n", "line 4: column \"id\" has \"Total\""),
+        (b"id;a;b\n1;0,5;1.234\n", "line 2: column \"b\" has \"1.234\", but other columns"),
+        (b"id,a\n10,x\n1.0e1,y\n", "line 3: line 2 has the same key: id 1.0e1"),
+        (b"id,email\n1,\n2,\n3,a\n4,a\n", "line 5: line 4 has the same unique value"),
+        (b"{\"id\":1}\n{\"a\":1}", "line 2: the row lacks the key"),
+        (b"{\"id\":1}\n{\n\"id\":2,}", "line 3: trailing comma"),
+        (b"{\"id\":1,\"home\":{\"city\":[]}}", "line 1: \"home.city\" is an array"),
+    ] {
+        let error = read(file).unwrap_err();
+        assert!(error.starts_with(expected), "{}: {error}", file.escape_ascii());
+    }
+}
+
+#[test]
+fn a_value_above_a_limit_is_refused_with_its_line() {
+    for (before, size, expected) in [
+        ("b,,", 1 << 20, "line 3: row of"),
+        ("b,,", 5 << 20, "line 3: the row exceeds"),
+        ("b,", 1_024, "line 3: index email has"),
+        ("", 512, "line 3: the key has"),
+    ] {
+        let after = ",".repeat(2 - before.matches(',').count());
+        let error = read(format!("id,email,a\na,,\n{before}{}{after}", "x".repeat(size)));
+        assert!(error.as_ref().unwrap_err().starts_with(expected), "{error:.200?}");
+    }
+}
+
+#[test]
+fn the_type_of_a_column_changes_no_value() {
+    let long = "123456789012345678901234567890";
+    for (cells, expected) in [
+        (&["007", "12"][..], r#""007" "12""#),
+        (&["1.10", "", "-1e999", long], &format!("1.10 null -1e999 {long}")),
+        (&["+49 30 1", "'s-Hertogenbosch", "null"], r#""+49 30 1" "'s-Hertogenbosch" "null""#),
+        (&["TRUE", "false", "[1]"], "true false [1]"),
+        (&["\" a \"", "\"b\"\"\nc\"", "5\" nail"], r#"" a " "b\"\nc" "5\" nail""#),
+        (&["1,234", "2"], r#""1,234" "2""#),
+        (&["192.168.100.200", "171 234 567"], r#""192.168.100.200" "171 234 567""#),
+        (&["1.234,50", "-0,5", "1\u{a0}000"], "1234.50 -0.5 1000"),
+    ] {
+        assert_eq!(column(cells, &CsvOptions::default()).unwrap(), expected);
+    }
+}
+
+#[test]
+fn options_resolve_an_ambiguous_column() {
+    let decimal = |it| CsvOptions { decimal: Some(it), ..CsvOptions::default() };
+    let typed = |it| CsvOptions { types: vec![("V".to_owned(), it)], ..CsvOptions::default() };
+    assert_eq!(column(&["1,234", "1.000"], &decimal(Decimal::Comma)).unwrap(), "1.234 1000");
+    assert_eq!(column(&["1,234", "1.000"], &decimal(Decimal::Point)).unwrap(), "1234 1.000");
+    assert_eq!(column(&["1", ""], &typed(ColumnType::Text)).unwrap(), r#""1" """#);
+    assert!(column(&["1", "n/a"], &typed(ColumnType::Number)).unwrap_err().starts_with("line 3"));
+}
+
+#[test]
+fn stored_rows_decide_the_names_and_types_of_columns() {
+    let read =
+        |file: &str, row: &str| read_with(file.as_bytes(), &CsvOptions::default(), &[row.into()]);
+    let rows = read("Id,First Name\n12,Bo", r#"{"id":"007","first_name":"Al"}"#);
+    assert_eq!(rows.unwrap(), r#"{"id":"12","first_name":"Bo"}"#);
+    assert!(read("id\n1\n007", r#"{"id":1}"#).unwrap_err().starts_with("line 3"));
+}
+
+#[test]
+fn any_two_values_of_a_column_survive_export_and_import() {
+    let texts =
+        "|a|007|42|-1|true|TRUE|null|[1]|'|''|'a|'42|'=1|=1|+49| =1|\t| a |a\r\n\"b\"|1,5|a;b";
+    let others = ["null", "1.10", "-5", "false", r#"{"a":["b,\"c"]}"#].map(str::to_owned);
+    let values: Vec<_> = texts.split('|').map(json::string).chain(others).collect();
+    let row = |id: usize, value_of: &dyn Fn(usize) -> usize| {
+        let field = |at| format!(r#","={at}":{}"#, values[value_of(at)]);
+        format!(r#"{{"id":{id}{}}}"#, (0..values.len().pow(2)).map(field).collect::<String>())
+    };
+    let rows = [row(1, &|at| at / values.len()), row(2, &|at| at % values.len())];
+    let file = export(&rows);
+    assert_eq!(read(&file).unwrap(), rows.join("\n"));
+    for cell in records::Records::new(file.as_bytes(), b',').flat_map(|it| it.unwrap().cells) {
+        let is_formula = cell.trim_start().starts_with(['=', '+', '-', '@']);
+        assert!(!is_formula || cell == "-5", "{cell}");
+    }
+}
