@@ -12,6 +12,7 @@ pub use crate::deprecated::{Play, Played};
 use crate::{Builder, Failure, World, trace::RETAINED_EVENTS};
 
 mod departures;
+mod disk_group;
 mod events;
 mod health;
 mod interruptions;
@@ -26,6 +27,7 @@ mod setup;
 mod singleton;
 mod steady;
 mod supervised;
+mod tables;
 mod work;
 
 /// The parameters of one scenario run.
@@ -93,6 +95,7 @@ pub const ALL: &[Scenario] = &[
     work::EMBEDDED,
     work::deploy::SCENARIO,
     events::SCENARIO,
+    tables::SCENARIO,
     steady::SCENARIO,
 ];
 

@@ -67,7 +67,7 @@ struct Arguments {
     /// Switches on a deliberate bug, so that the scenario must fail. For `work` and
     /// `work-embedded`: claim-without-fence, slot-released-twice or acknowledge-before-store
     /// (embedded only). For `events`: acknowledge-before-flush, checkpoint-before-write or
-    /// condition-ignored.
+    /// condition-ignored. For `tables`: range-not-validated.
     #[arg(long, value_name = "BUG", requires = "scenario", value_parser = parse_sabotage)]
     sabotage: Option<&'static str>,
     /// Lists the scenarios.

@@ -9,14 +9,14 @@
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use purlin::{
-    consensus::{GroupStatus, Role, node::group_id},
+    consensus::{GroupStatus, Role},
     events::EventStore,
 };
 use purlin_core::Rng;
 use purlin_store::{Disk as _, disk};
 
 use self::history::{Guard, Request, SharedHistory};
-use super::{Scenario, setup::host_names};
+use super::{Scenario, disk_group, setup::host_names};
 use crate::{Chaos, Failure, Fault, World, ms, secs};
 
 mod application;
@@ -295,7 +295,8 @@ impl EventsRun<'_> {
         let (shared, events) = (self.history.clone(), stored.events.clone());
         let have_followed = move |_: &World| checks::followers_caught_up(&shared.lock(), &events);
         self.world.until(("the followers to catch up", have_followed), ENDS_WITHIN)?;
-        self.world.until(("the replicas to have equal rows", equal_replicas), ENDS_WITHIN)?;
+        let are_equal = |world: &World| disk_group::equal_replicas(world, &group());
+        self.world.until(("the replicas to have equal rows", are_equal), ENDS_WITHIN)?;
         self.observe();
         for (what, count) in history.tallies(&stored.events) {
             self.world.tally(what, count as u64);
@@ -308,26 +309,10 @@ fn group() -> String {
     format!("{}{}", EventStore::GROUP_PREFIX, EventStore::DEFAULT)
 }
 
-/// Returns the path of one of the group's files.
 fn file(extension: &str) -> PathBuf {
-    format!("/data/raft/snapshots/{:016x}.{extension}", group_id(&group())).into()
-}
-
-/// Requires that every voter has intact rows, and that they are equal.
-fn equal_replicas(world: &World) -> Result<(), String> {
-    let hosts = world.names();
-    let applied: Vec<_> = hosts.iter().map(|host| status(world, host)?.applied).collect();
-    // A digest reads all rows, so it is computed only when it can be equal.
-    if applied.iter().any(|index| index.is_none() || *index != applied[0]) {
-        return Err(format!("they have applied {applied:?}"));
-    }
-    let digest = |host: &String| world.at(host, |node| node.raft()?.digest(&group()).ok())?;
-    let digests: Vec<_> = hosts.iter().map(digest).collect();
-    let is_equal = digests.iter().all(|digest| digest.is_some() && *digest == digests[0]);
-    if is_equal { Ok(()) } else { Err(format!("the digests are {digests:?}")) }
+    disk_group::file(&group(), extension)
 }
 
 fn status(world: &World, host: &str) -> Option<GroupStatus> {
-    let (statuses, name) = (world.at(host, |node| Some(node.raft()?.statuses()))??, group());
-    statuses.into_iter().find(|status| status.name == name)
+    disk_group::status(world, host, &group())
 }

@@ -46,7 +46,7 @@ fn nodes(count: usize, votes: bool) -> World {
 }
 
 /// Makes every write fail on every node, also a write into space that a log has reserved.
-fn fill_disks(world: &mut World) -> &mut World {
+pub(crate) fn fill_disks(world: &mut World) -> &mut World {
     for name in world.names() {
         world.fill_disk(&name).disk(&name).fail_writes(u32::MAX);
     }

@@ -18,4 +18,5 @@ mod review_collection;
 mod review_faults;
 mod scenarios;
 mod supervised;
+mod tables;
 mod work;
