@@ -8,4 +8,5 @@ mod examples;
 mod guide;
 mod order_saga;
 mod retry_storm;
+mod shop;
 mod under_a_partition;
