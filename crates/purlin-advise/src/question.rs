@@ -229,6 +229,17 @@ pub static DATA_QUESTIONS: &[Question] = &[
         defaults: &[("", "none")],
     },
     Question {
+        id: "queries",
+        prompt: "Queries that the data must support",
+        help: "Purlin's tables have indexes and transactions, but no joins and no aggregates.",
+        form: Form::OneOf(&[
+            ("lookup", "by key, by an indexed field, or by a range of either"),
+            ("sql", "joins, analytics or ad hoc reports"),
+        ]),
+        when: "kind = records",
+        defaults: &[("", "lookup")],
+    },
+    Question {
         id: "consistency",
         prompt: "Consistency",
         help: "A rule such as \"never sell a seat twice\" needs linearizable data.",

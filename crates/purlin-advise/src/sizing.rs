@@ -18,6 +18,9 @@ pub(crate) const THRESHOLDS: &[(&str, u64, Unit)] = &[
     ("raft-entries-max", 1_000_000, Unit::Count),
     ("crdt-entries-max", 2_000_000, Unit::Count),
     ("locks-max", 100_000, Unit::Count),
+    // These two are rules of thumb. Every voter stores every row, and a new one must receive them all.
+    ("tables-size-max", 50_000_000_000, Unit::Bytes),
+    ("tables-memory-min", 512 << 20, Unit::Bytes),
     ("mesh-nodes-max", MESH_NODES_MAX, Unit::Count),
 ];
 
@@ -82,7 +85,7 @@ pub(crate) fn derive_service(facts: &mut Facts) {
 pub(crate) fn derive_data(facts: &mut Facts, others: &[&Facts]) {
     let placed = |store| others.iter().copied().filter(move |it| it.satisfy(store));
     // Linearizable data is judged as a whole: if it needs a database, Raft would add nothing.
-    let linearizable = "consistency = linearizable, store != database";
+    let linearizable = "consistency = linearizable, store != database|tables";
     for (total, store, answer, unit) in [
         ("raft-writes", linearizable, "writes", Unit::PerSecond),
         ("raft-entries", linearizable, "entries", Unit::Count),

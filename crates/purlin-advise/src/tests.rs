@@ -74,10 +74,22 @@ fn each_contradiction_is_reported_only_past_its_boundary() {
 
 #[test]
 fn data_sets_share_the_capacity_of_a_store() {
-    assert!(ids(&advise("nodes=3 a:size=200MB b:size=50MB"), Section::Outside).is_empty());
     assert!(
-        ids(&advise("nodes=3 a:size=200MB b:size=90MB"), Section::Outside).contains(&"LADDER-033")
+        ids(&advise("nodes=3 a:size=200MB b:size=50MB"), Section::Design).contains(&"LADDER-041")
     );
+    let design = ids(&advise("nodes=3 a:size=200MB b:size=90MB"), Section::Design);
+    assert!(design.contains(&"LADDER-042") && design.contains(&"LADDER-045"), "{design:?}");
+}
+
+#[test]
+fn tables_are_advised_only_without_a_database_and_without_joins() {
+    for base in ["a:size=5GB", "nodes=3 a:size=5GB"] {
+        assert!(advise(base).features.contains(&"tables"), "{base}");
+        for change in ["infrastructure=postgres", "a:queries=sql", "b:queries=sql", "a:size=1TB"] {
+            let report = advise(&format!("{base} {change}"));
+            assert!(!report.features.contains(&"tables"), "{base} {change}");
+        }
+    }
 }
 
 #[test]
