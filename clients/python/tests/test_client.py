@@ -109,6 +109,18 @@ class Node(unittest.TestCase):
         with self.client.eventstore.subscribe("py", type=["Paid", "Refunded"]) as events:
             self.assertEqual(data(events)["data"], 9)
 
+    def test_rows_are_written_found_and_watched(self) -> None:
+        tables = self.client.tables
+        tables.create("py", {"key": ["id"], "indexes": [{"fields": ["n"]}]})
+        with tables.watch("py") as changes:
+            for name in ["", *ODD_NAMES]:
+                row = {"id": name, "n": 10**30}
+                tables.put("py", row, if_absent=True)
+                self.assertEqual(tables.get("py", key=[name])["row"], row)
+                self.assertEqual(data(changes)["row"], row)
+        tables.transact({"operations": [{"table": "py", "put": {"id": 7, "n": 1}}]})
+        self.assertEqual(tables.query("py", where=["n<2"])["rows"], [{"id": 7, "n": 1}])
+
     def test_a_response_without_a_body_is_none(self) -> None:
         self.assertIsNone(self.client.cluster.drain(dry_run=True))
 

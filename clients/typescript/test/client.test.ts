@@ -109,6 +109,21 @@ test("a subscriber receives a stored event", async () => {
   events.close();
 });
 
+test("rows are written, found and watched", async () => {
+  const { tables } = client;
+  await tables.create("ts", { key: ["id"], indexes: [{ fields: ["n"] }] });
+  const changes = await tables.watch("ts");
+  for (const id of ["", ...ODD_NAMES]) {
+    const row = { id, n: 10n ** 30n };
+    await tables.put("ts", row, { if_absent: true });
+    assert.deepEqual((await tables.get("ts", { key: [id] })).row, row);
+    assert.deepEqual((await data(changes)).row, row);
+  }
+  changes.close();
+  await tables.transact({ operations: [{ table: "ts", put: { id: 7, n: 1 } }] });
+  assert.deepEqual((await tables.query("ts", { where: ["n<2"] })).rows, [{ id: 7, n: 1 }]);
+});
+
 test("a response without a body is null", async () => {
   assert.equal(await client.cluster.drain(undefined, { dry_run: true }), null);
 });

@@ -158,6 +158,17 @@ pub(crate) const EVENT_WRITE: Errors = &[
     (507, "The event store is full"),
 ];
 
+/// Changes to tables and rows.
+pub(crate) const TABLE_WRITE: Errors = &[
+    (404, "Table or index not found"),
+    (408, "The body did not arrive"),
+    (409, "The stored rows or the fencing token do not allow the write"),
+    (413, "The body or a row is too large"),
+    (503, "The tables are unavailable"),
+    (504, "The request may have taken effect: outcome `unknown`"),
+    (507, "The limit of groups or tables is reached"),
+];
+
 /// Management of Raft groups.
 pub(crate) const GROUP: Errors = &[
     (404, "This node is not a member of the group"),

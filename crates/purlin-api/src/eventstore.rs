@@ -5,7 +5,6 @@
 
 mod bodies;
 mod expected;
-mod objects;
 
 use purlin_endpoint::{
     Access, Audit, GrantRule, Role, Service, Traffic,

@@ -27,6 +27,7 @@ pub mod jobs;
 pub mod kv;
 pub mod locks;
 pub mod names;
+mod objects;
 pub mod operate;
 pub mod presence;
 pub mod programs;
@@ -36,6 +37,7 @@ pub mod settings;
 pub mod state;
 pub mod streams;
 pub mod supervisors;
+pub mod tables;
 pub mod topics;
 pub mod workflows;
 

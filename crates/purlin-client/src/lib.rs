@@ -24,8 +24,8 @@
 //! - [`Client`]: chooses a node, and calls an endpoint of [`api`] or sends any [`Request`]
 //! - [`Error`]: says whether a failed request may have taken effect
 //! - [`stream`]: event streams that reconnect and resume
-//! - [`keys`], [`locks`], [`topics`], [`data`], [`flags`], [`jobs`], [`eventstore`], [`members`]:
-//!   typed methods
+//! - [`keys`], [`locks`], [`topics`], [`data`], [`flags`], [`jobs`], [`eventstore`], [`tables`],
+//!   [`members`]: typed methods
 
 mod builder;
 mod client;
@@ -43,6 +43,7 @@ mod request;
 mod response;
 mod sse;
 pub mod stream;
+pub mod tables;
 #[cfg(test)]
 mod tests;
 mod token;

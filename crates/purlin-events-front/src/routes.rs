@@ -3,7 +3,6 @@
 //! A scope is never deleted, so only an append, an import or a new subscription creates one.
 
 mod append;
-mod body;
 mod graph;
 mod problem;
 mod query;

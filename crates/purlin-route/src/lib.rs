@@ -72,6 +72,8 @@ pub mod resume;
 pub mod sse;
 #[doc(hidden)]
 pub mod trace_headers;
+#[doc(hidden)]
+pub mod verbatim;
 
 #[doc(inline)]
 pub use self::{

@@ -41,6 +41,8 @@ pub(crate) const FRONTS: &[fn() -> Module] = &[
     #[cfg(feature = "coordination")]
     purlin_coordination_front::module,
     purlin_data_front::module,
+    #[cfg(feature = "tables")]
+    purlin_tables_front::module,
     #[cfg(feature = "events")]
     purlin_events_front::module,
     #[cfg(feature = "cache")]

@@ -4,7 +4,8 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 pub use purlin_work_engine::Json as RawJson;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 
-use super::{Expectation, objects};
+use super::Expectation;
+use crate::objects;
 
 /// The most levels of arrays and objects in `data` and `metadata` of a response. Many parsers stop at 128.
 pub const NESTING_MAX: usize = 100;

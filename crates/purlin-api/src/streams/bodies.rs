@@ -18,8 +18,8 @@ pub struct RefusedStream {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct GapReport {
     /// `forgotten`: the node no longer retains the events. `restarted`: the id is from another
-    /// incarnation. `compacted`: the key-value changes were compacted. `unreachable`: the node with
-    /// a program's output does not respond.
+    /// incarnation. `compacted`: the changes of keys or rows were compacted. `unreachable`: the node
+    /// with a program's output does not respond.
     pub reason: String,
     /// The number of missing events, if known.
     pub missed: Option<u64>,

@@ -7,11 +7,10 @@ use purlin_api::eventstore::{
     Expectation, ImportedEvents, NESTING_MAX,
 };
 use purlin_core::{TraceContext, WallTime};
-use purlin_route::{Module, Problem, build, trace_headers::TraceHeaders};
+use purlin_route::{Module, Problem, build, trace_headers::TraceHeaders, verbatim::Body};
 
 use super::{
     ScopeRequest,
-    body::Body,
     problem::{cross_scope, invalid, problem},
     query,
 };

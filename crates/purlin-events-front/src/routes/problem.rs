@@ -4,17 +4,13 @@ use axum::http::StatusCode;
 use purlin::events::{Conflict, EventError, StoreError};
 use purlin_core::Outcome;
 use purlin_route::Problem;
+pub(super) use purlin_route::verbatim::invalid;
 
 type Kind = (StatusCode, &'static str, &'static str);
 
 const INVALID: Kind = (StatusCode::UNPROCESSABLE_ENTITY, "bad_input", "Invalid input");
 const TOO_LARGE: Kind =
     (StatusCode::PAYLOAD_TOO_LARGE, "too_large", "A body or message exceeds its limit");
-
-/// 422. The document does not repeat the input, because an event's data may be personal.
-pub(super) fn invalid(detail: impl Into<String>) -> Problem {
-    problem(EventError::Invalid(detail.into()))
-}
 
 /// 404: `what` does not exist.
 pub(super) fn not_found(what: String) -> Problem {

@@ -2,10 +2,10 @@
 
 use purlin::events::Query;
 use purlin_api::eventstore::EventFilter;
-use purlin_route::{Problem, build};
+use purlin_route::{Problem, build, verbatim::parse};
 use serde_json::{Map, Value};
 
-use super::{ScopeRequest, body::parse, problem::invalid};
+use super::{ScopeRequest, problem::invalid};
 
 /// Returns the query of a read, and checks the caller's grants for it.
 pub(super) fn from_params(request: &ScopeRequest) -> Result<Query, Problem> {

@@ -13,11 +13,10 @@ use purlin_api::eventstore::{
     self as api, BatchAck, BatchFailure, ClaimedEvents, EventSubscription, EventSubscriptions,
     ParkedEvent, ParkedEvents, SubscriptionChange, SubscriptionDefinition, SubscriptionLane,
 };
-use purlin_route::{Module, Problem, build};
+use purlin_route::{Module, Problem, build, verbatim::Body};
 
 use super::{
     ScopeRequest,
-    body::Body,
     problem::{invalid, problem},
     query,
     read::stored,

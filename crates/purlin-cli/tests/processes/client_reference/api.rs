@@ -9,11 +9,12 @@ use serde_json::Value;
 use super::pascal;
 
 /// The streams whose event ids are valid on every node.
-const RESUMES_ANYWHERE: [&str; 4] = [
+const RESUMES_ANYWHERE: [&str; 5] = [
     "/v1/kv-watch",
     "/v1/jobs-watch",
     "/v1/supervised/{name}/logs",
     "/v1/eventstore/{scope}/subscribe",
+    "/v1/tables/{table}/watch",
 ];
 /// The second kind of event of a stream. A response can declare only one schema.
 const SECOND_EVENTS: [(&str, &str); 2] =

@@ -1,17 +1,20 @@
-//! Reads JSON bodies from their text. `JsonObject` would change the bytes of an event's data.
+//! Reads JSON bodies from their text. `JsonObject` would change the bytes of events and rows.
 
-use axum::extract::{FromRequest, Request};
+use axum::{
+    extract::{FromRequest, Request},
+    http::StatusCode,
+};
 use purlin_core::text::{self, Nearness};
-use purlin_route::{Context, Problem, input::read_body, json::check_media};
 use serde::de::DeserializeOwned;
 
-use super::problem::invalid;
+use crate::{Context, Problem, input::read_body, json::check_media};
 
 /// Holds the 2 MiB of one append as both `data` and `data_base64`, with the field names of 10,000 events.
 const BODY_BYTES_MAX: usize = 8 << 20;
 
 /// A request body that is a JSON object.
-pub(super) struct Body<T>(pub(super) T);
+#[derive(Debug)]
+pub struct Body<T>(pub T);
 
 impl<T: DeserializeOwned> FromRequest<Context> for Body<T> {
     type Rejection = Problem;
@@ -34,8 +37,13 @@ async fn receive(request: Request, context: &Context) -> Result<String, Problem>
 }
 
 /// Parses `json`, which the error calls `what`.
-pub(super) fn parse<T: DeserializeOwned>(what: &str, json: &str) -> Result<T, Problem> {
+pub fn parse<T: DeserializeOwned>(what: &str, json: &str) -> Result<T, Problem> {
     serde_json::from_str(json).map_err(|error| explain(what, &error.to_string()))
+}
+
+/// 422. The document does not repeat the input, because the data may be personal.
+pub fn invalid(detail: impl Into<String>) -> Problem {
+    Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "bad_input", "Invalid input", detail)
 }
 
 /// Adds the nearest known name to serde's error for an unknown field.

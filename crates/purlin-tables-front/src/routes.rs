@@ -1,0 +1,100 @@
+//! Connects the routes under `/v1/tables` to the node's tables.
+//!
+//! A group is never deleted, so only the creation of a table creates one.
+
+mod catalog;
+mod fields;
+mod problem;
+mod query;
+mod rows;
+mod transaction;
+mod watch;
+
+use axum::{
+    extract::FromRequestParts,
+    http::{StatusCode, request::Parts},
+};
+use futures_util::future::BoxFuture;
+use purlin::tables::{Consistency, Json, Table};
+use purlin_api::tables as api;
+use purlin_endpoint::Role;
+use purlin_route::{Caller, Context, Module, Params, Problem, problem::refused};
+
+use self::problem::problem;
+
+pub(super) fn routes() -> Module {
+    catalog::routes()
+        .merge(rows::routes())
+        .serve::<api::Query, _>(query::page)
+        .serve::<api::Watch, _>(watch::watch)
+        .serve::<api::Transact, _>(transaction::transact)
+}
+
+/// A request whose path names a table. The server has checked the grant for that name.
+struct TableRequest {
+    context: Context,
+    params: Params,
+    name: String,
+}
+
+impl FromRequestParts<Context> for TableRequest {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, context: &Context) -> Result<Self, Problem> {
+        let params = Params::from_request_parts(parts, context).await?;
+        let name = params.path("table")?;
+        if !parts.method.is_safe() {
+            require_writable(&Caller::from_request_parts(parts, context).await?, &name)?;
+        }
+        Ok(Self { context: context.clone(), params, name })
+    }
+}
+
+impl TableRequest {
+    /// Opens the table. The future is boxed, so that it is not compiled into each handler.
+    fn table(&self) -> BoxFuture<'_, Result<Table<Json>, Problem>> {
+        Box::pin(async move {
+            let tables = self.context.node().tables();
+            tables.table_with(&self.name, self.consistency()?).await.map_err(problem)
+        })
+    }
+
+    fn consistency(&self) -> Result<Consistency, Problem> {
+        match self.params.get("read") {
+            None | Some("linearizable") => Ok(Consistency::Linearizable),
+            Some("lease") => Ok(Consistency::Leased),
+            Some("stale") => Ok(Consistency::Stale),
+            Some(other) => {
+                let bound = "linearizable, lease or stale";
+                let detail = format!("read must be {bound}, not {other:?}");
+                Err(Problem::bad_input("read", other, bound, detail))
+            }
+        }
+    }
+
+    /// Returns the query parameter `name`, unless it is empty.
+    fn text(&self, name: &str) -> Option<&str> {
+        self.params.get(name).filter(|text| !text.is_empty())
+    }
+
+    fn number(&self, name: &str) -> Result<Option<u64>, Problem> {
+        self.params.number(name, &(0..=u64::MAX))
+    }
+
+    fn is_set(&self, name: &str) -> Result<bool, Problem> {
+        Ok(self.params.flag(name)?.unwrap_or(false))
+    }
+}
+
+/// Lets only administrators change Purlin's own tables, which hold fencing tokens and checkpoints.
+fn require_writable(caller: &Caller, table: &str) -> Result<(), Problem> {
+    if !table.split_once('.').map_or(table, |(_, name)| name).starts_with('_') {
+        return Ok(());
+    }
+    let what = format!("a change to {table:.120}");
+    if caller.credential().is_anonymous() {
+        let detail = format!("{what} needs a token with the role administer");
+        return Err(refused(StatusCode::UNAUTHORIZED, "token_required", &detail));
+    }
+    caller.require_role(Role::Administer, &what)
+}
