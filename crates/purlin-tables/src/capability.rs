@@ -22,7 +22,8 @@ pub(crate) const STORE: StoreSpec = StoreSpec {
     section: "tables",
     item: "table",
     group: "purlin.tables.",
-    method: "purlin.tables.state",
+    // Earlier releases give every new method under `purlin.` the grant of operations.
+    method: "purlin-tables.state",
     unused_url_advice: "",
 };
 

@@ -11,7 +11,7 @@ use crate::{
 /// Leaves room for the prefix in the name of a Raft group.
 const GROUP_BYTES_MAX: usize = 48;
 const NAME_BYTES_MAX: usize = 64;
-const FIELD_BYTES_MAX: usize = 128;
+pub(crate) const FIELD_BYTES_MAX: usize = 128;
 
 /// The name, key and indexes of a table with JSON rows. Pass it to [`Tables::create`].
 ///

@@ -4,7 +4,7 @@
 //! database. For a few small values, keys are simpler.
 //!
 //! ```no_run
-//! # mod purlin { pub use purlin_tables::{self as tables, Row}; }
+//! # mod purlin { pub use purlin_tables::Row; pub mod tables { pub use purlin_tables::*; } }
 //! use purlin::tables::{TableError, Tables};
 //!
 //! #[derive(purlin::Row, serde::Serialize, serde::Deserialize)]

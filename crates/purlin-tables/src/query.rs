@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::{
     Codec, Consistency, Entry, Json, Table, TableError,
-    definition::owned,
+    definition::{FIELD_BYTES_MAX, owned},
     limits::{CONDITIONS_MAX, INDEXED_BYTES_MAX, PAGE_ROWS_MAX, READ_BYTES_MAX, check_size},
     machine::{Answer, Condition, Interval, Question, RawPage, Select},
     store::Freshness,
@@ -271,16 +271,13 @@ pub(crate) fn condition(
     comparison: Comparison,
     values: &[Json],
 ) -> Result<Condition, TableError> {
+    check_size("the size of a field's name", field.len(), FIELD_BYTES_MAX)?;
     let mut bounds = Vec::new();
     for json in values {
         let mut value = Vec::new();
         value::encode(json.as_str(), &mut value)
             .map_err(|why| TableError::Invalid(format!("the value for {field:.130?} {why}")))?;
-        check_size(
-            "the size of a condition in bytes",
-            field.len() + value.len(),
-            8 * INDEXED_BYTES_MAX,
-        )?;
+        check_size("the size of a condition in bytes", value.len(), 8 * INDEXED_BYTES_MAX)?;
         let (first, end) = value::type_bounds(&value);
         value.truncate(value.len() - usize::from(comparison == Comparison::Prefix));
         let next = successor(&value);

@@ -61,7 +61,8 @@ impl Tables {
     pub const GROUP_PREFIX: &str = STORE.group;
 
     /// Opens the table of `R`. Creates it or its new indexes if necessary, and waits until they are built.
-    /// If a new index needs a field that stored rows lack, this rewrites those rows.
+    /// If a new index needs a field that stored rows lack, this rewrites those rows. Older code can then
+    /// no longer use the table, so in a rolling deploy add the field first, and its index in a later one.
     ///
     /// An index that `R` does not declare is kept, so older code can open the table too.
     ///

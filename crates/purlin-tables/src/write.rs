@@ -41,8 +41,12 @@ impl<R: Codec> Table<R> {
         let change = row.encode_row().map_err(invalid).and_then(|json| {
             check_size("the size of a row in bytes", json.len(), ROW_BYTES_MAX)?;
             let key = self.schema.key_of(&Object::parse(&json).map_err(TableError::Invalid)?)?;
+            let is_version_assumed = R::row_version().is_none();
             let version = R::row_version().unwrap_or(self.schema.version);
-            Ok(RowChange { key, put: Ok(Put { json: json.into(), version, ttl: Ttl::Keep }) })
+            Ok(RowChange {
+                key,
+                put: Ok(Put { json: json.into(), version, is_version_assumed, ttl: Ttl::Keep }),
+            })
         });
         Write { table: self.with_type(), change, expected: None, output: PhantomData }
     }
@@ -94,9 +98,9 @@ impl Write<u64> {
     }
 
     /// States the version of a JSON row, so that Rust code upgrades it when it reads the row. The default is
-    /// the table's version when it was opened.
+    /// the table's version when it was opened, but a put that replaces an earlier row must state it.
     pub fn version(self, version: u32) -> Self {
-        self.change(|put| put.version = version)
+        self.change(|put| (put.version, put.is_version_assumed) = (version, false))
     }
 
     fn change(mut self, change: impl FnOnce(&mut Put<Bytes>)) -> Self {

@@ -33,6 +33,7 @@ const INHERITED: &[&str] = &[
     "exec.voters",
     "detectors",
     "events",
+    "tables",
     "work.store",
     "work.postgres_url_file",
     "work.key_file",

@@ -1,6 +1,6 @@
 //! The tables' part of a backup. A page is a group's name and a [`Piece`] in postcard: format 1.
 //!
-//! Each page of rows is followed by the changes up to that moment. After the last, a group is therefore
+//! Each page of rows follows the changes up to its moment. After the last, a group is therefore
 //! restored as it was at one revision. Indexes come last, because earlier states may have duplicates.
 
 use std::{
@@ -52,9 +52,10 @@ struct Export {
     schemas: Vec<Schema>,
     /// The table whose rows are read next, and the cursor in it.
     at: (usize, Option<bytes::Bytes>),
-    /// The changes up to `copied` are exported. Those up to `needed` come before the next rows.
+    /// The changes up to `copied` are exported. Those up to `needed` come before the rows in `held`.
     copied: u64,
     needed: u64,
+    held: Vec<Saved>,
 }
 
 impl Schema {
@@ -76,7 +77,14 @@ impl Export {
         let definitions: Vec<_> = schemas.iter().map(|it| it.definition(false)).collect();
         let first = (!schemas.is_empty()).then_some(Piece::Tables(revision, definitions));
         Ok((
-            Self { group, schemas, at: (0, None), copied: revision, needed: revision },
+            Self {
+                group,
+                schemas,
+                at: (0, None),
+                copied: revision,
+                needed: revision,
+                held: Vec::new(),
+            },
             Vec::from_iter(first),
         ))
     }
@@ -97,16 +105,19 @@ impl Export {
             });
             return Ok(Some(saved.collect()));
         }
+        if !self.held.is_empty() {
+            return Ok(Some(std::mem::take(&mut self.held)));
+        }
         let Some(schema) = self.schemas.get(self.at.0) else { return Ok(None) };
         let query = Table::<Json>::new(Arc::clone(&self.group), schema.clone())
             .query()
             .limit(PAGE_ROWS_MAX);
         let select = crate::machine::Select { after: self.at.1.take(), ..query.first_page(false)? };
         let page = query.fetch(select, Freshness::Monotonic).await?;
-        let saved = page.rows.iter().map(|row| self.save(schema, &row.stored, page.time)).collect();
+        self.held = page.rows.iter().map(|row| self.save(schema, &row.stored, page.time)).collect();
         (self.at, self.needed) =
             ((self.at.0 + usize::from(page.next.is_none()), page.next), page.revision);
-        Ok(Some(saved))
+        Ok(Some(Vec::new()))
     }
 
     fn save(&self, schema: &Schema, stored: &[u8], time: Time) -> Saved {

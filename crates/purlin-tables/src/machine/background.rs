@@ -65,12 +65,13 @@ impl Machine<'_> {
     fn expire(&mut self) {
         let now_ms = self.state.time.log_ms;
         let from = numbered(EXPIRIES, self.state.swept_ms, &[]);
-        let (mut due, mut next) = (Vec::new(), None);
+        let (mut due, mut bytes, mut next) = (Vec::new(), 0, None);
         for (key, _) in rest_of(self.rows, &from, 1) {
-            if number_of(&key) > now_ms || due.len() == STEP_ROWS {
+            if number_of(&key) > now_ms || due.len() == STEP_ROWS || bytes >= PAGE_BYTES {
                 next = Some(number_of(&key));
                 break;
             }
+            bytes += self.rows.get(&key[from.len()..]).map_or(0, |row| row.len());
             due.push(key.to_vec());
         }
         for expiry in &due {
@@ -92,9 +93,15 @@ impl Machine<'_> {
 
     fn delete_removed(&mut self) {
         let Some(from) = self.state.removed.pop() else { return };
-        let rest = rest_of(self.rows, &from, PREFIX_BYTES).take(4 * STEP_ROWS + 1);
-        let mut keys: Vec<_> = rest.map(|(key, _)| key.to_vec()).collect();
-        self.state.removed.extend(keys.drain(keys.len().min(4 * STEP_ROWS)..).map(Bytes::from));
+        let (mut keys, mut bytes) = (Vec::new(), 0);
+        for (key, value) in rest_of(self.rows, &from, PREFIX_BYTES) {
+            if keys.len() == 4 * STEP_ROWS || bytes >= 4 * PAGE_BYTES {
+                self.state.removed.push(Bytes::copy_from_slice(&key));
+                break;
+            }
+            bytes += value.len();
+            keys.push(key.to_vec());
+        }
         keys.iter().for_each(|key| self.rows.delete(key));
     }
 }

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     ChangeKind, IndexState,
     error::Rejection,
-    limits::{KEY_BYTES_MAX, ROW_BYTES_MAX},
+    limits::{KEY_BYTES_MAX, READ_BYTES_MAX, ROW_BYTES_MAX},
     value::Object,
 };
 
@@ -59,6 +59,8 @@ pub(crate) struct RangeCheck {
 pub(crate) struct Put<B> {
     pub(crate) json: B,
     pub(crate) version: u32,
+    /// Whether the writer has not stated the version. It may then have copied a row of an earlier one.
+    pub(crate) is_version_assumed: bool,
     pub(crate) ttl: Ttl,
 }
 
@@ -130,8 +132,18 @@ impl Machine<'_> {
             let (key, is_reserved) = (Bytes::copy_from_slice(key), reserved.is_some());
             return Ok(Reply::Conflict(Conflict { ticket: 0, key, is_reserved }));
         }
-        let planned = commit.writes.iter().map(|(key, put)| self.plan(key, put.as_ref()));
-        let planned = planned.collect::<Result<Vec<_>, _>>()?;
+        let (mut planned, mut replaced) = (Vec::with_capacity(commit.writes.len()), 0);
+        for (key, put) in &commit.writes {
+            let write = self.plan(key, put.as_ref())?;
+            replaced += write.old.map_or(0, |(_, size)| size);
+            if replaced > READ_BYTES_MAX {
+                let text = format!(
+                    "the rows that the transaction replaces exceed limit {READ_BYTES_MAX} bytes"
+                );
+                return Err(Rejection::TooLarge(text));
+            }
+            planned.push(write);
+        }
         self.check_unique(&planned)?;
         let changed = planned.iter().map(|it| u32::from(self.write(it, ChangeKind::Deleted))).sum();
         Ok(Reply::Done(self.state.revision, changed))
@@ -272,6 +284,12 @@ fn check_put(
     } else if let Some(Header { version: stored, .. }) = old.filter(|old| old.version > version) {
         let why = format!("{} has version {stored}, so version {version} cannot replace it", row());
         Err(Rejection::NewerVersion(why))
+    } else if let Some(old) = old.filter(|old| put.is_version_assumed && old.version < version) {
+        Err(Rejection::Invalid(format!(
+            "{} has version {}, and the table {version}: state the version of the new row",
+            row(),
+            old.version
+        )))
     } else {
         Ok(())
     }

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     IndexState,
     error::Rejection,
-    limits::{PAGE_BYTES, PAGE_ROWS_MAX},
+    limits::{PAGE_BYTES, PAGE_ROWS_MAX, ROW_BYTES_MAX},
     value::{self, Object, successor},
 };
 
@@ -267,15 +267,15 @@ impl RangeCheck {
         if schema.revision <= self.revision {
             return true;
         }
-        let (mut count, mut examined, mut holds) = (0, 0, true);
+        let (mut count, mut examined, mut bytes, mut holds) = (0, 0, 0, true);
         self.select.visit(rows, &plan, self.through.as_deref(), |_, _, stored| {
-            examined += 1;
+            (examined, bytes) = (examined + 1, bytes + stored.len());
             if self.select.filter(&plan, stored).is_some() {
                 count += 1;
                 holds = Header::split(stored).0.revision <= self.revision;
             }
             // This bounds the work if many rows were inserted that do not match.
-            holds &= examined <= 2 * PAGE_ROWS_MAX;
+            holds &= examined <= 2 * PAGE_ROWS_MAX && bytes <= 2 * (PAGE_BYTES + ROW_BYTES_MAX);
             holds
         });
         holds && count == self.count

@@ -60,7 +60,12 @@ impl Harness {
         let writes = keyed.iter().map(|(key, row)| {
             (
                 &key[..],
-                (!row.starts_with('-')).then_some(Put { json: row.as_bytes(), version: 1, ttl }),
+                (!row.starts_with('-')).then_some(Put {
+                    json: row.as_bytes(),
+                    version: 1,
+                    is_version_assumed: false,
+                    ttl,
+                }),
             )
         });
         self.execute(&Command::Commit(Commit { writes: writes.collect(), ..base }))
@@ -270,7 +275,7 @@ fn the_changes_are_bounded_and_a_late_reader_gets_a_gap() {
     let mut harness = Harness::new(table());
     let row = format!(r#"{{"id":1,"text":"{}"}}"#, "x".repeat(1_000_000));
     let key = harness.key(&row);
-    let put = Put { json: row.as_bytes(), version: 1, ttl: Ttl::Keep };
+    let put = Put { json: row.as_bytes(), version: 1, is_version_assumed: false, ttl: Ttl::Keep };
     for _ in 0..70 {
         let commit = Commit { writes: vec![(&key, Some(put.clone()))], ..Commit::default() };
         harness.step(|machine| machine.commit(&commit)).unwrap();

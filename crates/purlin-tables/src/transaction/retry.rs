@@ -200,7 +200,12 @@ impl Retries {
         let writes = attempt.writes.iter().filter(|_| commits).map(|(key, put)| {
             (
                 &key[..],
-                put.as_ref().map(|it| Put { json: &it.json[..], version: it.version, ttl: it.ttl }),
+                put.as_ref().map(|it| Put {
+                    json: &it.json[..],
+                    version: it.version,
+                    is_version_assumed: it.is_version_assumed,
+                    ttl: it.ttl,
+                }),
             )
         });
         let claim = claims.then(|| attempt.claim(self.attempt_began.elapsed() * 4 + CLAIM_MARGIN));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Origin, Problem, Settings, value::Value};
 
 /// Key prefixes, the cargo feature that they need, and whether that feature is compiled.
-const FEATURES: [(&str, &str, bool); 19] = [
+const FEATURES: [(&str, &str, bool); 20] = [
     ("discovery.etcd_", "etcd", cfg!(feature = "etcd")),
     ("discovery.postgres_", "postgres", cfg!(feature = "postgres")),
     ("discovery.redis_", "redis", cfg!(feature = "redis")),

@@ -406,11 +406,18 @@ async fn a_follower_reports_lost_commits(scope: Scope, server: &mut TestPostgres
         "UPDATE purlin_events SET id = 'other' WHERE scope = 'failover' AND position = 2";
     let pool = PgPool::connect_lazy(&server.url()).unwrap();
     let mut follow = scope.follow(Query::all(), 0);
-    let mut next = async || loop {
-        match tokio::time::timeout(TIMEOUT, follow.next()).await.unwrap() {
-            Err(EventError::Store(_)) => tokio::time::sleep(Duration::from_millis(20)).await,
-            next => break next.map(|event| number_of(&event)),
-        }
+    let mut next = async || {
+        let answered = async {
+            loop {
+                match follow.next().await {
+                    Err(EventError::Store(_)) => {
+                        tokio::time::sleep(Duration::from_millis(20)).await
+                    }
+                    next => break next.map(|event| number_of(&event)),
+                }
+            }
+        };
+        tokio::time::timeout(TIMEOUT, answered).await.unwrap()
     };
     let append = async |number| {
         eventually("an append succeeds", async || scope.append(note(number)).await.ok()).await;
