@@ -213,6 +213,16 @@ pub(crate) struct LimitRow {
     pub(crate) limit: f64,
 }
 
+/// Defines a row without a limit.
+pub(crate) const fn reported(name: &'static str, unit: &'static str) -> LimitRow {
+    LimitRow { name, unit, limit: f64::INFINITY }
+}
+
+/// Returns one reading for each row.
+pub(crate) fn readings<const ROWS: usize>(values: [f64; ROWS]) -> Readings {
+    values.map(|value| vec![value]).into()
+}
+
 impl LimitRow {
     fn describe_limit(&self) -> String {
         if self.limit.is_finite() {

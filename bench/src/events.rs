@@ -19,7 +19,8 @@ use std::time::{Duration, Instant};
 use self::appender::DATA_BYTES;
 use self::node::VOTER;
 use crate::case::{
-    Case, Comparison, Contender, LimitRow, Measurement, Readings, Unit, contender, rate,
+    Case, Comparison, Contender, LimitRow, Measurement, Readings, Unit, contender, rate, readings,
+    reported,
 };
 use crate::deployment::{Deployment, Process};
 use crate::failure::Failure;
@@ -177,10 +178,6 @@ const fn tuned_umadb<const CLIENTS: u64>() -> Contender {
     Contender { name: UMADB[1], needs: &[PYTHON], start }
 }
 
-const fn reported(name: &'static str, unit: &'static str) -> LimitRow {
-    LimitRow { name, unit, limit: f64::INFINITY }
-}
-
 fn over_http(harness: &Harness, condition: &str, clients: u64) -> Result<Deployment, Failure> {
     let server = harness.role("events-server", &[&harness.new_folder("events")?, VOTER])?;
     let client =
@@ -195,7 +192,7 @@ fn in_process(harness: &Harness, condition: &str, clients: u64) -> Result<Deploy
 }
 
 fn batched(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
-    let (folder, events) = (new_folder(harness)?, if quick { 200_000 } else { 1_000_000 });
+    let (folder, events) = (harness.temporary_folder()?, if quick { 200_000 } else { 1_000_000 });
     let mut node = start_voter(harness, folder.path())?;
     let append = append(&mut node, events)?;
     let reads = (0..5).map(|_| ask(&mut node, &format!("read {events}")));
@@ -206,7 +203,7 @@ fn batched(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
 
 fn growth(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
     let (window, events) = if quick { (250_000, 2_000_000) } else { (1_000_000, 30_000_000) };
-    let folder = new_folder(harness)?;
+    let folder = harness.temporary_folder()?;
     let mut node = start_voter(harness, folder.path())?;
     append(&mut node, window)?;
     let early = window as f64 / append(&mut node, window)?;
@@ -230,7 +227,7 @@ fn growth(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
 }
 
 fn subscriber(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
-    let (folder, milliseconds) = (new_folder(harness)?, if quick { 2_000 } else { 20_000 });
+    let (folder, milliseconds) = (harness.temporary_folder()?, if quick { 2_000 } else { 20_000 });
     let mut node = start_voter(harness, folder.path())?;
     // Warm up.
     ask(&mut node, "follow 200")?;
@@ -239,13 +236,14 @@ fn subscriber(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
 }
 
 fn aggregate(harness: &Harness, _quick: bool) -> Result<Readings, Failure> {
-    let folder = new_folder(harness)?;
+    let folder = harness.temporary_folder()?;
     let mut node = start_voter(harness, folder.path())?;
     Ok(readings([ask(&mut node, "replay")? * 1e3, ask(&mut node, "restore")? * 1e3]))
 }
 
 fn join(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
-    let (folder, bytes) = (new_folder(harness)?, if quick { 100_000_000 } else { 2_000_000_000 });
+    let (folder, bytes) =
+        (harness.temporary_folder()?, if quick { 100_000_000 } else { 2_000_000_000 });
     let mut leader = start_voter(harness, folder.path())?;
     append(&mut leader, bytes / DATA_BYTES as u64)?;
     let path = folder.path().display().to_string();
@@ -272,11 +270,6 @@ fn join(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
     Ok(readings([seconds, writes, ask(&mut leader, "memory")?, ask(&mut member, "memory")?]))
 }
 
-/// Creates a directory that is deleted when its case ends, because it may hold gigabytes.
-fn new_folder(harness: &Harness) -> Result<tempfile::TempDir, Failure> {
-    tempfile::tempdir_in(harness.scratch()).map_err(Failure::os("making a directory"))
-}
-
 /// Starts the voter and waits until its scope answers.
 fn start_voter(harness: &Harness, folder: &Path) -> Result<Process, Failure> {
     let mut node = harness.role("events-node", &[&folder.display().to_string(), VOTER])?;
@@ -292,10 +285,6 @@ fn ask(node: &mut Process, request: &str) -> Result<f64, Failure> {
 fn append(node: &mut Process, events: u64) -> Result<f64, Failure> {
     let steps = (0..events.div_ceil(STEP)).map(|step| STEP.min(events - step * STEP));
     steps.map(|events| ask(node, &format!("append {events}"))).sum()
-}
-
-fn readings<const ROWS: usize>(values: [f64; ROWS]) -> Readings {
-    values.map(|value| vec![value]).into()
 }
 
 /// Returns the disk space of `path` and everything below it. Holes in files do not count.

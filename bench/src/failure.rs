@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+/// The result of work inside a role, with the error of any library.
+pub(crate) type Fallible<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
 /// An error that stops one case, but not the remaining cases.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {

@@ -50,6 +50,11 @@ impl Harness {
         Ok(folder.keep().display().to_string())
     }
 
+    /// Creates a directory that is deleted when it is dropped, for a case that writes gigabytes.
+    pub(crate) fn temporary_folder(&self) -> Result<TempDir, Failure> {
+        tempfile::tempdir_in(self.scratch()).map_err(Failure::os("making a directory"))
+    }
+
     /// Re-executes this program as a subprocess in `role`.
     pub(crate) fn role(&self, role: &str, arguments: &[&str]) -> Result<Process, Failure> {
         let mut command = Command::new(&self.exe);

@@ -6,6 +6,8 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::case::{Case, LimitRow, Measurement, Readings};
@@ -13,6 +15,8 @@ use crate::deployment::Daemon;
 use crate::failure::Failure;
 use crate::harness::{Harness, free_port};
 use crate::machine::{proc_file, processor_seconds};
+
+const MEMORY_INTERVAL: Duration = Duration::from_millis(20);
 
 const NODES: usize = 3;
 
@@ -83,6 +87,21 @@ pub(crate) fn resident_megabytes(pid: u32) -> Result<f64, Failure> {
 /// Returns the resident memory of process `pid` without its code and other mapped files.
 pub(crate) fn private_megabytes(pid: u32) -> Result<f64, Failure> {
     status_megabytes(pid, "RssAnon:")
+}
+
+/// Samples the private memory of this process, and keeps its peak. The kernel's own peak would
+/// include the code.
+#[expect(clippy::cast_possible_truncation, reason = "a size in bytes is far below 2^52")]
+pub(crate) fn watch_memory() -> Arc<AtomicU64> {
+    let peak = Arc::new(AtomicU64::new(0));
+    let kept = Arc::clone(&peak);
+    std::thread::spawn(move || {
+        while let Ok(megabytes) = private_megabytes(std::process::id()) {
+            kept.fetch_max((megabytes * 1e6) as u64, Ordering::Relaxed);
+            std::thread::sleep(MEMORY_INTERVAL);
+        }
+    });
+    peak
 }
 
 fn status_megabytes(pid: u32, label: &str) -> Result<f64, Failure> {

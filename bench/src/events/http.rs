@@ -9,8 +9,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::TcpStream;
 
 use super::appender::{self, Appender, DATA, KIND};
-use super::node::Fallible;
-use crate::failure::Failure;
+use crate::failure::{Failure, Fallible};
 use crate::worker::{Arguments, Worker, client_runtime};
 
 /// The token of the measured node, which checks it on every request.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use super::appender::{DATA, DATA_BYTES, KIND};
-use super::node::Fallible;
+use crate::failure::Fallible;
 use crate::worker::Timings;
 
 /// The events in one append.

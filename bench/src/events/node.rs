@@ -1,11 +1,9 @@
 //! The measured node, which is the only voter of its cluster.
 
 use std::collections::BTreeSet;
-use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
 
 use purlin::events::{EventStore, NewEvent, Query, Scope};
 use purlin::{DevAuthority, Node};
@@ -16,16 +14,12 @@ use tokio::task::JoinHandle;
 use super::appender::{self, Appender, DATA, KIND};
 use super::http::TOKEN;
 use super::loads::{self, Batches, Total};
-use crate::failure::Failure;
-use crate::idle::private_megabytes;
+use crate::failure::{Failure, Fallible};
+use crate::idle::watch_memory;
+use crate::nodes::{RETRY_DELAY, TIMEOUT, retry};
 use crate::worker::{Arguments, Worker, runtime};
 
-pub(super) type Fallible<T> = Result<T, Box<dyn Error + Send + Sync>>;
-
 pub(super) const VOTER: &str = "n1";
-const TIMEOUT: Duration = Duration::from_secs(25);
-const RETRY_DELAY: Duration = Duration::from_millis(10);
-const MEMORY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs rounds of conditional appends through the library. Arguments: the cluster's directory, the
 /// node's name, the condition (`tag` or `version`), and the number of clients.
@@ -88,31 +82,6 @@ async fn open(arguments: &Arguments) -> Fallible<Node> {
     let scope = node.event_store().default_scope();
     retry(async || scope.info().await).await?;
     Ok(node)
-}
-
-async fn retry<T, E>(attempt: impl AsyncFn() -> Result<T, E>) -> Result<T, E> {
-    let until = Instant::now() + TIMEOUT;
-    loop {
-        match attempt().await {
-            Err(_) if Instant::now() < until => tokio::time::sleep(RETRY_DELAY).await,
-            result => return result,
-        }
-    }
-}
-
-/// Samples the private memory of this process, and keeps its peak. The kernel's own peak would
-/// include the code.
-#[expect(clippy::cast_possible_truncation, reason = "a size in bytes is far below 2^52")]
-fn watch_memory() -> Arc<AtomicU64> {
-    let peak = Arc::new(AtomicU64::new(0));
-    let kept = Arc::clone(&peak);
-    std::thread::spawn(move || {
-        while let Ok(megabytes) = private_megabytes(std::process::id()) {
-            kept.fetch_max((megabytes * 1e6) as u64, Ordering::Relaxed);
-            std::thread::sleep(MEMORY_INTERVAL);
-        }
-    });
-    peak
 }
 
 struct Client {

@@ -29,6 +29,7 @@ const MODULES: &[(&str, &str)] = &[
     ("bench_broadcast", include_str!("erlang/bench_broadcast.erl")),
     ("bench_global", include_str!("erlang/bench_global.erl")),
     ("bench_ra", include_str!("erlang/bench_ra.erl")),
+    ("bench_mnesia", include_str!("erlang/bench_mnesia.erl")),
 ];
 
 /// Compiled modules and a running `epmd`.
@@ -189,6 +190,18 @@ pub(crate) fn ra(harness: &Harness, work: &str, clients: u64) -> Result<Deployme
     let (second, third) = (node(2, "passive", &[])?, node(3, "passive", &[])?);
     let arguments = [work, &clients.to_string(), &second.ready, &third.ready];
     Ok(Deployment::with_driver(node(1, "drive", &arguments)?).passive(second).passive(third))
+}
+
+/// Starts three Mnesia nodes, which answer the requests of the `tables-bank` case.
+pub(crate) fn mnesia(harness: &Harness) -> Result<Vec<Process>, Failure> {
+    let mut nodes: Vec<Process> = Vec::new();
+    for number in ["0", "1", "2"] {
+        let (name, folder) = (format!("mnesia_{number}"), harness.new_folder("mnesia")?);
+        let mut arguments = vec![folder.as_str(), number];
+        arguments.extend(nodes.iter().map(|node| node.ready.as_str()));
+        nodes.push(harness.erlang()?.node(&name, "bench_mnesia", "serve", &arguments)?);
+    }
+    Ok(nodes)
 }
 
 /// Finds RabbitMQ's plugin directory, which contains ra.

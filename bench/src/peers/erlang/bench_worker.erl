@@ -1,12 +1,16 @@
 %% The Erlang end of the line protocol (deployment.rs): does rounds on request until stdin ends.
 -module(bench_worker).
--export([ready/1, rounds/1, timed_rounds/1, armed/0]).
+-export([ready/1, rounds/1, timed_rounds/1, requests/1, armed/0, failed/1]).
 
 ready(Info) ->
     send_line("ready ~s", [Info]).
 
 armed() ->
     send_line("armed", []).
+
+failed(Sentence) ->
+    send_line("failed ~s", [Sentence]),
+    erlang:halt(1).
 
 %% Round is a fun of the number of operations that returns how many were seen to be done. Each
 %% round runs in a process of its own: this one serves stdin and has a used heap.
@@ -46,6 +50,20 @@ timed_rounds(Round, Times) ->
             Quantile = fun(Percent) -> lists:nth(length(Sorted) * Percent div 100 + 1, Sorted) end,
             send_line("answer ~b ~b", [Quantile(50), Quantile(99)]),
             timed_rounds(Round, Times);
+        _ ->
+            erlang:halt(0, [{flush, false}])
+    end.
+
+%% Answers requests. Handle is a fun of a request's words that returns a list of integers.
+requests(Handle) ->
+    case io:get_line("") of
+        "ask " ++ Rest ->
+            try Handle(string:lexemes(Rest, " \n")) of
+                Numbers -> send_line("answer~s", [[[$\s, integer_to_list(N)] || N <- Numbers]])
+            catch
+                _:Reason -> send_line("failed ~0p", [Reason])
+            end,
+            requests(Handle);
         _ ->
             erlang:halt(0, [{flush, false}])
     end.
