@@ -12,6 +12,7 @@ mod dependencies;
 mod duties;
 mod enqueue;
 mod finish;
+mod history;
 mod index;
 mod invariants;
 mod journal;
@@ -43,6 +44,7 @@ pub use self::{
 use self::{
     cron_entries::CronEntry,
     enqueue::Outbox,
+    history::Moves,
     index::{Event, Index},
     names::Names,
     queues::Queue,
@@ -93,6 +95,8 @@ pub struct Engine {
     /// Ended jobs whose waiters have not all been notified. They cannot be retried or removed.
     notifying: BTreeSet<JobId>,
     index: Index,
+    /// Set between a [`Command::Check`] and the next command of its batch, so no snapshot has it.
+    checked: Option<u64>,
 }
 
 /// The clock, counters and settings.
@@ -117,6 +121,9 @@ struct Header {
     /// Where the comparison of workflows with a changed set of runners continues.
     #[n(8)]
     rematch_from: Option<JobId>,
+    /// Unset until the first job moves to a history.
+    #[n(9)]
+    moves: Option<Moves>,
 }
 
 impl Engine {
@@ -127,11 +134,11 @@ impl Engine {
         self.wake_tenants();
         self.wake_jobs();
         self.prune();
-        let reply = self.execute_once(command).unwrap_or_else(Reply::Refused);
+        let reply = self.check_moves(&command).and_then(|()| self.execute_once(command));
         self.notify_waiters();
         self.rematch_versions();
         self.probe_runners();
-        reply
+        reply.unwrap_or_else(Reply::Refused)
     }
 
     /// Answers `query` from the state after the latest command.
@@ -204,6 +211,11 @@ impl Engine {
             }
             Command::LoadBackup { page } => self.load_backup(&page),
             Command::Adopt { kind, jobs, publish } => self.adopt(*kind, jobs, publish),
+            Command::Move { jobs } => self.move_jobs(jobs),
+            Command::Check { moves } => {
+                self.checked = Some(moves);
+                Ok(Reply::Done)
+            }
             Command::Log { id, log } => {
                 self.store_log(id, *log);
                 Ok(Reply::Done)
@@ -214,7 +226,10 @@ impl Engine {
     fn answer(&self, now: Now, query: &Query) -> Result<QueryResult> {
         Ok(match query {
             Query::Job(job) => QueryResult::Job(Box::new(self.detail(self.find(job)?))),
-            Query::List { filter, cursor, limit } => self.list(filter, *cursor, *limit),
+            Query::List { filter, cursor, limit } => self.list(filter, &[], *cursor, *limit),
+            Query::Search { filter, arguments, cursor, limit } => {
+                self.list(filter, arguments, *cursor, *limit)
+            }
             Query::Details { filter, cursor, limit } => self.list_details(filter, *cursor, *limit),
             Query::Why(id) => QueryResult::Why(self.why(now, self.job(*id)?)),
             Query::Ended(ids) => self.list_ended(ids),
@@ -231,6 +246,10 @@ impl Engine {
             Query::Violations => QueryResult::Violations(self.check_invariants()),
             Query::Backup { cursor } => self.backup(*cursor),
             Query::Logs(id) => QueryResult::Logs(self.job(*id)?.logs().to_vec()),
+            Query::Surplus { keep } => self.surplus(*keep),
+            Query::Records(ids) => self.records(ids.iter().copied()),
+            Query::Fingerprints { from } => self.fingerprints(*from),
+            Query::Moves { cron } => self.moves(cron),
             Query::Outboxes => QueryResult::Outboxes(self.outbox_views()),
         })
     }

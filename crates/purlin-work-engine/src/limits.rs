@@ -54,6 +54,8 @@ pub const LEASE_MS_MAX: u64 = 24 * 3_600_000;
 pub const EVENTS_MAX: usize = 8_192;
 /// The memory for request keys, enough for about 250,000 requests. The oldest is dropped.
 pub const REQUEST_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// The estimated memory of an ended job and its logs, above which it does not move to a history.
+pub const MOVED_BYTES_MAX: usize = 640 * 1024;
 /// The queue of a job if neither the job nor its kind names one.
 pub const DEFAULT_QUEUE: &str = "default";
 /// The tries of a job if neither the job nor its kind sets them.

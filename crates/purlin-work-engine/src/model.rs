@@ -4,6 +4,7 @@
 //! new field an `Option`. The views are also the JSON of the HTTP API.
 
 mod command;
+mod history;
 mod job;
 mod json;
 mod query;
@@ -13,5 +14,6 @@ mod view;
 mod workflow;
 
 pub use self::{
-    command::*, job::*, json::*, query::*, refusal::*, settings::*, view::*, workflow::*,
+    command::*, history::*, job::*, json::*, query::*, refusal::*, settings::*, view::*,
+    workflow::*,
 };

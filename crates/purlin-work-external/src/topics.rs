@@ -223,6 +223,8 @@ async fn next_endings(
             }
         }
     }
+    // A job that is loaded from the history has another event, long after its end.
+    endings.retain(|(event, job)| job.as_ref().is_none_or(|job| job.ended_at >= Some(event.at)));
     Ok((cursor, endings))
 }
 

@@ -3,6 +3,10 @@
 use std::{io, path::PathBuf, sync::Arc};
 
 use purlin_store::{Disk, DiskFile, Pace};
+use purlin_work_engine::JobDetail;
+use tokio::sync::Mutex;
+
+use crate::store::StoreError;
 
 /// The file name carries the format version.
 const PREFIX: &str = "jobs-v1-";
@@ -10,7 +14,7 @@ const SUFFIX: &str = ".jsonl";
 /// A full archive has about this many files, so a deletion removes a small share of it.
 const FILES: u64 = 8;
 
-/// A directory that receives each job, as one line of JSON, before retention deletes the job.
+/// A directory that receives each job, as one line of JSON, before the job leaves memory.
 ///
 /// # Guarantees
 /// A job is flushed to the archive of at least one node before it is deleted. It can appear twice,
@@ -20,17 +24,36 @@ pub struct Archive {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     bytes_max: u64,
+    /// Retention and the history both write.
+    writer: Arc<Mutex<()>>,
 }
 
 impl Archive {
     /// Archives to `dir`. Above `bytes_max`, the oldest files are deleted. The newest always stays.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, dir: impl Into<PathBuf>, bytes_max: u64) -> Self {
-        Self { disk, dir: dir.into(), bytes_max }
+        Self { disk, dir: dir.into(), bytes_max, writer: Arc::default() }
     }
 
-    /// Appends whole lines and flushes them.
-    pub(crate) async fn append(&self, lines: Vec<u8>) -> io::Result<()> {
+    /// Appends a line for each job, and flushes them.
+    pub(crate) async fn add(&self, jobs: &[&JobDetail]) -> Result<(), StoreError> {
+        let mut lines = Vec::new();
+        for job in jobs {
+            serde_json::to_writer(&mut lines, job).expect("a job contains no map");
+            lines.push(b'\n');
+        }
+        self.append(lines).await.map_err(|error| {
+            metrics::counter!("purlin_work_archive_errors_total").increment(1);
+            StoreError::Unavailable(format!(
+                "expired jobs stay stored until the archive is writable: {error}"
+            ))
+        })?;
+        metrics::counter!("purlin_work_archived_total").increment(jobs.len() as u64);
+        Ok(())
+    }
+
+    async fn append(&self, lines: Vec<u8>) -> io::Result<()> {
+        let _writer = self.writer.lock().await;
         let written = match self.disk.pace() {
             Pace::Sleeps(flush) => {
                 tokio::time::sleep(flush).await;

@@ -19,6 +19,7 @@ use purlin_host::{
     config::{ConfigError, KeySpec, Problem, Settings},
 };
 use purlin_store::RealDisk;
+use purlin_tables::TablesCapability;
 use tokio::{runtime::Handle, time::timeout};
 
 pub use self::section::WorkSection;
@@ -26,6 +27,7 @@ use self::{section::WorkFiles, startup::Startup};
 use crate::{
     Archive, Work,
     engine::{Command, Query, QueryResult, Reply},
+    history::{History, backup::HistoryPart},
     store::{Store, StoreError, StoreFuture},
 };
 
@@ -46,6 +48,8 @@ pub(crate) const STORE: StoreSpec = StoreSpec {
 const OUTBOX_URL: &str = "work.outbox_url_file";
 
 type DeferredStore = Deferred<dyn Store>;
+/// Tells whether this node leads the group of the job store, once that is open.
+type IsLeader = std::sync::OnceLock<Box<dyn Fn() -> bool + Send + Sync>>;
 
 /// The capability whose service is [`JobService`].
 #[derive(Default)]
@@ -65,6 +69,8 @@ pub struct JobService {
     work: Work,
     store: Arc<DeferredStore>,
     tasks: Arc<FirstUse>,
+    /// Set if the history is not in tables.
+    backup: Option<HistoryPart>,
     #[cfg(feature = "replicated")]
     group: Option<Arc<purlin_backend::GroupManager>>,
     #[cfg(feature = "postgres")]
@@ -79,7 +85,7 @@ impl Capability for WorkCapability {
     const KEYS: &[KeySpec] = keys::KEYS;
     const METRICS: &[Metric] = metrics::METRICS;
     const METHODS: &[(&str, Grant)] = &[(STORE.method, Grant::Coordination)];
-    const AFTER: &[&str] = &["coordination", "programs"];
+    const AFTER: &[&str] = &["coordination", "programs", "tables"];
 
     type Config = WorkSection;
     type Service = JobService;
@@ -106,9 +112,15 @@ impl Capability for WorkCapability {
             || host.settings().is_set(OUTBOX_URL)
             || store == WorkStore::Postgres;
         let store = Arc::new(DeferredStore::new(&STORE, store));
-        let work = Work::start(store.clone(), work_settings(host, &section, &mut files));
+        let mut settings = work_settings(host, &section, &mut files);
+        let is_leader = Arc::<IsLeader>::default();
+        settings.history = history(host, &section, &files, Arc::clone(&is_leader)).map(Arc::new);
+        let work = Work::start(store.clone(), settings);
         let service = JobService {
             tasks: Arc::new(FirstUse::new(Handle::current())),
+            backup: (work.inner.history.clone())
+                .filter(|_| store.kind == WorkStore::Postgres)
+                .map(|history| HistoryPart { work: work.clone(), history }),
             #[cfg(feature = "replicated")]
             group: purlin_backend::GroupManager::new(host, STORE)
                 .filter(|_| store.kind == WorkStore::Replicated)
@@ -127,6 +139,8 @@ impl Capability for WorkCapability {
             work: service.work.clone(),
             store: Arc::clone(&service.store),
             record,
+            #[cfg(feature = "replicated")]
+            is_leader,
             #[cfg(feature = "replicated")]
             group: service.group.clone(),
             #[cfg(feature = "postgres")]
@@ -186,6 +200,30 @@ fn work_settings(host: &Host, section: &WorkSection, files: &mut WorkFiles) -> c
         Archive::new(disk, dir, section.archive_bytes_max)
     });
     settings
+}
+
+/// Returns the history, if it is on and the same nodes share it as share the job store.
+#[cfg_attr(not(feature = "postgres"), allow(unused_variables, reason = "only for the URL"))]
+fn history(
+    host: &Host,
+    section: &WorkSection,
+    files: &WorkFiles,
+    is_leader: Arc<IsLeader>,
+) -> Option<History> {
+    let (keep, indexed) = (section.ended_in_memory, section.indexed_args.clone());
+    if !section.history {
+        return None;
+    }
+    #[cfg(feature = "postgres")]
+    if let (WorkStore::Postgres, Some(url)) = (section.store, &files.postgres_url) {
+        // The store reports an invalid URL.
+        return History::in_postgres(url.clone(), keep, indexed).ok();
+    }
+    let service = host.get::<TablesCapability>().ok().filter(|it| it.is_usable())?;
+    let (tables, is_embedded) = (service.system(), section.store == WorkStore::Embedded);
+    let is_mover = move || is_embedded || is_leader.get().is_some_and(|is_leader| is_leader());
+    (tables.store() == section.store.as_str())
+        .then(|| History::in_tables(tables.clone(), keep, indexed, Box::new(is_mover)))
 }
 
 impl JobService {
@@ -259,7 +297,7 @@ impl Service for JobService {
     }
 
     fn backup(&self) -> Backup<'_> {
-        Backup::Records
+        self.backup.as_ref().map_or(Backup::Records, |part| Backup::Part(part))
     }
 
     async fn alarms(&self, _: &Host) -> Vec<Alarm> {

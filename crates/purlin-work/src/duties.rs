@@ -148,22 +148,13 @@ async fn archive_expired(work: &Work, archive: &Archive) -> Result<(), WorkError
         if jobs.is_empty() {
             return Ok(());
         }
-        let mut lines = Vec::new();
-        for job in &jobs {
-            serde_json::to_writer(&mut lines, job).expect("a job contains no map");
-            lines.push(b'\n');
-        }
-        archive.append(lines).await.map_err(|error| {
-            metrics::counter!("purlin_work_archive_errors_total").increment(1);
-            StoreError::Unavailable(format!(
-                "expired jobs stay stored until the archive is writable: {error}"
-            ))
-        })?;
-        metrics::counter!("purlin_work_archived_total").increment(jobs.len() as u64);
-        let ids = Selection::Ids(jobs.iter().map(|detail| detail.job.id).collect());
-        match work.act(Action::Delete, ids).await {
+        archive.add(&Vec::from_iter(&jobs)).await?;
+        // Not `Work::act`, which needs the history. A failed history must not stop the deletion.
+        let jobs = Selection::Ids(jobs.iter().map(|detail| detail.job.id).collect());
+        let request = work.request_key();
+        match work.execute(Command::Act { request, action: Action::Delete, jobs }).await {
             // Another node is archiving the same jobs.
-            Ok(0) | Err(WorkError::Refused(_)) => return Ok(()),
+            Ok(Reply::Changed { count: 0, .. }) | Err(WorkError::Refused(_)) => return Ok(()),
             deleted => deleted?,
         };
     }

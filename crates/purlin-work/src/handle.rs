@@ -3,8 +3,8 @@
 use std::{fmt, marker::PhantomData, time::Duration};
 
 use purlin_work_engine::{
-    Action, Command, Enqueued, JobDetail, JobFilter, JobId, JobPage, JobState, JobView, Json,
-    Query, QueryResult, Reply, Selection, Why,
+    Action, Enqueued, JobDetail, JobFilter, JobId, JobPage, JobState, JobView, Json, Query,
+    QueryResult, Reply, Selection, Why,
 };
 use serde::de::DeserializeOwned;
 
@@ -129,10 +129,7 @@ impl Work {
         filter: JobFilter,
         cursor: Option<JobId>,
     ) -> Result<JobPage, WorkError> {
-        match self.query(Query::List { filter, cursor, limit: 100 }).await? {
-            QueryResult::List(page) => Ok(page),
-            _ => Err(WorkError::unexpected()),
-        }
+        Box::pin(self.search(&filter, &[], cursor, 100)).await
     }
 
     /// Cancels the jobs that match, and returns their number.
@@ -155,8 +152,8 @@ impl Work {
     pub(crate) async fn act(&self, action: Action, mut jobs: Selection) -> Result<u64, WorkError> {
         let mut changed = 0;
         loop {
-            let command = Command::Act { request: self.request_key(), action, jobs: jobs.clone() };
-            let Reply::Changed { count, next } = self.execute(command).await? else {
+            let page = Box::pin(self.act_on_page(self.request_key(), action, &jobs, &[]));
+            let Reply::Changed { count, next } = page.await? else {
                 return Err(WorkError::unexpected());
             };
             changed += count;

@@ -47,6 +47,7 @@ mod duties;
 mod enqueue;
 mod error;
 mod handle;
+mod history;
 mod job;
 mod json;
 mod keys;

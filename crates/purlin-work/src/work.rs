@@ -30,6 +30,7 @@ use crate::{
     backoff::millis,
     driver::{Delivery, Driver, Message},
     duties,
+    history::{History, mover, store::HistoryStore},
     runner::{Input, Status},
     store::{Store, StoreError},
     testing,
@@ -67,6 +68,8 @@ pub struct Settings {
     /// then waits for the committed rows. This does not start an [`Outbox`](crate::outbox::Outbox).
     #[cfg(feature = "postgres")]
     pub outbox: Option<crate::store::DatabaseUrl>,
+    /// Where ended jobs move. Without it, the engine deletes them at its bounds.
+    pub(crate) history: Option<Arc<History>>,
 }
 
 impl Settings {
@@ -85,6 +88,7 @@ impl Settings {
             formation_timeout: Duration::ZERO,
             #[cfg(feature = "postgres")]
             outbox: None,
+            history: None,
         }
     }
 }
@@ -118,6 +122,7 @@ pub(crate) struct Inner {
     pub(crate) keys: Keys,
     pub(crate) retention: Option<Duration>,
     pub(crate) archive: Option<Archive>,
+    pub(crate) history: Option<Arc<History>>,
     /// Zero after the first registration.
     formation_timeout: Mutex<Duration>,
     #[cfg(feature = "postgres")]
@@ -167,8 +172,13 @@ impl Work {
         let session = rng.next_u64() >> 32;
         let id = RunnerId { node: node.name.to_string(), incarnation: node.incarnation.0, session };
         let (messages, inbox) = mpsc::unbounded_channel();
+        let store: Arc<dyn Store> = match settings.history.clone() {
+            Some(history) => Arc::new(HistoryStore { store, history }),
+            None => store,
+        };
         let inner = Arc::new(Inner {
             store,
+            history: settings.history,
             runner: RunnerSpec { id, lease_ms: millis(lease), ..RunnerSpec::default() },
             request_timeout,
             keys,
@@ -207,6 +217,9 @@ impl Work {
             let driver = Driver::new(work.clone(), inbox, self.inner.rng.lock().fork());
             self.spawn(Box::pin(driver.run()));
             self.spawn(Box::pin(duties::run(work.clone())));
+            if self.inner.history.is_some() {
+                self.spawn(Box::pin(mover::run(work.clone())));
+            }
             self.spawn(Box::pin(async move { work.inner.waiters.serve(&work).await }));
         });
     }

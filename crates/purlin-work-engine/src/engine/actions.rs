@@ -41,7 +41,7 @@ impl Engine {
             Selection::Filter { filter, cursor } => {
                 // Cancelling a batch also cancels its jobs, so they count towards the page.
                 let cost = |job: &Job| job.depends_on().len() * (PAGE_BYTES_MAX / PAGE_MAX);
-                let (mut jobs, next) = self.select(&filter, cursor, u32::MAX, cost);
+                let (mut jobs, next) = self.select(&filter, &[], cursor, u32::MAX, cost);
                 jobs.retain(|job| action != Action::Retry || !job.is_ended_workflow());
                 (jobs.iter().map(|job| job.id).collect(), next)
             }

@@ -94,8 +94,8 @@ impl Page {
 
 impl Engine {
     pub(super) fn backup(&self, cursor: Option<JobId>) -> QueryResult {
-        let mut page =
-            Page { header: self.header.clone(), is_first: cursor.is_none(), ..Page::default() };
+        let header = Header { moves: None, ..self.header };
+        let mut page = Page { header, is_first: cursor.is_none(), ..Page::default() };
         let mut rest = self.jobs.range(cursor.unwrap_or(0)..).map(|(_, job)| &**job).peekable();
         if page.is_first {
             page.queues = self
@@ -110,17 +110,33 @@ impl Engine {
         } else {
             let mut fits = fits_page(|job| job.bytes() + job.log_bytes());
             while let Some(job) = rest.next_if(&mut fits) {
-                page.jobs.push(SavedJob {
-                    kind: self.kind_names.name(job.kind).to_owned(),
-                    queue: self.queue_names.name(job.queue).to_owned(),
-                    job: Box::new(job.clone()),
-                    awaited: self.awaited(job),
-                });
+                page.jobs.push(self.saved(job));
             }
         }
         let next = rest.next().map(|job| job.id);
         page.is_last = next.is_none();
         QueryResult::Backup { page: page.encoded().into(), next }
+    }
+
+    /// Returns a page with only `job`. It has the defaults of its kind, which a reader may lack.
+    pub(super) fn page_of(&self, job: &Job) -> Vec<u8> {
+        let mut saved = self.saved(job);
+        saved.job.tries = self.tries(job);
+        if job.timeout_ms == 0 {
+            let default = self.kind(job.kind).and_then(|spec| spec.timeout_ms?.try_into().ok());
+            saved.job.timeout_ms = default.unwrap_or(0);
+        }
+        let header = Header { last_id: job.id, ..Header::default() };
+        Page { header, jobs: vec![saved], ..Page::default() }.encoded()
+    }
+
+    fn saved(&self, job: &Job) -> SavedJob {
+        SavedJob {
+            kind: self.kind_names.name(job.kind).to_owned(),
+            queue: self.queue_names.name(job.queue).to_owned(),
+            job: Box::new(job.clone()),
+            awaited: self.awaited(job),
+        }
     }
 
     pub(super) fn load_backup(&mut self, bytes: &[u8]) -> Result<Reply> {

@@ -8,14 +8,18 @@ use crate::{
     limits::{PAGE_BYTES_MAX, PAGE_MAX, SCAN_MAX},
 };
 
+/// A search of this many bytes of arguments counts as one more examined job.
+const SEARCHED_BYTES_PER_JOB: usize = 512;
+
 impl Engine {
     pub(super) fn list(
         &self,
         filter: &JobFilter,
+        arguments: &[(String, String)],
         cursor: Option<JobId>,
         limit: u32,
     ) -> QueryResult {
-        let (jobs, next) = self.select(filter, cursor, limit, Job::view_bytes);
+        let (jobs, next) = self.select(filter, arguments, cursor, limit, Job::view_bytes);
         QueryResult::List(JobPage {
             jobs: jobs.into_iter().map(|job| self.view(job)).collect(),
             next,
@@ -28,7 +32,7 @@ impl Engine {
         cursor: Option<JobId>,
         limit: u32,
     ) -> QueryResult {
-        let (jobs, next) = self.select(filter, cursor, limit, Job::bytes);
+        let (jobs, next) = self.select(filter, &[], cursor, limit, Job::bytes);
         QueryResult::Details { jobs: jobs.into_iter().map(|job| self.detail(job)).collect(), next }
     }
 
@@ -74,23 +78,25 @@ impl Engine {
     pub(super) fn select(
         &self,
         filter: &JobFilter,
+        arguments: &[(String, String)],
         cursor: Option<JobId>,
         limit: u32,
         size: fn(&Job) -> usize,
     ) -> (Vec<&Job>, Option<JobId>) {
         let (mut page, mut fits, mut previous) = (Vec::new(), fits_page(size), None);
-        for (examined, job) in
-            self.jobs_of(self.candidates(filter, cursor.unwrap_or(JobId::MAX))).enumerate()
-        {
+        let mut examined = 0;
+        for job in self.jobs_of(self.candidates(filter, cursor.unwrap_or(JobId::MAX))) {
             let matches = self.class_matches(filter, job.kind, job.queue, job.state, job.workflow)
                 && filter.tag.as_ref().is_none_or(|tag| job.tags().contains(tag))
-                && filter.tenant.as_ref().is_none_or(|tenant| job.tenant() == tenant);
+                && filter.tenant.as_ref().is_none_or(|tenant| job.tenant() == tenant)
+                && arguments.iter().all(|(path, value)| job.args.has(path, value));
             if examined >= SCAN_MAX || (matches && (page.len() >= page_size(limit) || !fits(&job)))
             {
                 return (page, previous);
             }
             page.extend(matches.then_some(job));
             previous = Some(job.id);
+            examined += 1 + arguments.len() * job.args.len() / SEARCHED_BYTES_PER_JOB;
         }
         (page, None)
     }

@@ -69,6 +69,10 @@ impl Engine {
         self.trim_logs();
     }
 
+    pub(super) fn logs_fill_half(&self) -> bool {
+        self.index.logged.bytes as u64 > self.header.capacity.bytes_max / CAPACITY_DIVISOR / 2
+    }
+
     /// Drops the logs of the jobs that ran least recently, until the rest are within their bound.
     pub(super) fn trim_logs(&mut self) {
         while self.index.logged.bytes as u64 > self.header.capacity.bytes_max / CAPACITY_DIVISOR

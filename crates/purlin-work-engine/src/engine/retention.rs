@@ -21,13 +21,28 @@ pub(super) struct EndedJobs {
     bytes: [usize; GROUPS],
 }
 
+/// Bounds on the ended jobs.
+#[derive(Clone, Copy)]
+pub(super) struct Bounds {
+    /// Does not count the jobs within their unique window.
+    pub(super) ended: u64,
+    pub(super) jobs: u64,
+    pub(super) bytes: u64,
+}
+
+/// Returns the group of an ended job, and the time at which its retention starts.
+fn classify(job: &Job) -> (usize, u64) {
+    let ended_at = job.run.as_ref().map_or(0, |run| run.ended_at);
+    let unique_until = job.keys.as_ref().map_or(0, |keys| keys.unique_until);
+    let group = FAILED * usize::from(job.state != JobState::Completed)
+        + UNIQUE * usize::from(unique_until > ended_at);
+    (group, ended_at.max(unique_until))
+}
+
 impl EndedJobs {
     pub(super) fn update(&mut self, job: &Job, bytes: usize, update: Update) {
-        let ended_at = job.run.as_ref().map_or(0, |run| run.ended_at);
-        let unique_until = job.keys.as_ref().map_or(0, |keys| keys.unique_until);
-        let group = FAILED * usize::from(job.state != JobState::Completed)
-            + UNIQUE * usize::from(unique_until > ended_at);
-        update.set(&mut self.groups[group], (ended_at.max(unique_until), job.id));
+        let (group, from) = classify(job);
+        update.set(&mut self.groups[group], (from, job.id));
         update.sum(&mut self.bytes[group], bytes);
     }
 
@@ -53,7 +68,7 @@ impl Engine {
     pub(super) fn next_expiry(&self) -> Option<u64> {
         let ended = &self.index.ended;
         let firsts = ended.groups.each_ref().map(|group| group.first().map(|(from, _)| *from));
-        if self.overfull_group(firsts, ended.counts(), ended.bytes).is_some() {
+        if self.overfull_group(self.bounds(), firsts, ended.counts(), ended.bytes).is_some() {
             return Some(0);
         }
         (0..GROUPS).filter_map(|group| Some(self.expiry(group, firsts[group]?))).min()
@@ -61,6 +76,23 @@ impl Engine {
 
     /// Returns the jobs that are too old or exceed a bound.
     pub(super) fn expired(&self, now: u64) -> impl Iterator<Item = &Job> {
+        self.beyond(now, self.bounds())
+    }
+
+    /// Returns when the retention of `job` ends, if the job has ended.
+    pub(super) fn expiry_of(&self, job: &Job) -> Option<u64> {
+        let (group, from) = classify(job);
+        job.state.is_ended().then(|| self.expiry(group, from))
+    }
+
+    fn bounds(&self) -> Bounds {
+        let Header { capacity, retention, .. } = self.header;
+        let (jobs, bytes) = (capacity.jobs_max / 2, capacity.bytes_max / 4);
+        Bounds { ended: retention.ended_max, jobs, bytes }
+    }
+
+    /// Returns the jobs that are too old at `now`, or exceed `bounds`.
+    pub(super) fn beyond(&self, now: u64, bounds: Bounds) -> impl Iterator<Item = &Job> {
         let ended = &self.index.ended;
         let (mut counts, mut bytes) = (ended.counts(), ended.bytes);
         let mut groups = ended.groups.each_ref().map(|group| group.iter().peekable());
@@ -68,7 +100,7 @@ impl Engine {
             let firsts = groups.each_mut().map(|group| group.peek().map(|(from, _)| *from));
             let too_old = (0..GROUPS)
                 .find(|&group| firsts[group].is_some_and(|from| self.expiry(group, from) <= now));
-            let group = too_old.or_else(|| self.overfull_group(firsts, counts, bytes))?;
+            let group = too_old.or_else(|| self.overfull_group(bounds, firsts, counts, bytes))?;
             let job = self.job(groups[group].next()?.1).ok()?;
             counts[group] -= 1;
             bytes[group] = bytes[group].saturating_sub(job.bytes());
@@ -89,20 +121,17 @@ impl Engine {
     /// Returns the group that must lose its first job. `firsts` has the time of each first job.
     fn overfull_group(
         &self,
+        bounds: Bounds,
         firsts: [Option<u64>; GROUPS],
         counts: [usize; GROUPS],
         bytes: [usize; GROUPS],
     ) -> Option<usize> {
-        let Header { capacity, retention, now, .. } = self.header;
+        let now = self.header.now;
         // Only the capacity may shorten a unique window.
         let in_window = |group: usize| group & UNIQUE != 0 && firsts[group] > Some(now.wall_ms);
         let removable =
             std::array::from_fn(|group| if in_window(group) { 0 } else { counts[group] });
-        let bounds = [
-            (removable, retention.ended_max),
-            (counts, capacity.jobs_max / 2),
-            (bytes, capacity.bytes_max / 4),
-        ];
+        let bounds = [(removable, bounds.ended), (counts, bounds.jobs), (bytes, bounds.bytes)];
         let (sizes, _) =
             bounds.into_iter().find(|(sizes, max)| sizes.iter().sum::<usize>() as u64 > *max)?;
         (0..GROUPS).max_by_key(|group| sizes[*group])

@@ -2,6 +2,7 @@
 
 mod adoption;
 mod generator;
+mod history;
 mod jobs;
 mod leases;
 mod logs;

@@ -372,6 +372,26 @@ pub enum Command {
         #[n(1)]
         log: Box<TryLog>,
     },
+    /// Removes ended jobs that a history has stored. Replies [`Reply::Changed`]. Needs version 2.
+    #[n(25)]
+    Move {
+        /// The jobs with their [fingerprints](crate::JobRecord::fingerprint). A job that has
+        /// changed stays.
+        #[n(0)]
+        jobs: Vec<(JobId, u64)>,
+    },
+    /// Makes the next command fail with [`Refusal::stale_check`] if one of its
+    /// [references](Self::references) has moved since the sender searched the history.
+    ///
+    /// That command must be in the same batch. Until a job has moved, this is a [`Command::Tick`],
+    /// and a back end must store it like a [`Command::Log`].
+    #[n(26)]
+    Check {
+        /// The count of [`Query::Moves`](crate::Query::Moves) before the search, or 0 if the sender
+        /// has not searched.
+        #[n(0)]
+        moves: u64,
+    },
 }
 
 impl Command {
@@ -379,10 +399,12 @@ impl Command {
     /// after this command.
     #[must_use]
     pub fn since(&self) -> u32 {
-        if matches!(self, Self::Adopt { .. } | Self::ImportRows { .. } | Self::Wake { .. }) {
-            2
-        } else {
-            1
+        match self {
+            Self::Adopt { .. }
+            | Self::ImportRows { .. }
+            | Self::Wake { .. }
+            | Self::Move { .. } => 2,
+            _ => 1,
         }
     }
 }

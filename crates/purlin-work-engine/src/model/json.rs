@@ -20,6 +20,15 @@ impl Json {
     pub fn as_str(&self) -> &str {
         if self.0.is_empty() { "null" } else { &self.0 }
     }
+
+    /// Returns whether the value at `path` is the string `value` or has `value` as its JSON text.
+    pub(crate) fn has(&self, path: &str, value: &str) -> bool {
+        // Most jobs of a search need no parsing.
+        (self.contains(value) || self.contains('\\'))
+            && at_path(self, path).is_some_and(|json| {
+                json == value || serde_json::from_str::<String>(json).is_ok_and(|it| it == value)
+            })
+    }
 }
 
 impl std::ops::Deref for Json {
@@ -60,7 +69,7 @@ impl<'de> Deserialize<'de> for Json {
 }
 
 /// Returns the JSON text at `path`, in which dots separate field names and array indexes.
-pub(super) fn at_path<'a>(mut json: &'a str, mut path: &str) -> Option<&'a str> {
+fn at_path<'a>(mut json: &'a str, mut path: &str) -> Option<&'a str> {
     loop {
         let fields = serde_json::from_str::<BTreeMap<String, &RawValue>>(json).ok();
         let child = |name: &str| match &fields {

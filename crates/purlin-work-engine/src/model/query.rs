@@ -3,8 +3,8 @@
 use minicbor::{Decode, Encode, bytes::ByteVec};
 
 use crate::{
-    CronView, EngineStatus, JobDetail, JobEvents, JobFilter, JobId, JobPage, JobRef, JobView,
-    KindView, Now, OutboxView, QueueView, Refusal, RunnerId, TryLog, Why, WorkflowGroup,
+    CronView, EngineStatus, JobDetail, JobEvents, JobFilter, JobId, JobPage, JobRecord, JobRef,
+    JobView, KindView, Now, OutboxView, QueueView, Refusal, RunnerId, TryLog, Why, WorkflowGroup,
 };
 
 /// A read of the engine's state. The [`QueryResult`] has the same name, unless noted otherwise.
@@ -107,6 +107,48 @@ pub enum Query {
     /// Lists the outboxes that have fed this engine. Needs version 2.
     #[n(16)]
     Outboxes,
+    /// Reads a page of the ended jobs that should move to a history. A long poll waits for the
+    /// first. Answers [`QueryResult::Records`]. Needs version 2.
+    #[n(17)]
+    Surplus {
+        /// The ended jobs that may stay, not counting those within their unique window.
+        #[n(0)]
+        keep: u64,
+    },
+    /// Reads the first of these jobs, as far as a page allows. Needs version 2.
+    #[n(18)]
+    Records(#[n(0)] Vec<JobId>),
+    /// Reads a page of the [fingerprints](JobRecord::fingerprint) of all jobs. Needs version 2.
+    #[n(19)]
+    Fingerprints {
+        /// The lowest id.
+        #[n(0)]
+        from: JobId,
+    },
+    /// Reads what a sender needs before it searches a history. Needs version 2.
+    #[n(20)]
+    Moves {
+        /// The cron entries whose unique keys are wanted.
+        #[n(0)]
+        cron: Vec<String>,
+    },
+    /// As [`Query::List`], for the jobs that [have](JobView::has_argument) all `arguments`. Answers
+    /// [`QueryResult::List`]. Needs version 2.
+    #[n(21)]
+    Search {
+        /// The filter.
+        #[n(0)]
+        filter: JobFilter,
+        /// Paths with their values.
+        #[n(1)]
+        arguments: Vec<(String, String)>,
+        /// The `next` value of the previous page.
+        #[n(2)]
+        cursor: Option<JobId>,
+        /// The most jobs.
+        #[n(3)]
+        limit: u32,
+    },
 }
 
 /// The result of a [`Query`].
@@ -185,6 +227,36 @@ pub enum QueryResult {
     /// The outboxes.
     #[n(16)]
     Outboxes(#[n(0)] Vec<OutboxView>),
+    /// A page of jobs for a history.
+    #[n(17)]
+    Records {
+        /// The jobs.
+        #[n(0)]
+        jobs: Vec<JobRecord>,
+        /// The ids that are not stored.
+        #[n(1)]
+        missing: Vec<JobId>,
+    },
+    /// A page of fingerprints.
+    #[n(18)]
+    Fingerprints {
+        /// The rising ids, each with its fingerprint.
+        #[n(0)]
+        jobs: Vec<(JobId, u64)>,
+        /// The lowest id of the next page.
+        #[n(1)]
+        next: Option<JobId>,
+    },
+    /// The progress of moves to a history.
+    #[n(19)]
+    Moves {
+        /// Rises with each move.
+        #[n(0)]
+        count: u64,
+        /// The kinds and unique keys of the cron entries.
+        #[n(1)]
+        keys: Vec<(String, String)>,
+    },
 }
 
 impl QueryResult {
@@ -193,6 +265,7 @@ impl QueryResult {
     pub fn is_news(&self) -> bool {
         match self {
             Self::Ended { jobs, missing } => !jobs.is_empty() || !missing.is_empty(),
+            Self::Records { jobs, missing } => !jobs.is_empty() || !missing.is_empty(),
             Self::Events(page) => page.gap || !page.events.is_empty(),
             Self::Duties(duties) => duties.is_news(),
             _ => true,

@@ -108,9 +108,7 @@ impl JobView {
     /// `value` or has `value` as its JSON text. Encrypted arguments never match.
     #[must_use]
     pub fn has_argument(&self, path: &str, value: &str) -> bool {
-        super::json::at_path(&self.args, path).is_some_and(|json| {
-            json == value || serde_json::from_str::<String>(json).is_ok_and(|text| text == value)
-        })
+        self.args.has(path, value)
     }
 }
 

@@ -6,8 +6,8 @@ use axum::{Json, extract::State, http::HeaderMap, response::Response};
 use purlin::work::{
     Work, WorkError,
     engine::{
-        Action, Command, JobDetail, JobFilter, JobPage, JobView, KindView, NewJob, Query,
-        QueryResult, RefusalKind, Reply, Selection, Why,
+        Action, Command, JobDetail, JobFilter, JobPage, KindView, NewJob, Query, QueryResult,
+        Reply, Selection, Why,
     },
     store::StoreError,
 };
@@ -121,42 +121,22 @@ async fn list(State(context): State<Context>, params: Params) -> Result<Json<Job
     };
     let cursor = params.number("after", &(0..=u64::MAX))?;
     let limit = params.number("limit", &(1..=1_000))?.unwrap_or(100);
-    if let Some(args) = params.get("args") {
-        // The problem does not repeat the value, because arguments may be secret.
-        let wanted = entries(args).map_err(|why| invalid(format!("args: {why}")))?;
-        return search(&context, filter, &wanted, cursor, limit as usize).await.map(Json);
-    }
-    match query(&context, Query::List { filter, cursor, limit }).await? {
-        QueryResult::List(page) => Ok(Json(page)),
-        _ => unexpected(),
-    }
+    // The problem does not repeat the value, because arguments may be secret.
+    let wanted = params.get("args").map(entries).transpose();
+    let wanted = texts(wanted.map_err(|why| invalid(format!("args: {why}")))?.unwrap_or_default());
+    let Some(work) = service_if_used(&context).await else { return Ok(Json(JobPage::default())) };
+    let page = Box::pin(work.search(&filter, &borrowed(&wanted), cursor, limit)).await;
+    page.map(Json).map_err(work_problem)
 }
 
-/// Returns a page of the jobs that have all `wanted` arguments, each as a path and JSON text.
-async fn search(
-    context: &Context,
-    filter: JobFilter,
-    wanted: &[(String, &str)],
-    cursor: Option<u64>,
-    limit: usize,
-) -> Result<JobPage, Problem> {
-    let QueryResult::List(mut page) =
-        query(context, Query::List { filter, cursor, limit: u32::MAX }).await?
-    else {
-        return unexpected();
-    };
-    keep_matching(&mut page, wanted);
-    if page.jobs.len() > limit {
-        page.jobs.truncate(limit);
-        page.next = page.jobs.last().map(|job| job.id);
-    }
-    Ok(page)
-}
-
-fn keep_matching(page: &mut JobPage, wanted: &[(String, &str)]) {
+/// Replaces each JSON string among the values of `arguments` by its text.
+fn texts(arguments: Vec<(String, &str)>) -> Vec<(String, String)> {
     let text = |json: &str| serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
-    let wanted: Vec<(&str, String)> = wanted.iter().map(|it| (&*it.0, text(it.1))).collect();
-    page.jobs.retain(|job| wanted.iter().all(|(path, value)| job.has_argument(path, value)));
+    arguments.into_iter().map(|(path, json)| (path, text(json))).collect()
+}
+
+fn borrowed(arguments: &[(String, String)]) -> Vec<(&str, &str)> {
+    arguments.iter().map(|(path, value)| (path.as_str(), value.as_str())).collect()
 }
 
 async fn get(
@@ -213,62 +193,31 @@ type Changed = Result<Json<ChangedJobs>, Problem>;
 /// Applies `action` page by page.
 async fn act(context: &Context, body: &WriteBody, action: Action) -> Changed {
     let (mut jobs, wanted) = selection(&body.text, action).map_err(invalid)?;
-    let mut changed = 0;
+    let (wanted, mut changed) = (texts(wanted), 0);
     let Some(work) = service_if_used(context).await else {
         return Ok(Json(build!(ChangedJobs { changed })));
     };
     let key = body.request_key(work);
     let mut request = key.clone();
     loop {
-        let next = match Box::pin(act_on_page(work, request, action, &jobs, &wanted)).await {
-            Ok(Reply::Changed { count, next }) => {
-                changed += count;
-                next
-            }
-            Ok(_) => return unexpected(),
-            Err(error) if changed == 0 => return Err(work_problem(error)),
-            Err(error) => {
-                let detail = format!("interrupted after {changed} jobs were changed: {error}");
-                return Err(work_problem(WorkError::Store(StoreError::Unknown(detail))));
-            }
-        };
+        let next =
+            match Box::pin(work.act_on_page(request, action, &jobs, &borrowed(&wanted))).await {
+                Ok(Reply::Changed { count, next }) => {
+                    changed += count;
+                    next
+                }
+                Ok(_) => return unexpected(),
+                Err(error) if changed == 0 => return Err(work_problem(error)),
+                Err(error) => {
+                    let detail = format!("interrupted after {changed} jobs were changed: {error}");
+                    return Err(work_problem(WorkError::Store(StoreError::Unknown(detail))));
+                }
+            };
         let (Selection::Filter { cursor, .. }, Some(next)) = (&mut jobs, next) else {
             return Ok(Json(build!(ChangedJobs { changed })));
         };
         *cursor = Some(next);
         request = format!("{next}/{key}");
-    }
-}
-
-/// Applies `action` to those jobs of one page of `jobs` that have all `wanted` arguments.
-async fn act_on_page(
-    work: &Work,
-    request: String,
-    action: Action,
-    jobs: &Selection,
-    wanted: &[(String, &str)],
-) -> Result<Reply, WorkError> {
-    let (Selection::Filter { filter, cursor }, [_, ..]) = (jobs, wanted) else {
-        return work.submit(Command::Act { request, action, jobs: jobs.clone() }).await;
-    };
-    // The engine does not parse arguments, so this node selects the jobs.
-    let list = Query::List { filter: (**filter).clone(), cursor: *cursor, limit: u32::MAX };
-    let QueryResult::List(mut page) = work.query(list).await? else { return Ok(Reply::Done) };
-    keep_matching(&mut page, wanted);
-    // As with any filter, a workflow that has run and ended does not start again.
-    let is_kept = |job: &&JobView| {
-        action != Action::Retry || !(job.workflow && job.token != 0 && job.state.is_ended())
-    };
-    let ids: Vec<u64> = page.jobs.iter().filter(is_kept).map(|job| job.id).collect();
-    let unchanged = Reply::Changed { count: 0, next: page.next };
-    if ids.is_empty() {
-        return Ok(unchanged);
-    }
-    match work.submit(Command::Act { request, action, jobs: Selection::Ids(ids) }).await {
-        Ok(Reply::Changed { count, .. }) => Ok(Reply::Changed { count, next: page.next }),
-        // The only job of the page was removed after the listing.
-        Err(WorkError::Refused(refusal)) if refusal.kind == RefusalKind::NotFound => Ok(unchanged),
-        other => other,
     }
 }
 

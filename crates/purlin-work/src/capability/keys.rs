@@ -53,9 +53,30 @@ pub(super) const KEYS: &[KeySpec] = &[
     ),
     KeySpec::new(
         "work",
+        "history",
+        Kind::Switch,
+        "whether ended jobs move to disk, and PostgreSQL has the table purlin_jobs; if not, at \
+         most 100,000 are kept; must be the same on all nodes",
+    )
+    .default("true"),
+    KeySpec::new(
+        "work",
+        "ended_in_memory",
+        Kind::Count { min: 10, max: 80_000 },
+        "ended jobs that stay in memory; older ones move to disk",
+    )
+    .default("50000"),
+    KeySpec::new(
+        "work",
+        "indexed_args",
+        Kind::List,
+        "arguments by which the ended jobs on disk are indexed, such as order or to.name",
+    ),
+    KeySpec::new(
+        "work",
         "archive_dir",
         Kind::Path,
-        "directory to which ended jobs are written before retention deletes them",
+        "directory to which ended jobs are written before they leave memory",
     ),
     KeySpec::new(
         "work",

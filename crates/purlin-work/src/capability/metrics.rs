@@ -14,13 +14,14 @@ pub(super) const METRICS: &[Metric] = &[
     Metric::gauge(
         "purlin_work_jobs",
         "queue,state",
-        "Stored jobs; every node reports the whole store",
+        "Jobs in memory; every node reports the whole store",
     ),
     Metric::counter(
         "purlin_work_leases_lost_total",
         "",
         "Times that this node stopped its jobs because its lease was not renewed",
     ),
+    Metric::counter("purlin_work_moved_total", "", "Ended jobs that this node moved to disk"),
     Metric::gauge("purlin_work_queue_paused", "queue", "1 if the queue is paused"),
     Metric::histogram("purlin_work_run_seconds", "kind", "Duration of a try"),
     Metric::counter(

@@ -5,9 +5,12 @@ use std::{path::PathBuf, time::Duration};
 use purlin_host::config::{Problem, Settings};
 
 use super::{STORE, WorkStore};
-use crate::Keys;
 #[cfg(feature = "postgres")]
 use crate::store::DatabaseUrl;
+use crate::{
+    Keys,
+    history::{INDEXED_MAX, is_indexable},
+};
 
 /// The `[work]` section: jobs, cron and workflows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,7 +30,13 @@ pub struct WorkSection {
     pub key_file: Option<PathBuf>,
     /// How long ended jobs are kept. `None` keeps the store's setting.
     pub retention: Option<Duration>,
-    /// The directory to which ended jobs are written before they are deleted.
+    /// Whether ended jobs move to disk.
+    pub history: bool,
+    /// The ended jobs that stay in memory.
+    pub ended_in_memory: u64,
+    /// The paths of the arguments by which the ended jobs on disk are indexed.
+    pub indexed_args: Vec<String>,
+    /// The directory to which ended jobs are written before they leave memory.
     pub archive_dir: Option<PathBuf>,
     /// The size of the archive above which its oldest files are deleted.
     pub archive_bytes_max: u64,
@@ -43,7 +52,20 @@ pub struct WorkSection {
 
 pub(super) fn read(settings: &Settings, problems: &mut Vec<Problem>) -> WorkSection {
     let optional_count = |key| settings.is_set(key).then(|| settings.count(key) as u64);
+    let indexed_args = settings.list("work.indexed_args");
+    if let Some(path) = indexed_args.iter().find(|path| !is_indexable(path)) {
+        let text = format!(
+            "cannot index {path:?}: give field names of letters, digits, _ and -, joined by dots"
+        );
+        problems.push(settings.problem("work.indexed_args", text));
+    } else if indexed_args.len() > INDEXED_MAX {
+        let text = format!("{} arguments exceed limit {INDEXED_MAX}", indexed_args.len());
+        problems.push(settings.problem("work.indexed_args", text));
+    }
     WorkSection {
+        history: settings.switch("work.history"),
+        ended_in_memory: settings.count("work.ended_in_memory") as u64,
+        indexed_args,
         store: STORE.choose(settings, problems),
         lease: settings.duration("work.lease"),
         file: settings.path("work.file"),

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::{DeferredStore, WorkSection, WorkStore};
 use crate::{
     Work, WorkError,
-    engine::{Command, Query, QueryResult},
+    engine::{Command, Query, QueryResult, Retention},
     store::{EmbeddedConfig, EmbeddedStore, Store, StoreError},
 };
 
@@ -32,6 +32,8 @@ pub(super) struct Startup {
     pub(super) work: Work,
     pub(super) store: Arc<DeferredStore>,
     pub(super) record: Record,
+    #[cfg(feature = "replicated")]
+    pub(super) is_leader: Arc<super::IsLeader>,
     /// Set if the store is replicated.
     #[cfg(feature = "replicated")]
     pub(super) group: Option<Arc<purlin_backend::GroupManager>>,
@@ -88,6 +90,9 @@ impl Startup {
         if let Some(manager) = &self.group {
             let group = manager.open(self.record.founders.get_or_insert_default()).await?;
             let store = crate::store::ReplicatedStore::new(group.clone());
+            let own = group.clone();
+            self.is_leader
+                .get_or_init(|| Box::new(move || own.leader().as_ref() == Some(own.node())));
             let maintenance = Arc::clone(manager).maintain(group, self.record.clone());
             return Ok((Box::new(store), Some(Box::pin(maintenance))));
         }
@@ -119,7 +124,8 @@ impl Startup {
         let Some(url) = self.files.outbox_url.take() else { return };
         let mut last_error = None;
         loop {
-            let started = crate::outbox::Outbox::start_at(url.clone(), self.store.clone()).await;
+            let store = Arc::clone(self.work.store());
+            let started = crate::outbox::Outbox::start_at(url.clone(), store).await;
             let error = self.outbox.lock().insert(started).as_ref().err().cloned();
             let Some(error) = error else { return };
             wait_after("outbox", error, &mut last_error).await;
@@ -146,6 +152,13 @@ async fn set_capacity(work: &Work, section: &WorkSection) -> Result<(), WorkErro
         capacity.jobs_max = section.jobs_max.unwrap_or(capacity.jobs_max);
         capacity.bytes_max = section.bytes_max.unwrap_or(capacity.bytes_max);
         work.execute(Command::Configure { capacity: Some(capacity), retention: None }).await?;
+    }
+    if !section.history
+        && let QueryResult::Status(status) = work.query(Query::Status).await?
+        && status.retention.ended_max == Retention::WITH_HISTORY
+    {
+        let retention = Retention { ended_max: Retention::default().ended_max, ..status.retention };
+        work.execute(Command::Configure { capacity: None, retention: Some(retention) }).await?;
     }
     Ok(())
 }

@@ -5,8 +5,8 @@
 //! ```
 //!
 //! The engine version is the lowest that can apply the batch, so that older releases read every
-//! batch without a new command. A [`Command::Log`] is stored as a field of a [`Command::Tick`],
-//! which those releases skip.
+//! batch without a new command. A [`Command::Log`] or a [`Command::Check`] is stored as a field of
+//! a [`Command::Tick`], which those releases skip.
 
 use std::borrow::Borrow;
 
@@ -77,7 +77,7 @@ impl Encode<()> for Stored<&Command> {
         encoder: &mut Encoder<W>,
         _: &mut (),
     ) -> Result<(), minicbor::encode::Error<W::Error>> {
-        if matches!(self.0, Command::Log { .. }) {
+        if matches!(self.0, Command::Log { .. } | Command::Check { .. }) {
             encoder
                 .writer_mut()
                 .write_all(&TICK_WITH_FIELD)
@@ -109,12 +109,19 @@ mod tests {
     }
 
     #[test]
-    fn an_older_release_reads_a_log_as_a_tick() {
+    fn an_older_release_reads_a_log_or_a_check_as_a_tick() {
         let leave = Command::Leave { runner: purlin_work_engine::RunnerId::default() };
-        let commands = [Command::Log { id: 7, log: Box::default() }, leave.clone()];
+        let commands = [
+            Command::Log { id: 7, log: Box::default() },
+            Command::Check { moves: 7 },
+            leave.clone(),
+        ];
         let batch = encode(&commands).unwrap();
         assert_eq!(decode(&batch).unwrap(), commands);
         assert_eq!(batch[..5], [1, 1, 0, 0, 0]);
-        assert_eq!(minicbor::decode::<Vec<Command>>(&batch[5..]).unwrap(), [Command::Tick, leave]);
+        assert_eq!(
+            minicbor::decode::<Vec<Command>>(&batch[5..]).unwrap(),
+            [Command::Tick, Command::Tick, leave]
+        );
     }
 }

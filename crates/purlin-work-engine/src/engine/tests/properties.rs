@@ -109,7 +109,7 @@ fn the_pages_of_a_listing_equal_a_full_scan() {
             };
             let (mut listed, mut cursor) = (Vec::new(), Some(JobId::MAX));
             while cursor.is_some() {
-                let QueryResult::List(page) = engine.list(&filter, cursor, 3) else {
+                let QueryResult::List(page) = engine.list(&filter, &[], cursor, 3) else {
                     panic!("wrong answer")
                 };
                 listed.extend(page.jobs);

@@ -1,0 +1,129 @@
+//! Moves the ended jobs that exceed the bounds of memory to the history.
+
+use std::time::Duration;
+
+use futures_util::future::join;
+use purlin_work_engine::{
+    Action, Command, JobRecord, Query, QueryResult, Reply, Retention, Selection,
+};
+use tokio::time::sleep;
+
+use super::{ALARM, History};
+use crate::{Work, WorkError, store::StoreError};
+
+const POLL_WITHIN: Duration = Duration::from_secs(5);
+/// How often a node checks whether it has become the mover, and the pause after a failure.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a page of fewer than [`FULL_PAGE`] jobs, so that more jobs share a flush.
+const MOVE_INTERVAL: Duration = Duration::from_millis(100);
+const FULL_PAGE: usize = 100;
+/// The pause while the job store has members of an older release.
+const UPGRADE_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(crate) async fn run(work: Work) {
+    let Some(history) = &work.inner.history else { return };
+    let moves = async {
+        let mut is_failing = false;
+        loop {
+            let result = history.move_surplus(&work).await;
+            let text = result.as_ref().err().map(|error| {
+                format!(
+                    "ended jobs cannot move to disk, so they stay in memory, and the oldest are \
+                     deleted at half of work.jobs_max or a quarter of work.bytes_max: {error}"
+                )
+            });
+            if let (Some(text), false) = (&text, is_failing) {
+                tracing::warn!("{text}");
+            }
+            is_failing = text.is_some();
+            work.alarms().set(ALARM, "move", text);
+            sleep(result.unwrap_or(CHECK_INTERVAL)).await;
+        }
+    };
+    join(history.rows.mirror(&work), moves).await;
+}
+
+impl History {
+    /// Waits for jobs to move, and moves them. Returns the pause until the next call.
+    ///
+    /// A job store that cannot be read is no error, because it has an alarm of its own.
+    async fn move_surplus(&self, work: &Work) -> Result<Duration, WorkError> {
+        let store = &**work.store();
+        let Ok(retention) = self.retention(store).await else { return Ok(CHECK_INTERVAL) };
+        let is_used = retention.ended_max == Retention::WITH_HISTORY;
+        if is_used {
+            // This starts the build of a new index.
+            self.rows.open().await?;
+        }
+        // The archive must receive every job, so only a node that has one may move them.
+        let has_archive = work.inner.archive.is_some();
+        let is_mover = || if retention.archive { has_archive } else { self.rows.is_mover() };
+        if !is_mover() {
+            return Ok(CHECK_INTERVAL);
+        }
+        let surplus = Query::Surplus { keep: self.keep };
+        match store.poll(&surplus, POLL_WITHIN).await {
+            Ok(answer) if !answer.is_news() => return Ok(Duration::ZERO),
+            Ok(_) if !is_used => return self.start_using(work).await,
+            Ok(_) => {}
+            Err(_) => return Ok(CHECK_INTERVAL),
+        }
+        // A poll may be stale, and a stale job would replace its newer row.
+        while let Ok(QueryResult::Records { jobs, .. }) = store.query(&surplus).await {
+            let may_archive = has_archive || !self.retention(store).await?.archive;
+            if !is_mover() || !may_archive || self.move_jobs(work, &jobs).await? < FULL_PAGE {
+                break;
+            }
+            work.alarms().set(ALARM, "move", None);
+        }
+        Ok(MOVE_INTERVAL)
+    }
+
+    /// Creates the history, and lifts the engine's limit on ended jobs.
+    async fn start_using(&self, work: &Work) -> Result<Duration, WorkError> {
+        let is_postgres = work.store().name() == "postgres";
+        if !is_postgres {
+            match work.store().execute(&[Command::Move { jobs: Vec::new() }]).await {
+                Err(StoreError::Unusable(why)) => {
+                    tracing::debug!(
+                        why,
+                        "ended jobs stay in memory until all members are upgraded"
+                    );
+                    return Ok(UPGRADE_INTERVAL);
+                }
+                result => drop(result?),
+            }
+        }
+        self.rows.open().await?;
+        let retention = self.retention(&**work.store()).await?;
+        let retention = Some(Retention { ended_max: Retention::WITH_HISTORY, ..retention });
+        work.submit(Command::Configure { capacity: None, retention }).await?;
+        // On PostgreSQL no check tells the other nodes about a move, so they must read this first.
+        Ok(if is_postgres { CHECK_INTERVAL } else { Duration::ZERO })
+    }
+
+    /// Returns the number of jobs that the engine has removed.
+    async fn move_jobs(&self, work: &Work, jobs: &[JobRecord]) -> Result<usize, WorkError> {
+        if jobs.is_empty() {
+            return Ok(0);
+        }
+        self.rows.put(jobs, work.clock().wall().as_millis()).await?;
+        if let Some(archive) = &work.inner.archive {
+            archive.add(&Vec::from_iter(jobs.iter().map(|job| &job.detail))).await?;
+        }
+        let jobs = jobs.iter().map(|job| (job.detail.job.id, job.fingerprint));
+        // PostgreSQL stores a command of version 2 as a whole snapshot.
+        let command = if work.store().name() == "postgres" {
+            let jobs = Selection::Ids(jobs.map(|(id, _)| id).collect());
+            Command::Act { request: String::new(), action: Action::Delete, jobs }
+        } else {
+            Command::Move { jobs: jobs.collect() }
+        };
+        let Some(Reply::Changed { count, .. }) = work.store().execute(&[command]).await?.pop()
+        else {
+            return Ok(0);
+        };
+        metrics::counter!("purlin_work_moved_total").increment(count);
+        Ok(usize::try_from(count).unwrap_or(usize::MAX))
+    }
+}
