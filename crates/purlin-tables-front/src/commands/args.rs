@@ -99,7 +99,7 @@ The exit code is 1 if the changes are no longer stored.")]
     #[command(after_help = "\
 Examples:
   purlin table import people people.csv --dry-run      check, and show the first row
-  purlin table import people people.csv --type zip=text
+  purlin table import people people.csv --type city=text
   purlin table export people - | purlin table import people -
 
 A file holds CSV with a header, JSON lines or a JSON array. The separator, the encoding and the type
