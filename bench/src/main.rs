@@ -22,6 +22,7 @@ mod handshake;
 mod harness;
 mod idle;
 mod job_failover;
+mod job_history;
 mod local;
 mod log;
 mod machine;
@@ -42,6 +43,7 @@ mod run;
 mod simulator;
 mod stats;
 mod streams;
+mod tables;
 mod telemetry;
 mod work;
 mod worker;
@@ -116,7 +118,9 @@ fn cases() -> Vec<Case> {
         raft::cases(),
         work::cases(),
         job_failover::cases(),
+        job_history::cases(),
         events::cases(),
+        tables::cases(),
         membership::cases(),
         mesh::cases(),
         detectors::cases(),
@@ -142,8 +146,10 @@ fn role(name: &str) -> Option<Role> {
         log::ROLES,
         raft::ROLES,
         job_failover::ROLES,
+        job_history::ROLES,
         work::ROLES,
         events::ROLES,
+        tables::ROLES,
     ]
     .into_iter()
     .flatten()
