@@ -309,7 +309,9 @@ pub struct AlarmReport {
     /// `no_majority`, `no_leader`, `voter_down`,
     /// `disk`, `certificate`, `group`, `program`, `slow_node`,
     /// `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
-    /// `metastable_overload`, `tokens`, `job_store`, `work_file`, `outbox`, `chaos_experiment` or `other_history`.
+    /// `metastable_overload`, `tokens`, `job_store`, `work_file`, `outbox`, `job_history`,
+    /// `event_store`, `event_lag`, `dead_letters`, `damaged_rows`, `table_store`, `table_index`,
+    /// `chaos_experiment` or `other_history`.
     #[cfg_attr(feature = "openapi", schema(example = "no_majority"))]
     pub code: String,
     /// Whether the alarm is an error or a warning.

@@ -266,7 +266,11 @@ impl GroupState {
             QueryMode::LongPoll(_) => LONG_POLL_MAX,
         };
         let ends = deadline.min(Instant::now() + held + ATTEMPT_MAX);
-        let Some(target) = self.target(attempt, deadline).await else { return Err(no_leader()) };
+        // A member answers a long poll from its own state, so it needs no leader.
+        let target = match mode {
+            QueryMode::LongPoll(_) if self.member().is_ok() => self.me.clone(),
+            _ => self.target(attempt, deadline).await.ok_or_else(no_leader)?,
+        };
         let here = match mode {
             QueryMode::Linearizable => self.engine().filter(|_| target == self.me),
             QueryMode::LongPoll(_) => self.member().ok(),

@@ -71,9 +71,7 @@ fn an_index_build_waits_unseen_on_a_full_disk_and_resumes_when_space_is_freed() 
         fill_disks(&mut world).run_for(secs(2)).unwrap();
         for name in names {
             let found = world.on(name, sevens).unwrap();
-            // A replicated group may not answer while no member can write.
-            let is_down = names.len() > 1 && matches!(found, Err(TableError::Store(_)));
-            assert!(is_down || matches!(found, Err(TableError::IndexNotReady(_))), "{found:?}");
+            assert!(matches!(found, Err(TableError::IndexNotReady(_))), "{found:?}");
         }
         if names.len() == 1 {
             let verify = async |node: Node| node.tables().verify("default").await;

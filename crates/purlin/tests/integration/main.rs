@@ -12,6 +12,7 @@ mod environment;
 mod events;
 #[cfg(all(feature = "events", feature = "postgres"))]
 mod events_postgres;
+mod job_history;
 mod jobs;
 mod member_policy;
 mod node;
@@ -21,6 +22,8 @@ mod rotation;
 mod services;
 mod stop;
 mod supervisor;
+mod tables;
+mod tables_isolation;
 
 /// A process that does nothing.
 struct IdleProcess;
