@@ -54,11 +54,15 @@ fn run(world: &mut World, steps: u32) -> Result<(), Failure> {
     let hosts = host_names(if rng.chance(0.15) { 1 } else { 3 });
     let history = SharedHistory::default();
     history.lock().watchers.resize(hosts.len().min(2), Vec::new());
+    let is_large = rng.chance(0.02);
+    // The build takes several steps in a table of either size.
+    let step_rows = if is_large { "500" } else { "2" };
     for host in &hosts {
         let voters = hosts.clone();
-        world.start_with(host, move |node| configure(node, &voters))?;
+        world.start_with(host, move |node| {
+            configure(node, &voters).set("tables.index_batch_rows", step_rows)
+        })?;
     }
-    let is_large = rng.chance(0.1);
     let opened =
         world.on(&hosts[0], |node| application::create(node, history.clone(), is_large))?;
     opened.map_err(|error| world.failure(format!("the tables do not open: {error}")))?;
