@@ -119,6 +119,10 @@ class Client(BaseClient):
         return Switches(self)
 
     @property
+    def tables(self) -> Tables:
+        return Tables(self)
+
+    @property
     def texts(self) -> Texts:
         return Texts(self)
 
@@ -2195,6 +2199,167 @@ class Switches(Group):
         """
         request = Request("DELETE", f"/v1/switches/{segment(name)}", query={"type": type})
         return self._client.send(request).json()
+
+
+class Tables(Group):
+    def add_index(self, table: str, fields: str, *, unique: bool | None = None) -> models.TableReport:
+        """Adds an index, which is built while the table stays in use. Safe to repeat.
+
+        PUT /v1/tables/{table}/indexes/{fields}
+
+        :param table: The name of the table
+        :param fields: The fields, separated by commas
+        :param unique: `true`: no two rows may have the same values
+        """
+        request = Request("PUT", f"/v1/tables/{segment(table)}/indexes/{segment(fields)}", query={"unique": unique})
+        return self._client.send(request).json()
+
+    def create(self, table: str, body: models.TableDefinition) -> models.TableReport:
+        """Creates a table, or adds the indexes that it lacks. Safe to repeat.
+
+        It removes no index, and does not wait for a long build. The key of a table cannot change.
+
+        PUT /v1/tables/{table}
+
+        :param table: `NAME` or `GROUP.NAME`
+        """
+        request = Request("PUT", f"/v1/tables/{segment(table)}", json=body)
+        return self._client.send(request).json()
+
+    def delete(self, table: str, *, key: List[str] | None = None, key_json: str | None = None, if_revision: int | None = None) -> models.RowDeleted:
+        """Deletes a row.
+
+        DELETE /v1/tables/{table}/row
+
+        :param table: The name of the table
+        :param key: The key as typed, once for each of its fields: `42` finds the number or the text, `"42"` only the text
+        :param key_json: In place of `key`: the exact key as JSON, which is an array if it has several fields
+        :param if_revision: Only if the row has this revision
+        """
+        request = Request("DELETE", f"/v1/tables/{segment(table)}/row", query={"key": key, "key_json": key_json, "if_revision": if_revision})
+        return self._client.send(request).json()
+
+    def get(self, table: str, *, key: List[str] | None = None, key_json: str | None = None, read: str | None = None) -> models.TableRow:
+        """Returns a row with its revision.
+
+        The code is `absent` if the row does not exist, and `no_such_table` if the table does not.
+
+        GET /v1/tables/{table}/row
+
+        :param table: The name of the table
+        :param key: The key as typed, once for each of its fields: `42` finds the number or the text, `"42"` only the text
+        :param key_json: In place of `key`: the exact key as JSON, which is an array if it has several fields
+        :param read: `linearizable` (default), `lease` or `stale`
+        """
+        request = Request("GET", f"/v1/tables/{segment(table)}/row", query={"key": key, "key_json": key_json, "read": read})
+        return self._client.send(request).json()
+
+    def info(self, table: str) -> models.TableReport:
+        """Returns a table's key, size and indexes.
+
+        GET /v1/tables/{table}
+
+        :param table: The name of the table
+        """
+        request = Request("GET", f"/v1/tables/{segment(table)}")
+        return self._client.send(request).json()
+
+    def list(self) -> models.TableList:
+        """Lists the tables that the token's grants cover, and names the store.
+
+        GET /v1/tables
+        """
+        request = Request("GET", "/v1/tables")
+        return self._client.send(request).json()
+
+    def put(self, table: str, body: models.Json, *, if_revision: int | None = None, if_absent: bool | None = None, ttl_ms: int | None = None, permanent: bool | None = None, version: int | None = None) -> models.RowWritten:
+        """Stores the body as a row. It replaces the row with the same key.
+
+        A conflict has the code `version_mismatch` with the row's revision as `version`, `duplicate` or
+        `newer_version`.
+
+        PUT /v1/tables/{table}/row
+
+        :param table: The name of the table
+        :param body: A JSON object of at most 1 MiB, with the fields of the key
+        :param if_revision: Only if the row has this revision
+        :param if_absent: `true`: only if no row has the key
+        :param ttl_ms: The time to live in milliseconds. Default: a replaced row keeps its deadline
+        :param permanent: `true`: removes the time to live
+        :param version: The version of the row's schema; default: that of the table; required to replace a row of an earlier version
+        """
+        request = Request("PUT", f"/v1/tables/{segment(table)}/row", query={"if_revision": if_revision, "if_absent": if_absent, "ttl_ms": ttl_ms, "permanent": permanent, "version": version}, json=body)
+        return self._client.send(request).json()
+
+    def query(self, table: str, *, where: List[str] | None = None, conditions: str | None = None, by: str | None = None, backward: bool | None = None, limit: int | None = None, after: str | None = None, scan: bool | None = None, read: str | None = None) -> models.RowPage:
+        """Returns a page of the rows that meet all conditions.
+
+        A page can be short or empty although more rows match. Continue until `next` is null. If no index
+        narrows the conditions, the code is `needs_scan`.
+
+        GET /v1/tables/{table}/rows
+
+        :param table: The name of the table
+        :param where: A condition as typed, such as `age>=18`, with `=`, `!=`, `<`, `<=`, `>`, `>=` or `^=` (begins with)
+        :param conditions: More conditions as JSON, such as `[{"field": "age", "is": ">=", "value": 18}]`
+        :param by: The fields of the index that gives the order, separated by commas
+        :param backward: `true`: in descending order
+        :param limit: 1 to 10,000; default 100. A page also ends at 2,000 rows or about 512 KiB
+        :param after: Cursor: the `next` value of the previous page
+        :param scan: `true`: allows conditions that read the whole table
+        :param read: `linearizable` (default), `lease` or `stale`
+        """
+        request = Request("GET", f"/v1/tables/{segment(table)}/rows", query={"where": where, "conditions": conditions, "by": by, "backward": backward, "limit": limit, "after": after, "scan": scan, "read": read})
+        return self._client.send(request).json()
+
+    def remove(self, table: str) -> None:
+        """Removes a table with all its rows.
+
+        DELETE /v1/tables/{table}
+
+        :param table: The name of the table
+        """
+        request = Request("DELETE", f"/v1/tables/{segment(table)}")
+        return self._client.send(request).json()
+
+    def remove_index(self, table: str, fields: str) -> None:
+        """Removes an index.
+
+        DELETE /v1/tables/{table}/indexes/{fields}
+
+        :param table: The name of the table
+        :param fields: The fields, separated by commas
+        """
+        request = Request("DELETE", f"/v1/tables/{segment(table)}/indexes/{segment(fields)}")
+        return self._client.send(request).json()
+
+    def transact(self, body: models.TableTransaction) -> models.TableCommit:
+        """Applies checks, puts and deletes to the tables of one group: all of them or none.
+
+        If the refused operation is known, the problem's `field` is `operations[N]`, counted from 0. A
+        conflict has the code `version_mismatch`, `duplicate`, `newer_version` or `fenced`.
+
+        POST /v1/tables-txn
+
+        :param body: At most 10,000 operations, with 2 MiB of rows
+        """
+        request = Request("POST", "/v1/tables-txn", json=body)
+        return self._client.send(request).json()
+
+    def watch(self, table: str, *, after: int | None = None, last_event_id: str | None = None) -> Stream[models.RowChange]:
+        """Streams every change to the rows of a table, in order.
+
+        Events: `ready` once, then `change`. A `gap` event means that changes are no longer stored: read the
+        rows again. A client can resume on any node with `Last-Event-ID`.
+
+        GET /v1/tables/{table}/watch
+
+        :param table: The name of the table
+        :param after: Start after this revision, such as that of a page; default: the current revision
+        :param last_event_id: The id of the last event seen. It overrides `after`
+        """
+        request = Request("GET", f"/v1/tables/{segment(table)}/watch", query={"after": after}, headers={"Last-Event-ID": last_event_id})
+        return self._client.stream(request, "any_node")
 
 
 class Texts(Group):

@@ -59,7 +59,9 @@ class AlarmReport(TypedDict):
     #: `no_majority`, `no_leader`, `voter_down`,
     #: `disk`, `certificate`, `group`, `program`, `slow_node`,
     #: `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
-    #: `metastable_overload`, `tokens`, `job_store`, `work_file`, `outbox`, `chaos_experiment` or `other_history`.
+    #: `metastable_overload`, `tokens`, `job_store`, `work_file`, `outbox`, `job_history`,
+    #: `event_store`, `event_lag`, `dead_letters`, `damaged_rows`, `table_store`, `table_index`,
+    #: `chaos_experiment` or `other_history`.
     code: str
     #: The affected node, or `null` for a cluster-wide alarm.
     node: NotRequired[str | None]
@@ -958,8 +960,8 @@ class GapReport(TypedDict):
     #: The number of missing events, if known.
     missed: NotRequired[int | None]
     #: `forgotten`: the node no longer retains the events. `restarted`: the id is from another
-    #: incarnation. `compacted`: the key-value changes were compacted. `unreachable`: the node with
-    #: a program's output does not respond.
+    #: incarnation. `compacted`: the changes of keys or rows were compacted. `unreachable`: the node
+    #: with a program's output does not respond.
     reason: str
 
 
@@ -1048,6 +1050,30 @@ class ImportedEvents(TypedDict):
     skipped: int
     #: The number of new events.
     stored: int
+
+
+class IndexDefinition(TypedDict):
+    """An index to create."""
+    #: The fields, in the order by which the index sorts.
+    fields: List[str]
+    #: Whether no two rows may have the same values. Rows with `null` are exempt.
+    unique: NotRequired[bool]
+
+
+class IndexReport(TypedDict):
+    """The state of an index."""
+    #: The number of rows that the build has read.
+    built: int
+    #: The fields. Joined by commas, they are the name of the index.
+    fields: List[str]
+    #: How many of those rows lacked one of the fields.
+    lacking: int
+    #: Why the build waits or has failed.
+    reason: NotRequired[str | None]
+    #: `ready`, `building`, `waiting` or `failed`.
+    state: str
+    #: Whether no two rows may have the same values.
+    unique: bool
 
 
 class JobCounts(TypedDict):
@@ -2671,6 +2697,74 @@ class RolloutDefinitionBasisPoints(TypedDict):
     basis_points: int
 
 
+class RowChange(TypedDict):
+    """A change to a row."""
+    #: The row's key: one value, or an array of several.
+    key: Json
+    #: `put`, `deleted` or `expired`.
+    kind: str
+    #: The revision. Each change has its own, also within a transaction.
+    revision: int
+    #: The new row of a put, and otherwise `null`.
+    row: Json
+
+
+class RowDeleted(TypedDict):
+    """The result of deleting a row."""
+    #: Whether the row existed.
+    removed: bool
+
+
+class RowMetadata(TypedDict):
+    """The revision, version and time to live of a row in a page."""
+    #: The time until the row expires. Null if it is permanent.
+    expires_in_ms: NotRequired[int | None]
+    #: The revision of the row's last write.
+    revision: int
+    #: The version of the row's schema.
+    version: int
+
+
+class RowOperation(TypedDict):
+    """An operation of a transaction. It has one of `put`, `delete` and `check`.
+
+    A key is exact JSON: one value, or an array if the key has several fields.
+    """
+    check: NotRequired[Json | None]
+    delete: NotRequired[Json | None]
+    #: For `put` and `check`: no row may have the key.
+    if_absent: NotRequired[bool]
+    #: The revision that the row must have.
+    if_revision: NotRequired[int | None]
+    #: For `put`: removes the time to live.
+    permanent: NotRequired[bool]
+    put: NotRequired[Json | None]
+    #: The name of the table.
+    table: str
+    #: For `put`: the time to live. By default a replaced row keeps its deadline.
+    ttl_ms: NotRequired[int | None]
+    #: For `put`: the version of the row's schema.
+    version: NotRequired[int | None]
+
+
+class RowPage(TypedDict):
+    """A page of rows from one consistent snapshot."""
+    #: One item for each row, in the same order.
+    metadata: List[RowMetadata]
+    #: The value of `after` for the next page. Null on the last page.
+    next: NotRequired[str | None]
+    #: The snapshot's revision. A watch after this revision misses no change.
+    revision: int
+    #: The rows, which are JSON objects.
+    rows: List[Json]
+
+
+class RowWritten(TypedDict):
+    """The result of writing a row."""
+    #: The row's new revision.
+    revision: int
+
+
 #: A rule of a flag: the actors that it matches, its time window and its rollout.
 RuleDefinition = TypedDict("RuleDefinition", {
     #: The actors that the rule matches. If `actors` and `groups` are both empty, any actor
@@ -3057,6 +3151,73 @@ class SwitchRequest(TypedDict):
     """Body of `PUT /v1/switches/{name}`."""
     #: The switch's new state.
     on: bool
+
+
+class TableCommit(TypedDict):
+    """The result of a transaction."""
+    #: The number of puts and deletes.
+    written: int
+
+
+class TableDefinition(TypedDict):
+    """The key and indexes of a table. A field may be a path, such as `address.city`."""
+    #: The indexes.
+    indexes: NotRequired[List[IndexDefinition]]
+    #: The fields of the key.
+    key: List[str]
+
+
+class TableFence(TypedDict):
+    """The fencing token of a transaction."""
+    #: The name under which the group stores the greatest token. A grant must cover it like a table's name.
+    name: str
+    #: The fencing token of a lock or an election.
+    token: int
+
+
+class TableList(TypedDict):
+    """The tables of a cluster."""
+    #: `replicated` or `embedded`.
+    store: str
+    #: The tables, in order of name.
+    tables: List[TableReport]
+
+
+class TableReport(TypedDict):
+    """The state of a table."""
+    #: The size of the rows.
+    bytes: int
+    #: The indexes.
+    indexes: List[IndexReport]
+    #: The fields of the key.
+    key: List[str]
+    #: `NAME` or `GROUP.NAME`.
+    name: str
+    #: The revision of the table's last change.
+    revision: int
+    #: The number of rows.
+    rows: int
+    #: The version of the rows' schema.
+    version: int
+
+
+class TableRow(TypedDict):
+    """A row with its revision."""
+    #: The time until the row expires. Null if it is permanent.
+    expires_in_ms: NotRequired[int | None]
+    #: The revision of the row's last write. Pass it as `if_revision` to change the row safely.
+    revision: int
+    #: The row, a JSON object.
+    row: Json
+    #: The version of the row's schema.
+    version: int
+
+
+class TableTransaction(TypedDict):
+    """Operations on the tables of one group."""
+    fence: NotRequired[TableFence | None]
+    #: The operations, at least one. Each sees the writes of those before it.
+    operations: List[RowOperation]
 
 
 class TenantWeight(TypedDict):

@@ -31,6 +31,7 @@ export class Client extends BaseClient {
   readonly state = new State(this);
   readonly supervisors = new Supervisors(this);
   readonly switches = new Switches(this);
+  readonly tables = new Tables(this);
   readonly texts = new Texts(this);
   readonly topics = new Topics(this);
   readonly values = new Values(this);
@@ -2431,6 +2432,196 @@ export class Switches extends Group {
     type?: string;
   } = {}): Promise<models.RemovedReport> {
     return (await this.client.send({ method: "DELETE", path: `/v1/switches/${segment(name)}`, query: { type: options.type } })).json();
+  }
+}
+
+export class Tables extends Group {
+  /**
+   * Adds an index, which is built while the table stays in use. Safe to repeat.
+   *
+   * `PUT /v1/tables/{table}/indexes/{fields}`
+   * @param table The name of the table
+   * @param fields The fields, separated by commas
+   */
+  async addIndex(table: string, fields: string, options: {
+    /** `true`: no two rows may have the same values */
+    unique?: boolean;
+  } = {}): Promise<models.TableReport> {
+    return (await this.client.send({ method: "PUT", path: `/v1/tables/${segment(table)}/indexes/${segment(fields)}`, query: { unique: options.unique } })).json();
+  }
+
+  /**
+   * Creates a table, or adds the indexes that it lacks. Safe to repeat.
+   *
+   * It removes no index, and does not wait for a long build. The key of a table cannot change.
+   *
+   * `PUT /v1/tables/{table}`
+   * @param table `NAME` or `GROUP.NAME`
+   */
+  async create(table: string, body: models.TableDefinition): Promise<models.TableReport> {
+    return (await this.client.send({ method: "PUT", path: `/v1/tables/${segment(table)}`, json: body })).json();
+  }
+
+  /**
+   * Deletes a row.
+   *
+   * `DELETE /v1/tables/{table}/row`
+   * @param table The name of the table
+   */
+  async delete(table: string, options: {
+    /** The key as typed, once for each of its fields: `42` finds the number or the text, `"42"` only the text */
+    key?: Array<string>;
+    /** In place of `key`: the exact key as JSON, which is an array if it has several fields */
+    key_json?: string;
+    /** Only if the row has this revision */
+    if_revision?: models.Int64;
+  } = {}): Promise<models.RowDeleted> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/tables/${segment(table)}/row`, query: { key: options.key, key_json: options.key_json, if_revision: options.if_revision } })).json();
+  }
+
+  /**
+   * Returns a row with its revision.
+   *
+   * The code is `absent` if the row does not exist, and `no_such_table` if the table does not.
+   *
+   * `GET /v1/tables/{table}/row`
+   * @param table The name of the table
+   */
+  async get(table: string, options: {
+    /** The key as typed, once for each of its fields: `42` finds the number or the text, `"42"` only the text */
+    key?: Array<string>;
+    /** In place of `key`: the exact key as JSON, which is an array if it has several fields */
+    key_json?: string;
+    /** `linearizable` (default), `lease` or `stale` */
+    read?: string;
+  } = {}): Promise<models.TableRow> {
+    return (await this.client.send({ method: "GET", path: `/v1/tables/${segment(table)}/row`, query: { key: options.key, key_json: options.key_json, read: options.read } })).json();
+  }
+
+  /**
+   * Returns a table's key, size and indexes.
+   *
+   * `GET /v1/tables/{table}`
+   * @param table The name of the table
+   */
+  async info(table: string): Promise<models.TableReport> {
+    return (await this.client.send({ method: "GET", path: `/v1/tables/${segment(table)}` })).json();
+  }
+
+  /**
+   * Lists the tables that the token's grants cover, and names the store.
+   *
+   * `GET /v1/tables`
+   */
+  async list(): Promise<models.TableList> {
+    return (await this.client.send({ method: "GET", path: `/v1/tables` })).json();
+  }
+
+  /**
+   * Stores the body as a row. It replaces the row with the same key.
+   *
+   * A conflict has the code `version_mismatch` with the row's revision as `version`, `duplicate` or
+   * `newer_version`.
+   *
+   * `PUT /v1/tables/{table}/row`
+   * @param table The name of the table
+   * @param body A JSON object of at most 1 MiB, with the fields of the key
+   */
+  async put(table: string, body: models.Json, options: {
+    /** Only if the row has this revision */
+    if_revision?: models.Int64;
+    /** `true`: only if no row has the key */
+    if_absent?: boolean;
+    /** The time to live in milliseconds. Default: a replaced row keeps its deadline */
+    ttl_ms?: models.Int64;
+    /** `true`: removes the time to live */
+    permanent?: boolean;
+    /** The version of the row's schema; default: that of the table; required to replace a row of an earlier version */
+    version?: number;
+  } = {}): Promise<models.RowWritten> {
+    return (await this.client.send({ method: "PUT", path: `/v1/tables/${segment(table)}/row`, query: { if_revision: options.if_revision, if_absent: options.if_absent, ttl_ms: options.ttl_ms, permanent: options.permanent, version: options.version }, json: body })).json();
+  }
+
+  /**
+   * Returns a page of the rows that meet all conditions.
+   *
+   * A page can be short or empty although more rows match. Continue until `next` is null. If no index
+   * narrows the conditions, the code is `needs_scan`.
+   *
+   * `GET /v1/tables/{table}/rows`
+   * @param table The name of the table
+   */
+  async query(table: string, options: {
+    /** A condition as typed, such as `age>=18`, with `=`, `!=`, `<`, `<=`, `>`, `>=` or `^=` (begins with) */
+    where?: Array<string>;
+    /** More conditions as JSON, such as `[{"field": "age", "is": ">=", "value": 18}]` */
+    conditions?: string;
+    /** The fields of the index that gives the order, separated by commas */
+    by?: string;
+    /** `true`: in descending order */
+    backward?: boolean;
+    /** 1 to 10,000; default 100. A page also ends at 2,000 rows or about 512 KiB */
+    limit?: number;
+    /** Cursor: the `next` value of the previous page */
+    after?: string;
+    /** `true`: allows conditions that read the whole table */
+    scan?: boolean;
+    /** `linearizable` (default), `lease` or `stale` */
+    read?: string;
+  } = {}): Promise<models.RowPage> {
+    return (await this.client.send({ method: "GET", path: `/v1/tables/${segment(table)}/rows`, query: { where: options.where, conditions: options.conditions, by: options.by, backward: options.backward, limit: options.limit, after: options.after, scan: options.scan, read: options.read } })).json();
+  }
+
+  /**
+   * Removes a table with all its rows.
+   *
+   * `DELETE /v1/tables/{table}`
+   * @param table The name of the table
+   */
+  async remove(table: string): Promise<null> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/tables/${segment(table)}` })).json();
+  }
+
+  /**
+   * Removes an index.
+   *
+   * `DELETE /v1/tables/{table}/indexes/{fields}`
+   * @param table The name of the table
+   * @param fields The fields, separated by commas
+   */
+  async removeIndex(table: string, fields: string): Promise<null> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/tables/${segment(table)}/indexes/${segment(fields)}` })).json();
+  }
+
+  /**
+   * Applies checks, puts and deletes to the tables of one group: all of them or none.
+   *
+   * If the refused operation is known, the problem's `field` is `operations[N]`, counted from 0. A
+   * conflict has the code `version_mismatch`, `duplicate`, `newer_version` or `fenced`.
+   *
+   * `POST /v1/tables-txn`
+   * @param body At most 10,000 operations, with 2 MiB of rows
+   */
+  async transact(body: models.TableTransaction): Promise<models.TableCommit> {
+    return (await this.client.send({ method: "POST", path: `/v1/tables-txn`, json: body })).json();
+  }
+
+  /**
+   * Streams every change to the rows of a table, in order.
+   *
+   * Events: `ready` once, then `change`. A `gap` event means that changes are no longer stored: read the
+   * rows again. A client can resume on any node with `Last-Event-ID`.
+   *
+   * `GET /v1/tables/{table}/watch`
+   * @param table The name of the table
+   */
+  async watch(table: string, options: {
+    /** Start after this revision, such as that of a page; default: the current revision */
+    after?: models.Int64;
+    /** The id of the last event seen. It overrides `after` */
+    last_event_id?: string;
+  } = {}): Promise<Stream<models.RowChange>> {
+    return this.client.stream({ method: "GET", path: `/v1/tables/${segment(table)}/watch`, query: { after: options.after }, headers: { "Last-Event-ID": options.last_event_id } }, "any_node");
   }
 }
 

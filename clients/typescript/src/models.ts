@@ -58,7 +58,9 @@ export interface AlarmReport {
    * `no_majority`, `no_leader`, `voter_down`,
    * `disk`, `certificate`, `group`, `program`, `slow_node`,
    * `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
-   * `metastable_overload`, `tokens`, `job_store`, `work_file`, `outbox`, `chaos_experiment` or `other_history`.
+   * `metastable_overload`, `tokens`, `job_store`, `work_file`, `outbox`, `job_history`,
+   * `event_store`, `event_lag`, `dead_letters`, `damaged_rows`, `table_store`, `table_index`,
+   * `chaos_experiment` or `other_history`.
    */
   code: string;
   /** The affected node, or `null` for a cluster-wide alarm. */
@@ -991,8 +993,8 @@ export interface GapReport {
   missed?: Int64 | null;
   /**
    * `forgotten`: the node no longer retains the events. `restarted`: the id is from another
-   * incarnation. `compacted`: the key-value changes were compacted. `unreachable`: the node with
-   * a program's output does not respond.
+   * incarnation. `compacted`: the changes of keys or rows were compacted. `unreachable`: the node
+   * with a program's output does not respond.
    */
   reason: string;
 }
@@ -1084,6 +1086,30 @@ export interface ImportedEvents {
   skipped: Int64;
   /** The number of new events. */
   stored: Int64;
+}
+
+/** An index to create. */
+export interface IndexDefinition {
+  /** The fields, in the order by which the index sorts. */
+  fields: Array<string>;
+  /** Whether no two rows may have the same values. Rows with `null` are exempt. */
+  unique?: boolean;
+}
+
+/** The state of an index. */
+export interface IndexReport {
+  /** The number of rows that the build has read. */
+  built: Int64;
+  /** The fields. Joined by commas, they are the name of the index. */
+  fields: Array<string>;
+  /** How many of those rows lacked one of the fields. */
+  lacking: Int64;
+  /** Why the build waits or has failed. */
+  reason?: string | null;
+  /** `ready`, `building`, `waiting` or `failed`. */
+  state: string;
+  /** Whether no two rows may have the same values. */
+  unique: boolean;
 }
 
 /** The number of stored jobs in each state. */
@@ -2779,6 +2805,75 @@ export interface RolloutDefinitionBasisPoints {
   basis_points: number;
 }
 
+/** A change to a row. */
+export interface RowChange {
+  /** The row's key: one value, or an array of several. */
+  key: Json;
+  /** `put`, `deleted` or `expired`. */
+  kind: string;
+  /** The revision. Each change has its own, also within a transaction. */
+  revision: Int64;
+  /** The new row of a put, and otherwise `null`. */
+  row: Json;
+}
+
+/** The result of deleting a row. */
+export interface RowDeleted {
+  /** Whether the row existed. */
+  removed: boolean;
+}
+
+/** The revision, version and time to live of a row in a page. */
+export interface RowMetadata {
+  /** The time until the row expires. Null if it is permanent. */
+  expires_in_ms?: Int64 | null;
+  /** The revision of the row's last write. */
+  revision: Int64;
+  /** The version of the row's schema. */
+  version: number;
+}
+
+/**
+ * An operation of a transaction. It has one of `put`, `delete` and `check`.
+ *
+ * A key is exact JSON: one value, or an array if the key has several fields.
+ */
+export interface RowOperation {
+  check?: Json | null;
+  delete?: Json | null;
+  /** For `put` and `check`: no row may have the key. */
+  if_absent?: boolean;
+  /** The revision that the row must have. */
+  if_revision?: Int64 | null;
+  /** For `put`: removes the time to live. */
+  permanent?: boolean;
+  put?: Json | null;
+  /** The name of the table. */
+  table: string;
+  /** For `put`: the time to live. By default a replaced row keeps its deadline. */
+  ttl_ms?: Int64 | null;
+  /** For `put`: the version of the row's schema. */
+  version?: number | null;
+}
+
+/** A page of rows from one consistent snapshot. */
+export interface RowPage {
+  /** One item for each row, in the same order. */
+  metadata: Array<RowMetadata>;
+  /** The value of `after` for the next page. Null on the last page. */
+  next?: string | null;
+  /** The snapshot's revision. A watch after this revision misses no change. */
+  revision: Int64;
+  /** The rows, which are JSON objects. */
+  rows: Array<Json>;
+}
+
+/** The result of writing a row. */
+export interface RowWritten {
+  /** The row's new revision. */
+  revision: Int64;
+}
+
 /** A rule of a flag: the actors that it matches, its time window and its rollout. */
 export interface RuleDefinition {
   /**
@@ -3184,6 +3279,73 @@ export interface SwitchReport {
 export interface SwitchRequest {
   /** The switch's new state. */
   on: boolean;
+}
+
+/** The result of a transaction. */
+export interface TableCommit {
+  /** The number of puts and deletes. */
+  written: Int64;
+}
+
+/** The key and indexes of a table. A field may be a path, such as `address.city`. */
+export interface TableDefinition {
+  /** The indexes. */
+  indexes?: Array<IndexDefinition>;
+  /** The fields of the key. */
+  key: Array<string>;
+}
+
+/** The fencing token of a transaction. */
+export interface TableFence {
+  /** The name under which the group stores the greatest token. A grant must cover it like a table's name. */
+  name: string;
+  /** The fencing token of a lock or an election. */
+  token: Int64;
+}
+
+/** The tables of a cluster. */
+export interface TableList {
+  /** `replicated` or `embedded`. */
+  store: string;
+  /** The tables, in order of name. */
+  tables: Array<TableReport>;
+}
+
+/** The state of a table. */
+export interface TableReport {
+  /** The size of the rows. */
+  bytes: Int64;
+  /** The indexes. */
+  indexes: Array<IndexReport>;
+  /** The fields of the key. */
+  key: Array<string>;
+  /** `NAME` or `GROUP.NAME`. */
+  name: string;
+  /** The revision of the table's last change. */
+  revision: Int64;
+  /** The number of rows. */
+  rows: Int64;
+  /** The version of the rows' schema. */
+  version: number;
+}
+
+/** A row with its revision. */
+export interface TableRow {
+  /** The time until the row expires. Null if it is permanent. */
+  expires_in_ms?: Int64 | null;
+  /** The revision of the row's last write. Pass it as `if_revision` to change the row safely. */
+  revision: Int64;
+  /** The row, a JSON object. */
+  row: Json;
+  /** The version of the row's schema. */
+  version: number;
+}
+
+/** Operations on the tables of one group. */
+export interface TableTransaction {
+  fence?: TableFence | null;
+  /** The operations, at least one. Each sees the writes of those before it. */
+  operations: Array<RowOperation>;
 }
 
 /** A tenant's share of a queue. */
