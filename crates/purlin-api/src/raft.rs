@@ -13,6 +13,8 @@ use crate::errors;
 pub const JOB_GROUP: &str = "purlin.work";
 /// The start of the group name of each scope of the event store. These groups also follow `main`.
 pub const EVENT_GROUP_PREFIX: &str = "purlin.events.";
+/// The same for each group of tables.
+pub const TABLE_GROUP_PREFIX: &str = "purlin.tables.";
 
 endpoints! {
     /// Lists the Raft groups that this node is a member of. With `everywhere`, also lists the groups of

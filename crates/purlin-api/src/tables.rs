@@ -164,7 +164,7 @@ endpoints! {
             ttl_ms: u64,
             /// `true`: removes the time to live
             permanent: bool,
-            /// The version of the row's schema; default: that of the table; required to replace a row of an earlier version
+            /// The version of the row's schema; required if the table has several
             version: u32,
         },
         body: Json<RawJson> = "A JSON object of at most 1 MiB, with the fields of the key",

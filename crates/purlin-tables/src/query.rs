@@ -21,7 +21,8 @@ const PAGE_ROWS: usize = 100;
 /// the rows and gives their order. The other conditions filter them. If nothing narrows a query with
 /// conditions, it is refused unless it [allows a scan](Query::scan).
 ///
-/// A comparison matches only values of its own type. A missing field counts as null.
+/// A comparison matches only values of its own type. A missing field counts as null. Fields have the
+/// names that serde stores, and one that the Rust type lacks is refused.
 #[derive(Debug)]
 #[must_use = "a query does nothing until `page` or `all` is called"]
 pub struct Query<R> {
@@ -240,6 +241,7 @@ impl<R: Codec> Query<R> {
         values: Result<Vec<Json>, TableError>,
     ) -> Self {
         self.change(|mut select| {
+            check_field::<R>(field)?;
             let new = condition(field, comparison, &values?)?;
             match select.conditions.iter_mut().find(|known| known.field == field) {
                 Some(known) => {
@@ -262,6 +264,20 @@ impl Select {
             self.conditions.iter().all(|it| row.get(&it.field).is_ok_and(|value| it.matches(value)))
         };
         Object::parse(json).is_ok_and(holds)
+    }
+}
+
+/// A condition on a misspelt field would otherwise match no row, or every row.
+fn check_field<R: Codec>(path: &str) -> Result<(), TableError> {
+    let is_named = |field: &&str| {
+        path.strip_prefix(*field).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+    };
+    match R::row_fields().filter(|fields| !fields.iter().any(is_named)) {
+        Some(fields) => Err(TableError::Invalid(format!(
+            "the rows have no field {path:.130?}: their stored fields are {}",
+            fields.join(", ")
+        ))),
+        None => Ok(()),
     }
 }
 

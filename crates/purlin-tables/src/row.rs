@@ -2,7 +2,10 @@
 
 use std::{borrow::Cow, fmt, time::Duration};
 
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{
+    Deserialize, Deserializer, Serialize,
+    de::{self, DeserializeOwned},
+};
 use serde_json::value::RawValue;
 
 use crate::TableError;
@@ -53,6 +56,13 @@ pub trait Codec: Sized + Send + 'static {
     #[doc(hidden)]
     fn row_version() -> Option<u32>;
 
+    /// Returns the stored names of the fields, if they are known.
+    #[must_use]
+    #[doc(hidden)]
+    fn row_fields() -> Option<&'static [&'static str]> {
+        None
+    }
+
     #[doc(hidden)]
     fn encode_row(&self) -> Result<Vec<u8>, String>;
 
@@ -65,6 +75,12 @@ impl<R: Row> Codec for R {
 
     fn row_version() -> Option<u32> {
         Some(version_of::<R>())
+    }
+
+    fn row_fields() -> Option<&'static [&'static str]> {
+        let mut fields = None;
+        drop(R::deserialize(FieldNames(&mut fields)));
+        fields
     }
 
     fn encode_row(&self) -> Result<Vec<u8>, String> {
@@ -86,6 +102,32 @@ impl<R: Row> Codec for R {
             json = upgrade(&json).map_err(|why| format!("version {from}: {why}"))?.into();
         }
         serde_json::from_slice(&json).map_err(|error| error.to_string())
+    }
+}
+
+/// Records the field names that a struct passes to serde. A struct with a flattened field passes none.
+struct FieldNames<'a>(&'a mut Option<&'static [&'static str]>);
+
+impl<'de> Deserializer<'de> for FieldNames<'_> {
+    type Error = de::value::Error;
+
+    fn deserialize_any<V: de::Visitor<'de>>(self, _: V) -> Result<V::Value, Self::Error> {
+        Err(de::Error::custom(""))
+    }
+
+    fn deserialize_struct<V: de::Visitor<'de>>(
+        self,
+        _: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Self::Error> {
+        *self.0 = Some(fields);
+        self.deserialize_any(visitor)
+    }
+
+    serde::forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option unit
+        unit_struct newtype_struct seq tuple tuple_struct map enum identifier ignored_any
     }
 }
 

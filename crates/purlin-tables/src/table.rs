@@ -126,7 +126,15 @@ impl<R> Table<R> {
 
     /// Returns the stored form of `key`.
     pub(crate) fn row_key(&self, key: &(impl Serialize + ?Sized)) -> Result<Vec<u8>, TableError> {
-        let (Schema { id, key: fields, name, .. }, json) = (&*self.schema, Json::from_value(key)?);
+        let (Schema { id, key: fields, name, .. }, mut buffer) = (&*self.schema, [0; 64]);
+        // Most keys are one short value, which needs no allocation as JSON.
+        let mut short = std::io::Cursor::new(&mut buffer[..]);
+        if fields.len() == 1 && serde_json::to_writer(&mut short, key).is_ok() {
+            let end = usize::try_from(short.position()).expect("it is within the buffer");
+            let json = str::from_utf8(&buffer[..end]).expect("JSON is text");
+            return Ok(row_key(*id, fields.iter().zip([json]))?);
+        }
+        let json = Json::from_value(key)?;
         if fields.len() == 1 {
             return Ok(row_key(*id, fields.iter().zip([json.as_str()]))?);
         }

@@ -20,7 +20,7 @@ pub(crate) use self::{
     turns::Turns,
 };
 use crate::{
-    Codec, Definition, Entry, Json, Page, Query, Table, TableError, Tables, Write,
+    Codec, Consistency, Definition, Entry, Json, Page, Query, Table, TableError, Tables, Write,
     limits::{READ_BYTES_MAX, READS_MAX, TRANSACTION_BYTES_MAX, WRITES_MAX, check_size},
     machine::{Header, Put, Question, RangeCheck, RawPage, Select, Time, Ttl, encode},
     store::{Freshness, Group},
@@ -60,6 +60,9 @@ struct Attempt {
     /// Whether the first read is linearizable. If it is the only one, it needs no validation.
     starts_fresh: bool,
     requests: usize,
+    /// Whether a read has waited for this node's earlier writes. Another wait would only let the rows
+    /// that were read become stale.
+    has_caught_up: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -282,10 +285,11 @@ impl Transaction {
         // A transaction has at most one turn, so turns cannot deadlock.
         if !has_turn && table.group.turns.is_busy(key) {
             let turn = Box::pin(Arc::clone(&table.group.turns).take(key.to_vec())).await;
-            self.0.lock().turn = turn;
+            let mut attempt = self.0.lock();
+            (attempt.turn, attempt.has_caught_up) = (turn, false);
         }
         let age = self.0.lock().next_freshness();
-        let read = table.fetch(key, age).await;
+        let read = fetch(age, |age| table.fetch(key, age)).await;
         self.with(table, |attempt| {
             let read = read?;
             attempt.examined += 1;
@@ -301,7 +305,7 @@ impl Transaction {
         select: Select,
     ) -> Result<RawPage, TableError> {
         let age = self.with(&query.table, |attempt| Ok(attempt.next_freshness()))?;
-        let page = query.fetch(select.clone(), age).await;
+        let page = fetch(age, |age| query.fetch(select.clone(), age)).await;
         self.with(&query.table, |attempt| {
             let mut page = page?;
             let (prefix, through, count) =
@@ -337,6 +341,19 @@ impl Transaction {
     }
 }
 
+/// Repeats a refused read of a stale copy, which may lack a table or an index that was just created.
+async fn fetch<T, F>(age: Freshness, read: impl Fn(Freshness) -> F) -> Result<T, TableError>
+where
+    F: Future<Output = Result<T, TableError>>,
+{
+    match read(age).await {
+        Err(TableError::NotFound(_) | TableError::IndexNotReady(_) | TableError::NeedsScan(_))
+            if age != Freshness::LATEST => {}
+        other => return other,
+    }
+    Box::pin(read(Freshness::LATEST)).await
+}
+
 impl Attempt {
     fn enter<R>(&mut self, table: &Table<R>) -> Result<(), TableError> {
         self.failure.clone().map_or(Ok(()), Err)?;
@@ -358,10 +375,10 @@ impl Attempt {
 
     fn next_freshness(&mut self) -> Freshness {
         self.requests += 1;
-        if self.starts_fresh && self.requests == 1 {
-            Freshness::LATEST
-        } else {
-            Freshness::Monotonic
+        match std::mem::replace(&mut self.has_caught_up, true) {
+            true => Freshness::Of(Consistency::Stale),
+            false if self.starts_fresh && self.requests == 1 => Freshness::LATEST,
+            false => Freshness::Monotonic,
         }
     }
 

@@ -114,21 +114,24 @@ pub(crate) fn encode_text(text: &str, out: &mut Vec<u8>) {
 
 /// Writes the sign, the exponent of `0.DIGITS`, and the digits in pairs.
 fn encode_number(json: &str, out: &mut Vec<u8>) -> Option<()> {
-    let unsigned = json.trim_start_matches('-');
-    let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let digits = || whole.bytes().chain(fraction.bytes()).map(|digit| digit.wrapping_sub(b'0'));
-    let Some(leading) = digits().position(|digit| digit > 0) else {
+    let unsigned = json.strip_prefix('-').unwrap_or(json);
+    let (mantissa, exponent) = match unsigned.bytes().position(|byte| byte | 0x20 == b'e') {
+        Some(at) => (&unsigned.as_bytes()[..at], unsigned[at + 1..].parse::<i64>().ok()),
+        None => (unsigned.as_bytes(), Some(0)),
+    };
+    let is_significant = |byte: &u8| *byte > b'0';
+    let Some(first) = mantissa.iter().position(is_significant) else {
         out.push(ZERO);
         return Some(());
     };
-    let count = whole.len() + fraction.len() - leading - digits().rev().position(|it| it > 0)?;
-    let shift = i64::try_from(whole.len()).ok()? - i64::try_from(leading).ok()?;
-    let exponent = i16::try_from(exponent.parse::<i64>().ok()?.checked_add(shift)?).ok()?;
+    let last = mantissa.iter().rposition(is_significant)?;
+    let point = mantissa.iter().position(|byte| *byte == b'.').unwrap_or(mantissa.len());
+    let shift = i64::try_from(point).ok()? - i64::try_from(first).ok()? + i64::from(first > point);
+    let exponent = i16::try_from(exponent?.checked_add(shift)?).ok()?;
     let (sign, mask) = if unsigned.len() < json.len() { (NEGATIVE, 0xFF) } else { (POSITIVE, 0) };
-    out.push(sign);
-    out.extend((exponent.cast_unsigned() ^ 0x8000).to_be_bytes().map(|byte| byte ^ mask));
-    let mut digits = digits().skip(leading).take(count);
+    let [high, low] = (exponent.cast_unsigned() ^ 0x8000).to_be_bytes();
+    out.extend_from_slice(&[sign, high ^ mask, low ^ mask]);
+    let mut digits = mantissa[first..=last].iter().filter_map(|byte| byte.checked_sub(b'0'));
     while let Some(tens) = digits.next() {
         out.push((1 + 10 * tens + digits.next().unwrap_or(0)) ^ mask);
     }

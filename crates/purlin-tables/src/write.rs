@@ -97,8 +97,8 @@ impl Write<u64> {
         self.change(|put| put.ttl = Ttl::Never)
     }
 
-    /// States the version of a JSON row, so that Rust code upgrades it when it reads the row. The default is
-    /// the table's version when it was opened, but a put that replaces an earlier row must state it.
+    /// States the version of a JSON row, so that Rust code upgrades it when it reads the row. A table
+    /// with several versions refuses a JSON row without it.
     pub fn version(self, version: u32) -> Self {
         self.change(|put| (put.version, put.is_version_assumed) = (version, false))
     }

@@ -73,7 +73,8 @@ async fn members(
     };
     let is_empty = named.voters.is_empty() && named.learners.is_empty();
     let group = request.group;
-    if group == api::JOB_GROUP || group.starts_with(api::EVENT_GROUP_PREFIX) {
+    let prefixes = [api::EVENT_GROUP_PREFIX, api::TABLE_GROUP_PREFIX];
+    if group == api::JOB_GROUP || prefixes.iter().any(|prefix| group.starts_with(prefix)) {
         let detail = format!("group {group} follows group main: change the members of main");
         return Err(Problem::bad_input("group", &group, "a group with its own members", detail));
     }

@@ -19,8 +19,8 @@ use crate::{
 pub(super) const READ_WITHIN: Duration = Duration::from_secs(10);
 /// The group that stores keys and sequences.
 const MAIN_GROUP: &str = "main";
-/// The names of the event store's groups begin with this. Its part copies their data.
-const EVENT_GROUP_PREFIX: &str = "purlin.events.";
+/// The names of the groups of events and tables begin with these. Their parts copy their data.
+const COPIED_GROUP_PREFIXES: [&str; 2] = ["purlin.events.", "purlin.tables."];
 
 /// A copy of the cluster's data, without the pages of parts. Values share their memory with the running node.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ impl Snapshot {
         if groups.remove(MAIN_GROUP) && !groups::has_main(&node) {
             return Err(partial_node(&node, "has no raft.voters"));
         }
-        groups.retain(|name| !name.starts_with(EVENT_GROUP_PREFIX));
+        groups.retain(|name| !COPIED_GROUP_PREFIXES.iter().any(|prefix| name.starts_with(prefix)));
         if !node.crdt().status().keeps.is_all() {
             return Err(partial_node(&node, "replicates only some CRDTs (replica.interest)"));
         }

@@ -195,6 +195,7 @@ fn only_job_traffic_and_reads_of_the_audit_log_need_a_token_and_are_not_audited(
 #[test]
 fn the_api_repeats_the_names_of_built_in_groups_and_the_supervisor_of_programs() {
     assert_eq!(purlin_api::raft::EVENT_GROUP_PREFIX, purlin::events::EventStore::GROUP_PREFIX);
+    assert_eq!(purlin_api::raft::TABLE_GROUP_PREFIX, purlin::tables::Tables::GROUP_PREFIX);
     assert_eq!(purlin_api::raft::JOB_GROUP, purlin::work::store::ReplicatedStore::GROUP);
     assert_eq!(purlin_api::supervisors::PROGRAMS, purlin::programs::PROGRAMS);
 }

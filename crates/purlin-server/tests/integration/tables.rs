@@ -260,7 +260,9 @@ async fn a_write_applies_its_conditions_and_options() {
     }
     let (_, problem) = api.send(TOKEN, "PUT /users/row?if_absent=true", row).await;
     assert!(problem.contains(&format!(r#""version":"{revision}""#)), "{problem}");
-    assert_eq!(api.verdict(PUT, r#"{"id": 2, "mail": "a"}"#).await, "409 duplicate");
+    let other = r#"{"id": 2, "mail": "a"}"#;
+    assert_eq!(api.verdict(PUT, other).await, "422 bad_input");
+    assert_eq!(api.verdict("PUT /users/row?version=2", other).await, "409 duplicate");
     let replace = format!("PUT /users/row?if_revision={revision}&permanent=true&version=2");
     let replaced = api.ok(&replace, row).await;
     let metadata = json!([{"revision": replaced["revision"], "version": 2, "expires_in_ms": null}]);

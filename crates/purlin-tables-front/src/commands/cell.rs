@@ -25,9 +25,12 @@ pub(super) fn literal(cell: &str) -> Option<&str> {
     }
 }
 
-/// Whether `cell` is a number as JSON writes it. `007`, `+49` and `.5` are not.
+/// Whether `cell` is a number as JSON writes it. `007`, `+49` and `.5` are not. Neither is `31e659`,
+/// which is beyond the range of a spreadsheet, and so is a code.
 pub(super) fn is_number(cell: &str) -> bool {
-    cell.starts_with(|it: char| it == '-' || it.is_ascii_digit()) && is_json(cell)
+    cell.starts_with(|it: char| it == '-' || it.is_ascii_digit())
+        && is_json(cell)
+        && !(cell.contains(['e', 'E']) && cell.parse().is_ok_and(f64::is_infinite))
 }
 
 fn is_json(cell: &str) -> bool {

@@ -141,7 +141,7 @@ pub(super) async fn watch(client: &Client, args: &WatchArgs, output: &mut Output
                 }
                 "gap" if left > 0 => {
                     let text = format!(
-                        "the next changes of {name} are no longer stored: watch without --after, and read the rows again"
+                        "the next changes of {name} are not stored, or the table was removed: read the rows again, and start a new watch"
                     );
                     return Err(Failure::Refused { code: "gap".to_owned(), text });
                 }

@@ -59,8 +59,9 @@ struct Export {
 }
 
 impl Schema {
+    /// It includes a failed index, so that the restored cluster has its alarm too.
     fn definition(&self, with_indexes: bool) -> Definition {
-        let indexes = self.indexes.iter().filter(|index| with_indexes && index.is_maintained());
+        let indexes = self.indexes.iter().filter(|_| with_indexes);
         let indexes = indexes.map(|index| index.definition.clone()).collect();
         Definition {
             name: self.name.clone(),

@@ -59,7 +59,7 @@ pub(crate) struct RangeCheck {
 pub(crate) struct Put<B> {
     pub(crate) json: B,
     pub(crate) version: u32,
-    /// Whether the writer has not stated the version. It may then have copied a row of an earlier one.
+    /// Whether the writer has not stated the version, which only a table with one version allows.
     pub(crate) is_version_assumed: bool,
     pub(crate) ttl: Ttl,
 }
@@ -284,11 +284,11 @@ fn check_put(
     } else if let Some(Header { version: stored, .. }) = old.filter(|old| old.version > version) {
         let why = format!("{} has version {stored}, so version {version} cannot replace it", row());
         Err(Rejection::NewerVersion(why))
-    } else if let Some(old) = old.filter(|old| put.is_version_assumed && old.version < version) {
+    } else if put.is_version_assumed && schema.version > 1 {
+        let known = schema.version;
         Err(Rejection::Invalid(format!(
-            "{} has version {}, and the table {version}: state the version of the new row",
-            row(),
-            old.version
+            "{} may have any of the table's versions 1 to {known}: state the version",
+            row()
         )))
     } else {
         Ok(())

@@ -24,7 +24,7 @@ impl Json {
     /// Returns whether the value at `path` is the string `value` or has `value` as its JSON text.
     pub(crate) fn has(&self, path: &str, value: &str) -> bool {
         // Most jobs of a search need no parsing.
-        (self.contains(value) || self.contains('\\'))
+        (has_word(self, value) || self.contains('\\'))
             && at_path(self, path).is_some_and(|json| {
                 json == value || serde_json::from_str::<String>(json).is_ok_and(|it| it == value)
             })
@@ -68,6 +68,17 @@ impl<'de> Deserialize<'de> for Json {
     }
 }
 
+/// Whether `json` contains `value`. Letters and digits within a longer run of them do not count, because
+/// a short number is part of most arguments.
+fn has_word(json: &str, value: &str) -> bool {
+    let is_word = |at: usize| json.as_bytes().get(at).is_some_and(u8::is_ascii_alphanumeric);
+    let stands_alone = |at: usize| !is_word(at.wrapping_sub(1)) && !is_word(at + value.len());
+    json.contains(value)
+        && (!value.bytes().all(|byte| byte.is_ascii_alphanumeric())
+            || (0..json.len())
+                .any(|at| stands_alone(at) && json.as_bytes()[at..].starts_with(value.as_bytes())))
+}
+
 /// Returns the JSON text at `path`, in which dots separate field names and array indexes.
 fn at_path<'a>(mut json: &'a str, mut path: &str) -> Option<&'a str> {
     loop {
@@ -85,5 +96,19 @@ fn at_path<'a>(mut json: &'a str, mut path: &str) -> Option<&'a str> {
         let (name, rest) = path.split_once('.')?;
         let inner = child(name)?.get();
         (json, path) = (inner, rest);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_value_makes_a_search_parse_the_arguments() {
+        let args = Json::from(r#"{"order":105,"to":"","sum":-1.5,"list":[0]}"#);
+        assert_eq!(["10", "05", "105"].map(|value| has_word(&args, value)), [false, false, true]);
+        for (path, value) in [("order", "105"), ("to", ""), ("sum", "-1.5"), ("list.0", "0")] {
+            assert!(args.has(path, value), "{path}");
+        }
     }
 }

@@ -104,6 +104,8 @@ async fn queries_use_keys_and_indexes_in_both_directions() {
     assert_eq!(ids(users.query().by(&["city", "age"]).all().await), [2, 4, 6, 1, 3, 5]);
     let first = users.query().limit(4).page().await.unwrap();
     assert_eq!(ids(users.query().after(&first.next.unwrap()).all().await), [5, 6]);
+    let misspelt = users.query().eq("city", "Oslo").ne("aeg", &30).all().await;
+    assert!(misspelt.unwrap_err().to_string().contains("no field \"aeg\""));
     let by_age = users.query().eq("age", &30);
     assert!(matches!(by_age.all().await, Err(TableError::NeedsScan(_))));
     assert_eq!(ids(by_age.scan().all().await), [2]);

@@ -60,7 +60,8 @@ fn a_backup_during_transfers_restores_the_exact_sum() {
     let (bank, file) = (Bank::open(&old), old.sandbox.path("backup"));
     bank.wait_for_transfers(&old);
     let acknowledged = bank.acknowledged.lock().unwrap().clone();
-    old.run_ok(1, &["backup", file.to_str().unwrap()]);
+    let report = old.run_ok(1, &["backup", file.to_str().unwrap()]);
+    assert!(!report.contains(GROUP), "the group is not omitted: {report}");
     bank.close();
     new.run_ok(1, &["restore", file.to_str().unwrap()]);
     audit(&new, 1, &acknowledged);

@@ -177,3 +177,8 @@ fn any_two_values_of_a_column_survive_export_and_import() {
         assert!(!is_formula || cell == "-5", "{cell}");
     }
 }
+
+#[test]
+fn a_code_that_looks_like_a_huge_exponent_stays_text() {
+    assert_eq!(["31e659", "1.5E+10"].map(crate::commands::cell::is_number), [false, true]);
+}
