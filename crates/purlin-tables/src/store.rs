@@ -97,7 +97,13 @@ impl Group {
         match self.opened().await? {
             Store::Embedded(store) => Box::pin(store.ask(question, age)).await,
             #[cfg(feature = "replicated")]
-            Store::Replicated(store) => store.ask(question, age).await,
+            Store::Replicated(store) => match store.ask(question, age).await {
+                // A member that replays its log may not have reached the table's creation.
+                Err(TableError::NotFound(_)) if age == Freshness::Of(Consistency::Stale) => {
+                    Box::pin(store.ask(question, Freshness::Monotonic)).await
+                }
+                answer => answer,
+            },
         }
     }
 
@@ -120,6 +126,17 @@ impl Group {
             #[cfg(feature = "replicated")]
             Some(Store::Replicated(store)) => store.local(read),
             None => Err(StoreError::Unavailable(format!("the group {} is not open", self.name))),
+        }
+    }
+
+    /// Converts the refusal of [`Group::local`], whose copy may be older than the table.
+    pub(crate) fn local_error(&self, rejection: Rejection) -> TableError {
+        match self.store.get() {
+            #[cfg(feature = "replicated")]
+            Some(Store::Replicated(store)) if store.is_behind() => {
+                StoreError::Unavailable("this node's copy is catching up".to_owned()).into()
+            }
+            _ => rejection.into(),
         }
     }
 

@@ -209,7 +209,9 @@ impl<R: Codec> Table<R> {
     /// This node has no usable copy, or the row does not decode.
     pub fn get_local(&self, key: &R::Lookup) -> Result<Option<R>, TableError> {
         let key = self.row_key(key)?;
-        self.group.local(|rows| machine::get(rows, &key, |row| self.decode_row(row)))??.transpose()
+        let found =
+            self.group.local(|rows| machine::get(rows, &key, |row| self.decode_row(row)))?;
+        found.map_err(|rejection| self.group.local_error(rejection))?.transpose()
     }
 
     pub(crate) fn decode_row(&self, stored: &[u8]) -> Result<R, TableError> {

@@ -74,6 +74,11 @@ impl Replicated {
         read.value.map_err(|fault| StoreError::Unavailable(fault.to_string()))
     }
 
+    /// Whether this node's copy lacks an entry that the node has seen.
+    pub(super) fn is_behind(&self) -> bool {
+        self.0.group().stale(|_| ()).is_ok_and(|copy| copy.index < self.0.seen())
+    }
+
     pub(super) async fn ask(
         &self,
         question: &Question<'_>,
