@@ -2286,7 +2286,7 @@ class Tables(Group):
         :param if_absent: `true`: only if no row has the key
         :param ttl_ms: The time to live in milliseconds. Default: a replaced row keeps its deadline
         :param permanent: `true`: removes the time to live
-        :param version: The version of the row's schema; default: that of the table; required to replace a row of an earlier version
+        :param version: The version of the row's schema; required if the table has several
         """
         request = Request("PUT", f"/v1/tables/{segment(table)}/row", query={"if_revision": if_revision, "if_absent": if_absent, "ttl_ms": ttl_ms, "permanent": permanent, "version": version}, json=body)
         return self._client.send(request).json()

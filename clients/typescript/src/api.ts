@@ -2536,7 +2536,7 @@ export class Tables extends Group {
     ttl_ms?: models.Int64;
     /** `true`: removes the time to live */
     permanent?: boolean;
-    /** The version of the row's schema; default: that of the table; required to replace a row of an earlier version */
+    /** The version of the row's schema; required if the table has several */
     version?: number;
   } = {}): Promise<models.RowWritten> {
     return (await this.client.send({ method: "PUT", path: `/v1/tables/${segment(table)}/row`, query: { if_revision: options.if_revision, if_absent: options.if_absent, ttl_ms: options.ttl_ms, permanent: options.permanent, version: options.version }, json: body })).json();
