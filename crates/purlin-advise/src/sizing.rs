@@ -9,6 +9,7 @@ use crate::{
 /// limits are those of `docs/operations/sizing.md`. Tests compare them with both pages.
 pub(crate) const THRESHOLDS: &[(&str, u64, Unit)] = &[
     ("raft-writes-max", 15_000, Unit::PerSecond),
+    ("tables-writes-max", 1_500, Unit::PerSecond),
     ("etcd-writes-max", 3_000, Unit::PerSecond),
     ("crdt-writes-max", 60_000, Unit::PerSecond),
     ("presence-writes-max", 25_000, Unit::PerSecond),

@@ -131,6 +131,7 @@ fn the_thresholds_follow_the_published_figures() {
     let limit = |name| sizing::THRESHOLDS.iter().find(|it| it.0 == name).unwrap().1;
     for (threshold, expected) in [
         (limit("raft-writes-max"), figure("raft-write-64-ra", 1) / 2.0),
+        (limit("tables-writes-max"), figure("tables-bank-rate", 1) / 2.0),
         (
             limit("etcd-writes-max"),
             figure("raft-write-64-etcd", 1) / figure("raft-write-64-etcd", 3) / 2.0,
