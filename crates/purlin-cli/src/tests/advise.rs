@@ -28,6 +28,7 @@ const DECLARATIONS: &[(&str, &str)] = &[
     ("ReplicaSet::", "purlin-replica/src"),
     ("Singleton::", "purlin-supervisor/src/singleton"),
     ("Supervisor::", "purlin-supervisor/src/handle"),
+    ("Tables::", "purlin-tables/src/transaction"),
 ];
 
 fn repository(path: &str) -> PathBuf {

@@ -128,7 +128,8 @@ fn the_type_of_a_column_changes_no_value() {
     let long = "123456789012345678901234567890";
     for (cells, expected) in [
         (&["007", "12"][..], r#""007" "12""#),
-        (&["1.10", "", "-1e999", long], &format!("1.10 null -1e999 {long}")),
+        (&["1.10", "", "-1e99", long], &format!("1.10 null -1e99 {long}")),
+        (&["31e659", "12"], r#""31e659" "12""#),
         (&["+49 30 1", "'s-Hertogenbosch", "null"], r#""+49 30 1" "'s-Hertogenbosch" "null""#),
         (&["TRUE", "false", "[1]"], "true false [1]"),
         (&["\" a \"", "\"b\"\"\nc\"", "5\" nail"], r#"" a " "b\"\nc" "5\" nail""#),
