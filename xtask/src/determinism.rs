@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The highest layer that runs in a simulated node.
-const TOP: u64 = 11;
+const TOP: u64 = 12;
 
 /// The non-deterministic calls, each with the files that may contain it.
 const RESTRICTED_CALLS: &[(&str, &[&str])] = &[

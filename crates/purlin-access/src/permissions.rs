@@ -85,9 +85,11 @@ pub enum Service {
     Events,
     /// Tables, by name.
     Tables,
+    /// Pipelines and their dead letters, by the name of the pipeline.
+    Pipelines,
 }
 
-const SERVICES: [(Service, &str); 19] = [
+const SERVICES: [(Service, &str); 20] = [
     (Service::Topics, "topics"),
     (Service::State, "state"),
     (Service::Ephemeral, "ephemeral"),
@@ -107,6 +109,7 @@ const SERVICES: [(Service, &str); 19] = [
     (Service::Modules, "modules"),
     (Service::Events, "events"),
     (Service::Tables, "tables"),
+    (Service::Pipelines, "pipelines"),
 ];
 
 impl Service {

@@ -8,7 +8,7 @@ thread_local! {
 }
 
 /// The names of all deliberate bugs.
-pub const ALL: [&str; 7] = [
+pub const ALL: [&str; 9] = [
     "claim-without-fence",
     "slot-released-twice",
     "acknowledge-before-store",
@@ -16,6 +16,8 @@ pub const ALL: [&str; 7] = [
     "checkpoint-before-write",
     "condition-ignored",
     "range-not-validated",
+    "acknowledge-before-sink",
+    "commit-after-revocation",
 ];
 
 /// Returns whether the bug `name` is switched on for the current thread.

@@ -54,8 +54,9 @@ impl Tls {
         self
     }
 
-    /// Reads the files, and returns the settings for rustls.
-    pub(crate) fn load(&self) -> Result<ClientConfig, TlsError> {
+    /// Reads the files, and returns the settings for rustls. For Purlin's own crates.
+    #[doc(hidden)]
+    pub fn load(&self) -> Result<ClientConfig, TlsError> {
         let roots = self.ca.as_deref().map_or_else(|| Ok(system_authorities()), authorities)?;
         let builder = builder();
         let builder = match NamesVerifier::new(&roots, &self.names, builder.crypto_provider()) {

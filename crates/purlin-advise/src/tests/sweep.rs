@@ -31,6 +31,7 @@ const RARE: &[&str] = &[
     "regions=2 survive=region a:kind=queue",
     "a:kind=jobs",
     "infrastructure=nats a:kind=queue",
+    "nodes=3 infrastructure=kafka a:kind=queue b:kind=locks",
     "regions=3 voters=4 leader=exclusive a:latency=100ms b:kind=locks",
     "load=20k survive=none a",
     "nodes=3 a b:kind=counter c:kind=flags d:kind=set e:partition=write",

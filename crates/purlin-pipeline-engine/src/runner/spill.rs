@@ -1,0 +1,152 @@
+//! Keeps the messages of stalled lanes in temporary files.
+//!
+//! These messages are not acknowledged, so the files need no flush and no recovery. Each is deleted as soon
+//! as it is open, and disappears with the process.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io,
+    ops::Range,
+    path::PathBuf,
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use purlin_store::{Disk, disk::DiskFile};
+
+use crate::{Message, core::Arrival, message::Parts};
+
+/// The messages of a lane are written and read in blocks of about this size.
+const BLOCK_BYTES: usize = 64 << 10;
+/// The memory of a message apart from its content.
+const OVERHEAD_BYTES: usize = 256;
+
+type Stored = (Arc<Parts>, Option<Bytes>, u64, Range<u64>, u64, bool, Option<usize>);
+
+pub(super) struct Spill {
+    /// The disk, and the path at which each file is created.
+    place: Option<(Arc<dyn Disk>, PathBuf)>,
+    bytes_max: u64,
+    lanes: BTreeMap<u64, Lane>,
+}
+
+#[derive(Default)]
+struct Lane {
+    file: Option<Box<dyn DiskFile>>,
+    end: u64,
+    blocks: VecDeque<Block>,
+    /// The messages after the last block.
+    tail: Vec<Arrival>,
+    tail_bytes: usize,
+    /// Why the tail is not written.
+    error: Option<io::Error>,
+}
+
+struct Block {
+    offset: u64,
+    bytes: usize,
+    count: u64,
+    checksum: u32,
+}
+
+impl Spill {
+    pub(super) fn new(place: Option<(Arc<dyn Disk>, PathBuf)>, bytes_max: u64) -> Self {
+        Self { place, bytes_max, lanes: BTreeMap::new() }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        let bytes: u64 = self.lanes.values().map(|lane| lane.end).sum();
+        (bytes > 0 && bytes >= self.bytes_max)
+            || self.lanes.values().any(|lane| lane.error.is_some())
+    }
+
+    /// Says why reading has stopped, if it has.
+    pub(super) fn error(&self) -> Option<String> {
+        match self.lanes.values().find_map(|lane| lane.error.as_ref()) {
+            Some(error) => Some(format!("cannot write the messages of a stalled lane: {error}")),
+            None => self.is_full().then(|| {
+                format!(
+                    "the messages of stalled lanes exceed limit {} bytes (spill_bytes)",
+                    self.bytes_max
+                )
+            }),
+        }
+    }
+
+    pub(super) fn push(&mut self, key: u64, arrival: Arrival) {
+        let lane = self.lanes.entry(key).or_default();
+        lane.tail_bytes += arrival.message.size() + OVERHEAD_BYTES;
+        lane.tail.push(arrival);
+        if let Some((disk, path)) = &self.place
+            && lane.tail_bytes >= BLOCK_BYTES
+            && lane.error.is_none()
+        {
+            lane.error = lane.write(&**disk, path).err();
+        }
+    }
+
+    /// Removes the first messages of a lane. Returns their number, and the messages unless they are damaged.
+    pub(super) fn pop(&mut self, key: u64) -> (u64, io::Result<Vec<Arrival>>) {
+        let lane = self.lanes.entry(key).or_default();
+        let popped = match lane.blocks.pop_front() {
+            Some(block) => (block.count, lane.read(&block)),
+            None => (lane.tail.len() as u64, Ok(std::mem::take(&mut lane.tail))),
+        };
+        if lane.blocks.is_empty() && lane.tail.is_empty() {
+            self.lanes.remove(&key);
+        }
+        popped
+    }
+}
+
+impl Lane {
+    fn write(&mut self, disk: &dyn Disk, path: &std::path::Path) -> io::Result<()> {
+        let file = match &mut self.file {
+            Some(file) => file,
+            none => {
+                let file = disk.open(path, true)?;
+                disk.remove(path)?;
+                none.insert(file)
+            }
+        };
+        let stored = Vec::from_iter(self.tail.iter().map(|it| {
+            (
+                &it.message.0,
+                &it.key,
+                it.assignment,
+                &it.span,
+                it.receipt,
+                it.is_repeat,
+                it.truncated_from,
+            )
+        }));
+        let bytes = postcard::to_stdvec(&stored).map_err(io::Error::other)?;
+        file.write_all_at(&bytes, self.end)?;
+        let (count, checksum) = (self.tail.len() as u64, crc32c::crc32c(&bytes));
+        self.blocks.push_back(Block { offset: self.end, bytes: bytes.len(), count, checksum });
+        self.end += bytes.len() as u64;
+        self.tail.clear();
+        self.tail_bytes = 0;
+        Ok(())
+    }
+
+    fn read(&self, block: &Block) -> io::Result<Vec<Arrival>> {
+        let mut bytes = vec![0; block.bytes];
+        self.file.iter().try_for_each(|file| file.read_exact_at(&mut bytes, block.offset))?;
+        if crc32c::crc32c(&bytes) != block.checksum {
+            return Err(io::Error::other("a block has a wrong checksum"));
+        }
+        let stored: Vec<Stored> = postcard::from_bytes(&bytes).map_err(io::Error::other)?;
+        let restore =
+            |(parts, key, assignment, span, receipt, is_repeat, truncated_from): Stored| Arrival {
+                message: Message(parts),
+                key,
+                assignment,
+                span,
+                receipt,
+                is_repeat,
+                truncated_from,
+            };
+        Ok(stored.into_iter().map(restore).collect())
+    }
+}

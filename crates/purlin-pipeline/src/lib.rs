@@ -1,0 +1,3 @@
+//! Pipelines on a node.
+
+pub use purlin_pipeline_engine::*;
