@@ -23,10 +23,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use purlin_rows::{Checkpoint, Fault, RowFile};
-use tokio::{
-    sync::{Notify, Semaphore},
-    time::Instant,
-};
+use tokio::{sync::Notify, time::Instant};
 
 use self::{retention::LogSizes, transfer::Export};
 use super::{
@@ -40,9 +37,6 @@ use crate::{disk::read_checked, erased::ErasedMachine, machine::QueryReply};
 
 /// The free space that a write needs apart from its rows, for redb's own pages.
 const SPACE_RESERVE: u64 = 256 << 10;
-/// The queries of a group that run at once, each on a thread. The allocator keeps freed cache pages
-/// for each thread, so more threads multiply the memory.
-const QUERIES_MAX: usize = 4;
 
 /// A group's open file of rows, before its engine starts.
 pub(crate) struct OpenRows {
@@ -118,7 +112,6 @@ pub(super) struct RowStore {
     writing: tokio::sync::Mutex<()>,
     unsaved: Mutex<Unsaved>,
     sizes: Mutex<LogSizes>,
-    queries: Arc<Semaphore>,
     /// Wakes the maintenance task.
     wake: Arc<Notify>,
     /// Notified when a checkpoint begins or the file is closed.
@@ -141,7 +134,6 @@ impl RowStore {
             newest: Mutex::new(rows.checkpoint),
             writing: tokio::sync::Mutex::default(),
             unsaved: Mutex::default(),
-            queries: Arc::new(Semaphore::new(QUERIES_MAX)),
             wake: Arc::default(),
             frozen: Notify::new(),
             lacks_space: AtomicBool::new(false),
@@ -256,9 +248,7 @@ impl Engine {
             return Ok(self.read_local_async(|machine| machine.tell(query)).await);
         };
         let (applied, query) = (Arc::clone(&self.0.applied), query.to_vec());
-        let turn = Arc::clone(&store.queries).acquire_owned().await;
         let answered = store.files.offload(move || {
-            let _turn = turn;
             let (index, reply) = applied.read().read_with(|machine| {
                 read_checked(machine.disk_rows()?, || machine.tell(&query)).ok()
             });
