@@ -72,13 +72,13 @@ fn krate(options: &Options, errors: &mut Errors) -> TokenStream {
 }
 
 /// Returns the arguments after the receiver.
-fn arguments(signature: &Signature) -> Vec<&PatType> {
+pub(crate) fn arguments(signature: &Signature) -> Vec<&PatType> {
     let inputs = signature.inputs.iter();
     inputs.filter_map(|it| if let FnArg::Typed(typed) = it { Some(typed) } else { None }).collect()
 }
 
 /// Returns whether the receiver is `&mut self` instead of `&self`, or `None` if it is neither.
-fn is_mutable(signature: &Signature) -> Option<bool> {
+pub(crate) fn is_mutable(signature: &Signature) -> Option<bool> {
     match &signature.receiver()?.kind {
         ReceiverKind::Reference(_, _, mutability) => Some(mutability.is_some()),
         _ => None,
@@ -86,7 +86,7 @@ fn is_mutable(signature: &Signature) -> Option<bool> {
 }
 
 /// Returns the `T` of `&T` or `&mut T`.
-fn referent(ty: &Type) -> Option<&Type> {
+pub(crate) fn referent(ty: &Type) -> Option<&Type> {
     if let Type::Reference(reference) = ty { Some(&reference.elem) } else { None }
 }
 

@@ -11,6 +11,7 @@
 //! `#[worker]` and `#[workflow]` define durable jobs and workflows (module `work`).
 //! `#[event]`, `#[aggregate]` and `#[projection]` define the types of an event store (module `events`).
 //! `#[derive(Row)]` defines a table (module `row`).
+//! `#[pipeline]` defines a pipeline (module `pipeline`).
 //!
 //! In reading order: `server` (parses the block), `method` (parses one method), `expand` (generates
 //! the code).
@@ -22,6 +23,7 @@ mod duration;
 mod events;
 mod expand;
 mod method;
+mod pipeline;
 mod row;
 mod server;
 mod work;
@@ -364,6 +366,55 @@ pub fn projection(options: TokenStream, item: TokenStream) -> TokenStream {
 #[proc_macro_derive(Row, attributes(row))]
 pub fn row(item: TokenStream) -> TokenStream {
     row::expand(item.into()).into()
+}
+
+/// Makes a type convertible into a `Pipeline`, whose source, steps and sinks are its marked methods.
+///
+/// ```text
+/// #[purlin::pipeline(on_failure = "halt")]
+/// impl Billing {
+///     #[source]
+///     fn orders(&self) -> impl Source { .. }
+///
+///     #[lane]
+///     fn customer(order: &Order) -> u64 { order.customer }
+///
+///     #[each(at_once = 32, tries = 5)]
+///     async fn price(&self, order: Order) -> Result<Priced, PriceError> { .. }
+///
+///     #[batch(size = 500, within = "200ms")]
+///     async fn store(&self, orders: Vec<Priced>) -> Result<(), DbError> { .. }
+/// }
+///
+/// let billing = node.pipelines().start(Billing { db }).await?;
+/// ```
+///
+/// # The block's methods
+/// Each takes `&self` or no receiver. Steps run in the order in which they are written.
+/// - `#[source]`, exactly one: returns the source.
+/// - `#[lane]`: returns the lane of a message as it was read. Order holds within a lane.
+/// - `#[each]`: a step that changes a value. `#[filter_map]` may also drop it, by returning `Ok(None)`.
+/// - `#[filter]`: a step that takes a reference, and drops the value by returning `false`.
+/// - `#[batch]`: writes a `Vec` of values. `#[sink]` returns a connector that writes them. Each of these
+///   gets every value, and the source is acknowledged after all have accepted it.
+///
+/// # Options of `#[pipeline]`
+/// A value may use `self`, unless it must be a string.
+/// - `name = "billing"`: the stored name. Set it when you rename the type.
+/// - `on_failure = "dead_letter"`, `"retry"` or `"halt"`.
+/// - `at_once`, `tries`, `backoff = "100ms"`, `timeout = "60s"`, `rate = "100/s"`: as on `Pipeline`. They
+///   apply to all steps together. One `#[each]` or `#[filter_map]` may give them instead.
+/// - `unordered`, `in_flight`, `in_flight_bytes`, `spill_bytes`: as on `Pipeline`.
+/// - `crate = path`: the path of `purlin::pipelines`.
+///
+/// # Options of `#[batch]` and `#[sink]`
+/// - `name = "store"`: part of the sink's idempotency keys. Set it when you rename the method. A step
+///   takes a `name` too.
+/// - `size`, `bytes`, `within = "200ms"`, `at_once`, `timeout = "30s"`, `guard`: as on `Route`.
+/// - `when = is_large`, `key = shop`: as on `Route`. Give a method of the block, or a closure.
+#[proc_macro_attribute]
+pub fn pipeline(options: TokenStream, block: TokenStream) -> TokenStream {
+    pipeline::expand(options.into(), block.into()).into()
 }
 
 fn decorate(

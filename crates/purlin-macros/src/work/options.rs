@@ -12,8 +12,16 @@ use super::{Grammar, handler::Handler, suggest};
 use crate::{method::parse_duration, server::Errors};
 
 /// The options that take no value. `unique` may have one, and all others need one.
-const FLAGS: [&str; 7] =
-    ["skip_unfinished", "encrypted", "outlive_lease", "replace", "pivot", "strict", "by_key"];
+const FLAGS: [&str; 8] = [
+    "skip_unfinished",
+    "encrypted",
+    "outlive_lease",
+    "replace",
+    "pivot",
+    "strict",
+    "by_key",
+    "unordered",
+];
 
 #[derive(Default)]
 pub(crate) struct Options {
@@ -87,7 +95,7 @@ impl Options {
         Err(Error::new(name.span(), format!("`{word}` {problem}")))
     }
 
-    pub(super) fn has(&self, word: &str) -> bool {
+    pub(crate) fn has(&self, word: &str) -> bool {
         self.given.iter().any(|(name, _)| name == word)
     }
 
@@ -210,7 +218,7 @@ fn argument(handler: &Handler, value: &Expr) -> syn::Result<String> {
 }
 
 /// Accepts a literal such as `"30s"`, or an expression of type `Duration`.
-fn duration(value: &Expr) -> syn::Result<TokenStream> {
+pub(crate) fn duration(value: &Expr) -> syn::Result<TokenStream> {
     if !matches!(ungroup(value), Expr::Lit(_)) {
         return Ok(quote!(#value));
     }
