@@ -17,6 +17,12 @@ use crate::{
 /// The highest layer that runs in a simulated node.
 const TOP: u64 = 12;
 
+/// The crate whose only job is I/O with other systems and with users' files. No simulated node runs it.
+const CONNECTORS: &str = "purlin-connectors";
+
+/// Only the tests of connectors use it.
+const CONFORMANCE_PROXY: &str = "purlin-pipeline-engine/src/conformance/proxy.rs";
+
 /// The non-deterministic calls, each with the files that may contain it.
 const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
     ("Instant::now()", &["purlin-core/src/time.rs"]),
@@ -71,8 +77,8 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
         ],
     ),
     ("block_in_place", &[]),
-    ("TcpStream::connect", &["purlin-net/src/network.rs"]),
-    ("TcpListener::bind", &["purlin-net/src/network.rs"]),
+    ("TcpStream::connect", &["purlin-net/src/network.rs", CONFORMANCE_PROXY]),
+    ("TcpListener::bind", &["purlin-net/src/network.rs", CONFORMANCE_PROXY]),
     ("UdpSocket::bind", &["purlin-net/src/network.rs"]),
     ("lookup_host", &["purlin-cluster/src/discovery/static_seeds.rs"]),
     (
@@ -105,7 +111,8 @@ fn leaks(checkout: &Checkout) -> Result<Vec<String>, Failure> {
     let mut found = Vec::new();
     let mut used = BTreeSet::new();
     for package in checkout.metadata.workspace_packages() {
-        if !matches!(position(package), Ok(Position::Layer(layer)) if layer <= TOP) {
+        let is_low = matches!(position(package), Ok(Position::Layer(layer)) if layer <= TOP);
+        if !is_low || package.name.as_str() == CONNECTORS {
             continue;
         }
         let folder = package.manifest_path.with_file_name("src");

@@ -45,6 +45,8 @@ pub struct Ledger {
     pub holes: Vec<Hole>,
     /// The position at which a log continues.
     pub next: Option<u64>,
+    /// The reader's own note, by which it recognises its source, such as a checksum of a file.
+    pub mark: Option<String>,
     /// Whether an operator has set `next`, and no message was settled since.
     pub is_rewound: bool,
     /// Whether the partition gets no further message.
@@ -153,6 +155,7 @@ pub(crate) struct Entry {
     /// The lowest and the highest floor that the source has reported.
     pub(crate) floors: Option<(u64, u64)>,
     pub(crate) source_end: Option<u64>,
+    pub(crate) mark: Option<String>,
     pub(crate) lost: Vec<(Range<u64>, String)>,
     pub(crate) empty: Ranges,
     pub(crate) settled: Vec<Settled>,
@@ -189,6 +192,7 @@ impl Ledger {
         self.counts.read += entry.read;
         self.read_end = self.read_end.max(entry.read_end);
         self.source_end = entry.source_end.or(self.source_end);
+        self.mark = entry.mark.clone().or_else(|| self.mark.take());
         (self.is_finished, self.updated_at) = (entry.is_finished, now);
         for (positions, cause) in &entry.lost {
             self.open_holes(positions.clone(), cause, now);

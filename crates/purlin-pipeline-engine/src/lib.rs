@@ -13,7 +13,10 @@
 //! - `core`: lanes, batches and acknowledgements. No I/O.
 //! - [`Ledger`]: the record of one partition. No I/O.
 //! - [`runner`]: runs the core, the steps and the connectors
+//! - `testing` and `conformance`, with the feature `testing`: test kits for pipelines and for connectors
 
+#[cfg(any(test, feature = "testing"))]
+pub mod conformance;
 mod core;
 mod failure;
 mod flow;
@@ -27,6 +30,10 @@ pub mod runner;
 mod sink;
 mod source;
 mod status;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
 
 pub use futures_util::future::BoxFuture;
 

@@ -133,6 +133,12 @@ impl Pipeline {
         self.source.describe()
     }
 
+    /// Returns how the positions of the source are written.
+    #[must_use]
+    pub fn notation(&self) -> crate::Notation {
+        self.source.notation()
+    }
+
     /// Returns the limits with which the pipeline starts.
     #[must_use]
     pub fn limits(&self) -> Limits {

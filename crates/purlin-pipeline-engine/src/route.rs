@@ -1,7 +1,7 @@
 //! Which values go to which sink, and in which batches.
 
 use std::{
-    any::Any,
+    any::{Any, TypeId},
     fmt,
     hash::{BuildHasher as _, Hash},
     sync::Arc,
@@ -40,6 +40,12 @@ pub(crate) struct Destination {
     pub(crate) description: Description,
     pub(crate) batching: Batching,
     pub(crate) guard: Option<Guard>,
+    /// The type of a function's values. A connector takes messages.
+    #[cfg_attr(
+        not(any(test, feature = "testing")),
+        expect(dead_code, reason = "for the test kit")
+    )]
+    pub(crate) takes: Option<TypeId>,
     /// Takes the name of the writer, and a batch.
     pub(crate) write: Box<Write>,
 }
@@ -73,7 +79,7 @@ impl<T: Output> Route<T> {
             Box::pin(async move { sink.write(batch).await })
         };
         let encode = |value: &T, source: &Message| value.encode(source).map(Value::Message);
-        Self::new(name, description, batching, encode, Box::new(write))
+        Self::new(name, description, batching, None, encode, Box::new(write))
     }
 }
 
@@ -94,7 +100,8 @@ impl<T: Clone + Send + Sync + 'static> Route<T> {
         };
         let description = Description::new("function", name, "the function has returned Ok");
         let encode = |value: &T, _: &Message| Ok(Value::Typed(Arc::new(value.clone())));
-        Self::new(name, description, Batching::default(), encode, Box::new(write))
+        let takes = Some(TypeId::of::<T>());
+        Self::new(name, description, Batching::default(), takes, encode, Box::new(write))
     }
 }
 
@@ -152,6 +159,7 @@ impl<T> Route<T> {
         name: &str,
         description: Description,
         batching: Batching,
+        takes: Option<TypeId>,
         encode: fn(&T, &Message) -> Result<Value, Failure>,
         write: Box<Write>,
     ) -> Self {
@@ -159,7 +167,7 @@ impl<T> Route<T> {
         let router = Router { name: Arc::clone(&name), when: None, key: None, encode };
         Self {
             router,
-            destination: Destination { name, description, batching, guard: None, write },
+            destination: Destination { name, description, batching, guard: None, takes, write },
         }
     }
 

@@ -1,7 +1,7 @@
 //! Runs a pipeline. For Purlin's own crates.
 //!
-//! - `shell`: the task that owns the core; `attempt`: one try of the steps or of a batch
-//! - `session`: keeps the source connected
+//! - `shell`: the task that owns the core; `steps`: starts steps; `attempt`: one try of a batch
+//! - `session`: keeps the source connected; `sources`: passes its notices and acknowledgements
 //! - `recorder`: writes the ledger and the dead letters
 //! - `spill`: the files of stalled lanes
 
@@ -9,7 +9,9 @@ mod attempt;
 mod recorder;
 pub(crate) mod session;
 mod shell;
+mod sources;
 mod spill;
+mod steps;
 
 use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
@@ -128,7 +130,7 @@ impl Runner {
     /// Stops reading, finishes or returns every message, and closes the source. Steps and writes that are
     /// still running after `grace` are abandoned.
     pub async fn drain(&self, grace: Duration) {
-        self.ask(move |shell| shell.drain(grace)).await;
+        self.ask(move |shell| shell.core.begin_drain(shell.now, grace)).await;
         drop(self.is_running.clone().changed().await);
     }
 

@@ -241,6 +241,11 @@ impl Partition {
         self.0.session.notify(Notice::Empty(self.0.id, positions));
     }
 
+    /// Stores `mark` as [`Ledger::mark`], not later than the deliveries that follow this call. Keep it short.
+    pub fn mark(&self, mark: String) {
+        self.0.session.notify(Notice::Marked(self.0.id, mark));
+    }
+
     /// Reports that a log gets no further message, as a rotated file. `end` is the end of the session's last
     /// delivery, or 0 without one. The ledger is deleted after the audit's retention.
     pub fn finish(&self, end: u64) {

@@ -1,6 +1,7 @@
 //! Collects the values of one sink into batches, and splits a failed batch to find the value at fault.
 //!
 //! Values wait in groups: by batch key, or else by lane. A group has at most one batch in flight.
+//! A lane whose value is repeated without a limit gets a group of its own, so that the others continue.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -9,7 +10,7 @@ use std::{
 
 use purlin_core::Instant;
 
-use super::{Ticket, retry_delay};
+use super::{Ticket, failures::retry_delay, hash};
 use crate::{Batching, Failure, FailureKind, pipeline::Options, route::Value};
 
 #[derive(Debug)]
@@ -18,6 +19,8 @@ pub(crate) struct Batcher {
     groups: BTreeMap<u64, Group>,
     ready: VecDeque<u64>,
     timers: BTreeSet<(Instant, u64)>,
+    /// Whether a lane may have a group of its own.
+    has_isolated: bool,
     pub(crate) writing: usize,
     pub(crate) waiting: usize,
     pub(crate) written: u64,
@@ -26,6 +29,7 @@ pub(crate) struct Batcher {
 #[derive(Debug)]
 pub(crate) struct Item {
     pub(crate) ticket: Ticket,
+    pub(crate) lane: u64,
     pub(crate) value: Value,
     pub(crate) bytes: usize,
     pub(crate) added_at: Instant,
@@ -43,6 +47,11 @@ struct Group {
     /// The first items, among which one has failed, and how many of them a batch may take.
     suspects: usize,
     take: usize,
+    /// Whether a lane may be waiting for the group to shrink.
+    holds_lanes: bool,
+    is_isolated: bool,
+    /// The number of revocations when stale items were last removed.
+    revocations: u64,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -69,26 +78,44 @@ pub(crate) enum Written {
 impl Batcher {
     pub(crate) fn new(batching: Batching) -> Self {
         let (groups, ready, timers) = Default::default();
-        Self { batching, groups, ready, timers, writing: 0, waiting: 0, written: 0 }
-    }
-
-    /// Returns the group of a value without a batch key.
-    pub(crate) fn group_of(&self, lane: u64) -> u64 {
-        lane % self.batching.at_once as u64
+        Self {
+            batching,
+            groups,
+            ready,
+            timers,
+            has_isolated: false,
+            writing: 0,
+            waiting: 0,
+            written: 0,
+        }
     }
 
     /// Adds a value. Returns whether its group has so many that its lane should wait.
-    pub(crate) fn push(&mut self, now: Instant, key: u64, item: Item) -> bool {
-        let Batching { size, bytes, .. } = self.batching;
+    pub(crate) fn push(&mut self, now: Instant, key: Option<u64>, item: Item) -> bool {
+        let shared = key.unwrap_or(item.lane % self.batching.at_once as u64);
+        let own = self.has_isolated.then(|| hash(&(shared, item.lane)));
+        let key = own.filter(|own| self.groups.contains_key(own)).unwrap_or(shared);
         let group = self.groups.entry(key).or_default();
         group.bytes += item.bytes;
         group.items.push_back(item);
         self.waiting += 1;
-        let is_backed_up = group.items.len() / 2 >= size.max(2) || group.bytes / 2 >= bytes;
+        let is_backed_up = group.is_backed_up(&self.batching);
+        group.holds_lanes |= is_backed_up;
         if matches!(group.phase, Phase::Idle | Phase::Filling(_)) {
             self.schedule(now, key);
         }
         is_backed_up
+    }
+
+    /// Returns the tickets of a group that was backed up, and no longer is.
+    pub(crate) fn relieve(&mut self, key: u64) -> Vec<Ticket> {
+        match self.groups.get_mut(&key) {
+            Some(group) if group.holds_lanes && !group.is_backed_up(&self.batching) => {
+                group.holds_lanes = false;
+                group.items.iter().map(|item| item.ticket).collect()
+            }
+            _ => Vec::new(),
+        }
     }
 
     /// Decides when a group that is idle or filling gets its next batch.
@@ -137,9 +164,12 @@ impl Batcher {
     pub(crate) fn remove_stale(
         &mut self,
         key: u64,
+        revocations: u64,
         is_stale: impl Fn(Ticket) -> bool,
     ) -> Vec<Ticket> {
-        let Some(group) = self.groups.get_mut(&key) else { return Vec::new() };
+        let group = self.groups.get_mut(&key).filter(|group| group.revocations < revocations);
+        let Some(group) = group else { return Vec::new() };
+        group.revocations = revocations;
         let mut stale = Vec::new();
         group.items.retain(|item| {
             let is_stale = is_stale(item.ticket);
@@ -157,7 +187,7 @@ impl Batcher {
     }
 
     /// Begins the write of a group that [`Batcher::next_group`] has returned.
-    pub(crate) fn begin(&mut self, key: u64) -> Option<impl Iterator<Item = &Item> + Clone> {
+    pub(crate) fn begin(&mut self, key: u64) -> Option<Vec<Value>> {
         if self.groups.get(&key)?.items.is_empty() {
             self.groups.remove(&key);
             return None;
@@ -172,7 +202,7 @@ impl Batcher {
         let count = fits.count().max(1);
         group.phase = Phase::Writing(count);
         self.writing += 1;
-        Some(group.items.iter().take(count))
+        Some(group.items.iter().take(count).map(|item| item.value.clone()).collect())
     }
 
     pub(crate) fn end(
@@ -189,8 +219,8 @@ impl Batcher {
             self.written += count as u64;
             return Written::Accepted(self.remove_first(now, key, count));
         };
-        group.failures += 1;
-        group.tries += u32::from(failure.kind() == FailureKind::Failed);
+        group.failures = group.failures.saturating_add(1);
+        group.tries = group.tries.saturating_add(u32::from(failure.kind() == FailureKind::Failed));
         group.failure = Some(failure.clone());
         let is_final = match failure.kind() {
             FailureKind::Unavailable => false,
@@ -213,8 +243,26 @@ impl Batcher {
         Written::Repeated
     }
 
+    /// Repeats the first item of a stopped group alone. Only the items of its lane wait for it.
+    pub(crate) fn isolate(&mut self, now: Instant, key: u64, options: &Options) {
+        let Some(mut own) = self.groups.remove(&key) else { return };
+        let (lane, mut own_key) = (own.items[0].lane, key);
+        (own.suspects, own.take) = (1, 1);
+        if !std::mem::replace(&mut own.is_isolated, true) {
+            let items: VecDeque<_>;
+            (own.items, items) = own.items.drain(..).partition(|item| item.lane == lane);
+            let bytes = items.iter().map(|item| item.bytes).sum();
+            own.bytes -= bytes;
+            self.groups.insert(key, Group { items, bytes, holds_lanes: true, ..Group::default() });
+            self.schedule(now, key);
+            (own_key, self.has_isolated) = (hash(&(key, lane)), true);
+        }
+        self.groups.insert(own_key, own);
+        self.retry(now, own_key, options);
+    }
+
     /// Writes the first batch of a group again, after a delay.
-    pub(crate) fn retry(&mut self, now: Instant, key: u64, options: &Options) {
+    fn retry(&mut self, now: Instant, key: u64, options: &Options) {
         let Some(group) = self.groups.get_mut(&key) else { return };
         let at = now + retry_delay(options, group.failure.as_ref(), group.failures, key);
         group.phase = Phase::Retrying(at);
@@ -248,5 +296,12 @@ impl Batcher {
     /// Returns the failure of a batch that is being repeated.
     pub(crate) fn failure(&self) -> Option<&Failure> {
         self.groups.values().find_map(|group| group.failure.as_ref())
+    }
+}
+
+impl Group {
+    /// Whether it has a full batch besides the one that may be in flight.
+    fn is_backed_up(&self, batching: &Batching) -> bool {
+        self.items.len() / 2 >= batching.size.max(2) || self.bytes / 2 >= batching.bytes
     }
 }

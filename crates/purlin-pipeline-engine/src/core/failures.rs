@@ -29,8 +29,7 @@ pub(super) fn retry_delay(
     failures: u32,
     spread: u64,
 ) -> Duration {
-    let mut backoff = Backoff::new(options.backoff, options.backoff.max(BACKOFF_MAX));
-    let delay = (0..failures.clamp(1, 32)).fold(Duration::ZERO, |_, _| backoff.advance());
+    let delay = Backoff::new(options.backoff, options.backoff.max(BACKOFF_MAX)).after(failures);
     let spread = delay.mul_f64((spread % 16) as f64 / 64.0);
     failure
         .and_then(|it| it.delay)
@@ -78,7 +77,8 @@ impl Core {
             (OnFailure::DeadLetter, _) => self.bury(now, &stop),
             (OnFailure::Retry, None) if may_retry => self.retry_step(now, stop.ticket),
             (OnFailure::Retry, Some((sink, group))) => {
-                self.batchers[sink].retry(now, group, &self.options);
+                self.batchers[sink].isolate(now, group, &self.options);
+                self.release_lanes(sink, group, &[]);
             }
             (OnFailure::Retry | OnFailure::Halt, _) => {
                 flight.stage = Stage::Halted;
@@ -90,7 +90,10 @@ impl Core {
     /// Lets the messages behind a stopped one continue. It then waits for one call of `end_write`.
     fn detach(&mut self, now: Instant, stop: &Stop) {
         match stop.batch {
-            Some((sink, group)) => drop(self.batchers[sink].remove_first(now, group, 1)),
+            Some((sink, group)) => {
+                let removed = self.batchers[sink].remove_first(now, group, 1);
+                self.release_lanes(sink, group, &removed);
+            }
             None => {
                 self.flights[stop.ticket].writes = 1;
                 self.release_lane(stop.ticket);

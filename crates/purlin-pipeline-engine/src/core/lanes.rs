@@ -7,7 +7,7 @@ use foldhash::fast::FixedState;
 use super::Ticket;
 
 /// The lanes that may have a file at once.
-const SPILLING_MAX: usize = 64;
+pub(super) const SPILLING_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub(crate) struct Lanes {

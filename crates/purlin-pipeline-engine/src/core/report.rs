@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use purlin_core::Instant;
 
-use super::{Core, Phase, hash};
+use super::{Core, hash};
 use crate::{
     Failure, FailureKind, Halt, SinkStatus, Stage, State, Status, TraceEntry, ledger::Ending,
     route::Destination,
@@ -22,19 +22,14 @@ fn describe(failure: &Failure) -> String {
 }
 
 impl Core {
-    /// Returns the status as if the source were connected. The pipeline has had demand since `since`.
-    pub(crate) fn status(
-        &self,
-        now: Instant,
-        since: Instant,
-        sinks: &[Arc<Destination>],
-    ) -> Status {
+    /// Returns the status as if the source were connected.
+    pub(crate) fn status(&self, now: Instant, sinks: &[Arc<Destination>]) -> Status {
         let flights = || self.flights.iter().map(|(_, flight)| flight);
         let of_sink = self.batchers.iter().find_map(|batcher| batcher.failure());
         let of_step = || flights().filter(|it| it.writes == 0).find_map(|it| it.failure.as_deref());
         let failure = self.halts.first().map(|it| &it.failure).or(of_sink).or_else(of_step);
         let state = match () {
-            () if self.phase > Phase::Reading => State::Draining,
+            () if self.drain.is_some() => State::Draining,
             () if !self.halts.is_empty() => State::Halted,
             () if self.options.limits.is_paused => State::Paused,
             () if failure.is_some_and(|it| it.kind() == FailureKind::Unavailable) => State::Blocked,
@@ -55,7 +50,11 @@ impl Core {
         Status {
             state,
             error: failure.map(describe),
-            partitions: self.windows.values().map(|window| window.status(now, since)).collect(),
+            partitions: self
+                .windows
+                .values()
+                .map(|window| window.status(self.demand_time))
+                .collect(),
             sinks: sinks.collect(),
             limits: self.options.limits,
             counts: self.counts,

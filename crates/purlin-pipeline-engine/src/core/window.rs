@@ -1,6 +1,8 @@
 //! The positions of one partition, from their delivery to their acknowledgement.
 //!
-//! This is the only place that decides what a source may forget.
+//! This is the only place that decides what a source may forget. Its times are [`Core::demand_time`].
+//!
+//! [`Core::demand_time`]: super::Core::demand_time
 
 use std::{collections::VecDeque, ops::Range, sync::Arc, time::Duration};
 
@@ -24,6 +26,8 @@ pub(crate) struct Window {
     pub(crate) numbering: Numbering,
     /// Earlier readers of a log have read the positions before this one.
     read_before: u64,
+    /// Whether the ledger knows where the audit begins.
+    has_start: bool,
     /// The deliveries of a log that are not yet in an entry, and the number of the first.
     endings: VecDeque<Option<Ending>>,
     first: u64,
@@ -62,6 +66,7 @@ impl Window {
             name,
             numbering: claimed.numbering,
             read_before: claimed.read_end,
+            has_start: claimed.start.is_some(),
             endings: VecDeque::new(),
             first: 0,
             spans: VecDeque::new(),
@@ -141,6 +146,10 @@ impl Window {
         self.is_changed = true;
     }
 
+    pub(crate) fn mark(&mut self, mark: String) {
+        (self.entry.mark, self.is_changed) = (Some(mark), true);
+    }
+
     pub(crate) fn finish(&mut self, end: u64) {
         (self.last, self.is_changed) = (Some(end), true);
     }
@@ -149,10 +158,11 @@ impl Window {
         self.endings.len() + self.spans.len() * size_of::<Run>() >= BYTES_MAX
     }
 
-    /// Whether a record would let the source forget messages, or would show a hole.
+    /// Whether a record would let the source forget messages, show a hole, or begin the audit.
     pub(crate) fn is_urgent(&self) -> bool {
         let has_settled = self.endings.front().is_some_and(Option::is_some);
-        has_settled || !self.receipts.is_empty() || !self.entry.lost.is_empty()
+        let begins = !self.has_start && self.entry.floors.is_some();
+        has_settled || begins || !self.receipts.is_empty() || !self.entry.lost.is_empty()
     }
 
     pub(crate) fn is_changed(&self) -> bool {
@@ -173,6 +183,7 @@ impl Window {
         entry.is_finished =
             self.endings.is_empty() && self.last.is_some_and(|end| self.reached >= end);
         self.is_changed = false;
+        self.has_start |= entry.floors.is_some();
         let mut receipts = std::mem::take(&mut self.receipts);
         receipts.sort_unstable();
         Record { entry, receipts }
@@ -191,19 +202,19 @@ impl Window {
         start..end
     }
 
-    /// Returns for how long the partition has failed to deliver. The pipeline has had demand since `since`.
-    pub(crate) fn silence(&self, now: Instant, since: Instant) -> Duration {
+    /// Returns for how long the partition has failed to deliver.
+    pub(crate) fn silence(&self, now: Instant) -> Duration {
         let has_lag = self.progress.lag.unwrap_or(0) > 0 && self.unsettled == 0;
         let last = if has_lag { self.moved_at } else { self.answered_at };
-        if self.last.is_some() { Duration::ZERO } else { now.saturating_since(last.max(since)) }
+        if self.last.is_some() { Duration::ZERO } else { now - last }
     }
 
-    pub(crate) fn status(&self, now: Instant, since: Instant) -> PartitionStatus {
+    pub(crate) fn status(&self, now: Instant) -> PartitionStatus {
         PartitionStatus {
             name: self.name.to_string(),
             lag: self.progress.lag,
             unsettled: self.unsettled,
-            is_silent: self.silence(now, since) >= SILENT_AFTER,
+            is_silent: self.silence(now) >= SILENT_AFTER,
         }
     }
 }

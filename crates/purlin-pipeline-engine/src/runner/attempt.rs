@@ -22,10 +22,10 @@ pub(super) fn contain<T>(
     })
 }
 
-/// Returns the delay that a rate limit asks for.
+/// Returns the delay that a rate limit asks for, which is at least one tick of the timer.
 pub(super) fn rate_delay(refusal: &Refusal) -> Option<Duration> {
     match refusal.reason {
-        Reason::RateLimited { retry_after } => Some(retry_after),
+        Reason::RateLimited { retry_after } => Some(retry_after.max(Duration::from_millis(1))),
         _ => None,
     }
 }

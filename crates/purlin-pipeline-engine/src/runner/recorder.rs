@@ -1,16 +1,18 @@
 //! Writes the ledger and the dead letters, and repeats each write until it succeeds.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{pin::pin, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use purlin_core::{WallTime, backoff::Backoff};
+use tokio::time::{sleep, timeout};
 
-use super::Store;
+use super::{Store, attempt::contain};
 use crate::{DeadLetter, Failure, Ledger, Partition, core::Record};
 
 const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+/// The times after which a write without an answer is reported, and after which it is repeated.
+const REPORT_AFTER: Duration = Duration::from_secs(5);
+const REPEAT_AFTER: Duration = Duration::from_secs(30);
 
 /// One kind of write to the store, with its current failure.
 #[derive(Debug, Clone)]
@@ -26,7 +28,7 @@ impl Recorder {
     }
 
     pub(super) fn error(&self) -> Option<String> {
-        self.error.lock().ok()?.clone()
+        self.error.lock().clone()
     }
 
     /// Stores `records`. Returns for each whether its reader still owns the partition.
@@ -54,18 +56,24 @@ impl Recorder {
     }
 
     async fn repeat<T, F: Future<Output = Result<T, Failure>>>(&self, write: impl Fn() -> F) -> T {
-        let mut backoff = RETRY;
+        let (mut backoff, late) = (RETRY, || Failure::unavailable("the store does not answer"));
         loop {
-            let result = write().await;
-            let error =
-                result.as_ref().err().map(|why| format!("cannot store {}: {why}", self.what));
-            if let Ok(mut current) = self.error.lock() {
-                *current = error;
+            let mut write = pin!(contain(write()));
+            let mut result = timeout(REPORT_AFTER, &mut write).await;
+            if result.is_err() {
+                self.report(Some(&late()));
+                result = timeout(REPEAT_AFTER - REPORT_AFTER, write).await;
             }
+            let result = result.unwrap_or_else(|_| Err(late()));
+            self.report(result.as_ref().err());
             match result {
                 Ok(value) => return value,
-                Err(_) => tokio::time::sleep(backoff.advance()).await,
+                Err(_) => sleep(backoff.advance()).await,
             }
         }
+    }
+
+    fn report(&self, failure: Option<&Failure>) {
+        *self.error.lock() = failure.map(|why| format!("cannot store {}: {why}", self.what));
     }
 }

@@ -20,8 +20,6 @@ use super::{Store, attempt::contain};
 use crate::{Ack, Acks, BoxFuture, Delivery, Failure, Feed, Notation, Partition, Progress, Source};
 
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
-/// The time after which a session that has not connected is started again.
-pub(super) const CONNECT_WITHIN: Duration = Duration::from_secs(30);
 /// The acknowledgements that may wait for a source. Its session is started again if there are more.
 const ACKS_MAX: usize = 20_000;
 
@@ -75,6 +73,7 @@ pub(crate) enum Notice {
     Progress(u64, Progress),
     Lost(u64, Range<u64>, String),
     Empty(u64, Range<u64>),
+    Marked(u64, String),
     Finished(u64, u64),
     Revoked(u64),
 }

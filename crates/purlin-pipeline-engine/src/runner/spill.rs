@@ -85,6 +85,14 @@ impl Spill {
         }
     }
 
+    /// Repeats the writes that have failed, because the disk may have space again.
+    pub(super) fn retry(&mut self) {
+        let Some((disk, path)) = &self.place else { return };
+        for lane in self.lanes.values_mut().filter(|lane| lane.error.is_some()) {
+            lane.error = lane.write(&**disk, path).err();
+        }
+    }
+
     /// Removes the first messages of a lane. Returns their number, and the messages unless they are damaged.
     pub(super) fn pop(&mut self, key: u64) -> (u64, io::Result<Vec<Arrival>>) {
         let lane = self.lanes.entry(key).or_default();
