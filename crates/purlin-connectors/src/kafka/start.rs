@@ -1,0 +1,96 @@
+//! Decides where a newly assigned partition is read, and under which ledger. No I/O.
+
+use std::ops::Range;
+
+use purlin_pipeline_engine::Ledger;
+
+/// What the brokers report about a partition.
+#[derive(Debug, Clone)]
+pub(super) struct Offsets {
+    pub(super) committed: Option<u64>,
+    /// The offsets of the records that the partition has.
+    pub(super) stored: Range<u64>,
+}
+
+impl Offsets {
+    /// Whether the offsets that `ledger` has read may now belong to other records. Sinks drop a message whose
+    /// partition and position they know, so such a log needs another name.
+    ///
+    /// Deleting a topic also deletes the offsets of its groups.
+    pub(super) fn is_new_log(&self, ledger: &Ledger) -> bool {
+        let is_reused = self.committed.is_none() && self.stored.start < ledger.read_end;
+        !ledger.is_rewound && (is_reused || self.stored.end < ledger.read_end)
+    }
+
+    /// Returns the next offset that the pipeline needs. Retention may have deleted it.
+    ///
+    /// The group's offset has priority over the ledger's, so that Kafka's tools can move it.
+    pub(super) fn wanted(&self, resume: Option<u64>, is_rewound: bool, start_at_end: bool) -> u64 {
+        let Range { start, end } = self.stored;
+        match (self.committed, resume) {
+            (_, Some(resume)) if is_rewound => resume.min(end),
+            (Some(offset), _) | (None, Some(offset)) if offset <= end => offset,
+            (None, None) if start_at_end => end,
+            _ => start,
+        }
+    }
+}
+
+/// Returns the name of a partition's log: `TOPIC/PARTITION`, and `TOPIC/PARTITION#2` for its second.
+pub(super) fn name(topic: &str, partition: i32, log: u64) -> String {
+    if log > 1 { format!("{topic}/{partition}#{log}") } else { format!("{topic}/{partition}") }
+}
+
+/// Returns the number and the ledger of a partition's newest log.
+pub(super) fn newest<'a>(
+    ledgers: &'a [(String, Ledger)],
+    topic: &str,
+    partition: i32,
+) -> Option<(u64, &'a Ledger)> {
+    let first = name(topic, partition, 1);
+    let number = |name: &str| match name.strip_prefix(&first)? {
+        "" => Some(1),
+        rest => rest.strip_prefix('#')?.parse().ok(),
+    };
+    let logs = ledgers.iter().filter_map(|(name, ledger)| Some((number(name)?, ledger)));
+    logs.max_by_key(|(number, _)| *number)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn offsets(committed: Option<u64>) -> Offsets {
+        Offsets { committed, stored: 10..50 }
+    }
+
+    #[test]
+    fn the_start_is_the_rewound_then_the_committed_then_the_recorded_offset() {
+        assert_eq!(offsets(Some(30)).wanted(Some(20), true, false), 20);
+        assert_eq!(offsets(Some(30)).wanted(Some(90), true, false), 50);
+        assert_eq!(offsets(Some(30)).wanted(Some(20), false, false), 30);
+        assert_eq!(offsets(None).wanted(Some(5), false, true), 5);
+        assert_eq!(offsets(None).wanted(None, false, false), 10);
+        assert_eq!(offsets(None).wanted(None, false, true), 50);
+        assert_eq!(offsets(Some(90)).wanted(None, false, true), 10);
+    }
+
+    #[test]
+    fn a_log_is_new_if_its_offsets_may_have_started_again() {
+        let is_new = |committed, read_end| {
+            let mut ledger = Ledger::default();
+            ledger.read_end = read_end;
+            offsets(committed).is_new_log(&ledger)
+        };
+        assert!(is_new(Some(30), 51) && is_new(None, 11));
+        assert!(!is_new(Some(30), 50) && !is_new(None, 10));
+    }
+
+    #[test]
+    fn the_newest_log_belongs_to_the_same_partition() {
+        let names = ["t/1", "t/1#10", "t/1#9", "t/12#11", "t/2"];
+        let ledgers = names.map(|name| (name.to_owned(), Ledger::default()));
+        let number = |partition| newest(&ledgers, "t", partition).map(|(number, _)| number);
+        assert_eq!([number(1), number(2), number(3)], [Some(10), Some(1), None]);
+    }
+}
