@@ -72,6 +72,7 @@ pub(crate) struct Core {
     recording: Recording,
     drain: Option<Drain>,
     spill_check_at: Instant,
+    next_row_at: Option<Instant>,
     counts: Counts,
     failures: u64,
     history: History,
@@ -112,6 +113,7 @@ impl Core {
             recording: Recording::default(),
             drain: None,
             spill_check_at: Instant::ZERO,
+            next_row_at: None,
             counts: Counts::default(),
             failures: 0,
             history: History::default(),
@@ -236,7 +238,7 @@ impl Core {
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
         let spill = self.may_spill().then_some(self.spill_check_at);
         let timers = [self.work_at(), spill, self.record_deadline(now), self.drain_deadline(now)];
-        timers.into_iter().flatten().min()
+        timers.into_iter().flatten().chain(self.next_row_at).min()
     }
 
     /// Returns when the next batch is due, or the next try of a step.
@@ -255,6 +257,7 @@ impl Core {
         if self.may_spill() && self.spill_check_at <= now {
             self.spill_stalled(now);
         }
+        self.allow_next_row(now);
         // A batch need not wait for more values if none can come.
         let is_stuck = self.is_full() && self.running == 0 && self.lanes.ready.is_empty();
         let is_pressed = is_stuck || self.drain.is_some();

@@ -216,6 +216,8 @@ impl Pipeline {
 
     /// Sets the size of the temporary files in which the messages of stalled lanes wait. Reading stops at
     /// this size. Default 1 GiB; 0 uses no file.
+    ///
+    /// At most 64 lanes wait in files. A broker's limit on unacknowledged messages still stops all lanes.
     pub fn spill_bytes(mut self, bytes: u64) -> Self {
         self.options.spill_bytes = bytes;
         self

@@ -113,10 +113,6 @@ impl Counter {
     fn add(&self) -> usize {
         self.0.fetch_add(1, Ordering::SeqCst)
     }
-
-    fn get(&self) -> usize {
-        self.0.load(Ordering::SeqCst)
-    }
 }
 
 fn reject_if(is_poison: bool) -> Result<(), Failure> {

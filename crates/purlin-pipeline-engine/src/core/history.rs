@@ -54,6 +54,10 @@ impl History {
         self.samples.push_back(key[..key.len().min(KEY_BYTES_MAX)].to_vec());
     }
 
+    pub(crate) fn has_keys(&self) -> bool {
+        self.seen > 0
+    }
+
     pub(crate) fn hot_keys(&self) -> Vec<HotKey> {
         let mut keys = Vec::from_iter(&self.samples);
         keys.sort();

@@ -13,8 +13,10 @@ use crate::{Delivery, MESSAGE_BYTES_MAX, Message, Numbering, Stage, pipeline::Op
 const STALLED_IN_STEPS_AFTER: Duration = Duration::from_millis(20);
 const STALLED_AT_SINK_AFTER: Duration = Duration::from_secs(1);
 const SPILL_CHECK_EVERY: Duration = Duration::from_millis(10);
-/// The messages that may always be spilled in a row, before reading stops for lack of another lane.
-const SPILLED_IN_A_ROW_MIN: usize = 10_000;
+/// Reading stops after this many messages in a row were spilled, because it would only copy the source.
+const SPILLED_IN_A_ROW_MAX: usize = 10_000;
+/// If their lanes do not move for this long, another row is read, because other lanes may follow it.
+const NEXT_ROW_AFTER: Duration = Duration::from_secs(1);
 /// What is kept of a message that is too large.
 const EXCERPT_BYTES: usize = 4 << 10;
 
@@ -34,7 +36,7 @@ impl Core {
             && self.may_start()
             && !self.is_full()
             && !self.recording.is_late(now)
-            && self.lanes.spilled_in_a_row < self.options.in_flight.max(SPILLED_IN_A_ROW_MIN)
+            && self.lanes.spilled_in_a_row < SPILLED_IN_A_ROW_MAX
             && !self.windows.values().any(Window::is_full)
     }
 
@@ -91,6 +93,11 @@ impl Core {
         self.lanes.push(lane, self.flights.insert(flight));
     }
 
+    /// Returns how many messages a lane may load, so that all lanes with a file leave half of the memory.
+    pub(crate) fn load_max(&self) -> usize {
+        (self.options.in_flight / (2 * SPILLING_MAX)).max(1)
+    }
+
     /// Takes the first `count` messages of a lane's file. Those that `arrivals` lacks were unreadable.
     pub(crate) fn loaded(&mut self, now: Instant, lane: u64, count: u64, arrivals: Vec<Arrival>) {
         for arrival in arrivals {
@@ -101,6 +108,22 @@ impl Core {
         if self.lanes.loaded(lane, count) {
             self.outputs.push_back(Output::Load(lane));
         }
+    }
+
+    pub(super) fn allow_next_row(&mut self, now: Instant) {
+        let may_have_other_lanes = self.windows.len() > 1 || self.history.has_keys();
+        let has_moved = std::mem::take(&mut self.lanes.has_spilled_lane_moved);
+        self.next_row_at = match self.next_row_at {
+            _ if self.lanes.spilled_in_a_row < SPILLED_IN_A_ROW_MAX || !may_have_other_lanes => {
+                None
+            }
+            Some(at) if !has_moved && at <= now => {
+                self.lanes.spilled_in_a_row = 0;
+                None
+            }
+            Some(at) if !has_moved => Some(at),
+            _ => Some(now + NEXT_ROW_AFTER),
+        };
     }
 
     pub(super) fn may_spill(&self) -> bool {

@@ -19,6 +19,8 @@ pub(crate) struct Lanes {
     pub(crate) spilled: u64,
     /// The messages that were spilled since one went to another lane.
     pub(crate) spilled_in_a_row: usize,
+    /// Whether a lane with messages on disk has ended a turn, since the core last looked.
+    pub(crate) has_spilled_lane_moved: bool,
 }
 
 #[derive(Debug, Default)]
@@ -62,6 +64,7 @@ impl Lanes {
     pub(crate) fn release(&mut self, lane: u64) -> bool {
         let Entry::Occupied(mut entry) = self.lanes.entry(lane) else { return false };
         let lane = entry.get_mut();
+        self.has_spilled_lane_moved |= lane.spilled > 0;
         lane.head = lane.waiting.pop_front();
         self.ready.extend(lane.head);
         match (lane.head, lane.spilled) {

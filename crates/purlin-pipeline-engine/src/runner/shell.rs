@@ -255,7 +255,7 @@ impl Shell {
     }
 
     fn load(&mut self, lane: u64) {
-        let (count, arrivals) = self.spill.pop(lane);
+        let (count, arrivals) = self.spill.pop(lane, self.core.load_max());
         let arrivals = arrivals.unwrap_or_else(|error| {
             let why = format!("cannot read a stalled lane: {error}");
             self.restart(None, &why);
@@ -342,11 +342,10 @@ impl Shell {
     pub(super) fn status(&self) -> Status {
         let mut status = self.core.status(self.now, &self.pipeline.sinks);
         let of_source = self.sources.error();
-        let of_store = self
-            .ledger
-            .error()
-            .or_else(|| self.dead_letters.error())
-            .or_else(|| self.spill.error());
+        // The failure of a step or sink says why a lane is stalled.
+        let cause = status.error.as_ref().map(|why| format!("; {why}")).unwrap_or_default();
+        let of_spill = self.spill.error().map(|why| why + &cause);
+        let of_store = self.ledger.error().or_else(|| self.dead_letters.error()).or(of_spill);
         let is_connecting = of_source.is_some() || self.sources.connecting().next().is_some();
         status.state = match status.state {
             State::Running if of_store.is_some() => State::Blocked,

@@ -7,7 +7,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     io,
     ops::Range,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -20,6 +20,8 @@ use crate::{Message, core::Arrival, message::Parts};
 const BLOCK_BYTES: usize = 64 << 10;
 /// The memory of a message apart from its content.
 const OVERHEAD_BYTES: usize = 256;
+/// A file takes this fraction of the limit, so that a lane frees space long before it has caught up.
+const FILES_PER_LIMIT: u64 = 32;
 
 type Stored = (Arc<Parts>, Option<Bytes>, u64, Range<u64>, u64, bool, Option<usize>);
 
@@ -30,16 +32,22 @@ pub(super) struct Spill {
     lanes: BTreeMap<u64, Lane>,
 }
 
+/// The messages of a lane, in the order of the fields.
 #[derive(Default)]
 struct Lane {
-    file: Option<Box<dyn DiskFile>>,
-    end: u64,
-    blocks: VecDeque<Block>,
-    /// The messages after the last block.
+    head: VecDeque<Arrival>,
+    files: VecDeque<File>,
     tail: Vec<Arrival>,
     tail_bytes: usize,
     /// Why the tail is not written.
     error: Option<io::Error>,
+}
+
+struct File {
+    file: Box<dyn DiskFile>,
+    end: u64,
+    /// The blocks that are not yet read.
+    blocks: VecDeque<Block>,
 }
 
 struct Block {
@@ -55,7 +63,7 @@ impl Spill {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        let bytes: u64 = self.lanes.values().map(|lane| lane.end).sum();
+        let bytes: u64 = self.lanes.values().flat_map(|lane| &lane.files).map(|it| it.end).sum();
         (bytes > 0 && bytes >= self.bytes_max)
             || self.lanes.values().any(|lane| lane.error.is_some())
     }
@@ -81,7 +89,7 @@ impl Spill {
             && lane.tail_bytes >= BLOCK_BYTES
             && lane.error.is_none()
         {
-            lane.error = lane.write(&**disk, path).err();
+            lane.error = lane.write(&**disk, path, self.bytes_max / FILES_PER_LIMIT).err();
         }
     }
 
@@ -89,18 +97,22 @@ impl Spill {
     pub(super) fn retry(&mut self) {
         let Some((disk, path)) = &self.place else { return };
         for lane in self.lanes.values_mut().filter(|lane| lane.error.is_some()) {
-            lane.error = lane.write(&**disk, path).err();
+            lane.error = lane.write(&**disk, path, self.bytes_max / FILES_PER_LIMIT).err();
         }
     }
 
-    /// Removes the first messages of a lane. Returns their number, and the messages unless they are damaged.
-    pub(super) fn pop(&mut self, key: u64) -> (u64, io::Result<Vec<Arrival>>) {
+    /// Removes up to `most` of the first messages of a lane, or a damaged block. Returns their number, and
+    /// the messages unless they are damaged.
+    pub(super) fn pop(&mut self, key: u64, most: usize) -> (u64, io::Result<Vec<Arrival>>) {
         let lane = self.lanes.entry(key).or_default();
-        let popped = match lane.blocks.pop_front() {
-            Some(block) => (block.count, lane.read(&block)),
-            None => (lane.tail.len() as u64, Ok(std::mem::take(&mut lane.tail))),
+        let popped = match lane.fill_head() {
+            Ok(()) => {
+                let count = most.min(lane.head.len());
+                (count as u64, Ok(lane.head.drain(..count).collect()))
+            }
+            Err((count, error)) => (count, Err(error)),
         };
-        if lane.blocks.is_empty() && lane.tail.is_empty() {
+        if lane.head.is_empty() && lane.files.is_empty() && lane.tail.is_empty() {
             self.lanes.remove(&key);
         }
         popped
@@ -108,16 +120,44 @@ impl Spill {
 }
 
 impl Lane {
-    fn write(&mut self, disk: &dyn Disk, path: &std::path::Path) -> io::Result<()> {
-        let file = match &mut self.file {
-            Some(file) => file,
-            none => {
-                let file = disk.open(path, true)?;
+    /// Fails with the number of messages in a damaged block.
+    fn fill_head(&mut self) -> Result<(), (u64, io::Error)> {
+        if !self.head.is_empty() {
+            return Ok(());
+        }
+        let first = self.files.front_mut().and_then(|file| {
+            let block = file.blocks.pop_front()?;
+            Some(file.read(&block).map_err(|error| (block.count, error)))
+        });
+        self.files.retain(|file| !file.blocks.is_empty());
+        self.head = VecDeque::from(first.unwrap_or_else(|| {
+            (self.tail_bytes, self.error) = (0, None);
+            Ok(std::mem::take(&mut self.tail))
+        })?);
+        Ok(())
+    }
+
+    /// Appends the tail to the last file, or to a new one if that has `file_bytes`.
+    fn write(&mut self, disk: &dyn Disk, path: &Path, file_bytes: u64) -> io::Result<()> {
+        match self.files.back_mut().filter(|file| file.end < file_bytes) {
+            Some(file) => file.append(&self.tail)?,
+            None => {
+                let mut file =
+                    File { file: disk.open(path, true)?, end: 0, blocks: VecDeque::new() };
                 disk.remove(path)?;
-                none.insert(file)
+                file.append(&self.tail)?;
+                self.files.push_back(file);
             }
-        };
-        let stored = Vec::from_iter(self.tail.iter().map(|it| {
+        }
+        self.tail.clear();
+        self.tail_bytes = 0;
+        Ok(())
+    }
+}
+
+impl File {
+    fn append(&mut self, arrivals: &[Arrival]) -> io::Result<()> {
+        let stored = Vec::from_iter(arrivals.iter().map(|it| {
             (
                 &it.message.0,
                 &it.key,
@@ -129,18 +169,16 @@ impl Lane {
             )
         }));
         let bytes = postcard::to_stdvec(&stored).map_err(io::Error::other)?;
-        file.write_all_at(&bytes, self.end)?;
-        let (count, checksum) = (self.tail.len() as u64, crc32c::crc32c(&bytes));
+        self.file.write_all_at(&bytes, self.end)?;
+        let (count, checksum) = (arrivals.len() as u64, crc32c::crc32c(&bytes));
         self.blocks.push_back(Block { offset: self.end, bytes: bytes.len(), count, checksum });
         self.end += bytes.len() as u64;
-        self.tail.clear();
-        self.tail_bytes = 0;
         Ok(())
     }
 
     fn read(&self, block: &Block) -> io::Result<Vec<Arrival>> {
         let mut bytes = vec![0; block.bytes];
-        self.file.iter().try_for_each(|file| file.read_exact_at(&mut bytes, block.offset))?;
+        self.file.read_exact_at(&mut bytes, block.offset)?;
         if crc32c::crc32c(&bytes) != block.checksum {
             return Err(io::Error::other("a block has a wrong checksum"));
         }

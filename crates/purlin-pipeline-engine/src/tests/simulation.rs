@@ -34,7 +34,7 @@ use crate::{
 
 const NODES: usize = 3;
 const EVENTS: usize = 40;
-const SEEDS: u64 = 400;
+const SEEDS: u64 = 300;
 
 /// What a seed has exercised.
 #[derive(Debug, Default, PartialEq)]

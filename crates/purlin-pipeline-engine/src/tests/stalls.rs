@@ -93,6 +93,36 @@ async fn a_lane_whose_own_sink_is_down_leaves_the_memory_to_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn other_lanes_continue_behind_a_long_row_of_a_stalled_lane() {
+    let ends = Ends::default();
+    ends.push_lanes(0..12_000, 1);
+    ends.source.push(Message::new("12000").with_key("other"));
+    let run = TestRun::start(ends.checked(hang_below(12_000)).in_flight(IN_FLIGHT));
+    run.until(|status| status.counts.done == 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_source_with_one_lane_is_not_copied_to_disk() {
+    let ends = Ends::default();
+    ends.push(0..12_000);
+    let run = TestRun::start(ends.checked(hang_below(12_000)).in_flight(IN_FLIGHT));
+    sleep(20 * SECOND).await;
+    assert!(run.status().await.spilled < 11_000);
+}
+
+fn hang_below(end: u32) -> impl Fn(u32) -> BoxFuture<'static, Result<(), Failure>> {
+    move |number| Box::pin(pause(if number < end { 3_600 * SECOND } else { MILLI }))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_lane_frees_spill_space_before_it_has_caught_up() {
+    let stall = Stall::start(Fault::Slow(5 * MILLI), FaultyDisk::new(0).mount(), 30_000);
+    let read = stall.until_error("exceed limit").await.counts.read;
+    let status = stall.run.until(|status| status.counts.read > read).await;
+    assert!(status.spilled > 500, "{status:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_slow_sink_spills_nothing() {
     let (ends, disk) = (Ends::default(), FaultyDisk::new(0));
     ends.push_lanes(0..5_000, 3);

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     checks,
-    world::{Sent, State, World},
+    world::{Owner, Sent, State, World},
 };
 use crate::{
     Ack, Acks, BoxFuture, Description, Failure, Feed, Numbering, PROGRESS_EVERY, Partition,
@@ -22,7 +22,7 @@ struct Member<'a> {
     world: &'a World,
     id: u64,
     /// The assignments that it has not revoked, each with its partition and its ownership.
-    assignments: Mutex<BTreeMap<u64, (usize, Option<(u64, u64)>)>>,
+    assignments: Mutex<BTreeMap<u64, (usize, Option<Owner>)>>,
 }
 
 impl Source for Broker {

@@ -43,9 +43,11 @@ pub(super) struct Log {
     pub(super) ids: Vec<usize>,
     pub(super) oldest: usize,
     pub(super) committed: usize,
-    /// The member that may commit, and the rebalance that has chosen it.
-    pub(super) owner: Option<(u64, u64)>,
+    pub(super) owner: Option<Owner>,
 }
+
+/// The member that may commit, and the rebalance that has chosen it.
+pub(super) type Owner = (u64, u64);
 
 #[derive(Debug, Default)]
 pub(super) struct Sent {
