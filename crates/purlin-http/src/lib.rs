@@ -13,6 +13,7 @@ mod client;
 mod error;
 mod names;
 mod proxy;
+mod retry;
 mod tls;
 mod upload;
 
@@ -20,4 +21,7 @@ pub use body::Body;
 pub use client::Client;
 pub use error::Error;
 pub use http;
+pub use retry::retry_after;
+#[doc(hidden)]
+pub use tls::server_config;
 pub use tls::{Tls, TlsError};

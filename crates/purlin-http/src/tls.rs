@@ -6,7 +6,7 @@ use std::{
 };
 
 use rustls::{
-    ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier,
+    ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, WantsVerifier,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
 };
 
@@ -66,10 +66,20 @@ impl Tls {
         let Some((cert, key_path)) = &self.identity else {
             return Ok(builder.with_no_client_auth());
         };
-        let key = PrivateKeyDer::from_pem_slice(&read(key_path)?)
-            .map_err(|error| invalid(key_path, &format!("no private key in PEM form: {error}")))?;
+        let key = private_key(key_path)?;
         builder.with_client_auth_cert(certificates(cert)?, key).map_err(|it| invalid(key_path, &it))
     }
+}
+
+/// Reads the PEM files of a server, and returns its settings for rustls. For Purlin's own crates.
+///
+/// # Errors
+/// [`TlsError`] if a file is unreadable or invalid.
+pub fn server_config(cert: &Path, key: &Path) -> Result<ServerConfig, TlsError> {
+    let builder = ServerConfig::builder_with_provider(Arc::clone(builder().crypto_provider()));
+    let builder = builder.with_safe_default_protocol_versions();
+    let builder = builder.expect("ring supports TLS 1.2 and 1.3").with_no_client_auth();
+    builder.with_single_cert(certificates(cert)?, private_key(key)?).map_err(|it| invalid(key, &it))
 }
 
 /// Returns settings that trust no server, without reading any file.
@@ -106,6 +116,11 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         Ok(found) if found.is_empty() => Err(invalid(path, &"no certificate in PEM form")),
         found => found.map_err(|error| invalid(path, &error)),
     }
+}
+
+fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+    PrivateKeyDer::from_pem_slice(&read(path)?)
+        .map_err(|error| invalid(path, &format!("no private key in PEM form: {error}")))
 }
 
 /// Reads a file without its byte-order mark, which would hide the first PEM section.
