@@ -28,6 +28,7 @@ pub(crate) struct Checkout {
     pub(crate) root: PathBuf,
     pub(crate) metadata: Metadata,
     is_background: bool,
+    has_system_openssl: bool,
 }
 
 impl Checkout {
@@ -42,12 +43,19 @@ impl Checkout {
             .no_deps()
             .exec()
             .map_err(|error| Failure(format!("cargo metadata failed: {error}")))?;
-        Ok(Self { root, metadata, is_background: false })
+        Ok(Self { root, metadata, is_background: false, has_system_openssl: false })
     }
 
     /// Returns a checkout whose cargo commands print no progress and run at a low priority.
     pub(crate) fn in_background(&self) -> Self {
         Self { is_background: true, ..self.clone() }
+    }
+
+    /// Returns a checkout whose cargo commands link the system's OpenSSL, if pkg-config finds one. The
+    /// feature `kafka-tls` would otherwise compile it, which takes minutes.
+    pub(crate) fn with_system_openssl(&self) -> Self {
+        let found = capture(Command::new("pkg-config").args(["--atleast-version=3", "openssl"]));
+        Self { has_system_openssl: found.is_ok(), ..self.clone() }
     }
 
     /// The workspace's packages, except the one that only selects features.
@@ -70,6 +78,9 @@ impl Checkout {
             command.args(["-n", "12"]).arg(cargo).env("CARGO_TERM_QUIET", "true");
         }
         command.current_dir(&self.root);
+        if self.has_system_openssl {
+            command.env("OPENSSL_NO_VENDOR", "1");
+        }
         // These variables describe the xtask package. Build scripts that watch them (ring's does)
         // would rerun on every switch between `cargo test` and `cargo xtask test`.
         for (key, _) in env::vars_os() {

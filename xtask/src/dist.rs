@@ -15,6 +15,7 @@ use std::{env, fs, io};
 use clap::Args;
 
 use crate::checkout::{Checkout, Failure, capture, on_path, run as execute};
+use crate::packages;
 
 /// What to package, and whether to check the result.
 #[derive(Debug, Args)]
@@ -57,7 +58,9 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure>
         Some(binary) => binary.clone(),
         None => {
             let build = ["build", "--release", "--locked", "-p", "purlin-cli", "--all-features"];
-            execute(checkout.cargo().args(build))?;
+            packages::install_for_build(&[packages::FOR_KAFKA, &[packages::PERL]].concat());
+            // The binary contains OpenSSL, so that it runs on systems with any version or none.
+            execute(checkout.cargo().args(build).env_remove("OPENSSL_NO_VENDOR"))?;
             let binary = checkout.target().join("release/purlin");
             check::features(&binary)?;
             binary

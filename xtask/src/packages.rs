@@ -4,7 +4,7 @@ use std::process::Command;
 
 use crate::checkout::{Failure, capture, on_path};
 
-/// A program and the Debian package that provides it.
+/// A program, or the absolute path of a file, and the Debian package that provides it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Package {
     pub(crate) program: &'static str,
@@ -12,18 +12,34 @@ pub(crate) struct Package {
 }
 
 pub(crate) const ETCD: Package = Package { program: "etcd", package: "etcd-server" };
+pub(crate) const NATS: Package = Package { program: "nats-server", package: "nats-server" };
+pub(crate) const RABBITMQ: Package =
+    Package { program: "rabbitmq-server", package: "rabbitmq-server" };
 
 /// Debian keeps the server itself outside the PATH.
 pub(crate) const POSTGRES: Package = Package { program: "pg_ctlcluster", package: "postgresql" };
 
+/// What the build of librdkafka needs besides a C compiler.
+pub(crate) const FOR_KAFKA: &[Package] =
+    &[Package { program: "make", package: "make" }, Package { program: "c++", package: "g++" }];
+
+/// What the build of OpenSSL needs. Every Debian has the program `perl`, but not its modules.
+pub(crate) const PERL: Package = Package { program: "prove", package: "perl" };
+
+/// The system's OpenSSL, which saves the minutes of that build.
+pub(crate) const OPENSSL: &[Package] = &[
+    Package { program: "pkg-config", package: "pkg-config" },
+    Package { program: "/usr/include/openssl/ssl.h", package: "libssl-dev" },
+];
+
 /// The systems that the benchmarks compare Purlin with.
 pub(crate) const FOR_BENCHES: &[Package] = &[
     Package { program: "erl", package: "erlang-base" },
-    Package { program: "nats-server", package: "nats-server" },
+    NATS,
     ETCD,
     POSTGRES,
     // Provides ra, RabbitMQ's Raft library.
-    Package { program: "rabbitmq-server", package: "rabbitmq-server" },
+    RABBITMQ,
 ];
 
 /// Installs the missing packages of `wanted` with apt-get, as root or through passwordless sudo.
@@ -59,6 +75,13 @@ pub(crate) fn ensure(wanted: &[Package]) -> Result<(), Failure> {
             "{} was installed but does not provide `{}`",
             still.package, still.program
         ))),
+    }
+}
+
+/// As [`ensure`], but only prints a failure. The build may find what it needs under another name.
+pub(crate) fn install_for_build(wanted: &[Package]) {
+    if let Err(Failure(why)) = ensure(wanted) {
+        println!("{why}");
     }
 }
 

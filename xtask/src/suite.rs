@@ -16,7 +16,7 @@ use clap::Args;
 use crate::changed::{self, Selection};
 use crate::checkout::{Checkout, Failure, capture, run as execute};
 use crate::flaky::Policy;
-use crate::{crates, docs, features, layers, needs, sim, test_binaries, tools, unused};
+use crate::{crates, docs, features, layers, needs, packages, sim, test_binaries, tools, unused};
 
 /// The steps to run.
 #[derive(Debug, Args)]
@@ -113,6 +113,9 @@ const STAGES: &[Stage] = &[
 
 /// This step compiles the workspace again with other features, so a full run leaves it out.
 const ON_REQUEST: &str = "bench-tests";
+
+/// The steps that select all features, and so compile librdkafka.
+const COMPILE_KAFKA: &[&str] = &["build", "clippy", "doc-tests", "package", "rustdoc"];
 
 /// Pairs of a step and an earlier step whose result it uses.
 const PREREQUISITES: &[(&str, &str)] =
@@ -211,6 +214,10 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure>
     let selection = options.changed.as_ref().map(|base| changed::since(checkout, base));
     let suite = Suite::new(options, selection.transpose()?.flatten());
     let started = Instant::now();
+    if COMPILE_KAFKA.iter().any(|step| suite.includes(step)) {
+        packages::install_for_build(&[packages::FOR_KAFKA, packages::OPENSSL].concat());
+    }
+    let checkout = &checkout.with_system_openssl();
     for stage in STAGES {
         let is_shared = stage.foreground.iter().any(|step| suite.includes(step.name));
         let background = if is_shared { checkout.in_background() } else { checkout.clone() };

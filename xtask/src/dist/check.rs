@@ -16,15 +16,27 @@ const OPTIONAL: &[(&str, &str)] = &[
     ("PURLIN_DISCOVERY__REDIS_URL_FILE", "/dev/null"),
 ];
 
+/// A work file that needs the features `kafka-tls`, `nats` and `rabbitmq`.
+const CONNECTORS: &str = "[pipelines.probe]
+source = { kafka = 'probe', brokers = 'kafka.invalid:9093', tls = true }
+sinks = [{ nats = 'probe', url = 'nats://nats.invalid' }, { rabbitmq = 'probe', url = 'amqp://rabbitmq.invalid' }]
+";
+
 /// Checks that `binary` has the optional features. Every build of `purlin-cli` writes to one path.
 pub(super) fn features(binary: &Path) -> Result<(), Failure> {
-    for (variable, value) in OPTIONAL {
+    let work = binary.with_file_name("features.toml");
+    write(&work, CONNECTORS)?;
+    let work = work.to_string_lossy();
+    for (variable, value) in OPTIONAL.iter().copied().chain([("PURLIN_WORK__FILE", &*work)]) {
         let mut show = Command::new(binary);
         show.env_clear().env(variable, value).args(["config", "check", "--name", "probe"]);
         let shown = show.output().map_err(super::cannot("run", binary))?;
         let printed = [shown.stdout, shown.stderr].concat();
         let printed = String::from_utf8_lossy(&printed);
-        if let Some(line) = printed.lines().find(|line| line.contains("needs the feature \"")) {
+        let is_lack = |line: &&str| {
+            line.contains("needs the feature \"") || line.contains("lacks the connector")
+        };
+        if let Some(line) = printed.lines().find(is_lack) {
             return Err(Failure(format!("{} lacks a feature: {line}", binary.display())));
         }
     }
