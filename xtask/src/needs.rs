@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::process::Command;
 
 use crate::checkout::{Checkout, Failure, capture};
-use crate::packages::{self, ETCD, POSTGRES, Package};
+use crate::packages::{self, ETCD, NATS, POSTGRES, Package, RABBITMQ};
 use crate::{namespaces, tools};
 
 /// The requirements of one group of tests.
@@ -58,6 +58,8 @@ const NEEDS: &[Need] = &[
     },
     need("tests with a real etcd", "PURLIN_ETCD_REQUIRED", &[ETCD]),
     need("tests with a real PostgreSQL", "PURLIN_POSTGRES_REQUIRED", &[POSTGRES]),
+    need("pipelines with a real RabbitMQ", "PURLIN_RABBITMQ_REQUIRED", &[RABBITMQ]),
+    need("pipelines with a real NATS", "PURLIN_NATS_REQUIRED", &[NATS]),
     need(
         "PostgreSQL behind a real PgBouncer",
         "PURLIN_PGBOUNCER_REQUIRED",

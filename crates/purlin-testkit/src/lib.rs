@@ -8,13 +8,14 @@
 //! - [`TestMember`]: membership, calls and processes, for testing one service on top of them
 //! - `TestCluster`, with the feature `node`: complete nodes
 //! - [`TestPostgres`]: a PostgreSQL server that a test can crash
-//! - [`TestServer`], [`KubeApi`]: etcd, Consul, Redis and the Kubernetes API server
+//! - [`TestServer`], [`KubeApi`]: etcd, Consul, Redis, RabbitMQ, NATS and the Kubernetes API server
 //! - [`FlakyLeases`]: a lease service that a test can make unreachable
 //! - [`JumpingClock`]: a clock whose wall time a test can move
 //! - [`in_own_process`]: for tests that change or inspect process-wide state
 //! - [`in_own_network`]: for tests that need multicast, or addresses other than loopback
 //! - [`simulation`]: a virtual network and membership view for seeded simulations of pure cores
 
+mod brokers;
 mod clock;
 #[cfg(feature = "node")]
 mod cluster;

@@ -1,7 +1,7 @@
 //! Servers of other projects that a test can kill and start again: etcd, Consul and Redis.
 
 use std::{
-    env, fs,
+    env, fs, io,
     net::{Ipv4Addr, SocketAddr},
     path::Path,
     process::{self, Child, Command, Stdio},
@@ -9,7 +9,10 @@ use std::{
 };
 
 use tempfile::TempDir;
-use tokio::net::TcpStream;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
 
 use crate::wait::{POLL_INTERVAL, TIMEOUT};
 
@@ -23,6 +26,10 @@ pub struct TestServer {
     address: SocketAddr,
     command_line: String,
     shell: Option<Child>,
+    /// What the server must answer before it counts as started, if it opens its port earlier.
+    pub(crate) greeting: &'static [u8],
+    /// Another server that this one needs.
+    pub(crate) companion: Option<Box<Self>>,
 }
 
 impl TestServer {
@@ -89,9 +96,13 @@ impl TestServer {
 
     /// Runs the words of `command_line` in `dir`, and waits until `address` accepts connections.
     pub async fn start(dir: TempDir, address: SocketAddr, command_line: String) -> Self {
-        let mut server = Self { dir, address, command_line, shell: None };
+        let mut server = Self::new(dir, address, command_line);
         server.restart().await;
         server
+    }
+
+    pub(crate) fn new(dir: TempDir, address: SocketAddr, command_line: String) -> Self {
+        Self { dir, address, command_line, shell: None, greeting: b"", companion: None }
     }
 
     /// Returns the address for clients.
@@ -128,10 +139,19 @@ impl TestServer {
         command.current_dir(self.dir()).stdin(Stdio::piped()).stderr(Stdio::null());
         self.shell = Some(command.spawn().expect("the shell starts"));
         let deadline = tokio::time::Instant::now() + TIMEOUT;
-        while TcpStream::connect(self.address).await.is_err() {
+        while self.greet().await.is_err() {
             assert!(tokio::time::Instant::now() < deadline, "not started: {}", self.log());
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    async fn greet(&self) -> io::Result<()> {
+        let mut stream = TcpStream::connect(self.address).await?;
+        if !self.greeting.is_empty() {
+            stream.write_all(self.greeting).await?;
+            tokio::time::timeout(TIMEOUT, stream.read_u8()).await??;
+        }
+        Ok(())
     }
 }
 
