@@ -6,7 +6,7 @@ use bytes::Bytes;
 use purlin_pipeline_engine::{Delivery, MESSAGE_BYTES_MAX, Message};
 use rdkafka::{
     Message as _,
-    message::{BorrowedMessage, Header, Headers as _, OwnedHeaders},
+    message::{BorrowedMessage, Header, Headers as _},
     producer::BaseRecord,
     util::IntoOpaque,
 };
@@ -59,7 +59,7 @@ pub(super) fn write<'a, T: IntoOpaque>(
     let headers = message.headers().iter().map(|(name, value)| (name.as_str(), &value[..]));
     let id = message.id().map(|id| (ID, id.as_bytes()));
     for (key, value) in headers.filter(|(name, _)| *name != TOMBSTONE).chain(id) {
-        let headers = record.headers.take().unwrap_or_else(OwnedHeaders::new);
+        let headers = record.headers.take().unwrap_or_default();
         record.headers = Some(headers.insert(Header { key, value: Some(value) }));
     }
     record

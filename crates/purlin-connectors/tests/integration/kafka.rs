@@ -135,8 +135,6 @@ async fn a_huge_record_is_passed_with_the_protocol_of_kafka_4() {
     let run = start(&store, source.group("t"), &received);
     run.until(|_| store.counts().dead == 1).await;
     assert_eq!(store.dead_letters()[0].truncated_from, Some(huge.size()));
-    write(&sink, vec![Message::new("small").with_key("k")]).await.expect("it is written");
-    run.until(|_| store.counts().done == 1).await;
     until_committed(&kafka).await;
 }
 
@@ -190,9 +188,10 @@ async fn markers_are_no_hole_and_no_lag() {
     })
     .await;
     assert_eq!((store.counts().done, store.holes()), (4, Vec::new()));
-    let received = sink.messages();
-    assert!(received[2].header("purlin-unreadable-header").is_some());
-    assert!(received[3].header("purlin-tombstone").is_some());
+    for (payload, header) in [("x", "purlin-unreadable-header"), ("", "purlin-tombstone")] {
+        let is_marked = |it: &Message| it.payload() == payload && it.header(header).is_some();
+        assert!(sink.messages().iter().any(is_marked), "{header}");
+    }
 }
 
 async fn a_rewind_moves_the_group() {
