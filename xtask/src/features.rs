@@ -11,6 +11,12 @@ const CRATES_MAX: &[(&str, usize)] = &[("", 60), ("cluster,pubsub", 120)];
 /// Selections of `purlin-server`. With the build of all features, they compile each `cfg` both ways.
 const SERVER: &[&str] = &["", "coordination,supervisor"];
 
+/// Features of `purlin` that only add connectors, which share no code. They are linted in one selection.
+const CONNECTORS: &str = "nats,pipelines-testing,rabbitmq";
+/// Features that compile C libraries. Only the build of all features does that, because each other
+/// selection would repeat it.
+const NATIVE: &[&str] = &["kafka", "kafka-tls"];
+
 /// The package that keeps the features of indirect dependencies equal in all selections. It has no
 /// code.
 pub(crate) const INDIRECT: &str = "indirect";
@@ -27,7 +33,10 @@ pub(crate) fn run(checkout: &Checkout) -> Result<(), Failure> {
     let packages = checkout.metadata.workspace_packages();
     let purlin = packages.iter().find(|package| package.name.as_str() == "purlin");
     let features = purlin.expect("the workspace contains purlin").features.keys();
-    for feature in features.map(String::as_str).filter(|name| *name != "default").chain([""]) {
+    let is_alone = |name: &&str| {
+        *name != "default" && !NATIVE.contains(name) && !CONNECTORS.split(',').any(|it| it == *name)
+    };
+    for feature in features.map(String::as_str).filter(is_alone).chain([CONNECTORS, ""]) {
         lint(checkout, "purlin", feature)?;
     }
     SERVER.iter().try_for_each(|features| lint(checkout, "purlin-server", features))

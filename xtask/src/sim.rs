@@ -45,7 +45,8 @@ pub(crate) struct Options {
     /// Switches on a deliberate bug, so that the scenario must fail. For `work` and
     /// `work-embedded`: claim-without-fence, slot-released-twice or acknowledge-before-store
     /// (embedded only). For `events`: acknowledge-before-flush, checkpoint-before-write or
-    /// condition-ignored. For `tables`: range-not-validated.
+    /// condition-ignored. For `tables`: range-not-validated. For `pipelines`:
+    /// acknowledge-before-sink.
     #[arg(long, value_name = "BUG", requires = "scenario")]
     sabotage: Option<String>,
     /// Lists the scenarios.

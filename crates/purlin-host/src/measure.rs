@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 pub use purlin_review::{
-    EventFacts, GroupFacts, NodeFacts, ReplicaFacts, TableFacts, Usage, VerdictFacts, WorkFacts,
+    EventFacts, GroupFacts, NodeFacts, PipelineFacts, ReplicaFacts, TableFacts, Usage,
+    VerdictFacts, WorkFacts,
 };
 
 /// The maximum length of a list of facts. The worst items are kept.

@@ -175,6 +175,8 @@ pub struct NodeFacts {
     pub events: Option<EventFacts>,
     /// The tables. Empty if the node does not use tables.
     pub tables: Option<TableFacts>,
+    /// The pipelines. Empty if none runs on the node.
+    pub pipelines: Option<PipelineFacts>,
 }
 
 impl NodeFacts {
@@ -322,6 +324,19 @@ pub struct TableFacts {
     pub stopped_indexes: Vec<String>,
     /// Whether the tables are stored on this node only.
     pub is_local: bool,
+}
+
+/// The problems of the pipelines that run on a node, each as a sentence.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct PipelineFacts {
+    /// The pipelines that are halted, blocked or silent, or whose ledger is not shared.
+    pub faults: Vec<String>,
+    /// The pipelines that have found a hole in the last hour.
+    pub holes: Vec<String>,
+    /// The pipelines that have dead letters.
+    pub dead_letters: Vec<String>,
 }
 
 /// A verdict of a detector.

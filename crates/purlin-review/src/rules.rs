@@ -7,6 +7,7 @@ mod credentials;
 mod events;
 mod jobs;
 mod network;
+mod pipelines;
 mod practices;
 mod tables;
 mod workload;
@@ -16,7 +17,7 @@ use crate::{Check, evaluation::Evaluation};
 type Rule = fn(&mut Evaluation<'_>);
 
 /// The rules of the measured checks, by id.
-pub(crate) const MEASURED: [&[(&str, Rule)]; 10] = [
+pub(crate) const MEASURED: [&[(&str, Rule)]; 11] = [
     capacity::RULES,
     configuration::RULES,
     consensus::RULES,
@@ -24,6 +25,7 @@ pub(crate) const MEASURED: [&[(&str, Rule)]; 10] = [
     events::RULES,
     jobs::RULES,
     network::RULES,
+    pipelines::RULES,
     practices::RULES,
     tables::RULES,
     workload::RULES,

@@ -190,6 +190,20 @@ fn each_problem_of_tables_has_its_outcome() {
 }
 
 #[test]
+fn each_problem_of_pipelines_has_its_outcome() {
+    for (pipelines, id, expected) in [
+        (json!({"faults": ["billing has halted"]}), "PIPE-001", Fail),
+        (json!({"faults": ["billing has halted"]}), "PIPE-002", Pass),
+        (json!({"holes": ["billing has missed 7 to 9"]}), "PIPE-002", Fail),
+        (json!({"dead_letters": ["billing has 2"]}), "PIPE-003", Issues),
+        (json!(null), "PIPE-003", Skipped),
+    ] {
+        let facts = cluster(2, |_| json!({"pipelines": pipelines}));
+        assert_eq!(finding(&facts, id).outcome, expected, "{pipelines}");
+    }
+}
+
+#[test]
 fn each_problem_of_the_job_store_has_its_outcome() {
     for (work, id, expected) in [
         (json!({"error": "no leader"}), "JOBS-001", Fail),

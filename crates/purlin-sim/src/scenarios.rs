@@ -18,6 +18,7 @@ mod health;
 mod interruptions;
 mod membership;
 mod names;
+mod pipelines;
 mod presence;
 mod raft;
 mod replica;
@@ -96,6 +97,7 @@ pub const ALL: &[Scenario] = &[
     work::deploy::SCENARIO,
     events::SCENARIO,
     tables::SCENARIO,
+    pipelines::SCENARIO,
     steady::SCENARIO,
 ];
 

@@ -45,6 +45,8 @@ pub(crate) const BUILT_IN: &[BuiltIn] = &[
     any_node::<purlin_events::EventsCapability>(),
     #[cfg(feature = "tables")]
     any_node::<purlin_tables::TablesCapability>(),
+    #[cfg(feature = "pipelines")]
+    any_node::<purlin_pipeline::PipelinesCapability>(),
 ];
 
 pub(crate) struct BuiltIn {

@@ -29,11 +29,12 @@
 //! | 3 | [`Node::jobs`], [`Node::workflows`], also on [`LocalNode`] | runs at least once; only the latest fencing token stores a result |
 //! | 3 | [`Node::event_store`] | durable, with one order for each scope; conditions are checked with the append |
 //! | 3 | [`Node::tables`], also on [`LocalNode`] | durable; transactions are strictly serializable within a group |
+//! | 3 | [`Node::pipelines`], also on [`LocalNode`] | at least once; an audit names the positions that were missed |
 //! | 4 | [`Node::crdt`], [`Node::ephemeral`], [`Node::flags`] | strong eventual consistency; writable on every side of a partition |
 //! | 4 | [`Node::cache`], also on [`LocalNode`] | may drop entries at any time; staleness depends on the cache kind |
 //!
 //! # Cargo features
-//! All features except `etcd`, `otel` and `postgres` are on by default. Without default features,
+//! The features from `cluster` to `pipelines` are on by default. Without default features,
 //! the crate provides [`LocalNode`], [`process`] and [`guard`]. Purlin runs on Unix only.
 //!
 //! | feature | adds | also enables |
@@ -56,8 +57,12 @@
 //! | `work` | [`work`], [`worker`], [`workflow`]: jobs, cron, workflows and sagas | `tables` |
 //! | `work-external` | [`work_external`]: commands and HTTP calls as jobs; jobs from topics | `work`, `programs`, `pubsub` |
 //! | `events` | [`events`], [`event`], [`aggregate`], [`projection`]; with `work`, [`ProcessManager`] | `coordination` |
-//! | `postgres` | jobs and events stored in PostgreSQL, also within your transactions; seeds from a table | `work` |
-//! | `redis` | seeds from Redis | `discovery` |
+//! | `pipelines` | [`pipelines`], [`pipeline`]; connectors for files, HTTP, topics, events, tables and jobs | `events`, `work` |
+//! | `pipelines-testing` | the test kit for pipelines, and the conformance kit for connectors | `pipelines` |
+//! | `kafka`, `nats`, `rabbitmq` | the connectors of that broker; `kafka` needs a C compiler and make | `pipelines` |
+//! | `kafka-tls` | TLS and SCRAM for Kafka; compiles OpenSSL | `kafka` |
+//! | `postgres` | jobs and events stored in PostgreSQL, also within your transactions; seeds from a table; connectors | `work` |
+//! | `redis` | seeds from Redis; connectors for its streams | `discovery` |
 //! | `etcd` | `etcd`: the traits of [`services`] on an etcd cluster; seeds from etcd | |
 //! | `otel` | `otel`: export of spans and metrics over OTLP | |
 //!
@@ -113,6 +118,7 @@
         feature = "events",
         feature = "flags",
         feature = "health",
+        feature = "pipelines",
         feature = "programs",
         feature = "review",
         feature = "work-external"
@@ -198,6 +204,8 @@ pub use purlin_health as health;
 pub use purlin_host as host;
 #[cfg(feature = "tables")]
 pub use purlin_macros::Row;
+#[cfg(feature = "pipelines")]
+pub use purlin_macros::pipeline;
 pub use purlin_macros::server;
 #[cfg(feature = "events")]
 pub use purlin_macros::{aggregate, event, projection};
@@ -211,6 +219,9 @@ pub use purlin_names as names;
 #[cfg(feature = "cluster")]
 #[doc(inline)]
 pub use purlin_net as net;
+#[cfg(feature = "pipelines")]
+#[doc(inline)]
+pub use purlin_pipeline as pipelines;
 #[doc(inline)]
 pub use purlin_process as process;
 #[cfg(feature = "programs")]

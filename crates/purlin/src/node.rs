@@ -34,6 +34,8 @@ mod flags;
 mod health;
 #[cfg(feature = "names")]
 mod names;
+#[cfg(feature = "pipelines")]
+mod pipelines;
 #[cfg(feature = "programs")]
 mod programs;
 #[cfg(feature = "pubsub")]

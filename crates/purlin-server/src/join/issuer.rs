@@ -34,6 +34,7 @@ const INHERITED: &[&str] = &[
     "detectors",
     "events",
     "tables",
+    "pipelines",
     "work.store",
     "work.postgres_url_file",
     "work.key_file",

@@ -13,6 +13,7 @@ mod history;
 mod job_service;
 mod network;
 mod nodes;
+mod pipelines;
 mod raft;
 mod review_collection;
 mod review_faults;
