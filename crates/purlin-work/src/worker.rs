@@ -140,6 +140,18 @@ impl Work {
         Ok(())
     }
 
+    /// Stops claiming the jobs of `kind` on this node. Running tries continue. For Purlin's own crates.
+    #[doc(hidden)]
+    pub fn unregister(&self, kind: &str) {
+        let mut all = self.inner.worker.lock();
+        let removed: Vec<_> = all.handlers.extract_if(.., |it| it.0.name() == kind).collect();
+        if !removed.is_empty() {
+            self.offer(&mut all);
+        }
+        // Dropping a handler runs the application's code, which must not hold this lock.
+        drop(all);
+    }
+
     /// Returns the kinds that are registered on this node.
     #[must_use]
     pub fn kinds(&self) -> Vec<Kind> {
