@@ -24,7 +24,7 @@
 use std::{
     env,
     ffi::{OsStr, OsString},
-    io::{self, Read as _, Write as _},
+    io::{self, Read as _, Seek as _, Write as _},
     os::{
         fd::{AsFd as _, OwnedFd},
         unix::{
@@ -213,6 +213,8 @@ fn start_and_wait(
     // Listen before any blocking wait: the start can hang, and the node can die meanwhile.
     let listening = Arc::clone(&running);
     thread::spawn(move || listen(listener, heartbeat_timeout, &listening));
+    // If the launcher stops reading, it reports the reason.
+    report.write_all(&launch.input).ok();
     let refusal = refusal(&mut report);
     if refusal.is_none() {
         wire::write(&mut node, &Report::Started(pid.as_raw())).ok();
@@ -243,6 +245,7 @@ fn spawn(
         cgroup: cgroup.map(|cgroup| cgroup.dir().to_string_lossy().into_owned()),
         address_space_max: launch.limits.memory_max.filter(|_| cgroup.is_none()),
         guard: i32::try_from(std::process::id()).expect("a pid fits in an i32"),
+        input_bytes: launch.input.len() as u64,
     };
     let text = |bytes: &[u8]| OsString::from_vec(bytes.to_vec());
     let child = Command::new(own_program())
@@ -360,6 +363,8 @@ struct Settings {
     cgroup: Option<String>,
     address_space_max: Option<u64>,
     guard: i32,
+    /// The size of the program's input, which the guard writes to the launcher's socket.
+    input_bytes: u64,
 }
 
 impl Settings {
@@ -380,14 +385,31 @@ fn start(mut args: impl Iterator<Item = OsString>) -> io::Result<()> {
     let (Some(settings), Some(command)) = (settings, args.next()) else {
         return Err(io::Error::other("this subcommand is internal: only a guard may run it"));
     };
-    let error = become_program(&settings, &command, args);
+    let error = match input(&report, settings.input_bytes) {
+        Ok(input) => become_program(&settings, &command, args, input),
+        Err(error) => format!("cannot store the program's input: {error}"),
+    };
     report.write_all(error.as_bytes())
+}
+
+/// Copies the program's input to a file, so that nothing waits for a program that does not read it.
+fn input(guard: &UnixStream, bytes: u64) -> io::Result<Stdio> {
+    if bytes == 0 {
+        return Ok(Stdio::null());
+    }
+    let mut file = os::unnamed_file()?;
+    if io::copy(&mut guard.take(bytes), &mut file)? < bytes {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    file.rewind()?;
+    Ok(file.into())
 }
 
 fn become_program(
     settings: &Settings,
     command: &OsStr,
     args: impl Iterator<Item = OsString>,
+    input: Stdio,
 ) -> String {
     let mut program = Command::new(command);
     if let Err(error) = prepare(settings, &mut program) {
@@ -398,7 +420,7 @@ fn become_program(
     if let Err(error) = catch_stop_signals() {
         return format!("cannot reset the signal handlers: {error}");
     }
-    let error = program.args(args).stdin(Stdio::null()).exec();
+    let error = program.args(args).stdin(input).exec();
     format!("cannot run {}: {error}", command.display())
 }
 
@@ -459,6 +481,7 @@ mod tests {
             cgroup: None,
             address_space_max: Some(1 << 30),
             guard: 4711,
+            input_bytes: 7,
         };
         assert_eq!(Settings::decode(&settings.encode().unwrap()), Some(settings));
         for bad in ["", "zz", "0", "ffffffffff", "grün"] {

@@ -1,6 +1,11 @@
 //! Runs a program once under a guard, without a supervisor, and returns its output.
 
-use std::{future::pending, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    future::pending,
+    pin::{Pin, pin},
+    sync::Arc,
+    time::Duration,
+};
 
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;
@@ -14,6 +19,8 @@ use crate::{
 
 /// The number of bytes kept from the end of each output stream.
 pub const OUTPUT_BYTES_MAX: usize = 32 << 10;
+/// The size of a program's standard input, in bytes.
+pub const INPUT_BYTES_MAX: usize = 16 << 20;
 /// How long descendants may outlive the program, so that one such as `tee` can flush its output.
 const LINGER_MS: u64 = 1_000;
 
@@ -87,17 +94,49 @@ impl ExecArgs {
         stop: Pin<&mut (dyn Future<Output = ()> + Send + '_)>,
         copy: OutputSink,
     ) -> Result<Exited, String> {
+        self.run_with(variables, pause_max, stop, Vec::new(), [Arc::clone(&copy), copy]).await
+    }
+
+    /// Like [`ExecArgs::run_once`], for a program that reads `input`, of at most [`INPUT_BYTES_MAX`].
+    /// Passes its standard output to `output` as it arrives. Drop the future to stop the program.
+    ///
+    /// # Errors
+    /// The reason why the program did not start.
+    pub async fn run_once_with_input(
+        &self,
+        variables: &[(&str, String)],
+        pause_max: Duration,
+        input: Vec<u8>,
+        output: OutputSink,
+    ) -> Result<Exited, String> {
+        self.run_with(variables, pause_max, pin!(pending()), input, [output, Arc::new(|_| {})])
+            .await
+    }
+
+    /// `copies` receive standard output and standard error.
+    async fn run_with(
+        &self,
+        variables: &[(&str, String)],
+        pause_max: Duration,
+        stop: Pin<&mut (dyn Future<Output = ()> + Send + '_)>,
+        input: Vec<u8>,
+        copies: [OutputSink; 2],
+    ) -> Result<Exited, String> {
         self.check()?;
         let watchdog = Watchdog::Heartbeat(pause_max);
         let mut launch = self.launch(&watchdog);
-        launch.linger_ms = LINGER_MS;
+        (launch.linger_ms, launch.input) = (LINGER_MS, input);
         for (name, value) in variables {
             launch.env.push((name.as_bytes().to_vec(), value.as_bytes().to_vec()));
         }
         let [stdout, stderr] = <[Arc<Mutex<Tail>>; 2]>::default();
         let read = |pipe, stream| {
-            let tail = if stream == LogStream::Out { &stdout } else { &stderr };
-            tokio::spawn(read_tail(pipe, Arc::clone(tail), Arc::clone(&copy)))
+            let (tail, copy) = if stream == LogStream::Out {
+                (&stdout, &copies[0])
+            } else {
+                (&stderr, &copies[1])
+            };
+            tokio::spawn(read_tail(pipe, Arc::clone(tail), Arc::clone(copy)))
         };
         let connected = run::connect(self.host.guard.command(&self.name), launch, watchdog, &read);
         let (connection, signals) = connected.await.map_err(|error| error.to_string())?;

@@ -192,6 +192,21 @@ impl Account {
     }
 }
 
+/// Creates a file that is deleted when it is closed. It is in memory, because a container may have no
+/// writable directory.
+#[cfg(target_os = "linux")]
+pub(crate) fn unnamed_file() -> io::Result<fs::File> {
+    use nix::sys::memfd::{MFdFlags, memfd_create};
+    Ok(memfd_create("input", MFdFlags::MFD_CLOEXEC)?.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn unnamed_file() -> io::Result<fs::File> {
+    let (file, path) = nix::unistd::mkstemp("/tmp/purlin-input-XXXXXX")?;
+    fs::remove_file(path)?;
+    Ok(file.into())
+}
+
 fn find_group(text: &str) -> Result<Gid, String> {
     if let Ok(gid) = text.parse() {
         return Ok(Gid::from_raw(gid));

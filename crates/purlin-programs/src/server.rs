@@ -290,6 +290,7 @@ impl ExecArgs {
             },
             heartbeat_timeout_ms: watchdog.heartbeat_timeout_ms(),
             linger_ms: 0,
+            input: Vec::new(),
         }
     }
 

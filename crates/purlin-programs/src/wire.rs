@@ -6,8 +6,8 @@ use std::io::{self, Read, Write};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-/// Maximum message size. Comfortably fits a `LaunchSpec` with its environment.
-pub(crate) const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// Maximum message size. Comfortably fits a `LaunchSpec` with its environment and its input.
+pub(crate) const MESSAGE_BYTES_MAX: usize = crate::once::INPUT_BYTES_MAX + (1 << 20);
 
 /// A message from the node to the guard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +48,8 @@ pub(crate) struct LaunchSpec {
     pub(crate) heartbeat_timeout_ms: Option<u64>,
     /// How long descendants may outlive the program before they are killed.
     pub(crate) linger_ms: u64,
+    /// What the program reads from standard input.
+    pub(crate) input: Vec<u8>,
 }
 
 /// Resource limits for the kernel to enforce.
