@@ -169,6 +169,14 @@ pub(crate) const TABLE_WRITE: Errors = &[
     (507, "The limit of groups or tables is reached"),
 ];
 
+/// Changes to pipelines and their dead letters.
+pub(crate) const PIPELINE_WRITE: Errors = &[
+    (404, "Pipeline, partition or dead letter not found"),
+    (409, "The state of the pipeline does not allow the operation, or a replay has failed"),
+    (503, "The store or a member is unavailable"),
+    (504, "The request may have taken effect: outcome `unknown`"),
+];
+
 /// Management of Raft groups.
 pub(crate) const GROUP: Errors = &[
     (404, "This node is not a member of the group"),

@@ -29,6 +29,7 @@ pub mod locks;
 pub mod names;
 mod objects;
 pub mod operate;
+pub mod pipelines;
 pub mod presence;
 pub mod programs;
 pub mod raft;

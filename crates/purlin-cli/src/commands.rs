@@ -27,6 +27,7 @@ pub(crate) fn built_in(extensions: Extensions) -> Commands {
         .merge(purlin_tables_front::commands())
         .merge(purlin_events_front::commands())
         .merge(purlin_work_front::commands())
+        .merge(purlin_pipeline_front::commands())
         .merge(purlin_review_front::commands())
         .merge(purlin_chaos_front::commands())
         .merge(configuration::commands(sources))

@@ -57,6 +57,8 @@ pub(crate) const FRONTS: &[fn() -> Module] = &[
     purlin_programs_front::module,
     #[cfg(feature = "work")]
     purlin_work_front::module,
+    #[cfg(feature = "pipelines")]
+    purlin_pipeline_front::module,
     #[cfg(feature = "review")]
     purlin_review_front::module,
     #[cfg(feature = "chaos")]

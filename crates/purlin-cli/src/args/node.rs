@@ -28,7 +28,7 @@ pub(crate) struct UpArgs {
     /// Spread the nodes over this many zones [default: one zone per node]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=32))]
     pub(crate) zones: Option<u16>,
-    /// Run the jobs, cron entries and workflows that this TOML file defines
+    /// Run the jobs, cron entries, workflows and pipelines that this TOML file defines
     #[arg(long, value_name = "FILE")]
     pub(crate) work: Option<PathBuf>,
     #[command(flatten)]
@@ -66,7 +66,7 @@ pub(crate) struct NodeArgs {
     pub(crate) config: ConfigArgs,
     #[command(flatten)]
     pub(crate) log: LogArgs,
-    /// Run the jobs, cron entries and workflows that this TOML file defines
+    /// Run the jobs, cron entries, workflows and pipelines that this TOML file defines
     #[arg(long, value_name = "FILE")]
     pub(crate) work: Option<PathBuf>,
     /// Drain when standard input closes; `purlin up` holds the other end of the pipe

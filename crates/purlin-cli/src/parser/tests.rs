@@ -96,7 +96,7 @@ fn added() -> Commands {
 fn an_added_command_is_listed_last_in_its_group() {
     let parser = Parser::new(parser().commands.merge(added()));
     let (root, groups) = parser.command_and_groups();
-    assert_eq!(groups[3].1, ["jobs", "workflows", "cron", "notes"]);
+    assert_eq!(groups[3].1, ["jobs", "workflows", "cron", "pipeline", "notes"]);
     assert_eq!(root.get_about(), Cli::command().get_about());
 }
 

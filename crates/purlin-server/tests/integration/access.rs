@@ -8,6 +8,7 @@ mod join;
 mod matrix;
 mod modules;
 mod oidc;
+mod pipelines;
 mod relay;
 mod reserved;
 mod tokens;
