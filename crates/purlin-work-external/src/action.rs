@@ -9,7 +9,8 @@ use std::{
 
 use jiff::Timestamp;
 use purlin_core::WallTime;
-use purlin_programs::{ExecHost, once::Tail};
+use purlin_http::Client;
+use purlin_programs::{ExecArgs, ExecHost, ExecSpec, once::Tail};
 use purlin_pubsub::PubSub;
 use purlin_work::{Backoff, Job, JobError, Work, engine::Json};
 use serde_json::json;
@@ -26,6 +27,8 @@ const KEYS: &[&str] = &["command", "url", "tries", "timeout", "backoff"];
 pub(crate) const SCOPE: [&str; 6] =
     ["args", "job.id", "job.key", "job.try", "job.token", "job.tick"];
 const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
+/// Shorter than the default timeout of a try, so that an unreachable server counts as not done.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The bytes of output that an error quotes.
 const EXCERPT_BYTES: usize = 600;
 
@@ -64,14 +67,32 @@ impl Host {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Runners {
     /// The host of commands, and the longest pause of the node that they survive.
     pub(crate) exec: Option<(Arc<ExecHost>, Duration)>,
     /// The time between SIGTERM and SIGKILL.
     pub(crate) grace: Duration,
     /// Created at the first call, because it loads the system's certificates.
-    pub(crate) client: OnceLock<purlin_http::Client>,
+    client: OnceLock<Client>,
+}
+
+impl Runners {
+    pub(crate) fn client(&self) -> &Client {
+        self.client.get_or_init(|| Client::new(CONNECT_TIMEOUT))
+    }
+
+    /// Returns the program for `spec`, and the longest pause of the node that it survives.
+    pub(crate) fn program(
+        &self,
+        name: &str,
+        mut spec: ExecSpec,
+        fence: u64,
+    ) -> Result<(ExecArgs, Duration), String> {
+        let (host, pause_max) = self.exec.clone().ok_or("commands are disabled")?;
+        spec.grace = self.grace;
+        Ok((ExecArgs { host, name: name.into(), spec, fence, restarts: 0 }, pause_max))
+    }
 }
 
 #[derive(Debug)]

@@ -12,23 +12,26 @@ use purlin_work::{WorkCapability, WorkSection, WorkStore};
 
 use crate::{WorkFile, publish_endings};
 
-/// The capability that runs the jobs of `work.file`. Its keys belong to the `[work]` section.
+/// The capability that runs the jobs and pipelines of `work.file`. Its keys belong to the `[work]` section.
 #[derive(Debug, Default)]
 pub struct ExternalCapability {
     file: Option<WorkFile>,
 }
 
-/// Has no state: its tasks start and stop with the job service.
+/// Its tasks start and stop with the services of jobs and pipelines.
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct ExternalService;
+pub struct ExternalService {
+    /// One for each pipeline that could not start.
+    alarms: Vec<Alarm>,
+}
 
 impl Capability for ExternalCapability {
     const NAME: &str = "work-external";
     const KEYS: &[KeySpec] = &[];
     const METRICS: &[Metric] = &[];
     const METHODS: &[(&str, Grant)] = &[];
-    const AFTER: &[&str] = &[PubSubCapability::NAME, WorkCapability::NAME, "events"];
+    const AFTER: &[&str] = &[PubSubCapability::NAME, WorkCapability::NAME, "events", "pipelines"];
 
     type Config = WorkSection;
     type Service = ExternalService;
@@ -52,7 +55,7 @@ impl Capability for ExternalCapability {
         if section.publish_endings {
             tasks.add(publish_endings(work, pubsub, store != WorkStore::Embedded));
         }
-        let Some(file) = self.file else { return Ok(ExternalService) };
+        let Some(file) = self.file else { return Ok(ExternalService { alarms: Vec::new() }) };
         let mut runner = crate::Host::new(work.clone(), pubsub.clone());
         if file.has_commands() {
             let exec = ExecHost {
@@ -71,10 +74,20 @@ impl Capability for ExternalCapability {
             let store = host.get::<purlin_events::EventsCapability>().map(|it| it.store().clone());
             runner.events = store.ok().filter(|store| store.backend().is_some());
         }
+        #[cfg(feature = "pipelines")]
+        let (file, pipelines, runners) = {
+            let mut file = file;
+            let pipelines = std::mem::take(&mut file.pipelines);
+            (file, pipelines, runner.runners.clone())
+        };
         let served = file.serve(runner).map_err(|error| settings.problem("work.file", error));
         tasks.add(served.map_err(ConfigError::from)?);
         tasks.start();
-        Ok(ExternalService)
+        #[cfg(feature = "pipelines")]
+        let alarms = crate::pipeline::start_all(&pipelines, host, runners);
+        #[cfg(not(feature = "pipelines"))]
+        let alarms = Vec::new();
+        Ok(ExternalService { alarms })
     }
 }
 
@@ -103,7 +116,7 @@ impl Service for ExternalService {
     }
 
     async fn alarms(&self, _: &Host) -> Vec<Alarm> {
-        Vec::new()
+        self.alarms.clone()
     }
 
     async fn facts(&self, _: &Host, _: &mut Facts) {}

@@ -2,7 +2,7 @@
 
 use std::{path::Path, pin::pin, sync::Arc};
 
-use purlin_programs::{ExecArgs, ExecSpec};
+use purlin_programs::ExecSpec;
 use purlin_work::{Job, engine::Json};
 
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
 
 pub(crate) const KEYS: &[&str] = &["env", "cwd", "user", "memory_mib"];
 /// The exit status after which no further try is made: `EX_DATAERR` of sysexits.h.
-const EXIT_REFUSED: i32 = 65;
+pub(crate) const EXIT_REFUSED: i32 = 65;
 /// The limit on `PURLIN_ARGS`. Linux allows 128 KiB for one variable.
 const ARGS_BYTES_MAX: usize = 120 << 10;
 const VARIABLES: &[(&str, &str)] = &[
@@ -103,8 +103,6 @@ impl Command {
         stop: Stop<'_>,
     ) -> Result<Json, Failure> {
         let not_done = |why| Failure::NotDone(why, None);
-        let exec = runners.exec.as_ref();
-        let (host, pause_max) = exec.ok_or_else(|| not_done("commands are disabled".into()))?;
         let args = json::one_line(job.args_json());
         if args.len() > ARGS_BYTES_MAX {
             let why = format!("arguments of {} bytes exceed limit {ARGS_BYTES_MAX}", args.len());
@@ -112,15 +110,9 @@ impl Command {
         }
         let mut variables = action::named(values, VARIABLES);
         variables.push(("PURLIN_ARGS", args));
-        let mut spec = self.spec(values).map_err(Failure::Refused)?;
-        spec.grace = runners.grace;
-        let program = ExecArgs {
-            host: Arc::clone(host),
-            name: job.kind().into(),
-            spec,
-            fence: job.token(),
-            restarts: 0,
-        };
+        let spec = self.spec(values).map_err(Failure::Refused)?;
+        let (program, pause_max) =
+            runners.program(job.kind(), spec, job.token()).map_err(not_done)?;
         let mut was_stopped = false;
         let stop = async {
             stop.await;
@@ -128,7 +120,7 @@ impl Command {
         };
         let job = job.clone();
         let log = Arc::new(move |bytes: &[u8]| job.log_bytes(bytes));
-        let exited = program.run_once_copying(&variables, *pause_max, pin!(stop), log).await;
+        let exited = program.run_once_copying(&variables, pause_max, pin!(stop), log).await;
         let exited = exited.map_err(not_done)?;
         let output = if exited.stderr.bytes.is_empty() { &exited.stdout } else { &exited.stderr };
         let why = action::with_excerpt(&exited.description, output);

@@ -46,7 +46,7 @@ pub(crate) const CRON_PREFIX: &str = "file.";
 #[error("{0}")]
 pub struct FileError(pub(crate) String);
 
-/// Queues, jobs, cron entries, workflows and triggers, read from TOML and checked.
+/// Queues, jobs, cron entries, workflows, triggers and pipelines, read from TOML and checked.
 #[derive(Debug, Default)]
 pub struct WorkFile {
     pub(crate) queues: Vec<Queue>,
@@ -56,6 +56,8 @@ pub struct WorkFile {
     triggers: Vec<Trigger>,
     #[cfg(feature = "events")]
     pub(crate) scope_triggers: Vec<crate::scopes::ScopeTrigger>,
+    #[cfg(feature = "pipelines")]
+    pub(crate) pipelines: Vec<crate::pipeline::Definition>,
     encrypted: Vec<String>,
 }
 
@@ -103,7 +105,7 @@ impl WorkFile {
             FileError(format!("line {line}: {}", error.message()))
         })?;
         let (root, mut file) = (Table::root(&entries), Self::default());
-        root.allow(&[&["queues", "jobs", "workflows", "cron", "triggers"]])?;
+        root.allow(&[&["queues", "jobs", "workflows", "cron", "triggers", "pipelines"]])?;
         for (name, table) in root.named_tables("queues")? {
             file.queues.push(parse_queue(name, &table)?);
         }
@@ -128,6 +130,9 @@ impl WorkFile {
         for table in root.tables("triggers")? {
             file.add_trigger(&table)?;
             check_trigger_key(&root, &table)?;
+        }
+        for (name, table) in root.named_tables("pipelines")? {
+            file.add_pipeline(name, &table, dir)?;
         }
         let counts = [
             ("queues", file.queues.len()),
@@ -156,6 +161,10 @@ impl WorkFile {
     /// Whether a job or a step runs an operating-system command.
     #[must_use]
     pub fn has_commands(&self) -> bool {
+        #[cfg(feature = "pipelines")]
+        if self.pipelines.iter().any(crate::pipeline::Definition::has_commands) {
+            return true;
+        }
         self.jobs.iter().any(|(_, action)| action.is_command())
             || self.workflows.iter().flat_map(|it| it.actions()).any(|action| action.is_command())
     }
@@ -171,11 +180,16 @@ impl WorkFile {
     /// is tried again each minute. It delays only the entries that depend on it.
     ///
     /// # Errors
-    /// `host` does not run commands although the file has some, or a trigger cannot subscribe.
+    /// `host` does not run commands although the file has some, or a trigger cannot subscribe. A file
+    /// with pipelines is refused, because only the setting `work.file` starts them.
     pub fn serve(mut self, host: Host) -> Result<BoxFuture<'static, ()>, FileError> {
         let Host { work, pubsub, runners, .. } = host;
         if self.has_commands() && runners.exec.is_none() {
             return Err(FileError("the file has commands, but the host runs none".to_owned()));
+        }
+        #[cfg(feature = "pipelines")]
+        if !self.pipelines.is_empty() {
+            return Err(FileError("the file has pipelines: name it in work.file".to_owned()));
         }
         let triggers = self.triggers.drain(..).map(|trigger| {
             let kind = trigger.kind.clone();
@@ -268,6 +282,17 @@ impl WorkFile {
     fn add_scope_trigger(&self, table: &Table<'_>) -> Parsed<()> {
         Err(table
             .error("", &"a trigger on events needs the feature \"events\" of the purlin crate"))
+    }
+
+    #[cfg(feature = "pipelines")]
+    fn add_pipeline(&mut self, name: &str, table: &Table<'_>, dir: &Path) -> Parsed<()> {
+        self.pipelines.push(crate::pipeline::Definition::parse(name, table, dir)?);
+        Ok(())
+    }
+
+    #[cfg(not(feature = "pipelines"))]
+    fn add_pipeline(&self, _: &str, table: &Table<'_>, _: &Path) -> Parsed<()> {
+        Err(table.error("", &"a pipeline needs the feature \"pipelines\" of the purlin crate"))
     }
 
     fn parse_trigger(&self, table: &Table<'_>, topic: &str) -> Parsed<Trigger> {

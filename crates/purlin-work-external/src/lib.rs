@@ -10,6 +10,7 @@
 //! - `action`: one try, of a `command` or of an HTTP `request`; `json` reads its values
 //! - `script`: the commands that would run a value as code
 //! - `workflow`: a list of steps as a workflow
+//! - `pipeline`: the tables `[pipelines.NAME]`, with the feature `pipelines`
 //! - `topics`: [`Trigger`] and [`publish_endings`]; `scopes`: triggers on the event store
 
 #![cfg(unix)]
@@ -19,6 +20,8 @@ mod capability;
 mod command;
 mod file;
 mod json;
+#[cfg(feature = "pipelines")]
+mod pipeline;
 mod registration;
 mod request;
 #[cfg(feature = "events")]

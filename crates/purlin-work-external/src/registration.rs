@@ -16,7 +16,7 @@ use crate::{
     file::{CRON_PREFIX, CronEntry, Queue},
 };
 
-const ALARM: &str = "work_file";
+pub(crate) const ALARM: &str = "work_file";
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const REFUSED_RETRY_DELAY: Duration = Duration::from_secs(60);
 

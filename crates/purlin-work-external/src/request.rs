@@ -1,11 +1,11 @@
 //! Makes an HTTP call as one try.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
-use purlin_core::{Clock, Outcome, WallTime};
-use purlin_http::Client;
+use http::{HeaderName, HeaderValue, Method, StatusCode, Uri, header};
+use purlin_core::{Clock, Outcome};
+use purlin_http::retry_after;
 use purlin_programs::once::Tail;
 use purlin_work::engine::Json;
 
@@ -19,10 +19,7 @@ use crate::{
 pub(crate) const KEYS: &[&str] = &["method", "headers", "body"];
 const METHODS: [Method; 5] =
     [Method::POST, Method::PUT, Method::PATCH, Method::GET, Method::DELETE];
-/// Shorter than the default timeout of a try, so that an unreachable server counts as not done.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const FORM: &str = "application/x-www-form-urlencoded";
-const RETRY_AFTER_MAX_S: u64 = 86_400;
 const JOB_HEADERS: &[(&str, &str)] = &[
     ("idempotency-key", "key"),
     ("purlin-job-id", "id"),
@@ -44,6 +41,8 @@ pub(crate) struct Request {
 #[derive(Debug)]
 enum Framing {
     None,
+    /// The body is the whole input: the arguments of a job, or the payload of a message.
+    Input,
     /// The body is the arguments, and each of their fields becomes a field of a form.
     FieldsAsForm,
     /// The body has parts, and no value may contain this delimiter.
@@ -51,6 +50,7 @@ enum Framing {
 }
 
 impl Request {
+    /// The first placeholder of `scope` is the default body.
     pub(crate) fn parse(table: &Table<'_>, scope: &[String]) -> Parsed<Self> {
         let url = table.template("url", table.required("url")?, scope, Place::Url)?;
         check_url(&url).map_err(|why| table.error("url", &why))?;
@@ -74,13 +74,15 @@ impl Request {
         let content_type = headers.iter().find(|(name, _)| name == header::CONTENT_TYPE);
         let is_json = content_type.is_none_or(|(_, value)| names_json(&value.prefix));
         let content_type = content_type.map_or("", |(_, value)| &value.prefix);
-        let default = if matches!(method, Method::GET | Method::DELETE) { "" } else { "{args}" };
+        let input = format!("{{{}}}", scope[0]);
+        let default = if matches!(method, Method::GET | Method::DELETE) { "" } else { &input };
         let text = table.text("body")?;
         let (place, framing) = match (body_place(content_type), delimiter(content_type)) {
             (_, Some(delimiter)) => (Place::Text, Framing::Multipart(delimiter)),
             (Place::Form, _) if text.is_none() && !default.is_empty() => {
                 (Place::Json, Framing::FieldsAsForm)
             }
+            (place, None) if text.is_none() && !default.is_empty() => (place, Framing::Input),
             (place, None) => (place, Framing::None),
         };
         let body = table.template("body", text.unwrap_or(default), scope, place)?;
@@ -98,7 +100,25 @@ impl Request {
         self.headers.iter().map(|(_, value)| value).chain([&self.url, &self.body])
     }
 
+    #[cfg(feature = "pipelines")]
+    pub(crate) fn has_constant_url(&self) -> bool {
+        self.url.is_constant()
+    }
+
     pub(crate) fn build(&self, values: &str) -> Result<http::Request<Bytes>, String> {
+        self.build_with(values, None)
+    }
+
+    /// As [`Request::build`], but the default body has exactly the bytes of `input`.
+    pub(crate) fn build_with(
+        &self,
+        values: &str,
+        input: Option<&Bytes>,
+    ) -> Result<http::Request<Bytes>, String> {
+        let body = match (&self.framing, input) {
+            (Framing::Input, Some(input)) => input.clone(),
+            _ => self.filled_body(values)?.into(),
+        };
         let request = http::Request::builder()
             .method(&self.method)
             .uri(self.url.fill(values)?)
@@ -107,7 +127,7 @@ impl Request {
         let mut request = action::named(values, JOB_HEADERS)
             .into_iter()
             .fold(request, |request, (name, value)| request.header(name, value))
-            .body(Bytes::from(self.filled_body(values)?))
+            .body(body)
             .map_err(|error| format!("cannot build the request: {error}"))?;
         if has_dot_segment(request.uri()) {
             return Err("the path of the URL would contain \".\" or \"..\"".to_owned());
@@ -135,7 +155,7 @@ impl Request {
             {
                 Err("a value contains the boundary of the multipart body".to_owned())
             }
-            Framing::Multipart(_) | Framing::None => Ok(body),
+            Framing::Multipart(_) | Framing::Input | Framing::None => Ok(body),
         }
     }
 
@@ -152,7 +172,7 @@ impl Request {
         let request = self.build(values).map_err(Failure::Refused)?;
         // Errors omit the path and the query, which may hold secrets.
         let server = request.uri().authority().map(ToString::to_string).unwrap_or_default();
-        let client = runners.client.get_or_init(|| Client::new(CONNECT_TIMEOUT));
+        let client = runners.client();
         let incomplete = |error: purlin_http::Error| match error.outcome() {
             Outcome::NotDone => Failure::NotDone(error.to_string(), None),
             Outcome::Unknown => Failure::Unknown(error.to_string()),
@@ -213,19 +233,6 @@ fn delimiter(content_type: &str) -> Option<String> {
     let mut parameters = content_type.split(';').filter_map(|it| it.trim().split_once('='));
     let (_, boundary) = parameters.find(|(name, _)| name.eq_ignore_ascii_case("boundary"))?;
     Some(format!("--{}", boundary.trim_matches('"')))
-}
-
-/// Reads `Retry-After`, which is a number of seconds or a date.
-fn retry_after(headers: &HeaderMap, now: WallTime) -> Option<Duration> {
-    let text = |name: HeaderName| headers.get(name)?.to_str().ok();
-    let unix_seconds = |text: &str| {
-        Some(httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs())
-    };
-    // The server's own date is the better base, because its clock may differ from this node's.
-    let now = text(header::DATE).and_then(unix_seconds).unwrap_or_else(|| now.as_millis() / 1_000);
-    let value = text(header::RETRY_AFTER)?;
-    let seconds = value.parse().ok().or_else(|| Some(unix_seconds(value)?.saturating_sub(now)))?;
-    Some(Duration::from_secs(seconds.clamp(1, RETRY_AFTER_MAX_S)))
 }
 
 fn has_dot_segment(uri: &Uri) -> bool {

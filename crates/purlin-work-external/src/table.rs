@@ -94,6 +94,29 @@ impl<'a> Table<'a> {
         })
     }
 
+    /// Reads a string with `parse`.
+    #[cfg(feature = "pipelines")]
+    pub(crate) fn parsed<T>(
+        &self,
+        key: &str,
+        parse: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Parsed<Option<T>> {
+        self.text(key)?.map(parse).transpose().map_err(|why| self.error(key, &why))
+    }
+
+    #[cfg(feature = "pipelines")]
+    pub(crate) fn bytes(&self, key: &str) -> Parsed<Option<usize>> {
+        use purlin_host::config::{Kind, value};
+        self.read(key, r#"a number of bytes, or a size such as "64KiB" or "1GiB""#, &|size| {
+            let text = size.as_str().map_or_else(|| size.to_string(), str::to_owned);
+            let kind = Kind::Bytes { min: 0, max: usize::MAX >> 1 };
+            match value::Value::read(kind, &value::Raw::Word(text), "".as_ref()) {
+                Ok(value::Value::Count(bytes)) => Some(bytes),
+                _ => None,
+            }
+        })
+    }
+
     pub(crate) fn template(
         &self,
         key: &str,
@@ -179,7 +202,7 @@ pub(crate) fn suggestion(word: &str, known: &[&str]) -> String {
     }
 }
 
-fn normalized(key: &str) -> String {
+pub(crate) fn normalized(key: &str) -> String {
     key.to_ascii_lowercase().replace('-', "_")
 }
 
