@@ -22,6 +22,7 @@ mod error;
 mod first_use;
 #[cfg(feature = "replicated")]
 mod group;
+pub mod json;
 mod record;
 
 #[cfg(feature = "postgres")]

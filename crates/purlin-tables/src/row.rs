@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, fmt, time::Duration};
 
+use purlin_backend::json;
 use serde::{
     Deserialize, Deserializer, Serialize,
     de::{self, DeserializeOwned},
@@ -84,16 +85,7 @@ impl<R: Row> Codec for R {
     }
 
     fn encode_row(&self) -> Result<Vec<u8>, String> {
-        let json = serde_json::to_vec(self).map_err(|error| error.to_string())?;
-        // JSON has no NaN and no infinity, so they are written as null.
-        if json.windows(4).any(|word| word == b"null")
-            && let Err(why) = serde_json::from_slice::<R>(&json)
-        {
-            return Err(format!(
-                "it could not be read again, as with a number that is not finite: {why}"
-            ));
-        }
-        Ok(json)
+        json::to_string(self).map(String::into_bytes).map_err(|error| error.to_string())
     }
 
     fn decode_row(version: u32, json: &[u8]) -> Result<Self, String> {
@@ -152,7 +144,7 @@ impl Json {
     /// # Errors
     /// JSON cannot represent the value, as with a map whose keys are tuples.
     pub fn from_value(value: &(impl Serialize + ?Sized)) -> Result<Self, TableError> {
-        let written = serde_json::value::to_raw_value(value);
+        let written = serde_json::value::to_raw_value(&json::Canonical(value));
         written.map(Self).map_err(|why| TableError::Invalid(format!("cannot write JSON: {why}")))
     }
 
@@ -205,4 +197,24 @@ pub struct Entry<R> {
     pub version: u32,
     /// An estimate of the time until it expires.
     pub ttl: Option<Duration>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(crate::Row, Serialize, Deserialize)]
+    #[row(crate = crate)]
+    struct Reading {
+        #[row(key)]
+        id: u8,
+        value: Option<f64>,
+    }
+
+    #[test]
+    fn an_optional_number_that_is_not_finite_is_refused() {
+        let row = Reading { id: 1, value: Some(f64::NAN) };
+        assert!(row.encode_row().unwrap_err().contains("no number NaN"));
+        assert!(Json::from_value(&row).is_err());
+    }
 }

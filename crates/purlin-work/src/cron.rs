@@ -68,7 +68,7 @@ impl Cron {
 
     /// Sets the arguments of each job.
     pub fn args(mut self, args: &(impl Serialize + ?Sized)) -> Self {
-        self.job.set_args(crate::json::to_string(args));
+        self.job.set_args(purlin_backend::json::to_string(args));
         self
     }
 

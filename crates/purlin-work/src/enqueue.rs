@@ -3,6 +3,7 @@
 use std::{fmt, marker::PhantomData, mem, time::Duration};
 
 use futures_util::future::BoxFuture;
+use purlin_backend::json;
 use purlin_core::WallTime;
 use purlin_work_engine::{
     Command, Enqueued, JobId, Json, NewJob, Query, QueryResult, Reply, RunIf,
@@ -10,9 +11,7 @@ use purlin_work_engine::{
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::{
-    JobHandle, Kind, Unique, Work, WorkError, backoff::millis, batcher::encoded_len, json,
-};
+use crate::{JobHandle, Kind, Unique, Work, WorkError, backoff::millis, batcher::encoded_len};
 
 /// [`Work::enqueue_all`] ends a command at either bound, so that other commands are not delayed.
 const CHUNK_JOBS_MAX: usize = 1_000;

@@ -49,7 +49,6 @@ mod error;
 mod handle;
 mod history;
 mod job;
-mod json;
 mod keys;
 mod kind;
 mod log;

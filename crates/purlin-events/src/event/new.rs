@@ -37,9 +37,9 @@ impl NewEvent {
 
     /// Encodes a typed event, with its schema version, tags and subject.
     pub fn of<E: EventType>(event: &E) -> Self {
-        // JSON writes NaN as null, which no reader could decode.
+        // An event that no reader can decode would stop every subscription.
         let checked = |data: Vec<u8>| serde_json::from_slice::<E>(&data).map(|_| data);
-        let (data, error) = match serde_json::to_vec(event).and_then(checked) {
+        let (data, error) = match serde_json::to_vec(&purlin_backend::json::Canonical(event)).and_then(checked) {
             Ok(data) => (data, None),
             Err(error) => (
                 Vec::new(),

@@ -4,6 +4,7 @@ use std::{fmt, sync::Arc};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
+use purlin_backend::json::{self, Canonical};
 use purlin_core::WallTime;
 use purlin_work_engine::{Ending, JobId, Json};
 use serde::{Serialize, de::DeserializeOwned};
@@ -14,7 +15,7 @@ use super::{
     definition::accepts,
     execution::{Execution, Operation},
 };
-use crate::{backoff::millis, json::Canonical, kind::json::canonical};
+use crate::{backoff::millis, kind::json::canonical};
 
 /// Runs steps, timers, signals and children for a workflow, and stores their results.
 ///
@@ -182,7 +183,7 @@ pub(super) fn encode(value: &impl Serialize) -> Result<Json, FlowError> {
         value.sort_all_objects();
         Ok(value.to_string())
     }
-    let text = sorted(serde_json::to_value(Canonical(value)), &|| crate::json::to_string(value));
+    let text = sorted(serde_json::to_value(Canonical(value)), &|| json::to_string(value));
     let invalid = |error| FlowError::new(format!("the value does not encode as JSON: {error}"));
     text.map(Json::from).map_err(invalid)
 }

@@ -5,12 +5,17 @@
 use serde::ser::{self, Error as _, Serialize, Serializer};
 use serde_json::value::RawValue;
 
-pub(crate) fn to_string(value: &(impl Serialize + ?Sized)) -> serde_json::Result<String> {
+/// Writes `value` as [`Canonical`] JSON.
+///
+/// # Errors
+/// JSON cannot represent the value.
+pub fn to_string(value: &(impl Serialize + ?Sized)) -> serde_json::Result<String> {
     serde_json::to_string(&Canonical(value))
 }
 
 /// A value that refuses floats that are not finite, and sorts its hash sets. For `serde_json` only.
-pub(crate) struct Canonical<'a, T: ?Sized>(pub(crate) &'a T);
+#[derive(Debug)]
+pub struct Canonical<'a, T: ?Sized>(pub &'a T);
 
 impl<T: Serialize + ?Sized> Serialize for Canonical<'_, T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -151,8 +156,6 @@ forward_members! {
 mod tests {
     use std::collections::{BTreeMap, HashSet};
 
-    use purlin_work_engine::Json;
-
     use super::*;
 
     #[test]
@@ -170,7 +173,8 @@ mod tests {
 
     #[test]
     fn other_values_have_the_text_of_serde_json() {
-        let value = (Json::from("[1.10]"), u128::MAX, 0.1_f32, BTreeMap::from([(1, 'x')]), ());
+        let raw = RawValue::from_string("[1.10]".to_owned()).unwrap();
+        let value = (raw, u128::MAX, 0.1_f32, BTreeMap::from([(1, 'x')]), ());
         assert_eq!(to_string(&value).unwrap(), serde_json::to_string(&value).unwrap());
     }
 }
