@@ -95,6 +95,10 @@ impl Source {
         sample: &[RawJson],
         notes: &mut Vec<String>,
     ) -> Result<Self, String> {
+        // The export of an empty table as JSON lines is an empty file.
+        if input.is_empty() && format != Some(Format::Jsonl) {
+            return Err("it is empty".to_owned());
+        }
         if !format.map_or_else(|| looks_like_json(&input.head), Format::is_json) {
             let layout = Layout::detect(&input, options, &KnownFields::new(table, sample), notes)?;
             return Ok(Self { input, layout: Some(layout) });

@@ -75,10 +75,11 @@ impl Input {
             input.encoding = WINDOWS_1252;
         }
         input.head = String::from_utf8_lossy(&read_start(input.text()?, HEAD_BYTES)?).into_owned();
-        if input.head.trim().is_empty() && (input.head.len() as u64) < HEAD_BYTES {
-            return Err("it is empty".to_owned());
-        }
         Ok(input)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.head.trim().is_empty() && (self.head.len() as u64) < HEAD_BYTES
     }
 
     fn bytes(&self) -> Result<BufReader<&File>, String> {

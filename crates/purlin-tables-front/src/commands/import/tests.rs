@@ -183,3 +183,11 @@ fn any_two_values_of_a_column_survive_export_and_import() {
 fn a_code_that_looks_like_a_huge_exponent_stays_text() {
     assert_eq!(["31e659", "1.5E+10"].map(crate::commands::cell::is_number), [false, true]);
 }
+
+#[test]
+fn the_export_of_an_empty_table_imports_as_no_rows() {
+    let (table, notes, options) = (table(), &mut Vec::new(), CsvOptions::default());
+    let input = Input::new(input::spool(&b""[..]).unwrap(), None, notes).unwrap();
+    let source = Source::new(input, Some(Format::Jsonl), &options, &table, &[], notes).unwrap();
+    assert_eq!(source.check(&table, &|| (), notes), Ok(0));
+}
