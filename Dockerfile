@@ -16,6 +16,7 @@ COPY --from=build /src/target/release/purlin /usr/local/bin/purlin
 USER 10001:10001
 WORKDIR /data
 ENV PURLIN_NODE__DATA_DIR=/data \
+    MALLOC_ARENA_MAX=2 \
     PURLIN_CLUSTER__BIND=0.0.0.0:7400 \
     PURLIN_HTTP__BIND=0.0.0.0:4900
 VOLUME /data
