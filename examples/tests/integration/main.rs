@@ -3,6 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "a failed set-up fails the test")]
 
 mod bank;
+#[cfg(feature = "rabbitmq")]
+mod billing;
 mod chat_web;
 mod examples;
 mod guide;
