@@ -4,5 +4,5 @@ use crate::events::assert_detected;
 
 #[test]
 fn a_message_that_is_settled_before_its_write_is_detected() {
-    assert_detected("pipelines", "acknowledge-before-sink", "no message is lost", 1);
+    assert_detected("pipelines", "acknowledge-before-sink", "no message is lost", 3);
 }
