@@ -453,7 +453,7 @@ impl Runner {
         if !ends {
             return;
         }
-        if !self.kinds.is_empty() {
+        if !self.kinds.is_empty() || self.phase != Phase::Unregistered {
             self.leaves_pending += 1;
             out.push(Output::Queue(Command::Leave { runner: self.spec.id.clone() }));
         }
@@ -469,8 +469,10 @@ impl Runner {
     fn register_again(&mut self, now: Instant) {
         let is_usable =
             |kind: &&Kind| self.stuck.iter().all(|(_, stuck)| stuck.name() != kind.name());
+        // The store must also learn that the last kind was removed, or it would keep sending its jobs.
+        let was_offering = !self.spec.kinds.is_empty() || self.phase == Phase::Registered;
         self.spec.kinds = self.kinds.iter().filter(is_usable).map(Kind::to_spec).collect();
-        self.register_at = (!self.kinds.is_empty()).then_some(now);
+        self.register_at = (was_offering || !self.kinds.is_empty()).then_some(now);
     }
 
     fn tokens(&self) -> Vec<u64> {

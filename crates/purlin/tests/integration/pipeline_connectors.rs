@@ -448,10 +448,12 @@ async fn a_cluster_passes_each_message_once_through_a_topic_events_a_table_and_j
         .await;
     }
     until("all jobs have run", || done.messages().len() >= 20).await;
-    for handle in &handles[..4] {
+    // Topics and jobs have no positions.
+    let verdicts = [Verdict::Unproven, Verdict::NoHole, Verdict::NoHole, Verdict::Unproven];
+    for (handle, verdict) in handles.iter().zip(verdicts) {
         let counted = async || handle.audit(None).await.ok().filter(|it| it.counts.done >= 20);
         let audit = eventually("the ledger has all messages", counted).await;
-        assert_eq!((audit.counts.done, audit.verdict), (20, Verdict::NoHole), "{audit:?}");
+        assert_eq!((audit.counts.done, audit.verdict), (20, verdict), "{audit:?}");
     }
     assert_eq!(rows(cluster.nodes[&2].tables(), "orders").await.len(), 20);
     cluster.stop().await;
