@@ -1,6 +1,6 @@
 //! RabbitMQ. It starts slowly, so one test runs all cases on one server.
 
-use std::path::Path;
+use std::{fs, path::Path};
 
 use futures_util::future::{join, join_all};
 use lapin::{
@@ -17,7 +17,7 @@ use purlin_pipeline_engine::{
     },
     testing::{Fault, TestSink, TestStore},
 };
-use purlin_testkit::{TestServer, own_address};
+use purlin_testkit::{TestServer, own_address, until};
 use tempfile::TempDir;
 use tokio::sync::{Barrier, Mutex};
 
@@ -74,8 +74,8 @@ async fn no_fault_loses_a_message() {
         Box::pin(tls_and_a_changed_password_work(
             dir.path(),
             &tls_url,
-            |it| RabbitMqSource::new("tls", it).declare(quorum),
-            |it| RabbitMqSink::new("tls", it).declare(quorum),
+            |it| RabbitMqSource::new("tls", it).declare(classic),
+            |it| RabbitMqSink::new("tls", it).declare(classic),
         )),
         Box::pin(an_acknowledgement_timeout_starts_a_new_session(&rabbit)),
         Box::pin(a_deleted_queue_starts_a_new_session(&rabbit)),
@@ -83,7 +83,7 @@ async fn no_fault_loses_a_message() {
         Box::pin(a_message_without_a_number_is_counted(&rabbit)),
     );
     Box::pin(a_large_batch_keeps_its_order_and_is_acknowledged(&rabbit)).await;
-    // After `kill -9`, RabbitMQ 3.10 may never elect a leader for a quorum queue that was in use.
+    // After `kill -9`, RabbitMQ 3.10 may never elect a leader for a new quorum queue.
     let (rabbit, killed) = (Rabbit::new(&server, classic, true).await, [Case::BrokerKilled]);
     Box::pin(join(check_source(&rabbit, &killed), check_sink(&rabbit, &killed))).await;
 }
@@ -209,7 +209,17 @@ impl System for Rabbit<'_> {
 
     async fn kill(&self) {
         if self.server.both.wait().await.is_leader() {
-            self.server.process.lock().await.kill();
+            let mut process = self.server.process.lock().await;
+            // The broker confirms a declaration up to two seconds before it writes it.
+            let dir = process.dir().join("data/rabbit@localhost");
+            let is_written = |queue: &str| {
+                let files = fs::read_dir(&dir).into_iter().flatten().flatten();
+                let mut texts = files.filter_map(|file| fs::read(file.path()).ok());
+                texts.any(|text| String::from_utf8_lossy(&text).contains(queue))
+            };
+            let queues = ["source_brokerkilled", "sink_brokerkilled"];
+            until("the queues are on disk", || queues.iter().all(|it| is_written(it))).await;
+            process.kill();
         }
         self.server.both.wait().await;
     }
