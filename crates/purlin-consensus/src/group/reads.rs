@@ -266,14 +266,16 @@ impl GroupState {
             QueryMode::LongPoll(_) => LONG_POLL_MAX,
         };
         let ends = deadline.min(Instant::now() + held + ATTEMPT_MAX);
-        // A member answers a long poll from its own state, so it needs no leader.
+        // A member answers a long poll from its own state, so it needs no leader. If its file is closed,
+        // as on a full disk, another member answers.
+        let readable = self.member().ok().filter(|engine| engine.rows_fault().is_none());
         let target = match mode {
-            QueryMode::LongPoll(_) if self.member().is_ok() => self.me.clone(),
+            QueryMode::LongPoll(_) if readable.is_some() => self.me.clone(),
             _ => self.target(attempt, deadline).await.ok_or_else(no_leader)?,
         };
         let here = match mode {
             QueryMode::Linearizable => self.engine().filter(|_| target == self.me),
-            QueryMode::LongPoll(_) => self.member().ok(),
+            QueryMode::LongPoll(_) => readable,
         };
         let answered = match here {
             Some(engine) => {

@@ -12,14 +12,17 @@ use crate::{events::assert_detected, full_disks::fill_disks};
 
 /// An embedded store, and a replicated one.
 const CLUSTERS: [&[&str]; 2] = [&["a"], &["a", "b", "c"]];
-/// A build of this many rows takes four steps.
 const ROWS: u64 = 1_600;
+/// A build then takes 32 steps.
+const STEP_ROWS: &str = "50";
 
 /// Returns a world in which the build of an index has begun.
 fn building(names: &'static [&'static str]) -> World {
     let mut world = World::new(1);
-    let setup =
-        move |node: NodeBuilder| if names.len() > 1 { node.raft_voters(names) } else { node };
+    let setup = move |node: NodeBuilder| {
+        let node = node.set("tables.index_batch_rows", STEP_ROWS);
+        if names.len() > 1 { node.raft_voters(names) } else { node }
+    };
     for name in names {
         world.start_with(name, setup).unwrap();
     }
@@ -34,9 +37,19 @@ fn building(names: &'static [&'static str]) -> World {
         node.tables().create(&definition.index(["digit"])).await.map(drop)
     };
     world.on("a", begin).unwrap().unwrap();
-    let found = world.on("a", sevens).unwrap();
-    assert!(matches!(found, Err(TableError::IndexNotReady(_))), "{found:?}");
+    // A linearizable read waits until this node's copy has the table and its index.
+    let catch_up = async |node: Node| node.tables().table("numbers").await.map(drop);
+    for name in names {
+        world.on(name, catch_up).unwrap().unwrap();
+    }
+    assert_index_unseen(&mut world);
     world
+}
+
+#[track_caller]
+fn assert_index_unseen(world: &mut World) {
+    let found = Vec::from_iter(world.names().iter().map(|name| world.on(name, sevens).unwrap()));
+    assert!(found.iter().all(|it| matches!(it, Err(TableError::IndexNotReady(_)))), "{found:#?}");
 }
 
 /// Counts a tenth of the rows, by the index in this node's copy.
@@ -69,10 +82,7 @@ fn an_index_build_waits_unseen_on_a_full_disk_and_resumes_when_space_is_freed() 
     for names in CLUSTERS {
         let mut world = building(names);
         fill_disks(&mut world).run_for(secs(2)).unwrap();
-        for name in names {
-            let found = world.on(name, sevens).unwrap();
-            assert!(matches!(found, Err(TableError::IndexNotReady(_))), "{found:?}");
-        }
+        assert_index_unseen(&mut world);
         if names.len() == 1 {
             let verify = async |node: Node| node.tables().verify("default").await;
             assert_eq!(world.on("a", verify).unwrap(), Ok(Vec::new()));
