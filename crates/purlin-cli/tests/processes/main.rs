@@ -29,8 +29,8 @@ mod node;
 mod operations;
 #[cfg(feature = "otel")]
 mod otlp;
-mod pipelines;
 mod pipeline_file;
+mod pipelines;
 mod programs;
 mod raft_log;
 mod reference;

@@ -39,13 +39,14 @@ impl NewEvent {
     pub fn of<E: EventType>(event: &E) -> Self {
         // An event that no reader can decode would stop every subscription.
         let checked = |data: Vec<u8>| serde_json::from_slice::<E>(&data).map(|_| data);
-        let (data, error) = match serde_json::to_vec(&purlin_backend::json::Canonical(event)).and_then(checked) {
-            Ok(data) => (data, None),
-            Err(error) => (
-                Vec::new(),
-                Some(format!("cannot write {} as JSON and read it back: {error}", E::NAME)),
-            ),
-        };
+        let (data, error) =
+            match serde_json::to_vec(&purlin_backend::json::Canonical(event)).and_then(checked) {
+                Ok(data) => (data, None),
+                Err(error) => (
+                    Vec::new(),
+                    Some(format!("cannot write {} as JSON and read it back: {error}", E::NAME)),
+                ),
+            };
         let mut new = Self::new(E::NAME, data).schema(crate::typed::schema_of::<E>());
         new.error = error.map(|error| Box::new(EventError::Invalid(error))).or(new.error);
         let new = event.tags().iter().fold(new, Self::tag);

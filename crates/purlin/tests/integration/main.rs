@@ -16,6 +16,7 @@ mod job_history;
 mod jobs;
 mod member_policy;
 mod node;
+mod pipeline_connectors;
 mod raft;
 mod rotation;
 #[cfg(feature = "etcd")]
