@@ -79,6 +79,10 @@ class Client(BaseClient):
         return Operate(self)
 
     @property
+    def pipelines(self) -> Pipelines:
+        return Pipelines(self)
+
+    @property
     def presence(self) -> Presence:
         return Presence(self)
 
@@ -1526,6 +1530,201 @@ class Operate(Group):
         GET /v1/health/ready
         """
         request = Request("GET", "/v1/health/ready")
+        return self._client.send(request).json()
+
+
+class Pipelines(Group):
+    def audit(self, name: str, *, since_ms: int | None = None) -> models.PipelineAudit:
+        """Reports from the ledger whether a message is missing, and names each hole with its cause.
+
+        The status is 200 for every verdict. The pipeline need not run.
+
+        GET /v1/pipelines/{name}/audit
+
+        :param name: The name of the pipeline
+        :param since_ms: The length of the interval, which ends now; default: the whole ledger
+        """
+        request = Request("GET", f"/v1/pipelines/{segment(name)}/audit", query={"since_ms": since_ms})
+        return self._client.send(request).json()
+
+    def dead_letter(self, name: str, id: str | int) -> models.DeadLetterContent:
+        """Returns a dead letter with its payload, key and headers.
+
+        GET /v1/pipelines/{name}/dead-letters/{id}
+
+        :param name: The name of the pipeline
+        :param id: The id of the dead letter
+        """
+        request = Request("GET", f"/v1/pipelines/{segment(name)}/dead-letters/{segment(id)}")
+        return self._client.send(request).json()
+
+    def dead_letters(self, name: str, *, after: str | None = None, limit: int | None = None) -> models.DeadLetterPage:
+        """Returns a page of dead letters, each with the start of its payload.
+
+        GET /v1/pipelines/{name}/dead-letters
+
+        :param name: The name of the pipeline
+        :param after: Cursor: the `next` value of the previous page
+        :param limit: 1 to 100; default 100
+        """
+        request = Request("GET", f"/v1/pipelines/{segment(name)}/dead-letters", query={"after": after, "limit": limit})
+        return self._client.send(request).json()
+
+    def delete_dead_letter(self, name: str, id: str | int) -> None:
+        """Deletes a dead letter. Its message is then lost.
+
+        DELETE /v1/pipelines/{name}/dead-letters/{id}
+
+        :param name: The name of the pipeline
+        :param id: The id of the dead letter
+        """
+        request = Request("DELETE", f"/v1/pipelines/{segment(name)}/dead-letters/{segment(id)}")
+        return self._client.send(request).json()
+
+    def delete_dead_letters(self, name: str, *, all: bool) -> models.DeadLettersDeleted:
+        """Deletes all dead letters that are stored now. Their messages are then lost.
+
+        DELETE /v1/pipelines/{name}/dead-letters
+
+        :param name: The name of the pipeline
+        :param all: Must be `true`
+        """
+        request = Request("DELETE", f"/v1/pipelines/{segment(name)}/dead-letters", query={"all": all})
+        return self._client.send(request).json()
+
+    def info(self, name: str) -> models.PipelineReport:
+        """Returns the state of a pipeline on each node. It needs no majority.
+
+        GET /v1/pipelines/{name}
+
+        :param name: The name of the pipeline
+        """
+        request = Request("GET", f"/v1/pipelines/{segment(name)}")
+        return self._client.send(request).json()
+
+    def list(self) -> models.PipelineList:
+        """Lists the pipelines that the token's grants cover, with their state on each node.
+
+        GET /v1/pipelines
+        """
+        request = Request("GET", "/v1/pipelines")
+        return self._client.send(request).json()
+
+    def pause(self, name: str) -> models.PipelineApplied:
+        """Starts no further message on any node, also after a restart. Safe to repeat.
+
+        POST /v1/pipelines/{name}/pause
+
+        :param name: The name of the pipeline
+        """
+        request = Request("POST", f"/v1/pipelines/{segment(name)}/pause")
+        return self._client.send(request).json()
+
+    def remove(self, name: str) -> None:
+        """Deletes the ledger and the limits of a pipeline that runs nowhere and has no dead letters.
+
+        If the pipeline starts again, a source without a broker is read from its start.
+
+        DELETE /v1/pipelines/{name}
+
+        :param name: The name of the pipeline
+        """
+        request = Request("DELETE", f"/v1/pipelines/{segment(name)}")
+        return self._client.send(request).json()
+
+    def replay(self, name: str, id: str | int) -> None:
+        """Passes a dead letter through all steps and routes, and deletes it if that succeeds.
+
+        The code is `replay_failed` if it fails again. Other sinks may then have accepted the message.
+
+        POST /v1/pipelines/{name}/dead-letters/{id}/replay
+
+        :param name: The name of the pipeline
+        :param id: The id of the dead letter
+        """
+        request = Request("POST", f"/v1/pipelines/{segment(name)}/dead-letters/{segment(id)}/replay")
+        return self._client.send(request).json()
+
+    def replay_page(self, name: str, *, after: str | None = None) -> models.DeadLettersReplayed:
+        """Replays the next 100 dead letters, or fewer if they exceed 16 MiB.
+
+        The letters of one lane keep their order. The status is 200 also if some of them fail again.
+
+        POST /v1/pipelines/{name}/replay
+
+        :param name: The name of the pipeline
+        :param after: Cursor: the `next` value of the previous page
+        """
+        request = Request("POST", f"/v1/pipelines/{segment(name)}/replay", query={"after": after})
+        return self._client.send(request).json()
+
+    def reset_limits(self, name: str) -> models.PipelineApplied:
+        """Returns to the limits of the definition. A pause continues.
+
+        DELETE /v1/pipelines/{name}/limits
+
+        :param name: The name of the pipeline
+        """
+        request = Request("DELETE", f"/v1/pipelines/{segment(name)}/limits")
+        return self._client.send(request).json()
+
+    def resume(self, name: str) -> models.PipelineApplied:
+        """Ends a pause, and gives the halted messages their tries again.
+
+        POST /v1/pipelines/{name}/resume
+
+        :param name: The name of the pipeline
+        """
+        request = Request("POST", f"/v1/pipelines/{segment(name)}/resume")
+        return self._client.send(request).json()
+
+    def rewind(self, name: str, *, partition: str, position: str) -> models.PipelineApplied:
+        """Makes a log continue at a position. Messages from there on are delivered again.
+
+        Positions that this skips become a hole in the audit.
+
+        POST /v1/pipelines/{name}/rewind
+
+        :param name: The name of the pipeline
+        :param partition: The partition, as the audit names it
+        :param position: The position, as the audit writes it
+        """
+        request = Request("POST", f"/v1/pipelines/{segment(name)}/rewind", query={"partition": partition, "position": position})
+        return self._client.send(request).json()
+
+    def set_limits(self, name: str, *, at_once: int | None = None, rate: str | None = None) -> models.PipelineApplied:
+        """Overrides the limits of the definition on each node, also after a restart. Safe to repeat.
+
+        PUT /v1/pipelines/{name}/limits
+
+        :param name: The name of the pipeline
+        :param at_once: The messages whose steps run at once
+        :param rate: The attempts that start per second, such as `100` or `100/s`, or `unlimited`
+        """
+        request = Request("PUT", f"/v1/pipelines/{segment(name)}/limits", query={"at_once": at_once, "rate": rate})
+        return self._client.send(request).json()
+
+    def skip(self, name: str, *, partition: str | None = None, position: str | None = None) -> models.PipelineApplied:
+        """Makes dead letters of the messages that have halted a pipeline, so that it continues.
+
+        POST /v1/pipelines/{name}/skip
+
+        :param name: The name of the pipeline
+        :param partition: Only the messages of this partition
+        :param position: Only the messages at this position
+        """
+        request = Request("POST", f"/v1/pipelines/{segment(name)}/skip", query={"partition": partition, "position": position})
+        return self._client.send(request).json()
+
+    def trace(self, name: str, *, key: str) -> models.PipelineTrace:
+        """Returns the recent deliveries of a key. Nodes keep them in memory only.
+
+        GET /v1/pipelines/{name}/trace
+
+        :param name: The name of the pipeline
+        :param key: The lane, key or id of a message
+        """
+        request = Request("GET", f"/v1/pipelines/{segment(name)}/trace", query={"key": key})
         return self._client.send(request).json()
 
 

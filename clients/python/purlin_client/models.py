@@ -61,7 +61,8 @@ class AlarmReport(TypedDict):
     #: `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
     #: `metastable_overload`, `tokens`, `job_store`, `work_file`, `outbox`, `job_history`,
     #: `event_store`, `event_lag`, `dead_letters`, `damaged_rows`, `table_store`, `table_index`,
-    #: `chaos_experiment` or `other_history`.
+    #: `pipeline_blocked`, `pipeline_halted`, `pipeline_silent`, `pipeline_hole`,
+    #: `pipeline_dead_letters`, `pipeline_unshared`, `chaos_experiment` or `other_history`.
     code: str
     #: The affected node, or `null` for a cluster-wide alarm.
     node: NotRequired[str | None]
@@ -479,6 +480,90 @@ class CronView(TypedDict):
     upcoming: List[int]
     #: The time zone.
     zone: str
+
+
+class DeadLetterContent(TypedDict):
+    """A dead letter with the bytes that were read."""
+    #: The headers, in order.
+    headers: List[DeadLetterHeader]
+    #: The key, if there is one and it is UTF-8.
+    key: NotRequired[str | None]
+    #: The key, if it is not UTF-8.
+    key_base64: NotRequired[str | None]
+    #: The letter.
+    letter: DeadLetterReport
+    #: The producer's id.
+    message_id: NotRequired[str | None]
+    #: The payload, if it is UTF-8.
+    payload: NotRequired[str | None]
+    #: The payload, if it is not UTF-8.
+    payload_base64: NotRequired[str | None]
+
+
+class DeadLetterHeader(TypedDict):
+    """A header of a message."""
+    #: The name.
+    name: str
+    #: The value, if it is UTF-8.
+    value: NotRequired[str | None]
+    #: The value, if it is not UTF-8.
+    value_base64: NotRequired[str | None]
+
+
+class DeadLetterPage(TypedDict):
+    """One page of dead letters."""
+    #: The letters, oldest first.
+    dead_letters: List[DeadLetterReport]
+    #: The cursor of the next page. Null on the last page.
+    next: NotRequired[str | None]
+    #: The number of letters in all pages.
+    total: int
+
+
+class DeadLetterReport(TypedDict):
+    """A message that a pipeline has given up, without its content."""
+    #: The size of the original message.
+    bytes: int
+    #: The last failure.
+    error: str
+    #: Its number in the pipeline. A later letter has a greater one.
+    id: int
+    #: The start of its lane's key, with invalid UTF-8 replaced.
+    lane: NotRequired[str | None]
+    #: The node that stored it.
+    node: str
+    #: The partition from which it was read.
+    partition: NotRequired[str | None]
+    #: Its position. Null if the partition is unnumbered.
+    position: NotRequired[str | None]
+    #: The start of the payload, with invalid UTF-8 replaced.
+    preview: str
+    #: The step or sink that failed.
+    step: str
+    #: When it was stored.
+    stored_at_ms: int
+    #: Whether the whole message is stored. Only then can it be replayed.
+    whole: bool
+
+
+class DeadLettersDeleted(TypedDict):
+    """The result of deleting dead letters."""
+    #: The number of deleted letters.
+    deleted: int
+
+
+class DeadLettersReplayed(TypedDict):
+    """The outcomes of replaying one page of dead letters."""
+    #: The letters that were settled and deleted.
+    done: int
+    #: The first error.
+    error: NotRequired[str | None]
+    #: The cursor of the next page. Null if no later letter exists.
+    next: NotRequired[str | None]
+    #: The letters that have failed again, and remain.
+    not_done: int
+    #: The letters whose outcome is unknown.
+    unknown: int
 
 
 #: A kind of fault that is detected while the cluster runs.
@@ -1820,6 +1905,276 @@ class PingReport(TypedDict):
     #: The round-trip time measured in the handler, in microseconds. It exceeds the link's own
     #: round-trip time.
     rtt_us: int
+
+
+class PipelineApplied(TypedDict):
+    """The nodes that have applied a command."""
+    #: The halted messages that they have skipped or started again.
+    messages: int
+    #: The nodes that run the pipeline and have applied the command.
+    nodes: List[str]
+    #: These members apply a stored change later. For their halted messages, repeat the request.
+    unanswered: List[PipelineUnanswered]
+
+
+class PipelineAudit(TypedDict):
+    """What a pipeline has done with the messages of its source, in one interval."""
+    #: The sums over the partitions.
+    counts: PipelineCounts
+    #: The dead letters that are still stored, from any time.
+    dead_letters: int
+    #: Why the ledger cannot prove that no message is missing.
+    doubts: List[str]
+    #: The name of the pipeline.
+    name: str
+    #: The partitions, in order of name.
+    partitions: List[PipelinePartitionAudit]
+    #: The start of the interval, at a whole minute. Null if the audit covers the whole ledger.
+    since_at_ms: NotRequired[int | None]
+    #: The sinks, and what the acknowledgement of each means.
+    sinks: List[PipelineSinkAudit]
+    #: The source, and what acknowledging a message does.
+    source: PipelineConnector
+    #: The end of the interval.
+    until_at_ms: int
+    #: `no_hole`, `holes`, or `unproven` if no hole is known but the ledger cannot exclude one.
+    verdict: str
+
+
+class PipelineConnector(TypedDict):
+    """A source or the target of a sink."""
+    #: What an acknowledgement means.
+    acknowledgement: str
+    #: The connector, such as `kafka`.
+    kind: str
+    #: The topic, queue, table or path.
+    target: str
+
+
+class PipelineCounts(TypedDict):
+    """Numbers of messages."""
+    #: Messages that became dead letters.
+    dead: int
+    #: Messages that every sink has accepted.
+    done: int
+    #: Messages that a step has dropped, or that no route took.
+    filtered: int
+    #: Deliveries, including repeated ones.
+    read: int
+    #: Messages that were delivered before, so a sink may have them twice.
+    repeated: int
+
+
+class PipelineDelivery(TypedDict):
+    """One delivery of a traced key."""
+    #: The time since it was read.
+    age_ms: int
+    #: The last failure, while it is not settled.
+    error: NotRequired[str | None]
+    #: Its failed attempts in steps.
+    failures: int
+    #: The node that read the message.
+    node: str
+    #: The partition from which it was read.
+    partition: str
+    #: The name of the pipeline.
+    pipeline: str
+    #: Its position. Null if the partition is unnumbered.
+    position: NotRequired[str | None]
+    #: The sinks that it was routed to.
+    sinks: List[str]
+    #: `waiting`, `processing`, `retrying`, `writing`, `halted`, `done`, `filtered` or `dead`.
+    stage: str
+    #: The time from reading to settling.
+    took_ms: NotRequired[int | None]
+
+
+class PipelineHalt(TypedDict):
+    """A message that has halted its pipeline."""
+    #: The last failure.
+    error: str
+    #: The partition from which it was read.
+    partition: NotRequired[str | None]
+    #: Its position.
+    position: NotRequired[str | None]
+    #: The step or sink that failed.
+    step: str
+
+
+class PipelineHole(TypedDict):
+    """Positions whose messages no sink and no dead letter has."""
+    #: Why they are missing.
+    cause: str
+    #: The first missing position. Null if the partition is unnumbered.
+    first: NotRequired[str | None]
+    #: When the pipeline found the hole.
+    found_at_ms: int
+    #: The last missing position. Null if the partition is unnumbered.
+    last: NotRequired[str | None]
+    #: The number of missing messages or bytes, at most. Null for ids of a stream.
+    size: NotRequired[int | None]
+
+
+class PipelineHotKey(TypedDict):
+    """A lane with many messages, estimated from a sample."""
+    #: The start of the lane's key.
+    key: str
+    #: Its share of the node's recent messages.
+    percent: int
+
+
+class PipelineList(TypedDict):
+    """The pipelines of a cluster."""
+    #: The pipelines that run or have a ledger, in order of name.
+    pipelines: List[PipelineReport]
+
+
+class PipelineNode(TypedDict):
+    """A pipeline on one node."""
+    #: The limit of messages whose steps run at once.
+    at_once: int
+    #: The messages since the pipeline started on this node.
+    counts: PipelineCounts
+    #: The failed attempts of steps and sinks since then.
+    failures: int
+    #: The messages that have halted the pipeline.
+    halts: List[PipelineHalt]
+    #: The lanes with the largest share of the recent messages.
+    hot_keys: List[PipelineHotKey]
+    #: The messages in memory.
+    in_flight: int
+    #: The size of the messages in memory.
+    in_flight_bytes: int
+    #: The node's name.
+    node: str
+    #: The age of the oldest message in memory.
+    oldest_ms: int
+    #: The partitions that this node reads.
+    partitions: List[PipelinePartition]
+    #: The limit of attempts per second.
+    rate: NotRequired[int | None]
+    #: The current failure, or else a silent partition.
+    reason: NotRequired[str | None]
+    #: The messages of stalled lanes that wait on this node's disk.
+    spilled: int
+    #: `connecting`, `standby`, `running`, `blocked`, `paused`, `halted` or `draining`.
+    state: str
+
+
+class PipelinePartition(TypedDict):
+    """A partition on the node that reads it."""
+    #: What waits in the source, in the pipeline's `lag_unit`.
+    lag: NotRequired[int | None]
+    #: The name.
+    name: str
+    #: Whether the source has stopped answering, or delivers nothing although it has a lag.
+    silent: bool
+    #: The messages that were read and are not settled.
+    unsettled: int
+
+
+class PipelinePartitionAudit(TypedDict):
+    """The audit of one partition."""
+    #: The messages in the interval.
+    counts: PipelineCounts
+    #: The number of holes that were found before the interval.
+    earlier_holes: int
+    #: Whether the partition gets no further message.
+    finished: bool
+    #: The holes that were found in the interval, oldest first.
+    holes: List[PipelineHole]
+    #: The name.
+    name: str
+    #: What a position is: `number`, `byte` or `stream_id`.
+    notation: str
+    #: `log`, `queue`, or `unnumbered` if messages have no positions and the ledger only counts them.
+    numbering: str
+    #: The position after the highest that was read.
+    read_end: NotRequired[str | None]
+    #: Every position from `start` and before this one is settled, empty or in a hole.
+    settled_before: NotRequired[str | None]
+    #: The position after the newest message in the source, when it last reported that.
+    source_end: NotRequired[str | None]
+    #: The first position of the interval.
+    start: NotRequired[str | None]
+    #: The time of the last change.
+    updated_at_ms: int
+    #: `no_hole`, `holes` or `unproven`.
+    verdict: str
+
+
+class PipelineReport(TypedDict):
+    """A pipeline on all nodes."""
+    #: The `at_once` that an operator has set.
+    at_once_override: NotRequired[int | None]
+    #: The sums over `nodes`. The audit has the durable counts.
+    counts: PipelineCounts
+    #: The number of stored dead letters. Null if the store did not answer.
+    dead_letters: NotRequired[int | None]
+    #: What waits in the source, if the source reports that.
+    lag: NotRequired[int | None]
+    #: `messages` or `bytes`.
+    lag_unit: str
+    #: The name.
+    name: str
+    #: The nodes that run it.
+    nodes: List[PipelineNode]
+    #: Whether an operator has paused it.
+    paused: bool
+    #: The rate that an operator has set, such as `100/s` or `unlimited`.
+    rate_override: NotRequired[str | None]
+    #: What needs attention, such as a failure or a silent partition.
+    reason: NotRequired[str | None]
+    #: The sinks.
+    sinks: List[PipelineSink]
+    #: The source.
+    source: PipelineConnector
+    #: The most serious state of its nodes. Without one, `stopped`, or `unknown` if a member did not answer.
+    state: str
+    #: The names of the steps, in order. Empty unless a node runs the pipeline.
+    steps: List[str]
+    #: Why the store did not answer. `paused`, the overrides and `lag_unit` are then defaults.
+    store_error: NotRequired[str | None]
+    #: The members that may run it, and did not answer.
+    unanswered: List[PipelineUnanswered]
+
+
+class PipelineSink(TypedDict):
+    """A sink and its progress on all nodes."""
+    #: Where it writes.
+    connector: PipelineConnector
+    #: The failure of a batch that is being repeated.
+    error: NotRequired[str | None]
+    #: The name of its route.
+    name: str
+    #: The messages that wait for a batch or are being written.
+    waiting: int
+    #: The messages that it has accepted since the pipeline started on each node.
+    written: int
+
+
+class PipelineSinkAudit(TypedDict):
+    """A sink in an audit."""
+    #: Where it writes.
+    connector: PipelineConnector
+    #: The name of its route.
+    name: str
+
+
+class PipelineTrace(TypedDict):
+    """The recent deliveries of one key."""
+    #: The deliveries, oldest first.
+    deliveries: List[PipelineDelivery]
+    #: The members that may run the pipeline, and did not answer.
+    unanswered: List[PipelineUnanswered]
+
+
+class PipelineUnanswered(TypedDict):
+    """A member that is down, or that did not answer."""
+    #: What happened instead.
+    error: str
+    #: The member's name.
+    node: str
 
 
 class PlanReport(TypedDict):

@@ -21,6 +21,7 @@ export class Client extends BaseClient {
   readonly maps = new Maps(this);
   readonly names = new Names(this);
   readonly operate = new Operate(this);
+  readonly pipelines = new Pipelines(this);
   readonly presence = new Presence(this);
   readonly programs = new Programs(this);
   readonly raft = new Raft(this);
@@ -1656,6 +1657,222 @@ export class Operate extends Group {
    */
   async ready(): Promise<models.HealthReport> {
     return (await this.client.send({ method: "GET", path: `/v1/health/ready` })).json();
+  }
+}
+
+export class Pipelines extends Group {
+  /**
+   * Reports from the ledger whether a message is missing, and names each hole with its cause.
+   *
+   * The status is 200 for every verdict. The pipeline need not run.
+   *
+   * `GET /v1/pipelines/{name}/audit`
+   * @param name The name of the pipeline
+   */
+  async audit(name: string, options: {
+    /** The length of the interval, which ends now; default: the whole ledger */
+    since_ms?: models.Int64;
+  } = {}): Promise<models.PipelineAudit> {
+    return (await this.client.send({ method: "GET", path: `/v1/pipelines/${segment(name)}/audit`, query: { since_ms: options.since_ms } })).json();
+  }
+
+  /**
+   * Returns a dead letter with its payload, key and headers.
+   *
+   * `GET /v1/pipelines/{name}/dead-letters/{id}`
+   * @param name The name of the pipeline
+   * @param id The id of the dead letter
+   */
+  async deadLetter(name: string, id: string | models.Int64): Promise<models.DeadLetterContent> {
+    return (await this.client.send({ method: "GET", path: `/v1/pipelines/${segment(name)}/dead-letters/${segment(id)}` })).json();
+  }
+
+  /**
+   * Returns a page of dead letters, each with the start of its payload.
+   *
+   * `GET /v1/pipelines/{name}/dead-letters`
+   * @param name The name of the pipeline
+   */
+  async deadLetters(name: string, options: {
+    /** Cursor: the `next` value of the previous page */
+    after?: string;
+    /** 1 to 100; default 100 */
+    limit?: number;
+  } = {}): Promise<models.DeadLetterPage> {
+    return (await this.client.send({ method: "GET", path: `/v1/pipelines/${segment(name)}/dead-letters`, query: { after: options.after, limit: options.limit } })).json();
+  }
+
+  /**
+   * Deletes a dead letter. Its message is then lost.
+   *
+   * `DELETE /v1/pipelines/{name}/dead-letters/{id}`
+   * @param name The name of the pipeline
+   * @param id The id of the dead letter
+   */
+  async deleteDeadLetter(name: string, id: string | models.Int64): Promise<null> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/pipelines/${segment(name)}/dead-letters/${segment(id)}` })).json();
+  }
+
+  /**
+   * Deletes all dead letters that are stored now. Their messages are then lost.
+   *
+   * `DELETE /v1/pipelines/{name}/dead-letters`
+   * @param name The name of the pipeline
+   */
+  async deleteDeadLetters(name: string, options: {
+    /** Must be `true` */
+    all: boolean;
+  }): Promise<models.DeadLettersDeleted> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/pipelines/${segment(name)}/dead-letters`, query: { all: options.all } })).json();
+  }
+
+  /**
+   * Returns the state of a pipeline on each node. It needs no majority.
+   *
+   * `GET /v1/pipelines/{name}`
+   * @param name The name of the pipeline
+   */
+  async info(name: string): Promise<models.PipelineReport> {
+    return (await this.client.send({ method: "GET", path: `/v1/pipelines/${segment(name)}` })).json();
+  }
+
+  /**
+   * Lists the pipelines that the token's grants cover, with their state on each node.
+   *
+   * `GET /v1/pipelines`
+   */
+  async list(): Promise<models.PipelineList> {
+    return (await this.client.send({ method: "GET", path: `/v1/pipelines` })).json();
+  }
+
+  /**
+   * Starts no further message on any node, also after a restart. Safe to repeat.
+   *
+   * `POST /v1/pipelines/{name}/pause`
+   * @param name The name of the pipeline
+   */
+  async pause(name: string): Promise<models.PipelineApplied> {
+    return (await this.client.send({ method: "POST", path: `/v1/pipelines/${segment(name)}/pause` })).json();
+  }
+
+  /**
+   * Deletes the ledger and the limits of a pipeline that runs nowhere and has no dead letters.
+   *
+   * If the pipeline starts again, a source without a broker is read from its start.
+   *
+   * `DELETE /v1/pipelines/{name}`
+   * @param name The name of the pipeline
+   */
+  async remove(name: string): Promise<null> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/pipelines/${segment(name)}` })).json();
+  }
+
+  /**
+   * Passes a dead letter through all steps and routes, and deletes it if that succeeds.
+   *
+   * The code is `replay_failed` if it fails again. Other sinks may then have accepted the message.
+   *
+   * `POST /v1/pipelines/{name}/dead-letters/{id}/replay`
+   * @param name The name of the pipeline
+   * @param id The id of the dead letter
+   */
+  async replay(name: string, id: string | models.Int64): Promise<null> {
+    return (await this.client.send({ method: "POST", path: `/v1/pipelines/${segment(name)}/dead-letters/${segment(id)}/replay` })).json();
+  }
+
+  /**
+   * Replays the next 100 dead letters, or fewer if they exceed 16 MiB.
+   *
+   * The letters of one lane keep their order. The status is 200 also if some of them fail again.
+   *
+   * `POST /v1/pipelines/{name}/replay`
+   * @param name The name of the pipeline
+   */
+  async replayPage(name: string, options: {
+    /** Cursor: the `next` value of the previous page */
+    after?: string;
+  } = {}): Promise<models.DeadLettersReplayed> {
+    return (await this.client.send({ method: "POST", path: `/v1/pipelines/${segment(name)}/replay`, query: { after: options.after } })).json();
+  }
+
+  /**
+   * Returns to the limits of the definition. A pause continues.
+   *
+   * `DELETE /v1/pipelines/{name}/limits`
+   * @param name The name of the pipeline
+   */
+  async resetLimits(name: string): Promise<models.PipelineApplied> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/pipelines/${segment(name)}/limits` })).json();
+  }
+
+  /**
+   * Ends a pause, and gives the halted messages their tries again.
+   *
+   * `POST /v1/pipelines/{name}/resume`
+   * @param name The name of the pipeline
+   */
+  async resume(name: string): Promise<models.PipelineApplied> {
+    return (await this.client.send({ method: "POST", path: `/v1/pipelines/${segment(name)}/resume` })).json();
+  }
+
+  /**
+   * Makes a log continue at a position. Messages from there on are delivered again.
+   *
+   * Positions that this skips become a hole in the audit.
+   *
+   * `POST /v1/pipelines/{name}/rewind`
+   * @param name The name of the pipeline
+   */
+  async rewind(name: string, options: {
+    /** The partition, as the audit names it */
+    partition: string;
+    /** The position, as the audit writes it */
+    position: string;
+  }): Promise<models.PipelineApplied> {
+    return (await this.client.send({ method: "POST", path: `/v1/pipelines/${segment(name)}/rewind`, query: { partition: options.partition, position: options.position } })).json();
+  }
+
+  /**
+   * Overrides the limits of the definition on each node, also after a restart. Safe to repeat.
+   *
+   * `PUT /v1/pipelines/{name}/limits`
+   * @param name The name of the pipeline
+   */
+  async setLimits(name: string, options: {
+    /** The messages whose steps run at once */
+    at_once?: number;
+    /** The attempts that start per second, such as `100` or `100/s`, or `unlimited` */
+    rate?: string;
+  } = {}): Promise<models.PipelineApplied> {
+    return (await this.client.send({ method: "PUT", path: `/v1/pipelines/${segment(name)}/limits`, query: { at_once: options.at_once, rate: options.rate } })).json();
+  }
+
+  /**
+   * Makes dead letters of the messages that have halted a pipeline, so that it continues.
+   *
+   * `POST /v1/pipelines/{name}/skip`
+   * @param name The name of the pipeline
+   */
+  async skip(name: string, options: {
+    /** Only the messages of this partition */
+    partition?: string;
+    /** Only the messages at this position */
+    position?: string;
+  } = {}): Promise<models.PipelineApplied> {
+    return (await this.client.send({ method: "POST", path: `/v1/pipelines/${segment(name)}/skip`, query: { partition: options.partition, position: options.position } })).json();
+  }
+
+  /**
+   * Returns the recent deliveries of a key. Nodes keep them in memory only.
+   *
+   * `GET /v1/pipelines/{name}/trace`
+   * @param name The name of the pipeline
+   */
+  async trace(name: string, options: {
+    /** The lane, key or id of a message */
+    key: string;
+  }): Promise<models.PipelineTrace> {
+    return (await this.client.send({ method: "GET", path: `/v1/pipelines/${segment(name)}/trace`, query: { key: options.key } })).json();
   }
 }
 

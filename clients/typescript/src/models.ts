@@ -60,7 +60,8 @@ export interface AlarmReport {
    * `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
    * `metastable_overload`, `tokens`, `job_store`, `work_file`, `outbox`, `job_history`,
    * `event_store`, `event_lag`, `dead_letters`, `damaged_rows`, `table_store`, `table_index`,
-   * `chaos_experiment` or `other_history`.
+   * `pipeline_blocked`, `pipeline_halted`, `pipeline_silent`, `pipeline_hole`,
+   * `pipeline_dead_letters`, `pipeline_unshared`, `chaos_experiment` or `other_history`.
    */
   code: string;
   /** The affected node, or `null` for a cluster-wide alarm. */
@@ -494,6 +495,90 @@ export interface CronView {
   upcoming: Array<Int64>;
   /** The time zone. */
   zone: string;
+}
+
+/** A dead letter with the bytes that were read. */
+export interface DeadLetterContent {
+  /** The headers, in order. */
+  headers: Array<DeadLetterHeader>;
+  /** The key, if there is one and it is UTF-8. */
+  key?: string | null;
+  /** The key, if it is not UTF-8. */
+  key_base64?: string | null;
+  /** The letter. */
+  letter: DeadLetterReport;
+  /** The producer's id. */
+  message_id?: string | null;
+  /** The payload, if it is UTF-8. */
+  payload?: string | null;
+  /** The payload, if it is not UTF-8. */
+  payload_base64?: string | null;
+}
+
+/** A header of a message. */
+export interface DeadLetterHeader {
+  /** The name. */
+  name: string;
+  /** The value, if it is UTF-8. */
+  value?: string | null;
+  /** The value, if it is not UTF-8. */
+  value_base64?: string | null;
+}
+
+/** One page of dead letters. */
+export interface DeadLetterPage {
+  /** The letters, oldest first. */
+  dead_letters: Array<DeadLetterReport>;
+  /** The cursor of the next page. Null on the last page. */
+  next?: string | null;
+  /** The number of letters in all pages. */
+  total: Int64;
+}
+
+/** A message that a pipeline has given up, without its content. */
+export interface DeadLetterReport {
+  /** The size of the original message. */
+  bytes: Int64;
+  /** The last failure. */
+  error: string;
+  /** Its number in the pipeline. A later letter has a greater one. */
+  id: Int64;
+  /** The start of its lane's key, with invalid UTF-8 replaced. */
+  lane?: string | null;
+  /** The node that stored it. */
+  node: string;
+  /** The partition from which it was read. */
+  partition?: string | null;
+  /** Its position. Null if the partition is unnumbered. */
+  position?: string | null;
+  /** The start of the payload, with invalid UTF-8 replaced. */
+  preview: string;
+  /** The step or sink that failed. */
+  step: string;
+  /** When it was stored. */
+  stored_at_ms: Int64;
+  /** Whether the whole message is stored. Only then can it be replayed. */
+  whole: boolean;
+}
+
+/** The result of deleting dead letters. */
+export interface DeadLettersDeleted {
+  /** The number of deleted letters. */
+  deleted: Int64;
+}
+
+/** The outcomes of replaying one page of dead letters. */
+export interface DeadLettersReplayed {
+  /** The letters that were settled and deleted. */
+  done: Int64;
+  /** The first error. */
+  error?: string | null;
+  /** The cursor of the next page. Null if no later letter exists. */
+  next?: string | null;
+  /** The letters that have failed again, and remain. */
+  not_done: Int64;
+  /** The letters whose outcome is unknown. */
+  unknown: Int64;
 }
 
 /** A kind of fault that is detected while the cluster runs. */
@@ -1882,6 +1967,276 @@ export interface PingReport {
    * round-trip time.
    */
   rtt_us: Int64;
+}
+
+/** The nodes that have applied a command. */
+export interface PipelineApplied {
+  /** The halted messages that they have skipped or started again. */
+  messages: Int64;
+  /** The nodes that run the pipeline and have applied the command. */
+  nodes: Array<string>;
+  /** These members apply a stored change later. For their halted messages, repeat the request. */
+  unanswered: Array<PipelineUnanswered>;
+}
+
+/** What a pipeline has done with the messages of its source, in one interval. */
+export interface PipelineAudit {
+  /** The sums over the partitions. */
+  counts: PipelineCounts;
+  /** The dead letters that are still stored, from any time. */
+  dead_letters: Int64;
+  /** Why the ledger cannot prove that no message is missing. */
+  doubts: Array<string>;
+  /** The name of the pipeline. */
+  name: string;
+  /** The partitions, in order of name. */
+  partitions: Array<PipelinePartitionAudit>;
+  /** The start of the interval, at a whole minute. Null if the audit covers the whole ledger. */
+  since_at_ms?: Int64 | null;
+  /** The sinks, and what the acknowledgement of each means. */
+  sinks: Array<PipelineSinkAudit>;
+  /** The source, and what acknowledging a message does. */
+  source: PipelineConnector;
+  /** The end of the interval. */
+  until_at_ms: Int64;
+  /** `no_hole`, `holes`, or `unproven` if no hole is known but the ledger cannot exclude one. */
+  verdict: string;
+}
+
+/** A source or the target of a sink. */
+export interface PipelineConnector {
+  /** What an acknowledgement means. */
+  acknowledgement: string;
+  /** The connector, such as `kafka`. */
+  kind: string;
+  /** The topic, queue, table or path. */
+  target: string;
+}
+
+/** Numbers of messages. */
+export interface PipelineCounts {
+  /** Messages that became dead letters. */
+  dead: Int64;
+  /** Messages that every sink has accepted. */
+  done: Int64;
+  /** Messages that a step has dropped, or that no route took. */
+  filtered: Int64;
+  /** Deliveries, including repeated ones. */
+  read: Int64;
+  /** Messages that were delivered before, so a sink may have them twice. */
+  repeated: Int64;
+}
+
+/** One delivery of a traced key. */
+export interface PipelineDelivery {
+  /** The time since it was read. */
+  age_ms: Int64;
+  /** The last failure, while it is not settled. */
+  error?: string | null;
+  /** Its failed attempts in steps. */
+  failures: number;
+  /** The node that read the message. */
+  node: string;
+  /** The partition from which it was read. */
+  partition: string;
+  /** The name of the pipeline. */
+  pipeline: string;
+  /** Its position. Null if the partition is unnumbered. */
+  position?: string | null;
+  /** The sinks that it was routed to. */
+  sinks: Array<string>;
+  /** `waiting`, `processing`, `retrying`, `writing`, `halted`, `done`, `filtered` or `dead`. */
+  stage: string;
+  /** The time from reading to settling. */
+  took_ms?: Int64 | null;
+}
+
+/** A message that has halted its pipeline. */
+export interface PipelineHalt {
+  /** The last failure. */
+  error: string;
+  /** The partition from which it was read. */
+  partition?: string | null;
+  /** Its position. */
+  position?: string | null;
+  /** The step or sink that failed. */
+  step: string;
+}
+
+/** Positions whose messages no sink and no dead letter has. */
+export interface PipelineHole {
+  /** Why they are missing. */
+  cause: string;
+  /** The first missing position. Null if the partition is unnumbered. */
+  first?: string | null;
+  /** When the pipeline found the hole. */
+  found_at_ms: Int64;
+  /** The last missing position. Null if the partition is unnumbered. */
+  last?: string | null;
+  /** The number of missing messages or bytes, at most. Null for ids of a stream. */
+  size?: Int64 | null;
+}
+
+/** A lane with many messages, estimated from a sample. */
+export interface PipelineHotKey {
+  /** The start of the lane's key. */
+  key: string;
+  /** Its share of the node's recent messages. */
+  percent: Int64;
+}
+
+/** The pipelines of a cluster. */
+export interface PipelineList {
+  /** The pipelines that run or have a ledger, in order of name. */
+  pipelines: Array<PipelineReport>;
+}
+
+/** A pipeline on one node. */
+export interface PipelineNode {
+  /** The limit of messages whose steps run at once. */
+  at_once: Int64;
+  /** The messages since the pipeline started on this node. */
+  counts: PipelineCounts;
+  /** The failed attempts of steps and sinks since then. */
+  failures: Int64;
+  /** The messages that have halted the pipeline. */
+  halts: Array<PipelineHalt>;
+  /** The lanes with the largest share of the recent messages. */
+  hot_keys: Array<PipelineHotKey>;
+  /** The messages in memory. */
+  in_flight: Int64;
+  /** The size of the messages in memory. */
+  in_flight_bytes: Int64;
+  /** The node's name. */
+  node: string;
+  /** The age of the oldest message in memory. */
+  oldest_ms: Int64;
+  /** The partitions that this node reads. */
+  partitions: Array<PipelinePartition>;
+  /** The limit of attempts per second. */
+  rate?: number | null;
+  /** The current failure, or else a silent partition. */
+  reason?: string | null;
+  /** The messages of stalled lanes that wait on this node's disk. */
+  spilled: Int64;
+  /** `connecting`, `standby`, `running`, `blocked`, `paused`, `halted` or `draining`. */
+  state: string;
+}
+
+/** A partition on the node that reads it. */
+export interface PipelinePartition {
+  /** What waits in the source, in the pipeline's `lag_unit`. */
+  lag?: Int64 | null;
+  /** The name. */
+  name: string;
+  /** Whether the source has stopped answering, or delivers nothing although it has a lag. */
+  silent: boolean;
+  /** The messages that were read and are not settled. */
+  unsettled: Int64;
+}
+
+/** The audit of one partition. */
+export interface PipelinePartitionAudit {
+  /** The messages in the interval. */
+  counts: PipelineCounts;
+  /** The number of holes that were found before the interval. */
+  earlier_holes: Int64;
+  /** Whether the partition gets no further message. */
+  finished: boolean;
+  /** The holes that were found in the interval, oldest first. */
+  holes: Array<PipelineHole>;
+  /** The name. */
+  name: string;
+  /** What a position is: `number`, `byte` or `stream_id`. */
+  notation: string;
+  /** `log`, `queue`, or `unnumbered` if messages have no positions and the ledger only counts them. */
+  numbering: string;
+  /** The position after the highest that was read. */
+  read_end?: string | null;
+  /** Every position from `start` and before this one is settled, empty or in a hole. */
+  settled_before?: string | null;
+  /** The position after the newest message in the source, when it last reported that. */
+  source_end?: string | null;
+  /** The first position of the interval. */
+  start?: string | null;
+  /** The time of the last change. */
+  updated_at_ms: Int64;
+  /** `no_hole`, `holes` or `unproven`. */
+  verdict: string;
+}
+
+/** A pipeline on all nodes. */
+export interface PipelineReport {
+  /** The `at_once` that an operator has set. */
+  at_once_override?: Int64 | null;
+  /** The sums over `nodes`. The audit has the durable counts. */
+  counts: PipelineCounts;
+  /** The number of stored dead letters. Null if the store did not answer. */
+  dead_letters?: Int64 | null;
+  /** What waits in the source, if the source reports that. */
+  lag?: Int64 | null;
+  /** `messages` or `bytes`. */
+  lag_unit: string;
+  /** The name. */
+  name: string;
+  /** The nodes that run it. */
+  nodes: Array<PipelineNode>;
+  /** Whether an operator has paused it. */
+  paused: boolean;
+  /** The rate that an operator has set, such as `100/s` or `unlimited`. */
+  rate_override?: string | null;
+  /** What needs attention, such as a failure or a silent partition. */
+  reason?: string | null;
+  /** The sinks. */
+  sinks: Array<PipelineSink>;
+  /** The source. */
+  source: PipelineConnector;
+  /** The most serious state of its nodes. Without one, `stopped`, or `unknown` if a member did not answer. */
+  state: string;
+  /** The names of the steps, in order. Empty unless a node runs the pipeline. */
+  steps: Array<string>;
+  /** Why the store did not answer. `paused`, the overrides and `lag_unit` are then defaults. */
+  store_error?: string | null;
+  /** The members that may run it, and did not answer. */
+  unanswered: Array<PipelineUnanswered>;
+}
+
+/** A sink and its progress on all nodes. */
+export interface PipelineSink {
+  /** Where it writes. */
+  connector: PipelineConnector;
+  /** The failure of a batch that is being repeated. */
+  error?: string | null;
+  /** The name of its route. */
+  name: string;
+  /** The messages that wait for a batch or are being written. */
+  waiting: Int64;
+  /** The messages that it has accepted since the pipeline started on each node. */
+  written: Int64;
+}
+
+/** A sink in an audit. */
+export interface PipelineSinkAudit {
+  /** Where it writes. */
+  connector: PipelineConnector;
+  /** The name of its route. */
+  name: string;
+}
+
+/** The recent deliveries of one key. */
+export interface PipelineTrace {
+  /** The deliveries, oldest first. */
+  deliveries: Array<PipelineDelivery>;
+  /** The members that may run the pipeline, and did not answer. */
+  unanswered: Array<PipelineUnanswered>;
+}
+
+/** A member that is down, or that did not answer. */
+export interface PipelineUnanswered {
+  /** What happened instead. */
+  error: string;
+  /** The member's name. */
+  node: string;
 }
 
 /** `GET /v1/supervisors/{name}/plan`: the moves that a rebalance would make now. */

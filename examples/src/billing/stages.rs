@@ -47,7 +47,7 @@ impl Billing {
     }
 
     #[each(at_once = 32, tries = 5)]
-    async fn price(&self, order: Order) -> Result<Invoice, Failure> {
+    fn price(&self, order: Order) -> Result<Invoice, Failure> {
         let cents = order.packets.checked_mul(400);
         let cents = cents.ok_or_else(|| Failure::rejected("too many packets"))?;
         Ok(Invoice { order: order.id, customer: order.customer, cents })
