@@ -189,7 +189,7 @@ impl KafkaConnection {
     /// Returns the settings of a client, in which the user's properties replace those of `own`. Blocks.
     fn config(&self, topic: &str, own: &[(&str, &str)]) -> Result<ClientConfig, String> {
         self.check(topic)?;
-        let mut config = ClientConfig::new();
+        let mut config = new_config();
         config.set_log_level(RDKafkaLogLevel::Warning);
         config.set("bootstrap.servers", &self.brokers).set("client.id", "purlin");
         let properties = self.properties.iter().map(|(name, value)| (canonical(name), &**value));
@@ -237,12 +237,20 @@ fn canonical(name: &str) -> &str {
     ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, name)| name)
 }
 
+/// By default OpenSSL frees its state when the process exits, while threads of librdkafka may still use it.
+/// Initialising it before librdkafka does turns that off.
+fn new_config() -> ClientConfig {
+    #[cfg(feature = "kafka-tls")]
+    openssl_sys::init();
+    ClientConfig::new()
+}
+
 fn check_property(name: &str, value: &str) -> Result<(), String> {
     let is_refused = |start: &&str| canonical(name).starts_with(start);
     if let Some((_, why)) = REFUSED.iter().find(|(starts, _)| starts.iter().any(is_refused)) {
         return Err(format!("the property {name} cannot be set: {why}"));
     }
-    let parsed = ClientConfig::new().set(name, value).create_native_config();
+    let parsed = new_config().set(name, value).create_native_config();
     parsed.map(drop).map_err(not_created)
 }
 

@@ -210,6 +210,9 @@ async fn tls_and_a_changed_password_need_no_restart() {
     let server = TestServer::nats(&tls).await;
     let options =
         ConnectOptions::with_user_and_password("purlin".into(), TestServer::SECRET.into());
+    // The test's own client needs a provider if the build has several.
+    #[expect(deprecated, reason = "the provider of purlin-net")]
+    drop(rustls::crypto::ring::default_provider().install_default());
     let options = options.add_root_certificates(ca);
     let options = options.add_client_certificate(path("client.pem"), path("client.key"));
     let client = options.connect(server.address().to_string()).await.unwrap();

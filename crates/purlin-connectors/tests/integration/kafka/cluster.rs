@@ -33,6 +33,9 @@ pub(super) struct Kafka {
 
 impl Kafka {
     pub(super) async fn mock() -> Self {
+        // The mock starts before any connector, which would do this.
+        #[cfg(feature = "kafka-tls")]
+        openssl_sys::init();
         let mock = MockCluster::new(1).expect("it starts");
         Self::at(&mock.bootstrap_servers(), Some(mock)).await
     }
