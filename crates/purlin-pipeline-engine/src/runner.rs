@@ -17,8 +17,8 @@ use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use purlin_core::WallTime;
 use purlin_store::Disk;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use self::shell::{Request, Shell};
 use crate::{
@@ -70,8 +70,8 @@ pub struct Context {
 #[derive(Debug)]
 pub struct Runner {
     requests: mpsc::Sender<Request>,
-    /// Closed when the task has ended.
-    is_running: watch::Receiver<()>,
+    /// Cancelled when the task has ended.
+    ended: CancellationToken,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -83,12 +83,13 @@ impl Runner {
     pub fn start(pipeline: Pipeline, context: Context) -> Result<Self, String> {
         pipeline.check()?;
         context.limits.check()?;
-        let ((requests, receiver), (running, is_running)) = (mpsc::channel(64), watch::channel(()));
+        let ((requests, receiver), ended) = (mpsc::channel(64), CancellationToken::new());
+        let running = ended.clone().drop_guard();
         let task = tokio::spawn(async move {
             Box::pin(Shell::run(pipeline, context, receiver)).await;
             drop(running);
         });
-        Ok(Self { requests, is_running, _task: AbortOnDropHandle::new(task) })
+        Ok(Self { requests, ended, _task: AbortOnDropHandle::new(task) })
     }
 
     /// Returns the status.
@@ -131,7 +132,7 @@ impl Runner {
     /// still running after `grace` are abandoned.
     pub async fn drain(&self, grace: Duration) {
         self.ask(move |shell| shell.core.begin_drain(shell.now, grace)).await;
-        drop(self.is_running.clone().changed().await);
+        self.ended.cancelled().await;
     }
 
     async fn ask<T: Send + 'static>(

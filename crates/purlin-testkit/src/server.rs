@@ -138,7 +138,8 @@ impl TestServer {
         command.env_clear().envs(env::var_os("PATH").map(|path| ("PATH", path)));
         command.current_dir(self.dir()).stdin(Stdio::piped()).stderr(Stdio::null());
         self.shell = Some(command.spawn().expect("the shell starts"));
-        let deadline = tokio::time::Instant::now() + TIMEOUT;
+        // RabbitMQ can take more than a minute on a busy machine.
+        let deadline = tokio::time::Instant::now() + 3 * TIMEOUT;
         while self.greet().await.is_err() {
             assert!(tokio::time::Instant::now() < deadline, "not started: {}", self.log());
             tokio::time::sleep(POLL_INTERVAL).await;
