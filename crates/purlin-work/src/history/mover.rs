@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join;
-use purlin_work_engine::{
-    Action, Command, JobRecord, Query, QueryResult, Reply, Retention, Selection,
-};
+use purlin_work_engine::{Command, JobRecord, Query, QueryResult, Reply, Retention};
 use tokio::time::sleep;
 
 use super::{ALARM, History};
@@ -112,13 +110,7 @@ impl History {
             archive.add(&Vec::from_iter(jobs.iter().map(|job| &job.detail))).await?;
         }
         let jobs = jobs.iter().map(|job| (job.detail.job.id, job.fingerprint));
-        // PostgreSQL stores a command of version 2 as a whole snapshot.
-        let command = if work.store().name() == "postgres" {
-            let jobs = Selection::Ids(jobs.map(|(id, _)| id).collect());
-            Command::Act { request: String::new(), action: Action::Delete, jobs }
-        } else {
-            Command::Move { jobs: jobs.collect() }
-        };
+        let command = Command::Move { jobs: jobs.collect() };
         let Some(Reply::Changed { count, .. }) = work.store().execute(&[command]).await?.pop()
         else {
             return Ok(0);

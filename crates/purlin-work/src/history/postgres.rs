@@ -81,6 +81,8 @@ struct PostgresRows {
     connection: Mutex<Option<Connection>>,
     /// Whether this node made the mirror's latest write.
     is_writer: AtomicBool,
+    /// Held from the mirror's read of a job to its write, which must not replace a moved job's row.
+    writing: Mutex<()>,
 }
 
 impl History {
@@ -91,7 +93,8 @@ impl History {
         indexed: Vec<String>,
     ) -> Result<Self, StoreError> {
         let (database, is_writer) = (Database::new(url)?, AtomicBool::new(false));
-        let rows = PostgresRows { database, connection: Mutex::default(), is_writer };
+        let (connection, writing) = Default::default();
+        let rows = PostgresRows { database, connection, is_writer, writing };
         Ok(Self::new(rows, keep, indexed))
     }
 }
@@ -143,8 +146,13 @@ impl Rows for PostgresRows {
     }
 
     fn put<'a>(&'a self, jobs: &'a [JobRecord], _: u64) -> StoreFuture<'a, ()> {
-        let script = write("SELECT FROM purlin_jobs_cursor FOR UPDATE", jobs, &[]);
-        Box::pin(async move { self.run(&script).await.map(drop) })
+        // A job may have run again since it was read.
+        let is_current = "job.attempt <= excluded.attempt";
+        let script = write("SELECT FROM purlin_jobs_cursor FOR UPDATE", jobs, is_current, &[]);
+        Box::pin(async move {
+            let _writing = self.writing.lock().await;
+            self.run(&script).await.map(drop)
+        })
     }
 
     fn get<'a>(&'a self, ids: &'a [JobId]) -> StoreFuture<'a, Vec<Moved>> {
@@ -212,8 +220,9 @@ impl Rows for PostgresRows {
 }
 
 /// Returns the statement that stores `jobs`, and removes the unfinished rows among `missing`. It
-/// does so, and returns a row, only if the statement `lock` returns one.
-fn write(lock: &str, jobs: &[JobRecord], missing: &[JobId]) -> String {
+/// does so, and returns a row, only if the statement `lock` returns one. It replaces only the rows
+/// that meet the condition `replaces`.
+fn write(lock: &str, jobs: &[JobRecord], replaces: &str, missing: &[JobId]) -> String {
     let rows = literal(&Value::from_iter(jobs.iter().map(row)).to_string());
     let (columns, missing) = (COLUMNS.join(", "), id_array(missing));
     let new = COLUMNS.map(|column| format!("excluded.{column}")).join(", ");
@@ -226,7 +235,7 @@ fn write(lock: &str, jobs: &[JobRecord], missing: &[JobId]) -> String {
             SELECT {VALUES} FROM json_to_recordset({rows}::json) AS fields ({FIELDS})
             WHERE EXISTS (SELECT FROM locked)
             ON CONFLICT (id) DO UPDATE SET ({columns}) = ({new})
-            WHERE job.fingerprint <> excluded.fingerprint
+            WHERE job.fingerprint <> excluded.fingerprint AND {replaces}
         ) SELECT 1 FROM locked"
     )
 }

@@ -1,5 +1,6 @@
 //! The back end on PostgreSQL: a table of batches that every node applies to its own engine.
 
+mod moves;
 mod rewrite;
 mod snapshot;
 mod tokens;
@@ -135,19 +136,23 @@ impl Store for PostgresStore {
     fn execute<'a>(&'a self, commands: &'a [Command]) -> StoreFuture<'a, Vec<Reply>> {
         Box::pin(async move {
             let floor = tokens::floor(commands, self.inner.replica.now());
-            let batch = format::encode(&Vec::from_iter(floor.iter().chain(commands)))?;
+            let added = Vec::from_iter(floor.into_iter().chain(moves::mark(commands)));
+            let batch = format::encode(&Vec::from_iter(added.iter().chain(commands)))?;
+            let moved =
+                if let [Command::Move { jobs }] = commands { Some(jobs.clone()) } else { None };
             let is_for_all_releases = format::version_of(commands) == format::FIRST_VERSION;
             let mut session = self.inner.lock().await?;
             let inner = Arc::clone(&self.inner);
             // In a task, so that a caller that drops this future does not break the connection.
             let task = tokio::spawn(async move {
-                match is_for_all_releases {
-                    true => session.execute(&inner, &batch).await,
-                    false => Box::pin(session.rewrite(&inner, batch)).await,
+                match (moved, is_for_all_releases) {
+                    (Some(jobs), _) => Box::pin(session.remove_moved(&inner, &jobs)).await,
+                    (None, true) => session.execute(&inner, &batch).await,
+                    (None, false) => Box::pin(session.rewrite(&inner, batch)).await,
                 }
             });
             let mut replies = task.await.map_err(|error| unknown(&error))??;
-            replies.drain(..usize::from(floor.is_some()));
+            replies.drain(..added.len());
             Ok(replies)
         })
     }
@@ -283,11 +288,20 @@ impl Session {
     }
 
     async fn execute(&mut self, inner: &Inner, batch: &[u8]) -> Result<Vec<Reply>, StoreError> {
+        let script = format!("SELECT * FROM purlin_work_append({})", bytea(batch));
+        self.append(inner, &script, batch).await
+    }
+
+    /// Runs `script`, which appends one row. That row holds `batch` if it follows the applied one.
+    async fn append(
+        &mut self,
+        inner: &Inner,
+        script: &str,
+        batch: &[u8],
+    ) -> Result<Vec<Reply>, StoreError> {
         let mut connection = self.take_connection(inner).await?;
         let sent_at = Instant::now();
-        let text = STANDARD.encode(batch);
-        let append = format!("SELECT * FROM purlin_work_append(decode('{text}', 'base64'))");
-        let row = connection.transact_row(&append).await.map_err(append_error)?;
+        let row = connection.transact_row(script).await.map_err(append_error)?;
         let replies = async {
             let own = Position::of(&row)?;
             let previous = (own.number - 1, row.try_get(3)?);
@@ -370,6 +384,11 @@ impl Session {
         self.unchecked_bytes += batch.len() as u64 + u64::from(ROW_BYTES);
         Ok(replies)
     }
+}
+
+/// Returns an SQL expression with the value `bytes`.
+fn bytea(bytes: &[u8]) -> String {
+    format!("decode('{}', 'base64')", STANDARD.encode(bytes))
 }
 
 /// Returns the statement that reads row `applied` without its batch, and the rows after it.

@@ -165,6 +165,7 @@ impl Mirror<'_> {
         ids.sort_unstable();
         ids.dedup();
         loop {
+            let _writing = self.rows.writing.lock().await;
             let page = self.work.store().poll(&Query::Records(ids.clone()), Duration::ZERO).await?;
             let QueryResult::Records { jobs, missing } = page else { return Err(unexpected()) };
             ids.drain(..jobs.len() + missing.len());
@@ -177,7 +178,7 @@ impl Mirror<'_> {
                 repair_from = {repair_from}, repair_again = {repair_again}
                 WHERE version = {version} RETURNING 1"
             );
-            let script = write(&lock, &jobs, &missing);
+            let script = write(&lock, &jobs, "true", &missing);
             let has_written = !self.rows.run_on(&mut self.connection, &script).await?.is_empty();
             self.rows.is_writer.store(has_written, Ordering::Relaxed);
             self.version = Some(version + i64::from(has_written));

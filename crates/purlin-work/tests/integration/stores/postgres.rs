@@ -10,7 +10,9 @@ use purlin_core::{Incarnation, NodeId, Outcome, Rng};
 use purlin_testkit::{TIMEOUT, TestPostgres, eventually, until, until_async};
 use purlin_work::{
     Job, JobError, Keys, Kind, Settings, Work, Worker, conformance,
-    engine::{Command, KindSpec, Reply, RunnerId, RunnerSpec},
+    engine::{
+        Action, Command, KindSpec, Query, QueryResult, Reply, RunnerId, RunnerSpec, Selection,
+    },
     store::{DatabaseUrl, PostgresConfig, PostgresStore, Store, StoreError},
     testing::TestClock,
 };
@@ -72,6 +74,7 @@ async fn the_postgres_store_conforms_and_survives_faults() {
     nodes_follow_a_database_that_lost_commits(&server).await;
     fencing_tokens_rise_after_lost_commits_that_no_node_has_seen(&server).await;
     adoption_leaves_no_plain_arguments_and_no_batch_of_a_new_version(&server).await;
+    a_move_keeps_a_job_that_was_retried_since_it_was_read(&server).await;
     a_direct_connection_listens(&server).await;
     a_rotated_password_is_read_from_its_file(&server).await;
     a_read_only_server_is_unavailable_if_the_url_asks_for_a_primary(&server).await;
@@ -132,6 +135,41 @@ async fn a_crash_under_load_loses_and_repeats_nothing(server: &mut TestPostgres)
     for store in stores {
         assert_eq!(numbers(&*store).await, found);
     }
+}
+
+async fn a_move_keeps_a_job_that_was_retried_since_it_was_read(server: &TestPostgres) {
+    let mut schema = Schema::create(server, "moves").await;
+    let (mover, other) = (schema.open().await, schema.open().await);
+    let act =
+        |action| Command::Act { request: String::new(), action, jobs: Selection::Ids(vec![1]) };
+    let surplus = async || match mover.query(&Query::Surplus { keep: 0 }).await.unwrap() {
+        QueryResult::Records { jobs, .. } => {
+            [Command::Move { jobs: vec![(1, jobs[0].fingerprint)] }]
+        }
+        other => panic!("{other:?}"),
+    };
+    add(&*other, 7).await.unwrap();
+    other.execute(&[act(Action::Cancel)]).await.unwrap();
+
+    // The first retry is known to the mover. The second is not announced, so it usually is not.
+    let quiet = "CREATE FUNCTION pg_notify(text, text) RETURNS void LANGUAGE sql AS ''; \
+                 ALTER FUNCTION purlin_work_append SET search_path = moves, pg_catalog";
+    for is_announced in [true, false] {
+        let stale = surplus().await;
+        let read_at = schema.number("SELECT purlin_work_clock()").await;
+        schema.run(if is_announced { "SELECT" } else { quiet }).await;
+        // The time of the job's end is a part of its fingerprint.
+        while schema.number("SELECT purlin_work_clock()").await < read_at + 2_000 {}
+        other.execute(&[act(Action::Retry), act(Action::Cancel)]).await.unwrap();
+        if is_announced {
+            surplus().await;
+        }
+        assert_eq!(mover.execute(&stale).await.unwrap(), [Reply::Changed { count: 0, next: None }]);
+        assert_eq!(numbers(&*other).await, [7]);
+    }
+    mover.execute(&surplus().await).await.unwrap();
+    assert_eq!(numbers(&*other).await, [0; 0]);
+    assert_eq!(schema.number("SELECT count(*) FROM purlin_work_snapshots").await, 0);
 }
 
 async fn an_old_transaction_stops_neither_commands_nor_truncation(server: &TestPostgres) {
