@@ -38,6 +38,12 @@ pub trait BackupPart: Send + Sync {
     /// is empty. An error ends the backup.
     fn export<'a>(&'a self, host: &'a Host) -> BoxStream<'a, Result<Page, BackupError>>;
 
+    /// Whether the part records how far other data was written, and so must be read before all other data.
+    /// Its pages are then kept in memory, and restored in their usual order.
+    fn is_read_first(&self) -> bool {
+        false
+    }
+
     /// Writes one page durably. Pages arrive in the order of their export, and may come from an
     /// earlier or a later release. A restore can be repeated, so this must be idempotent.
     ///

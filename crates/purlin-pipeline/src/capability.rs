@@ -1,5 +1,6 @@
 //! Pipelines as a capability of a node. It has no task, file or group until a pipeline starts.
 
+mod backup;
 pub(crate) mod monitor;
 
 use std::{
@@ -139,7 +140,7 @@ impl Service for PipelinesService {
     }
 
     fn backup(&self) -> Backup<'_> {
-        Backup::Nothing("the ledgers and dead letters are in the part of the tables")
+        Backup::Part(self)
     }
 
     async fn alarms(&self, _: &Host) -> Vec<Alarm> {

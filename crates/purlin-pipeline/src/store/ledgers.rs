@@ -133,7 +133,7 @@ impl Store {
         erased(self.tables.transact(rewind)).await
     }
 
-    pub(super) async fn remove_ledgers(&self, pipeline: &str) -> Result<()> {
+    pub(crate) async fn remove_ledgers(&self, pipeline: &str) -> Result<()> {
         let key = |row: LedgerRow| (row.pipeline, row.partition);
         self.delete_all(&self.ledgers, self.ledgers.query().eq("pipeline", pipeline), key).await?;
         let key = |row: MarkRow| (row.pipeline, row.partition, row.minute);
@@ -223,6 +223,10 @@ fn check_rewind(ledger: &Ledger, partition: &str, position: u64) -> Result<()> {
         Err(PipelineError::Invalid(format!(
             "the partition {partition} is not a log, so it has no position to move: publish the \
              messages again, or use the broker's tools"
+        )))
+    } else if ledger.is_finished {
+        Err(PipelineError::Conflict(format!(
+            "the partition {partition} has ended, so no node reads it: send its messages again"
         )))
     } else if position > end {
         let [position, end] = [position, end].map(|it| ledger.notation.format(it));

@@ -22,11 +22,12 @@ const MAIN_GROUP: &str = "main";
 /// The names of the groups of events and tables begin with these. Their parts copy their data.
 const COPIED_GROUP_PREFIXES: [&str; 2] = ["purlin.events.", "purlin.tables."];
 
-/// A copy of the cluster's data, without the pages of parts. Values share their memory with the running node.
+/// A copy of the cluster's data, without the pages of most parts. Values share their memory with the running node.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     pub(super) summary: BackupSummary,
     records: Vec<Record>,
+    early: super::parts::Early,
 }
 
 impl Snapshot {
@@ -51,6 +52,7 @@ impl Snapshot {
             return Err(partial_node(&node, "replicates only some CRDTs (replica.interest)"));
         }
         wait_for_replicas(&node).await?;
+        let early = super::parts::read_early(&node).await?;
         #[cfg(feature = "coordination")]
         let machine = super::keys::read(&node).await?;
         #[cfg(feature = "work")]
@@ -65,7 +67,7 @@ impl Snapshot {
             ..BackupSummary::default()
         };
         let copy = tokio::task::spawn_blocking(move || {
-            let mut snapshot = Self { summary, records: Vec::new() };
+            let mut snapshot = Self { summary, records: Vec::new(), early };
             #[cfg(feature = "coordination")]
             snapshot.add_coordination(&machine);
             #[cfg(feature = "work")]
@@ -81,9 +83,12 @@ impl Snapshot {
     }
 
     /// Encodes the whole backup: the snapshot, then the pages of the parts as `node` reads them.
-    pub(crate) fn into_stream(self, node: Node) -> impl Stream<Item = Vec<u8>> + Send + 'static {
-        let names = self.summary.parts.clone();
-        stream::iter(self.into_chunks()).chain(super::parts::export(node, names))
+    pub(crate) fn into_stream(
+        mut self,
+        node: Node,
+    ) -> impl Stream<Item = Vec<u8>> + Send + 'static {
+        let (names, early) = (self.summary.parts.clone(), std::mem::take(&mut self.early));
+        stream::iter(self.into_chunks()).chain(super::parts::export(node, names, early))
     }
 
     /// Encodes the snapshot one chunk at a time.

@@ -1,6 +1,6 @@
 //! Exports and restores the parts that capabilities declare.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use axum::http::StatusCode;
 use futures_util::{Stream, StreamExt as _, stream};
@@ -45,6 +45,23 @@ fn names(node: &Node) -> Vec<String> {
     kinds.chain(parts).map(str::to_owned).collect()
 }
 
+/// The pages of the parts that are read before all other data, by the name of their capability.
+pub(super) type Early = BTreeMap<&'static str, Vec<Page>>;
+
+pub(super) async fn read_early(node: &Node) -> Result<Early, Problem> {
+    let mut early = Early::new();
+    for (name, part) in node.host().backup_parts() {
+        if part.is_read_first() {
+            let (mut pages, kept) = (part.export(node.host()), early.entry(name).or_default());
+            let failed = |error| problem(node, name, &error);
+            while let Some(page) = next_page(&mut pages).await.map_err(failed)? {
+                kept.push(page);
+            }
+        }
+    }
+    Ok(early)
+}
+
 /// Names the parts that have a first page. Refuses if another member has a part that this node would
 /// leave out.
 pub(super) async fn with_data(node: &Node) -> Result<Vec<String>, Problem> {
@@ -77,6 +94,7 @@ pub(super) async fn with_data(node: &Node) -> Result<Vec<String>, Problem> {
 pub(super) fn export(
     node: Node,
     names: Vec<String>,
+    early: Early,
 ) -> impl Stream<Item = Vec<u8>> + Send + 'static {
     let (sender, mut receiver) = mpsc::channel::<Vec<u8>>(1);
     if !names.is_empty() {
@@ -85,7 +103,7 @@ pub(super) fn export(
             tokio::select! {
                 biased;
                 () = sender.closed() => {}
-                _ = send_pages(&node, &names, &sender) => {}
+                _ = send_pages(&node, &names, early, &sender) => {}
             }
         });
     }
@@ -96,6 +114,7 @@ pub(super) fn export(
 async fn send_pages(
     node: &Node,
     names: &[String],
+    mut early: Early,
     sender: &mpsc::Sender<Vec<u8>>,
 ) -> Result<(), mpsc::error::SendError<Vec<u8>>> {
     let (mut count, mut error) = (0, None);
@@ -104,7 +123,10 @@ async fn send_pages(
         if !names.contains(&capability) {
             continue;
         }
-        let mut pages = part.export(node.host());
+        let mut pages: BoxStream<'_, _> = match early.remove(name) {
+            Some(pages) => Box::pin(stream::iter(pages).map(Ok)),
+            None => part.export(node.host()),
+        };
         loop {
             let page = match next_page(&mut pages).await {
                 Ok(Some(page)) => page,

@@ -103,6 +103,30 @@ async fn a_dead_letter_keeps_its_bytes_until_a_replay_succeeds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_dead_letters_of_a_log_are_replayed_in_order() {
+    let test = Api::start(Numbering::Log, OnFailure::DeadLetter).await;
+    let flow = Pipeline::read::<u64>("q", test.source.clone());
+    let is_open = std::sync::Arc::new(tokio::sync::SetOnce::new());
+    let (opened, sink) = (is_open.clone(), TestSink::default());
+    // An earlier message takes longer.
+    let flow = flow.each("slow", move |number| {
+        let is_open = opened.initialized();
+        async move {
+            tokio::time::sleep(std::time::Duration::from_millis(30 - 10 * number)).await;
+            is_open.then_some(number).ok_or_else(|| Failure::rejected("closed"))
+        }
+    });
+    let pipelines = test.cluster.node(0).pipelines();
+    pipelines.get("p").stop(std::time::Duration::ZERO).await;
+    let pipeline = pipelines.start(flow.to(sink.clone())).unwrap();
+    test.settle(["0", "1", "2"].map(Message::new)).await;
+    is_open.set(()).unwrap();
+    assert_eq!(pipeline.replay_all().await.unwrap().done, 3);
+    assert_eq!(sink.values::<u64>(), [0, 1, 2]);
+    test.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_halted_pipeline_names_its_message_and_continues_after_a_skip() {
     let test = Api::start(Numbering::Log, OnFailure::Halt).await;
     for payload in ["1", "poison", "3"] {
@@ -158,5 +182,31 @@ async fn only_a_stopped_pipeline_can_be_removed() {
     assert_eq!(test.audit().await.verdict, "no_hole");
     test.client.call(api::Remove::new("p"), ()).await.unwrap();
     assert_eq!(code(test.client.call(api::Info::new("p"), ()).await), "absent");
+    test.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_part_that_a_backup_reads_first_sets_the_ledger_back() {
+    let test = Api::start(Numbering::Log, OnFailure::DeadLetter).await;
+    test.settle([Message::new("1")]).await;
+    let node = test.cluster.node(0);
+    let parts = node.host().backup_parts();
+    let names = Vec::from_iter(parts.iter().map(|(name, _)| *name));
+    let at = |name| names.iter().position(|it| *it == name).unwrap();
+    let part = parts[at("pipelines")].1;
+    assert!(part.is_read_first() && at("tables") < at("pipelines"));
+    let (mut export, mut pages) = (part.export(node.host()), Vec::new());
+    while let Some(page) = std::future::poll_fn(|cx| export.as_mut().poll_next(cx)).await {
+        pages.push(page.unwrap());
+    }
+    drop(export);
+
+    test.settle([Message::new("2")]).await;
+    let pipeline = node.pipelines().get("p");
+    pipeline.stop(std::time::Duration::ZERO).await;
+    for page in pages {
+        part.restore(node.host(), page).await.unwrap();
+    }
+    assert_eq!(pipeline.audit(None).await.unwrap().counts.done, 1);
     test.cluster.stop().await;
 }
