@@ -386,7 +386,7 @@ pub fn row(item: TokenStream) -> TokenStream {
 ///     async fn store(&self, orders: Vec<Priced>) -> Result<(), DbError> { .. }
 /// }
 ///
-/// let billing = node.pipelines().start(Billing { db }).await?;
+/// let billing = node.pipelines().start(Billing { db })?;
 /// ```
 ///
 /// # The block's methods

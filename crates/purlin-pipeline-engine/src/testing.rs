@@ -1,4 +1,7 @@
-//! Tests a pipeline without a node or a broker. Needs the feature `testing`.
+//! Tests a pipeline without a node or a broker.
+//!
+//! An application enables the feature `pipelines-testing` of `purlin`, and imports `purlin::pipelines` in
+//! place of `purlin_pipeline_engine`.
 //!
 //! ```
 //! use purlin_pipeline_engine::{
@@ -19,7 +22,7 @@
 //! # }
 //! ```
 //!
-//! To test an application's pipeline, replace its ends with [`Pipeline::with_source`],
+//! To test an application's pipeline, call `Pipeline::from` and replace its ends with [`Pipeline::with_source`],
 //! [`Pipeline::with_sink`] and [`Pipeline::with_batch`]. Everything here also works in tokio's paused time.
 //!
 //! A function that waits for a condition panics after two minutes.

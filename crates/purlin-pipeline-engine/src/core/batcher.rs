@@ -155,6 +155,13 @@ impl Batcher {
         }
     }
 
+    /// Makes all groups ready that wait for a timer.
+    pub(crate) fn end_delays(&mut self) {
+        if let Some(&(last, _)) = self.timers.last() {
+            self.tick(last, false);
+        }
+    }
+
     /// Returns the next group that may be written.
     pub(crate) fn next_group(&mut self) -> Option<u64> {
         if self.writing < self.batching.at_once { self.ready.pop_front() } else { None }

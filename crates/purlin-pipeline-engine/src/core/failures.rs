@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use purlin_core::{Instant, backoff::Backoff};
 
-use super::{Core, Output, REPLAYS, Ticket};
+use super::{Batcher, Core, Output, REPLAYS, Ticket};
 use crate::{
     DeadLetter, Failure, FailureKind, OnFailure, Stage,
     ledger::Ending,
     pipeline::{DELAY_MAX, Options},
 };
 
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
+pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 /// A message that was rejected or has used its tries.
 #[derive(Debug)]
@@ -136,8 +136,10 @@ impl Core {
         chosen.len()
     }
 
-    /// Gives the halted messages their tries again. Returns their number.
+    /// Gives the halted messages their tries again, and returns their number. Ends the delays of the others.
     pub(crate) fn retry_halted(&mut self) -> usize {
+        self.lanes.ready.extend(std::mem::take(&mut self.retries).into_iter().map(|it| it.1));
+        self.batchers.iter_mut().for_each(Batcher::end_delays);
         let halts = std::mem::take(&mut self.halts);
         for Stop { ticket, batch, .. } in &halts {
             let flight = &mut self.flights[*ticket];

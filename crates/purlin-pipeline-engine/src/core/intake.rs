@@ -54,7 +54,8 @@ impl Core {
     ) {
         let Delivery { mut message, position, span, mut receipt, mut is_repeat, full_size } =
             delivery;
-        let mut is_log = false;
+        // A dead letter may come from a log.
+        let mut is_log = true;
         if assignment != REPLAYS {
             let Some(window) = self.windows.get_mut(&assignment) else { return };
             let is_stable = window.numbering != Numbering::Unnumbered;

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use purlin_core::Instant;
 
-use super::{Core, hash};
+use super::{Core, failures::BACKOFF_MAX, hash};
 use crate::{
     Failure, FailureKind, Halt, SinkStatus, Stage, State, Status, TraceEntry, ledger::Ending,
     route::Destination,
@@ -18,7 +18,9 @@ fn millis(time: Duration) -> u64 {
 }
 
 fn describe(failure: &Failure) -> String {
-    format!("{}: {failure}", failure.step.as_deref().unwrap_or("steps"))
+    let delay = failure.delay.filter(|delay| *delay > BACKOFF_MAX);
+    let wait = delay.map(|it| format!(" (asks to wait {}s; `resume` tries at once)", it.as_secs()));
+    format!("{}: {failure}{}", failure.step.as_deref().unwrap_or("steps"), wait.unwrap_or_default())
 }
 
 impl Core {

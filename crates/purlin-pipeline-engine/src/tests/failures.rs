@@ -56,6 +56,18 @@ async fn a_failure_can_set_the_time_of_the_next_try() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_long_delay_is_shown_and_an_operator_can_end_it() {
+    let ends = Ends::default();
+    ends.push(0..1);
+    let failure = Failure::unavailable("busy").retry_after(3_600 * SECOND);
+    ends.sink.faults().next(1, Fault::Fail(failure));
+    let run = TestRun::start(ends.plain());
+    run.until(|status| status.error.as_ref().is_some_and(|it| it.contains("3600s"))).await;
+    run.retry_halted().await;
+    ends.settle(&run).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_write_that_hangs_is_reported_and_repeated() {
     let ends = Ends::default();
     ends.push(0..3);
