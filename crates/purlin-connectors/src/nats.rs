@@ -1,6 +1,7 @@
 //! NATS JetStream, with the requests that server 2.9 has.
 
 mod api;
+mod history;
 mod link;
 mod message;
 mod positions;

@@ -27,7 +27,13 @@ pub(super) async fn connect(
     link.probe().await?;
     let once = select_all(subscribers).filter_map(move |(index, message)| {
         let topic = message.subject.replace('.', "/");
-        ready((patterns.first(&topic) == Some(index)).then_some((topic, message.payload)))
+        // A wildcard would also import the server's own traffic, such as every delivery of JetStream.
+        let is_system = topic.starts_with('$') || topic.starts_with("_INBOX/");
+        let is_wanted = !is_system || !patterns.0[index].as_str().starts_with('*');
+        ready(
+            (is_wanted && patterns.first(&topic) == Some(index))
+                .then_some((topic, message.payload)),
+        )
     });
     let watched = link.clone();
     Ok((Arc::new(link), once.take_until(async move { watched.failed().await }).boxed()))

@@ -146,7 +146,13 @@ impl Reader {
         let mut start = if is_at_break { position } else { line_start(file, position)? };
         file.seek(SeekFrom::Start(start))?;
         let mut input = BufReader::with_capacity(BLOCK_BYTES, file.take(self.size - start));
-        let mut lines = Lines { deliveries: Vec::new(), blank: position..position };
+        if start == 0 && is_hollow(input.fill_buf()?) {
+            while let zeros @ 1.. = input.fill_buf()?.iter().take_while(|it| **it == 0).count() {
+                input.consume(zeros);
+                start += zeros as u64;
+            }
+        }
+        let mut lines = Lines { deliveries: Vec::new(), blank: position..position.max(start) };
         let (mut line, limit) = (Vec::new(), position + CHUNK_BYTES as u64);
         self.last_line_wait = None;
         while lines.deliveries.len() < CHUNK_MESSAGES && start < limit {
@@ -188,6 +194,11 @@ impl Reader {
         }
         Ok(lines)
     }
+}
+
+/// Whether a file begins with zeros, because its writer kept its position when the file was truncated.
+pub(super) fn is_hollow(start: &[u8]) -> bool {
+    start.starts_with(&[0; 4])
 }
 
 /// Removes the line break, and a byte-order mark from the line that starts the file.

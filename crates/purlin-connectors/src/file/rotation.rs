@@ -12,7 +12,7 @@ use purlin_core::text::{self, TextError};
 
 use super::{
     directory_of, read_at,
-    reader::{Lines, Mark, QUIET_AFTER, Reader},
+    reader::{Lines, Mark, QUIET_AFTER, Reader, is_hollow},
     regular_file,
 };
 
@@ -110,7 +110,7 @@ pub(super) fn successor(path: &Path, after: SystemTime) -> io::Result<Option<Fil
     let Some(file) = open(oldest.as_ref().map_or(path, |it| &it.0))? else { return Ok(None) };
     let start = read_at(&file, 0, 16)?;
     match text::decode(&start) {
-        Err(error @ TextError::Wide) => Err(io::Error::other(error)),
+        Err(error @ TextError::Wide) if !is_hollow(&start) => Err(io::Error::other(error)),
         _ => Ok((!start.is_empty()).then_some(file)),
     }
 }

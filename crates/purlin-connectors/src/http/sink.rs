@@ -154,7 +154,18 @@ impl HttpSink {
         let start =
             timeout(RESPONSE_WITHIN, body.chunk()).await.ok().and_then(Result::ok).flatten();
         let excerpt = String::from_utf8_lossy(start.as_deref().unwrap_or_default());
-        let excerpt = excerpt.replace(char::is_control, " ");
+        // An error page may quote the request, whose URL or credentials may be secret.
+        let is_about_credentials = matches!(head.status.as_u16(), 401 | 403 | 407);
+        let mut excerpt = if is_about_credentials {
+            String::new()
+        } else {
+            excerpt.replace(char::is_control, " ")
+        };
+        for part in [url.query().unwrap_or_default(), url.path()] {
+            if part.len() > 1 {
+                excerpt = excerpt.replace(part, "…");
+            }
+        }
         let why = format!("{} answered {}: {excerpt:.EXCERPT_CHARS$}", server(url), head.status);
         let why = why.trim_end_matches([':', ' ']);
         let failure = match head.status.as_u16() {

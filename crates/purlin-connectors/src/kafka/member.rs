@@ -9,7 +9,7 @@ mod progress;
 mod rebalance;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -32,7 +32,7 @@ use tokio::{
     sync::{mpsc, oneshot},
 };
 
-use super::{Errors, KafkaSource, log, not_created, record};
+use super::{Errors, KafkaSource, log, not_created, record, start};
 
 const PROPERTIES: &[(&str, &str)] = &[
     ("enable.auto.commit", "false"),
@@ -73,8 +73,15 @@ struct Reader {
     next: u64,
     acknowledged: u64,
     committed: u64,
-    /// Whether the client has moved to the oldest record since the last one that was read.
-    is_reset: bool,
+    /// The offsets at which the client has moved on to the oldest record, and which are not yet passed.
+    resets: BTreeSet<u64>,
+}
+
+impl Reader {
+    /// Whether the client has moved on to the oldest record at the next offset.
+    fn is_reset(&self) -> bool {
+        self.resets.first().is_some_and(|at| *at <= self.next)
+    }
 }
 
 impl Assigned {
@@ -196,7 +203,8 @@ impl Member {
                 return Err(replaced(&reader.partition));
             }
             let (mut delivery, size) = record::read(&record, offset);
-            if std::mem::take(&mut reader.is_reset) {
+            if reader.resets.first().is_some_and(|at| *at <= offset) {
+                reader.resets.retain(|at| *at > offset);
                 reader.partition.lost(reader.next..offset, DELETED);
             } else {
                 // Compaction and transactions leave offsets without a record.
@@ -222,7 +230,7 @@ impl Member {
             let mut readers = self.assigned.lock();
             if let Some(reader) = readers.get_mut(&position.partition())
                 && let Some(offset) = number(position.offset()).filter(|it| *it > reader.next)
-                && !reader.is_reset
+                && reader.resets.first().is_none_or(|at| offset <= *at)
             {
                 reader.partition.empty(std::mem::replace(&mut reader.next, offset)..offset);
             }
@@ -287,11 +295,13 @@ impl Member {
 
 impl ClientContext for Member {
     fn log(&self, _: RDKafkaLogLevel, facility: &str, line: &str) {
-        // Only this line tells a reset from a gap of compaction. It arrives in order with the records.
+        // Only this line tells a reset from a gap of compaction. It can overtake fetched records.
         // `auto.offset.reset=error` is no alternative: it stops the partition until the next rebalance.
         if facility == "OFFSET" && line.contains("offset reset") {
             for (id, reader) in self.assigned.lock().iter_mut() {
-                reader.is_reset |= line.contains(&format!("{} [{id}]", self.source.topic));
+                if line.contains(&format!("{} [{id}]", self.source.topic)) {
+                    reader.resets.insert(start::reset_offset(line).unwrap_or(reader.next));
+                }
             }
         }
         log(facility, line);

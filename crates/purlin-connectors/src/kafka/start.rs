@@ -56,6 +56,16 @@ pub(super) fn newest<'a>(
     logs.max_by_key(|(number, _)| *number)
 }
 
+/// Returns the number of partitions at the first start with `start_at_end`, which is the ledgers' mark.
+pub(super) fn first_count(ledgers: &[(String, Ledger)]) -> Option<usize> {
+    ledgers.iter().filter_map(|(_, ledger)| ledger.mark.as_ref()?.parse().ok()).min()
+}
+
+/// Returns the offset that the client could not fetch, from its log line about a reset.
+pub(super) fn reset_offset(line: &str) -> Option<u64> {
+    line.split_once("offset reset (at offset ")?.1.split(' ').next()?.parse().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -73,6 +83,14 @@ mod tests {
         assert_eq!(offsets(None).wanted(None, false, false), 10);
         assert_eq!(offsets(None).wanted(None, false, true), 50);
         assert_eq!(offsets(Some(90)).wanted(None, false, true), 10);
+    }
+
+    #[test]
+    fn the_line_of_a_reset_names_its_offset() {
+        let line =
+            "t [1]: offset reset (at offset 1000 (leader epoch 0), broker 1) to offset BEGINNING";
+        assert_eq!(reset_offset(line), Some(1_000));
+        assert_eq!(reset_offset(&line.replace("1000", "INVALID")), None);
     }
 
     #[test]

@@ -70,6 +70,8 @@ pub(super) struct Metadata {
     pub(super) position: u64,
     /// The consumer's count of deliveries, including repeated ones.
     pub(super) delivery: u64,
+    /// When the stream stored the message, in nanoseconds. It rises with the position.
+    pub(super) time: u64,
     /// The later messages that the consumer has not yet delivered.
     pub(super) unread: u64,
 }
@@ -82,6 +84,7 @@ impl Metadata {
         let names = if parts.clone().count() == 7 { 2 } else { 4 };
         let mut numbers = parts.skip(names).map(|it| it.parse::<u64>().ok());
         let (tries, position, delivery) = (numbers.next()??, numbers.next()??, numbers.next()??);
-        Some(Self { is_repeat: tries > 1, position, delivery, unread: numbers.nth(1)?? })
+        let (time, unread) = (numbers.next()??, numbers.next()??);
+        Some(Self { is_repeat: tries > 1, position, delivery, time, unread })
     }
 }

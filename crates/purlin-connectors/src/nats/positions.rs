@@ -74,7 +74,7 @@ impl Positions {
 
     /// Notes a delivery. Returns the positions that it accounts for.
     pub(super) fn arrived(&mut self, metadata: Metadata) -> Range<u64> {
-        let Metadata { position, delivery, unread, is_repeat } = metadata;
+        let Metadata { position, delivery, unread, is_repeat, .. } = metadata;
         let follows = self.is_filtered && !is_repeat && delivery == self.delivery + 1;
         let start = if follows { self.next.max(self.lost_end) } else { position };
         self.delivery = delivery;

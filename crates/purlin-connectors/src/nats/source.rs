@@ -11,8 +11,8 @@ use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _};
 use purlin_core::text::parse_duration;
 use purlin_pipeline_engine::{
-    Acks, BoxFuture, CHUNK_MESSAGES, Delivery, Description, Failure, Feed, Numbering,
-    PROGRESS_EVERY, Placement, Source,
+    Acks, BoxFuture, CHUNK_MESSAGES, Delivery, Description, Failure, Feed, PROGRESS_EVERY,
+    Placement, Source,
 };
 use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::json;
@@ -22,6 +22,7 @@ use super::{
     Link, SCHEMES,
     api::{Consumer, StreamInfo},
     check_subject,
+    history::History,
     link::unavailable,
     message::{self, Metadata},
     positions::Positions,
@@ -154,6 +155,8 @@ struct Session<'a> {
     /// By position: the subject for acknowledging, and when the server's timer last started.
     held: BTreeMap<u64, (Subject, Instant)>,
     positions: Positions,
+    history: History,
+    feed: Feed,
 }
 
 impl<'a> Session<'a> {
@@ -164,9 +167,11 @@ impl<'a> Session<'a> {
     ) -> Result<Self, Failure> {
         let filter = source.subject.as_deref();
         let info = consumer.ensure(filter, source.ack_wait).await?;
-        let stream = consumer.stream_info().await?;
+        // The stream is read after the ledgers, to which other nodes may add newer positions.
+        let (ledgers, stream) = (feed.ledgers().await?, consumer.stream_info().await?);
         let name = format!("{}@{}", source.stream, stream.created);
-        let partition = feed.assign(&name, Numbering::Queue).await?;
+        let history = History::find(ledgers, name, stream.state.last_seq);
+        let partition = history.assign(feed).await?;
         let audited = audited(feed, &partition).await?;
         let mut positions =
             Positions::new(partition.clone(), filter.is_some(), audited, &stream, &info);
@@ -183,6 +188,8 @@ impl<'a> Session<'a> {
             backlog: Backlog::new(partition),
             held: BTreeMap::new(),
             positions,
+            history,
+            feed: feed.clone(),
         })
     }
 
@@ -231,7 +238,7 @@ impl<'a> Session<'a> {
     async fn receive(&mut self, first: async_nats::Message) -> Result<(), Failure> {
         let others = std::iter::from_fn(|| self.inbox.1.next().now_or_never().flatten());
         let arrived = Vec::from_iter(std::iter::once(first).chain(others).take(CHUNK_MESSAGES));
-        let (now, mut stream) = (Instant::now(), None);
+        let (now, mut stream, mut newest) = (Instant::now(), None, None);
         for mut received in arrived {
             let reply = received.reply.take();
             let Some((metadata, reply)) = reply.and_then(|it| Some((Metadata::parse(&it)?, it)))
@@ -240,6 +247,11 @@ impl<'a> Session<'a> {
                 continue;
             };
             self.pull = self.pull.filter(|(left, _)| *left > 1).map(|(left, _)| (left - 1, now));
+            if self.history.is_reused(metadata) {
+                self.history.begin_next(&self.feed).await?;
+                return Err(unavailable("the stream has gone back, and uses its positions again"));
+            }
+            newest = if metadata.is_repeat { newest } else { Some(metadata) };
             if self.positions.is_reset(metadata) {
                 return Err(unavailable("the consumer was created anew or reset"));
             }
@@ -258,6 +270,7 @@ impl<'a> Session<'a> {
                 self.backlog.push(delivery.repeated(metadata.is_repeat), size);
             }
         }
+        newest.into_iter().for_each(|it| self.backlog.partition.mark(History::mark(it)));
         Ok(())
     }
 

@@ -222,12 +222,18 @@ impl Sink for PostgresSink {
     }
 }
 
-/// Rejects the rows for a data exception (22), a constraint (23, 44), a limit (54), a trigger's `RAISE`, or a
-/// value for a generated column.
+/// Rejects the rows for a data exception (22), a constraint (23, 44), a limit (54), a trigger's `RAISE`, a
+/// value for a generated column, or a policy. Types such as `tsvector` report invalid text as a syntax error.
 fn classify(error: sqlx::Error) -> Failure {
     let code = error.as_database_error().and_then(|it| it.code()).unwrap_or_default();
-    match ["22", "23", "44", "54", "P0001", "428C9"].iter().any(|it| code.starts_with(it)) {
+    let reported = error.as_database_error().and_then(|it| it.try_downcast_ref());
+    let is_policy =
+        reported.and_then(sqlx::postgres::PgDatabaseError::routine) == Some("ExecWithCheckOptions");
+    let codes = ["22", "23", "44", "54", "P0001", "428C9", "42601"];
+    match is_policy || codes.iter().any(|it| code.starts_with(it)) {
         true => Failure::rejected(describe(&error)),
+        // An extension's error without a code may have any cause.
+        false if code == "XX000" => describe(&error).into(),
         false => unavailable(error),
     }
 }

@@ -139,6 +139,13 @@ async fn a_byte_order_mark_crlf_and_blank_lines_are_not_delivered() {
 }
 
 #[tokio::test]
+async fn the_zeros_before_the_lines_of_a_truncated_file_are_not_delivered() {
+    for zeros in [20, 17 << 20] {
+        Files::new([&vec![0; zeros][..], b"a\nb\n"].concat()).read_and_stop("a b").await;
+    }
+}
+
+#[tokio::test]
 async fn a_missing_file_and_utf_16_are_errors_that_heal() {
     let files = Files::new("");
     fs::remove_file(files.path("in")).unwrap();

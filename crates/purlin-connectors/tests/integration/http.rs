@@ -182,7 +182,8 @@ async fn the_status_decides_what_follows_a_request() {
             assert_eq!(failure.kind(), kind, "{status}");
             assert_eq!(failure, failure.clone().retry_after(std::time::Duration::from_secs(7)));
             let shown = format!("{sink:?} {:?} {failure}", sink.describe());
-            assert!(!shown.contains("secret") && shown.ends_with(": why"), "{shown}");
+            assert!(!shown.contains("secret"), "{shown}");
+            assert_eq!(shown.ends_with(": why"), *status != 401, "{shown}");
         }
     }
 }

@@ -234,6 +234,7 @@ async fn a_new_group_can_start_at_the_end() {
     kafka.append("t", Some(1), &numbered(10..11)).await;
     run.until(|_| store.counts().done == 3).await;
     assert_eq!(payloads(&sink.messages()), payloads(&[numbered(3..5), numbered(10..11)].concat()));
+    assert_eq!(store.partitions()["t/1"].mark, Some(PARTITIONS.to_string()));
     assert_eq!(store.holes(), []);
 }
 

@@ -1,6 +1,6 @@
 //! NATS JetStream. Each test starts its own server.
 
-use std::{fs, time::Duration};
+use std::{collections::BTreeSet, fs, time::Duration};
 
 use async_nats::{
     ConnectOptions, HeaderMap,
@@ -404,4 +404,37 @@ impl SinkSystem for Nats {
     fn poison(&self) -> Option<Message> {
         Some(Message::new(vec![0; SIZE_MAX as usize + 1]))
     }
+}
+
+/// The first restore is noticed at the start. After the second, the stream grows before the pipeline starts.
+#[tokio::test]
+async fn a_restored_stream_gives_its_new_messages_new_identities() {
+    if !is_available() {
+        return;
+    }
+    let (mut server, store, received) =
+        (TestServer::nats("").await, TestStore::default(), TestSink::default());
+    let url = connection(server.dir(), "url", &server.url("nats"));
+    let options = ConnectOptions::new();
+    let options = options.user_and_password("purlin".into(), TestServer::SECRET.into());
+    let client = options.connect(server.address().to_string()).await.unwrap();
+    jetstream::new(client).create_stream("s").await.unwrap();
+    let copy = async |server: &mut TestServer, script: &str| {
+        server.kill();
+        let mut shell = std::process::Command::new("sh");
+        assert!(shell.args(["-c", script]).current_dir(server.dir()).status().unwrap().success());
+        server.restart().await;
+    };
+    copy(&mut server, "cp -a data saved").await;
+    for numbers in [0..3, 3..5, 5..9] {
+        write(&NatsSink::new("s", url.clone()), numbered(numbers.clone())).await.unwrap();
+        let source = NatsSource::new("s", url.clone()).ack_wait(Duration::from_millis(500));
+        let run = start(&store, source, &received);
+        run.until(|_| store.counts().done == numbers.end).await;
+        run.drain().await;
+        copy(&mut server, "rm -r data && cp -a saved data").await;
+    }
+    let messages = received.messages();
+    assert_eq!(BTreeSet::from_iter(messages.iter().map(Message::identity)).len(), 9);
+    assert_eq!((store.partitions().len(), store.holes()), (3, Vec::new()));
 }

@@ -316,7 +316,7 @@ async fn an_abandoned_write_leaves_neither_a_row_nor_a_key() {
 async fn fields_become_columns_and_a_row_at_fault_is_rejected() {
     let script =
         "CREATE TABLE t (id int GENERATED ALWAYS AS IDENTITY, n int DEFAULT 7 CHECK (n > 0),
-        s varchar(2) UNIQUE DEFERRABLE INITIALLY DEFERRED, b bytea, j jsonb)";
+        s varchar(2) UNIQUE DEFERRABLE INITIALLY DEFERRED, b bytea, j jsonb, v tsvector)";
     let Some(server) = Server::start(script).await else { return };
     let sink = server.writer("t");
     write(&sink, &["{}", r#"{"n":1}"#, r#"{"n":null,"s":"a"}"#, r#"{"s":"b"}"#]).await.unwrap();
@@ -328,6 +328,7 @@ async fn fields_become_columns_and_a_row_at_fault_is_rejected() {
         (r#"{"s":"a"}"#, "duplicate key"),
         (r#"{"s":"\u0000"}"#, "Unicode escape"),
         (r#"{"id":9}"#, "cannot insert"),
+        (r#"{"v":"'a"}"#, "syntax error"),
         (r#"{"n":1},{"n":2}"#, "not a JSON object"),
     ];
     for (payload, cause) in faults {

@@ -27,7 +27,7 @@ impl Member {
 
     fn report_ends(&self, consumer: &Consumer, ids: &[i32]) -> KafkaResult<()> {
         // Offsets that were read after the question could exceed its answer.
-        let before = |id| self.assigned.lock().get(id).map(|it| (it.next, it.is_reset));
+        let before = |id| self.assigned.lock().get(id).map(|it| (it.next, it.is_reset()));
         let before = Vec::from_iter(ids.iter().map(before));
         let is_any_reset = before.iter().flatten().any(|(_, is_reset)| *is_reset);
         let oldest =
@@ -42,7 +42,7 @@ impl Member {
             };
             if end < next {
                 self.failure.get_or_init(|| replaced(&reader.partition));
-            } else if reader.is_reset && oldest.as_ref().is_some_and(|it| it[at] == Some(end)) {
+            } else if reader.is_reset() && oldest.as_ref().is_some_and(|it| it[at] == Some(end)) {
                 // The partition is empty, so no record will show what is missing.
                 reader.partition.lost(reader.next..end, DELETED);
                 reader.next = reader.next.max(end);

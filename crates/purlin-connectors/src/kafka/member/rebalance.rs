@@ -1,5 +1,7 @@
 //! Starts and ends the partitions of a member, inside the client's callback.
 
+use std::collections::BTreeSet;
+
 use futures_util::future::try_join_all;
 use purlin_pipeline_engine::{Failure, Ledger, Numbering, Progress};
 use rdkafka::{
@@ -9,13 +11,14 @@ use rdkafka::{
     types::RDKafkaRespErr,
 };
 
-use super::{Consumer, DELETED, Member, Reader};
+use super::{ANSWER_WITHIN, Consumer, DELETED, Member, Reader};
 use crate::kafka::{
     KafkaSource,
     start::{self, Offsets},
 };
 
-const REPLACED: &str = "the topic was deleted or truncated before the pipeline read these records";
+const REPLACED: &str = "the topic was deleted or truncated before the pipeline read these records, \
+                        unless only the group's offsets expired and the next partition has them";
 
 impl ConsumerContext for Member {
     fn rebalance(&self, consumer: &Consumer, event: RDKafkaRespErr, list: &mut TopicPartitionList) {
@@ -58,6 +61,11 @@ impl Member {
         let committed = self.ask(consumer, ids, Offset::Stored)?;
         let oldest = self.ask(consumer, ids, Offset::Beginning)?;
         let ends = self.ask(consumer, ids, Offset::End)?;
+        let (topic, mut count) = (&self.source.topic, 0);
+        if self.source.start_at_end {
+            let metadata = consumer.fetch_metadata(Some(topic), ANSWER_WITHIN)?;
+            count = metadata.topics().iter().map(|it| it.partitions().len()).sum();
+        }
         let claims = async {
             let ledgers = self.feed.ledgers().await?;
             let ledgers = &ledgers;
@@ -67,6 +75,7 @@ impl Member {
                     ids[at],
                     Offsets { committed: committed[at], stored: start..end },
                     ledgers,
+                    start::first_count(ledgers).unwrap_or(count),
                 )
                 .await
             };
@@ -96,30 +105,34 @@ impl Member {
         id: i32,
         offsets: Offsets,
         ledgers: &[(String, Ledger)],
+        first_count: usize,
     ) -> Result<Reader, Failure> {
         let KafkaSource { topic, start_at_end, .. } = &self.source;
+        // A partition that was added later has no record from before the pipeline.
+        let start_at_end = *start_at_end && usize::try_from(id).is_ok_and(|id| id < first_count);
         let assign =
             async |log| self.feed.assign(&start::name(topic, id, log), Numbering::Log).await;
         let (partition, wanted) = match start::newest(ledgers, topic, id) {
             Some((log, ledger)) if offsets.is_new_log(ledger) => {
                 let (old, known_end) = (assign(log).await?, ledger.source_end.unwrap_or(0));
-                if offsets.stored.end < known_end {
-                    old.lost(ledger.floor..known_end, REPLACED);
-                }
+                old.lost(ledger.floor..known_end, REPLACED);
                 old.finish(0);
                 (assign(log + 1).await?, offsets.stored.start)
             }
             newest => {
                 let partition = assign(newest.map_or(1, |(log, _)| log)).await?;
                 let wanted =
-                    offsets.wanted(partition.resume(), partition.is_rewound(), *start_at_end);
+                    offsets.wanted(partition.resume(), partition.is_rewound(), start_at_end);
                 (partition, wanted)
             }
         };
         let (next, end) = (wanted.max(offsets.stored.start), offsets.stored.end);
+        if start_at_end {
+            partition.mark(first_count.to_string());
+        }
         partition.lost(wanted..next, DELETED);
         partition.progress(Progress::new().floor(next).end(end).lag(end.saturating_sub(next)));
-        Ok(Reader { partition, next, acknowledged: next, committed: next, is_reset: false })
+        Ok(Reader { partition, next, acknowledged: next, committed: next, resets: BTreeSet::new() })
     }
 
     fn revoke(&self, consumer: &Consumer, ids: &[i32]) -> KafkaResult<()> {
