@@ -22,7 +22,7 @@ pub(crate) const NATS_SERVER: Software =
 
 /// The etcd server.
 pub(crate) const ETCD: Software = Software { program: "etcd", package: "etcd-server" };
-/// RabbitMQ, which has ra, its Raft library, among its plugins. The server itself is never started.
+/// RabbitMQ, which has ra, its Raft library, among its plugins.
 pub(crate) const RABBITMQ: Software =
     Software { program: "rabbitmq-server", package: "rabbitmq-server" };
 /// Python, which runs the Temporal worker and the UmaDB server.

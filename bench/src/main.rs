@@ -30,6 +30,7 @@ mod membership;
 mod mesh;
 mod nodes;
 mod peers;
+mod pipelines;
 mod presence;
 mod progress;
 mod pubsub;
@@ -121,6 +122,7 @@ fn cases() -> Vec<Case> {
         job_history::cases(),
         events::cases(),
         tables::cases(),
+        pipelines::cases(),
         membership::cases(),
         mesh::cases(),
         detectors::cases(),
@@ -150,6 +152,7 @@ fn role(name: &str) -> Option<Role> {
         work::ROLES,
         events::ROLES,
         tables::ROLES,
+        pipelines::ROLES,
     ]
     .into_iter()
     .flatten()

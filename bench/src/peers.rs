@@ -1,5 +1,6 @@
 //! The baseline systems. Each uses the best configuration we know, which its module documents.
 
+pub(crate) mod brokers;
 pub(crate) mod duroxide;
 pub(crate) mod erlang;
 pub(crate) mod etcd;

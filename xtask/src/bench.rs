@@ -20,6 +20,7 @@ pub(crate) struct Options {
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure> {
     let is_read_only =
         options.arguments.iter().any(|word| word == "--help" || word == "-h" || word == "--list");
+    packages::install_for_build(packages::FOR_KAFKA);
     if !is_read_only {
         // Results are ratios to other systems, so a missing system is a failure, not a skip.
         packages::ensure(packages::FOR_BENCHES)?;

@@ -38,8 +38,9 @@ pub(crate) const FOR_BENCHES: &[Package] = &[
     NATS,
     ETCD,
     POSTGRES,
-    // Provides ra, RabbitMQ's Raft library.
+    // Also provides ra, RabbitMQ's Raft library.
     RABBITMQ,
+    Package { program: "redis-server", package: "redis-server" },
 ];
 
 /// Installs the missing packages of `wanted` with apt-get, as root or through passwordless sudo.
