@@ -189,6 +189,15 @@ async fn the_status_decides_what_follows_a_request() {
 }
 
 #[tokio::test]
+async fn an_error_does_not_quote_the_url_from_a_response() {
+    let server = Server::start().await;
+    server.recorded.lock().statuses.push_back(404);
+    // The body of the response is `why`.
+    let failure = HttpSink::new(server.url("?why")).write(batch(&["1"])).await.unwrap_err();
+    assert!(failure.to_string().ends_with("Not Found: …"), "{failure}");
+}
+
+#[tokio::test]
 async fn credentials_are_read_again_after_a_refusal() {
     let (server, dir) = (Server::start().await, tempfile::tempdir().unwrap());
     let sink = HttpSink::new(server.url("")).token_file("token").headers_file("headers");

@@ -118,6 +118,26 @@ async fn a_message_is_acknowledged_only_after_its_dead_letter_is_stored() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_dead_letters_of_a_log_are_replayed_in_order() {
+    let (ends, calls) = (Ends::default(), Counter::default());
+    ends.push(0..2);
+    // Both messages are rejected at first. In the replay, the first step to start yields to the other.
+    let run = TestRun::start(ends.checked(move |_| {
+        let call = calls.add();
+        async move {
+            for _ in 0..if call == 2 { 100 } else { 0 } {
+                tokio::task::yield_now().await;
+            }
+            reject_if(call < 2)
+        }
+    }));
+    ends.settle(&run).await;
+    let letters = run.store().dead_letters();
+    let results = tokio::join!(run.replay(&letters[0]), run.replay(&letters[1]));
+    assert_eq!((results, ends.written()), ((Ok(()), Ok(())), all(0..2)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_dead_letter_can_be_replayed_without_changing_the_ledger() {
     let ends = Ends::default();
     ends.push(0..2);

@@ -103,30 +103,6 @@ async fn a_dead_letter_keeps_its_bytes_until_a_replay_succeeds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_dead_letters_of_a_log_are_replayed_in_order() {
-    let test = Api::start(Numbering::Log, OnFailure::DeadLetter).await;
-    let flow = Pipeline::read::<u64>("q", test.source.clone());
-    let is_open = std::sync::Arc::new(tokio::sync::SetOnce::new());
-    let (opened, sink) = (is_open.clone(), TestSink::default());
-    // An earlier message takes longer.
-    let flow = flow.each("slow", move |number| {
-        let is_open = opened.initialized();
-        async move {
-            tokio::time::sleep(std::time::Duration::from_millis(30 - 10 * number)).await;
-            is_open.then_some(number).ok_or_else(|| Failure::rejected("closed"))
-        }
-    });
-    let pipelines = test.cluster.node(0).pipelines();
-    pipelines.get("p").stop(std::time::Duration::ZERO).await;
-    let pipeline = pipelines.start(flow.to(sink.clone())).unwrap();
-    test.settle(["0", "1", "2"].map(Message::new)).await;
-    is_open.set(()).unwrap();
-    assert_eq!(pipeline.replay_all().await.unwrap().done, 3);
-    assert_eq!(sink.values::<u64>(), [0, 1, 2]);
-    test.cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_halted_pipeline_names_its_message_and_continues_after_a_skip() {
     let test = Api::start(Numbering::Log, OnFailure::Halt).await;
     for payload in ["1", "poison", "3"] {
