@@ -44,7 +44,7 @@ use crate::{
     Batching, Counts, DeadLetter, Failure, MESSAGE_BYTES_MAX, Message, Stage,
     ledger::{Ending, Settled},
     pipeline::Options,
-    route::Routed,
+    process::{Processed, Routes},
 };
 
 /// The assignment of replayed dead letters, which has no window.
@@ -64,6 +64,8 @@ pub(crate) struct Core {
     bytes: usize,
     lanes: Lanes,
     running: usize,
+    /// An empty list, which keeps its memory for the next message.
+    spare: Routes,
     retries: BTreeSet<(Instant, Ticket)>,
     batchers: Vec<Batcher>,
     halts: Vec<Stop>,
@@ -105,6 +107,7 @@ impl Core {
             bytes: 0,
             lanes: Lanes::default(),
             running: 0,
+            spare: Routes::new(),
             retries: BTreeSet::new(),
             batchers: sinks.map(Batcher::new).collect(),
             halts: Vec::new(),
@@ -147,8 +150,8 @@ impl Core {
             && self.may_start()
     }
 
-    /// Returns a message whose steps may run. Report the result to [`Core::processed`].
-    pub(crate) fn next_step(&mut self, now: Instant) -> Option<(Ticket, Message)> {
+    /// Returns a message whose steps may run, and an empty list for its routes. Report the result to [`Core::processed`].
+    pub(crate) fn next_step(&mut self, now: Instant) -> Option<(Ticket, &Message, &mut Routes)> {
         while self.has_step() {
             let ticket = self.lanes.ready.pop_front()?;
             if self.is_stale(ticket) {
@@ -160,18 +163,13 @@ impl Core {
                 self.running += 1;
                 let flight = &mut self.flights[ticket];
                 flight.stage = Stage::Processing;
-                return Some((ticket, flight.arrival.message.clone()));
+                return Some((ticket, &flight.arrival.message, &mut self.spare));
             }
         }
         None
     }
 
-    pub(crate) fn processed(
-        &mut self,
-        now: Instant,
-        ticket: Ticket,
-        result: Result<Option<Vec<Routed>>, Failure>,
-    ) {
+    pub(crate) fn processed(&mut self, now: Instant, ticket: Ticket, result: Processed<Routes>) {
         self.running -= 1;
         if self.is_stale(ticket) {
             return self.remove(now, ticket);
@@ -229,7 +227,7 @@ impl Core {
             self.history.remember(past);
         }
         if flight.arrival.assignment == REPLAYS {
-            let result = flight.failure.map_or(Ok(()), |failure| Err(*failure));
+            let result = flight.failure.map_or(Ok(()), Err);
             self.outputs.push_back(Output::Replayed(flight.arrival.receipt, result));
         }
     }

@@ -8,12 +8,15 @@ const TEXT_BYTES_MAX: usize = 1_000;
 ///
 /// The attempt may have had an effect, so make steps and sinks safe to repeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
+pub struct Failure(Box<Details>);
+
+// Boxed, because each step of each message returns a `Result` of this size.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Details {
     kind: FailureKind,
     text: String,
-    pub(crate) delay: Option<Duration>,
-    /// The step or sink that failed.
-    pub(crate) step: Option<Arc<str>>,
+    delay: Option<Duration>,
+    step: Option<Arc<str>>,
 }
 
 /// What follows a [`Failure`].
@@ -42,23 +45,34 @@ impl Failure {
 
     /// Sets the time until the next try, in place of the pipeline's backoff.
     #[must_use]
-    pub fn retry_after(self, delay: Duration) -> Self {
-        Self { delay: Some(delay), ..self }
+    pub fn retry_after(mut self, delay: Duration) -> Self {
+        self.0.delay = Some(delay);
+        self
     }
 
     /// Returns the kind.
     #[must_use]
     pub fn kind(&self) -> FailureKind {
-        self.kind
+        self.0.kind
     }
 
-    pub(crate) fn in_step(self, step: &Arc<str>) -> Self {
-        Self { step: Some(Arc::clone(step)), ..self }
+    pub(crate) fn delay(&self) -> Option<Duration> {
+        self.0.delay
+    }
+
+    /// Returns the step or sink that failed.
+    pub(crate) fn step(&self) -> &str {
+        self.0.step.as_deref().unwrap_or("steps")
+    }
+
+    pub(crate) fn in_step(mut self, step: &Arc<str>) -> Self {
+        self.0.step = Some(Arc::clone(step));
+        self
     }
 
     fn new(kind: FailureKind, mut text: String) -> Self {
         text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
-        Self { kind, text, delay: None, step: None }
+        Self(Box::new(Details { kind, text, delay: None, step: None }))
     }
 }
 
@@ -78,6 +92,6 @@ impl<E: Into<Box<dyn Error + Send + Sync>>> From<E> for Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
+        f.write_str(&self.0.text)
     }
 }

@@ -1,11 +1,11 @@
 //! The steps of a pipeline.
 
-use std::{fmt, marker::PhantomData, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use crate::{
-    BoxFuture, Failure, Input, Message, Output, Pipeline, Route, Sink, Source,
+    Failure, Input, Output, Pipeline, Route, Sink, Source,
     pipeline::{Lanes, Options},
-    route::{Routed, Router},
+    process::{Decode, Process, Routing, Step},
 };
 
 /// A source and its steps so far, which yield values of `T`. End it with [`Flow::to`] or [`Flow::routes`].
@@ -17,14 +17,9 @@ pub struct Flow<T> {
     process: Box<dyn Process<T>>,
 }
 
-/// Runs steps on a message. `None` means that one of them has dropped it.
-pub(crate) trait Process<T>: Send + Sync {
-    fn run<'a>(&'a self, message: &'a Message) -> BoxFuture<'a, Result<Option<T>, Failure>>;
-}
-
 impl<T: Input> Flow<T> {
     pub(crate) fn new(name: Arc<str>, source: Arc<dyn Source>) -> Self {
-        Self { name, source, steps: Vec::new(), process: Box::new(Decode(PhantomData)) }
+        Self { name, source, steps: Vec::new(), process: Box::new(Decode) }
     }
 }
 
@@ -62,12 +57,8 @@ impl<T: Send + 'static> Flow<T> {
     {
         let (Self { name: pipeline, source, mut steps, process }, name) = (self, Arc::from(name));
         steps.push(Arc::clone(&name));
-        Flow {
-            name: pipeline,
-            source,
-            steps,
-            process: Box::new(Step { before: process, name, step }),
-        }
+        let process = Box::new(Step { before: process, name, step: Arc::new(step) });
+        Flow { name: pipeline, source, steps, process }
     }
 
     /// Writes every value to `sink`, whose route is named after its kind.
@@ -82,8 +73,8 @@ impl<T: Send + 'static> Flow<T> {
     /// none took it. Without any route, it is done after the last step.
     pub fn routes(self, routes: impl IntoIterator<Item = Route<T>>) -> Pipeline {
         let Self { name, source, steps, process } = self;
-        let (routers, sinks) = routes.into_iter().map(Route::split).unzip();
-        let process = Arc::new(Routing { before: process, routers });
+        let (routers, sinks): (Vec<_>, _) = routes.into_iter().map(Route::split).unzip();
+        let process = Arc::new(Routing { before: process, routers: routers.into() });
         Pipeline {
             name,
             source,
@@ -93,57 +84,6 @@ impl<T: Send + 'static> Flow<T> {
             lanes: Lanes::ByKey,
             options: Options::default(),
         }
-    }
-}
-
-struct Decode<T>(PhantomData<fn() -> T>);
-
-impl<T: Input> Process<T> for Decode<T> {
-    fn run<'a>(&'a self, message: &'a Message) -> BoxFuture<'a, Result<Option<T>, Failure>> {
-        let decoded = T::decode(message).map_err(|failure| failure.in_step(&"decode".into()));
-        Box::pin(std::future::ready(decoded.map(Some)))
-    }
-}
-
-struct Step<T, S> {
-    before: Box<dyn Process<T>>,
-    name: Arc<str>,
-    step: S,
-}
-
-impl<T, U, E, F, S> Process<U> for Step<T, S>
-where
-    T: Send + 'static,
-    E: Into<Failure>,
-    F: Future<Output = Result<Option<U>, E>> + Send,
-    S: Fn(T) -> F + Send + Sync,
-{
-    fn run<'a>(&'a self, message: &'a Message) -> BoxFuture<'a, Result<Option<U>, Failure>> {
-        Box::pin(async move {
-            let Some(value) = self.before.run(message).await? else { return Ok(None) };
-            (self.step)(value).await.map_err(|error| error.into().in_step(&self.name))
-        })
-    }
-}
-
-struct Routing<T> {
-    before: Box<dyn Process<T>>,
-    routers: Vec<Router<T>>,
-}
-
-impl<T: Send + 'static> Process<Vec<Routed>> for Routing<T> {
-    fn run<'a>(
-        &'a self,
-        message: &'a Message,
-    ) -> BoxFuture<'a, Result<Option<Vec<Routed>>, Failure>> {
-        Box::pin(async move {
-            let Some(value) = self.before.run(message).await? else { return Ok(None) };
-            let mut routed = Vec::with_capacity(self.routers.len());
-            for (sink, router) in self.routers.iter().enumerate() {
-                routed.extend(router.route(sink, &value, message)?);
-            }
-            Ok((self.routers.is_empty() || !routed.is_empty()).then_some(routed))
-        })
     }
 }
 

@@ -9,7 +9,7 @@
 //!
 //! # In reading order
 //! - [`Message`], [`Failure`]; [`Source`] and [`Sink`]: what a connector implements
-//! - [`Pipeline`], [`Flow`], [`Route`]: the definition
+//! - [`Pipeline`], [`Flow`], [`Route`]: the definition; `process`: runs the steps of one message
 //! - `core`: lanes, batches and acknowledgements. No I/O.
 //! - [`Ledger`]: the record of one partition. No I/O.
 //! - [`runner`]: runs the core, the steps and the connectors
@@ -23,6 +23,7 @@ mod flow;
 mod ledger;
 mod message;
 mod pipeline;
+mod process;
 mod ranges;
 mod route;
 #[doc(hidden)]

@@ -5,11 +5,7 @@ use std::{fmt, sync::Arc, time::Duration};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Description, Flow, Input, Message, Source,
-    flow::Process,
-    route::{Destination, Routed},
-};
+use crate::{Description, Flow, Input, Message, Source, process::Dispatch, route::Destination};
 
 const NAME_BYTES_MAX: usize = 64;
 /// A trace keeps the sinks of a message as bits.
@@ -25,7 +21,7 @@ pub struct Pipeline {
     pub(crate) name: Arc<str>,
     pub(crate) source: Arc<dyn Source>,
     pub(crate) steps: Vec<Arc<str>>,
-    pub(crate) process: Arc<dyn Process<Vec<Routed>>>,
+    pub(crate) process: Arc<dyn Dispatch>,
     pub(crate) sinks: Vec<Arc<Destination>>,
     pub(crate) lanes: Lanes,
     pub(crate) options: Options,

@@ -177,14 +177,16 @@ impl<T> Route<T> {
 }
 
 impl<T> Router<T> {
+    /// Adds `value` to `routes`, if this route takes it.
     pub(crate) fn route(
         &self,
         sink: usize,
         value: &T,
         source: &Message,
-    ) -> Result<Option<Routed>, Failure> {
+        routes: &mut Vec<Routed>,
+    ) -> Result<(), Failure> {
         if self.when.as_ref().is_some_and(|takes| !takes(value)) {
-            return Ok(None);
+            return Ok(());
         }
         let key = self.key.as_ref().map(|key| key(value));
         let value = (self.encode)(value, source).map_err(|failure| failure.in_step(&self.name))?;
@@ -192,7 +194,8 @@ impl<T> Router<T> {
             Value::Message(message) => message.size(),
             Value::Typed(_) => source.size(),
         };
-        Ok(Some(Routed { sink, key, bytes, value }))
+        routes.push(Routed { sink, key, bytes, value });
+        Ok(())
     }
 }
 

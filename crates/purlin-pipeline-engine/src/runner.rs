@@ -1,11 +1,13 @@
 //! Runs a pipeline. For Purlin's own crates.
 //!
 //! - `shell`: the task that owns the core; `steps`: starts steps; `attempt`: one try of a batch
+//! - `inline`: whether steps and writes need a task
 //! - `session`: keeps the source connected; `sources`: passes its notices and acknowledgements
 //! - `recorder`: writes the ledger and the dead letters
 //! - `spill`: the files of stalled lanes
 
 mod attempt;
+mod inline;
 mod recorder;
 pub(crate) mod session;
 mod shell;

@@ -32,7 +32,7 @@ pub(super) fn retry_delay(
     let delay = Backoff::new(options.backoff, options.backoff.max(BACKOFF_MAX)).after(failures);
     let spread = delay.mul_f64((spread % 16) as f64 / 64.0);
     failure
-        .and_then(|it| it.delay)
+        .and_then(Failure::delay)
         .map_or(delay + spread, |it| it.clamp(Duration::from_millis(1), DELAY_MAX))
 }
 
@@ -43,7 +43,7 @@ impl Core {
         flight.failures = flight.failures.saturating_add(1);
         flight.tries =
             flight.tries.saturating_add(u32::from(failure.kind() == FailureKind::Failed));
-        flight.failure = Some(Box::new(failure.clone()));
+        flight.failure = Some(failure.clone());
         match failure.kind() {
             FailureKind::Unavailable => self.retry_step(now, ticket),
             FailureKind::Failed if flight.tries < self.options.tries => {
@@ -58,7 +58,7 @@ impl Core {
     fn retry_step(&mut self, now: Instant, ticket: Ticket) {
         let flight = &mut self.flights[ticket];
         flight.stage = Stage::Retrying;
-        let (failure, spread) = (flight.failure.as_deref(), flight.arrival.receipt);
+        let (failure, spread) = (flight.failure.as_ref(), flight.arrival.receipt);
         self.retries
             .insert((now + retry_delay(&self.options, failure, flight.failures, spread), ticket));
     }
@@ -66,7 +66,7 @@ impl Core {
     pub(super) fn give_up(&mut self, now: Instant, stop: Stop) {
         let is_stale = self.is_stale(stop.ticket);
         let flight = &mut self.flights[stop.ticket];
-        flight.failure = Some(Box::new(stop.failure.clone()));
+        flight.failure = Some(stop.failure.clone());
         if is_stale || flight.arrival.assignment == REPLAYS {
             self.detach(now, &stop);
             return self.end_write(now, stop.ticket);
@@ -111,7 +111,7 @@ impl Core {
         let letter = DeadLetter {
             message: flight.arrival.message.clone(),
             lane: flight.arrival.key.clone(),
-            step: stop.step(),
+            step: stop.failure.step().to_owned(),
             error: stop.failure.to_string(),
             truncated_from,
         };
@@ -169,11 +169,5 @@ impl Core {
             std::mem::take(&mut self.retries).into_iter().partition(|it| self.is_stale(it.1));
         self.retries = retries.into_iter().collect();
         stale.into_iter().for_each(|(_, ticket)| self.remove(now, ticket));
-    }
-}
-
-impl Stop {
-    pub(super) fn step(&self) -> String {
-        self.failure.step.as_deref().unwrap_or("steps").to_owned()
     }
 }

@@ -33,7 +33,7 @@ pub(super) struct Flight {
     /// The failures of its steps, and those of them that count as tries.
     pub(super) failures: u32,
     pub(super) tries: u32,
-    pub(super) failure: Option<Box<Failure>>,
+    pub(super) failure: Option<Failure>,
     /// One bit for each sink that it was routed to, and for each whose backlog makes it hold its lane.
     pub(super) sinks: u32,
     pub(super) backed_up: u32,

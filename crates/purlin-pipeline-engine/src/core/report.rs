@@ -18,9 +18,9 @@ fn millis(time: Duration) -> u64 {
 }
 
 fn describe(failure: &Failure) -> String {
-    let delay = failure.delay.filter(|delay| *delay > BACKOFF_MAX);
+    let delay = failure.delay().filter(|delay| *delay > BACKOFF_MAX);
     let wait = delay.map(|it| format!(" (asks to wait {}s; `resume` tries at once)", it.as_secs()));
-    format!("{}: {failure}{}", failure.step.as_deref().unwrap_or("steps"), wait.unwrap_or_default())
+    format!("{}: {failure}{}", failure.step(), wait.unwrap_or_default())
 }
 
 impl Core {
@@ -28,7 +28,7 @@ impl Core {
     pub(crate) fn status(&self, now: Instant, sinks: &[Arc<Destination>]) -> Status {
         let flights = || self.flights.iter().map(|(_, flight)| flight);
         let of_sink = self.batchers.iter().find_map(|batcher| batcher.failure());
-        let of_step = || flights().filter(|it| it.writes == 0).find_map(|it| it.failure.as_deref());
+        let of_step = || flights().filter(|it| it.writes == 0).find_map(|it| it.failure.as_ref());
         let failure = self.halts.first().map(|it| &it.failure).or(of_sink).or_else(of_step);
         let state = match () {
             () if self.drain.is_some() => State::Draining,
@@ -39,7 +39,7 @@ impl Core {
         };
         let halts = self.halts.iter().take(LISTED_MAX).map(|stop| Halt {
             origin: self.flights[stop.ticket].arrival.message.origin().cloned(),
-            step: stop.step(),
+            step: stop.failure.step().to_owned(),
             error: stop.failure.to_string(),
         });
         let sinks = sinks.iter().zip(&self.batchers).map(|(sink, batcher)| SinkStatus {
@@ -113,7 +113,7 @@ impl Core {
                 took_ms: None,
                 failures: flight.failures,
                 sinks: named(flight.sinks),
-                error: flight.failure.as_deref().map(describe),
+                error: flight.failure.as_ref().map(describe),
             })
         });
         let mut all: Vec<_> = settled.collect();

@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     Failure, Stage,
+    process::Routes,
     route::{Routed, Value},
 };
 
@@ -20,16 +21,17 @@ pub(crate) struct Write {
 }
 
 impl Core {
-    pub(super) fn route(&mut self, now: Instant, ticket: Ticket, routed: Vec<Routed>) {
+    pub(super) fn route(&mut self, now: Instant, ticket: Ticket, mut routed: Routes) {
         let flight = &mut self.flights[ticket];
         (flight.stage, flight.routed_at) = (Stage::Writing, now);
         let lane = flight.lane.unwrap_or(flight.arrival.receipt);
-        for Routed { sink, key, bytes, value } in routed {
+        for Routed { sink, key, bytes, value } in routed.drain(..) {
             let item = Item { ticket, lane, value, bytes, added_at: now };
             flight.backed_up |= u32::from(self.batchers[sink].push(now, key, item)) << sink;
             flight.sinks |= 1 << sink;
             flight.writes += 1;
         }
+        self.spare = routed;
         // A lane whose sink is backed up keeps its other messages, so that they can be spilled.
         if flight.backed_up == 0 {
             self.release_lane(ticket);

@@ -1,6 +1,6 @@
 //! One try of a message's steps, or of a batch.
 
-use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
+use std::{any::Any, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
 use purlin_core::error::panic_message;
@@ -15,11 +15,12 @@ use crate::{
 pub(super) fn contain<T>(
     attempt: impl Future<Output = Result<T, Failure>>,
 ) -> impl Future<Output = Result<T, Failure>> {
-    AssertUnwindSafe(attempt).catch_unwind().map(|result| {
-        result.unwrap_or_else(|panic| {
-            Err(format!("panicked: {}", panic_message(&*panic).unwrap_or("no message")).into())
-        })
-    })
+    let caught = AssertUnwindSafe(attempt).catch_unwind();
+    caught.map(|result| result.unwrap_or_else(|panic| Err(panicked(&*panic))))
+}
+
+pub(super) fn panicked(panic: &(dyn Any + Send)) -> Failure {
+    format!("panicked: {}", panic_message(panic).unwrap_or("no message")).into()
 }
 
 /// Returns the delay that a rate limit asks for, which is at least one tick of the timer.

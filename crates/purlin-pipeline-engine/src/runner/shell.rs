@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use purlin_core::Instant as Time;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -17,6 +18,7 @@ use tokio::{
 
 use super::{
     Context, attempt,
+    inline::Inline,
     recorder::Recorder,
     session::{Link, Notice, keep_connected},
     sources::Sources,
@@ -27,7 +29,7 @@ use crate::{
     DeadLetter, Delivery, Failure, Limits, Message, Partition, Pipeline, Placement, State, Status,
     core::{Core, Order, Output, REPLAYS, Record, Ticket, Write},
     pipeline::Lanes,
-    route::Routed,
+    process::{Processed, Routes},
 };
 
 const WATCHDOG_EVERY: Duration = Duration::from_secs(5);
@@ -42,7 +44,7 @@ pub(super) type Request = Box<dyn FnOnce(&mut Shell) + Send>;
 
 /// The result of a task.
 pub(super) enum Ended {
-    Steps(Ticket, Result<Option<Vec<Routed>>, Failure>),
+    Steps(Ticket, Processed<Routes>),
     Write(usize, u64, Result<(), Failure>),
     Burial(Vec<Ticket>),
     Recording(Vec<(Partition, Record)>, Vec<bool>),
@@ -55,6 +57,9 @@ pub(super) struct Shell {
     began: Instant,
     link: Arc<Link>,
     tasks: JoinSet<Ended>,
+    /// One for each sink.
+    writes: Vec<Inline>,
+    has_new_write: bool,
     sources: Sources,
     /// The rest of the deliveries that were received last.
     pending: (u64, std::vec::IntoIter<Delivery>),
@@ -94,14 +99,16 @@ impl Shell {
             Placement::Leased(parts) => parts.into_iter().map(Some).collect(),
         };
         let connect = |part| keep_connected(Arc::clone(&pipeline.source), Arc::clone(&link), part);
-        let mut sessions: JoinSet<()> = parts.into_iter().map(connect).collect();
-        Self::new(pipeline, context, link).serve(requests, noticed, &mut delivered).await;
+        // The sessions share this task. A message that moves between cores costs twice the processor time.
+        let mut sessions: FuturesUnordered<_> = parts.into_iter().map(connect).collect();
+        let shell = Self::new(pipeline, context, link);
+        shell.serve(&mut sessions, requests, noticed, &mut delivered).await;
         // A source that waits in `deliver` may not see its last acknowledgements until that returns.
         let closed = async {
             while !sessions.is_empty() {
                 tokio::select! {
                     biased;
-                    _ = sessions.join_next() => {}
+                    _ = sessions.next() => {}
                     () = sleep(DISCARD_EVERY) => drop(delivered.try_recv()),
                 }
             }
@@ -118,11 +125,13 @@ impl Shell {
             core: Core::new(options, pipeline.sinks.iter().map(|sink| sink.batching)),
             sources: Sources::new(Arc::clone(&pipeline.name)),
             steps: Steps::new(Arc::clone(&pipeline.process)),
+            writes: vec![Inline::default(); pipeline.sinks.len()],
             pipeline,
             now: Time::ZERO,
             began: Instant::now(),
             link,
             tasks: JoinSet::new(),
+            has_new_write: false,
             pending: (REPLAYS, Vec::new().into_iter()),
             watchdog_at: Time::ZERO,
             ledger: Recorder::new(Arc::clone(&store), "the ledger"),
@@ -141,12 +150,17 @@ impl Shell {
     /// Runs until the core is drained, and then tells the sessions to close.
     async fn serve(
         mut self,
+        sessions: &mut FuturesUnordered<impl Future<Output = ()>>,
         mut requests: mpsc::Receiver<Request>,
         mut noticed: mpsc::UnboundedReceiver<Notice>,
         delivered: &mut mpsc::Receiver<(u64, Vec<Delivery>)>,
     ) {
         let mut timer = pin!(sleep_until(self.began));
         while !self.turn() {
+            // A new task waits for this thread. Without this, no write would begin until memory is full.
+            if std::mem::take(&mut self.has_new_write) {
+                tokio::task::yield_now().await;
+            }
             let timers = [self.core.deadline(self.now), self.steps.limited_until];
             let deadline = timers.into_iter().flatten().fold(self.watchdog_at, Time::min);
             let deadline = self.began + deadline.since_start();
@@ -167,8 +181,10 @@ impl Shell {
                     }
                     self.pending = (id, more.into_iter());
                 }
-                () = tokio::task::coop::consume_budget(), if is_busy => {}
                 () = &mut timer => {}
+                // After the others, because a source can use up the task's budget at each poll.
+                Some(()) = sessions.next() => {}
+                () = tokio::task::coop::consume_budget(), if is_busy => {}
             }
         }
         self.link.closing.cancel();
@@ -235,9 +251,14 @@ impl Shell {
         while let Some(Write { sink, group, values }) = self.core.next_batch(self.now) {
             let destination = Arc::clone(&self.pipeline.sinks[sink]);
             let writer = format!("{}/{}", self.pipeline.name, destination.name).into();
-            self.tasks.spawn(async move {
-                Ended::Write(sink, group, attempt::write(&destination, writer, values).await)
-            });
+            let mut write =
+                Box::pin(async move { attempt::write(&destination, writer, values).await });
+            if let Some(Some(result)) = self.writes[sink].run(|| write.as_mut().now_or_never()) {
+                self.core.written(self.now, sink, group, result);
+            } else {
+                self.has_new_write = true;
+                self.tasks.spawn(async move { Ended::Write(sink, group, write.await) });
+            }
         }
     }
 
@@ -339,7 +360,8 @@ impl Shell {
         result
     }
 
-    pub(super) fn status(&self) -> Status {
+    pub(super) fn status(&mut self) -> Status {
+        self.sources.expire_failures(self.now);
         let mut status = self.core.status(self.now, &self.pipeline.sinks);
         let of_source = self.sources.error();
         // The failure of a step or sink says why a lane is stalled.

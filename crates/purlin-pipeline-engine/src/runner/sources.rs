@@ -14,15 +14,35 @@ use crate::{
 const RESTART_AFTER: Duration = Duration::from_secs(30);
 /// How long the failure of a part is shown after this node has last tried it.
 const FAILURE_SHOWN_FOR: Duration = Duration::from_secs(10);
+/// A session that fails sooner after it has connected is likely to fail again.
+const STABLE_AFTER: Duration = Duration::from_secs(5);
 
 pub(super) struct Sources {
     pipeline: Arc<str>,
-    /// Each session, with its start if it has not connected.
-    sessions: BTreeMap<u64, (Arc<Session>, Option<Instant>)>,
-    /// The last failure of each part, until it connects or is left to another node.
-    failures: BTreeMap<Option<String>, (String, Instant)>,
+    sessions: BTreeMap<u64, Open>,
+    /// The last failure of each part, until it works again or is left to another node.
+    failures: BTreeMap<Option<String>, Failed>,
     /// The same assignments as in the core.
     pub(super) partitions: BTreeMap<u64, Partition>,
+}
+
+struct Open {
+    session: Arc<Session>,
+    opened_at: Instant,
+    connected_at: Option<Instant>,
+}
+
+struct Failed {
+    why: String,
+    at: Instant,
+    /// Whether a connection disproves the failure. Otherwise an acknowledgement or a stable session does.
+    ends_on_connect: bool,
+}
+
+impl Open {
+    fn is_stable(&self, now: Instant) -> bool {
+        self.connected_at.is_some_and(|at| at + STABLE_AFTER <= now)
+    }
 }
 
 impl Sources {
@@ -32,7 +52,7 @@ impl Sources {
     }
 
     pub(super) fn error(&self) -> Option<String> {
-        self.failures.values().next().map(|(why, _)| format!("source: {why}"))
+        self.failures.values().next().map(|it| format!("source: {}", it.why))
     }
 
     pub(super) fn has_session(&self) -> bool {
@@ -41,22 +61,28 @@ impl Sources {
 
     /// Returns the sessions that have not connected, each with its start.
     pub(super) fn connecting(&self) -> impl Iterator<Item = (&Arc<Session>, Instant)> {
-        self.sessions.values().filter_map(|(session, opened_at)| Some((session, (*opened_at)?)))
+        let connecting = self.sessions.values().filter(|it| it.connected_at.is_none());
+        connecting.map(|it| (&it.session, it.opened_at))
     }
 
     pub(super) fn notice(&mut self, core: &mut Core, now: Instant, notice: Notice) {
         let time = core.demand_time;
         match notice {
-            Notice::Opened(session) => drop(self.sessions.insert(session.id, (session, Some(now)))),
-            Notice::Connected(session) => self.connected(session),
+            Notice::Opened(session) => {
+                self.sessions
+                    .insert(session.id, Open { session, opened_at: now, connected_at: None });
+            }
+            Notice::Connected(session) => self.connected(now, session),
             Notice::Ended(id, failure) => {
                 self.forget(core, now, |it| it.0.session.id == id);
-                if let (Some((session, _)), Some(failure)) = (self.sessions.remove(&id), failure) {
-                    self.failed(now, &session, failure.to_string());
+                self.expire_failures(now);
+                if let (Some(open), Some(failure)) = (self.sessions.remove(&id), failure) {
+                    let ends_on_connect = open.connected_at.is_none() || open.is_stable(now);
+                    self.failed(now, &open.session, failure.to_string(), ends_on_connect);
                 }
             }
             Notice::Assigned(partition) if self.sessions.contains_key(&partition.0.session.id) => {
-                self.connected(partition.0.session.id);
+                self.connected(now, partition.0.session.id);
                 let window = Window::new(time, Arc::clone(&partition.0.name), &partition.0.claimed);
                 core.windows.insert(partition.0.id, window);
                 self.partitions.insert(partition.0.id, partition);
@@ -87,6 +113,7 @@ impl Sources {
         if let Some(last) = entry.settled.last()
             && (is_assigned || sabotage::is_active("commit-after-revocation"))
         {
+            self.failures.remove(&partition.0.session.part);
             let ack = Ack { partition: partition.clone(), next: last.span.end, receipts };
             if partition.0.session.acks.try_send(ack).is_err() && is_assigned {
                 self.restart(core, now, name, "the source takes no acknowledgements");
@@ -123,23 +150,32 @@ impl Sources {
         }
         let late = self.connecting().filter(|(_, opened_at)| *opened_at + RESTART_AFTER <= now);
         for session in Vec::from_iter(late.map(|(session, _)| Arc::clone(session))) {
-            self.failed(now, &session, format!("not connected within {RESTART_AFTER:?}"));
+            self.failed(now, &session, format!("not connected within {RESTART_AFTER:?}"), true);
             session.restart.notify_one();
         }
-        let is_tried = |part: &Option<String>| self.sessions.values().any(|it| it.0.part == *part);
-        self.failures.retain(|part, (_, at)| is_tried(part) || *at + FAILURE_SHOWN_FOR > now);
     }
 
-    fn connected(&mut self, id: u64) {
-        if let Some((session, opened_at)) = self.sessions.get_mut(&id) {
-            *opened_at = None;
-            self.failures.remove(&session.part);
+    /// Forgets the failures of parts that have a stable session, or that this node no longer tries.
+    pub(super) fn expire_failures(&mut self, now: Instant) {
+        self.failures.retain(|part, failed| {
+            match self.sessions.values().find(|it| it.session.part == *part) {
+                Some(open) => !open.is_stable(now),
+                None => failed.at + FAILURE_SHOWN_FOR > now,
+            }
+        });
+    }
+
+    fn connected(&mut self, now: Instant, id: u64) {
+        let Some(open) = self.sessions.get_mut(&id) else { return };
+        open.connected_at.get_or_insert(now);
+        if self.failures.get(&open.session.part).is_some_and(|it| it.ends_on_connect) {
+            self.failures.remove(&open.session.part);
         }
     }
 
-    fn failed(&mut self, now: Instant, session: &Session, error: String) {
-        let previous = self.failures.insert(session.part.clone(), (error.clone(), now));
-        if previous.is_none_or(|(previous, _)| previous != error) {
+    fn failed(&mut self, at: Instant, session: &Session, error: String, ends_on_connect: bool) {
+        let failed = Failed { why: error.clone(), at, ends_on_connect };
+        if self.failures.insert(session.part.clone(), failed).is_none_or(|it| it.why != error) {
             tracing::warn!(pipeline = &*self.pipeline, error, "the source has failed");
         }
     }

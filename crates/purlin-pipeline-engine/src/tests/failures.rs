@@ -31,6 +31,7 @@ async fn a_step_that_panics_or_hangs_makes_a_dead_letter_after_its_tries() {
     assert_eq!((ends.settle(&run).await.failures, ends.written()), (6, vec![3]));
     let errors = Vec::from_iter(run.store().dead_letters().into_iter().map(|it| it.error));
     assert_eq!(errors, ["panicked: bad number", "panicked: bad number", "no result within 1s"]);
+    assert_eq!(dead(&run)[2], (2, "check".to_owned()));
 }
 
 #[tokio::test(start_paused = true)]

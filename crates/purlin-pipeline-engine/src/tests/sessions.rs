@@ -59,6 +59,30 @@ async fn a_broker_that_is_down_at_the_start_is_reported_until_it_answers() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_source_that_fails_after_each_connection_is_never_shown_as_running() {
+    let sessions = Counter::default();
+    let source = Scripted::new(move |feed, mut acks| {
+        let session = sessions.add();
+        async move {
+            feed.assign("file", Numbering::Log).await?;
+            if session < 10 {
+                sleep(SECOND).await;
+                return Err("the file is not UTF-8".into());
+            }
+            acks.closed().await;
+            Ok(())
+        }
+    });
+    let run = TestRun::start(Ends::default().plain().with_source(source));
+    run.until(|it| it.error.is_some()).await;
+    for _ in 0..100 {
+        assert_eq!(run.status().await.state, State::Connecting);
+        sleep(100 * MILLI).await;
+    }
+    run.until(|it| it.state == State::Running && it.error.is_none()).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_session_that_panics_or_never_connects_is_started_again() {
     let (ends, sessions) = (Ends::default(), Counter::default());
     let source = Scripted::new(move |feed, mut acks| {
