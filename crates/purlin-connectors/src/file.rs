@@ -12,7 +12,7 @@ use std::{
     fs::{self, File, Metadata},
     io,
     os::unix::fs::FileExt as _,
-    path::{Path, PathBuf},
+    path::{Component, Path, PathBuf},
 };
 
 use purlin_pipeline_engine::Failure;
@@ -24,7 +24,21 @@ const BLOCK_BYTES: usize = 64 << 10;
 
 fn checked_path(path: &Path, dir: &Path) -> Result<PathBuf, String> {
     let is_file = path.file_name().is_some() && !path.to_string_lossy().ends_with('/');
-    is_file.then(|| dir.join(path)).ok_or_else(|| "file must be the path of a file".to_owned())
+    let path = is_file.then(|| shortened(&dir.join(path)));
+    path.ok_or_else(|| "file must be the path of a file".to_owned())
+}
+
+/// Removes each `NAME/..`, unless `NAME` is a symbolic link, whose parent can be another directory.
+fn shortened(path: &Path) -> PathBuf {
+    let mut short = PathBuf::new();
+    for part in path.components() {
+        if part == Component::ParentDir && short.file_name().is_some() && !short.is_symlink() {
+            short.pop();
+        } else {
+            short.push(part);
+        }
+    }
+    short
 }
 
 /// Runs `work` outside the runtime's workers. Its error becomes "cannot `verb` `path`".

@@ -8,7 +8,9 @@ pub(crate) fn join(messages: &[Message]) -> Result<Vec<u8>, Failure> {
     let mut lines = Vec::with_capacity(messages.iter().map(|it| it.payload().len() + 1).sum());
     for payload in messages.iter().map(Message::payload) {
         let line = payload.strip_suffix(b"\n").unwrap_or(payload);
-        if !line.contains(&b'\n') {
+        if line.trim_ascii().is_empty() {
+            return Err(Failure::rejected("the payload is blank, and readers skip a blank line"));
+        } else if !line.contains(&b'\n') {
             lines.extend_from_slice(line);
         } else if serde_json::from_slice::<IgnoredAny>(line).is_ok() {
             // In valid JSON, a line break and the indentation after it never belong to a string.

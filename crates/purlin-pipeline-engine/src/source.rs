@@ -11,7 +11,7 @@ use std::{
 
 use purlin_core::{WallTime, sabotage};
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 
 use crate::{
     BoxFuture, Failure, Ledger, Message, Notation,
@@ -44,7 +44,7 @@ pub trait Source: Send + Sync + 'static {
 
     /// Runs one session: connects with freshly read credentials, delivers messages to `feed`, and passes
     /// `acks` on to the broker. When `acks` ends, it returns all other messages to the broker and succeeds.
-    /// An idle source keeps running.
+    /// An idle source keeps running. The future shares the pipeline's task, so it must not block.
     ///
     /// # Errors
     /// The connection failed. The pipeline then forgets the session's messages, and starts another.
@@ -178,7 +178,9 @@ impl Feed {
         let claimed = link.store.update(&names, &claim).await?.pop().unwrap_or_default();
         let ([name], session) = (names, Arc::clone(&self.0));
         let (id, is_revoked) = (link.next_id(), AtomicBool::new(false));
-        let partition = Partition(Arc::new(Assignment { id, name, claimed, session, is_revoked }));
+        let offering = Mutex::new(());
+        let partition =
+            Partition(Arc::new(Assignment { id, name, claimed, session, is_revoked, offering }));
         self.0.notify(Notice::Assigned(partition.clone()));
         Ok(partition)
     }
@@ -196,6 +198,8 @@ pub(crate) struct Assignment {
     pub(crate) claimed: Ledger,
     pub(crate) session: Arc<Session>,
     is_revoked: AtomicBool,
+    /// One offer at a time, because each can fill the pipeline.
+    offering: Mutex<()>,
 }
 
 impl Partition {
@@ -222,6 +226,21 @@ impl Partition {
     pub async fn deliver(&self, deliveries: Vec<Delivery>) {
         // The receiver is closed only when the pipeline stops, which also ends the session.
         drop(self.0.session.link.deliveries.send((self.0.id, deliveries)).await);
+    }
+
+    /// As [`Partition::deliver`], which can leave messages in a buffer before a pipeline that is full, paused
+    /// or halted. This waits until the pipeline asks for more. Use it if a client waits for the result.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the pipeline has none of the messages.
+    pub async fn offer(&self, deliveries: Vec<Delivery>) {
+        let (_turn, channel) = (self.0.offering.lock().await, &self.0.session.link.deliveries);
+        // The pipeline receives this empty chunk only while it has demand.
+        self.deliver(Vec::new()).await;
+        let permits = channel.reserve_many(channel.max_capacity()).await;
+        if let Some(permit) = permits.ok().and_then(|mut permits| permits.next()) {
+            permit.send((self.0.id, deliveries));
+        }
     }
 
     /// Reports that the source has answered a question about this partition. Call it before the first

@@ -101,7 +101,26 @@ fn load(settings: &Settings, section: &WorkSection) -> Result<Option<WorkFile>, 
         let text = format!("encrypts the arguments of jobs.{kind}: set work.key_file");
         return Err(settings.problem("work.file", text));
     }
+    #[cfg(feature = "pipelines")]
+    check_needs(settings, &file).map_err(|why| settings.problem("work.file", why))?;
     Ok(Some(file))
+}
+
+/// Refuses what could never run on this node. Tables and jobs have an embedded store, but events have none.
+#[cfg(feature = "pipelines")]
+fn check_needs(settings: &Settings, file: &WorkFile) -> Result<(), String> {
+    let has_events =
+        !settings.list("raft.voters").is_empty() || settings.is_set("events.postgres_url_file");
+    let trigger = file.scope_triggers.first().map(|_| "a trigger on events".to_owned());
+    let user = file.pipelines.iter().find_map(crate::pipeline::Definition::key_if_on_events);
+    if let Some(user) = user.or(trigger).filter(|_| !has_events) {
+        return Err(format!(
+            "{user} needs raft.voters or events.postgres_url_file, because it uses the event store"
+        ));
+    }
+    let bound = |key: &str| Some((key.to_owned(), settings.address(key)?));
+    let taken = ["cluster.bind", "http.bind"].into_iter().filter_map(bound).collect();
+    crate::pipeline::check_ports(&file.pipelines, taken)
 }
 
 impl Service for ExternalService {

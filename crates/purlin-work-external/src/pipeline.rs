@@ -12,7 +12,7 @@ mod step;
 #[cfg(test)]
 mod tests;
 
-use std::{fmt, path::Path, sync::Arc, time::Duration};
+use std::{fmt, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use purlin_host::{Alarm, Host};
 use purlin_pipeline::{
@@ -75,6 +75,30 @@ pub(crate) fn start_all(definitions: &[Definition], host: &Host, runners: Runner
     failed.collect()
 }
 
+/// Returns an error if an HTTP source needs a port of another, or one of `taken`, which has the names of keys.
+pub(crate) fn check_ports(
+    definitions: &[Definition],
+    mut taken: Vec<(String, SocketAddr)>,
+) -> Result<(), String> {
+    // A listener on `[::]` also takes the addresses of IPv4.
+    let covers = |one: SocketAddr, other: SocketAddr| {
+        let is_wider = one.ip().is_unspecified() && (one.is_ipv6() || other.is_ipv4());
+        one == other || (is_wider && one.port() == other.port())
+    };
+    for Definition { name, input, .. } in definitions {
+        let Input::Source(source) = input else { continue };
+        let Some(address) = source.target("http").and_then(|it| it.parse().ok()) else { continue };
+        let key = format!("pipelines.{name}.source");
+        if let Some((other, _)) =
+            taken.iter().find(|it| covers(it.1, address) || covers(address, it.1))
+        {
+            return Err(format!("{key}: {other} also listens on {address}: choose another port"));
+        }
+        taken.push((key, address));
+    }
+    Ok(())
+}
+
 impl Definition {
     /// Reads `table`. Paths are relative to `dir`.
     pub(crate) fn parse(name: &str, table: &Table<'_>, dir: &Path) -> Parsed<Self> {
@@ -102,7 +126,7 @@ impl Definition {
             _ => return Err(table.error("", &"set either sink or sinks; sinks may be empty")),
         };
         let source = connector::source(&source, dir)?;
-        let read = source.file().map(Path::to_owned);
+        let read = source.target("file").map(str::to_owned);
         let mut definition = Self {
             name: name.to_owned(),
             input: Input::Source(source),
@@ -112,7 +136,7 @@ impl Definition {
         };
         for table in &sinks {
             let destination = Destination::parse(table, dir)?;
-            if destination.sink.file().is_some_and(|it| Some(it) == read.as_deref()) {
+            if destination.sink.target("file").is_some_and(|it| Some(it) == read.as_deref()) {
                 return Err(table.error("file", &"the source would read what this sink writes"));
             }
             definition.sinks.push(destination);
@@ -122,6 +146,13 @@ impl Definition {
 
     pub(crate) fn has_commands(&self) -> bool {
         self.steps.iter().any(|(_, step)| step.is_command())
+    }
+
+    /// Returns the pipeline's key in the file, if it reads or writes events.
+    pub(crate) fn key_if_on_events(&self) -> Option<String> {
+        let reads = matches!(&self.input, Input::Source(source) if source.kind == "events");
+        let writes = self.sinks.iter().any(|it| it.sink.kind == "events");
+        (reads || writes).then(|| format!("pipelines.{}", self.name))
     }
 
     fn start(&self, host: &Host, runners: &Arc<Runners>) -> Result<(), String> {

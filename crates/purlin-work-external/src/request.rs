@@ -214,7 +214,7 @@ fn media_type(content_type: &str) -> String {
 
 /// Whether the body is one JSON value. Other types, such as `application/x-ndjson`, only share the
 /// encoding of their placeholders with JSON.
-fn names_json(content_type: &str) -> bool {
+pub(crate) fn names_json(content_type: &str) -> bool {
     let media_type = media_type(content_type);
     media_type.ends_with("/json") || media_type.ends_with("+json")
 }

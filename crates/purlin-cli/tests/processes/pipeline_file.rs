@@ -4,7 +4,10 @@ use std::{collections::BTreeSet, fs};
 
 use nix::sys::signal::Signal;
 
-use crate::support::{Cluster, Sandbox, TIMEOUT, wait_until_or};
+use crate::{
+    node::prepare_node,
+    support::{Cluster, Sandbox, TIMEOUT, wait_until_or},
+};
 
 const LINES: usize = 2_000;
 const WORK: &str = r#"
@@ -19,10 +22,50 @@ source = { file = "words.txt" }
 steps = [{ command = ["sh", "-c", 'tr a-z A-Z; [ "$WORD" != bad ] || exit 65'], env.WORD = "{payload}" }]
 sink = { file = "loud.txt" }
 
+[pipelines.answers]
+source = { file = "answers.txt" }
+steps = [
+    { command = ["echo", "1.10"], into = "text" },
+    { command = ["true"], into = "empty" },
+    { command = ["echo", "1.10"], into = "json", as = "json" },
+    { command = ["sh", "-c", 'cat; printf "|"'], raw = true },
+    { command = ["gzip"] },
+    { command = ["gunzip"] },
+]
+sink = { file = "answered.txt" }
+
+[pipelines.endless]
+source = { file = "answers.txt" }
+steps = [{ command = ["yes"] }]
+sinks = []
+timeout = "1h"
+
 [pipelines.broken]
 source = { file = "missing.jsonl" }
 sink = { file = "missing/out.jsonl" }
 "#;
+
+#[test]
+fn config_check_and_the_start_refuse_a_pipeline_that_could_never_run() {
+    let sandbox = Sandbox::new();
+    let (port, _) = prepare_node(&sandbox, "[work]\nfile = '../work.toml'");
+    let on_api_port = format!("a = {{source.http = '{port}', sinks = []}}");
+    for (pipelines, expected) in [
+        ("a = {source.events = 'default', sinks = []}", "pipelines.a needs raft.voters"),
+        ("a = {source.file = 'in', sink = {events = 'default', type = 'T'}}", "needs raft.voters"),
+        (&*on_api_port, "http.bind also listens on"),
+        (
+            "a = {source.http = '8081', sinks = []}\nb = {source.http = '8081', sinks = []}",
+            "pipelines.b.source: pipelines.a.source also listens",
+        ),
+    ] {
+        fs::write(sandbox.path("work.toml"), format!("[pipelines]\n{pipelines}")).unwrap();
+        for line in ["config check --data n1", "node --data n1"] {
+            let error = sandbox.expect_exit(1, line);
+            assert!(error.contains(expected), "{pipelines}: {error}");
+        }
+    }
+}
 
 #[test]
 fn a_file_pipeline_loses_nothing_when_its_reading_node_is_killed() {
@@ -30,6 +73,7 @@ fn a_file_pipeline_loses_nothing_when_its_reading_node_is_killed() {
     let order = |id| format!("{{\"id\": {id}, \"paid\": {}, \"sum\": 1.10}}\r\n", id % 2 == 1);
     fs::write(sandbox.path("work.toml"), WORK).unwrap();
     fs::write(sandbox.path("words.txt"), "one\nbad\ntwo\n").unwrap();
+    fs::write(sandbox.path("answers.txt"), "{}\n").unwrap();
     fs::write(sandbox.path("in.jsonl"), "").unwrap();
     let cluster = Cluster::start_with(sandbox, 3, &["--work", "work.toml"]);
     let user = &cluster.sandbox;
@@ -39,6 +83,10 @@ fn a_file_pipeline_loses_nothing_when_its_reading_node_is_killed() {
     };
     wait_for("the command has run", &|| read("loud.txt").ends_with("TWO\n"));
     assert_eq!(BTreeSet::from_iter(read("loud.txt").lines()), ["ONE", "TWO"].into());
+    wait_for("the answers are written", &|| read("answered.txt").ends_with('\n'));
+    let answered = r#"{"text":"1.10","empty":"","json":1.10}|"#;
+    assert_eq!(read("answered.txt").lines().next(), Some(answered));
+    user.wait_for_output("pipeline dead-letters endless", "the answer exceeds limit");
     user.wait_for_output("pipeline show broken", "the file does not exist");
 
     let find_reader = || {

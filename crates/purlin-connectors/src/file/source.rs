@@ -11,7 +11,7 @@ use std::{
 
 use purlin_core::Fnv1a;
 use purlin_pipeline_engine::{
-    Acks, BoxFuture, Description, Failure, Feed, Ledger, Notation, Numbering, PROGRESS_EVERY,
+    Acks, BoxFuture, Description, Failure, Feed, Hole, Ledger, Notation, Numbering, PROGRESS_EVERY,
     Partition, Placement, Progress, Source,
 };
 use serde::Deserialize;
@@ -24,7 +24,7 @@ use super::{
     checked_path, on_disk, read_at,
     reader::{Lines, MARK_BYTES, Mark, Reader},
     regular_file,
-    rotation::{self, Follower, Step},
+    rotation::{self, Follower, Past, Step},
 };
 
 const POLL_EVERY: Duration = Duration::from_millis(50);
@@ -117,13 +117,16 @@ impl Session<'_> {
         let mut ledgers = self.feed.ledgers().await?;
         ledgers.retain(|(name, _)| name.starts_with(&self.prefix));
         ledgers.sort_by(|one, other| one.0.cmp(&other.0));
-        // Rotated files that are older than this were read, or are older than the pipeline.
-        let mut after = ledgers.last().map_or_else(SystemTime::now, |it| updated_at(&it.1));
+        let mut past = Past::new(SystemTime::now());
+        for (_, ledger) in ledgers.iter().filter(|(_, ledger)| ledger.is_finished) {
+            past.push(updated_at(ledger), mark_of(ledger));
+        }
         for (name, ledger) in ledgers.into_iter().filter(|(_, ledger)| !ledger.is_finished) {
-            after = self.resume(name, ledger).await?;
+            self.resume(name, ledger, &mut past).await?;
         }
         loop {
-            let found = self.on_disk(move |path| match rotation::successor(path, after)? {
+            let earlier = past.clone();
+            let found = self.on_disk(move |path| match rotation::successor(path, &earlier)? {
                 Some(file) => Ok(Some((first_line(&file)?, file))),
                 None => regular_file(path)?.map(|_| None).ok_or_else(missing),
             });
@@ -135,13 +138,13 @@ impl Session<'_> {
             // The time keeps idempotency keys apart from those of an earlier file with the same first line.
             let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
             let name = format!("{}{now}-{checksum}", self.prefix);
-            after = self.follow(self.feed.assign(&name, Numbering::Log).await?, file).await?;
+            self.follow(self.feed.assign(&name, Numbering::Log).await?, file, &mut past).await?;
         }
     }
 
-    /// Reads the rest of an earlier partition, or reports it as lost. Returns when it was last written.
-    async fn resume(&self, name: String, ledger: Ledger) -> Result<SystemTime, Failure> {
-        let (mark, own_name) = (ledger.mark.as_deref().and_then(Mark::parse), name.clone());
+    /// Reads the rest of an earlier partition, or reports it as lost. Adds it to `past`.
+    async fn resume(&self, name: String, ledger: Ledger, past: &mut Past) -> Result<(), Failure> {
+        let (mark, own_name) = (mark_of(&ledger), name.clone());
         let read_end = if ledger.is_rewound { 0 } else { ledger.floor };
         let found = self.on_disk(move |path| {
             let file = match (mark, rotation::open(path)?) {
@@ -160,21 +163,32 @@ impl Session<'_> {
         let found = found.await?;
         let partition = self.feed.assign(&name, Numbering::Log).await?;
         if let Some(file) = found {
-            return self.follow(partition, file).await;
+            return self.follow(partition, file, past).await;
         }
-        tracing::warn!(
-            partition = name,
-            "the file is gone; lines that were added to it unseen are lost"
-        );
         let start = partition.resume().unwrap_or(0);
         partition.progress(Progress::new().floor(start));
-        partition.lost(start..ledger.source_end.unwrap_or(0).max(ledger.read_end), LOST);
+        let seen_end = ledger.source_end.unwrap_or(0).max(ledger.read_end);
+        partition.lost(start..seen_end, LOST);
+        // A rewind reads a file again whose end is known.
+        if !ledger.is_rewound {
+            let cause = format!(
+                "the file was compressed, moved, truncated or deleted while no node had it open: any \
+                 lines after byte {seen_end} are missing"
+            );
+            partition.lost(Hole::UNCOUNTED, cause);
+        }
         partition.finish(0);
-        Ok(updated_at(&ledger))
+        past.push(updated_at(&ledger), None);
+        Ok(())
     }
 
-    /// Reads a partition until another follows. Returns when it was last written.
-    async fn follow(&self, partition: Partition, file: File) -> Result<SystemTime, Failure> {
+    /// Reads a partition until another follows, and adds it to `past`.
+    async fn follow(
+        &self,
+        partition: Partition,
+        file: File,
+        past: &mut Past,
+    ) -> Result<(), Failure> {
         let start = partition.resume().unwrap_or(0);
         let mut follower =
             self.on_disk(move |path| Ok(Follower::new(path, Reader::new(file, start)?))).await?;
@@ -210,13 +224,13 @@ impl Session<'_> {
         // This keeps the order from one file to the next, and saves the lines of a deleted file.
         let mut acknowledged = self.acknowledged.subscribe();
         let settled = async { drop(acknowledged.wait_for(|next| *next >= delivered).await) };
-        let modified = follower.reader.modified;
+        past.push(follower.reader.modified, Some(follower.reader.mark));
         self.report_until(&partition, &mut follower, settled).await?;
         if is_missing {
             return self.on_disk(|_| Err(missing())).await;
         }
         partition.finish(delivered);
-        Ok(modified)
+        Ok(())
     }
 
     /// Keeps the ledger's size of the file current while `wait` lasts, so that a loss has its true size.
@@ -253,6 +267,10 @@ fn first_line(file: &File) -> io::Result<String> {
     let start = read_at(file, 0, MARK_BYTES)?;
     let line = start.split(|byte| *byte == b'\n').next().unwrap_or_default();
     Ok(format!("{:08x}", Fnv1a::hash(line) & 0xffff_ffff))
+}
+
+fn mark_of(ledger: &Ledger) -> Option<Mark> {
+    ledger.mark.as_deref().and_then(Mark::parse)
 }
 
 fn updated_at(ledger: &Ledger) -> SystemTime {

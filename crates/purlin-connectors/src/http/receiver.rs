@@ -2,11 +2,13 @@
 
 use std::{
     collections::BTreeMap,
+    io::Read as _,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::Duration,
 };
 
 use bytes::Bytes;
+use flate2::bufread::MultiGzDecoder;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::{Body as _, Incoming};
 use parking_lot::Mutex;
@@ -16,6 +18,7 @@ use purlin_http::http::{HeaderMap, HeaderValue, Method, Request, Response, Statu
 use purlin_pipeline_engine::{Delivery, Message, Partition};
 use tokio::{
     sync::{oneshot, watch},
+    task::spawn_blocking,
     time::timeout,
 };
 use tokio_rustls::TlsAcceptor;
@@ -108,6 +111,7 @@ impl Receiver {
             (status.is_server_error(), header::RETRY_AFTER, "1"),
             (status == StatusCode::UNAUTHORIZED, header::WWW_AUTHENTICATE, "Bearer"),
             (status == StatusCode::METHOD_NOT_ALLOWED, header::ALLOW, "POST"),
+            (status == StatusCode::UNSUPPORTED_MEDIA_TYPE, header::ACCEPT_ENCODING, "gzip"),
             (self.is_crowded.load(Ordering::Relaxed), header::CONNECTION, "close"),
         ];
         let mut response = Response::new(Full::from(text));
@@ -124,12 +128,14 @@ impl Receiver {
         if head.method != Method::POST {
             return Err((StatusCode::METHOD_NOT_ALLOWED, "send each message with POST".into()));
         }
-        let message = message_of(&head.headers)?.with_payload(self.read(body).await?);
+        let (message, is_gzip) = (message_of(&head.headers)?, is_gzip(&head.headers)?);
+        let body = self.read(body).await?;
+        let message = message.with_payload(if is_gzip { self.gunzip(body).await? } else { body });
         let (reply, settled) = oneshot::channel();
         let waiting = Waiting(self, self.next_receipt.fetch_add(1, Ordering::Relaxed));
         self.waiting.lock().insert(waiting.1, reply);
-        let delivered = self.partition.deliver(vec![Delivery::new(message, waiting.1)]);
-        if self.within(FULL_AFTER, delivered).await.is_none() {
+        let offered = self.partition.offer(vec![Delivery::new(message, waiting.1)]);
+        if self.within(FULL_AFTER, offered).await.is_none() {
             let why = "the pipeline is full, paused or stopping, and has not taken the message";
             return Err((StatusCode::SERVICE_UNAVAILABLE, why.into()));
         }
@@ -168,26 +174,57 @@ impl Receiver {
 
     async fn read(&self, body: Incoming) -> Result<Bytes, Refusal> {
         let limit = self.body_bytes_max;
-        let too_large =
-            || (StatusCode::PAYLOAD_TOO_LARGE, format!("the body exceeds limit {limit} bytes"));
         if body.size_hint().lower() > limit as u64 {
-            return Err(too_large());
+            return Err(too_large(limit));
         }
         match timeout(BODY_WITHIN, Limited::new(body, limit).collect()).await {
             // A copy, because a small body would keep the connection's whole buffer alive.
             Ok(Ok(body)) => Ok(Bytes::copy_from_slice(&body.to_bytes())),
-            Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
+            Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large(limit)),
             Ok(Err(error)) => {
                 Err((StatusCode::BAD_REQUEST, format!("cannot read the body: {error}")))
             }
             Err(_) => Err((StatusCode::REQUEST_TIMEOUT, format!("no body within {BODY_WITHIN:?}"))),
         }
     }
+
+    async fn gunzip(&self, body: Bytes) -> Result<Bytes, Refusal> {
+        let limit = self.body_bytes_max;
+        let decoding = spawn_blocking(move || {
+            let mut decoded = Vec::new();
+            match MultiGzDecoder::new(&body[..]).take(limit as u64 + 1).read_to_end(&mut decoded) {
+                Ok(size) if size > limit => Err(too_large(limit)),
+                Ok(_) => Ok(decoded.into_boxed_slice().into()),
+                Err(why) => Err((StatusCode::BAD_REQUEST, format!("the body is not gzip: {why}"))),
+            }
+        });
+        decoding.await.map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, why.to_string()))?
+    }
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         self.0.waiting.lock().remove(&self.1);
+    }
+}
+
+fn too_large(limit: usize) -> Refusal {
+    (StatusCode::PAYLOAD_TOO_LARGE, format!("the body exceeds limit {limit} bytes"))
+}
+
+/// Whether the body is compressed with gzip. Refuses any other encoding.
+fn is_gzip(headers: &HeaderMap) -> Result<bool, Refusal> {
+    let values = headers.get_all(header::CONTENT_ENCODING).into_iter();
+    let names = values.flat_map(|it| it.as_bytes().split(|byte| *byte == b','));
+    let mut names = Vec::from_iter(names.map(|it| it.trim_ascii().to_ascii_lowercase()));
+    names.retain(|it| !it.is_empty() && it != b"identity");
+    match &names[..] {
+        [] => Ok(false),
+        [name] if name == b"gzip" || name == b"x-gzip" => Ok(true),
+        _ => {
+            let why = "Content-Encoding must be gzip or identity";
+            Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, why.into()))
+        }
     }
 }
 
@@ -210,7 +247,10 @@ fn message_of(headers: &HeaderMap) -> Result<Message, Refusal> {
         let value = value.as_bytes();
         if is_cloud_event(name) {
             message = message.with_header(name.as_str(), decoded(&unquoted(value)));
-        } else if !is_transport(name) && !CREDENTIALS.contains(&name.as_str()) {
+        } else if !is_transport(name)
+            && name != header::CONTENT_ENCODING
+            && !CREDENTIALS.contains(&name.as_str())
+        {
             message = message.with_header(name.as_str(), Bytes::copy_from_slice(value));
         }
     }

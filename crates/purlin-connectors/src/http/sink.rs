@@ -1,6 +1,7 @@
 //! Posts messages to a URL.
 
 use std::{
+    cmp::Reverse,
     collections::BTreeMap,
     fmt,
     path::{Path, PathBuf},
@@ -34,6 +35,10 @@ const RESPONSE_BYTES_MAX: usize = 64 << 10;
 const RESPONSE_WITHIN: Duration = Duration::from_secs(1);
 /// The characters of a response that an error quotes.
 const EXCERPT_CHARS: usize = 200;
+/// A shorter part of a header's value is too common in other text to be hidden.
+const WORD_BYTES_MIN: usize = 4;
+/// The headers whose values an error may quote.
+const PUBLIC: [&str; 4] = ["accept", "content-length", "content-type", "user-agent"];
 const REQUESTS_AT_ONCE: usize = 16;
 /// The headers of a message that are always sent, besides those of CloudEvents.
 const PASSED: [&str; 4] = ["content-type", "content-encoding", "traceparent", "tracestate"];
@@ -147,25 +152,16 @@ impl HttpSink {
         Ok(self)
     }
 
-    /// Classifies a response whose status is not 2xx. For Purlin's own crates.
+    /// Classifies a response whose status is not 2xx, to a request with `url` and `headers`. For Purlin's own
+    /// crates.
     #[doc(hidden)]
-    pub async fn failure(url: &Uri, response: Response<Body>) -> Failure {
-        let (head, mut body) = response.into_parts();
-        let start =
-            timeout(RESPONSE_WITHIN, body.chunk()).await.ok().and_then(Result::ok).flatten();
-        let excerpt = String::from_utf8_lossy(start.as_deref().unwrap_or_default());
-        // An error page may quote the request, whose URL or credentials may be secret.
-        let is_about_credentials = matches!(head.status.as_u16(), 401 | 403 | 407);
-        let mut excerpt = if is_about_credentials {
-            String::new()
-        } else {
-            excerpt.replace(char::is_control, " ")
+    pub async fn failure(url: &Uri, headers: &HeaderMap, response: Response<Body>) -> Failure {
+        let (head, body) = response.into_parts();
+        let excerpt = match head.status.as_u16() {
+            // These may quote credentials in any form.
+            401 | 403 | 407 => String::new(),
+            _ => without_secrets(&start_of(body).await, url, headers),
         };
-        for part in [url.query().unwrap_or_default(), url.path()] {
-            if part.len() > 1 {
-                excerpt = excerpt.replace(part, "…");
-            }
-        }
         let why = format!("{} answered {}: {excerpt:.EXCERPT_CHARS$}", server(url), head.status);
         let why = why.trim_end_matches([':', ' ']);
         let failure = match head.status.as_u16() {
@@ -297,6 +293,9 @@ impl HttpSink {
         (*request.method_mut(), *request.uri_mut()) =
             (purlin_http::http::Method::POST, url.clone());
         request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("purlin"));
+        // The client omits the length of an empty body, and some servers answer 411 then.
+        let length = request.body().len().into();
+        request.headers_mut().insert(header::CONTENT_LENGTH, length);
         request.headers_mut().extend(headers.clone());
         let (may_be_stale, failure) = match client.send(request).await {
             Ok(response) if response.status().is_success() => {
@@ -307,7 +306,7 @@ impl HttpSink {
             }
             Ok(response) => (
                 matches!(response.status().as_u16(), 401 | 403),
-                Self::failure(url, response).await,
+                Self::failure(url, headers, response).await,
             ),
             Err(error) => (true, Failure::unavailable(error)),
         };
@@ -354,6 +353,35 @@ impl fmt::Debug for HttpSink {
 /// Returns the host and the port. The rest of a URL may hold secrets.
 fn server(url: &Uri) -> &str {
     url.authority().and_then(|it| it.as_str().rsplit('@').next()).unwrap_or_default()
+}
+
+/// Reads more than an error quotes, so that the end of a chunk does not cut a secret in two.
+async fn start_of(mut body: Body) -> String {
+    let mut start = Vec::new();
+    let read = async {
+        while start.len() < RESPONSE_BYTES_MAX
+            && let Ok(Some(chunk)) = body.chunk().await
+        {
+            start.extend_from_slice(&chunk);
+        }
+    };
+    drop(timeout(RESPONSE_WITHIN, read).await);
+    String::from_utf8_lossy(&start).into_owned()
+}
+
+/// Hides what an error page quotes of the request. It may have only the token of a header, or escape its
+/// punctuation, so each word of a value is hidden too.
+fn without_secrets(page: &str, url: &Uri, headers: &HeaderMap) -> String {
+    let values = headers.iter().filter(|(name, _)| !PUBLIC.contains(&name.as_str()));
+    let values = values.filter_map(|(_, value)| str::from_utf8(value.as_bytes()).ok());
+    let values = Vec::from_iter(values.chain(url.query()));
+    let words = values.iter().flat_map(|it| it.split(|it: char| !it.is_alphanumeric()));
+    let wholes = values.iter().copied().chain([url.path()]).filter(|it| it.len() > 1);
+    let mut secrets = Vec::from_iter(wholes.chain(words.filter(|it| it.len() >= WORD_BYTES_MIN)));
+    // A short secret can be a part of a long one.
+    secrets.sort_by_key(|it| Reverse(it.len()));
+    let hidden = secrets.into_iter().fold(page.to_owned(), |page, it| page.replace(it, "…"));
+    hidden.replace(char::is_control, " ")
 }
 
 /// The error quotes nothing, because a line of a file may be a secret.

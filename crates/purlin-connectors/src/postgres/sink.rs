@@ -173,7 +173,7 @@ impl PostgresSink {
         };
         let new = self.add_keys(connection, batch).await.map_err(unavailable)?;
         let objects = new.into_iter().map(object).collect::<Result<Vec<_>, _>>()?;
-        for Insert { statement, json } in columns.inserts(&objects)? {
+        for Insert { statement, json } in columns.inserts(&objects, self.column.is_some())? {
             connection
                 .rows(sqlx::query(AssertSqlSafe(statement)).bind(json))
                 .await
@@ -227,8 +227,12 @@ impl Sink for PostgresSink {
 fn classify(error: sqlx::Error) -> Failure {
     let code = error.as_database_error().and_then(|it| it.code()).unwrap_or_default();
     let reported = error.as_database_error().and_then(|it| it.try_downcast_ref());
-    let is_policy =
-        reported.and_then(sqlx::postgres::PgDatabaseError::routine) == Some("ExecWithCheckOptions");
+    let routine = reported.and_then(sqlx::postgres::PgDatabaseError::routine);
+    // A missing partition has the code of a check constraint, but all rows of its range would fail.
+    if routine == Some("ExecFindPartition") {
+        return unavailable(error);
+    }
+    let is_policy = routine == Some("ExecWithCheckOptions");
     let codes = ["22", "23", "44", "54", "P0001", "428C9", "42601"];
     match is_policy || codes.iter().any(|it| code.starts_with(it)) {
         true => Failure::rejected(describe(&error)),

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use purlin_backend::DatabaseUrl;
 use purlin_core::backoff::Backoff;
 use purlin_pipeline_engine::{
-    Acks, BoxFuture, CHUNK_MESSAGES, Description, Failure, Feed, Numbering, PROGRESS_EVERY,
+    Acks, BoxFuture, CHUNK_MESSAGES, Description, Failure, Feed, Hole, Numbering, PROGRESS_EVERY,
     Partition, Placement, Progress, Source,
 };
 use serde::Deserialize;
@@ -22,6 +22,7 @@ use super::{
     horizon::Horizon,
     table::{Bounds, Selection, Table},
 };
+use crate::history::History;
 
 const POLL: Duration = Duration::from_millis(200);
 const POLL_MIN: Duration = Duration::from_millis(10);
@@ -124,26 +125,24 @@ impl PostgresSource {
     async fn session(&self, feed: &Feed) -> Result<Infallible, Failure> {
         let (url, selection) = self.check().map_err(Failure::unavailable)?;
         let mut table = Table::open(url.connect().await?, selection, self.column()).await?;
-        let base = &self.table;
-        let number = |name: &str| name.strip_prefix(base)?.strip_prefix('~')?.parse::<u32>().ok();
-        let known = feed.ledgers().await?.iter().filter_map(|(name, _)| number(name)).max();
-        let (mut history, mut bounds) = (known.unwrap_or(1), table.bounds(false).await?);
+        let (mut history, _) = History::newest(&feed.ledgers().await?, &self.table);
+        let mut bounds = table.bounds(false).await?;
         loop {
-            let name = if history == 1 { base.clone() } else { format!("{base}~{history}") };
-            let partition = feed.assign(&name, Numbering::Log).await?;
-            let first = bounds.drawn_end.filter(|_| history > 1).unwrap_or(0);
+            let partition = feed.assign(&history.name, Numbering::Log).await?;
+            let first = if history.is_first() { 0 } else { bounds.end };
             let start = partition.resume().unwrap_or(first);
             partition.progress(Progress::new().floor(start));
             let mut next = start;
             bounds = self.read(&mut table, &partition, &mut next).await?;
-            history += 1;
+            history = history.next();
             let cause = format!(
-                "the sequence has moved back, as after a restart or a failover; partition {base}~{history} \
+                "the sequence has moved back, as after a restart or a failover; partition {} \
                  starts at {}, so rewind it to read any new rows before that",
-                bounds.drawn_end.unwrap_or(0)
+                history.name, bounds.end
             );
-            // If no row precedes the new start, nothing can have been missed.
-            partition.lost(next..next + u64::from(bounds.drawn_end > Some(0)), cause);
+            if bounds.may_hide_rows() {
+                partition.lost(Hole::UNCOUNTED, cause);
+            }
             partition.finish(if next > start { next } else { 0 });
         }
     }

@@ -38,19 +38,29 @@ pub(super) struct Table {
     connection: Connection,
     selection: Selection,
     oid: i64,
-    sequence: Option<i64>,
+    /// Its oid and its quoted name.
+    sequence: Option<(i64, String)>,
 }
 
 /// The state of the table at one moment.
 pub(super) struct Bounds {
     /// The position after the greatest visible one.
     pub(super) end: u64,
-    /// The position after the greatest that was drawn or is visible, if the column has a sequence.
+    /// The position before which all are visible or passed by the sequence, if the column has one.
     pub(super) drawn_end: Option<u64>,
+    /// Whether the sequence was restarted after all visible rows, and has drawn no position since.
+    is_restarted_at_end: bool,
     /// Changes when the server restarts, or the table is replaced.
     pub(super) identity: String,
     /// The transactions that may write, if they were asked for.
     pub(super) writers: Vec<String>,
+}
+
+impl Bounds {
+    /// Whether a row before `end` can be new, after the sequence has moved back.
+    pub(super) fn may_hide_rows(&self) -> bool {
+        self.end > 0 && !self.is_restarted_at_end
+    }
 }
 
 impl Selection {
@@ -98,7 +108,8 @@ impl Table {
                 "the sequence {sequence} can draw its values out of order: give it CACHE 1, NO CYCLE \
                  and a positive increment"
             ),
-            Some((true, oid, sequence, ..)) => {
+            Some((true, oid, sequence, name, _)) => {
+                let sequence = Option::zip(sequence, name);
                 let mut table = Self { connection, selection, oid, sequence };
                 // This shows a missing privilege or column also while the table is empty.
                 return table.page(0, 0).await.map(|_| table);
@@ -114,13 +125,14 @@ impl Table {
 
     pub(super) async fn bounds(&mut self, with_writers: bool) -> Result<Bounds, Failure> {
         let Self { selection: Selection { table, position, .. }, oid, sequence, connection } = self;
-        let drawn = sequence.map_or_else(
-            || "NULL".to_owned(),
-            |oid| format!("coalesce(pg_sequence_last_value({oid}::oid::regclass), -1)"),
+        // `pg_sequence_last_value` would hide the value at which a sequence was restarted.
+        let drawn = sequence.as_ref().map_or_else(
+            || "SELECT NULL, true".to_owned(),
+            |(_, name)| format!("SELECT last_value, is_called FROM {name}"),
         );
         // A statement takes its snapshot before it runs, so it reads the locks after the positions.
         let statement = format!(
-            "SELECT (SELECT max({position}) FROM {table} t)::bigint, {drawn}::bigint,
+            "SELECT (SELECT max({position}) FROM {table} t)::bigint, s.value::bigint,
                 pg_postmaster_start_time()::text || ' {oid}', pg_is_in_recovery(),
                 to_regclass(convert_from(decode('{name}', 'hex'), 'UTF8'))::oid = {oid}::oid,
                 CASE WHEN {with_writers} THEN (
@@ -130,9 +142,10 @@ impl Table {
                         AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
                         AND (relation IN ({oid}::oid, {sequence}::oid)
                             OR relation IN (SELECT relid::oid FROM pg_partition_tree({oid}::oid::regclass)))
-                ) END",
+                ) END, s.is_drawn
+            FROM ({drawn}) s (value, is_drawn)",
             name = hex(table.as_bytes()),
-            sequence = sequence.unwrap_or(0),
+            sequence = sequence.as_ref().map_or(0, |it| it.0),
         );
         let row = connection.transact_row(&statement).await.map_err(unavailable)?;
         if row.try_get(3)? {
@@ -144,9 +157,13 @@ impl Table {
         let after = |position: i64| u64::try_from(position).map_or(0, |it| it + 1);
         let end = row.try_get::<Option<i64>, _>(0)?.map_or(0, after);
         let writers: Option<&str> = row.try_get(5)?;
+        let is_drawn: bool = row.try_get(6)?;
+        let undrawn = |value| after(value).saturating_sub(u64::from(!is_drawn));
+        let undrawn = row.try_get::<Option<i64>, _>(1)?.map(undrawn);
         Ok(Bounds {
             end,
-            drawn_end: row.try_get::<Option<i64>, _>(1)?.map(|drawn| after(drawn).max(end)),
+            drawn_end: undrawn.map(|it| it.max(end)),
+            is_restarted_at_end: !is_drawn && undrawn >= Some(end),
             identity: row.try_get(2)?,
             writers: writers.unwrap_or_default().split_whitespace().map(str::to_owned).collect(),
         })

@@ -222,6 +222,47 @@ async fn all_files_that_were_rotated_while_the_node_was_down_are_read_in_order()
 }
 
 #[tokio::test]
+async fn a_copy_with_a_rotated_name_is_not_read_again() {
+    let files = Files::new("a\n");
+    files.read_and_stop("a").await;
+    let rotated =
+        [(1, "in.20260101", "a\n"), (2, "in.2", "b\n"), (3, "in.4", "a\n"), (4, "in.5", "a\nc\n")];
+    for (seconds, name, content) in rotated {
+        files.append(name, content);
+        let time = SystemTime::now() + Duration::from_secs(seconds);
+        File::open(files.path(name)).unwrap().set_modified(time).unwrap();
+    }
+    files.rename("in", "in.3");
+    files.append("in", "d\n");
+    files.read_and_stop("a b a c d").await;
+}
+
+#[tokio::test]
+async fn the_end_of_a_file_that_was_compressed_while_the_node_was_down_is_a_hole() {
+    let files = Files::new("a\n");
+    files.read_and_stop("a").await;
+    files.rename("in", "in.1.gz");
+    fs::write(files.path("in.1.gz"), b"\x1f\x8b\x08").unwrap();
+    files.append("in", "c\n");
+    files
+        .start()
+        .until(|_| files.store.counts().done == 2 && !files.store.holes().is_empty())
+        .await;
+    let holes = files.store.holes();
+    assert!(holes[0].size().is_none() && holes[0].cause.contains("after byte 2"), "{holes:?}");
+}
+
+#[test]
+fn a_path_is_shown_without_detours_that_pass_no_link() {
+    let files = Files::new("");
+    std::os::unix::fs::symlink(files.path("a/b"), files.path("link")).unwrap();
+    for (dir, expected) in [("n1", "out"), ("link", "link/../out")] {
+        let sink = FileSink::new("./../out").checked(&files.path(dir)).unwrap();
+        assert_eq!(sink.describe().target, files.path(expected).to_str().unwrap());
+    }
+}
+
+#[tokio::test]
 async fn a_file_that_was_copied_and_truncated_is_finished_in_its_copy() {
     let files = Files::new("a\n");
     let run = files.start_behind().await;
@@ -242,7 +283,7 @@ async fn the_unread_rest_of_a_file_that_was_rewritten_while_the_node_was_down_is
     files.sink.faults().clear();
     files.start().until(|_| files.store.counts().done == 6_002).await;
     let holes = files.store.holes();
-    assert_eq!((holes.len(), holes[0].positions.clone()), (1, 2..10_002));
+    assert_eq!((holes.len(), holes[0].positions.clone()), (2, 2..10_002));
     assert!(holes[0].cause.contains("truncated") && !files.lines().contains(&"b".to_owned()));
 }
 
@@ -298,7 +339,9 @@ async fn a_payload_is_one_line_or_is_rejected() {
     let files = Files::new("");
     let path = files.path("out");
     write(&path, &["{\r\n  \"a b\": 1.10\n}\n", "text\n"]).await.unwrap();
-    assert_eq!(write(&path, &["fine", "one\ntwo"]).await, Err(FailureKind::Rejected));
+    for payload in ["one\ntwo", "", " \r\n"] {
+        assert_eq!(write(&path, &["fine", payload]).await, Err(FailureKind::Rejected));
+    }
     assert_eq!(fs::read_to_string(path).unwrap(), "{\"a b\": 1.10}\ntext\n");
 }
 

@@ -3,6 +3,8 @@
 use std::{collections::VecDeque, fs, net::SocketAddr, path::Path, sync::Arc};
 
 use bytes::Bytes;
+use flate2::{Compression, write::GzEncoder};
+use futures_util::future::join_all;
 use http_body_util::{BodyExt as _, Full};
 use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
@@ -24,6 +26,8 @@ struct Recorded {
     accepted: Vec<Request<Bytes>>,
     /// The statuses of the next responses.
     statuses: VecDeque<u16>,
+    /// The body of the responses.
+    page: Option<&'static str>,
     is_down: bool,
 }
 
@@ -61,12 +65,9 @@ impl Server {
         let mut recorded = recorded.lock();
         let status =
             recorded.statuses.pop_front().unwrap_or(if body == "poison" { 422 } else { 200 });
+        let page = recorded.page.unwrap_or("why\n");
         recorded.accepted.extend((status == 200).then(|| Request::from_parts(head, body)));
-        Ok(Response::builder()
-            .status(status)
-            .header("retry-after", "7")
-            .body("why\n".into())
-            .unwrap())
+        Ok(Response::builder().status(status).header("retry-after", "7").body(page.into()).unwrap())
     }
 
     fn url(&self, path: &str) -> String {
@@ -131,24 +132,31 @@ struct Listening {
 
 impl Listening {
     async fn start(configure: impl FnOnce(HttpSource, SocketAddr) -> HttpSource) -> Self {
+        Self::start_with(configure, |it| it).await
+    }
+
+    async fn start_with(
+        configure: impl FnOnce(HttpSource, SocketAddr) -> HttpSource,
+        limit: fn(Pipeline) -> Pipeline,
+    ) -> Self {
         let (address, sink) = (own_address(), TestSink::default());
         let source = configure(HttpSource::new(address.to_string()), address);
-        let run = TestRun::start(Pipeline::read::<Message>("p", source).to(sink.clone()));
+        let run = TestRun::start(limit(Pipeline::read::<Message>("p", source).to(sink.clone())));
         run.until(|status| !status.partitions.is_empty()).await;
         Self { address, sink, run }
     }
 
     /// Returns the response to a request with these further `headers`, each of which ends with CR LF.
-    async fn post(&self, headers: &str, body: &str) -> String {
-        let length = body.len();
+    async fn post(&self, headers: &str, body: impl AsRef<[u8]>) -> String {
+        let length = body.as_ref().len();
         self.send(&format!("POST / HTTP/1.1\r\n{headers}content-length: {length}\r\n"), body).await
     }
 
-    async fn send(&self, head: &str, body: &str) -> String {
+    async fn send(&self, head: &str, body: impl AsRef<[u8]>) -> String {
         let (mut stream, mut response) =
             (TcpStream::connect(self.address).await.unwrap(), String::new());
-        let request = format!("{head}host: test\r\nconnection: close\r\n\r\n{body}");
-        stream.write_all(request.as_bytes()).await.unwrap();
+        let request = format!("{head}host: test\r\nconnection: close\r\n\r\n");
+        stream.write_all(&[request.as_bytes(), body.as_ref()].concat()).await.unwrap();
         stream.read_to_string(&mut response).await.ok();
         response.get("HTTP/1.1 ".len()..).unwrap_or_default().to_owned()
     }
@@ -195,6 +203,24 @@ async fn an_error_does_not_quote_the_url_from_a_response() {
     // The body of the response is `why`.
     let failure = HttpSink::new(server.url("?why")).write(batch(&["1"])).await.unwrap_err();
     assert!(failure.to_string().ends_with("Not Found: …"), "{failure}");
+}
+
+#[tokio::test]
+async fn an_error_does_not_quote_a_configured_header_from_a_response() {
+    let (server, dir) = (Server::start().await, tempfile::tempdir().unwrap());
+    fs::write(dir.path().join("token"), "hush/quiet").unwrap();
+    let sink = HttpSink::new(server.url("")).header("x-key", "k-1").token_file("token");
+    let sink = sink.header("accept", "text/plain").checked(dir.path()).unwrap();
+    server.recorded.lock().page = Some(r"text/plain, Bearer hush/quiet, hush\/quiet, k-1");
+    let failure = sink.write(batch(&["poison"])).await.unwrap_err();
+    assert!(failure.to_string().ends_with(r": text/plain, …, …\/…, …"), "{failure}");
+}
+
+#[tokio::test]
+async fn an_empty_payload_is_posted_with_its_length() {
+    let server = Server::start().await;
+    HttpSink::new(server.url("")).write(batch(&[""])).await.unwrap();
+    assert_eq!(server.last().headers()["content-length"], "0");
 }
 
 #[tokio::test]
@@ -250,14 +276,62 @@ async fn a_request_is_answered_only_after_the_sink_has_its_message() {
 }
 
 #[tokio::test]
-async fn a_full_pipeline_refuses_a_request_and_a_drain_answers_those_that_wait() {
+async fn a_paused_or_full_pipeline_refuses_each_request() {
+    let source = Listening::start_with(|it, _| it, |it| it.in_flight(1).spill_bytes(0)).await;
+    let assert_refused = async || {
+        for response in join_all((0..5).map(|_| source.post("", "refused"))).await {
+            assert!(
+                response.starts_with("503") && response.contains("retry-after: 1"),
+                "{response}"
+            );
+        }
+    };
+    source.run.set_limits(|limits| limits.is_paused = true).await;
+    assert_refused().await;
+    source.run.set_limits(|limits| limits.is_paused = false).await;
+    source.sink.faults().always(Fault::Hang);
+    let while_full = async {
+        source.run.until(|status| status.sinks[0].waiting == 1).await;
+        assert_refused().await;
+        source.sink.faults().clear();
+    };
+    assert!(tokio::join!(source.post("", "1"), while_full).0.starts_with("204"));
+    assert!(source.post("", "2").await.starts_with("204"));
+    assert_eq!(source.run.status().await.counts.read, 2);
+}
+
+#[tokio::test]
+async fn a_drain_answers_the_requests_that_wait() {
     let source = Listening::start(|it, _| it).await;
     source.run.set_limits(|limits| limits.is_paused = true).await;
     let posts = (0..5).map(|_| Box::pin(source.post("", "1")));
-    let (refused, _, others) = futures_util::future::select_all(posts).await;
-    assert!(refused.starts_with("503") && refused.contains("retry-after: 1"), "{refused}");
-    let (others, ()) = tokio::join!(futures_util::future::join_all(others), source.run.drain());
-    assert!(others.iter().all(|it| it.starts_with("503") || it.starts_with("504")), "{others:?}");
+    let (_, _, others) = futures_util::future::select_all(posts).await;
+    let (others, ()) = tokio::join!(join_all(others), source.run.drain());
+    assert!(others.iter().all(|it| it.starts_with("503")), "{others:?}");
+}
+
+#[tokio::test]
+async fn a_gzip_body_is_decoded_within_the_limit_and_other_encodings_are_refused() {
+    let source = Listening::start(|it, _| it.body_bytes_max(100)).await;
+    let gzip = |text: &str| {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+        std::io::Write::write_all(&mut encoder, text.as_bytes()).unwrap();
+        encoder.finish().unwrap()
+    };
+    for (encoding, body, status) in [
+        ("gzip", gzip(&"a".repeat(101)), "413"),
+        ("gzip", gzip("a")[..15].to_vec(), "400"),
+        ("br", gzip("a"), "415"),
+        ("gzip, gzip", gzip("a"), "415"),
+        ("GZip", [gzip("a"), gzip("b")].concat(), "204"),
+        ("identity", b"c".to_vec(), "204"),
+    ] {
+        let response = source.post(&format!("content-encoding: {encoding}\r\n"), body).await;
+        assert!(response.starts_with(status), "{encoding}: {response}");
+    }
+    let messages = source.sink.messages();
+    assert_eq!(Vec::from_iter(messages.iter().map(Message::payload)), ["ab", "c"]);
+    assert_eq!(messages[0].headers(), []);
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
 use purlin_connectors::{PostgresSink, PostgresSource};
 use purlin_pipeline_engine::{
-    Batch, Failure, FailureKind, MESSAGE_BYTES_MAX, Message, Pipeline, Sink, Source,
+    Batch, Failure, FailureKind, Ledger, MESSAGE_BYTES_MAX, Message, Pipeline, Sink, Source,
     conformance::{Ability, Case, SinkSystem, SourceSystem, System, check_sink, check_source},
     testing::{TestRun, TestSink},
 };
@@ -221,17 +221,43 @@ async fn a_restarted_sequence_begins_another_partition() {
         reading.0.until(|_| store.partitions().get(name).is_some_and(|it| it.start.is_some())).await
     };
     server.run("TRUNCATE t RESTART IDENTITY").await;
-    until_partition("t~2").await;
+    until_partition("t#2").await;
     server.run("INSERT INTO t SELECT FROM generate_series(1, 3)").await;
     assert_eq!(payloads(&reading, 8).await[5], r#"{"id":1}"#);
     assert_eq!(store.holes(), []);
 
     // The new row precedes the position, so the audit must say that it may be missing.
     server.run("TRUNCATE t RESTART IDENTITY; INSERT INTO t DEFAULT VALUES").await;
-    until_partition("t~3").await;
-    assert!(store.holes()[0].cause.contains("t~3 starts at 2"), "{:?}", store.holes());
-    reading.0.rewind("t~3", 0).await;
+    until_partition("t#3").await;
+    assert!(store.holes()[0].cause.contains("t#3 starts at 2"), "{:?}", store.holes());
+    reading.0.rewind("t#3", 0).await;
     reading.0.until(|_| reading.1.messages().len() == 9).await;
+}
+
+#[tokio::test]
+async fn a_sequence_that_is_restarted_after_the_last_row_leaves_no_hole() {
+    let script =
+        "CREATE TABLE t (id serial PRIMARY KEY); INSERT INTO t SELECT FROM generate_series(1, 5)";
+    let Some(server) = Server::start(script).await else { return };
+    let reading = read(server.reader("t"));
+    payloads(&reading, 5).await;
+    let (store, mut watcher) = (reading.0.store(), server.client().await);
+    for (count, restart, partitions) in [(6, 100, 1), (7, 4, 2)] {
+        let script =
+            format!("DELETE FROM t WHERE id > 3; ALTER SEQUENCE t_id_seq RESTART {restart}");
+        watcher.run(&script).await;
+        let has_noticed = |it: &Ledger| !it.is_finished && it.source_end == Some(4);
+        let partitions_are_stored = |_: &_| {
+            store.partitions().len() == partitions && store.partitions().values().any(has_noticed)
+        };
+        reading.0.until(partitions_are_stored).await;
+        watcher.run("INSERT INTO t DEFAULT VALUES").await;
+        assert_eq!(
+            payloads(&reading, count).await.pop().unwrap(),
+            format!(r#"{{"id":{restart}}}"#)
+        );
+    }
+    assert_eq!(store.holes(), []);
 }
 
 #[tokio::test]
@@ -348,6 +374,72 @@ async fn fields_become_columns_and_a_row_at_fault_is_rejected() {
     assert_fails(write(&server.writer("u"), &["{}"]).await, FailureKind::Unavailable, "not exist");
     let rows = server.run("SELECT concat_ws(' ', n, s, b, j) FROM t ORDER BY id").await;
     assert_eq!(rows, ["7", "1", "a", "7 b", "2", r"7 \xff00", "7 [1.10]"]);
+}
+
+#[tokio::test]
+async fn a_batch_waits_for_a_missing_partition() {
+    let script = "CREATE TABLE t (n int CHECK (n <> 2)) PARTITION BY RANGE (n)";
+    let Some(server) = Server::start(script).await else { return };
+    let sink = server.writer("t");
+    assert_fails(write(&sink, &[r#"{"n":1}"#]).await, FailureKind::Unavailable, "no partition");
+    server.run("CREATE TABLE t1 PARTITION OF t FOR VALUES FROM (0) TO (9)").await;
+    write(&sink, &[r#"{"n":1}"#]).await.unwrap();
+    assert_fails(write(&sink, &[r#"{"n":2}"#]).await, FailureKind::Rejected, "check constraint");
+    assert_eq!(server.run("SELECT n FROM t").await, ["1"]);
+}
+
+#[tokio::test]
+async fn null_is_a_json_value_unless_it_is_the_field_of_an_optional_column() {
+    let script = "CREATE DOMAIN document AS jsonb NOT NULL;
+        CREATE TABLE whole (id serial, j json, b jsonb);
+        CREATE TABLE fields (optional jsonb, required json NOT NULL, d document)";
+    let Some(server) = Server::start(script).await else { return };
+    write(&server.writer("whole").column("j"), &["null", r#""\u00e9\/""#]).await.unwrap();
+    write(&server.writer("whole").column("b"), &[" null"]).await.unwrap();
+    let rows = server.run("SELECT concat(j, '|', b) FROM whole ORDER BY id").await;
+    assert_eq!(rows, ["null|", r#""\u00e9\/"|"#, "|null"]);
+
+    let (sink, nulls) = (server.writer("fields"), r#"{"optional":null,"required":null,"d":null}"#);
+    assert_fails(write(&sink, &[nulls, r#"{"d":1}"#]).await, FailureKind::Rejected, "not-null");
+    write(&sink, &[nulls]).await.unwrap();
+    let row = server.run("SELECT concat(optional, '|', required, '|', d) FROM fields").await;
+    assert_eq!(row, ["|null|null"]);
+}
+
+#[tokio::test]
+async fn a_password_that_changes_while_rows_pass_loses_and_repeats_none() {
+    let script = "CREATE ROLE app SUPERUSER LOGIN PASSWORD 'first-secret';
+        CREATE TABLE t (id serial PRIMARY KEY); CREATE TABLE u (id int)";
+    let Some(server) = Server::start(script).await else { return };
+    let (mut process, dir) = (server.process.into_inner(), tempfile::tempdir().unwrap());
+    let (address, file) = (process.address(), dir.path().join("url"));
+    // This also makes the server ask for passwords.
+    process.require_tls(&address.ip().to_string()).await;
+    let set_password = |password| {
+        fs::write(&file, format!("postgres://app:{password}@{address}/postgres?sslmode=require"))
+            .unwrap();
+    };
+    set_password("first-secret");
+    let url = fs::read_to_string(&file).unwrap() + "&application_name=test";
+    let mut admin = Client(Box::pin(PgConnection::connect(&url)).await.unwrap());
+    let (source, sink) = (PostgresSource::new("t").poll(POLL), PostgresSink::new("u"));
+    let run = TestRun::start(
+        Pipeline::read::<Message>("test", source.url_file(&file)).to(sink.url_file(&file)),
+    );
+    const INSERT: &str = "INSERT INTO t DEFAULT VALUES";
+    admin.run(INSERT).await;
+    run.until(|status| status.counts.done == 1).await;
+    let cut =
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'purlin'";
+    admin.run("ALTER ROLE app PASSWORD 'second-secret'").await;
+    admin.run(&format!("{cut}; {INSERT}")).await;
+    let is_refused = |error: &String| error.contains("password authentication failed");
+    let status = run.until(|status| status.error.as_ref().is_some_and(is_refused)).await;
+    assert!(!format!("{status:?}").contains("secret"), "{status:?}");
+    set_password("second-secret");
+    run.until(|_| run.store().counts().done == 2).await;
+    assert_eq!(admin.run("SELECT id FROM u ORDER BY id").await, ["1", "2"]);
+    assert_eq!((run.store().counts().dead, run.store().holes()), (0, vec![]));
 }
 
 #[tokio::test]

@@ -3,21 +3,24 @@
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use bytes::Bytes;
-use http::{HeaderValue, StatusCode};
+use http::{HeaderValue, Method, StatusCode, header};
 use parking_lot::Mutex;
 use purlin_pipeline::{Failure, HttpSink, MESSAGE_BYTES_MAX, Message};
+use serde_json::value::RawValue;
+use tokio::sync::Notify;
 
 use super::field::json_of;
 use crate::{
     action::{self, Effect, Runners},
     command::{Command, EXIT_REFUSED},
     json,
-    request::Request,
+    request::{Request, names_json},
     table::{Parsed, Table},
     template::percent_encoded,
 };
 
-pub(super) const KEYS: &[&str] = &["output", "into"];
+pub(super) const KEYS: &[&str] = &["output", "into", "as"];
+pub(super) const COMMAND_KEYS: &[&str] = &["raw"];
 /// The placeholders. The first is the default body of a request.
 const SCOPE: [&str; 4] = ["payload", "key", "id", "headers"];
 /// The exit status that asks for another try without a limit: `EX_TEMPFAIL` of sysexits.h.
@@ -27,6 +30,10 @@ const EXIT_UNAVAILABLE: i32 = 75;
 pub(super) struct Call {
     effect: Effect,
     output: Output,
+    /// Whether the answer is JSON or text. By default a response states that, and a command's is text.
+    is_json: Option<bool>,
+    /// Whether a command's input and output keep their bytes even if they are text.
+    is_raw: bool,
     pipeline: String,
     step: String,
 }
@@ -37,6 +44,13 @@ enum Output {
     Replace,
     Ignore,
     Into(String),
+}
+
+/// The standard output of a command.
+#[derive(Default)]
+struct Captured {
+    bytes: Mutex<Vec<u8>>,
+    overflow: Notify,
 }
 
 impl Call {
@@ -62,7 +76,13 @@ impl Call {
             (Some(_), None) => return Err(table.error("output", &"must be replace or ignore")),
             (Some(_), Some(_)) => return Err(table.error("", &"set either output or into")),
         };
-        Ok(Self { effect, output, pipeline: pipeline.to_owned(), step: step.to_owned() })
+        let is_json = table.parsed("as", |kind| match (kind, &output) {
+            ("json" | "text", Output::Into(_)) => Ok(kind == "json"),
+            (_, Output::Into(_)) => Err("must be json or text".to_owned()),
+            _ => Err("needs into".to_owned()),
+        })?;
+        let (pipeline, step) = (pipeline.to_owned(), step.to_owned());
+        Ok(Self { effect, output, is_json, is_raw: table.switch("raw")?, pipeline, step })
     }
 
     pub(super) fn is_command(&self) -> bool {
@@ -78,18 +98,17 @@ impl Call {
         if matches!(self.output, Output::Into(_)) && !json_of(&message)?.starts_with('{') {
             return Err(Failure::rejected("into needs a payload that is a JSON object"));
         }
-        let answer = match &self.effect {
-            Effect::Command(command) => self.run_command(command, &message, runners).await?,
+        let (answer, is_json) = match &self.effect {
+            Effect::Command(command) => {
+                (self.run_command(command, &message, runners).await?, false)
+            }
             Effect::Request(request) => self.send(request, &message, runners).await?,
         };
         let payload = match &self.output {
             Output::Replace if !answer.is_empty() => answer,
             Output::Replace | Output::Ignore => return Ok(message),
             Output::Into(name) => {
-                let text = str::from_utf8(&answer)
-                    .map_err(|why| format!("the answer is not text: {why}"))?;
-                let text = text.trim_start_matches('\u{feff}');
-                let value = if text.is_empty() { "null".to_owned() } else { json::from_text(text) };
+                let value = value_of(&answer, self.is_json.unwrap_or(is_json))?;
                 with_field(json_of(&message)?, name, &value).into()
             }
         };
@@ -99,7 +118,7 @@ impl Call {
         Ok(message.with_payload(payload))
     }
 
-    /// The input gains a line break and the output loses one, so that `cat` changes no payload.
+    /// Text gains a line break as input and loses one as output, so that `cat` changes no payload.
     async fn run_command(
         &self,
         command: &Command,
@@ -111,19 +130,22 @@ impl Call {
             runners.program(&self.pipeline, spec, 0).map_err(Failure::unavailable)?;
         let variables =
             Vec::from_iter(self.key(message).map(|key| ("PURLIN_IDEMPOTENCY_KEY", key)));
-        let (input, output) =
-            ([message.payload(), &b"\n"[..]].concat(), Arc::<Mutex<Vec<u8>>>::default());
-        let limit = if self.output == Output::Ignore { 0 } else { MESSAGE_BYTES_MAX + 2 };
-        let kept = Arc::clone(&output);
-        let keep = Arc::new(move |bytes: &[u8]| {
-            let mut kept = kept.lock();
-            let space = limit - kept.len();
-            kept.extend_from_slice(&bytes[..bytes.len().min(space)]);
-        });
-        let exited = program.run_once_with_input(&variables, pause_max, input, keep).await;
+        let is_line = |bytes: &[u8]| !self.is_raw && str::from_utf8(bytes).is_ok();
+        let mut input = message.payload().to_vec();
+        input.extend(is_line(message.payload()).then_some(b'\n'));
+        let captured = Arc::<Captured>::default();
+        let (kept, is_wanted) = (Arc::clone(&captured), self.output != Output::Ignore);
+        let keep = Arc::new(move |bytes: &[u8]| kept.push(if is_wanted { bytes } else { &[] }));
+        let exited = tokio::select! {
+            biased;
+            () = captured.overflow.notified() => return Err(too_large()),
+            exited = program.run_once_with_input(&variables, pause_max, input, keep) => exited,
+        };
         let exited = exited.map_err(Failure::unavailable)?;
-        let mut output = std::mem::take(&mut *output.lock());
-        output.pop_if(|last| *last == b'\n');
+        let mut output = std::mem::take(&mut *captured.bytes.lock());
+        if is_line(&output) {
+            output.pop_if(|last| *last == b'\n');
+        }
         let why = action::with_excerpt(&exited.description, &exited.stderr);
         match exited.status {
             Some(0) if output.len() > MESSAGE_BYTES_MAX => Err(too_large()),
@@ -134,36 +156,69 @@ impl Call {
         }
     }
 
+    /// Returns the body of the response, and whether its type is JSON.
     async fn send(
         &self,
         request: &Request,
         message: &Message,
         runners: &Runners,
-    ) -> Result<Bytes, Failure> {
+    ) -> Result<(Bytes, bool), Failure> {
         let built = request.build_with(&values(message), Some(message.payload()));
         let mut built = built.map_err(Failure::rejected)?;
+        let (url, configured) = (built.uri().clone(), built.headers().clone());
+        // The client omits the length of an empty body, and some servers answer 411 then.
+        if built.body().is_empty() && !matches!(*built.method(), Method::GET | Method::DELETE) {
+            built.headers_mut().insert(header::CONTENT_LENGTH, 0.into());
+        }
         if let Some(key) = self.key(message) {
             built.headers_mut().entry("idempotency-key").or_insert(HeaderValue::try_from(key)?);
         }
-        let url = built.uri().clone();
         let response = runners.client().send(built).await.map_err(Failure::unavailable)?;
         let status = response.status();
         if !status.is_success() {
-            let failure = HttpSink::failure(&url, response).await;
+            let failure = HttpSink::failure(&url, &configured, response).await;
             // A URL with placeholders can lack its object for one message only.
             let is_own_fault = status == StatusCode::NOT_FOUND && !request.has_constant_url();
             return Err(if is_own_fault { Failure::rejected(failure) } else { failure });
         }
+        let content_type = response.headers().get(header::CONTENT_TYPE);
+        let is_json = content_type.and_then(|it| it.to_str().ok()).is_some_and(names_json);
         match response.into_body().bytes(MESSAGE_BYTES_MAX).await {
-            _ if self.output == Output::Ignore => Ok(Bytes::new()),
+            _ if self.output == Output::Ignore => Ok((Bytes::new(), false)),
             Err(purlin_http::Error::TooLarge { .. }) => Err(too_large()),
-            body => Ok(body?),
+            body => Ok((body?, is_json)),
         }
     }
 
     /// Returns the same text for each try of a message that has an identity.
     fn key(&self, message: &Message) -> Option<String> {
         Some(format!("{}/{}/{}", self.pipeline, self.step, percent_encoded(&message.identity()?)))
+    }
+}
+
+impl Captured {
+    fn push(&self, more: &[u8]) {
+        // One further byte can be the last line break.
+        let (mut bytes, limit) = (self.bytes.lock(), MESSAGE_BYTES_MAX + 1);
+        if bytes.len() <= limit {
+            bytes.extend_from_slice(more);
+        }
+        if bytes.len() > limit {
+            self.overflow.notify_one();
+        }
+    }
+}
+
+/// Returns an answer as the JSON value of a field.
+fn value_of(answer: &[u8], is_json: bool) -> Result<String, Failure> {
+    let text = str::from_utf8(answer).map_err(|why| format!("the answer is not text: {why}"))?;
+    match text.trim_start_matches('\u{feff}') {
+        text if !is_json => Ok(json::quoted(text)),
+        "" => Ok("null".to_owned()),
+        text => match serde_json::from_str::<&RawValue>(text) {
+            Ok(value) => Ok(json::one_line(value.get())),
+            Err(why) => Err(format!("the answer is not JSON: {why}").into()),
+        },
     }
 }
 

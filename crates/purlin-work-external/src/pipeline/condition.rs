@@ -9,6 +9,8 @@ use super::field::Field;
 use crate::{json, table::suggestion};
 
 const DEPTH_MAX: usize = 32;
+/// The greatest exponent in a condition. It is less than each exponent that [`Decimal`] cannot hold.
+const EXPONENT_MAX: u128 = 10_u128.pow(30);
 const OPERATORS: [(&str, Operator); 11] = [
     ("==", Operator::Order(Ordering::is_eq)),
     ("!=", Operator::Differs),
@@ -142,9 +144,13 @@ impl Parser<'_> {
 
     fn value(&mut self) -> Result<String, String> {
         let token = self.0.next().ok_or("expected a value at the end")?;
-        literal(token).ok_or_else(|| {
+        let value = literal(token).ok_or_else(|| {
             format!("expected a number, true, false, null or a text in quotes, not {token}")
-        })
+        })?;
+        if Decimal::parse(&value).is_some_and(|it| it.exponent.unsigned_abs() > EXPONENT_MAX) {
+            return Err(format!("the exponent of {token} exceeds limit {EXPONENT_MAX}"));
+        }
+        Ok(value)
     }
 
     fn list<T>(
@@ -218,7 +224,7 @@ fn compare(one: &str, other: &str) -> Option<Ordering> {
 /// The exact number `sign` × 0.`digits` × 10^`exponent`. `digits` neither begins nor ends with 0.
 struct Decimal {
     sign: i8,
-    exponent: i64,
+    exponent: i128,
     digits: String,
 }
 
@@ -231,8 +237,10 @@ impl Decimal {
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
         let all = [whole, fraction].concat();
         let significant = all.trim_start_matches('0');
-        let shift = i64::try_from(significant.len()).ok()? - i64::try_from(fraction.len()).ok()?;
-        let exponent = exponent.parse::<i64>().ok()?.checked_add(shift)?;
+        let shift =
+            i128::try_from(significant.len()).ok()? - i128::try_from(fraction.len()).ok()?;
+        let extreme = if exponent.starts_with('-') { i128::MIN } else { i128::MAX };
+        let exponent = exponent.parse().unwrap_or(extreme).saturating_add(shift);
         let digits = significant.trim_end_matches('0').to_owned();
         Some(Self { sign: if digits.is_empty() { 0 } else { sign }, exponent, digits })
     }

@@ -1,9 +1,6 @@
 //! Builds a source or a sink from its table. The connector's own type says which keys it has.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{path::Path, sync::Arc};
 
 use purlin_host::Host;
 use purlin_pipeline as connectors;
@@ -35,7 +32,8 @@ pub(super) type Bridge = Box<dyn Fn(&str, &PubSub) -> Pipeline + Send + Sync>;
 /// A checked source or sink.
 pub(super) struct Connector<T: ?Sized> {
     pub(super) kind: &'static str,
-    file: Option<PathBuf>,
+    /// The target of a connector for another system, as it describes it.
+    target: Option<String>,
     open: Open<T>,
 }
 
@@ -53,7 +51,8 @@ macro_rules! external {
     ($options:ident, $type:ident) => {{
         let checked = $options.read::<connectors::$type>()?.checked($options.dir);
         let connector = Arc::new($options.valid(checked)?);
-        Ok($options.connector(Box::new(move |_| Ok(Some(connector.clone() as _)))))
+        let target = Some(connector.describe().target);
+        Ok($options.connector(target, Box::new(move |_| Ok(Some(connector.clone() as _)))))
     }};
 }
 
@@ -62,9 +61,12 @@ macro_rules! own {
     ($options:ident, $type:ident) => {{
         let read = $options.read::<connectors::$type>()?;
         $options.valid(read.check())?;
-        Ok($options.connector(Box::new(move |host| {
-            host.map(|host| Ok(Arc::new(read.clone().open(host)?) as _)).transpose()
-        })))
+        Ok($options.connector(
+            None,
+            Box::new(move |host| {
+                host.map(|host| Ok(Arc::new(read.clone().open(host)?) as _)).transpose()
+            }),
+        ))
     }};
 }
 
@@ -140,8 +142,9 @@ impl<T: ?Sized> Connector<T> {
         (self.open)(host)
     }
 
-    pub(super) fn file(&self) -> Option<&Path> {
-        self.file.as_deref()
+    /// Returns the target, if the connector is of this `kind`.
+    pub(super) fn target(&self, kind: &str) -> Option<&str> {
+        self.target.as_deref().filter(|_| self.kind == kind)
     }
 }
 
@@ -220,9 +223,8 @@ impl<'a> Options<'a> {
         checked.map_err(|why| self.table.error("", &why))
     }
 
-    fn connector<T: ?Sized>(&self, open: Open<T>) -> Connector<T> {
-        let file = self.entries.get("file").and_then(Value::as_str).map(|it| self.dir.join(it));
-        Connector { kind: self.kind, file, open }
+    fn connector<T: ?Sized>(&self, target: Option<String>, open: Open<T>) -> Connector<T> {
+        Connector { kind: self.kind, target, open }
     }
 
     fn missing_feature<T>(&self) -> Parsed<T> {

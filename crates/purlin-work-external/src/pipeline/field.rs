@@ -39,6 +39,15 @@ impl Field {
         matches!(self, Self::Json(_))
     }
 
+    /// Whether a JSON payload has the type in which the path can start: an object, or an array for an index.
+    pub(super) fn fits(&self, message: &Message) -> bool {
+        let Self::Json(path) = self else { return true };
+        match message.payload().trim_ascii_start().first() {
+            Some(b'[') => path.split('.').next().is_some_and(|it| it.parse::<usize>().is_ok()),
+            first => first == Some(&b'{'),
+        }
+    }
+
     /// Returns the value as JSON. A part that is not in the payload's JSON is a string.
     pub(super) fn json(&self, message: &Message) -> Result<Option<String>, Failure> {
         let Self::Json(path) = self else {

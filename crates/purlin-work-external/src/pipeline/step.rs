@@ -21,7 +21,7 @@ const KINDS: [(&str, &[&[&str]]); 6] = [
     ("select", &[]),
     ("key", &[]),
     ("cloud_events", &[&["source", "type"]]),
-    ("command", &[call::KEYS, command::KEYS]),
+    ("command", &[call::KEYS, call::COMMAND_KEYS, command::KEYS]),
     ("url", &[call::KEYS, request::KEYS]),
 ];
 
@@ -119,6 +119,9 @@ fn select(fields: &[(String, Field)], message: Message) -> Result<Message, Failu
             }
             _ => field.json(&message)?,
         };
+        if value.is_none() && !field.fits(&message) {
+            return Err(Failure::rejected(format!("{name} needs a payload that is a JSON object")));
+        }
         selected.extend(value.map(|value| format!("{name}:{value}")));
     }
     Ok(message.with_payload(format!("{{{}}}", selected.join(","))))

@@ -11,7 +11,7 @@ use tokio::{
     net::TcpListener,
 };
 
-use super::{Definition, condition::Condition};
+use super::{Definition, check_ports, condition::Condition};
 use crate::{FileError, WorkFile, action::Runners};
 
 const ENDS: &str = "source = {file = 'in'}\nsink = {file = 'out'}";
@@ -48,11 +48,15 @@ fn an_invalid_pipeline_is_refused_with_its_key_and_cause() {
         ("steps = [{command = ['sh', '-c', 'echo {payload.a}']}]", "as code"),
         ("steps = [{command = ['x', '{args.a}']}]", "unknown placeholder"),
         ("steps = [{command = ['x'], output = 'ignore', into = 'a'}]", "either output or into"),
+        ("steps = [{command = ['x'], as = 'json'}]", "as: needs into"),
+        ("steps = [{url = 'http://a.test', raw = true}]", "raw: unknown key"),
+        ("steps = [{filter = 'a > 1e9999999999999999999999999999999'}]", "the exponent of"),
         ("steps = [{cloud_events = 'binary', type = 't'}]", "both source and type"),
     ];
     let sinks = [
         ("{fiel = 'a'}", "p.sinks[1]: no key names a connector; did you mean file?"),
         ("{file = './in'}", "would read what this sink writes"),
+        ("{file = 'a/../in'}", "would read what this sink writes"),
         ("{file = 'a', wen = 'a exists'}", "sinks[1].wen: unknown key; did you mean when?"),
         ("{file = 'a', batch.sise = 1}", "batch.sise: unknown key; did you mean size?"),
         ("{file = 'a'}, {file = 'b'}", "two sinks have the name file"),
@@ -81,6 +85,22 @@ fn an_invalid_pipeline_is_refused_with_its_key_and_cause() {
 }
 
 #[test]
+fn two_listeners_on_one_port_are_refused() {
+    for (one, other, is_refused) in [
+        ("8080", "localhost:8080", true),
+        ("0.0.0.0:8080", "8080", true),
+        ("8080", "[::]:8080", true),
+        ("8080", "127.0.0.2:8080", false),
+        ("0.0.0.0:8080", "0.0.0.0:8081", false),
+    ] {
+        let keys =
+            |address| format!("source = {{http = '{address}', token_file = 't'}}\nsinks = []");
+        let both = [one, other].map(|it| parse(&keys(it), Path::new("/")).unwrap());
+        assert_eq!(check_ports(&both, Vec::new()).is_err(), is_refused, "{one} {other}");
+    }
+}
+
+#[test]
 fn the_examples_of_the_manual_are_valid() {
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operations/pipeline-file.md");
     for block in fs::read_to_string(page).unwrap().split("```toml\n").skip(1) {
@@ -92,10 +112,12 @@ fn the_examples_of_the_manual_are_valid() {
 #[test]
 fn conditions_compare_exact_values_of_the_same_type() {
     let payload = r#"{"n": 1.10, "big": 18446744073709551617, "s": "caf\u00e9", "no": null, "a b": true,
+        "huge": 1e999999999999999999999, "tiny": -1e-9999999999999999999999999999999999999999999,
         "items": [{"sku": "x"}, 2]}"#;
     let message = Message::new(payload).with_key("007").with_header("Version", "10");
     let holding = [
         "n == 1.1 and n==11e-1 and n > -2 and n < 1.100000000000000000001 and n >= 0.011E2",
+        "huge > 9007199254740992 and huge == 10e999999999999999999998 and tiny < 0 and tiny > -1e-99",
         "big > 18446744073709551616 and big != 18446744073709551618",
         r#"s == "café" and s starts_with 'ca' and s ends_with "é" and s contains "af" and s < "d""#,
         r#"items.0.sku in ["y", "x"] and items contains 2.0 and "a b" == true"#,
@@ -122,6 +144,22 @@ async fn selected_values_keep_their_bytes() {
 }
 
 #[tokio::test]
+async fn select_rejects_a_payload_that_cannot_have_its_field() {
+    for (field, payload, expected) in [
+        ("id", "[1,2]", None),
+        ("id", r#""str""#, None),
+        ("0", "null", None),
+        ("id", " {}", Some("{}")),
+        ("1 as b", "[1,2]", Some(r#"{"b":2}"#)),
+        ("2 as c", "[1,2]", Some("{}")),
+    ] {
+        let selected = run_step(&format!("select = ['{field}']"), Message::new(payload)).await;
+        let expected = expected.map(Message::new).ok_or(FailureKind::Rejected);
+        assert_eq!(selected, expected, "{field} of {payload}");
+    }
+}
+
+#[tokio::test]
 async fn a_step_that_reads_fields_rejects_a_payload_that_is_not_json() {
     for step in
         ["filter = 'a != 1'", "select = ['a']", "key = 'a'", "url = 'http://a.test', into = 'a'"]
@@ -144,7 +182,14 @@ async fn a_request_sends_the_payload_unchanged_and_takes_the_answer() {
         ("", "200 OK\r\n\r\n2.50", Ok("2.50")),
         ("", "204 No Content\r\n\r\n", Ok(payload)),
         (", output = 'ignore'", "200 OK\r\n\r\n2.50", Ok(payload)),
-        (", into = 'n'", "200 OK\r\n\r\n2.50\n", Ok("{\n \"id\": \"a/b\", \"n\": 2.50 }")),
+        (
+            ", into = 'n'",
+            "200 OK\r\ncontent-type: application/json\r\n\r\n2.50\n",
+            Ok("{\n \"id\": \"a/b\", \"n\": 2.50 }"),
+        ),
+        (", into = 'n'", "200 OK\r\n\r\n2.50", Ok("{\n \"id\": \"a/b\", \"n\": \"2.50\" }")),
+        (", into = 'n', as = 'json'", "200 OK\r\n\r\n", Ok("{\n \"id\": \"a/b\", \"n\": null }")),
+        (", into = 'n', as = 'json'", "200 OK\r\n\r\ntext", Err(FailureKind::Failed)),
         (
             ", into = 'm'",
             "200 OK\r\n\r\ntext",
@@ -169,6 +214,25 @@ async fn a_request_sends_the_payload_unchanged_and_takes_the_answer() {
         assert!(request.starts_with("POST /a%2Fb?k=k%201 "), "{request}");
         assert!(request.contains("idempotency-key: p/url-1/7\r\n"), "{request}");
     }
+}
+
+#[tokio::test]
+async fn an_empty_request_has_a_length_and_its_error_hides_a_header() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let step =
+        format!("url = 'http://{}/', headers.x-key = 'hush'", listener.local_addr().unwrap());
+    let definition = parse(&format!("{ENDS}\nsteps = [{{{step}}}]"), Path::new("/")).unwrap();
+    let serve = async {
+        let (mut stream, mut request) = (listener.accept().await.unwrap().0, Vec::new());
+        while !request.ends_with(b"\r\n\r\n") {
+            assert!(stream.read_buf(&mut request).await.unwrap() > 0);
+        }
+        stream.write_all(&[b"HTTP/1.1 400 Bad\r\n\r\n", &request[..]].concat()).await.unwrap();
+    };
+    let runners = Runners::default();
+    let (result, ()) = tokio::join!(definition.steps[0].1.run(Message::new(""), &runners), serve);
+    let error = result.unwrap_err().to_string();
+    assert!(error.contains("x-key: …") && error.contains("content-length: 0"), "{error}");
 }
 
 #[tokio::test]
