@@ -6,6 +6,7 @@
 mod check;
 mod clean_root;
 mod deb;
+mod notices;
 mod tree;
 
 use std::path::{Path, PathBuf};

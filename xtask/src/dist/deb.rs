@@ -18,7 +18,8 @@ pub(super) fn build(release: &Release<'_>, prefix: &Path, out: &Path) -> Result<
     copy(&source.join("deploy/systemd/purlin.toml"), &root.join("etc/purlin/purlin.toml"))?;
     let copyright = format!(
         "Purlin is licensed under Apache-2.0 or MIT, at your choice.\n\
-         The Apache licence is in /usr/share/common-licenses/Apache-2.0.\n\n{}",
+         The Apache licence is in /usr/share/common-licenses/Apache-2.0.\n\
+         THIRD-PARTY-NOTICES has the licences of the libraries in the program.\n\n{}",
         release.checkout.read("LICENSE-MIT")?
     );
     write(&root.join("usr/share/doc/purlin/copyright"), &copyright)?;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::{Release, copy, write};
+use super::{Release, copy, notices, write};
 use crate::checkout::{Failure, capture, run as execute};
 
 /// Files of the repository, and their paths below the prefix.
@@ -30,6 +30,7 @@ pub(super) fn assemble(release: &Release<'_>, prefix: &Path) -> Result<(), Failu
     for (from, to) in FILES {
         copy(&release.checkout.root.join(from), &prefix.join(to))?;
     }
+    write(&prefix.join(notices::FILE), &notices::text(release.checkout)?)?;
     // The builder's PURLIN_ variables must not appear in the help texts.
     let purlin = || {
         let mut command = Command::new(&release.binary);
