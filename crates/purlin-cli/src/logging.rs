@@ -20,7 +20,9 @@ pub(crate) fn filter(log: &LogSection) -> Result<EnvFilter, String> {
     // openraft logs every message at `info`, and the node logs the important events itself. An
     // `openraft` directive in `log.level` overrides this default. A filter that names only modules,
     // perhaps misspelt, still logs errors.
-    EnvFilter::try_new(format!("error,openraft=error,{}", expand_log_filter(&log.level)))
+    // The clients of brokers repeat the failures that a pipeline logs with its name.
+    let defaults = "error,openraft=error,lapin=off,async_nats=off";
+    EnvFilter::try_new(format!("{defaults},{}", expand_log_filter(&log.level)))
         .map_err(|error| format!("{:?} is not a level or filter: {error}", log.level))
 }
 

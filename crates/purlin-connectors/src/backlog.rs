@@ -3,22 +3,28 @@
 //! A session polls [`Backlog::deliver`] beside its acknowledgements, so they continue while the pipeline is
 //! full. The source bounds the backlog by what it requests from its broker.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Duration};
 
 use purlin_pipeline_engine::{
     BoxFuture, CHUNK_BYTES, CHUNK_MESSAGES, Delivery, Failure, Feed, Partition,
 };
 
+/// The pause after a small chunk. A steady flow would otherwise wake the pipeline for every few messages.
+const COLLECT_FOR: Duration = Duration::from_millis(1);
+
 pub(crate) struct Backlog {
     pub(crate) partition: Partition,
+    /// A chunk with fewer messages is small.
+    small_below: usize,
     /// Each with its size in bytes.
     chunks: VecDeque<(Vec<Delivery>, usize)>,
     delivering: Option<BoxFuture<'static, ()>>,
 }
 
 impl Backlog {
-    pub(crate) fn new(partition: Partition) -> Self {
-        Self { partition, chunks: VecDeque::new(), delivering: None }
+    pub(crate) fn new(partition: Partition, feed: &Feed) -> Self {
+        let small_below = CHUNK_MESSAGES.min(feed.in_flight_max() / 8);
+        Self { partition, small_below, chunks: VecDeque::new(), delivering: None }
     }
 
     pub(crate) fn push(&mut self, delivery: Delivery, size: usize) {
@@ -41,10 +47,16 @@ impl Backlog {
     /// Passes one chunk to the pipeline. Waits for ever without one. Cancel safe.
     pub(crate) async fn deliver(&mut self) {
         if self.delivering.is_none()
-            && let Some((chunk, _)) = self.chunks.pop_front()
+            && let Some((chunk, bytes)) = self.chunks.pop_front()
         {
             let partition = self.partition.clone();
-            self.delivering = Some(Box::pin(async move { partition.deliver(chunk).await }));
+            let is_small = chunk.len() < self.small_below && bytes < CHUNK_BYTES;
+            self.delivering = Some(Box::pin(async move {
+                partition.deliver(chunk).await;
+                if is_small {
+                    tokio::time::sleep(COLLECT_FOR).await;
+                }
+            }));
         }
         let Some(delivering) = &mut self.delivering else { return std::future::pending().await };
         delivering.await;

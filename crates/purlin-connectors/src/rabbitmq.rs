@@ -65,7 +65,11 @@ async fn connect(connection: &Connection, name: &str) -> Result<lapin::Connectio
     let runtime = lapin::runtime::default_runtime().map_err(unavailable)?;
     let properties =
         ConnectionProperties::default().with_connection_name(format!("purlin {name}").into());
-    answer(Box::pin(lapin::Connection::connector(uri, runtime, open, properties))).await
+    let address = format!("{}:{}", uri.authority.host, uri.authority.port);
+    let connected = answer(Box::pin(lapin::Connection::connector(uri, runtime, open, properties)));
+    connected
+        .await
+        .map_err(|why| Failure::unavailable(format!("cannot connect to {address}: {why}")))
 }
 
 async fn answer<T>(request: impl Future<Output = lapin::Result<T>>) -> Result<T, Failure> {

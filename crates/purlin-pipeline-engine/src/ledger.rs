@@ -88,6 +88,18 @@ pub struct Hole {
     pub found_at: WallTime,
 }
 
+impl Hole {
+    /// The positions that an unnumbered source reports if it cannot count the messages that it has lost.
+    pub const UNCOUNTED: Range<u64> = u64::MAX - 1..u64::MAX;
+
+    /// Returns the number of positions, if it is known.
+    #[must_use]
+    pub fn size(&self) -> Option<u64> {
+        let Range { start, end } = self.positions;
+        (end < u64::MAX).then(|| end.saturating_sub(start))
+    }
+}
+
 /// How positions are written for people.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -303,6 +315,10 @@ impl Ledger {
         let Some(excess) = self.holes.len().checked_sub(HOLES_MAX + 1) else { return };
         let cause = "several older holes lie in this range".to_owned();
         let joined = self.holes.drain(..excess + 2).reduce(|joined, hole| {
+            if self.numbering == Numbering::Unnumbered {
+                let sum = joined.size().zip(hole.size()).map(|(a, b)| a.saturating_add(b));
+                return Hole { positions: sum.map_or(Hole::UNCOUNTED, |sum| 0..sum), ..hole };
+            }
             let start = joined.positions.start.min(hole.positions.start);
             Hole { positions: start..joined.positions.end.max(hole.positions.end), ..hole }
         });

@@ -1,6 +1,8 @@
 //! Reads both sides of a bridge.
 
-use std::{collections::VecDeque, convert::Infallible, pin::pin, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque, convert::Infallible, ops::Range, pin::pin, sync::Arc, time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::{
@@ -10,8 +12,8 @@ use futures_util::{
 };
 use parking_lot::Mutex;
 use purlin_pipeline_engine::{
-    Acks, BoxFuture, CHUNK_MESSAGES, Delivery, Description, Failure, Feed, Message, Numbering,
-    PROGRESS_EVERY, Partition, Placement, Progress, Source,
+    Acks, BoxFuture, CHUNK_MESSAGES, Delivery, Description, Failure, Feed, Hole, Message,
+    Numbering, PROGRESS_EVERY, Partition, Placement, Progress, Source,
 };
 use purlin_pubsub::{PubSub, Publication, SubscribeOptions};
 use tokio::time::{sleep, timeout};
@@ -29,8 +31,8 @@ const BUFFER: usize = 10_000;
 const BUFFER_BYTES: usize = 32 << 20;
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-const INTERRUPTED: &str = "the bridge was disconnected: an unknown number of messages may be \
-                           missing, which count as one";
+const INTERRUPTED: &str =
+    "the bridge was disconnected: an unknown number of messages may be missing";
 const OVERFLOWED: &str = "the bridge was too slow or paused, and has dropped these messages";
 const UNFIT: &str = "the other side cannot take the names or the sizes of these messages";
 
@@ -64,7 +66,7 @@ impl Ends {
         });
         let refused = refused.count() as u64;
         if let Some(session) = self.current.lock().clone() {
-            self.gap(&session.incoming, refused, UNFIT);
+            self.gap(&session.incoming, 0..refused, UNFIT);
         }
     }
 
@@ -73,7 +75,7 @@ impl Ends {
         let all = Vec::from_iter(batch.iter().map(|it| (topic_of(it), it.payload())));
         let published = timeout(ANSWER_WITHIN, session.channels.publish(&all)).await;
         match published.unwrap_or_else(|late| Err(Failure::unavailable(late))) {
-            Ok(unfit) => self.gap(&session.outgoing, unfit, UNFIT),
+            Ok(unfit) => self.gap(&session.outgoing, 0..unfit, UNFIT),
             Err(failure) => {
                 // Repeating the batch could double messages. Ending the session drops it, and shows a gap.
                 self.current.lock().take_if(|it| Arc::ptr_eq(it, &session));
@@ -83,9 +85,9 @@ impl Ends {
         Ok(())
     }
 
-    fn gap(&self, partition: &Partition, count: u64, cause: &str) {
-        if count > 0 {
-            partition.lost(0..count, cause);
+    fn gap(&self, partition: &Partition, positions: Range<u64>, cause: &str) {
+        if !positions.is_empty() {
+            partition.lost(positions, cause);
             let notice = serde_json::json!({"direction": partition.name(), "cause": cause});
             let notice = Publication::new(notice.to_string()).header(HEADER, &self.name);
             drop(self.pubsub.publish(&format!("bridges/{}/gap", self.name), notice));
@@ -102,8 +104,9 @@ impl Ends {
         let session = Arc::new(Session { channels, incoming, outgoing });
         *self.current.lock() = Some(Arc::clone(&session));
         let _current = Current(self);
-        for partition in [&session.incoming, &session.outgoing] {
-            self.gap(partition, u64::from(has_run), INTERRUPTED);
+        if has_run {
+            self.gap(&session.incoming, Hole::UNCOUNTED, INTERRUPTED);
+            self.gap(&session.outgoing, Hole::UNCOUNTED, INTERRUPTED);
         }
         let received = received.map(|(topic, payload)| (Some(keyed(topic, payload)), 0));
         tokio::select! {
@@ -170,7 +173,7 @@ impl Ends {
                 }
             }
             if delivering.is_none() {
-                self.gap(partition, std::mem::take(&mut lost), OVERFLOWED);
+                self.gap(partition, 0..std::mem::take(&mut lost), OVERFLOWED);
                 let chunk =
                     Vec::from_iter(buffer.drain(..buffer.len().min(CHUNK_MESSAGES)).map(|it| {
                         (bytes, position) = (bytes - it.size(), position + 1);

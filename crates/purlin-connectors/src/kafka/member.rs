@@ -39,6 +39,8 @@ const PROPERTIES: &[(&str, &str)] = &[
     ("enable.auto.offset.store", "false"),
     ("auto.offset.reset", "earliest"),
     ("queued.max.messages.kbytes", "16384"),
+    // A queued record takes about 500 bytes besides its own. A longer queue mostly causes page faults.
+    ("queued.min.messages", "30000"),
     // With the default of 1 s, the queue runs empty.
     ("fetch.queue.backoff.ms", "10"),
     // A question about offsets waits behind a fetch on the same connection.
@@ -180,7 +182,7 @@ impl Member {
                 self.read(consumer, &mut waiting)?;
                 waiting.retain(|(partition, _)| !partition.is_revoked());
             }
-            if committed_at.elapsed() >= COMMIT_EVERY {
+            if committed_at.elapsed() >= COMMIT_EVERY && self.is_running() {
                 committed_at = Instant::now();
                 let is_all = all_committed_at.elapsed() >= COMMIT_ALL_EVERY;
                 all_committed_at = if is_all { committed_at } else { all_committed_at };
@@ -194,7 +196,8 @@ impl Member {
     /// Reads the records that have been fetched, up to the size of one chunk.
     fn read(&self, consumer: &Consumer, chunks: &mut VecDeque<Chunk>) -> Result<(), Failure> {
         let (mut previous, mut bytes, mut wait) = (None, 0, POLL_FOR);
-        for _ in 0..CHUNK_MESSAGES {
+        let mut block = record::Block::default();
+        for count in 0..CHUNK_MESSAGES {
             // `ClientContext::error` has seen each error, and a rebalance yields `None`.
             let Some(Ok(record)) = consumer.poll(std::mem::take(&mut wait)) else { break };
             let (mut readers, offset) = (self.assigned.lock(), record.offset().cast_unsigned());
@@ -202,7 +205,7 @@ impl Member {
             if offset < reader.next {
                 return Err(replaced(&reader.partition));
             }
-            let (mut delivery, size) = record::read(&record, offset);
+            let (mut delivery, size) = record::read(&record, offset, &mut block);
             if reader.resets.first().is_some_and(|at| *at <= offset) {
                 reader.resets.retain(|at| *at > offset);
                 reader.partition.lost(reader.next..offset, DELETED);
@@ -214,7 +217,13 @@ impl Member {
             let is_same = previous.replace(record.partition()) == Some(record.partition());
             match chunks.back_mut().filter(|_| is_same) {
                 Some((_, deliveries)) => deliveries.push(delivery),
-                None => chunks.push_back((reader.partition.clone(), vec![delivery])),
+                None => {
+                    // Only the first has space for all, because partitions may alternate.
+                    let mut deliveries =
+                        Vec::with_capacity(if count == 0 { CHUNK_MESSAGES } else { 1 });
+                    deliveries.push(delivery);
+                    chunks.push_back((reader.partition.clone(), deliveries));
+                }
             }
             bytes += size;
             if bytes >= CHUNK_BYTES {

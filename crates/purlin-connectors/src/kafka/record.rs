@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use purlin_pipeline_engine::{Delivery, MESSAGE_BYTES_MAX, Message};
 use rdkafka::{
     Message as _,
@@ -18,11 +18,35 @@ const TOMBSTONE: &str = "purlin-tombstone";
 /// The header that replaces one whose name is not UTF-8.
 const UNREADABLE: &str = "purlin-unreadable-header";
 
+/// A message can keep this much memory of its neighbours from being freed.
+const BLOCK_BYTES: usize = 4 << 10;
+
+/// Memory that the small values of consecutive records share, which saves an allocation for each.
+#[derive(Default)]
+pub(super) struct Block(BytesMut);
+
+impl Block {
+    fn copy(&mut self, value: &[u8]) -> Bytes {
+        if value.len() > BLOCK_BYTES / 8 {
+            return Bytes::copy_from_slice(value);
+        }
+        if self.0.capacity() < value.len() {
+            self.0 = BytesMut::with_capacity(BLOCK_BYTES);
+        }
+        self.0.extend_from_slice(value);
+        self.0.split().freeze()
+    }
+}
+
 /// Returns the delivery of `record`, and its size.
-pub(super) fn read(record: &BorrowedMessage<'_>, offset: u64) -> (Delivery, usize) {
+pub(super) fn read(
+    record: &BorrowedMessage<'_>,
+    offset: u64,
+    block: &mut Block,
+) -> (Delivery, usize) {
     let payload = record.payload().unwrap_or_default();
     let kept = &payload[..payload.len().min(MESSAGE_BYTES_MAX + 1)];
-    let mut message = Message::new(Bytes::copy_from_slice(kept));
+    let mut message = Message::new(block.copy(kept));
     if let Some(key) = record.key() {
         message = message.with_key(Bytes::copy_from_slice(key));
     }
@@ -35,7 +59,7 @@ pub(super) fn read(record: &BorrowedMessage<'_>, offset: u64) -> (Delivery, usiz
         let value = value.unwrap_or_default();
         message = match (key == ID).then(|| str::from_utf8(value)) {
             Some(Ok(id)) => message.with_id(id),
-            _ => message.with_header(key, Bytes::copy_from_slice(value)),
+            _ => message.with_header(key, block.copy(value)),
         };
     }
     if record.payload().is_none() {

@@ -67,8 +67,9 @@ impl KafkaSource {
         let ((sender, mut chunks), (end, mut ended)) = (mpsc::channel(4), oneshot::channel());
         let member = Member::new(source, feed, sender, Handle::current());
         let assigned = Arc::clone(&member.assigned);
-        let poller =
-            thread::Builder::new().name("kafka-poll".to_owned()).spawn(|| member.run(end))?;
+        let poller = thread::Builder::new()
+            .name(format!("kafka-{}", self.topic))
+            .spawn(|| member.run(end))?;
         let deliver = async {
             while let Some((partition, deliveries)) = chunks.recv().await {
                 poller.thread().unpark();

@@ -36,26 +36,6 @@ impl Offsets {
     }
 }
 
-/// Returns the name of a partition's log: `TOPIC/PARTITION`, and `TOPIC/PARTITION#2` for its second.
-pub(super) fn name(topic: &str, partition: i32, log: u64) -> String {
-    if log > 1 { format!("{topic}/{partition}#{log}") } else { format!("{topic}/{partition}") }
-}
-
-/// Returns the number and the ledger of a partition's newest log.
-pub(super) fn newest<'a>(
-    ledgers: &'a [(String, Ledger)],
-    topic: &str,
-    partition: i32,
-) -> Option<(u64, &'a Ledger)> {
-    let first = name(topic, partition, 1);
-    let number = |name: &str| match name.strip_prefix(&first)? {
-        "" => Some(1),
-        rest => rest.strip_prefix('#')?.parse().ok(),
-    };
-    let logs = ledgers.iter().filter_map(|(name, ledger)| Some((number(name)?, ledger)));
-    logs.max_by_key(|(number, _)| *number)
-}
-
 /// Returns the number of partitions at the first start with `start_at_end`, which is the ledgers' mark.
 pub(super) fn first_count(ledgers: &[(String, Ledger)]) -> Option<usize> {
     ledgers.iter().filter_map(|(_, ledger)| ledger.mark.as_ref()?.parse().ok()).min()
@@ -102,13 +82,5 @@ mod tests {
         };
         assert!(is_new(Some(30), 51) && is_new(None, 11));
         assert!(!is_new(Some(30), 50) && !is_new(None, 10));
-    }
-
-    #[test]
-    fn the_newest_log_belongs_to_the_same_partition() {
-        let names = ["t/1", "t/1#10", "t/1#9", "t/12#11", "t/2"];
-        let ledgers = names.map(|name| (name.to_owned(), Ledger::default()));
-        let number = |partition| newest(&ledgers, "t", partition).map(|(number, _)| number);
-        assert_eq!([number(1), number(2), number(3)], [Some(10), Some(1), None]);
     }
 }

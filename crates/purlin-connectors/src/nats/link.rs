@@ -51,6 +51,8 @@ impl Link {
             })
         };
         let (report, fault) = watch::channel(None);
+        let addresses =
+            Vec::from_iter(servers.iter().map(|it| format!("{}:{}", it.host(), it.port())));
         let mut options = ConnectOptions::with_auth_callback(authenticate)
             .name(format!("purlin {name}"))
             .max_reconnects(servers.len())
@@ -69,7 +71,10 @@ impl Link {
         if no_echo {
             options = options.no_echo();
         }
-        Ok(Self { client: Box::pin(options.connect(servers)).await.map_err(unavailable)?, fault })
+        let failed = |why| {
+            Failure::unavailable(format!("cannot connect to {}: NATS: {why}", addresses.join(",")))
+        };
+        Ok(Self { client: Box::pin(options.connect(servers)).await.map_err(failed)?, fault })
     }
 
     pub(crate) fn is_open(&self) -> bool {

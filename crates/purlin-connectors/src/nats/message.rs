@@ -1,6 +1,7 @@
 //! Converts between a pipeline's message and a NATS message.
 
 use async_nats::{HeaderMap, HeaderName, HeaderValue, header::NATS_MESSAGE_ID};
+use bytes::Bytes;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use purlin_pipeline_engine::{Failure, Message};
 
@@ -9,8 +10,12 @@ const KEY_HEADER: &str = "purlin-key";
 const ID_HEADER: &str = "purlin-id";
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
 
-pub(super) fn decode(received: async_nats::Message) -> Message {
-    let mut message = Message::new(received.payload).with_key(received.subject.into_string());
+/// `subject` is that of the previous message. Messages with the same subject share its memory.
+pub(super) fn decode(received: async_nats::Message, subject: &mut Bytes) -> Message {
+    if subject != received.subject.as_bytes() {
+        *subject = received.subject.into_string().into();
+    }
+    let mut message = Message::new(received.payload).with_key(subject.clone());
     let Some(headers) = received.headers else { return message };
     // The client keeps the headers in a hash map.
     let mut sorted = Vec::from_iter(headers.iter().map(|(name, values)| (name.as_ref(), values)));
@@ -80,9 +85,14 @@ impl Metadata {
     /// Reads `$JS.ACK.STREAM.CONSUMER.TRIES.POSITION.DELIVERY.TIME.UNREAD`. A longer form has a domain and
     /// an account before the stream.
     pub(super) fn parse(reply: &str) -> Option<Self> {
-        let parts = reply.strip_prefix("$JS.ACK.")?.split('.');
-        let names = if parts.clone().count() == 7 { 2 } else { 4 };
-        let mut numbers = parts.skip(names).map(|it| it.parse::<u64>().ok());
+        let text = reply.strip_prefix("$JS.ACK.")?.as_bytes();
+        let names =
+            if text.iter().fold(0, |dots, it| dots + u32::from(*it == b'.')) == 6 { 2 } else { 4 };
+        let digit = |number: u64, it: &u8| {
+            number.checked_mul(10)?.checked_add(char::from(*it).to_digit(10)?.into())
+        };
+        let parts = text.split(|it| *it == b'.').skip(names);
+        let mut numbers = parts.map(|digits| digits.iter().try_fold(0, digit));
         let (tries, position, delivery) = (numbers.next()??, numbers.next()??, numbers.next()??);
         let (time, unread) = (numbers.next()??, numbers.next()??);
         Some(Self { is_repeat: tries > 1, position, delivery, time, unread })

@@ -16,13 +16,16 @@ use purlin_pipeline_engine::{
 };
 use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::json;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
+use tokio::{
+    task::coop::unconstrained,
+    time::{Instant, Interval, MissedTickBehavior, interval},
+};
 
 use super::{
     Link, SCHEMES,
     api::{Consumer, StreamInfo},
     check_subject,
-    history::History,
+    history::StreamHistory,
     link::unavailable,
     message::{self, Metadata},
     positions::Positions,
@@ -32,8 +35,8 @@ use crate::{
     backlog::{Backlog, audited},
 };
 
-/// One pull request is open at a time, and only while the backlog is smaller than one request.
-const PULL_MESSAGES: usize = 4 * CHUNK_MESSAGES;
+/// The next pull request is sent when half of one has arrived, if the backlog is smaller than one request.
+const PULL_MESSAGES: usize = 8 * CHUNK_MESSAGES;
 const PULL_BYTES: usize = 8 << 20;
 const PULL_EXPIRES: Duration = Duration::from_secs(3);
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
@@ -144,18 +147,17 @@ impl Source for NatsSource {
 
 struct Session<'a> {
     consumer: Consumer<'a>,
-    /// When the stream was created.
-    created: String,
     ack_wait: Duration,
     inbox: (String, Subscriber),
     pull_messages: usize,
-    /// The messages that the open pull request may still bring, and when the server last answered it.
-    pull: Option<(usize, Instant)>,
+    /// The messages that the open pull requests may still bring, and when the server last answered.
+    requested: usize,
+    answered_at: Instant,
     backlog: Backlog,
     /// By position: the subject for acknowledging, and when the server's timer last started.
     held: BTreeMap<u64, (Subject, Instant)>,
     positions: Positions,
-    history: History,
+    history: StreamHistory,
     feed: Feed,
 }
 
@@ -169,8 +171,7 @@ impl<'a> Session<'a> {
         let info = consumer.ensure(filter, source.ack_wait).await?;
         // The stream is read after the ledgers, to which other nodes may add newer positions.
         let (ledgers, stream) = (feed.ledgers().await?, consumer.stream_info().await?);
-        let name = format!("{}@{}", source.stream, stream.created);
-        let history = History::find(ledgers, name, stream.state.last_seq);
+        let history = StreamHistory::find(&source.stream, &info, &ledgers, &stream);
         let partition = history.assign(feed).await?;
         let audited = audited(feed, &partition).await?;
         let mut positions =
@@ -180,12 +181,12 @@ impl<'a> Session<'a> {
         let subscriber = consumer.client.subscribe(inbox.clone()).await.map_err(unavailable)?;
         Ok(Self {
             consumer,
-            created: stream.created,
             ack_wait: info.ack_wait().max(*ACK_WAITS.start()),
             inbox: (inbox, subscriber),
             pull_messages: feed.in_flight_max().min(PULL_MESSAGES),
-            pull: None,
-            backlog: Backlog::new(partition),
+            requested: 0,
+            answered_at: Instant::now(),
+            backlog: Backlog::new(partition, feed),
             held: BTreeMap::new(),
             positions,
             history,
@@ -196,10 +197,12 @@ impl<'a> Session<'a> {
     async fn run(mut self, mut acks: Acks) -> Result<(), Failure> {
         let (mut reports, mut extensions) = (every(PROGRESS_EVERY), every(self.ack_wait / 4));
         loop {
-            if self.pull.is_none() && self.backlog.is_below(self.pull_messages, PULL_BYTES) {
+            if self.requested <= self.pull_messages / 2
+                && self.backlog.is_below(self.pull_messages, PULL_BYTES)
+            {
                 self.pull().await?;
             }
-            let stuck_at = self.pull.map(|(_, answered_at)| answered_at + STUCK_AFTER);
+            let stuck_at = (self.requested > 0).then(|| self.answered_at + STUCK_AFTER);
             tokio::select! {
                 biased;
                 _ = extensions.tick() => self.extend().await?,
@@ -227,7 +230,7 @@ impl<'a> Session<'a> {
             "expires": PULL_EXPIRES.as_nanos(),
             "idle_heartbeat": HEARTBEAT_EVERY.as_nanos(),
         });
-        self.pull = Some((self.pull_messages, Instant::now()));
+        (self.requested, self.answered_at) = (self.requested + self.pull_messages, Instant::now());
         let subject = format!("$JS.API.{}", self.consumer.subject("MSG.NEXT"));
         let sent =
             client.publish_with_reply(subject, self.inbox.0.clone(), request.to_string().into());
@@ -236,17 +239,20 @@ impl<'a> Session<'a> {
 
     /// Takes `first` and the messages that have arrived with it.
     async fn receive(&mut self, first: async_nats::Message) -> Result<(), Failure> {
-        let others = std::iter::from_fn(|| self.inbox.1.next().now_or_never().flatten());
-        let arrived = Vec::from_iter(std::iter::once(first).chain(others).take(CHUNK_MESSAGES));
         let (now, mut stream, mut newest) = (Instant::now(), None, None);
-        for mut received in arrived {
+        let (mut first, mut subject) = (Some(first), Bytes::new());
+        self.answered_at = now;
+        for _ in 0..CHUNK_MESSAGES {
+            // The task's budget would end each chunk after 128 messages.
+            let arrived = || unconstrained(self.inbox.1.next()).now_or_never().flatten();
+            let Some(mut received) = first.take().or_else(arrived) else { break };
             let reply = received.reply.take();
             let Some((metadata, reply)) = reply.and_then(|it| Some((Metadata::parse(&it)?, it)))
             else {
-                self.status(&received, now)?;
+                self.status(&received)?;
                 continue;
             };
-            self.pull = self.pull.filter(|(left, _)| *left > 1).map(|(left, _)| (left - 1, now));
+            self.requested = self.requested.saturating_sub(1);
             if self.history.is_reused(metadata) {
                 self.history.begin_next(&self.feed).await?;
                 return Err(unavailable("the stream has gone back, and uses its positions again"));
@@ -264,25 +270,35 @@ impl<'a> Session<'a> {
             let span = self.positions.arrived(metadata);
             // The pipeline still has a message that the server repeats after a late extension.
             if self.held.insert(metadata.position, (reply, now)).is_none() {
-                let message = message::decode(received);
+                let message = message::decode(received, &mut subject);
                 let size = message.size();
                 let delivery = Delivery::new(message, metadata.position).covering(span);
                 self.backlog.push(delivery.repeated(metadata.is_repeat), size);
             }
         }
-        newest.into_iter().for_each(|it| self.backlog.partition.mark(History::mark(it)));
+        if let Some(Metadata { position, time, .. }) = newest {
+            self.backlog.partition.mark(self.history.mark(position, time));
+        }
         Ok(())
     }
 
-    fn status(&mut self, received: &async_nats::Message, now: Instant) -> Result<(), Failure> {
+    fn status(&mut self, received: &async_nats::Message) -> Result<(), Failure> {
         let text = received.description.as_deref().unwrap_or("the consumer does not answer");
-        self.pull = match received.status {
-            Some(StatusCode::IDLE_HEARTBEAT) => self.pull.map(|(left, _)| (left, now)),
-            Some(StatusCode::TIMEOUT) => None,
-            _ if ["Message Size Exceeds MaxBytes", "Batch Completed"].contains(&text) => None,
+        let undelivered = match received.status {
+            Some(StatusCode::IDLE_HEARTBEAT) => 0,
+            Some(StatusCode::TIMEOUT) => self.undelivered(received),
+            _ if text == "Message Size Exceeds MaxBytes" => self.undelivered(received),
+            _ if text == "Batch Completed" => 0,
             _ => return Err(unavailable(format!("consumer {}: {text}", self.consumer.name))),
         };
+        self.requested = self.requested.saturating_sub(undelivered);
         Ok(())
+    }
+
+    /// Returns what the pull request that `status` ends has not brought. Early servers of 2.9 do not say.
+    fn undelivered(&self, status: &async_nats::Message) -> usize {
+        let header = status.headers.as_ref().and_then(|all| all.get("Nats-Pending-Messages"));
+        header.and_then(|it| it.as_str().parse().ok()).unwrap_or(self.pull_messages)
     }
 
     async fn acknowledge(&mut self, positions: &[u64]) -> Result<(), Failure> {
@@ -312,8 +328,11 @@ impl<'a> Session<'a> {
 
     async fn stream_info(&mut self) -> Result<StreamInfo, Failure> {
         let stream = self.consumer.stream_info().await?;
-        if stream.created != self.created {
-            return Err(unavailable(format!("stream {} was created anew", self.consumer.stream)));
+        if stream.created != self.history.created {
+            return Err(unavailable(format!(
+                "stream {} may have been created anew",
+                self.consumer.stream
+            )));
         }
         Ok(stream)
     }

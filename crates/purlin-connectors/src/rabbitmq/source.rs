@@ -171,7 +171,7 @@ impl<'a> Session<'a> {
         let consume =
             channel.basic_consume(name.into(), "".into(), Default::default(), Default::default());
         let consumer = answer(consume).await?;
-        let (backlog, held) = (Backlog::new(partition), BTreeMap::new());
+        let (backlog, held) = (Backlog::new(partition, &feed), BTreeMap::new());
         let mut session = Self { source, feed, channel, backlog, unnumbered: None, held, sequence };
         session.report(&queue);
         Ok((session, consumer))
@@ -198,7 +198,7 @@ impl<'a> Session<'a> {
                 Some(backlog) => backlog,
                 None => {
                     let partition = self.feed.assign(&self.source.queue, Numbering::Unnumbered);
-                    self.unnumbered.insert(Backlog::new(partition.await?))
+                    self.unnumbered.insert(Backlog::new(partition.await?, &self.feed))
                 }
             };
             let size = message.size();

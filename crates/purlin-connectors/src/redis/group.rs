@@ -87,39 +87,32 @@ impl Group {
         start: Start,
         count: usize,
     ) -> Result<(Survey, Vec<Entry>), Failure> {
-        let survey = |count: usize| {
-            let mut survey = self.script("survey");
-            survey.arg(match start {
-                Start::Oldest => "oldest",
-                Start::End => "end",
-                Start::Again => "again",
-            });
-            survey.arg(count);
-            survey
-        };
-        if count > 0 {
-            // Entries are read outside the script, because copying them through Lua is slow.
-            let mut both = redis::pipe();
-            both.atomic().add_command(survey(0)).cmd("XREADGROUP");
-            both.arg((
-                "GROUP",
-                &self.name,
-                &self.consumer,
-                "COUNT",
-                count,
-                "STREAMS",
-                &self.stream,
-                ">",
-            ));
-            match both.query_async::<((Value, Value), Value)>(&mut self.redis.clone()).await {
-                Ok(((state, _), read)) => return Ok((Survey::parse(state)?, entries(read)?)),
-                // A full Redis refuses transactions, although reading is what lets it free memory.
-                Err(error) if is_out_of_memory(&error) => {}
-                Err(error) => return Err(error.into()),
-            }
+        if count > 0
+            && let Some(read) = self.try_read(start, count).await?
+        {
+            return Ok(read);
         }
-        let (state, read) = self.query(&survey(count)).await?;
+        let (state, read) = self.query(&self.survey(start, count)).await?;
         Ok((Survey::parse(state)?, entries(read)?))
+    }
+
+    /// As [`Group::read`], with one request. Reads nothing if Redis is full, because it then refuses
+    /// transactions.
+    pub(super) async fn try_read(
+        &self,
+        start: Start,
+        count: usize,
+    ) -> Result<Option<(Survey, Vec<Entry>)>, Failure> {
+        // Entries are read outside the script, because copying them through Lua is slow.
+        let mut both = redis::pipe();
+        both.atomic().add_command(self.survey(start, 0)).cmd("XREADGROUP");
+        both.arg(("GROUP", &self.name, &self.consumer, "COUNT", count));
+        both.arg(("STREAMS", &self.stream, ">"));
+        match both.query_async::<((Value, Value), Value)>(&mut self.redis.clone()).await {
+            Ok(((state, _), read)) => Ok(Some((Survey::parse(state)?, entries(read)?))),
+            Err(error) if is_out_of_memory(&error) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Takes the entries of stopped consumers from the page of pending entries after `cursor`.
@@ -170,6 +163,17 @@ impl Group {
     /// Lets the other consumers claim this one's entries at once.
     pub(super) async fn close(&self) -> Result<(), Failure> {
         self.query(&self.script("close")).await
+    }
+
+    fn survey(&self, start: Start, count: usize) -> Cmd {
+        let start = match start {
+            Start::Oldest => "oldest",
+            Start::End => "end",
+            Start::Again => "again",
+        };
+        let mut survey = self.script("survey");
+        survey.arg((start, count));
+        survey
     }
 
     fn script(&self, operation: &str) -> Cmd {
@@ -233,7 +237,8 @@ fn entries(read: Value) -> Result<Vec<Entry>, Failure> {
 
 fn entry(entry: Value) -> Result<Entry, Failure> {
     let [id, fields] = array(entry)?;
-    let (mut values, mut fields) = (list(fields)?.into_iter(), Vec::new());
+    let mut values = list(fields)?.into_iter();
+    let mut fields = Vec::with_capacity(values.len() / 2);
     while let Some(pair) = values.next().zip(values.next()) {
         let (Value::BulkString(name), Value::BulkString(value)) = pair else {
             return Err(unexpected());

@@ -3,7 +3,7 @@
 //! Most ids belong to no entry. A delivery therefore covers the ids since the entry before it, and a loss is
 //! always reported before a delivery or a floor that passes it.
 
-use std::{convert::Infallible, time::Duration};
+use std::{collections::VecDeque, convert::Infallible, time::Duration};
 
 use purlin_pipeline_engine::{
     Acks, CHUNK_BYTES, CHUNK_MESSAGES, Delivery, Failure, Feed, Ledger, Numbering, PROGRESS_EVERY,
@@ -13,12 +13,14 @@ use redis::aio::MultiplexedConnection;
 use tokio::time::sleep;
 
 use super::{
-    RedisSource, client, connect,
+    RedisSource, Sent, client, connect,
     group::{Entry, Group, Loss, Start, Survey, id},
 };
 
 /// How long an idle reader waits for a new entry before it looks for abandoned ones.
 const WAIT_FOR: Duration = Duration::from_millis(500);
+/// The reads that Redis works on while a backlog of small entries is delivered.
+const READS_AHEAD: usize = 2;
 const IDS_PER_ACK: usize = 10_000;
 
 const FORGOTTEN: &str =
@@ -72,30 +74,38 @@ impl Session<'_> {
     ) -> Result<Infallible, Failure> {
         // Redis limits a read only by its number of entries, so that number follows their size.
         let (mut count, mut reported) = (1, 0);
+        let mut ahead = VecDeque::<Sent<'_, _>>::new();
         loop {
-            if survey.has_abandoned {
+            if survey.has_abandoned && ahead.is_empty() {
                 self.claim(survey.deleted).await?;
             }
-            let entries;
-            (survey, entries) = self.group.read(Start::Again, count).await?;
+            let read = match ahead.pop_front() {
+                Some(read) => read.answer().await,
+                None => self.group.read(Start::Again, count).await.map(Some),
+            };
+            let Some((state, entries)) = read? else { continue };
+            survey = state;
             self.report(&survey.losses);
-            let (mut after, read, mut bytes) = (survey.delivered, entries.len(), 0);
-            let mut chunk = Vec::with_capacity(read);
-            for entry in entries {
-                bytes +=
-                    entry.1.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
-                let before = std::mem::replace(&mut after, entry.0);
-                chunk.push(self.delivery(before, entry, survey.deleted));
-            }
+            let fields = entries.iter().flat_map(|(_, fields)| fields);
+            let bytes = fields.map(|(name, value)| name.len() + value.len()).sum::<usize>();
+            let (mut after, read) = (survey.delivered, entries.len());
             if read > 0 {
-                self.partition.deliver(chunk).await;
                 count = (CHUNK_BYTES * read / bytes.max(1)).clamp(1, CHUNK_MESSAGES.min(count * 8));
+                while read == CHUNK_MESSAGES && !survey.has_abandoned && ahead.len() < READS_AHEAD {
+                    ahead.push_back(Sent::new(self.group.try_read(Start::Again, count)).await);
+                }
+                let delivery = |entry: Entry| {
+                    self.delivery(std::mem::replace(&mut after, entry.0), entry, survey.deleted)
+                };
+                self.partition.deliver(entries.into_iter().map(delivery).collect()).await;
                 continue;
             }
             if std::mem::replace(&mut reported, survey.deleted) != survey.deleted {
                 self.report_deleted(after, u64::MAX, survey.deleted);
             }
-            self.group.wait(after, WAIT_FOR).exec_async(&mut waiter).await?;
+            if ahead.is_empty() {
+                self.group.wait(after, WAIT_FOR).exec_async(&mut waiter).await?;
+            }
         }
     }
 

@@ -9,12 +9,15 @@ use purlin_pipeline_engine::{Batch, Batching, BoxFuture, Description, Failure, S
 use redis::{Pipeline, aio::MultiplexedConnection};
 use serde::Deserialize;
 
-use super::{SCHEMES, check_stream, client, connect, entry::Fields};
+use super::{SCHEMES, Sent, check_stream, client, connect, entry::Fields};
 use crate::Connection;
 
 const TRIM: &str = concat!(include_str!("record.lua"), include_str!("trim.lua"));
 /// Redis closes a connection that sends a longer value, unless `proto-max-bulk-len` was raised.
 const MESSAGE_BYTES_MAX: usize = 512 << 20;
+/// A batch is sent in parts, so that Redis works while the next part is encoded.
+const PARTS_MAX: usize = 8;
+const PART_MESSAGES_MIN: usize = 128;
 
 /// Appends to a Redis stream, which it creates if necessary.
 #[derive(Debug, Deserialize)]
@@ -85,17 +88,23 @@ impl RedisSink {
             Some(redis) => redis,
             None => connect(&client(&self.connection).await?).await?,
         };
-        let mut commands = Pipeline::with_capacity(batch.len() + 1);
         // Trimming comes first as a command of its own. If it is refused, no entry is written again and again.
         if let Some(entries) = self.trim_to {
             let mut trim = redis::cmd("EVAL");
             trim.arg(TRIM).arg(1).arg(&self.stream).arg(entries);
             trim.exec_async(&mut redis).await.map_err(|why| self.unavailable("trim", &why))?;
         }
-        for message in batch.iter() {
-            commands.add_command(self.fields.append(&self.stream, message));
+        let mut parts = Vec::new();
+        for part in batch.chunks(batch.len().div_ceil(PARTS_MAX).max(PART_MESSAGES_MIN)) {
+            let (mut commands, mut redis) = (Pipeline::with_capacity(part.len()), redis.clone());
+            for message in part {
+                commands.add_command(self.fields.append(&self.stream, message));
+            }
+            parts.push(Sent::new(async move { commands.exec_async(&mut redis).await }).await);
         }
-        commands.exec_async(&mut redis).await.map_err(|why| self.unavailable("append to", &why))?;
+        for part in parts {
+            part.answer().await.map_err(|why| self.unavailable("append to", &why))?;
+        }
         self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(redis);
         Ok(())
     }

@@ -75,6 +75,7 @@ async fn check(mut server: TestServer, scheme: &str, bridge: fn(Connection) -> B
         assert_eq!(b.take(1).await, ["chat/1 end"]);
 
         a.run.until(|_| a.run.store().holes().len() >= 2 * reconnects).await;
+        assert!(a.run.store().holes().iter().all(|hole| hole.size().is_none()));
         assert_eq!(a.gaps.try_recv().is_some(), reconnects > 0);
         server.kill();
         for side in [&a, &b] {
@@ -98,6 +99,26 @@ async fn topics_cross_nats_once_and_a_reconnect_shows_a_gap() {
     if TestServer::is_available("nats-server", "PURLIN_NATS_REQUIRED") {
         check(TestServer::nats("").await, "nats", |it| Bridge::nats(it, TOPICS)).await;
     }
+}
+
+#[cfg(feature = "nats")]
+#[tokio::test]
+async fn a_wildcard_does_not_import_the_subjects_of_the_nats_server() {
+    if !TestServer::is_available("nats-server", "PURLIN_NATS_REQUIRED") {
+        return;
+    }
+    let server = TestServer::nats("").await;
+    let connection = connection(server.dir(), "url", &server.url("nats"));
+    let mut side = Side::start("a", Bridge::nats(connection, ["*/*"]));
+    side.run.until(|status| status.partitions.len() == 2).await;
+    let options = async_nats::ConnectOptions::new();
+    let options = options.user_and_password("purlin".into(), TestServer::SECRET.into());
+    let client = options.connect(server.address().to_string()).await.unwrap();
+    for subject in ["$OWN.1", "_INBOX.1", "chat.1"] {
+        client.publish(subject, "x".into()).await.unwrap();
+    }
+    assert_eq!(side.take(1).await, ["chat/1 x"]);
+    assert_eq!(side.run.until(|status| status.counts.done > 0).await.counts.read, 1);
 }
 
 #[test]

@@ -18,7 +18,7 @@ use purlin_pipeline_engine::{
     },
     testing::{Fault, TestSink, TestStore},
 };
-use purlin_testkit::{TestServer, own_address};
+use purlin_testkit::{TestServer, own_address, until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::sync::Mutex;
@@ -141,7 +141,7 @@ async fn a_stream_that_is_created_anew_is_another_partition() {
     let store = TestStore::default();
     nats.server.lock().await.kill();
     let run = start(&store, nats.source("s"), &TestSink::default());
-    until_error(&run, "NATS").await;
+    until_error(&run, &format!("cannot connect to {}", nats.proxy.address())).await;
     nats.restart().await;
     for count in [3, 6] {
         nats.create("s").await;
@@ -150,6 +150,40 @@ async fn a_stream_that_is_created_anew_is_another_partition() {
         nats.context().await.delete_stream("s").await.unwrap();
     }
     assert_eq!((store.partitions().len(), store.holes()), (2, vec![]));
+}
+
+#[tokio::test]
+async fn a_stream_whose_time_of_creation_changes_stays_one_partition() {
+    let Some(nats) = Nats::start(false).await else { return };
+    let (store, sink) = (TestStore::default(), TestSink::default());
+    let read_until = async |count| {
+        nats.publish("s", &numbered(0..3)).await;
+        let run = start(&store, nats.source("s"), &sink);
+        run.until(|_| store.counts().done >= count).await;
+        run.drain().await;
+    };
+    // The server writes a consumer's state a little later. Its sixth byte is the last delivered position.
+    let restart = async || {
+        let state =
+            nats.server.lock().await.dir().join("data/jetstream/$G/streams/s/obs/test/o.dat");
+        until("the consumer is on disk", || fs::read(&state).is_ok_and(|it| it.get(5) == Some(&3)))
+            .await;
+        nats.kill().await;
+        nats.restart().await;
+    };
+    nats.create("s").await;
+    read_until(3).await;
+    restart().await;
+    // After this update and another restart, server 2.9 reports the time of the first restart.
+    let before = nats.stream("s").await.cached_info().clone();
+    let config = stream::Config { max_messages: 1_000, ..before.config };
+    nats.context().await.update_stream(config).await.unwrap();
+    restart().await;
+    read_until(6).await;
+    // Without the consumer, only the ledger's mark knows the new time.
+    nats.stream("s").await.delete_consumer("test").await.unwrap();
+    read_until(9).await;
+    assert_eq!((store.partitions().len(), store.holes()), (1, vec![]));
 }
 
 #[tokio::test]

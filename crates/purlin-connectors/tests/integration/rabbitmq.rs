@@ -38,7 +38,7 @@ struct Rabbit<'a> {
     connection: Connection,
     kind: RabbitMqQueue,
     is_numbered: bool,
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -78,6 +78,7 @@ async fn no_fault_loses_a_message() {
             |it| RabbitMqSink::new("tls", it).declare(classic),
         )),
         Box::pin(an_acknowledgement_timeout_starts_a_new_session(&rabbit)),
+        Box::pin(a_running_source_reads_its_password_again(&server)),
         Box::pin(a_deleted_queue_starts_a_new_session(&rabbit)),
         Box::pin(a_message_that_no_queue_takes_is_not_written(&rabbit)),
         Box::pin(a_message_without_a_number_is_counted(&rabbit)),
@@ -99,6 +100,23 @@ async fn an_acknowledgement_timeout_starts_a_new_session(rabbit: &Rabbit<'_>) {
     run.until(|_| store.counts().done == 3 && store.counts().repeated > 0).await;
     run.drain().await;
     assert_eq!((store.holes(), rabbit.read_back("timeout").await), (vec![], vec![]));
+}
+
+async fn a_running_source_reads_its_password_again(server: &Server) {
+    let rabbit = Rabbit::new(server, RabbitMqQueue::Classic, false).await;
+    rabbit.create("password").await;
+    let run = start(&TestStore::default(), rabbit.source("password"), &TestSink::default());
+    run.until(|status| !status.partitions.is_empty()).await;
+    let path = rabbit.dir.path().join("url");
+    let url = fs::read_to_string(&path).expect("it was written");
+    fs::write(&path, url.replace(TestServer::SECRET, "expired-secret")).expect("it is writable");
+    rabbit.proxy.cut();
+    let error = until_error(&run, "ACCESS_REFUSED").await.error.unwrap_or_default();
+    let address = rabbit.proxy.address().to_string();
+    assert!(error.contains(&address) && !error.contains("-secret"), "{error}");
+    fs::write(&path, url).expect("it is writable");
+    rabbit.publish("password", &numbered(0..1)).await;
+    run.until(|status| status.counts.done == 1).await;
 }
 
 async fn a_deleted_queue_starts_a_new_session(rabbit: &Rabbit<'_>) {
@@ -184,7 +202,7 @@ impl<'a> Rabbit<'a> {
         let url = server.url.replace(&address.to_string(), &proxy.address().to_string());
         let dir = tempfile::tempdir().expect("it is created");
         let connection = connection(dir.path(), "url", &url);
-        Self { server, proxy, connection, kind, is_numbered, _dir: dir }
+        Self { server, proxy, connection, kind, is_numbered, dir }
     }
 
     async fn channel(&self) -> Channel {

@@ -67,6 +67,17 @@ async fn several_nodes_leave_no_hole_while_the_sink_trims() {
     assert_eq!(store.partitions()["s"].closed.as_slice().len(), 1);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn overlapping_writes_and_reads_keep_their_order() {
+    let Some(redis) = Redis::start().await else { return };
+    let (store, sink) = (TestStore::default(), TestSink::default());
+    let sent = Vec::from_iter(numbered(0..6_000).into_iter().map(|it| it.with_key("lane")));
+    write(&redis.sink("s"), sent.clone()).await.expect("it is written");
+    redis.node("a", NEVER, &store, &sink).until(|_| store.counts().done == 6_000).await;
+    assert!(sink.messages().iter().map(Message::payload).eq(sent.iter().map(Message::payload)));
+    assert_eq!((store.counts().read, store.holes()), (6_000, vec![]));
+}
+
 #[tokio::test]
 async fn entries_are_claimed_only_from_a_consumer_that_has_stopped() {
     let Some(redis) = Redis::start().await else { return };

@@ -12,9 +12,12 @@ use rdkafka::{
 };
 
 use super::{ANSWER_WITHIN, Consumer, DELETED, Member, Reader};
-use crate::kafka::{
-    KafkaSource,
-    start::{self, Offsets},
+use crate::{
+    history::History,
+    kafka::{
+        KafkaSource,
+        start::{self, Offsets},
+    },
 };
 
 const REPLACED: &str = "the topic was deleted or truncated before the pipeline read these records, \
@@ -110,17 +113,16 @@ impl Member {
         let KafkaSource { topic, start_at_end, .. } = &self.source;
         // A partition that was added later has no record from before the pipeline.
         let start_at_end = *start_at_end && usize::try_from(id).is_ok_and(|id| id < first_count);
-        let assign =
-            async |log| self.feed.assign(&start::name(topic, id, log), Numbering::Log).await;
-        let (partition, wanted) = match start::newest(ledgers, topic, id) {
-            Some((log, ledger)) if offsets.is_new_log(ledger) => {
-                let (old, known_end) = (assign(log).await?, ledger.source_end.unwrap_or(0));
+        let assign = async |log: History| self.feed.assign(&log.name, Numbering::Log).await;
+        let (partition, wanted) = match History::newest(ledgers, &format!("{topic}/{id}")) {
+            (log, Some(ledger)) if offsets.is_new_log(ledger) => {
+                let (old, known_end) = (assign(log.clone()).await?, ledger.source_end.unwrap_or(0));
                 old.lost(ledger.floor..known_end, REPLACED);
                 old.finish(0);
-                (assign(log + 1).await?, offsets.stored.start)
+                (assign(log.next()).await?, offsets.stored.start)
             }
-            newest => {
-                let partition = assign(newest.map_or(1, |(log, _)| log)).await?;
+            (log, _) => {
+                let partition = assign(log).await?;
                 let wanted =
                     offsets.wanted(partition.resume(), partition.is_rewound(), start_at_end);
                 (partition, wanted)
@@ -137,8 +139,9 @@ impl Member {
 
     fn revoke(&self, consumer: &Consumer, ids: &[i32]) -> KafkaResult<()> {
         // Another member may already read a partition that was lost.
-        let committed =
-            if consumer.assignment_lost() { Ok(()) } else { self.commit(consumer, true) };
+        // After a failure, the client could not close until the commit has reached a broker or timed out.
+        let may_commit = !consumer.assignment_lost() && self.failure.get().is_none();
+        let committed = if may_commit { self.commit(consumer, true) } else { Ok(()) };
         let mut readers = self.assigned.lock();
         ids.iter().filter_map(|id| readers.remove(id)).for_each(|it| it.partition.revoke());
         committed
