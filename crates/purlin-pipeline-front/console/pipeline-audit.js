@@ -11,7 +11,7 @@ const VERDICTS = {
 };
 
 function holeItem({ first, last, size, cause, found_at_ms: foundAt }, { notation }) {
-  const range = first === null ? plural(size, "message") : `${notation === "byte" ? "bytes " : ""}${first} to ${last}`;
+  const range = first === null ? (size === null ? "an unknown number" : plural(size, "message")) : `${notation === "byte" ? "bytes " : ""}${first} to ${last}`;
   return el("li", {}, tag("down", range), el("small", { class: "bad" }, cause), small(`found ${dateTime(foundAt)}`));
 }
 
@@ -26,9 +26,10 @@ function partitionCells(partition) {
   ];
 }
 
-export function drawAudit({ verdict, doubts, partitions, source, sinks }) {
+export function drawAudit({ verdict, doubts, replayed, partitions, source, sinks }) {
   const [tone, title, text] = VERDICTS[verdict] ?? VERDICTS.unproven;
-  patch(byId("ledger-verdict"), [el("div", { class: "callout", "data-tone": tone }, el("p", {}, el("strong", {}, title), " ", text), ...doubts.map((doubt) => el("p", {}, `Not proven, because ${doubt}.`)))]);
+  patch(byId("ledger-verdict"), [el("div", { class: "callout", "data-tone": tone }, el("p", {}, el("strong", {}, title), " ", text), ...doubts.map((doubt) => el("p", {}, `Not proven, because ${doubt}.`)),
+    replayed > 0 && el("p", {}, `Replayed since the start of the ledger: ${plural(replayed, "dead letter")}.`))]);
   drawTable(byId("ledger-partitions"), partitions, ({ name }) => name, partitionCells);
   const meaning = (label, end) => el("div", {}, el("dt", {}, `Acknowledgement of ${label}`), el("dd", {}, end.acknowledgement, small(connector(end))));
   patch(byId("ledger-acknowledgements"), [meaning("the source", source), ...sinks.map((sink) => meaning(`the sink ${sink.name}`, sink.connector))]);

@@ -33,17 +33,17 @@ const branch = (value, end) => el("div", { class: "graph-branch" }, edge(value),
 const code = (text) => el("code", {}, shorten(text, TEXT_CHARS));
 
 export function graph(pipeline) {
-  const { source, steps, sinks, nodes, counts, rates, state, dead_letters: letters } = pipeline;
+  const { source, steps, sinks, nodes, ledger, rates, state, dead_letters: letters } = pipeline;
   const healthy = nodes.length ? "alive" : "left", isSilent = nodes.some(({ partitions }) => partitions.some(({ silent }) => silent));
   const sourceTone = isSilent ? "down" : state === "connecting" ? "suspect" : healthy;
   const stepsTone = state === "halted" ? "down" : state === "paused" ? "suspect" : healthy;
   const sink = ({ name, connector: target, written, waiting, error }) => branch(rates[`sink ${name}`],
-    box(error ? "down" : healthy, `Sink ${name}`, code(connector(target)), small(`${count(written)} written · ${count(waiting)} waiting`), fault(error)));
+    box(error ? "down" : healthy, `Sink ${name}`, code(connector(target)), small(`${count(written)} written since the start · ${count(waiting)} waiting`), fault(error)));
   return [
     box(sourceTone, "Source", code(connector(source)), small(pipeline.lag === null ? "lag not reported" : `lag ${lagText(pipeline, pipeline.lag)}`), isSilent && fault("A partition is silent.")),
     edge(rates.read),
     box(stepsTone, "Steps", steps.length ? el("ol", { class: "graph-steps" }, ...steps.map((step) => el("li", {}, code(step)))) : el("span", {}, nodes.length ? "none" : "not known while it is stopped"),
-      small(`${count(sum(nodes, (node) => node.in_flight))} in flight · ${count(counts.filtered)} filtered · ${plural(sum(nodes, (node) => node.failures), "failed attempt")}`)),
+      small(`${count(sum(nodes, (node) => node.in_flight))} in flight · ${ledger ? count(ledger.filtered) : "–"} filtered · ${plural(sum(nodes, (node) => node.failures), "failed attempt")}`)),
     el("div", { class: "graph-branches" }, ...sinks.map(sink), letters > 0 && branch(rates.dead, box("suspect", "Dead letters", el("span", {}, `${count(letters)} stored`)))),
   ];
 }

@@ -36,6 +36,8 @@ pub struct Audit {
     pub partitions: Vec<PartitionAudit>,
     /// The dead letters that are still stored, from any time.
     pub dead_letters: u64,
+    /// The dead letters that were replayed successfully, at any time. `counts.dead` includes them.
+    pub replayed: u64,
     /// The source, and what acknowledging a message does.
     pub source: Description,
     /// The sinks, and what the acknowledgement of each means.
@@ -95,7 +97,7 @@ pub struct MissingRange {
     pub first: Option<String>,
     /// The last missing position, unless the partition is unnumbered.
     pub last: Option<String>,
-    /// The number of messages or bytes, at most. Ids of a stream do not give it.
+    /// The number of messages or bytes, at most, if it is known.
     pub size: Option<u64>,
     /// Why they are missing.
     pub cause: String,
@@ -147,6 +149,7 @@ impl PipelineHandle {
             counts,
             partitions,
             dead_letters,
+            replayed: row.replayed,
             source,
             sinks,
         })
@@ -213,7 +216,7 @@ impl MissingRange {
         Self {
             first: is_numbered.then(|| ledger.notation.format(positions.start)),
             last: is_numbered.then(|| ledger.notation.format(positions.end.saturating_sub(1))),
-            size: has_size.then(|| positions.end.saturating_sub(positions.start)),
+            size: hole.size().filter(|_| has_size),
             cause: hole.cause.clone(),
             found_at: hole.found_at,
         }

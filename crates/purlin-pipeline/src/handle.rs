@@ -3,11 +3,12 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use crate::{
-    Applied, Limits, NodeStatus, NodeTrace, Notation, Overrides, PipelineError, PipelineStatus,
-    SinkInfo, Status, Trace, Unanswered,
+    Applied, Counts, Limits, NodeStatus, NodeTrace, Notation, Overrides, PipelineError,
+    PipelineStatus, SinkInfo, Status, Trace, Unanswered,
     control::{Command, within},
     error::Result,
     pipelines::Node,
+    report::lag,
     store::{PipelineRow, Store},
 };
 
@@ -37,26 +38,35 @@ impl PipelineHandle {
     /// No member that answered runs the pipeline, and the store lacks it or did not answer.
     pub async fn status(&self) -> Result<PipelineStatus> {
         let asked = self.node.ask_all::<Status>(&self.name, Command::Status);
-        let (asked, stored) = tokio::join!(asked, within(self.stored()));
-        let (row, store_error) = match (stored, asked.answers.first()) {
-            (Ok((_, row)), _) => (row, None),
+        let read = async {
+            let (store, row) = self.stored().await?;
+            Ok((store.ledgers(&self.name).await?, row))
+        };
+        let (asked, stored) = tokio::join!(asked, within(read));
+        let (ledgers, row, store_error) = match (stored, asked.answers.first()) {
+            (Ok((ledgers, row)), _) => (ledgers, row, None),
             (Err(error), None) => return Err(error),
             (Err(error), Some((_, status))) => {
                 let (source, sinks) = (status.source.clone(), SinkInfo::all_of(status));
                 let is_new = matches!(error, PipelineError::NotFound(_));
                 let row = PipelineRow { source, sinks, ..PipelineRow::default() };
-                (row, (!is_new).then(|| error.to_string()))
+                (Vec::new(), row, (!is_new).then(|| error.to_string()))
             }
         };
         let nodes = asked.answers.into_iter();
+        let nodes = Vec::from_iter(
+            nodes.map(|(node, status)| NodeStatus { node: node.to_string(), status }),
+        );
+        let mut counts = Counts::default();
+        ledgers.iter().for_each(|(_, ledger)| counts += ledger.counts);
         Ok(PipelineStatus {
             name: self.name().to_owned(),
             source: row.source,
             notation: row.notation,
             sinks: row.sinks,
-            nodes: nodes
-                .map(|(node, status)| NodeStatus { node: node.to_string(), status })
-                .collect(),
+            lag: lag(&nodes, &ledgers, row.notation),
+            counts: store_error.is_none().then_some(counts),
+            nodes,
             unanswered: asked.unanswered,
             overrides: row.overrides,
             is_paused: row.is_paused,

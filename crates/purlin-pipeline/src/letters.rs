@@ -127,7 +127,8 @@ impl PipelineHandle {
     /// - [`PipelineError::Unknown`]: there was no result within 20 s, or the node was lost.
     ///
     /// # Guarantees
-    /// The letter is deleted only after the message is done or filtered. The audit still counts it as dead.
+    /// The letter is deleted only after the message is done or filtered. The audit counts it as dead
+    /// and as replayed.
     ///
     /// # Cancel safety
     /// If the future is dropped, the outcome is unknown.
@@ -193,7 +194,7 @@ impl PipelineHandle {
     /// # Errors
     /// The letter does not exist, or the store did not answer.
     pub async fn delete_dead_letter(&self, id: u64) -> Result<()> {
-        match self.stored().await?.0.delete_letters(self.name(), &[id]).await? {
+        match self.stored().await?.0.delete_letters(self.name(), &[id], false).await? {
             0 => Err(PipelineError::no_letter(id)),
             _ => Ok(()),
         }
@@ -212,7 +213,7 @@ impl PipelineHandle {
             if ids.is_empty() {
                 return Ok(deleted);
             }
-            deleted += store.delete_letters(self.name(), &ids).await?;
+            deleted += store.delete_letters(self.name(), &ids, false).await?;
         }
     }
 
@@ -261,7 +262,7 @@ impl Run {
         let mut results = join_all(each.collect::<Vec<_>>()).await;
         let done =
             Vec::from_iter(ids.iter().zip(&results).filter(|it| it.1.is_ok()).map(|it| *it.0));
-        if let Err(why) = store.delete_letters(name, &done).await {
+        if let Err(why) = store.delete_letters(name, &done, true).await {
             let text = format!("the message was replayed, but its dead letter may remain: {why}");
             for result in results.iter_mut().filter(|result| result.is_ok()) {
                 *result = Err(PipelineError::Unknown(text.clone()));

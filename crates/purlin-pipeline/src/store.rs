@@ -57,7 +57,7 @@ pub(crate) struct Storage {
 pub(crate) struct Store {
     clock: Arc<dyn Clock>,
     config: Config,
-    tables: Tables,
+    pub(crate) tables: Tables,
     ledgers: Table<LedgerRow>,
     marks: Table<MarkRow>,
     letters: Table<LetterRow>,
@@ -79,6 +79,9 @@ pub(crate) struct PipelineRow {
     pub(crate) letters: u64,
     pub(crate) letter_bytes: u64,
     pub(crate) last_letter: u64,
+    /// The number of dead letters that were deleted after a successful replay.
+    #[serde(default)]
+    pub(crate) replayed: u64,
 }
 
 /// Hides the type of a request to the tables, whose depth would exceed the recursion limit of callers.

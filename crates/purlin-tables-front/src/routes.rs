@@ -86,9 +86,13 @@ impl TableRequest {
     }
 }
 
+fn is_reserved(table: &str) -> bool {
+    table.split_once('.').map_or(table, |(_, name)| name).starts_with('_')
+}
+
 /// Lets only administrators change Purlin's own tables, which hold fencing tokens and checkpoints.
 fn require_writable(caller: &Caller, table: &str) -> Result<(), Problem> {
-    if !table.split_once('.').map_or(table, |(_, name)| name).starts_with('_') {
+    if !is_reserved(table) {
         return Ok(());
     }
     let what = format!("a change to {table:.120}");

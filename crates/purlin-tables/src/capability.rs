@@ -2,6 +2,7 @@
 
 mod backup;
 mod monitor;
+pub(crate) mod tail;
 
 use std::sync::Arc;
 
@@ -110,6 +111,7 @@ impl Capability for TablesCapability {
             source,
             record,
             groups_max: host.settings().count("tables.groups_max"),
+            tails: Mutex::default(),
             step_rows: host.settings().count("tables.index_batch_rows"),
             groups: Mutex::default(),
             clock: Arc::clone(host.clock()),

@@ -58,7 +58,7 @@ pub use purlin_backend::StoreError;
 pub use purlin_macros::Row;
 
 #[doc(hidden)]
-pub use self::value::encode as encode_value;
+pub use self::{capability::tail::Tail, value::encode as encode_value};
 pub use self::{
     capability::{TablesCapability, TablesService},
     definition::{Definition, IndexInfo, IndexState, TableInfo},

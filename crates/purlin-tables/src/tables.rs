@@ -41,6 +41,8 @@ pub(crate) struct Inner {
     pub(crate) groups_max: usize,
     pub(crate) step_rows: usize,
     pub(crate) groups: Mutex<BTreeMap<String, Arc<Group>>>,
+    /// The tables whose changes the next backup includes, and the revision after which it does.
+    pub(crate) tails: Mutex<BTreeMap<String, u64>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) tasks: FirstUse,
 }

@@ -402,16 +402,25 @@ impl<R> Table<R> {
     /// Opens or creates one of Purlin's own tables in this table's group. For Purlin's own crates.
     #[doc(hidden)]
     pub async fn beside(&self, name: &str, key: &str) -> Result<Table<Json>, TableError> {
-        let name = match self.name().split_once('.') {
+        if let Some(table) = self.find_beside(name).await? {
+            return Ok(table);
+        }
+        let definition = Definition::new(self.name_beside(name), [key]);
+        // The transaction itself has written nothing, even if this outcome is unknown.
+        Table::define(Arc::clone(&self.group), definition).await.map_err(retry::not_done)
+    }
+
+    pub(crate) async fn find_beside(&self, name: &str) -> Result<Option<Table<Json>>, TableError> {
+        let name = self.name_beside(name);
+        let (mut found, _) =
+            self.group.schemas(&Question::Find(&name), Freshness::Monotonic).await?;
+        Ok(found.pop().map(|schema| Table::new(Arc::clone(&self.group), schema)))
+    }
+
+    fn name_beside(&self, name: &str) -> String {
+        match self.name().split_once('.') {
             Some((group, _)) => format!("{group}.{name}"),
             None => name.to_owned(),
-        };
-        match self.group.schemas(&Question::Find(&name), Freshness::Monotonic).await?.0.pop() {
-            Some(schema) => Ok(Table::new(Arc::clone(&self.group), schema)),
-            // The transaction itself has written nothing, even if this outcome is unknown.
-            None => Table::define(Arc::clone(&self.group), Definition::new(name, [key]))
-                .await
-                .map_err(retry::not_done),
         }
     }
 }

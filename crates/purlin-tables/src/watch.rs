@@ -62,6 +62,29 @@ impl<R: Codec> Table<R> {
     }
 }
 
+#[doc(hidden)]
+impl Table<Json> {
+    /// Searches for the least revision above `refused` from which a watch can start. For Purlin's own crates.
+    pub async fn oldest_after(&self, mut refused: u64) -> Result<u64, TableError> {
+        // A watch can always start at the table's last change.
+        let mut accepted = self.info().await?.revision;
+        if accepted <= refused {
+            return Err(TableError::Invalid(format!(
+                "revision {refused} is beyond the last change of {self:?}: rewind the pipeline to {accepted}"
+            )));
+        }
+        while accepted - refused > 1 {
+            let middle = refused.midpoint(accepted);
+            match self.watch(middle).next().await {
+                Ok(_) => accepted = middle,
+                Err(TableError::Gap(_)) => refused = middle,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(accepted)
+    }
+}
+
 impl<R: Codec> Watch<R> {
     /// Waits for the next change.
     ///

@@ -28,12 +28,14 @@ pub struct PipelineReport {
     pub steps: Vec<String>,
     /// The sinks.
     pub sinks: Vec<PipelineSink>,
-    /// What waits in the source, if the source reports that.
+    /// What waits in the source, if the source reports that, and what was read and is not settled.
     pub lag: Option<u64>,
     /// `messages` or `bytes`.
     pub lag_unit: String,
-    /// The sums over `nodes`. The audit has the durable counts.
+    /// The sums over `nodes`, which count since the pipeline started on each.
     pub counts: PipelineCounts,
+    /// The counts of the ledger, as in an audit. Null if the store did not answer.
+    pub ledger: Option<PipelineCounts>,
     /// The number of stored dead letters. Null if the store did not answer.
     pub dead_letters: Option<u64>,
     /// Whether an operator has paused it.
@@ -128,7 +130,7 @@ pub struct PipelineNode {
     pub partitions: Vec<PipelinePartition>,
     /// The messages that have halted the pipeline.
     pub halts: Vec<PipelineHalt>,
-    /// The lanes with the largest share of the recent messages.
+    /// The lanes with the largest share of the recent messages. Empty without the role `operate`.
     pub hot_keys: Vec<PipelineHotKey>,
 }
 
@@ -218,6 +220,9 @@ pub struct PipelineAudit {
     pub partitions: Vec<PipelinePartitionAudit>,
     /// The dead letters that are still stored, from any time.
     pub dead_letters: u64,
+    /// The dead letters that were replayed successfully, at any time. `counts.dead` includes them.
+    #[serde(default)]
+    pub replayed: u64,
     /// The source, and what acknowledging a message does.
     pub source: PipelineConnector,
     /// The sinks, and what the acknowledgement of each means.
@@ -277,7 +282,7 @@ pub struct PipelineHole {
     pub first: Option<String>,
     /// The last missing position. Null if the partition is unnumbered.
     pub last: Option<String>,
-    /// The number of missing messages or bytes, at most. Null for ids of a stream.
+    /// The number of missing messages or bytes, at most. Null if it is unknown.
     pub size: Option<u64>,
     /// Why they are missing.
     pub cause: String,

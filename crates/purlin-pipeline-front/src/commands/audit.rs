@@ -82,6 +82,10 @@ fn print_summary(audit: &PipelineAudit, output: &mut Output) -> CommandResult {
         counts.read, counts.done, counts.filtered, counts.dead, counts.repeated
     );
     field("messages", &messages, output)?;
+    if let replayed @ 1.. = audit.replayed {
+        let text = format!("{} since the start of the ledger", count(replayed, "dead letter"));
+        field("replayed", &text, output)?;
+    }
     if let letters @ 1.. = audit.dead_letters {
         let text = format!("{letters} stored; see `purlin pipeline dead-letters {name}`");
         field("dead letters", &text, output)?;

@@ -33,7 +33,7 @@ pub(super) async fn list(client: &Client, output: &mut Output) -> CommandResult 
             (Tone::Strong, pipeline.name.clone()),
             cell(connector(&pipeline.source)),
             cell(pipeline.nodes.len()),
-            cell(pipeline.counts.done),
+            optional(pipeline.ledger.as_ref().map(|counts| counts.done)),
             lag(pipeline, pipeline.lag),
             optional(pipeline.dead_letters),
             state(&pipeline.state, pipeline.reason.as_deref()),
@@ -96,10 +96,19 @@ fn show_nodes(pipeline: &PipelineReport, output: &mut Output) -> CommandResult {
             vec![name(), optional(partition), optional(position), cell(&it.step), cell(&it.error)]
         }));
     }
-    let head =
-        ["NODE", "READ", "DONE", "FILTERED", "DEAD", "IN FLIGHT", "OLDEST", "LIMITS", "STATE"];
+    let head = [
+        "NODE",
+        "READ SINCE START",
+        "DONE",
+        "FILTERED",
+        "DEAD",
+        "IN FLIGHT",
+        "OLDEST",
+        "LIMITS",
+        "STATE",
+    ];
     section(&head, &Vec::from_iter(pipeline.nodes.iter().map(node_row)), output)?;
-    section(&["PARTITION", "NODE", "LAG", "UNSETTLED", "SILENT"], &partitions, output)?;
+    section(&["PARTITION", "NODE", "UNREAD", "UNSETTLED", "SILENT"], &partitions, output)?;
     section(&["HOT KEY", "NODE", "SHARE"], &hot_keys, output)?;
     section(&["HALTED ON", "PARTITION", "POSITION", "STEP", "ERROR"], &halts, output)
 }

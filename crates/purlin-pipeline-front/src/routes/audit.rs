@@ -31,6 +31,7 @@ async fn audit(request: PipelineRequest) -> Result<Json<PipelineAudit>, Problem>
         counts: counts(audit.counts),
         partitions: audit.partitions.into_iter().map(partition).collect(),
         dead_letters: audit.dead_letters,
+        replayed: audit.replayed,
         source: connector(audit.source),
         sinks: audit.sinks.into_iter().map(sink).collect(),
     })))

@@ -1,6 +1,6 @@
 //! Reports the state of pipelines, and the trace of a key.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::cmp::Reverse;
 
 use axum::{Json, extract::State as Extract};
 use futures_util::future::try_join;
@@ -12,7 +12,7 @@ use purlin_api::pipelines::{
     self as api, PipelineDelivery, PipelineHalt, PipelineHotKey, PipelineList, PipelineNode,
     PipelinePartition, PipelineReport, PipelineSink, PipelineTrace,
 };
-use purlin_endpoint::Service;
+use purlin_endpoint::{Role, Service};
 use purlin_route::{Caller, Context, Module, Problem, build};
 
 use super::{PipelineRequest, connector, counts, problem, unanswered, word};
@@ -42,17 +42,20 @@ async fn list(
     let all = Box::pin(context.node().pipelines().list()).await.map_err(problem)?.into_iter();
     let permissions = caller.credential().permissions();
     let covered = all.filter(|pipeline| permissions.covers(Service::Pipelines, &pipeline.name));
-    Ok(Json(build!(PipelineList { pipelines: covered.map(report).collect() })))
+    Ok(Json(build!(PipelineList { pipelines: covered.map(|it| report(it, &caller)).collect() })))
 }
 
-async fn info(request: PipelineRequest) -> Result<Json<PipelineReport>, Problem> {
-    Ok(Json(report(Box::pin(request.pipeline.status()).await.map_err(problem)?)))
+async fn info(caller: Caller, request: PipelineRequest) -> Result<Json<PipelineReport>, Problem> {
+    Ok(Json(report(Box::pin(request.pipeline.status()).await.map_err(problem)?, &caller)))
 }
 
-async fn trace(request: PipelineRequest) -> Result<Json<PipelineTrace>, Problem> {
+async fn trace(caller: Caller, request: PipelineRequest) -> Result<Json<PipelineTrace>, Problem> {
     let (pipeline, key) = (&request.pipeline, request.required("key")?);
     let both = Box::pin(try_join(pipeline.trace(key.as_bytes()), pipeline.status()));
-    let (trace, status) = both.await.map_err(problem)?;
+    let (mut trace, status) = both.await.map_err(problem)?;
+    if !sees_data(&caller) {
+        trace.hide_data();
+    }
     let mut deliveries = Vec::new();
     for node in trace.nodes {
         deliveries.extend(node.entries.into_iter().map(|it| delivery(&status, &node.node, it)));
@@ -81,7 +84,15 @@ fn position(origin: &Origin, notation: Notation) -> Option<String> {
     origin.is_stable.then(|| notation.format(origin.position))
 }
 
-fn report(pipeline: PipelineStatus) -> PipelineReport {
+/// Whether the caller may see parts of messages. The rule is that of dead letters.
+fn sees_data(caller: &Caller) -> bool {
+    caller.has_role(Role::Operate) && !caller.credential().is_anonymous()
+}
+
+fn report(mut pipeline: PipelineStatus, caller: &Caller) -> PipelineReport {
+    if !sees_data(caller) {
+        pipeline.hide_data();
+    }
     let (state, reason) = summarize(&pipeline);
     let PipelineStatus { name, source, notation, sinks, nodes, overrides, store_error, .. } =
         pipeline;
@@ -100,9 +111,10 @@ fn report(pipeline: PipelineStatus) -> PipelineReport {
         source: connector(source),
         steps: nodes.first().map(|node| node.status.steps.clone()).unwrap_or_default(),
         sinks: sinks.into_iter().map(|sink| sink_report(sink, &nodes)).collect(),
-        lag: lag(&nodes),
+        lag: pipeline.lag,
         lag_unit: if notation == Notation::Byte { "bytes" } else { "messages" }.to_owned(),
         counts: counts(total),
+        ledger: pipeline.counts.map(counts),
         dead_letters: pipeline.dead_letters,
         paused: pipeline.is_paused,
         at_once_override: overrides.at_once.map(|messages| messages as u64),
@@ -130,13 +142,6 @@ fn summarize(pipeline: &PipelineStatus) -> (String, Option<String>) {
 fn reason(status: &Status) -> Option<String> {
     let silent = status.partitions.iter().find(|partition| partition.is_silent);
     status.error.clone().or_else(|| silent.map(|it| format!("the partition {} is silent", it.name)))
-}
-
-/// Counts each partition once, because all readers of a queue report the same lag.
-fn lag(nodes: &[NodeStatus]) -> Option<u64> {
-    let partitions = nodes.iter().flat_map(|node| &node.status.partitions);
-    let lags: BTreeMap<_, _> = partitions.filter_map(|it| Some((&it.name, it.lag?))).collect();
-    lags.into_values().reduce(u64::saturating_add)
 }
 
 fn sink_report(sink: SinkInfo, nodes: &[NodeStatus]) -> PipelineSink {

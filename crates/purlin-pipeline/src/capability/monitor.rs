@@ -10,7 +10,7 @@ use purlin_host::{
 };
 use tokio::time::timeout;
 
-use crate::{MissingRange, State, Status, pipelines::Node, run::Run};
+use crate::{MissingRange, State, Status, pipelines::Node, report::hide_data, run::Run};
 
 /// Below the time limits of an alarm list and of a scrape.
 const LOCAL_WITHIN: Duration = Duration::from_millis(400);
@@ -41,9 +41,11 @@ pub(super) const METRICS: &[Metric] = &[
     Metric::gauge(GAUGES[5], "pipeline", "Age of the oldest message in memory"),
     Metric::gauge(GAUGES[6], "pipeline", "Stored dead letters, from all nodes"),
     Metric::gauge(GAUGES[7], "pipeline", "Partitions in which a hole was found in the last hour"),
+    Metric::gauge(GAUGES[8], "pipeline", "Partitions from which this node receives nothing"),
+    Metric::gauge(GAUGES[9], "pipeline", "1 if a message has halted the pipeline on this node"),
 ];
 
-const GAUGES: [&str; 8] = [
+const GAUGES: [&str; 10] = [
     "purlin_pipeline_healthy",
     "purlin_pipeline_lag",
     "purlin_pipeline_in_flight",
@@ -52,6 +54,8 @@ const GAUGES: [&str; 8] = [
     "purlin_pipeline_oldest_seconds",
     "purlin_pipeline_dead_letters",
     "purlin_pipeline_recent_holes",
+    "purlin_pipeline_silent_partitions",
+    "purlin_pipeline_halted",
 ];
 
 /// The counts of one run that the counters include. Each run counts from zero.
@@ -83,7 +87,7 @@ impl Published {
     }
 }
 
-pub(crate) fn set_gauges(pipeline: &str, values: [f64; 8]) {
+pub(crate) fn set_gauges(pipeline: &str, values: [f64; 10]) {
     for (name, value) in GAUGES.into_iter().zip(values) {
         metrics::gauge!(name, "pipeline" => pipeline.to_owned()).set(value);
     }
@@ -92,7 +96,9 @@ pub(crate) fn set_gauges(pipeline: &str, values: [f64; 8]) {
 /// Returns each run with its status, unless its task is busy.
 async fn measure(node: &Node) -> Vec<(Arc<Run>, Option<Status>)> {
     let each = node.all_runs().into_iter().map(|run| async move {
-        let status = timeout(LOCAL_WITHIN, run.status()).await.ok();
+        let mut status = timeout(LOCAL_WITHIN, run.status()).await.ok();
+        // Alarms and reviews need no grant for the pipeline.
+        status.iter_mut().for_each(hide_data);
         (run, status)
     });
     join_all(each.collect::<Vec<_>>()).await
@@ -188,6 +194,8 @@ pub(super) async fn publish(node: &Node) {
             status.oldest_ms as f64 / 1_000.0,
             letters as f64,
             recent_holes(node, &run).len() as f64,
+            status.partitions.iter().filter(|it| it.is_silent).count() as f64,
+            f64::from(status.state == State::Halted),
         ];
         set_gauges(name, values);
     }

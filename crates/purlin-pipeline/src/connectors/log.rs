@@ -42,6 +42,14 @@ impl Log {
         self.partition.lost(self.next.swap(position, Ordering::Relaxed)..position, cause);
     }
 
+    /// Continues at `position` if that is later, and reports the positions before it as unused.
+    pub(super) fn pass_until(&self, position: u64) {
+        let next = self.next.fetch_max(position, Ordering::Relaxed);
+        if next < position {
+            self.partition.empty(next..position);
+        }
+    }
+
     /// Reports the position after the newest message.
     pub(super) fn report(&self, end: u64) {
         self.partition.progress(Progress::new().end(end).lag(end.saturating_sub(self.next())));

@@ -4,16 +4,18 @@ use std::convert::Infallible;
 
 use futures_util::FutureExt as _;
 use purlin_host::Host;
-use purlin_tables::{Change, ChangeKind, Json, Table, TableError, Tables, TablesCapability};
+use purlin_tables::{Change, ChangeKind, Json, Table, TableError, Tables, TablesCapability, Tail};
 use serde::Deserialize;
 use tokio::time::sleep;
 
 use super::log::Log;
 use crate::{
-    Acks, BoxFuture, CHUNK_BYTES, CHUNK_MESSAGES, Description, Failure, Feed, Message, Numbering,
-    PROGRESS_EVERY, Placement, Source,
+    Acks, BoxFuture, CHUNK_BYTES, CHUNK_MESSAGES, Description, Failure, Feed, Ledger, Message,
+    Numbering, PROGRESS_EVERY, Placement, Progress, Source,
 };
 
+const KIND: &str = "table";
+const TOO_LARGE: &str = "the row of this change was too large for a restore to keep the change";
 const DROPPED: &str = "the group has dropped any changes at these revisions, because it keeps only \
                        the newest, or the table was created again or restored";
 
@@ -61,14 +63,30 @@ impl TableSource {
         Self { tables: tables.clone(), table: table.into() }
     }
 
+    /// If `source` reads a table, makes the next backup include the changes that `ledger` lacks.
+    pub(crate) fn back_up_unread(tables: &Tables, source: &Description, ledger: &Ledger) {
+        if let Some(next) = position(ledger).filter(|_| source.kind == KIND) {
+            tables.back_up_tail(&source.target, next.saturating_sub(1));
+        }
+    }
+
     async fn session(&self, feed: &Feed) -> Result<Infallible, Failure> {
         let table = self.tables.table(&self.table).await.map_err(Failure::unavailable)?;
         let partition = feed.assign(table.name(), Numbering::Log).await?;
-        let start = match partition.resume() {
+        let ledger = feed.ledgers().await?.into_iter().find(|it| it.0 == table.name());
+        let ledger = ledger.unwrap_or_default().1;
+        let start = match position(&ledger) {
             Some(start) => start,
-            None => oldest(&table, 0).await.map_err(Failure::unavailable)? + 1,
+            None => table.oldest_after(0).await.map_err(Failure::unavailable)? + 1,
         };
         let log = Log::new(partition, start);
+        // To a pipeline that began after the restore, the restored rows are new.
+        let is_due = |tail: &Tail| {
+            start <= tail.rewritten && ledger.start.is_some_and(|first| first <= tail.through + 1)
+        };
+        if let Some(tail) = table.tail().await.map_err(Failure::unavailable)?.filter(is_due) {
+            Box::pin(cross_restore(&table, &tail, &log)).await.map_err(Failure::unavailable)?;
+        }
         let Err(error) = tokio::select! {
             biased;
             ended = read(&table, &log) => ended,
@@ -82,7 +100,7 @@ impl Source for TableSource {
     fn describe(&self) -> Description {
         let acknowledgement =
             "the ledger has the revision; the group keeps its newest 64 MiB of changes in any case";
-        Description::new("table", &self.table, acknowledgement)
+        Description::new(KIND, &self.table, acknowledgement)
     }
 
     fn placement(&self) -> Placement {
@@ -100,6 +118,50 @@ impl Source for TableSource {
     }
 }
 
+/// Returns the revision at which the source continues.
+fn position(ledger: &Ledger) -> Option<u64> {
+    // Unless changes are being read again, the revisions up to the floor have none.
+    let is_at_end = |next| !ledger.is_rewound && next >= ledger.read_end;
+    ledger.next.map(|next| if is_at_end(next) { next.max(ledger.floor) } else { next })
+}
+
+/// Delivers the unread changes of a backup at their original revisions, so that a sink recognises those that
+/// it has. Then passes over the writes of the restore.
+async fn cross_restore(table: &Table<Json>, tail: &Tail, log: &Log) -> Result<(), TableError> {
+    if log.next() <= tail.after {
+        log.lose_until(tail.after + 1, DROPPED);
+    }
+    while log.next() <= tail.through {
+        let (changes, mut messages) = (table.tail_changes(tail, log.next() - 1).await?, Vec::new());
+        if changes.is_empty() {
+            break;
+        }
+        for change in changes {
+            match change {
+                Ok(change) => messages.push((change.revision, message(&change))),
+                Err(revision) => {
+                    log.deliver(std::mem::take(&mut messages)).await;
+                    log.pass_until(revision);
+                    log.lose_until(revision + 1, TOO_LARGE);
+                }
+            }
+        }
+        log.deliver(messages).await;
+    }
+    // A row may have expired while the restore was still writing others.
+    let mut watch = table.watch(table.oldest_after(0).await?.max(log.next() - 1));
+    while watch.position() < tail.rewritten {
+        let change = watch.next().await?;
+        if change.kind == ChangeKind::Expired {
+            log.deliver(vec![(change.revision, message(&change))]).await;
+        } else if change.revision % CHUNK_MESSAGES as u64 == 0 {
+            log.partition.progress(Progress::new());
+        }
+    }
+    log.pass_until(tail.rewritten + 1);
+    Ok(())
+}
+
 async fn read(table: &Table<Json>, log: &Log) -> Result<Infallible, TableError> {
     let mut watch = table.watch(log.next().saturating_sub(1));
     loop {
@@ -114,7 +176,7 @@ async fn read(table: &Table<Json>, log: &Log) -> Result<Infallible, TableError> 
         log.deliver(messages).await;
         match result {
             Some(Err(TableError::Gap(after))) => {
-                let kept = oldest(table, after).await?;
+                let kept = table.oldest_after(after).await?;
                 log.lose_until(kept + 1, DROPPED);
                 watch = table.watch(kept);
             }
@@ -137,26 +199,6 @@ async fn report(table: &Table<Json>, log: &Log) -> Result<Infallible, TableError
         }
         sleep(PROGRESS_EVERY).await;
     }
-}
-
-/// Searches for the least revision above `refused` from which a watch can start.
-async fn oldest(table: &Table<Json>, mut refused: u64) -> Result<u64, TableError> {
-    // A watch can always start at the table's last change.
-    let mut accepted = table.info().await?.revision;
-    if accepted <= refused {
-        return Err(TableError::Invalid(format!(
-            "revision {refused} is beyond the last change of {table:?}: rewind the pipeline to {accepted}"
-        )));
-    }
-    while accepted - refused > 1 {
-        let middle = refused.midpoint(accepted);
-        match table.watch(middle).next().await {
-            Ok(_) => accepted = middle,
-            Err(TableError::Gap(_)) => refused = middle,
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(accepted)
 }
 
 fn message(Change { kind, key, row, .. }: &Change<Json>) -> Message {

@@ -221,7 +221,12 @@ impl Store {
     }
 
     /// Deletes those of the letters that exist, and returns their number.
-    pub(crate) async fn delete_letters(&self, pipeline: &str, ids: &[u64]) -> Result<u64> {
+    pub(crate) async fn delete_letters(
+        &self,
+        pipeline: &str,
+        ids: &[u64],
+        were_replayed: bool,
+    ) -> Result<u64> {
         let delete = |tx: Transaction| async move {
             let (mut totals, mut deleted) = (self.pipeline_in(&tx, pipeline).await?, 0);
             for key in ids.iter().map(|id| (pipeline.to_owned(), *id)).collect::<Vec<_>>() {
@@ -232,6 +237,7 @@ impl Store {
                 }
                 totals.letters = totals.letters.saturating_sub(1);
                 totals.letter_bytes = totals.letter_bytes.saturating_sub(row.bytes as u64);
+                totals.replayed += u64::from(were_replayed);
                 deleted += 1;
             }
             if deleted > 0 {

@@ -120,12 +120,10 @@ async fn send_pages(
     let (mut count, mut error) = (0, None);
     'parts: for (name, part) in node.host().backup_parts() {
         let capability = name.to_owned();
-        if !names.contains(&capability) {
-            continue;
-        }
-        let mut pages: BoxStream<'_, _> = match early.remove(name) {
-            Some(pages) => Box::pin(stream::iter(pages).map(Ok)),
-            None => part.export(node.host()),
+        let mut pages = match (names.contains(&capability), early.remove(name)) {
+            (true, None) => part.export(node.host()),
+            (false, None) => continue,
+            (is_named, Some(kept)) => after_early(part.export(node.host()), kept, is_named),
         };
         loop {
             let page = match next_page(&mut pages).await {
@@ -146,6 +144,24 @@ async fn send_pages(
     }
     let end = encode_record(&Record::End { pages: count, error });
     sender.send(end).await
+}
+
+/// Returns the `kept` pages of a part that was read first, after the first page of its `later` export. That
+/// page resets what the part has recorded meanwhile.
+fn after_early(
+    later: BoxStream<'_, Result<Page, BackupError>>,
+    kept: Vec<Page>,
+    is_named: bool,
+) -> BoxStream<'_, Result<Page, BackupError>> {
+    let first = later.take(1);
+    if is_named {
+        return Box::pin(first.chain(stream::iter(kept).map(Ok)));
+    }
+    // The summary is sent, and a restore accepts only the parts that it names.
+    let why = "it stored its first data during the backup, so repeat the backup";
+    Box::pin(
+        first.map(move |page| page.and_then(|_| Err(BackupError::Unavailable(why.to_owned())))),
+    )
 }
 
 async fn next_page(
@@ -190,4 +206,28 @@ fn problem(node: &Node, name: &str, error: &BackupError) -> Problem {
     let title = "A capability cannot copy its data";
     Problem::new(status, "part_failed", title, format!("{name}: {error}"))
         .with_outcome(Outcome::NotDone, &advice)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::TryStreamExt as _;
+
+    use super::*;
+
+    async fn pages(later: &[u8], is_named: bool) -> Result<Vec<u8>, BackupError> {
+        let later = stream::iter(later).map(|byte| Ok(Page::new(1, [*byte])));
+        let kept = Vec::from_iter(is_named.then(|| Page::new(1, [0])));
+        after_early(Box::pin(later), kept, is_named).map_ok(|it| it.bytes[0]).try_collect().await
+    }
+
+    #[tokio::test]
+    async fn the_first_page_of_the_later_export_precedes_the_early_pages() {
+        assert_eq!(pages(&[1, 2], true).await.unwrap(), [1, 0]);
+    }
+
+    #[tokio::test]
+    async fn a_part_that_gets_its_first_data_during_a_backup_fails_it() {
+        assert!(pages(&[], false).await.unwrap().is_empty());
+        assert!(matches!(pages(&[1], false).await, Err(BackupError::Unavailable(_))));
+    }
 }

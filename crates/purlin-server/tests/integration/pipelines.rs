@@ -1,12 +1,19 @@
 //! Pipelines over real HTTP.
 
-use purlin::Node;
+use std::time::Duration;
+
+use futures_util::TryStreamExt as _;
+use purlin::{
+    Node,
+    host::{BackupPart, Page},
+    tables::{Definition, Json},
+};
 use purlin_client::{
     Client, Error,
     api::pipelines::{self as api, PipelineReport},
 };
 use purlin_pipeline::{
-    Failure, Message, Numbering, OnFailure, Pipeline,
+    Failure, Message, Numbering, OnFailure, Pipeline, PipelineError, TableSource, Verdict,
     testing::{TestSink, TestSource, eventually},
 };
 use tempfile::TempDir;
@@ -99,6 +106,8 @@ async fn a_dead_letter_keeps_its_bytes_until_a_replay_succeeds() {
     assert!(test.sink.messages().iter().any(|message| message.payload() == bytes));
     assert_eq!(code(client.call(api::GetDeadLetter::new("p", id), ()).await), "absent");
     assert_eq!(client.call(api::DeleteDeadLetters::new("p", true), ()).await.unwrap().deleted, 1);
+    let audit = test.audit().await;
+    assert_eq!((audit.counts.dead, audit.replayed, audit.dead_letters), (3, 2, 0));
     test.cluster.stop().await;
 }
 
@@ -153,7 +162,7 @@ async fn only_a_stopped_pipeline_can_be_removed() {
     let test = Api::start(Numbering::Log, OnFailure::DeadLetter).await;
     test.settle([Message::new("1")]).await;
     assert_eq!(code(test.client.call(api::Remove::new("p"), ()).await), "wrong_state");
-    test.cluster.node(0).pipelines().get("p").stop(std::time::Duration::ZERO).await;
+    test.cluster.node(0).pipelines().get("p").stop(Duration::ZERO).await;
     test.until(|it| it.state == "stopped").await;
     assert_eq!(test.audit().await.verdict, "no_hole");
     test.client.call(api::Remove::new("p"), ()).await.unwrap();
@@ -162,27 +171,123 @@ async fn only_a_stopped_pipeline_can_be_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_part_that_a_backup_reads_first_sets_the_ledger_back() {
+async fn the_report_has_the_counts_of_earlier_runs() {
     let test = Api::start(Numbering::Log, OnFailure::DeadLetter).await;
     test.settle([Message::new("1")]).await;
-    let node = test.cluster.node(0);
-    let parts = node.host().backup_parts();
-    let names = Vec::from_iter(parts.iter().map(|(name, _)| *name));
-    let at = |name| names.iter().position(|it| *it == name).unwrap();
-    let part = parts[at("pipelines")].1;
-    assert!(part.is_read_first() && at("tables") < at("pipelines"));
-    let (mut export, mut pages) = (part.export(node.host()), Vec::new());
-    while let Some(page) = std::future::poll_fn(|cx| export.as_mut().poll_next(cx)).await {
-        pages.push(page.unwrap());
-    }
-    drop(export);
-
-    test.settle([Message::new("2")]).await;
-    let pipeline = node.pipelines().get("p");
-    pipeline.stop(std::time::Duration::ZERO).await;
-    for page in pages {
-        part.restore(node.host(), page).await.unwrap();
-    }
-    assert_eq!(pipeline.audit(None).await.unwrap().counts.done, 1);
+    test.cluster.node(0).pipelines().get("p").stop(Duration::ZERO).await;
+    start(test.cluster.node(0), "p", &test.source, OnFailure::DeadLetter);
+    let report = test.until(|it| it.state == "running").await;
+    assert_eq!((report.counts.done, report.ledger.unwrap().done), (0, 1));
     test.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_finished_partition_cannot_be_rewound() {
+    let test = Api::start(Numbering::Log, OnFailure::DeadLetter).await;
+    let (node, ledger) = (test.cluster.node(0), r#"{"numbering":"log","is_finished":true}"#);
+    let page = format!(r#"{{"pipeline":"p","ledger":["old",{ledger}]}}"#);
+    restore(node, "pipelines", [Page::new(1, page.into_bytes())]).await;
+    let refusal = node.pipelines().get("p").rewind("old", "0").await.unwrap_err();
+    assert!(matches!(&refusal, PipelineError::Conflict(why) if why.contains("ended")), "{refusal}");
+    test.cluster.stop().await;
+}
+
+fn part<'a>(node: &'a Node, name: &str) -> &'a dyn BackupPart {
+    node.host().backup_parts().into_iter().find(|it| it.0 == name).unwrap().1
+}
+
+async fn export(node: &Node, name: &str) -> Vec<Page> {
+    part(node, name).export(node.host()).try_collect().await.unwrap()
+}
+
+async fn restore(node: &Node, name: &str, pages: impl IntoIterator<Item = Page>) {
+    for page in pages {
+        part(node, name).restore(node.host(), page).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_part_that_a_backup_reads_first_sets_the_ledgers_back() {
+    let test = Api::start(Numbering::Log, OnFailure::DeadLetter).await;
+    test.settle([Message::new("1")]).await;
+    let (node, source) = (test.cluster.node(0), TestSource::default());
+    let names = Vec::from_iter(node.host().backup_parts().iter().map(|(name, _)| *name));
+    let at = |name| names.iter().position(|it| *it == name).unwrap();
+    assert!(part(node, "pipelines").is_read_first() && at("tables") < at("pipelines"));
+    let early = export(node, "pipelines").await;
+
+    start(node, "late", &source, OnFailure::DeadLetter);
+    let pushed = source.push(Message::new("1"));
+    test.settle([Message::new("2")]).await;
+    test.until(|_| pushed.is_acknowledged()).await;
+    let pipelines = ["p", "late"].map(|name| node.pipelines().get(name));
+    for pipeline in &pipelines {
+        pipeline.stop(Duration::ZERO).await;
+    }
+    let first = export(node, "pipelines").await.into_iter().take(1);
+    restore(node, "pipelines", first.chain(early)).await;
+    let done = async |at: usize| pipelines[at].audit(None).await.unwrap().counts.done;
+    assert_eq!((done(0).await, done(1).await), (1, 0));
+    // Earlier backups begin each pipeline with this page.
+    let page = Page::new(1, br#"{"pipeline":"p","ledger":null}"#.to_vec());
+    restore(node, "pipelines", [page]).await;
+    assert_eq!(done(0).await, 0);
+    test.cluster.stop().await;
+}
+
+/// Runs a pipeline from the table `rows` until its ledger has `done` changes and reaches the table's end.
+/// Returns the position and the payload of each delivery.
+async fn read_rows(node: &Node, done: u64) -> Vec<(u64, String)> {
+    let (source, sink) = (TableSource::new(node.tables(), "rows"), TestSink::default());
+    let end = node.tables().table("rows").await.unwrap().info().await.unwrap().revision;
+    let pipeline = Pipeline::read::<Message>("copy", source).to(sink.clone());
+    let pipeline = node.pipelines().start(pipeline).unwrap();
+    let audit = eventually("the ledger has all changes", async || {
+        let audit = pipeline.audit(None).await.map_err(|why| why.to_string())?;
+        let floor = audit.partitions.first().and_then(|it| it.settled_before.as_ref());
+        let is_at_end = floor.is_some_and(|floor| floor.parse::<u64>().unwrap() > end);
+        if is_at_end { Ok(audit) } else { Err(format!("{audit:?}")) }
+    })
+    .await;
+    assert_eq!((audit.verdict, audit.counts.done), (Verdict::NoHole, done), "{audit:?}");
+    pipeline.stop(Duration::ZERO).await;
+    let describe = |it: &Message| {
+        (it.origin().unwrap().position, String::from_utf8_lossy(it.payload()).into_owned())
+    };
+    sink.messages().iter().map(describe).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_a_restore_a_table_source_delivers_only_its_unsettled_changes() {
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let mut clusters = Vec::new();
+    for dir in &dirs {
+        clusters.push(TestCluster::start_durable(1, dir.path()).await);
+    }
+    let [first, second, third] = [0, 1, 2].map(|at| clusters[at].node(0));
+    let row = |id: u32, eur: &str| Json::parse(format!(r#"{{"id":{id},"eur":{eur}}}"#)).unwrap();
+    let table = first.tables().create(&Definition::new("rows", ["id"])).await.unwrap();
+    for id in 1..=3 {
+        table.put(&row(id, "1")).await.unwrap();
+    }
+    read_rows(first, 3).await;
+    let ledgers = export(first, "pipelines").await;
+    table.put(&row(1, "1.10")).await.unwrap();
+    table.put(&row(1, "2")).await.unwrap();
+    table.delete(&Json::parse("2").unwrap()).await.unwrap();
+    let unsettled = read_rows(first, 6).await;
+    restore(second, "tables", export(first, "tables").await).await;
+    restore(second, "pipelines", ledgers).await;
+    assert_eq!((unsettled.len(), read_rows(second, 6).await), (3, unsettled));
+
+    // The table has not changed since its restore.
+    let ledgers = export(second, "pipelines").await;
+    restore(third, "tables", export(second, "tables").await).await;
+    restore(third, "pipelines", ledgers).await;
+    let revision = third.tables().table("rows").await.unwrap().put(&row(4, "4")).await.unwrap();
+    let payload = r#"{"change":"put","key":4,"row":{"id":4,"eur":4}}"#.to_owned();
+    assert_eq!(read_rows(third, 7).await, [(revision, payload)]);
+    for cluster in clusters {
+        cluster.stop().await;
+    }
 }

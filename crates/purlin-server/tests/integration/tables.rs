@@ -416,6 +416,8 @@ async fn only_an_administrator_changes_the_table_of_fences() {
     }
     assert_eq!(api.verdict_as("", "DELETE /_fences/row?key=job", "").await, "401 token_required");
     assert_eq!(api.verdict_as(&token, "GET /_fences/row?key=job", "").await, "ok");
+    assert_eq!(api.verdict("DELETE /_fences", "").await, "422 bad_input");
+    assert_eq!(api.verdict("DELETE /shop._pipeline_writes", "").await, "422 bad_input");
     assert_eq!(api.ok("DELETE /_fences/row?key=job", "").await["removed"], true);
     api.cluster.stop().await;
 }

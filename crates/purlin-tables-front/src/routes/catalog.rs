@@ -7,7 +7,7 @@ use purlin_endpoint::Service;
 use purlin_route::{Caller, Context, Module, Problem, build, verbatim::Body};
 
 use super::{
-    TableRequest,
+    TableRequest, is_reserved,
     problem::{absent, problem},
 };
 
@@ -45,6 +45,12 @@ async fn info(request: TableRequest) -> Result<Json<TableReport>, Problem> {
 }
 
 async fn remove(request: TableRequest) -> Result<StatusCode, Problem> {
+    if is_reserved(&request.name) {
+        let name = &request.name;
+        return Err(problem(TableError::Invalid(format!(
+            "cannot remove {name:.120}: Purlin needs it to refuse repeated and stale writes"
+        ))));
+    }
     request.context.node().tables().remove(&request.name).await.map_err(problem)?;
     Ok(StatusCode::NO_CONTENT)
 }

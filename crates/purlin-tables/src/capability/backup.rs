@@ -13,6 +13,7 @@ use futures_util::stream;
 use purlin_host::{BackupError, BackupPart, BoxFuture, BoxStream, Host, Page};
 use serde::{Deserialize, Serialize};
 
+use super::tail::{TailExport, TailPiece};
 use crate::{
     ChangeKind, Consistency, Definition, Json, StoreError, Table, TableError, Tables,
     definition::is_group,
@@ -23,7 +24,7 @@ use crate::{
 
 const FORMAT: u32 = 1;
 /// The lost history may have reached later revisions than the backup. No restored row repeats one.
-const REVISION_GAP: u64 = 1 << 36;
+pub(super) const REVISION_GAP: u64 = 1 << 36;
 /// A transaction of a restore ends with the row that reaches this size.
 const RESTORE_BYTES: usize = 256 << 10;
 /// How long a restore waits for each table's indexes. Longer builds continue in the background.
@@ -35,6 +36,7 @@ enum Piece {
     Tables(u64, Vec<Definition>),
     Rows(Vec<Saved>),
     Indexes(Definition),
+    Tail(TailPiece),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -56,6 +58,10 @@ struct Export {
     copied: u64,
     needed: u64,
     held: Vec<Saved>,
+    /// The revision at which the export began.
+    begun: u64,
+    /// The tail that is being exported. Tails follow the last row.
+    tail: Option<TailExport>,
 }
 
 impl Schema {
@@ -85,6 +91,8 @@ impl Export {
                 copied: revision,
                 needed: revision,
                 held: Vec::new(),
+                begun: revision,
+                tail: None,
             },
             Vec::from_iter(first),
         ))
@@ -119,6 +127,17 @@ impl Export {
         (self.at, self.needed) =
             ((self.at.0 + usize::from(page.next.is_none()), page.next), page.revision);
         Ok(Some(Vec::new()))
+    }
+
+    /// Returns `None` after the last piece of the last tail.
+    async fn next_tail(&mut self, tables: &Tables) -> Result<Option<TailPiece>, TableError> {
+        if self.tail.is_none() {
+            self.tail = self.schemas.iter().find_map(|it| TailExport::requested(tables, it));
+        }
+        let Some(tail) = &mut self.tail else { return Ok(None) };
+        let (piece, is_last) = Box::pin(tail.next(&self.group, (self.begun, self.copied))).await?;
+        self.tail.take_if(|_| is_last);
+        Ok(Some(piece))
     }
 
     fn save(&self, schema: &Schema, stored: &[u8], time: Time) -> Saved {
@@ -175,11 +194,14 @@ impl Progress {
                 }
                 Some(export) => match export.next_rows().await? {
                     Some(rows) => Vec::from_iter((!rows.is_empty()).then_some(Piece::Rows(rows))),
-                    None => {
-                        let pieces = export.end().await?;
-                        (self.current, _) = (None, groups.pop_front());
-                        pieces
-                    }
+                    None => match export.next_tail(tables).await? {
+                        Some(piece) => vec![Piece::Tail(piece)],
+                        None => {
+                            let pieces = export.end().await?;
+                            (self.current, _) = (None, groups.pop_front());
+                            pieces
+                        }
+                    },
                 },
             };
             self.ready
@@ -224,6 +246,7 @@ async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), Table
                 tables.transact(|tx| write_rows(tx, opened, part)).await?;
             }
         }
+        Piece::Tail(piece) => Box::pin(piece.restore(tables)).await?,
         Piece::Indexes(definition) => {
             let table = tables.create_reserved(&definition).await?;
             // A build that stops raises an alarm.

@@ -1,6 +1,6 @@
 //! Who sees pipelines and their dead letters, beyond the rules of the matrix.
 
-use purlin_pipeline::{Message, OnFailure, testing::TestSource};
+use purlin_pipeline::{Failure, Message, OnFailure, testing::TestSource};
 use serde_json::json;
 
 use super::Caller;
@@ -38,5 +38,33 @@ async fn a_reader_sees_only_granted_pipelines_and_no_payload() {
     assert_eq!(admin.code(change, "").await, "ok");
     let log = admin.json("GET /v1/audit", "").await.to_string();
     assert!(log.contains(change) && log.contains(letters) && !log.contains(SECRET), "{log}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reader_sees_no_hot_key_and_no_error_that_can_quote_a_message() {
+    let (dir, source) = (tempfile::tempdir().unwrap(), TestSource::default());
+    let cluster = TestCluster::start_durable(1, dir.path()).await;
+    let sink = start(cluster.node(0), "p", &source, OnFailure::Halt);
+    sink.check(|_| Err(Failure::rejected(SECRET)));
+    for _ in 0..200 {
+        source.push(Message::new("1").with_key("ada@example"));
+    }
+    let admin = Caller::admin(cluster.url(0));
+    let halted = async || {
+        let report = admin.json("GET /v1/pipelines/p", "").await;
+        (report["state"] == "halted").then(|| report.to_string())
+    };
+    let whole = eventually("the pipeline halts", halted).await;
+    assert!(whole.contains(SECRET) && whole.contains("ada@example"), "{whole}");
+    let reader = admin.issue(json!({"role": "read"})).await;
+    for path in ["pipelines", "pipelines/p", "pipelines/p/trace?key=ada@example", "alarms"] {
+        let anonymous = cluster.try_get(&format!("{}/v1/{path}", cluster.url(0))).await.1;
+        for reply in [anonymous, reader.json(&format!("GET /v1/{path}"), "").await] {
+            let reply = reply.to_string();
+            assert!(reply.contains("halted"), "{reply}");
+            assert!(!reply.contains(SECRET) && !reply.contains("ada@example"), "{reply}");
+        }
+    }
     cluster.stop().await;
 }

@@ -379,9 +379,9 @@ fn a_silent_partition_is_an_alarm_within_ten_seconds() {
 fn a_halt_a_sink_that_is_down_and_a_source_that_is_down_are_alarms() {
     let mut cluster = Cluster::idle(1, 1, &[]).running(|it| it.on_failure(OnFailure::Halt));
     cluster.broker.state().is_sink_down = true;
-    assert_has(cluster.push(&["a"]).alarms(&["pipeline_blocked"]), "the sink is down");
+    assert_has(cluster.push(&["a"]).alarms(&["pipeline_blocked"]), ": failed (");
     cluster.broker.state().is_sink_down = false;
-    assert_has(cluster.push(&["bad"]).alarms(&["pipeline_halted"]), "the order is bad");
+    assert_has(cluster.push(&["bad"]).alarms(&["pipeline_halted"]), ": failed (");
     cluster.broker.state().is_source_down = true;
     cluster.lose_power();
     assert_has(cluster.alarms(&["pipeline_blocked"]), "the broker is down");
