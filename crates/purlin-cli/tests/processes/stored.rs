@@ -114,3 +114,22 @@ fn data_of_format_2_is_read_back_whole() {
 fn data_of_format_3_is_read_back_whole() {
     all_is_read_back("format-3");
 }
+
+#[test]
+fn data_of_format_4_is_read_back_whole() {
+    all_is_read_back("format-4");
+}
+
+#[test]
+fn the_pipelines_and_the_job_history_of_a_stored_backup_are_restored() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored/format-4");
+    let (cluster, backup) = (Cluster::start(1), folder.join("backup.purlin"));
+    cluster.run_ok(1, &["restore", backup.to_str().unwrap(), "--skip-programs"]);
+    let mut reads = recorded(&folder.join("reads.txt"));
+    reads.retain(|it| it.command.starts_with("pipeline ") || it.command.contains("hello:moved"));
+    for read in reads {
+        let out = cluster.sandbox.expect_exit(0, &read.command);
+        assert!(is_as_recorded(&read, Some(0), &out), "{}: {out}", read.command);
+    }
+    assert!(cluster.sandbox.expect_exit(0, "table export _restored").contains("bob"));
+}
