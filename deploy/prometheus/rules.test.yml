@@ -279,3 +279,52 @@ tests:
             exp_annotations:
               summary: "n1 cannot send traces to its OTLP collector"
               page: monitoring.md
+
+  - name: holes and dead letters are reported once for a pipeline, and other faults for each node
+    interval: 1m
+    input_series:
+      - series: 'purlin_pipeline_silent_partitions{job="purlin", instance="n1", pipeline="orders"}'
+        values: '1x15'
+      - series: 'purlin_pipeline_silent_partitions{job="purlin", instance="n2", pipeline="orders"}'
+        values: '0x15'
+      - series: 'purlin_pipeline_recent_holes{job="purlin", instance="n1", pipeline="orders"}'
+        values: '1x15'
+      - series: 'purlin_pipeline_recent_holes{job="purlin", instance="n2", pipeline="orders"}'
+        values: '1x15'
+      - series: 'purlin_pipeline_halted{job="purlin", instance="n1", pipeline="orders"}'
+        values: '1x15'
+      - series: 'purlin_pipeline_halted{job="purlin", instance="n2", pipeline="orders"}'
+        values: '0x15'
+      - series: 'purlin_pipeline_dead_letters{job="purlin", instance="n1", pipeline="orders"}'
+        values: '1x15'
+      - series: 'purlin_pipeline_dead_letters{job="purlin", instance="n2", pipeline="orders"}'
+        values: '1x15'
+    alert_rule_test:
+      - alertname: PurlinPipelineSilent
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: purlin, instance: n1, pipeline: orders }
+            exp_annotations:
+              summary: "The pipeline orders on n1 receives nothing from a partition"
+              page: alarms/pipeline_silent.md
+      - alertname: PurlinPipelineHole
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: purlin, pipeline: orders }
+            exp_annotations:
+              summary: "The pipeline orders has missed messages"
+              page: alarms/pipeline_hole.md
+      - alertname: PurlinPipelineHalted
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: purlin, instance: n1, pipeline: orders }
+            exp_annotations:
+              summary: "A message has halted the pipeline orders on n1"
+              page: alarms/pipeline_halted.md
+      - alertname: PurlinPipelineDeadLetters
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: purlin, pipeline: orders }
+            exp_annotations:
+              summary: "The pipeline orders has dead letters"
+              page: alarms/pipeline_dead_letters.md

@@ -132,6 +132,36 @@ groups:
           summary: "{{ $labels.instance }} cannot write to the job store"
           page: monitoring.md
 
+      - alert: PurlinPipelineSilent
+        expr: purlin_pipeline_silent_partitions > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The pipeline {{ $labels.pipeline }} on {{ $labels.instance }} receives nothing from a partition"
+          page: alarms/pipeline_silent.md
+
+      - alert: PurlinPipelineHole
+        expr: max by (job, pipeline) (purlin_pipeline_recent_holes) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "The pipeline {{ $labels.pipeline }} has missed messages"
+          page: alarms/pipeline_hole.md
+
+      - alert: PurlinPipelineHalted
+        expr: purlin_pipeline_halted > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "A message has halted the pipeline {{ $labels.pipeline }} on {{ $labels.instance }}"
+          page: alarms/pipeline_halted.md
+
+      - alert: PurlinPipelineDeadLetters
+        expr: max by (job, pipeline) (purlin_pipeline_dead_letters) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The pipeline {{ $labels.pipeline }} has dead letters"
+          page: alarms/pipeline_dead_letters.md
+
       - alert: PurlinTelemetryExportFails
         expr: sum by (job, instance, signal) (rate(purlin_otel_exports_total{outcome!="done"}[5m])) > 0
         for: 15m

@@ -1,5 +1,9 @@
 //! Runs the pipelines of the guide, on a real RabbitMQ.
 
+mod kit;
+#[path = "../../src/billing/stages.rs"]
+mod stages;
+
 #[tokio::test]
 async fn billing_prints_what_the_guide_shows() {
     if !purlin_testkit::TestServer::is_available("rabbitmq-server", "PURLIN_RABBITMQ_REQUIRED") {
