@@ -185,7 +185,10 @@ impl Member {
             if committed_at.elapsed() >= COMMIT_EVERY && self.is_running() {
                 committed_at = Instant::now();
                 let is_all = all_committed_at.elapsed() >= COMMIT_ALL_EVERY;
-                all_committed_at = if is_all { committed_at } else { all_committed_at };
+                // An assignment commits its own start.
+                if is_all || self.assigned.lock().is_empty() {
+                    all_committed_at = committed_at;
+                }
                 self.commit(consumer, is_all)?;
                 self.pass_gaps(consumer)?;
             }

@@ -5,7 +5,7 @@ mod gateway;
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
-use futures_util::future::{join_all, join3, join5};
+use futures_util::future::{join_all, join4, join5};
 use purlin_connectors::{KafkaConnection, KafkaSasl, KafkaSink, KafkaSource};
 use purlin_pipeline_engine::{
     FailureKind::{Rejected, Unavailable},
@@ -13,7 +13,7 @@ use purlin_pipeline_engine::{
     conformance::{Case, SourceSystem as _, System as _, check_sink, check_source},
     testing::{Fault, TestRun, TestSink, TestStore},
 };
-use purlin_testkit::{TestServer, until_async};
+use purlin_testkit::{TestServer, until, until_async};
 use rdkafka::{
     consumer::{CommitMode, Consumer as _},
     producer::FutureRecord,
@@ -59,7 +59,8 @@ async fn the_ledger_shows_what_has_happened_to_a_log() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connector_reports_why_it_cannot_connect_and_recovers() {
-    Box::pin(join3(
+    Box::pin(join4(
+        no_thread_waits_for_a_broker_that_is_gone(),
         tls_and_a_changed_password_work(),
         a_broker_can_start_late(),
         a_topic_can_be_missing(),
@@ -208,15 +209,24 @@ async fn a_rewind_moves_the_group() {
     assert_eq!(payloads(&sink.messages()[10..]), payloads(&numbered(4..10)));
 }
 
+/// The old topic has two records that were never settled.
 async fn a_new_topic_has_a_new_ledger() {
     let ((old, store, sink), (new, ..)) = (topic(3).await, topic(5).await);
     let run = start(&store, source("t", old.connection()), &sink);
     run.until(|_| store.counts().done == 3).await;
-    run.drain().await;
+    sink.faults().always(Fault::Hang);
+    old.append("t", Some(0), &numbered(3..5)).await;
+    run.until(|_| store.partitions()["t/0"].source_end == Some(5)).await;
+    drop(run);
+    let (first, sink) = (sink, TestSink::default());
     let run = start(&store, source("t", new.connection()), &sink);
     run.until(|_| store.counts().done == 8 && store.partitions()["t/0"].is_finished).await;
-    let identities = BTreeSet::from_iter(sink.messages().iter().map(Message::identity));
+    let identities = BTreeSet::from_iter(
+        [first.messages(), sink.messages()].concat().iter().map(Message::identity),
+    );
     assert_eq!((identities.len(), store.partitions()["t/0#2"].floor), (8, 5));
+    let [hole] = &store.holes()[..] else { panic!("{:?}", store.holes()) };
+    assert!(hole.positions == (3..5) && hole.cause.contains("was deleted"), "{hole:?}");
 }
 
 /// The first partition has a committed offset, as after a migration from another program.
@@ -286,6 +296,30 @@ async fn a_broker_can_start_late() {
     kafka.restart().await;
     write(&sink, numbered(3..4)).await.expect("it connects again");
     run.until(|status| store.counts().done == 4 && status.error.is_none()).await;
+}
+
+/// A commit would wait for the session timeout, which is longer than this test waits.
+async fn no_thread_waits_for_a_broker_that_is_gone() {
+    let kafka = Kafka::mock().await;
+    kafka.create("gone").await;
+    kafka.append("gone", Some(0), &numbered(0..1)).await;
+    // The first delivery follows the commit of the start, and is never acknowledged.
+    let sink = TestSink::default();
+    sink.faults().always(Fault::Hang);
+    let connection =
+        KafkaConnection::new(kafka.address.to_string()).property("session.timeout.ms", "200000");
+    let connection = connection.property("socket.timeout.ms", "5000");
+    let run = start(&TestStore::default(), KafkaSource::new("gone", connection), &sink);
+    run.until(|status| status.counts.read == 1).await;
+    kafka.kill().await;
+    until_error(&run, "").await;
+    drop(run);
+    let has_thread = || {
+        let threads = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
+        let mut names = threads.filter_map(|it| fs::read_to_string(it.path().join("comm")).ok());
+        names.any(|name| name.trim() == "kafka-gone")
+    };
+    until("the threads have ended", || !has_thread()).await;
 }
 
 async fn a_topic_can_be_missing() {
