@@ -131,8 +131,9 @@ impl Table {
             |(_, name)| format!("SELECT last_value, is_called FROM {name}"),
         );
         // A statement takes its snapshot before it runs, so it reads the locks after the positions.
+        // It locks the table before the sequence, as `TRUNCATE` does, or the two could deadlock.
         let statement = format!(
-            "SELECT (SELECT max({position}) FROM {table} t)::bigint, s.value::bigint,
+            "SELECT m.value::bigint, s.value::bigint,
                 pg_postmaster_start_time()::text || ' {oid}', pg_is_in_recovery(),
                 to_regclass(convert_from(decode('{name}', 'hex'), 'UTF8'))::oid = {oid}::oid,
                 CASE WHEN {with_writers} THEN (
@@ -143,7 +144,7 @@ impl Table {
                         AND (relation IN ({oid}::oid, {sequence}::oid)
                             OR relation IN (SELECT relid::oid FROM pg_partition_tree({oid}::oid::regclass)))
                 ) END, s.is_drawn
-            FROM ({drawn}) s (value, is_drawn)",
+            FROM (SELECT max({position}) FROM {table} t) m (value), ({drawn}) s (value, is_drawn)",
             name = hex(table.as_bytes()),
             sequence = sequence.as_ref().map_or(0, |it| it.0),
         );

@@ -220,7 +220,12 @@ async fn a_restarted_sequence_begins_another_partition() {
     let until_partition = async |name| {
         reading.0.until(|_| store.partitions().get(name).is_some_and(|it| it.start.is_some())).await
     };
-    server.run("TRUNCATE t RESTART IDENTITY").await;
+    // The source waits for the table, and must not hold the sequence meanwhile.
+    let (mut owner, waiting) =
+        (server.client().await, "SELECT pid FROM pg_locks WHERE NOT granted");
+    owner.run("BEGIN; LOCK t").await;
+    until_async("the source waits", async || !server.run(waiting).await.is_empty()).await;
+    owner.run("SET LOCAL lock_timeout = 1; TRUNCATE t RESTART IDENTITY; COMMIT").await;
     until_partition("t#2").await;
     server.run("INSERT INTO t SELECT FROM generate_series(1, 3)").await;
     assert_eq!(payloads(&reading, 8).await[5], r#"{"id":1}"#);
