@@ -5,23 +5,25 @@
 
 use purlin_pipeline_engine::Ledger;
 
+/// One history of a source. For Purlin's own crates.
 #[derive(Debug, Clone)]
-pub(crate) struct History {
+pub struct History {
     /// The name of the partition.
-    pub(crate) name: String,
+    pub name: String,
     first_name: String,
     number: u64,
 }
 
 impl History {
     /// Returns the newest history of `first_name`, and its ledger unless none has begun.
-    pub(crate) fn newest<'a>(
+    #[must_use]
+    pub fn newest<'a>(
         ledgers: &'a [(String, Ledger)],
         first_name: &str,
     ) -> (Self, Option<&'a Ledger>) {
         let number = |name: &str| match name.strip_prefix(first_name)? {
             "" => Some(1),
-            // A stored ledger of PostgreSQL may have `~`.
+            // A stored ledger may have `~`.
             rest => rest.strip_prefix(['#', '~'])?.parse().ok(),
         };
         let all = ledgers.iter().filter_map(|(name, it)| Some((number(name)?, &**name, Some(it))));
@@ -29,13 +31,16 @@ impl History {
         (Self { name: name.to_owned(), first_name: first_name.to_owned(), number }, ledger)
     }
 
-    pub(crate) fn next(&self) -> Self {
+    /// Returns the history that follows.
+    #[must_use]
+    pub fn next(&self) -> Self {
         let (first_name, number) = (self.first_name.clone(), self.number + 1);
         Self { name: format!("{first_name}#{number}"), first_name, number }
     }
 
-    #[cfg(feature = "postgres")]
-    pub(crate) fn is_first(&self) -> bool {
+    /// Whether the source has never used its positions again.
+    #[must_use]
+    pub fn is_first(&self) -> bool {
         self.number == 1
     }
 }

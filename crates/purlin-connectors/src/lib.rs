@@ -21,8 +21,8 @@ mod cloud_events;
 mod connection;
 #[cfg(feature = "file")]
 mod file;
-#[cfg(any(feature = "kafka", feature = "nats", feature = "postgres"))]
-mod history;
+#[doc(hidden)]
+pub mod history;
 #[cfg(feature = "http")]
 mod http;
 #[cfg(feature = "kafka")]

@@ -68,7 +68,13 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Connect`] if the request was not sent, or [`Error::NoResponse`].
-    pub async fn send(&self, request: Request<Bytes>) -> Result<Response<Body>, Error> {
+    pub async fn send(&self, mut request: Request<Bytes>) -> Result<Response<Body>, Error> {
+        // hyper omits the length of an empty body, and some servers answer 411 then.
+        if request.body().is_empty()
+            && matches!(request.method().as_str(), "POST" | "PUT" | "PATCH")
+        {
+            request.headers_mut().insert(http::header::CONTENT_LENGTH, 0.into());
+        }
         let authority = request.uri().authority().map_or("", |it| it.as_str());
         let server = authority.rsplit('@').next().unwrap_or_default().to_owned();
         let pool = match request.uri().scheme_str() {

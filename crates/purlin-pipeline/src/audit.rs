@@ -213,6 +213,7 @@ impl MissingRange {
     pub(crate) fn new(ledger: &Ledger, hole: &Hole) -> Self {
         let (positions, is_numbered) = (&hole.positions, ledger.numbering != Numbering::Unnumbered);
         let has_size = !is_numbered || ledger.notation != Notation::StreamId;
+        let is_numbered = is_numbered && *positions != Hole::UNCOUNTED;
         Self {
             first: is_numbered.then(|| ledger.notation.format(positions.start)),
             last: is_numbered.then(|| ledger.notation.format(positions.end.saturating_sub(1))),

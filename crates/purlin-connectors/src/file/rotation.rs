@@ -16,9 +16,6 @@ use super::{
     regular_file,
 };
 
-/// The number of earlier contents whose copies are recognised.
-const ENDS_MAX: usize = 4;
-
 /// Reads one content to its end, in whichever file has it.
 #[derive(Debug, Clone)]
 pub(super) struct Follower {
@@ -30,15 +27,6 @@ pub(super) struct Follower {
     is_complete: bool,
 }
 
-/// The contents that were read before.
-#[derive(Debug, Clone)]
-pub(super) struct Past {
-    /// When the last was written. Rotated files that are not newer were read, or are older than the pipeline.
-    modified: SystemTime,
-    /// The ends of the last few.
-    ends: Vec<Mark>,
-}
-
 pub(super) enum Step {
     Read(Lines),
     Idle,
@@ -46,28 +34,6 @@ pub(super) enum Step {
     Missing,
     /// Another content follows. What the reader has not read is lost.
     Ended,
-}
-
-impl Past {
-    pub(super) fn new(modified: SystemTime) -> Self {
-        Self { modified, ends: Vec::new() }
-    }
-
-    pub(super) fn push(&mut self, modified: SystemTime, end: Option<Mark>) {
-        self.modified = modified;
-        self.ends.splice(0..0, end);
-        self.ends.truncate(ENDS_MAX);
-    }
-
-    /// Whether the file at `path` is a copy of an earlier content. A longer one may only have the same header.
-    fn has(&self, path: &Path, size: u64) -> io::Result<bool> {
-        for end in self.ends.iter().filter(|it| it.position == size) {
-            if open(path)?.map(|file| end.matches(&file)).transpose()? == Some(true) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
 }
 
 impl Follower {
@@ -107,8 +73,8 @@ impl Follower {
             return Ok(Step::Idle);
         }
         self.replaced_at = None;
-        let past = Past { modified: self.reader.modified, ends: vec![self.reader.mark] };
-        self.is_complete = own.nlink() == 0 || successor(&self.path, &past)?.is_some();
+        self.is_complete =
+            own.nlink() == 0 || successor(&self.path, self.reader.modified)?.is_some();
         Ok(if self.is_complete || current.is_some() { Step::Idle } else { Step::Missing })
     }
 
@@ -135,16 +101,11 @@ pub(super) fn find(path: &Path, mark: Mark) -> io::Result<Option<File>> {
     Ok(None)
 }
 
-/// Opens the file that follows `past`: the oldest rotated file that is newer and is no copy, or else the file
-/// at `path`. An empty file does not count.
-pub(super) fn successor(path: &Path, past: &Past) -> io::Result<Option<File>> {
-    let is_newer = |it: &Metadata| it.len() > 0 && it.modified().is_ok_and(|it| it > past.modified);
-    let mut rotated = Vec::new();
-    for (other, metadata) in neighbours(path, |name, it| is_rotated(path, name) && is_newer(it))? {
-        if !past.has(&other, metadata.len())? {
-            rotated.push((other, metadata));
-        }
-    }
+/// Opens the file that follows one last written at `after`: the oldest rotated file that is newer, or else
+/// the file at `path`. An empty file does not count.
+pub(super) fn successor(path: &Path, after: SystemTime) -> io::Result<Option<File>> {
+    let is_newer = |it: &Metadata| it.len() > 0 && it.modified().is_ok_and(|time| time > after);
+    let rotated = neighbours(path, |name, metadata| is_rotated(path, name) && is_newer(metadata))?;
     let oldest = rotated.into_iter().min_by_key(|(_, metadata)| metadata.modified().ok());
     let Some(file) = open(oldest.as_ref().map_or(path, |it| &it.0))? else { return Ok(None) };
     let start = read_at(&file, 0, 16)?;

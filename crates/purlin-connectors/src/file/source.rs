@@ -24,7 +24,7 @@ use super::{
     checked_path, on_disk, read_at,
     reader::{Lines, MARK_BYTES, Mark, Reader},
     regular_file,
-    rotation::{self, Follower, Past, Step},
+    rotation::{self, Follower, Step},
 };
 
 const POLL_EVERY: Duration = Duration::from_millis(50);
@@ -117,16 +117,13 @@ impl Session<'_> {
         let mut ledgers = self.feed.ledgers().await?;
         ledgers.retain(|(name, _)| name.starts_with(&self.prefix));
         ledgers.sort_by(|one, other| one.0.cmp(&other.0));
-        let mut past = Past::new(SystemTime::now());
-        for (_, ledger) in ledgers.iter().filter(|(_, ledger)| ledger.is_finished) {
-            past.push(updated_at(ledger), mark_of(ledger));
-        }
+        // Rotated files that are older than this were read, or are older than the pipeline.
+        let mut after = ledgers.last().map_or_else(SystemTime::now, |it| updated_at(&it.1));
         for (name, ledger) in ledgers.into_iter().filter(|(_, ledger)| !ledger.is_finished) {
-            self.resume(name, ledger, &mut past).await?;
+            after = self.resume(name, ledger).await?;
         }
         loop {
-            let earlier = past.clone();
-            let found = self.on_disk(move |path| match rotation::successor(path, &earlier)? {
+            let found = self.on_disk(move |path| match rotation::successor(path, after)? {
                 Some(file) => Ok(Some((first_line(&file)?, file))),
                 None => regular_file(path)?.map(|_| None).ok_or_else(missing),
             });
@@ -138,13 +135,13 @@ impl Session<'_> {
             // The time keeps idempotency keys apart from those of an earlier file with the same first line.
             let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
             let name = format!("{}{now}-{checksum}", self.prefix);
-            self.follow(self.feed.assign(&name, Numbering::Log).await?, file, &mut past).await?;
+            after = self.follow(self.feed.assign(&name, Numbering::Log).await?, file).await?;
         }
     }
 
-    /// Reads the rest of an earlier partition, or reports it as lost. Adds it to `past`.
-    async fn resume(&self, name: String, ledger: Ledger, past: &mut Past) -> Result<(), Failure> {
-        let (mark, own_name) = (mark_of(&ledger), name.clone());
+    /// Reads the rest of an earlier partition, or reports it as lost. Returns when it was last written.
+    async fn resume(&self, name: String, ledger: Ledger) -> Result<SystemTime, Failure> {
+        let (mark, own_name) = (ledger.mark.as_deref().and_then(Mark::parse), name.clone());
         let read_end = if ledger.is_rewound { 0 } else { ledger.floor };
         let found = self.on_disk(move |path| {
             let file = match (mark, rotation::open(path)?) {
@@ -163,7 +160,7 @@ impl Session<'_> {
         let found = found.await?;
         let partition = self.feed.assign(&name, Numbering::Log).await?;
         if let Some(file) = found {
-            return self.follow(partition, file, past).await;
+            return self.follow(partition, file).await;
         }
         let start = partition.resume().unwrap_or(0);
         partition.progress(Progress::new().floor(start));
@@ -178,17 +175,11 @@ impl Session<'_> {
             partition.lost(Hole::UNCOUNTED, cause);
         }
         partition.finish(0);
-        past.push(updated_at(&ledger), None);
-        Ok(())
+        Ok(updated_at(&ledger))
     }
 
-    /// Reads a partition until another follows, and adds it to `past`.
-    async fn follow(
-        &self,
-        partition: Partition,
-        file: File,
-        past: &mut Past,
-    ) -> Result<(), Failure> {
+    /// Reads a partition until another follows. Returns when it was last written.
+    async fn follow(&self, partition: Partition, file: File) -> Result<SystemTime, Failure> {
         let start = partition.resume().unwrap_or(0);
         let mut follower =
             self.on_disk(move |path| Ok(Follower::new(path, Reader::new(file, start)?))).await?;
@@ -224,13 +215,13 @@ impl Session<'_> {
         // This keeps the order from one file to the next, and saves the lines of a deleted file.
         let mut acknowledged = self.acknowledged.subscribe();
         let settled = async { drop(acknowledged.wait_for(|next| *next >= delivered).await) };
-        past.push(follower.reader.modified, Some(follower.reader.mark));
+        let modified = follower.reader.modified;
         self.report_until(&partition, &mut follower, settled).await?;
         if is_missing {
             return self.on_disk(|_| Err(missing())).await;
         }
         partition.finish(delivered);
-        Ok(())
+        Ok(modified)
     }
 
     /// Keeps the ledger's size of the file current while `wait` lasts, so that a loss has its true size.
@@ -267,10 +258,6 @@ fn first_line(file: &File) -> io::Result<String> {
     let start = read_at(file, 0, MARK_BYTES)?;
     let line = start.split(|byte| *byte == b'\n').next().unwrap_or_default();
     Ok(format!("{:08x}", Fnv1a::hash(line) & 0xffff_ffff))
-}
-
-fn mark_of(ledger: &Ledger) -> Option<Mark> {
-    ledger.mark.as_deref().and_then(Mark::parse)
 }
 
 fn updated_at(ledger: &Ledger) -> SystemTime {

@@ -38,7 +38,7 @@ const EXCERPT_CHARS: usize = 200;
 /// A shorter part of a header's value is too common in other text to be hidden.
 const WORD_BYTES_MIN: usize = 4;
 /// The headers whose values an error may quote.
-const PUBLIC: [&str; 4] = ["accept", "content-length", "content-type", "user-agent"];
+const PUBLIC: [&str; 3] = ["accept", "content-type", "user-agent"];
 const REQUESTS_AT_ONCE: usize = 16;
 /// The headers of a message that are always sent, besides those of CloudEvents.
 const PASSED: [&str; 4] = ["content-type", "content-encoding", "traceparent", "tracestate"];
@@ -293,9 +293,6 @@ impl HttpSink {
         (*request.method_mut(), *request.uri_mut()) =
             (purlin_http::http::Method::POST, url.clone());
         request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("purlin"));
-        // The client omits the length of an empty body, and some servers answer 411 then.
-        let length = request.body().len().into();
-        request.headers_mut().insert(header::CONTENT_LENGTH, length);
         request.headers_mut().extend(headers.clone());
         let (may_be_stale, failure) = match client.send(request).await {
             Ok(response) if response.status().is_success() => {

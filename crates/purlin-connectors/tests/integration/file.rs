@@ -222,19 +222,15 @@ async fn all_files_that_were_rotated_while_the_node_was_down_are_read_in_order()
 }
 
 #[tokio::test]
-async fn a_copy_with_a_rotated_name_is_not_read_again() {
+async fn a_newer_rotated_file_with_the_same_lines_is_not_taken_for_a_copy() {
     let files = Files::new("a\n");
     files.read_and_stop("a").await;
-    let rotated =
-        [(1, "in.20260101", "a\n"), (2, "in.2", "b\n"), (3, "in.4", "a\n"), (4, "in.5", "a\nc\n")];
-    for (seconds, name, content) in rotated {
-        files.append(name, content);
-        let time = SystemTime::now() + Duration::from_secs(seconds);
-        File::open(files.path(name)).unwrap().set_modified(time).unwrap();
-    }
-    files.rename("in", "in.3");
-    files.append("in", "d\n");
-    files.read_and_stop("a b a c d").await;
+    files.append("in.1", "a\n");
+    let later = SystemTime::now() + Duration::from_secs(1);
+    File::open(files.path("in.1")).unwrap().set_modified(later).unwrap();
+    files.rename("in", "in.2");
+    files.append("in", "b\n");
+    files.read_and_stop("a a b").await;
 }
 
 #[tokio::test]

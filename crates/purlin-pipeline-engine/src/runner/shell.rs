@@ -216,14 +216,12 @@ impl Shell {
         while let Some(Ok(ended)) = self.tasks.try_join_next() {
             self.ended(ended);
         }
-        if self.has_demand() {
-            while !self.core.is_full()
-                && let Some(delivery) = self.pending.1.next()
-            {
-                self.arrive(self.pending.0, delivery);
-            }
+        // A sink that has just ended a write gets its next batch first, and works during the next steps.
+        self.write_batches();
+        if !self.has_new_write {
+            self.admit_pending();
+            self.steps.start(&mut self.core, now, &mut self.tasks);
         }
-        self.steps.start(&mut self.core, now, &mut self.tasks);
         self.core.tick(now);
         self.write_batches();
         // An output can revoke assignments, which makes further batches ready.
@@ -234,6 +232,16 @@ impl Shell {
         self.bury();
         self.record();
         self.core.is_drained(now)
+    }
+
+    fn admit_pending(&mut self) {
+        if self.has_demand() {
+            while !self.core.is_full()
+                && let Some(delivery) = self.pending.1.next()
+            {
+                self.arrive(self.pending.0, delivery);
+            }
+        }
     }
 
     fn arrive(&mut self, assignment: u64, delivery: Delivery) {

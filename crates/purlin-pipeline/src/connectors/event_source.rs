@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 
 use bytes::Bytes;
+use purlin_connectors::history::History;
 use purlin_events::{Event, EventError, Query, Scope};
 use purlin_host::Host;
 use serde::Deserialize;
@@ -77,15 +78,11 @@ impl EventSource {
 
     /// Each history of the scope is a partition, because it may use the positions of an earlier one again.
     async fn read_histories(&self, feed: &Feed) -> Result<Infallible, Failure> {
-        let scope = self.scope.name();
-        let number = |name: &str| name.strip_prefix(scope)?.strip_prefix('~')?.parse::<u32>().ok();
-        let known = feed.ledgers().await?.iter().filter_map(|(name, _)| number(name)).max();
-        let mut history = known.unwrap_or(1);
+        let (mut history, _) = History::newest(&feed.ledgers().await?, self.scope.name());
         loop {
-            let name = if history == 1 { scope.to_owned() } else { format!("{scope}~{history}") };
-            let partition = feed.assign(&name, Numbering::Log).await?;
+            let partition = feed.assign(&history.name, Numbering::Log).await?;
             let start = match partition.resume() {
-                None if history > 1 => {
+                None if !history.is_first() => {
                     self.scope.info().await.map_err(Failure::unavailable)?.head + 1
                 }
                 resume => resume.unwrap_or(1),
@@ -99,11 +96,12 @@ impl EventSource {
             if !matches!(error, EventError::HistoryChanged { .. }) {
                 return Err(Failure::unavailable(error));
             }
-            history += 1;
+            history = history.next();
             let end = log.next();
             let cause = format!(
-                "the store has lost events that were read; partition {scope}~{history} starts at the \
-                 head, so rewind it to read any events that have replaced them"
+                "the store has lost events that were read; partition {} starts at the head, so \
+                 rewind it to read any events that have replaced them",
+                history.name
             );
             log.lose_until(end + 1, &cause);
             log.partition.finish(if end > start { end } else { 0 });

@@ -10,8 +10,8 @@ use serde::Deserialize;
 use tokio::time::timeout;
 
 use crate::{
-    Acks, BoxFuture, CHUNK_BYTES, CHUNK_MESSAGES, Delivery, Description, Failure, Feed, Message,
-    Numbering, PROGRESS_EVERY, Partition, Placement, Progress, Source,
+    Acks, BoxFuture, CHUNK_BYTES, CHUNK_MESSAGES, Delivery, Description, Failure, Feed, Hole,
+    Message, Numbering, PROGRESS_EVERY, Partition, Placement, Progress, Source,
 };
 
 const BUFFER: usize = 10_000;
@@ -21,8 +21,7 @@ const BUFFER_BYTES: usize = 64 << 20;
 const PROPAGATE_WITHIN: Duration = Duration::from_secs(5);
 
 const OVERFLOWED: &str = "the pipeline was too slow, so its subscription has missed these messages";
-const INTERRUPTED: &str = "the subscription was interrupted: an unknown number of messages may be \
-                           missing, which count as one";
+const INTERRUPTED: &str = "the subscription was interrupted: messages may be missing";
 
 /// Subscribes to a topic or pattern on one node. The header `pubsub-topic` has each message's topic.
 ///
@@ -93,7 +92,9 @@ impl TopicSource {
         subscription.propagated(PROPAGATE_WITHIN).await;
         let has_run = feed.ledgers().await?.iter().any(|(name, _)| name == topic);
         let partition = feed.assign(topic, Numbering::Unnumbered).await?;
-        partition.lost(0..u64::from(has_run), INTERRUPTED);
+        if has_run {
+            partition.lost(Hole::UNCOUNTED, INTERRUPTED);
+        }
         read(subscription, &partition).await
     }
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, StatusCode, header};
+use http::{HeaderValue, StatusCode, header};
 use parking_lot::Mutex;
 use purlin_pipeline::{Failure, HttpSink, MESSAGE_BYTES_MAX, Message};
 use serde_json::value::RawValue;
@@ -166,10 +166,6 @@ impl Call {
         let built = request.build_with(&values(message), Some(message.payload()));
         let mut built = built.map_err(Failure::rejected)?;
         let (url, configured) = (built.uri().clone(), built.headers().clone());
-        // The client omits the length of an empty body, and some servers answer 411 then.
-        if built.body().is_empty() && !matches!(*built.method(), Method::GET | Method::DELETE) {
-            built.headers_mut().insert(header::CONTENT_LENGTH, 0.into());
-        }
         if let Some(key) = self.key(message) {
             built.headers_mut().entry("idempotency-key").or_insert(HeaderValue::try_from(key)?);
         }

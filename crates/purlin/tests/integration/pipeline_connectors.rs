@@ -245,12 +245,12 @@ async fn a_position_beyond_the_head_of_a_scope_begins_another_partition() {
     run.until(|_| store.counts().done == 1).await;
     // The ledger is now ahead of the scope, as after a failover that has lost events.
     run.rewind("default", 9).await;
-    run.until(|_| store.partitions().get("default~2").is_some_and(|it| it.start == Some(2))).await;
-    assert!(store.holes().iter().any(|hole| hole.cause.contains("default~2")), "{store:?}");
+    run.until(|_| store.partitions().get("default#2").is_some_and(|it| it.start == Some(2))).await;
+    assert!(store.holes().iter().any(|hole| hole.cause.contains("default#2")), "{store:?}");
     run.drain().await;
     scope.append(NewEvent::new("Noted", "new")).await.unwrap();
     read(&store, EventSource::new(&scope), &sink).until(|_| store.counts().done == 2).await;
-    assert_eq!(sink.messages()[1].identity().unwrap(), "default~2:2");
+    assert_eq!(sink.messages()[1].identity().unwrap(), "default#2:2");
     cluster.stop().await;
 }
 
@@ -402,11 +402,10 @@ async fn the_ledger_counts_what_a_subscription_has_missed() {
     run.until(|_| store.counts().done == 10).await;
     assert_eq!(sink.values::<u32>(), Vec::from_iter(15..25));
     assert_eq!(sink.messages()[0].header("pubsub-topic").unwrap(), "prices/eur");
-    let sizes =
-        || Vec::from_iter(store.holes().iter().map(|it| it.positions.end - it.positions.start));
-    run.until(|_| sizes() == [15]).await;
+    let sizes = || Vec::from_iter(store.holes().iter().map(purlin::pipelines::Hole::size));
+    run.until(|_| sizes() == [Some(15)]).await;
     run.drain().await;
-    read(&store, source(), &sink).until(|_| sizes() == [15, 1]).await;
+    read(&store, source(), &sink).until(|_| sizes() == [Some(15), None]).await;
     assert!(store.holes()[1].cause.contains("interrupted"));
 }
 
