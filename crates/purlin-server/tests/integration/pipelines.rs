@@ -254,7 +254,10 @@ async fn read_rows(node: &Node, done: u64) -> Vec<(u64, String)> {
     let describe = |it: &Message| {
         (it.origin().unwrap().position, String::from_utf8_lossy(it.payload()).into_owned())
     };
-    sink.messages().iter().map(describe).collect()
+    let mut deliveries = Vec::from_iter(sink.messages().iter().map(describe));
+    // Different keys have no order.
+    deliveries.sort();
+    deliveries
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
