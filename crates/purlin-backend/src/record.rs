@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use parking_lot::Mutex;
 use purlin_core::NodeName;
 use purlin_host::{DataDir, Host, config::Problem};
 use purlin_store::disk;
@@ -23,6 +24,8 @@ pub struct Record {
     data: Option<Arc<DataDir>>,
     spec: StoreSpec,
     file: String,
+    /// Shared by all clones, because two writes of one file would use the same temporary file.
+    writing: Arc<Mutex<()>>,
     store: StoreKind,
     /// The content of the file. `None` if the node has never used the store.
     pub founders: Option<Founders>,
@@ -37,7 +40,7 @@ impl Record {
         let (data, file) = (host.data_dir().ok().cloned(), format!("{}_store", spec.section));
         let founders = data.as_ref().map_or(Ok(None), |data| read(data, &file, spec, store));
         let founders = founders.map_err(|why| host.settings().problem(&spec.key(), why))?;
-        Ok(Self { data, spec: *spec, file, store, founders })
+        Ok(Self { data, spec: *spec, file, writing: Arc::default(), store, founders })
     }
 
     /// Returns the record of one of several groups of the store, and notes that the node uses it.
@@ -79,8 +82,13 @@ impl Record {
     pub async fn write(&mut self, founders: Founders) -> Result<(), StoreError> {
         if let Some(data) = self.data.clone() {
             let (path, line) = (data.path().join(&self.file), format(self.store, &founders));
-            let written = data.without_blocking(move |data| data.replace(&path, &line)).await;
+            let writing = Arc::clone(&self.writing);
+            let written = data.without_blocking(move |data| {
+                let _turn = writing.lock();
+                data.replace(&path, &line)
+            });
             written
+                .await
                 .ok_or(StoreError::Closed)?
                 .map_err(|error| StoreError::Unavailable(error.to_string()))?;
         }
@@ -127,6 +135,24 @@ fn parse(bytes: &[u8]) -> Option<(&str, Founders)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn several_instances_can_be_recorded_at_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = DataDir::open(purlin_store::RealDisk::shared(), dir.path()).unwrap();
+        let spec =
+            StoreSpec { section: "events", item: "", group: "", method: "", unused_url_advice: "" };
+        let record = Record {
+            data: Some(Arc::new(data)),
+            spec,
+            file: "events_store".to_owned(),
+            writing: Arc::default(),
+            store: StoreKind::Replicated,
+            founders: None,
+        };
+        let instances = ["a", "b", "c", "d"].map(|name| record.instance(name));
+        futures_util::future::try_join_all(instances).await.unwrap();
+    }
 
     #[test]
     fn version_1_is_read_and_written_unchanged() {
