@@ -88,7 +88,7 @@ fn run(task: Task) -> Result<(), Failure> {
         Task::Bench(options) => bench::run(&checkout, &options),
         Task::Dist(options) => dist::run(&checkout, &options),
         Task::Layers => layers::run(&checkout),
-        Task::Docs => generated::write(&checkout),
+        Task::Docs => generated::write(&checkout.with_system_openssl()),
         Task::DocsCheck => docs::run(&checkout),
         Task::Sim(options) => sim::run(&checkout, &options),
         Task::Fuzz(options) => fuzz::run(&checkout, &options),
