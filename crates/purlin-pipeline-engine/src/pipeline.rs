@@ -5,7 +5,9 @@ use std::{fmt, sync::Arc, time::Duration};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Description, Flow, Input, Message, Source, process::Dispatch, route::Destination};
+use crate::{
+    Description, Flow, Input, Message, Placement, Source, process::Dispatch, route::Destination,
+};
 
 const NAME_BYTES_MAX: usize = 64;
 /// A trace keeps the sinks of a message as bits.
@@ -143,7 +145,10 @@ impl Pipeline {
 
     /// Processes the messages for which `lane` returns the same text one at a time, in order.
     ///
+    /// A source with [`Placement::AnyNode`] is then read by one node at a time.
+    ///
     /// By default a message's key is its lane. Messages without one are in order if their source is a log.
+    /// A source with [`Placement::AnyNode`] is then read by one node at a time.
     pub fn lane<T: Input, K: ToString>(
         self,
         lane: impl Fn(&T) -> K + Send + Sync + 'static,
@@ -155,6 +160,15 @@ impl Pipeline {
     /// As [`Pipeline::lane`], for a key that a message may lack.
     pub fn lane_of(self, lane: impl Fn(&Message) -> Option<Bytes> + Send + Sync + 'static) -> Self {
         Self { lanes: Lanes::By(Box::new(lane)), ..self }
+    }
+
+    /// Returns the parts of the source that need a lease, or `None` if every node reads.
+    pub(crate) fn leased_parts(&self) -> Option<Vec<String>> {
+        match (self.source.placement(), &self.lanes) {
+            (Placement::Leased(parts), _) => Some(parts),
+            (Placement::AnyNode, Lanes::By(_)) => Some(vec!["reader".to_owned()]),
+            (Placement::EveryNode | Placement::AnyNode, _) => None,
+        }
     }
 
     /// Processes messages in any order.

@@ -96,8 +96,11 @@ impl Description {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Placement {
-    /// Each runs one session. The broker divides the messages.
+    /// Each runs one session, and has partitions or messages of its own.
     EveryNode,
+    /// As `EveryNode`, but the broker gives any message to any session, which breaks their order. A pipeline
+    /// that sets its [lanes](crate::Pipeline::lane) therefore has one session, on the node with the lease.
+    AnyNode,
     /// Each of these parts has one session, on the node that holds its lease. See [`Feed::part`].
     Leased(Vec<String>),
 }

@@ -136,7 +136,7 @@ impl Source for NatsSource {
     fn placement(&self) -> Placement {
         match self.subject {
             Some(_) => Placement::Leased(vec!["consumer".to_owned()]),
-            None => Placement::EveryNode,
+            None => Placement::AnyNode,
         }
     }
 

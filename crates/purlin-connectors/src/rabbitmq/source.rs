@@ -122,7 +122,7 @@ impl Source for RabbitMqSource {
     fn placement(&self) -> Placement {
         match self.sequence_header {
             Some(_) => Placement::Leased(vec!["queue".to_owned()]),
-            None => Placement::EveryNode,
+            None => Placement::AnyNode,
         }
     }
 

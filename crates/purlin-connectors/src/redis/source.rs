@@ -3,7 +3,9 @@
 use std::{path::Path, time::Duration};
 
 use purlin_core::text::parse_duration;
-use purlin_pipeline_engine::{Acks, BoxFuture, Description, Failure, Feed, Notation, Source};
+use purlin_pipeline_engine::{
+    Acks, BoxFuture, Description, Failure, Feed, Notation, Placement, Source,
+};
 use serde::{Deserialize, Deserializer, de::Error as _};
 
 use super::{SCHEMES, check_stream, entry::Fields, session};
@@ -102,6 +104,10 @@ impl Source for RedisSource {
     fn describe(&self) -> Description {
         let meaning = "the entry is no longer pending in the group; it stays in the stream";
         Description::new("redis", &self.stream, meaning)
+    }
+
+    fn placement(&self) -> Placement {
+        Placement::AnyNode
     }
 
     fn notation(&self) -> Notation {

@@ -26,7 +26,7 @@ use super::{
     steps::Steps,
 };
 use crate::{
-    DeadLetter, Delivery, Failure, Limits, Message, Partition, Pipeline, Placement, State, Status,
+    DeadLetter, Delivery, Failure, Limits, Message, Partition, Pipeline, State, Status,
     core::{Core, Order, Output, REPLAYS, Record, Ticket, Write},
     pipeline::Lanes,
     process::{Processed, Routes},
@@ -94,9 +94,9 @@ impl Shell {
             closing: Default::default(),
             last_id: REPLAYS.into(),
         });
-        let parts = match pipeline.source.placement() {
-            Placement::EveryNode => vec![None],
-            Placement::Leased(parts) => parts.into_iter().map(Some).collect(),
+        let parts = match pipeline.leased_parts() {
+            None => vec![None],
+            Some(parts) => parts.into_iter().map(Some).collect(),
         };
         let connect = |part| keep_connected(Arc::clone(&pipeline.source), Arc::clone(&link), part);
         // The sessions share this task. A message that moves between cores costs twice the processor time.
@@ -380,10 +380,9 @@ impl Shell {
         status.state = match status.state {
             State::Running if of_store.is_some() => State::Blocked,
             State::Running if is_connecting => State::Connecting,
-            State::Running if !self.sources.has_session() => match self.pipeline.source.placement()
-            {
-                Placement::EveryNode => State::Connecting,
-                Placement::Leased(_) => State::Standby,
+            State::Running if !self.sources.has_session() => match self.pipeline.leased_parts() {
+                None => State::Connecting,
+                Some(_) => State::Standby,
             },
             state => state,
         };

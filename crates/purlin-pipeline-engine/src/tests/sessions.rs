@@ -200,6 +200,26 @@ async fn a_leased_part_is_read_by_one_node_at_a_time() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn lanes_make_one_node_read_a_broker_that_gives_any_message_to_any_node() {
+    for (has_lanes, expected) in [(false, State::Running), (true, State::Standby)] {
+        let store = TestStore::default();
+        let start = |node| {
+            let Scripted(script, _) = Scripted::new(|feed, mut acks| async move {
+                feed.connected();
+                acks.closed().await;
+                Ok(())
+            });
+            let plain = Ends::default().plain().with_source(Scripted(script, Placement::AnyNode));
+            TestRun::start_on(&store, node, if has_lanes { plain.lane_of(|_| None) } else { plain })
+        };
+        let (first, second) = (start("first"), start("second"));
+        first.until(|status| status.state == State::Running).await;
+        sleep(SECOND).await;
+        assert_eq!(second.status().await.state, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_log_is_finished_after_its_last_message_is_settled() {
     let ends = Ends::default();
     let (run, feed, _acks) = start_by_hand(ends.checked(|_| pause(SECOND))).await;
