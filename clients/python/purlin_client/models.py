@@ -1929,6 +1929,8 @@ class PipelineAudit(TypedDict):
     name: str
     #: The partitions, in order of name.
     partitions: List[PipelinePartitionAudit]
+    #: The dead letters that were replayed successfully, at any time. `counts.dead` includes them.
+    replayed: NotRequired[int]
     #: The start of the interval, at a whole minute. Null if the audit covers the whole ledger.
     since_at_ms: NotRequired[int | None]
     #: The sinks, and what the acknowledgement of each means.
@@ -2011,7 +2013,7 @@ class PipelineHole(TypedDict):
     found_at_ms: int
     #: The last missing position. Null if the partition is unnumbered.
     last: NotRequired[str | None]
-    #: The number of missing messages or bytes, at most. Null for ids of a stream.
+    #: The number of missing messages or bytes, at most. Null if it is unknown.
     size: NotRequired[int | None]
 
 
@@ -2039,7 +2041,7 @@ class PipelineNode(TypedDict):
     failures: int
     #: The messages that have halted the pipeline.
     halts: List[PipelineHalt]
-    #: The lanes with the largest share of the recent messages.
+    #: The lanes with the largest share of the recent messages. Empty without the role `operate`.
     hot_keys: List[PipelineHotKey]
     #: The messages in memory.
     in_flight: int
@@ -2107,14 +2109,15 @@ class PipelineReport(TypedDict):
     """A pipeline on all nodes."""
     #: The `at_once` that an operator has set.
     at_once_override: NotRequired[int | None]
-    #: The sums over `nodes`. The audit has the durable counts.
+    #: The sums over `nodes`, which count since the pipeline started on each.
     counts: PipelineCounts
     #: The number of stored dead letters. Null if the store did not answer.
     dead_letters: NotRequired[int | None]
-    #: What waits in the source, if the source reports that.
+    #: What waits in the source, if the source reports that, and what was read and is not settled.
     lag: NotRequired[int | None]
     #: `messages` or `bytes`.
     lag_unit: str
+    ledger: NotRequired[PipelineCounts | None]
     #: The name.
     name: str
     #: The nodes that run it.

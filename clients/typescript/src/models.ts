@@ -1991,6 +1991,8 @@ export interface PipelineAudit {
   name: string;
   /** The partitions, in order of name. */
   partitions: Array<PipelinePartitionAudit>;
+  /** The dead letters that were replayed successfully, at any time. `counts.dead` includes them. */
+  replayed?: Int64;
   /** The start of the interval, at a whole minute. Null if the audit covers the whole ledger. */
   since_at_ms?: Int64 | null;
   /** The sinks, and what the acknowledgement of each means. */
@@ -2073,7 +2075,7 @@ export interface PipelineHole {
   found_at_ms: Int64;
   /** The last missing position. Null if the partition is unnumbered. */
   last?: string | null;
-  /** The number of missing messages or bytes, at most. Null for ids of a stream. */
+  /** The number of missing messages or bytes, at most. Null if it is unknown. */
   size?: Int64 | null;
 }
 
@@ -2101,7 +2103,7 @@ export interface PipelineNode {
   failures: Int64;
   /** The messages that have halted the pipeline. */
   halts: Array<PipelineHalt>;
-  /** The lanes with the largest share of the recent messages. */
+  /** The lanes with the largest share of the recent messages. Empty without the role `operate`. */
   hot_keys: Array<PipelineHotKey>;
   /** The messages in memory. */
   in_flight: Int64;
@@ -2169,14 +2171,15 @@ export interface PipelinePartitionAudit {
 export interface PipelineReport {
   /** The `at_once` that an operator has set. */
   at_once_override?: Int64 | null;
-  /** The sums over `nodes`. The audit has the durable counts. */
+  /** The sums over `nodes`, which count since the pipeline started on each. */
   counts: PipelineCounts;
   /** The number of stored dead letters. Null if the store did not answer. */
   dead_letters?: Int64 | null;
-  /** What waits in the source, if the source reports that. */
+  /** What waits in the source, if the source reports that, and what was read and is not settled. */
   lag?: Int64 | null;
   /** `messages` or `bytes`. */
   lag_unit: string;
+  ledger?: PipelineCounts | null;
   /** The name. */
   name: string;
   /** The nodes that run it. */
