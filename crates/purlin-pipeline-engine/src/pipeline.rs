@@ -148,7 +148,6 @@ impl Pipeline {
     /// A source with [`Placement::AnyNode`] is then read by one node at a time.
     ///
     /// By default a message's key is its lane. Messages without one are in order if their source is a log.
-    /// A source with [`Placement::AnyNode`] is then read by one node at a time.
     pub fn lane<T: Input, K: ToString>(
         self,
         lane: impl Fn(&T) -> K + Send + Sync + 'static,

@@ -123,8 +123,7 @@ impl Batcher {
         let Some(group) = self.groups.get_mut(&key) else { return };
         let Some(first) = group.items.front() else { return drop(self.groups.remove(&key)) };
         let due = first.added_at + self.batching.within;
-        let is_full = group.items.len() >= self.batching.size || group.bytes >= self.batching.bytes;
-        if is_full || group.suspects > 0 || due <= now {
+        if group.is_full(&self.batching) || group.suspects > 0 || due <= now {
             if let Phase::Filling(due) = std::mem::replace(&mut group.phase, Phase::Ready) {
                 self.timers.remove(&(due, key));
             }
@@ -162,9 +161,15 @@ impl Batcher {
         }
     }
 
-    /// Returns the next group that may be written.
-    pub(crate) fn next_group(&mut self) -> Option<u64> {
-        if self.writing < self.batching.at_once { self.ready.pop_front() } else { None }
+    /// Returns the next group that may be written. If `must_be_full`, only one with a full batch.
+    pub(crate) fn next_group(&mut self, must_be_full: bool) -> Option<u64> {
+        let group = self.groups.get(self.ready.front()?);
+        let may_begin = !must_be_full || group.is_some_and(|it| it.is_full(&self.batching));
+        if may_begin && self.writing < self.batching.at_once {
+            self.ready.pop_front()
+        } else {
+            None
+        }
     }
 
     /// Removes the items of a group that `is_stale`, and returns their tickets.
@@ -307,6 +312,10 @@ impl Batcher {
 }
 
 impl Group {
+    fn is_full(&self, batching: &Batching) -> bool {
+        self.items.len() >= batching.size || self.bytes >= batching.bytes
+    }
+
     /// Whether it has a full batch besides the one that may be in flight.
     fn is_backed_up(&self, batching: &Batching) -> bool {
         self.items.len() / 2 >= batching.size.max(2) || self.bytes / 2 >= batching.bytes

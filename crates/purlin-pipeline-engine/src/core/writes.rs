@@ -42,10 +42,10 @@ impl Core {
         }
     }
 
-    /// Returns a batch that may be written.
-    pub(crate) fn next_batch(&mut self, now: Instant) -> Option<Write> {
+    /// Returns a batch that may be written. If `must_be_full`, only a full one.
+    pub(crate) fn next_batch(&mut self, now: Instant, must_be_full: bool) -> Option<Write> {
         for sink in 0..self.batchers.len() {
-            while let Some(group) = self.batchers[sink].next_group() {
+            while let Some(group) = self.batchers[sink].next_group(must_be_full) {
                 let is_stale = |ticket: Ticket| {
                     let assignment = self.flights[ticket].arrival.assignment;
                     assignment != REPLAYS && !self.windows.contains_key(&assignment)

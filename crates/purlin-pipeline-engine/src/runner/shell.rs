@@ -216,18 +216,18 @@ impl Shell {
         while let Some(Ok(ended)) = self.tasks.try_join_next() {
             self.ended(ended);
         }
-        // A sink that has just ended a write gets its next batch first, and works during the next steps.
-        self.write_batches();
+        // A full batch goes first, so that its sink works during the steps. Those may fill the other batches.
+        self.write_batches(true);
         if !self.has_new_write {
             self.admit_pending();
             self.steps.start(&mut self.core, now, &mut self.tasks);
         }
         self.core.tick(now);
-        self.write_batches();
+        self.write_batches(false);
         // An output can revoke assignments, which makes further batches ready.
         while !self.core.outputs.is_empty() {
             self.perform_outputs();
-            self.write_batches();
+            self.write_batches(false);
         }
         self.bury();
         self.record();
@@ -255,8 +255,9 @@ impl Shell {
         });
     }
 
-    fn write_batches(&mut self) {
-        while let Some(Write { sink, group, values }) = self.core.next_batch(self.now) {
+    fn write_batches(&mut self, must_be_full: bool) {
+        while let Some(Write { sink, group, values }) = self.core.next_batch(self.now, must_be_full)
+        {
             let destination = Arc::clone(&self.pipeline.sinks[sink]);
             let writer = format!("{}/{}", self.pipeline.name, destination.name).into();
             let mut write =
