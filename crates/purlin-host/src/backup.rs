@@ -39,7 +39,8 @@ pub trait BackupPart: Send + Sync {
     fn export<'a>(&'a self, host: &'a Host) -> BoxStream<'a, Result<Page, BackupError>>;
 
     /// Whether the part records how far other data was written, and so must be read before all other data.
-    /// Its pages are then kept in memory, and restored in their usual order.
+    /// Its pages are then kept in memory, and restored in their usual order. Its first page is read again
+    /// in its turn, and precedes the kept pages.
     fn is_read_first(&self) -> bool {
         false
     }
