@@ -45,13 +45,13 @@ pub struct Limits {
     /// The maximum number of concurrent incoming handshakes; further connections are closed
     /// unanswered and counted. Default 256.
     pub handshakes_max: usize,
-    /// The maximum number of peers; more are refused as [`crate::RefusalCode::Busy`]. Default 1024.
+    /// The maximum number of peers; more are refused as [`crate::RefusalCode::Busy`]. Default 4096.
     pub peers_max: usize,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { frame_bytes_max: 256 << 10, handshakes_max: 256, peers_max: 1024 }
+        Self { frame_bytes_max: 256 << 10, handshakes_max: 256, peers_max: 4096 }
     }
 }
 
@@ -88,6 +88,9 @@ pub struct TransportConfig {
     pub channels: Vec<ChannelSpec>,
     /// Limits on frame size, handshakes and peers.
     pub limits: Limits,
+    /// The maximum number of concurrent dials of peers that are not held. Further dials wait.
+    /// Default 64.
+    pub dials_max: usize,
     /// How an unresponsive peer is detected.
     pub keep_alive: KeepAlive,
     /// How a lost connection is dialled again.
@@ -122,6 +125,7 @@ impl TransportConfig {
             policy_file: None,
             channels: ChannelSpec::built_in(),
             limits: Limits::default(),
+            dials_max: 64,
             keep_alive: KeepAlive::default(),
             reconnect: Reconnect::default(),
             versions: (VERSION_MIN, VERSION),
@@ -136,6 +140,9 @@ impl TransportConfig {
         if !(FRAME_BYTES_LEAST..=16 << 20).contains(&frame_max) {
             let why = format!("{frame_max} is outside {FRAME_BYTES_LEAST} to 16777216");
             return wrong("limits.frame_bytes_max", why);
+        }
+        if !(1..=65_536).contains(&self.dials_max) {
+            return wrong("dials_max", format!("{} is outside 1 to 65536", self.dials_max));
         }
         if self.keep_alive.silent_after < 3 * self.keep_alive.interval {
             let KeepAlive { interval, silent_after } = self.keep_alive;

@@ -9,7 +9,7 @@ use std::{
     collections::VecDeque,
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -26,12 +26,16 @@ use crate::{
     fault::{Direction, FaultEffects, Lane},
     frame::{CloseReason, Kind, ServiceId},
     handshake::Window,
+    idle::{IdleState, exchange::Signal},
     link::ConnectionNumber,
     network::WriteHalf,
-    outbox::{AppendError, Bounds, Outbox, SendCounts, Urgency, WriteAction},
+    outbox::{AppendError, Bounds, Outbox, Role, SendCounts, Urgency, WriteAction},
     payload::PayloadBuf,
     tls::{Session, WriteStatus},
 };
+
+/// The keepalive intervals between two pings on a connection of the overlay that receives frames.
+const ROUND_TRIP_INTERVALS: u32 = 5;
 
 /// The owner of a connection, which is notified once when the connection closes.
 pub(crate) trait CloseObserver: Send + Sync {
@@ -85,6 +89,15 @@ pub(crate) struct Connection {
     has_delayed: AtomicBool,
     /// Whether a fault rule has dropped a message of this connection.
     pub(crate) has_gap: AtomicBool,
+    pub(crate) idle: Mutex<IdleState>,
+    /// Whether a message or a fragment has arrived since the last idle check.
+    pub(crate) has_received: AtomicBool,
+    /// The calls that arrived on this connection and have no reply yet.
+    pub(crate) unanswered_calls: AtomicUsize,
+    /// Whether the link no longer uses this connection, which only carries late replies.
+    pub(crate) is_released: AtomicBool,
+    /// Whether both sides have finished the idle exchange.
+    pub(crate) is_finished: AtomicBool,
 }
 
 impl std::fmt::Debug for Connection {
@@ -151,6 +164,11 @@ impl Connection {
             is_closed: AtomicBool::new(false),
             has_delayed: AtomicBool::new(false),
             has_gap: AtomicBool::new(false),
+            idle: Mutex::default(),
+            has_received: AtomicBool::new(false),
+            unanswered_calls: AtomicUsize::new(0),
+            is_released: AtomicBool::new(false),
+            is_finished: AtomicBool::new(false),
         })
     }
 
@@ -200,24 +218,29 @@ impl Connection {
     #[inline]
     pub(crate) fn send(
         &self,
+        role: Role,
         service: ServiceId,
         urgency: Urgency,
         write: impl FnOnce(&mut PayloadBuf<'_>),
     ) -> Result<(), SendError> {
         if self.env.faults.is_active() || self.has_delayed.load(Ordering::Relaxed) {
-            return self.send_through_faults(service, urgency, write);
+            return self.send_through_faults(role, service, urgency, write);
         }
-        self.send_now(service, urgency, write)
+        self.send_now(role, service, urgency, write)
     }
 
     #[inline]
     fn send_now(
         &self,
+        role: Role,
         service: ServiceId,
         urgency: Urgency,
         write: impl FnOnce(&mut PayloadBuf<'_>),
     ) -> Result<(), SendError> {
-        let appended = self.outbox.lock().append(service, urgency, write);
+        let appended = {
+            let mut outbox = self.outbox.lock();
+            outbox.check_role(role).and_then(|()| outbox.append(service, urgency, write))
+        };
         match appended {
             Ok(step) => {
                 self.perform(step);
@@ -442,6 +465,19 @@ impl Connection {
         self.push_control(|outbox| outbox.append_control(kind, service, payload, Urgency::Batch));
     }
 
+    pub(crate) fn send_signal(&self, signal: Signal) {
+        // A fault rule drops only proposals: the exchange repeats no other signal.
+        if signal != Signal::Propose || !self.is_control_frame_dropped() {
+            self.push_control(|outbox| outbox.append_signal(signal));
+        }
+    }
+
+    /// Whether a service withholds credit, or a fault rule delays a message.
+    pub(crate) fn has_unfinished_work(&self) -> bool {
+        self.outstanding_bytes.load(Ordering::Relaxed) > self.consumed_bytes.load(Ordering::Relaxed)
+            || self.has_delayed.load(Ordering::Relaxed)
+    }
+
     /// Whether a fault rule drops an outgoing control frame, such as a ping.
     fn is_control_frame_dropped(&self) -> bool {
         let (faults, lane) = (&self.env.faults, Lane::Channel(self.channel));
@@ -460,7 +496,11 @@ impl Connection {
             self.close(Cause::Silent, None);
             return;
         }
-        if since(now, &self.pinged_at) >= interval {
+        // On the overlay, a frame from the peer replaces a ping, except to measure the round trip.
+        let is_active = idle_for < interval && self.env.idle_after().is_some();
+        if since(now, &self.pinged_at)
+            >= interval * if is_active { ROUND_TRIP_INTERVALS } else { 1 }
+        {
             self.pinged_at.store(nanos(now), Ordering::Relaxed);
             if self.is_control_frame_dropped() {
                 return;
@@ -475,6 +515,7 @@ impl Connection {
     /// Closes the connection and notifies the services and the `Peer`. Unwritten bytes are dropped
     /// and counted. Only the first cause is kept. A `reason` is sent to the peer as the reason.
     pub(crate) fn close(&self, cause: Cause, reason: Option<CloseReason>) {
+        let cause = if self.is_finished.load(Ordering::Acquire) { Cause::Idle } else { cause };
         if let (Some(reason), Some(wire)) = (reason, self.wire.get()) {
             self.send_goodbye(wire, reason);
         }
@@ -486,7 +527,10 @@ impl Connection {
         if !first {
             return;
         }
-        self.env.counters.bytes_lost(lost as u64);
+        match cause {
+            Cause::Idle => self.env.counters.idle_closes(1),
+            _ => self.env.counters.bytes_lost(lost as u64),
+        }
         self.flush.notify_one();
         self.capacity.notify_waiters();
         self.delayed.lock().clear();
@@ -540,10 +584,12 @@ impl Connection {
 
     fn send_through_faults(
         &self,
+        role: Role,
         service: ServiceId,
         urgency: Urgency,
         write: impl FnOnce(&mut PayloadBuf<'_>),
     ) -> Result<(), SendError> {
+        self.outbox.lock().check_role(role).map_err(|refused| self.send_error(refused))?;
         let lane = Lane::Channel(self.channel);
         let effects = self.env.faults.effects(&self.node.name, lane, Direction::Outgoing);
         if effects.lost {
@@ -554,7 +600,7 @@ impl Connection {
         let delayed = self.delayed.lock();
         if effects.delay.is_zero() && !effects.duplicated && delayed.is_empty() {
             drop(delayed);
-            return self.send_now(service, urgency, write);
+            return self.send_now(role, service, urgency, write);
         }
         let mut payload = Vec::new();
         let mut buffer = PayloadBuf::new(&mut payload);
@@ -608,7 +654,9 @@ impl Connection {
                         delayed.pop_front().expect("the loop checked that the queue is not empty");
                     // Drop the message if the outbox is full, as a congested network would.
                     if self
-                        .send_now(message.service, Urgency::Batch, |p| p.put(&message.payload))
+                        .send_now(Role::Reply, message.service, Urgency::Batch, |p| {
+                            p.put(&message.payload)
+                        })
                         .is_err()
                     {
                         self.has_gap.store(true, Ordering::Relaxed);

@@ -7,7 +7,7 @@ use std::{
 };
 
 use purlin_core::NodeId;
-use tokio::time::timeout;
+use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 
 use crate::{
     certificate_fault::{self, CertificateFault},
@@ -23,6 +23,7 @@ use crate::{
     link::{ConnectionNumber, LinkAction},
     network::Stream,
     peer::{LinkSlot, Peer, TieBreak},
+    relay::{self, Tunnel},
     state::TransportState,
 };
 
@@ -61,7 +62,7 @@ pub struct Contact {
     pub capabilities: Capabilities,
 }
 
-/// Keeps the control channel to an added peer up until the peer is removed.
+/// Dials the control channel whenever it is needed, until the peer is removed.
 pub(crate) async fn maintain(owner: Weak<TransportState>, peer: Peer) {
     let mut removal = peer.removal();
     tokio::select! {
@@ -84,11 +85,20 @@ async fn keep_connected(owner: &Weak<TransportState>, peer: &Peer) {
             }
             continue;
         }
-        if peer.is_released() {
+        // The other channels of a released peer may still deliver replies.
+        if peer.is_released() && !peer.has_only_other_channels() {
             if let Some(transport) = owner.upgrade() {
                 transport.forget(peer);
             }
             return;
+        }
+        if peer.is_released() || !peer.needs_control(slot) {
+            tokio::select! {
+                biased;
+                _up = established.wait_for(|up| *up) => {}
+                () = peer.wait_for_demand() => {}
+            }
+            continue;
         }
         let Some(now) = owner.upgrade().map(|transport| transport.now()) else { return };
         let postpone = slot.postponed_for(now);
@@ -131,14 +141,14 @@ pub(crate) async fn open_lazily(
     let mut established = slot.established.subscribe();
     for _attempt in 0..5 {
         match dial(&owner, &peer, slot).await {
-            Ok(DialResult::Used) => break,
+            Ok(DialResult::Used) => return peer.end_dial(slot),
             Ok(DialResult::Lost) => {
                 let wait = Duration::from_millis(200);
                 if timeout(wait, established.wait_for(|up| *up)).await.is_ok() {
-                    break;
+                    return peer.end_dial(slot);
                 }
             }
-            Err(_) if slot.is_established() => break,
+            Err(_) if slot.is_established() => return peer.end_dial(slot),
             Err(cause) => {
                 slot.set_dialling(false);
                 if let Some(transport) = owner.upgrade() {
@@ -150,10 +160,11 @@ pub(crate) async fn open_lazily(
             }
         }
     }
+    if slot.is_established() {
+        return peer.end_dial(slot);
+    }
     slot.set_dialling(false);
-    if !slot.is_established()
-        && let Some(transport) = owner.upgrade()
-    {
+    if let Some(transport) = owner.upgrade() {
         slot.on_dial_failed(&*transport, &Cause::Unreachable);
     }
 }
@@ -164,6 +175,10 @@ async fn dial(
     slot: &LinkSlot,
 ) -> Result<DialResult, Cause> {
     let Some(transport) = owner.upgrade() else { return Err(Cause::Closed) };
+    let _permit = if peer.is_held() { None } else { transport.dials.acquire().await.ok() };
+    if peer.is_removed() {
+        return Err(Cause::Closed);
+    }
     transport.counters().dials(1);
     let number = transport.with_rng(|rng| rng.next_u64().max(1));
     let within = transport.config.reconnect.connect_within;
@@ -205,8 +220,9 @@ async fn dial_as(
         window: ours,
     };
     let expects = Some(peer.node().clone());
-    let mut handshake = connect(transport, addr, spec).await?;
-    let welcome = match exchange_hello(transport, &mut handshake, addr, purpose, expects).await? {
+    let mut handshake = start_tls(transport, connect_to_peer(transport, peer).await?, spec)?;
+    let hello = hello(transport, purpose, expects.clone());
+    let welcome = match exchange_hello(transport, &mut handshake, addr, hello, expects).await? {
         Ok(welcome) => welcome,
         Err(Refusal { code: RefusalCode::Duplicate, .. }) => return Ok(DialResult::Lost),
         Err(refusal) => return Err(Cause::Handshake(refusal)),
@@ -254,13 +270,49 @@ fn window(transport: &TransportState, spec: &ChannelSpec) -> Window {
     }
 }
 
-async fn connect(
+async fn connect(transport: &TransportState, addr: SocketAddr) -> Result<Stream, Cause> {
+    transport.config.network.connect(addr).await.map_err(|error| Cause::of_io(&error))
+}
+
+/// Opens a stream to `peer`: directly or, with the overlay on, through a relay.
+async fn connect_to_peer(transport: &TransportState, peer: &Peer) -> Result<Stream, Cause> {
+    let direct = connect(transport, peer.address());
+    if transport.env.idle_after().is_none() {
+        return direct.await;
+    }
+    let relayed = async {
+        for relay in transport.relays_for(peer.node()) {
+            if let Ok(stream) = connect_through(transport, &relay, peer.node()).await {
+                tracing::debug!(peer = %peer.node(), relay = %relay.node(), "dial is relayed");
+                transport.counters().dials_relayed(1);
+                return Some(stream);
+            }
+        }
+        None
+    };
+    let head_start = transport.config.reconnect.connect_within / 6;
+    relay::direct_or_relayed(direct, Box::pin(relayed), head_start).await
+}
+
+async fn connect_through(
     transport: &TransportState,
-    addr: SocketAddr,
+    relay: &Peer,
+    target: &NodeId,
+) -> Result<Stream, Cause> {
+    let (addr, spec) = (relay.address(), &transport.config.channels[ChannelId::CONTROL.index()]);
+    let mut handshake = start_tls(transport, connect(transport, addr).await?, spec)?;
+    let mut hello = hello(transport, Purpose::Contact, Some(target.clone()));
+    hello.capabilities.0 |= Capabilities::RELAY;
+    let expects = Some(relay.node().clone());
+    let reply = exchange_hello(transport, &mut handshake, addr, hello, expects).await?;
+    reply.map(|_welcome| handshake.stream).map_err(Cause::Handshake)
+}
+
+fn start_tls(
+    transport: &TransportState,
+    stream: Stream,
     spec: &ChannelSpec,
 ) -> Result<HandshakeIo, Cause> {
-    let network = &transport.config.network;
-    let stream = network.connect(addr).await.map_err(|error| Cause::of_io(&error))?;
     set_socket_options(&stream, spec);
     let session = transport.config.tls.dial().map_err(|error| Cause::Tls(error.to_string()))?;
     Ok(HandshakeIo::new(stream, session))
@@ -285,27 +337,37 @@ fn set_socket_options(stream: &Stream, spec: &ChannelSpec) {
     let _ = (socket, spec);
 }
 
+fn hello(transport: &TransportState, purpose: Purpose, expects: Option<NodeId>) -> Hello {
+    let config = &transport.config;
+    Hello {
+        versions: config.versions,
+        cluster: config.cluster.clone(),
+        node: config.node.clone(),
+        expects,
+        advertise: transport.advertise,
+        capabilities: Capabilities::OURS,
+        purpose,
+    }
+}
+
+fn asks_for_relay(hello: &Hello) -> bool {
+    hello.purpose == Purpose::Contact && hello.capabilities.0 & Capabilities::RELAY != 0
+}
+
 /// Runs the TLS handshake and sends the hello. The outer error is a failed handshake, and the inner
 /// error is a refusal by either side.
 async fn exchange_hello(
     transport: &TransportState,
     handshake: &mut HandshakeIo,
     addr: SocketAddr,
-    purpose: Purpose,
+    hello: Hello,
     expects: Option<NodeId>,
 ) -> Result<Result<Welcome, Refusal>, Cause> {
     let config = &transport.config;
-    let hello = Hello {
-        versions: config.versions,
-        cluster: config.cluster.clone(),
-        node: config.node.clone(),
-        expects: expects.clone(),
-        advertise: transport.advertise,
-        capabilities: Capabilities::OURS,
-        purpose,
-    };
     let report = |refusal: &Refusal, peer, by_us| {
-        if refusal.code != RefusalCode::Duplicate {
+        // Every dial of a failed node asks relays in vain, which needs no warning.
+        let is_no_relay = asks_for_relay(&hello) && refusal.code == RefusalCode::Busy;
+        if refusal.code != RefusalCode::Duplicate && !is_no_relay {
             transport.on_refusal(addr, peer, by_us, refusal);
         }
     };
@@ -386,8 +448,9 @@ pub(crate) async fn contact(
     addr: SocketAddr,
 ) -> Result<Contact, Cause> {
     let spec = &transport.config.channels[ChannelId::CONTROL.index()];
-    let mut handshake = connect(transport, addr, spec).await?;
-    let welcome = exchange_hello(transport, &mut handshake, addr, Purpose::Contact, None)
+    let mut handshake = start_tls(transport, connect(transport, addr).await?, spec)?;
+    let hello = hello(transport, Purpose::Contact, None);
+    let welcome = exchange_hello(transport, &mut handshake, addr, hello, None)
         .await?
         .map_err(Cause::Handshake)?;
     handshake.send_last(&Confirm::Go.encode(transport.config.versions)).await;
@@ -400,7 +463,12 @@ pub(crate) async fn contact(
 }
 
 /// Runs the handshake on an accepted socket, and establishes or refuses the connection.
-pub(crate) async fn accept(transport: Arc<TransportState>, stream: Stream, addr: SocketAddr) {
+pub(crate) async fn accept(
+    transport: Arc<TransportState>,
+    stream: Stream,
+    addr: SocketAddr,
+    permit: OwnedSemaphorePermit,
+) {
     let within = transport.config.reconnect.connect_within;
     let Ok(session) = transport.config.tls.accept() else { return };
     let mut handshake = HandshakeIo::new(stream, session);
@@ -411,11 +479,39 @@ pub(crate) async fn accept(transport: Arc<TransportState>, stream: Stream, addr:
     };
     let node = hello.node.clone();
     let history = theirs.map(|origin| origin.history);
-    let answered =
-        timeout(within, reply_to_hello(&transport, handshake, addr, hello, history)).await;
-    if answered.is_err() {
+    let mut relayed = None;
+    let reply = reply_to_hello(&transport, handshake, addr, hello, history, &mut relayed);
+    if timeout(within, reply).await.is_err() {
         tracing::debug!(%addr, %node, "handshake timed out");
         transport.counters().handshakes_slow(1);
+    }
+    drop(permit);
+    if let Some((tunnel, dialler)) = relayed {
+        tunnel.run(&dialler).await;
+    }
+}
+
+/// Answers a request for a relay. Returns the tunnel and the dialler's stream if it is granted.
+async fn reply_as_relay<'a>(
+    transport: &'a TransportState,
+    mut handshake: HandshakeIo,
+    dialler: &NodeId,
+    target: &NodeId,
+    welcome: &[u8],
+) -> Option<(Tunnel<'a>, Stream)> {
+    match transport.dial_for(dialler, target).await {
+        Ok(tunnel) => {
+            let spec = &transport.config.channels[ChannelId::CONTROL.index()];
+            set_socket_options(&handshake.stream, spec);
+            set_socket_options(&tunnel.target, spec);
+            handshake.send(welcome).await.ok()?;
+            Some((tunnel, handshake.stream))
+        }
+        Err(refusal) => {
+            let reply = HelloReply::Refused(refusal).encode(transport.config.versions);
+            handshake.send_last(&reply).await;
+            None
+        }
     }
 }
 
@@ -457,15 +553,18 @@ async fn refuse(
     drop(timeout(Duration::from_secs(1), handshake.send_last(&message)).await);
 }
 
-async fn reply_to_hello(
-    transport: &Arc<TransportState>,
+/// Checks and answers a hello. Sets `relayed` if it grants a request for a relay.
+async fn reply_to_hello<'a>(
+    transport: &'a Arc<TransportState>,
     mut handshake: HandshakeIo,
     addr: SocketAddr,
-    hello: Hello,
+    mut hello: Hello,
     history: Option<History>,
+    relayed: &mut Option<(Tunnel<'a>, Stream)>,
 ) {
     let config = &transport.config;
     let versions = config.versions;
+    let target = if asks_for_relay(&hello) { hello.expects.take() } else { None };
     let checked = check(transport, &handshake, &hello, history.as_ref());
     let (version, channel) = match checked {
         Ok(found) => found,
@@ -490,7 +589,14 @@ async fn reply_to_hello(
     let Purpose::Channel { index, connection: number, last, window: theirs, .. } = hello.purpose
     else {
         let message = welcome(&config.channels[ChannelId::CONTROL.index()]);
-        return handshake.send_last(&message).await;
+        match target {
+            Some(target) => {
+                *relayed =
+                    reply_as_relay(transport, handshake, &hello.node, &target, &message).await;
+            }
+            None => handshake.send_last(&message).await,
+        }
+        return;
     };
     let spec = &config.channels[channel.index()];
     set_socket_options(&handshake.stream, spec);
@@ -506,6 +612,7 @@ async fn reply_to_hello(
         }
     };
     let Some(slot) = peer.link(channel, index) else { return };
+    slot.wait_while_retiring().await;
     let (action, decision) =
         peer.decide(slot, number, |link, out| link.on_hello(number, last, out));
     let (Some(LinkAction::Welcome(_)), Some(decision)) = (action, decision) else {

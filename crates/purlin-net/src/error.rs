@@ -76,6 +76,15 @@ pub enum SendError {
     },
 }
 
+impl SendError {
+    /// Whether the connection was retired as idle, so that the peer's next one takes the message.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        matches!(self, Self::NotConnected { cause: Cause::Idle, .. })
+    }
+}
+
 purlin_core::outcomes!(SendError {
     // The message never left this node.
     Full | Deadline => NotDone, Retry;
@@ -98,6 +107,8 @@ pub enum Cause {
     Unreachable,
     /// One side closed on purpose.
     Closed,
+    /// Both sides agreed to close the unused connection. No message was lost.
+    Idle,
     /// A newer connection for the same channel took over.
     Replaced,
     /// A later incarnation of the same node was seen. The superseded incarnation never reconnects.
@@ -118,6 +129,7 @@ impl fmt::Display for Cause {
             Self::Silent => f.write_str("keepalive timed out"),
             Self::Unreachable => f.write_str("unreachable"),
             Self::Closed => f.write_str("closed"),
+            Self::Idle => f.write_str("closed while idle"),
             Self::Replaced => f.write_str("replaced by a newer connection"),
             Self::Superseded => f.write_str("superseded by a later incarnation"),
             Self::Handshake(refusal) => write!(f, "handshake refused: {refusal}"),
@@ -137,6 +149,7 @@ impl Cause {
             Self::Silent => "silent",
             Self::Unreachable => "unreachable",
             Self::Closed => "closed",
+            Self::Idle => "idle",
             Self::Replaced => "replaced",
             Self::Superseded => "superseded",
             Self::Handshake(_) => "handshake",

@@ -20,8 +20,14 @@ pub enum PeerEvent {
         /// The peer that is now reachable.
         peer: Peer,
     },
-    /// The peer is unreachable. Emitted once per outage. The transport keeps dialling an added peer
-    /// until it is removed.
+    /// The control channel to a peer that neither side holds was closed because it was unused. No
+    /// message was lost, and the next message dials the peer again.
+    Idle {
+        /// The peer that is no longer connected.
+        peer: NodeId,
+    },
+    /// The peer is unreachable or was removed. The transport keeps dialling a held peer, and emits
+    /// this once per outage. For other peers, it follows each failed dial of the control channel.
     Down {
         /// The unreachable peer.
         peer: NodeId,

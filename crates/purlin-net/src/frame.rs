@@ -88,7 +88,8 @@ pub struct Header {
     pub kind: Kind,
     /// The destination service; zero for kinds that have none.
     pub service: ServiceId,
-    /// [`FLAG_FIRST`] and [`FLAG_LAST`] on fragments; otherwise zero.
+    /// [`FLAG_FIRST`] and [`FLAG_LAST`] on fragments. On a credit frame, a step of the exchange
+    /// that closes an idle connection. Otherwise zero.
     pub flags: u8,
     /// How many payload bytes follow.
     pub payload_bytes: u32,

@@ -51,6 +51,8 @@ impl Capabilities {
     pub const OURS: Self = Self(Self::FRAGMENTS);
     /// Support for messages larger than a frame.
     pub const FRAGMENTS: u64 = 1;
+    /// Set only in a hello with [`Purpose::Contact`], to ask for a relay to [`Hello::expects`].
+    pub(crate) const RELAY: u64 = 2;
 
     /// The capabilities that both sides have.
     #[must_use]

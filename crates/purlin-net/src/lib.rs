@@ -48,6 +48,8 @@
 //! - [`network`]: the socket abstraction
 //! - [`datagram`]: small encrypted messages that bypass the channel queues
 //! - [`handshake`], `link`, `dial`: connection setup and the tie-break for simultaneous dials
+//! - `hold`, `idle`: which connections stay open, and how the others close
+//! - `relay`: connections through a third node
 //! - `refusal`: [`Refusal`], the reason why a connection was refused
 //! - [`frame`], `outbox`, `connection`, `reader`, [`reassembly`]: the send and receive paths
 //! - [`tls`], [`certs`], `credentials`, `expiry`: authentication, reloading and certificate expiry
@@ -75,6 +77,8 @@ pub mod frame;
 pub mod handshake;
 mod handshake_io;
 mod history;
+mod hold;
+mod idle;
 mod link;
 mod log_once;
 pub mod network;
@@ -86,6 +90,7 @@ pub mod policy;
 mod reader;
 pub mod reassembly;
 mod refusal;
+mod relay;
 mod return_path;
 mod revocation;
 pub mod rpc;
@@ -112,6 +117,7 @@ pub use fault::{Direction, Effect, FaultId, FaultRule, Faults, Lane};
 pub use frame::ServiceId;
 pub use handshake::{Capabilities, Refusal, RefusalCode};
 pub use history::{ForeignNode, History};
+pub use hold::{Hold, Holds};
 pub use network::{Accept, DatagramSocket, Kernel, Listening, Network, Stream, StreamSocket};
 pub use outbox::Urgency;
 pub use payload::{PayloadBuf, encode_to_vec};

@@ -10,6 +10,7 @@ use crate::{
     error::{Bound, Cause},
     frame::{self, FLAG_FIRST, FLAG_LAST, HEADER_BYTES, Header, Kind, ServiceId},
     handshake::{FRAME_BYTES_LEAST, Window},
+    idle::exchange::Signal,
     payload::PayloadBuf,
 };
 
@@ -27,6 +28,15 @@ pub enum Urgency {
     Now,
     /// Batch with other messages; written within one round of the task scheduler.
     Batch,
+}
+
+/// Whether a message must use one specific connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// The message could also use the peer's next connection.
+    New,
+    /// The message refers to an earlier message of this connection.
+    Reply,
 }
 
 /// The write state of a connection.
@@ -95,6 +105,8 @@ pub(crate) struct Outbox {
     /// The last received batch held several messages. Several senders are probably active, so even
     /// urgent messages are batched.
     is_busy: bool,
+    /// The last signal of the idle exchange that was appended.
+    signal: Option<Signal>,
     closed: Option<Cause>,
     sent: SendCounts,
 }
@@ -110,6 +122,7 @@ impl Outbox {
             writer: Writer::Detached,
             corked: false,
             is_busy: false,
+            signal: None,
             closed: None,
             sent: SendCounts::default(),
         }
@@ -227,6 +240,27 @@ impl Outbox {
         }
         frame::append(&mut self.pending, kind, service, 0, payload);
         self.after_append(urgency)
+    }
+
+    /// Appends a signal of the idle exchange.
+    pub(crate) fn append_signal(&mut self, signal: Signal) -> WriteAction {
+        if self.closed.is_some() {
+            return WriteAction::Done;
+        }
+        self.signal = Some(signal);
+        frame::append(&mut self.pending, Kind::Credit, ServiceId(0), signal as u8, &[0; 8]);
+        self.after_append(Urgency::Batch)
+    }
+
+    /// Refuses a message that must not follow the signals that were appended.
+    #[inline]
+    pub(crate) fn check_role(&self, role: Role) -> Result<(), AppendError> {
+        match (self.signal, role) {
+            (None | Some(Signal::Propose), _) | (Some(Signal::Retire), Role::Reply) => Ok(()),
+            (Some(Signal::Retire), Role::New) | (Some(Signal::Finish), _) => {
+                Err(AppendError::Closed(Cause::Idle))
+            }
+        }
     }
 
     #[inline]

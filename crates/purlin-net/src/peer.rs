@@ -5,7 +5,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -13,7 +13,7 @@ use std::{
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use purlin_core::{Deadline, Instant, NodeId, NodeName, backoff::Backoff, watch};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use crate::{
     channel::{ChannelId, PartitionKey},
@@ -26,10 +26,13 @@ use crate::{
     handshake_io::HandshakeIo,
     link::{ConnectionNumber, Link, LinkAction},
     network::ReadHalf,
-    outbox::{Bounds, Urgency},
+    outbox::{Bounds, Role, Urgency},
     payload::PayloadBuf,
     return_path::ReturnPath,
 };
+
+/// The most retired connections of one peer that wait for replies. Above it, the oldest is reset.
+const RETIRED_MAX: usize = 64;
 
 /// A node that is a peer of this transport. Cheap to clone; it does not keep connections open.
 #[derive(Clone)]
@@ -48,10 +51,11 @@ pub(crate) trait PeerOwner: Send + Sync {
     fn dial(self: Arc<Self>, peer: Peer, channel: ChannelId, index: u8);
     /// Starts a connection's reader. `plain` holds the bytes that followed the handshake.
     fn start_reader(&self, peer: Peer, connection: Arc<Connection>, half: ReadHalf, plain: Vec<u8>);
-    /// Removes the peer and closes its connections.
-    fn remove(&self, peer: &Peer);
+    /// Removes the peer and closes its connections, unless the user has added it.
+    fn remove_unless_added(&self, peer: &Peer);
 
     fn on_peer_up(&self, peer: &Peer);
+    fn on_peer_idle(&self, peer: &Peer);
     fn on_peer_down(&self, peer: &Peer, cause: &Cause);
     fn on_connection_up(&self, connection: &Connection);
     fn on_connection_closed(&self, connection: &Arc<Connection>, was_open: bool, cause: &Cause);
@@ -59,7 +63,9 @@ pub(crate) trait PeerOwner: Send + Sync {
 
 impl CloseObserver for PeerInner {
     fn on_closed(self: Arc<Self>, connection: &Arc<Connection>, cause: &Cause) {
-        Peer(self).on_connection_closed(connection, cause);
+        let peer = Peer(self);
+        peer.on_connection_closed(connection, cause);
+        peer.0.unclosed.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
@@ -69,7 +75,16 @@ pub(crate) struct PeerInner {
     transport: Weak<dyn PeerOwner>,
     /// Indexed by channel, then by parallel connection.
     links: Vec<Box<[LinkSlot]>>,
+    /// Connections that were found idle and accept only replies.
+    retired: Mutex<Vec<Arc<Connection>>>,
+    /// The connections that were created and have not closed. Most peers on the overlay have none.
+    unclosed: AtomicUsize,
     reachability: Mutex<Reachability>,
+    holds: AtomicUsize,
+    /// Whether the peer is held until it is removed.
+    is_permanent: AtomicBool,
+    /// Wakes the task that dials the control channel.
+    demand: Notify,
     /// Whether the user added the peer. `false` if it is known only because it dialled this node.
     is_added: watch::Sender<bool>,
     /// Whether to stop dialling the peer once its connections have closed.
@@ -86,6 +101,7 @@ impl fmt::Debug for PeerInner {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reachability {
+    /// The control channel is not connected, and no dial of it has failed.
     Unknown,
     Up,
     Down,
@@ -107,6 +123,8 @@ struct LinkState {
     /// Handshakes in progress that wait for the tie-break.
     undecided: Vec<(ConnectionNumber, oneshot::Sender<TieBreak>)>,
     is_dialling: bool,
+    /// Whether the connection in use is retired, and the peer's messages on it may be in flight.
+    is_retiring: bool,
     /// Until when a failed lazy dial is not repeated, and why it failed.
     retry_at: Option<(Instant, Cause)>,
     backoff: Backoff,
@@ -161,10 +179,17 @@ impl Peer {
         *self.0.address.lock()
     }
 
-    /// Whether the control channel to the peer is connected.
+    /// Whether the control channel to the peer is connected. With the overlay on, most members are
+    /// neither up nor down, and a message dials them.
     #[must_use]
     pub fn is_up(&self) -> bool {
         *self.0.reachability.lock() == Reachability::Up
+    }
+
+    /// Whether the peer was removed, or its control channel has failed and is being dialled again.
+    #[must_use]
+    pub fn is_down(&self) -> bool {
+        *self.0.reachability.lock() == Reachability::Down
     }
 
     /// The smoothed round trip of keepalives; `None` before the first.
@@ -214,7 +239,8 @@ impl Peer {
     /// At most once. Messages of equal channel and `key` arrive in order while the connection
     /// lasts. When it ends, unwritten bytes are dropped and counted
     /// ([`TransportStats::bytes_lost`](crate::TransportStats)), and the service is notified through
-    /// [`Service::on_close`](crate::Service::on_close).
+    /// [`Service::on_close`](crate::Service::on_close). An idle close neither drops nor reorders
+    /// messages.
     #[inline]
     pub fn send(
         &self,
@@ -225,10 +251,22 @@ impl Peer {
         write: impl FnOnce(&mut PayloadBuf<'_>),
     ) -> Result<(), SendError> {
         let slot = self.slot(channel, key)?;
-        if let Some(connection) = &*slot.current.load() {
-            return connection.send(service, urgency, write);
+        let mut write = Some(write);
+        let mut send = |connection: &Connection| {
+            connection.send(Role::New, service, urgency, |payload| {
+                write.take().expect("a retired connection refuses before it encodes")(payload);
+            })
+        };
+        loop {
+            let sent = match &*slot.current.load() {
+                Some(connection) => send(connection),
+                None => send(&*self.open(slot)?),
+            };
+            // A connection leaves its slot before it refuses as idle, so a retry finds the next.
+            if !sent.as_ref().is_err_and(SendError::is_idle) {
+                return sent;
+            }
         }
-        self.open(slot)?.send(service, urgency, write)
     }
 
     /// Like [`Peer::send`], but waits while a bound is full, at most until `deadline`.
@@ -273,12 +311,13 @@ impl Peer {
     }
 
     /// Returns the connection that `key` currently selects, opening it if needed. For services that
-    /// must know which connection carried a message.
+    /// must know which connection carried a message. When a send on it fails with [`Cause::Idle`],
+    /// call this again.
     ///
     /// # Errors
     /// [`SendError`] when there is no connection and none can be opened now.
     pub fn path(&self, channel: ChannelId, key: PartitionKey) -> Result<ReturnPath, SendError> {
-        self.connection(channel, key).map(ReturnPath)
+        self.connection(channel, key).map(|connection| ReturnPath(connection, Role::New))
     }
 
     fn connection(
@@ -327,6 +366,7 @@ impl Peer {
                             link: Link::new(preferred),
                             undecided: Vec::new(),
                             is_dialling: false,
+                            is_retiring: false,
                             retry_at: None,
                             backoff: transport.config().reconnect.backoff(),
                         }),
@@ -340,7 +380,12 @@ impl Peer {
             address: Mutex::new(address),
             transport: Arc::downgrade(transport),
             links,
+            retired: Mutex::default(),
+            unclosed: AtomicUsize::new(0),
             reachability: Mutex::new(Reachability::Unknown),
+            holds: AtomicUsize::new(0),
+            is_permanent: AtomicBool::new(false),
+            demand: Notify::new(),
             is_added: watch::Sender::new(is_added),
             is_released: AtomicBool::new(false),
             removed: watch::Sender::new(false),
@@ -356,6 +401,53 @@ impl Peer {
 
     pub(crate) fn is_added(&self) -> bool {
         *self.0.is_added.borrow()
+    }
+
+    pub(crate) fn hold_permanently(&self) {
+        self.0.is_permanent.store(true, Ordering::Release);
+        self.0.demand.notify_one();
+    }
+
+    pub(crate) fn add_hold(&self) {
+        if self.0.holds.fetch_add(1, Ordering::AcqRel) == 0 {
+            self.0.demand.notify_one();
+        }
+    }
+
+    pub(crate) fn remove_hold(&self) {
+        self.0.holds.fetch_sub(1, Ordering::AcqRel);
+    }
+
+    /// Whether this side keeps the control channel connected. A peer that was not added counts as
+    /// held, because only the failure of that channel removes it.
+    pub(crate) fn is_held(&self) -> bool {
+        self.0.holds.load(Ordering::Acquire) > 0
+            || self.0.is_permanent.load(Ordering::Acquire)
+            || !self.is_added()
+    }
+
+    /// Whether to dial the control channel: the peer is held, a message waits, or the connection
+    /// broke and a dial must show whether the peer is down.
+    pub(crate) fn needs_control(&self, slot: &LinkSlot) -> bool {
+        self.is_held() || self.is_up() || slot.current.load().is_some()
+    }
+
+    /// Whether the peer is neither up nor down, and another channel to it is connected.
+    pub(crate) fn has_only_other_channels(&self) -> bool {
+        let is_unknown = *self.0.reachability.lock() == Reachability::Unknown;
+        is_unknown && self.connections().iter().any(|connection| connection.is_open())
+    }
+
+    /// Waits until the need for the control channel may have changed. No dial would clear an
+    /// earlier failure meanwhile, so the peer stops counting as down.
+    pub(crate) async fn wait_for_demand(&self) {
+        {
+            let mut reachability = self.0.reachability.lock();
+            if *reachability == Reachability::Down && !self.is_removed() {
+                *reachability = Reachability::Unknown;
+            }
+        }
+        self.0.demand.notified().await;
     }
 
     /// Waits until this node may dial the peer: its handshake succeeded, the user added it, or the
@@ -390,6 +482,7 @@ impl Peer {
     pub(crate) fn release(&self) {
         self.0.is_released.store(true, Ordering::Relaxed);
         self.0.is_added.send_replace(false);
+        self.0.demand.notify_one();
     }
 
     /// Whether the peer was released because it is leaving
@@ -408,9 +501,23 @@ impl Peer {
         self.0.removed.subscribe()
     }
 
+    pub(crate) fn has_connections(&self) -> bool {
+        self.0.unclosed.load(Ordering::SeqCst) > 0
+    }
+
     pub(crate) fn connections(&self) -> Vec<Arc<Connection>> {
+        if !self.has_connections() {
+            return Vec::new();
+        }
         let slots = self.0.links.iter().flat_map(|slots| slots.iter());
-        slots.filter_map(|slot| slot.current.load_full()).collect()
+        let mut all: Vec<_> = slots.filter_map(|slot| slot.current.load_full()).collect();
+        // After the slots, so that a connection that is being retired is not missed.
+        for retired in self.0.retired.lock().iter() {
+            if !all.iter().any(|other| Arc::ptr_eq(other, retired)) {
+                all.push(Arc::clone(retired));
+            }
+        }
+        all
     }
 
     pub(crate) fn on_round_trip(&self, sample: Duration) {
@@ -443,18 +550,85 @@ impl Peer {
         }
         let connection = self.new_connection(&transport, slot);
         slot.current.store(Some(Arc::clone(&connection)));
-        // The control channel is dialled by its own task, `dial::maintain`.
-        if !state.is_dialling && slot.channel != ChannelId::CONTROL {
+        self.request_dial(transport, slot, &mut state);
+        Ok(connection)
+    }
+
+    /// Starts a dial for the connection that waits in `slot`, unless its predecessor is retiring.
+    fn request_dial(&self, transport: Arc<dyn PeerOwner>, slot: &LinkSlot, state: &mut LinkState) {
+        if slot.channel == ChannelId::CONTROL {
+            // The control channel is dialled by its own task, `dial::maintain`.
+            self.0.demand.notify_one();
+        } else if !state.is_dialling && !state.is_retiring {
             state.is_dialling = true;
-            drop(state);
             transport.dial(self.clone(), slot.channel, slot.index);
         }
-        Ok(connection)
+    }
+
+    /// Ends a lazy dial that produced a connection. If that has closed again and a message waits
+    /// for the next one, dials anew.
+    pub(crate) fn end_dial(&self, slot: &LinkSlot) {
+        let mut state = slot.state.lock();
+        state.is_dialling = false;
+        let is_waiting = slot.current.load().as_ref().is_some_and(|it| it.number().is_none());
+        if is_waiting && let Some(transport) = self.transport() {
+            self.request_dial(transport, slot, &mut state);
+        }
+    }
+
+    /// Takes an idle connection out of its slot, so that new messages wait for the next one.
+    pub(crate) fn retire(&self, connection: &Arc<Connection>) {
+        let Some(slot) = self.link(connection.channel, connection.index) else { return };
+        let oldest = {
+            let mut state = slot.state.lock();
+            if !slot.contains(connection) {
+                return;
+            }
+            state.is_retiring = true;
+            let mut retired = self.0.retired.lock();
+            retired.push(Arc::clone(connection));
+            slot.current.store(None);
+            (retired.len() > RETIRED_MAX).then(|| Arc::clone(&retired[0]))
+        };
+        if let Some(oldest) = oldest {
+            oldest.close(Cause::Reset, None);
+        }
+    }
+
+    /// Lets the next connection open, after both sides have retired `connection`.
+    pub(crate) fn release_link(&self, connection: &Connection) {
+        let Some(slot) = self.link(connection.channel, connection.index) else { return };
+        let (Some(transport), Some(number)) = (self.transport(), connection.number()) else {
+            return;
+        };
+        // One critical section, so that no effect below follows those of the next connection.
+        let mut state = slot.state.lock();
+        if connection.is_closed() || state.link.used() != Some(number) {
+            return;
+        }
+        connection.is_released.store(true, Ordering::Release);
+        state.link.on_ended(number, &mut Vec::new());
+        if slot.channel == ChannelId::CONTROL && slot.index == 0 {
+            let mut reachability = self.0.reachability.lock();
+            if *reachability == Reachability::Up {
+                *reachability = Reachability::Unknown;
+                transport.on_peer_idle(self);
+            }
+        }
+        slot.established.send_replace(false);
+        self.end_retiring(transport, slot, &mut state);
+    }
+
+    fn end_retiring(&self, transport: Arc<dyn PeerOwner>, slot: &LinkSlot, state: &mut LinkState) {
+        if std::mem::take(&mut state.is_retiring) && slot.current.load().is_some() {
+            self.request_dial(transport, slot, state);
+        }
     }
 
     fn new_connection(&self, transport: &Arc<dyn PeerOwner>, slot: &LinkSlot) -> Arc<Connection> {
         let spec = &transport.config().channels[slot.channel.index()];
         let frame_bytes_max = transport.config().limits.frame_bytes_max;
+        self.0.unclosed.fetch_add(1, Ordering::SeqCst);
         Connection::new(
             transport.next_connection_id(),
             self.node().clone(),
@@ -508,9 +682,8 @@ impl Peer {
                 }
             }
         }
-        if let Some(number) = replaced
-            && let Some(old) = slot.current.load_full()
-            && old.number() == Some(number)
+        if replaced.is_some()
+            && let Some(old) = self.connections().iter().find(|it| it.number() == replaced)
         {
             old.close(Cause::Replaced, Some(CloseReason::Replaced));
         }
@@ -533,6 +706,8 @@ impl Peer {
             if self.is_removed() || state.link.used() != Some(number) {
                 return;
             }
+            // The close of a retiring predecessor may still be under way.
+            state.is_retiring = false;
             let opening = slot
                 .current
                 .load_full()
@@ -551,11 +726,12 @@ impl Peer {
             self.mark_up(&*transport);
         }
         transport.on_connection_up(&connection);
-        slot.established.send_replace(true);
-        if connection.is_closed() {
-            // The connection closed during setup, possibly before `established` was set above.
-            slot.established.send_replace(false);
+        // The connection may have closed or been released during setup.
+        let state = slot.state.lock();
+        if state.link.used() == Some(number) && !connection.is_closed() {
+            slot.established.send_replace(true);
         }
+        drop(state);
         tracing::debug!(peer = %self.node(), ?connection, "connection established");
     }
 
@@ -575,11 +751,9 @@ impl Peer {
     pub(crate) fn on_control_failed(&self, cause: &Cause) {
         // A peer that just dialled us on another channel is running, even if its advertised address
         // is unreachable. Its own dial of the control channel may be in progress.
-        let is_new = *self.0.reachability.lock() == Reachability::Unknown;
-        if is_new && self.connections().iter().any(|connection| connection.is_open()) {
-            return;
+        if !self.has_only_other_channels() {
+            self.mark_down(cause);
         }
-        self.mark_down(cause);
     }
 
     /// Marks the peer as unreachable, closes all its connections and emits `Down` once.
@@ -594,10 +768,9 @@ impl Peer {
         }
         if let Some(transport) = self.transport() {
             transport.on_peer_down(self, cause);
-            if !self.is_added() {
-                transport.remove(self);
-            }
+            transport.remove_unless_added(self);
         }
+        self.0.demand.notify_one();
     }
 
     /// Closes all connections permanently with a goodbye frame. Emits `Down` unless the peer was
@@ -630,14 +803,15 @@ impl Peer {
                     }
                 }
             }
-            let is_current =
-                slot.current.load().as_ref().is_some_and(|now| Arc::ptr_eq(now, connection));
+            self.0.retired.lock().retain(|other| !Arc::ptr_eq(other, connection));
+            let is_current = slot.contains(connection);
             if is_current {
                 slot.current.store(None);
             }
             // A concurrent send may have replaced it with a connection that is not yet established.
             // The link is down in that case too.
-            is_current || slot.current.load().as_ref().is_none_or(|next| next.number().is_none())
+            let is_last = slot.current.load().as_ref().is_none_or(|next| next.number().is_none());
+            is_last && !connection.is_released.load(Ordering::Acquire)
         };
         let Some(transport) = self.transport() else { return };
         transport.on_connection_closed(connection, was_open, cause);
@@ -649,7 +823,12 @@ impl Peer {
                 }
                 self.on_control_lost(cause);
             }
+            let mut state = slot.state.lock();
             slot.established.send_replace(false);
+            self.end_retiring(transport, slot, &mut state);
+        }
+        if self.is_released() {
+            self.0.demand.notify_one();
         }
     }
 
@@ -661,6 +840,7 @@ impl Peer {
             Cause::Reset
             | Cause::Refused
             | Cause::Unreachable
+            | Cause::Idle
             | Cause::Replaced
             | Cause::Handshake(_)
             | Cause::Tls(_)
@@ -681,6 +861,18 @@ impl LinkState {
 impl LinkSlot {
     pub(crate) fn is_established(&self) -> bool {
         *self.established.borrow()
+    }
+
+    fn contains(&self, connection: &Arc<Connection>) -> bool {
+        self.current.load().as_ref().is_some_and(|current| Arc::ptr_eq(current, connection))
+    }
+
+    /// Waits until the peer's last messages on a retiring connection have arrived. Accepting its
+    /// next dial earlier would replace that connection and lose them.
+    pub(crate) async fn wait_while_retiring(&self) {
+        let mut established = self.established.subscribe();
+        let is_retiring = || self.state.lock().is_retiring;
+        while is_retiring() && established.changed().await.is_ok() {}
     }
 
     pub(crate) fn last(&self) -> Option<ConnectionNumber> {

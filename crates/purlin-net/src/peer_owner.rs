@@ -16,6 +16,7 @@ use crate::{
     error::Cause,
     event::PeerEvent,
     network::ReadHalf,
+    outbox::Role,
     peer::{Peer, PeerOwner},
     reader::Reader,
     return_path::ReturnPath,
@@ -66,13 +67,17 @@ impl PeerOwner for TransportState {
         tokio::spawn(reader.run());
     }
 
-    fn remove(&self, peer: &Peer) {
-        self.forget(peer);
+    fn remove_unless_added(&self, peer: &Peer) {
+        self.forget_if(peer, |peer| !peer.is_added());
     }
 
     fn on_peer_up(&self, peer: &Peer) {
         self.emit(PeerEvent::Up { peer: peer.clone() });
         self.offer_revocations(peer);
+    }
+
+    fn on_peer_idle(&self, peer: &Peer) {
+        self.emit(PeerEvent::Idle { peer: peer.node().clone() });
     }
 
     fn on_peer_down(&self, peer: &Peer, cause: &Cause) {
@@ -88,7 +93,7 @@ impl PeerOwner for TransportState {
     }
 
     fn on_connection_closed(&self, connection: &Arc<Connection>, was_open: bool, cause: &Cause) {
-        let path = ReturnPath(Arc::clone(connection));
+        let path = ReturnPath(Arc::clone(connection), Role::Reply);
         for service in self.services.load_full().iter().flatten() {
             service.on_close(&path, was_open, cause);
         }

@@ -16,7 +16,9 @@ use crate::{
     error::Cause,
     fault::{Direction, Lane},
     frame::{CloseReason, ErrorCode, ErrorReport, Frame, Kind, ServiceId},
+    idle::{self, exchange::Signal},
     network::ReadHalf,
+    outbox::Role,
     peer::Peer,
     policy::Action,
     reassembly::Reassembly,
@@ -63,7 +65,7 @@ struct ReaderState {
 impl Reader {
     pub(crate) async fn run(mut self) {
         let mut state = ReaderState {
-            path: ReturnPath(Arc::clone(&self.connection)),
+            path: ReturnPath(Arc::clone(&self.connection), Role::Reply),
             reassembly: Reassembly::new(self.payload_bytes_max),
             touched: [0; 4],
         };
@@ -225,6 +227,9 @@ impl Reader {
         };
         let number = || frame.number().map_err(|error| malformed(error.to_string()));
         let mut traffic = (0, 0);
+        if matches!(frame.header.kind, Kind::Data | Kind::Fragment) {
+            self.connection.has_received.store(true, std::sync::atomic::Ordering::Relaxed);
+        }
         match frame.header.kind {
             Kind::Data => {
                 let bytes = frame.payload.len() as u64;
@@ -256,6 +261,9 @@ impl Reader {
             Kind::Credit => {
                 if !self.connection.on_credit(number()?) {
                     return Err(violation("more credit returned than was used".to_owned()));
+                }
+                if let Some(signal) = Signal::from_flags(frame.header.flags) {
+                    idle::check(&self.peer, &self.connection, services, Some(signal));
                 }
             }
             // Skip the pong, so that a peer that pings but never reads cannot grow the backlog

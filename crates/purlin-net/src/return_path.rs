@@ -5,14 +5,18 @@ use std::{fmt, sync::Arc};
 use purlin_core::NodeId;
 
 use crate::{
-    ChannelId, connection::Connection, error::SendError, frame::ServiceId, outbox::Urgency,
+    ChannelId,
+    connection::Connection,
+    error::SendError,
+    frame::ServiceId,
+    outbox::{Role, Urgency},
     payload::PayloadBuf,
 };
 
 /// A service's handle to one connection, used to send replies. Cheap to clone; it does not keep the
 /// connection open.
 #[derive(Clone)]
-pub struct ReturnPath(pub(crate) Arc<Connection>);
+pub struct ReturnPath(pub(crate) Arc<Connection>, pub(crate) Role);
 
 impl fmt::Debug for ReturnPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -64,6 +68,6 @@ impl ReturnPath {
         urgency: Urgency,
         write: impl FnOnce(&mut PayloadBuf<'_>),
     ) -> Result<(), SendError> {
-        self.0.send(service, urgency, write)
+        self.0.send(self.1, service, urgency, write)
     }
 }

@@ -83,7 +83,7 @@ use self::{
 use crate::{
     error::{Cause, SendError},
     frame::ErrorReport,
-    outbox::Urgency,
+    outbox::{Role, Urgency},
     payload::PayloadBuf,
     peer::Peer,
     policy::{Action, Authorizer},
@@ -262,17 +262,23 @@ impl Rpc {
     ) -> Result<PendingCall, CallError> {
         let RpcInner { outgoing, handlers, stats, .. } = &*self.0;
         let CallOptions { within, trace, key, channel } = options;
-        let path = peer.path(channel, key).map_err(CallError::NotSent)?;
-        let (label, waiter) = ((method.0, name), Waiter::Polled(None));
+        let (label, mut write) = ((method.0, name), Some(write));
         let name = || name.map_or_else(|| handlers.name_of(method), str::to_owned);
-        let span = CallSpan::caller(peer.node(), trace.as_ref(), &name);
-        let trace = span.context_or(trace);
-        let call = outgoing.send(&path, label, within, waiter, span, |call, payload| {
-            wire::request(payload, call.0, within, &Head { method, trace });
-            write(payload);
-        })?;
-        stats.calls.fetch_add(1, Ordering::Relaxed);
-        Ok(PendingCall { table: Arc::clone(outgoing), call, path, is_done: false })
+        loop {
+            let path = peer.path(channel, key).map_err(CallError::NotSent)?;
+            let span = CallSpan::caller(peer.node(), trace.as_ref(), &name);
+            let (trace, waiter) = (span.context_or(trace), Waiter::Polled(None));
+            let sent = outgoing.send(&path, label, within, waiter, span, |call, payload| {
+                wire::request(payload, call.0, within, &Head { method, trace });
+                write.take().expect("a retired connection refuses before it encodes")(payload);
+            });
+            if matches!(&sent, Err(CallError::NotSent(error)) if error.is_idle()) {
+                continue;
+            }
+            let call = sent?;
+            stats.calls.fetch_add(1, Ordering::Relaxed);
+            return Ok(PendingCall { table: Arc::clone(outgoing), call, path, is_done: false });
+        }
     }
 
     /// Sends `message` to `method` on `peer` and does not wait.
@@ -495,7 +501,8 @@ impl Drop for PendingCall {
     fn drop(&mut self) {
         if !self.is_done && self.table.cancel(self.call) {
             // Best effort: the deadline stops the handler otherwise.
-            drop(self.path.send(RPC, Urgency::Batch, |payload| wire::cancel(payload, self.call.0)));
+            let cancel = |payload: &mut PayloadBuf<'_>| wire::cancel(payload, self.call.0);
+            drop(self.path.0.send(Role::Reply, RPC, Urgency::Batch, cancel));
         }
     }
 }
@@ -534,6 +541,10 @@ impl Service for RpcInner {
         if !self.outgoing.on_refused(path, report) {
             self.stats.casts_refused.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    fn owes_reply(&self, path: &ReturnPath) -> bool {
+        path.0.unanswered_calls.load(Ordering::Acquire) > 0
     }
 
     fn on_close(&self, path: &ReturnPath, was_open: bool, cause: &Cause) {

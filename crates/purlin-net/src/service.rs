@@ -31,6 +31,13 @@ pub trait Service: Send + Sync + 'static {
         let _ = (path, report);
     }
 
+    /// Returns whether this service may still send on `path`, which keeps an otherwise idle
+    /// connection open. Only a service that replies later than the overlay's idle time needs it.
+    fn owes_reply(&self, path: &ReturnPath) -> bool {
+        let _ = path;
+        false
+    }
+
     /// Called when a connection has closed. No further messages or replies arrive on it. `was_open`
     /// is `false` when it was never established, so that nothing left this node.
     fn on_close(&self, path: &ReturnPath, was_open: bool, cause: &Cause) {

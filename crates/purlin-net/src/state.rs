@@ -89,6 +89,9 @@ pub(crate) struct TransportState {
     pub(crate) listening: watch::Receiver<()>,
     is_closed: AtomicBool,
     pub(crate) handshakes: Arc<Semaphore>,
+    /// Limits the concurrent dials of peers that are not held.
+    pub(crate) dials: Semaphore,
+    pub(crate) relayed: Semaphore,
 }
 
 impl fmt::Debug for TransportState {
@@ -127,6 +130,8 @@ impl TransportState {
             listening,
             is_closed: AtomicBool::new(false),
             handshakes: Arc::new(Semaphore::new(config.limits.handshakes_max)),
+            dials: Semaphore::new(config.dials_max),
+            relayed: Semaphore::new(crate::relay::RELAYED_MAX),
             config,
         })
     }
@@ -272,6 +277,7 @@ impl TransportState {
             old.remove(&Cause::Superseded);
         }
         Arc::clone(self).keep_connected(peer.clone());
+        self.recheck_if_revoked(&peer);
         Ok(peer)
     }
 
@@ -291,8 +297,16 @@ impl TransportState {
     }
 
     pub(crate) fn forget(&self, peer: &Peer) {
+        self.forget_if(peer, |_| true);
+    }
+
+    /// Removes `peer` if `condition` holds. The check and the removal exclude `add_peer`.
+    pub(crate) fn forget_if(&self, peer: &Peer, condition: impl FnOnce(&Peer) -> bool) {
         {
             let mut peers = self.peers.write();
+            if !condition(peer) {
+                return;
+            }
             if peers.get(peer.name()).is_some_and(|known| known.node() == peer.node()) {
                 peers.remove(peer.name());
             }
@@ -305,11 +319,14 @@ impl TransportState {
         add_traffic(&mut total, connection);
     }
 
+    pub(crate) fn peers_with_connections(&self) -> Vec<Peer> {
+        self.peers.read().values().filter(|peer| peer.has_connections()).cloned().collect()
+    }
+
     pub(crate) fn stats(&self) -> TransportStats {
         let mut stats = self.counters().snapshot();
         stats.channels = self.retired.iter().map(|total| total.lock().clone()).collect();
-        let peers: Vec<_> = self.peers.read().values().cloned().collect();
-        for connection in peers.iter().flat_map(Peer::connections) {
+        for connection in self.peers_with_connections().iter().flat_map(Peer::connections) {
             let channel = &mut stats.channels[connection.channel.index()];
             add_traffic(channel, &connection);
             if connection.is_open() {

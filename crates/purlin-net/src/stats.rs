@@ -81,10 +81,16 @@ counters! {
     bytes_lost => "purlin_net_bytes_lost_total",
     /// Connections closed by the keepalive timeout.
     silent => "purlin_net_silent_total",
+    /// Connections closed by agreement because they were unused.
+    idle_closes => "purlin_net_idle_closes_total",
     /// Attempts to connect.
     dials => "purlin_net_dials_total",
     /// Attempts to connect that failed.
     dials_failed => "purlin_net_dials_failed_total",
+    /// Dials that reached their peer through a relay.
+    dials_relayed => "purlin_net_dials_relayed_total",
+    /// Connections between two other nodes that this node has relayed.
+    relayed => "purlin_net_relayed_total",
     /// Datagrams sent.
     datagrams_sent => "purlin_net_datagrams_sent_total",
     /// Datagrams received and accepted.

@@ -23,6 +23,7 @@ use crate::{
     fault::Faults,
     frame::ServiceId,
     history::{ForeignNode, History},
+    idle,
     network::{Accept, Listening},
     peer::Peer,
     policy::Authorizer,
@@ -126,6 +127,7 @@ impl Transport {
             faults: Faults::new(rng.fork()),
             counters: Counters::default(),
             trust,
+            idle_after: parking_lot::Mutex::default(),
         });
         let datagrams = Datagrams::new(
             &config.cluster,
@@ -263,7 +265,24 @@ impl Transport {
     /// # Errors
     /// [`AddPeerError`].
     pub fn add_peer(&self, node: NodeId, addr: SocketAddr) -> Result<Peer, AddPeerError> {
+        self.add_peer_on_demand(node, addr).inspect(Peer::hold_permanently)
+    }
+
+    /// Like [`Transport::add_peer`], but `node` is dialled only for a message or a [`Peer::hold`].
+    ///
+    /// # Errors
+    /// [`AddPeerError`].
+    pub fn add_peer_on_demand(&self, node: NodeId, addr: SocketAddr) -> Result<Peer, AddPeerError> {
         self.inner.add_peer(node, addr, true)
+    }
+
+    /// Switches the overlay on or off. The membership calls this.
+    ///
+    /// While it is on, a connection closes after `idle_after` without a message, if both sides
+    /// agree. The control channel of a held peer stays open. A peer that cannot be reached directly
+    /// is dialled through another peer.
+    pub fn set_overlay(&self, idle_after: Option<Duration>) {
+        *self.inner.env.idle_after.lock() = idle_after;
     }
 
     /// Closes all connections to `node` with a goodbye frame and stops dialling it. The node can
@@ -409,11 +428,7 @@ async fn accept_loop(inner: Weak<TransportState>, mut streams: Box<dyn Accept>) 
                     inner.counters().refused(RefusalCode::Busy);
                     continue;
                 };
-                let handshake = dial::accept(Arc::clone(&inner), stream, addr);
-                inner.spawn(async move {
-                    handshake.await;
-                    drop(permit);
-                });
+                inner.spawn(dial::accept(Arc::clone(&inner), stream, addr, permit));
             }
             Err(error) => {
                 // For example, file descriptors ran out. The node keeps running and retries.
@@ -427,7 +442,7 @@ async fn accept_loop(inner: Weak<TransportState>, mut streams: Box<dyn Accept>) 
     }
 }
 
-/// Runs each connection's keepalive check several times per interval, and publishes metrics once a
+/// Runs each connection's keepalive and idle checks several times per interval, and publishes metrics once a
 /// second. Also applies changed revocation lists and policies to the connections.
 async fn tick_loop(inner: Weak<TransportState>, env: Arc<Environment>, keep_alive: KeepAlive) {
     let every = (keep_alive.interval / 2).clamp(Duration::from_millis(5), Duration::from_secs(1));
@@ -435,6 +450,8 @@ async fn tick_loop(inner: Weak<TransportState>, env: Arc<Environment>, keep_aliv
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut published_at = Instant::ZERO;
     let mut warnings = ExpiryWarnings::default();
+    let list_ids = || env.trust.revocations().lists().iter().map(|it| it.id()).collect::<Vec<_>>();
+    let mut lists = list_ids();
     let (mut policy, mut offered_at) = (env.trust.authorizer.policy(), env.clock.now());
     loop {
         let has_changed = tokio::select! {
@@ -446,15 +463,28 @@ async fn tick_loop(inner: Weak<TransportState>, env: Arc<Environment>, keep_aliv
         if has_changed {
             let before = std::mem::replace(&mut policy, env.trust.authorizer.policy());
             inner.apply_trust(before.as_deref());
+            if std::mem::replace(&mut lists, list_ids()) != lists {
+                inner.recheck_unconnected();
+            }
         }
         let now = inner.now();
-        let peers: Vec<_> = inner.peers.read().values().cloned().collect();
-        for connection in peers.iter().flat_map(Peer::connections) {
-            connection.keep_alive(now, keep_alive.interval, keep_alive.silent_after);
+        let peers = inner.peers_with_connections();
+        let services = inner.services.load_full();
+        for peer in &peers {
+            for connection in peer.connections() {
+                connection.keep_alive(now, keep_alive.interval, keep_alive.silent_after);
+                if connection.is_open() {
+                    idle::check(peer, &connection, &services, None);
+                }
+            }
         }
         if now - offered_at >= exchange::OFFER_INTERVAL {
             offered_at = now;
-            peers.iter().for_each(|peer| inner.offer_revocations(peer));
+            // An offer to other peers would keep their connections open.
+            peers
+                .iter()
+                .filter(|peer| peer.is_held())
+                .for_each(|peer| inner.offer_revocations(peer));
         }
         if now - published_at >= Duration::from_secs(1) {
             published_at = now;

@@ -199,10 +199,40 @@ impl TransportState {
                 self.close_if_excluded(connection);
             }
             // Services exchange their state when a peer comes up.
-            if has_other_services(me) || has_other_services(peer.name()) {
+            let is_used = peer.is_held() || !peer.connections().is_empty();
+            if is_used && (has_other_services(me) || has_other_services(peer.name())) {
                 peer.mark_down(&Cause::Reset);
             }
         }
+    }
+
+    /// Checks the certificates of the peers that no dial would check, after the revocation lists
+    /// have changed. Datagrams carry no certificate, so a revoked node could otherwise stay a member.
+    pub(crate) fn recheck_unconnected(self: &Arc<Self>) {
+        let peers: Vec<_> = self.peers.read().values().cloned().collect();
+        for peer in peers.into_iter().filter(|peer| !self.is_connected_to(peer.name())) {
+            self.recheck(peer);
+        }
+    }
+
+    /// Checks a new incarnation of a revoked node, which may have a new certificate.
+    pub(crate) fn recheck_if_revoked(self: &Arc<Self>, peer: &Peer) {
+        if self.env.trust.revoked_names.lock().contains(peer.name().as_str()) {
+            self.recheck(peer.clone());
+        }
+    }
+
+    fn recheck(self: &Arc<Self>, peer: Peer) {
+        if self.env.idle_after().is_none() {
+            return;
+        }
+        let transport = Arc::clone(self);
+        self.spawn(async move {
+            let _permit = transport.dials.acquire().await;
+            let contact = crate::dial::contact(&transport, peer.address());
+            // The handshake records the result.
+            drop(tokio::time::timeout(transport.config.reconnect.connect_within, contact).await);
+        });
     }
 
     pub(crate) fn offer_revocations(&self, peer: &Peer) {

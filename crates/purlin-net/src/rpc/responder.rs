@@ -130,6 +130,7 @@ impl Drop for Responder {
             self.calls.stats.abandoned.fetch_add(1, Ordering::Relaxed);
             self.send_failure(FailureCode::Abandoned, "the handler ended without a reply");
         }
+        self.path.0.unanswered_calls.fetch_sub(1, Ordering::Release);
     }
 }
 
@@ -185,6 +186,7 @@ impl IncomingCalls {
             let text = format!("too many running handlers: {running}, limit {max}");
             (&self.stats.overloaded, FailureCode::Overloaded, text)
         } else {
+            path.0.unanswered_calls.fetch_add(1, Ordering::Relaxed);
             return Some(Responder {
                 path: path.clone(),
                 call,

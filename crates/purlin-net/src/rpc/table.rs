@@ -329,6 +329,11 @@ impl<C: Callback> CallTable<C> {
 
     /// Ends the calls of a closed connection: as not done if it never opened, otherwise as unknown.
     pub fn on_close(&self, path: &ReturnPath, was_open: bool, cause: &Cause) {
+        // The peer answered all that it received. A call that is left here is about to be refused
+        // as not sent, and must not end as unknown first.
+        if *cause == Cause::Idle {
+            return;
+        }
         let (peer, cause) = (path.node().clone(), cause.clone());
         let error = if was_open {
             CallError::Lost { peer, cause }

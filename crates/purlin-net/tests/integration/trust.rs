@@ -310,3 +310,14 @@ async fn an_unusable_policy_never_replaces_the_one_in_force() {
     assert!(n1.reload_credentials().unwrap_err().to_string().contains("policy.toml"));
     assert_eq!(n1.authorizer().policy(), before);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revocation_excludes_the_datagrams_of_a_peer_that_is_not_connected() {
+    let site = Site::new();
+    let (one, two) = (start(site.config("n1")).await, start(site.config("n2")).await);
+    one.set_overlay(Some(PATIENCE));
+    one.add_peer_on_demand(two.node().clone(), two.local_addr()).unwrap();
+    site.revoke("n2", &one);
+    until("the certificate is checked", || refused(&one, CertificateFault::Revoked) > 0).await;
+    assert!(!accepts_datagrams(&two, &one).await);
+}
