@@ -1,13 +1,14 @@
 //! The public API of the membership: start, inspect, wait, drain and leave.
 
 use std::{
+    collections::BTreeMap,
     fmt,
     sync::{Arc, Weak},
     time::Duration,
 };
 
 use purlin_core::{Clock, Deadline, EventLog, Instant, NodeId, NodeName, Rng, watch};
-use purlin_net::Transport;
+use purlin_net::{Holds, Transport};
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinSet,
@@ -18,6 +19,8 @@ use crate::{
     drain::{DrainHook, DrainProgress, Intake, Phase},
     drainer::Drainer,
     driver::{Command, Driver, FRAMES_MAX, FrameForwarder, SERVICE},
+    flood::FloodLimit,
+    overlay::{Overlay, OverlayConfig, RINGS_MAX, offer::Offer},
     piggyback::Piggyback,
     seed_errors::SeedErrors,
     seeding::Seeding,
@@ -42,6 +45,8 @@ pub struct ClusterConfig {
     pub meta: Meta,
     /// How failures are detected.
     pub swim: Config,
+    /// Which members this node stays connected to.
+    pub overlay: OverlayConfig,
 }
 
 impl ClusterConfig {
@@ -49,7 +54,7 @@ impl ClusterConfig {
     #[must_use]
     pub fn new(meta: Meta) -> Self {
         let swim = Config::lan().build().expect("the preset is within its bounds: tested");
-        Self { meta, swim }
+        Self { meta, swim, overlay: OverlayConfig::default() }
     }
 }
 
@@ -60,6 +65,9 @@ pub enum StartError {
     /// The node's metadata exceeds a limit.
     #[error(transparent)]
     Meta(#[from] MetaError),
+    /// An overlay setting is out of range.
+    #[error("the overlay needs 1 to {RINGS_MAX} rings and an idle time of at least 1 s: {0:?}")]
+    Overlay(OverlayConfig),
 }
 
 /// The membership has stopped because [`Cluster::stop`] was called. Nothing was done.
@@ -123,6 +131,7 @@ struct Shared {
     publisher: Arc<ViewPublisher>,
     commands: mpsc::Sender<Command>,
     seed_errors: Arc<SeedErrors>,
+    floods: Arc<parking_lot::Mutex<FloodLimit>>,
     superseded: watch::Receiver<bool>,
     drainer: Drainer,
     elections: EventLog<(String, NodeName)>,
@@ -170,7 +179,11 @@ impl Cluster {
         let clock = Arc::clone(transport.clock());
         let node = transport.node().clone();
         let now = clock.now();
+        if !config.overlay.is_valid() {
+            return Err(StartError::Overlay(config.overlay));
+        }
         let swim = Swim::new(config.swim, node.clone(), config.meta, now, rng.fork())?;
+        let swim = swim.with_offer(Offer::of(&config.overlay));
         let publisher = Arc::new(ViewPublisher::new(node.clone(), swim.snapshots()));
         let seed_errors = Arc::new(SeedErrors::default());
         let (commands, commands_rx) = mpsc::channel(COMMANDS_MAX);
@@ -178,7 +191,13 @@ impl Cluster {
         let (superseded_tx, superseded) = watch::channel(false);
         // Subscribe before registering the service, so that no peer event is missed.
         let peer_events = transport.events();
-        transport.register(SERVICE, Arc::new(FrameForwarder(frames_tx)));
+        let floods = Arc::default();
+        let forwarder = FrameForwarder {
+            frames: frames_tx,
+            floods: Arc::clone(&floods),
+            clock: Arc::clone(&clock),
+        };
+        transport.register(SERVICE, Arc::new(forwarder));
         let driver = Driver {
             swim,
             seeding: Seeding::new(rng.fork()),
@@ -190,12 +209,18 @@ impl Cluster {
             superseded: superseded_tx,
             commands: commands_rx,
             frames,
+            floods: Arc::clone(&floods),
             peer_events,
             contacts: JoinSet::new(),
             announced: None,
             piggyback: None,
             consecutive_packets: 0,
             refresh_at: now,
+            idle_after: config.overlay.idle_after,
+            neighbours: Holds::default(),
+            contacted: BTreeMap::new(),
+            unpublished: None,
+            publish_at: now,
         };
         tokio::spawn(driver.run());
         let drainer = Drainer::new(commands.clone(), transport);
@@ -204,6 +229,7 @@ impl Cluster {
             publisher,
             commands,
             seed_errors,
+            floods,
             superseded,
             drainer,
             elections: EventLog::new(ELECTIONS_MAX),
@@ -223,6 +249,19 @@ impl Cluster {
     #[must_use]
     pub fn view(&self) -> Arc<View> {
         self.0.publisher.view()
+    }
+
+    /// Returns the current view with this node's neighbours.
+    #[must_use]
+    pub fn overlay(&self) -> Arc<Overlay> {
+        self.0.publisher.overlay()
+    }
+
+    /// Returns the nodes that sent this one more than 1,000 membership packets a second within the
+    /// last minute. The excess was dropped.
+    #[must_use]
+    pub fn flooding(&self) -> Vec<NodeName> {
+        self.0.floods.lock().flooding(self.0.clock.now())
     }
 
     /// The member called `name`, in any state.

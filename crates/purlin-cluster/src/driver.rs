@@ -5,17 +5,18 @@
 //! and [`crate::seeding`].
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::{Arc, Weak},
     time::Duration,
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use purlin_core::{Clock, Deadline, Instant, NodeId, WallTime, watch};
 use purlin_net::{
-    Cause, ChannelId, Contact, ContactError, Incoming, PartitionKey, PeerEvent, RefusalCode,
-    Service, ServiceId, Transport, Urgency,
+    Cause, ChannelId, Contact, ContactError, Hold, Holds, Incoming, PartitionKey, PeerEvent,
+    RefusalCode, Service, ServiceId, Transport, Urgency,
 };
 use tokio::{
     sync::{broadcast, mpsc, oneshot},
@@ -24,6 +25,8 @@ use tokio::{
 
 use crate::{
     discovery::{Discovery, DiscoveryError},
+    flood::FloodLimit,
+    overlay::Topology,
     piggyback::{self, Attachment, Piggyback},
     seed_errors::SeedErrors,
     seeding::Seeding,
@@ -46,6 +49,12 @@ const RECONTACTS_MAX: usize = 8;
 const CONTACT_WITHIN: Duration = Duration::from_secs(2);
 /// How often round trips in the view and the metrics are refreshed.
 const REFRESH: Duration = Duration::from_secs(1);
+/// A large cluster waits one such period per [`BATCH_ABOVE`] members, up to this many.
+const REFRESH_PERIODS_MAX: usize = 5;
+/// Views of more members than this are published in batches, because each is a copy of all members.
+const BATCH_ABOVE: usize = 64;
+/// The pause between two such views, per member: 50 ms at 1,000 members.
+const BATCH_PER_MEMBER: Duration = Duration::from_micros(50);
 
 /// A request to the membership loop.
 pub(crate) enum Command {
@@ -64,15 +73,29 @@ pub(crate) enum Command {
 }
 
 /// Hands control frames to the loop.
-pub(crate) struct FrameForwarder(pub(crate) mpsc::Sender<(NodeId, Bytes)>);
+pub(crate) struct FrameForwarder {
+    pub(crate) frames: mpsc::Sender<(NodeId, Bytes)>,
+    pub(crate) floods: Arc<Mutex<FloodLimit>>,
+    pub(crate) clock: Arc<dyn Clock>,
+}
 
 impl Service for FrameForwarder {
     fn on_frame(&self, frame: Incoming<'_>) {
-        let packet = (frame.peer().node().clone(), frame.to_bytes());
-        if self.0.try_send(packet).is_err() {
+        let from = frame.peer().node();
+        if admits(&self.floods, self.clock.now(), from)
+            && self.frames.try_send((from.clone(), frame.to_bytes())).is_err()
+        {
             metrics::counter!("purlin_cluster_frames_dropped_total").increment(1);
         }
     }
+}
+
+fn admits(floods: &Mutex<FloodLimit>, now: Instant, from: &NodeId) -> bool {
+    let is_admitted = floods.lock().admits(now, &from.name);
+    if !is_admitted {
+        metrics::counter!("purlin_cluster_packets_throttled_total").increment(1);
+    }
+    is_admitted
 }
 
 /// Why an address was contacted.
@@ -106,6 +129,7 @@ pub(crate) struct Driver {
     pub(crate) superseded: watch::Sender<bool>,
     pub(crate) commands: mpsc::Receiver<Command>,
     pub(crate) frames: mpsc::Receiver<(NodeId, Bytes)>,
+    pub(crate) floods: Arc<Mutex<FloodLimit>>,
     pub(crate) peer_events: broadcast::Receiver<PeerEvent>,
     pub(crate) contacts: JoinSet<ContactResult>,
     pub(crate) announced: Option<oneshot::Sender<()>>,
@@ -113,12 +137,20 @@ pub(crate) struct Driver {
     /// Packets received since timers and queued control frames were last checked.
     pub(crate) consecutive_packets: u32,
     pub(crate) refresh_at: Instant,
+    pub(crate) idle_after: Duration,
+    pub(crate) neighbours: Holds,
+    /// Keeps the nodes that a contact found connected, until they are reachable members.
+    pub(crate) contacted: BTreeMap<NodeId, Hold>,
+    /// The events since the last view; `None` if the view has not changed.
+    pub(crate) unpublished: Option<Vec<Event>>,
+    /// The earliest time for the next view.
+    pub(crate) publish_at: Instant,
 }
 
 impl Driver {
     pub(crate) async fn run(mut self) {
         let mut out = Vec::new();
-        let mut events = Vec::new();
+        self.check_offer();
         loop {
             self.contact_seeds();
             let next = self.wait().await;
@@ -132,6 +164,7 @@ impl Driver {
                     let packet = Input::Packet { from, addr, path, bytes: &bytes };
                     self.swim.step(now, packet, &mut out);
                 }
+                LoopEvent::Datagram(from, ..) if !admits(&self.floods, now, &from) => {}
                 LoopEvent::Datagram(from, addr, bytes) => {
                     let (attachment, packet) = piggyback::split(&bytes);
                     if let Some(piggyback) = self.piggyback() {
@@ -148,20 +181,29 @@ impl Driver {
                 LoopEvent::Discovered(list) => self.discovered(now, list),
                 LoopEvent::Timer => self.swim.step(now, Input::Woke, &mut out),
             }
-            let mut changed = now >= self.refresh_at;
             for output in out.drain(..) {
-                changed |= self.perform(output, &mut events);
+                self.perform(output);
             }
-            if changed {
-                self.publish(now, std::mem::take(&mut events));
+            if now >= self.next_view_at() {
+                self.publish(now);
             }
+        }
+        if self.unpublished.is_some() {
+            self.publish(self.clock.now());
         }
         self.publisher.close();
         tracing::debug!(node = %self.swim.node(), "membership stopped");
     }
 
+    fn next_view_at(&self) -> Instant {
+        match self.unpublished {
+            Some(_) => self.refresh_at.min(self.publish_at),
+            None => self.refresh_at,
+        }
+    }
+
     async fn wait(&mut self) -> LoopEvent {
-        let mut wake = self.swim.wake_at().min(self.refresh_at);
+        let mut wake = self.swim.wake_at().min(self.next_view_at());
         if let Some(at) = self.seeding.wake_at() {
             wake = wake.min(at);
         }
@@ -203,6 +245,8 @@ impl Driver {
     }
 
     fn command(&mut self, now: Instant, command: Command, out: &mut Vec<Output>) {
+        // The caller expects its change in the next view that it reads.
+        self.publish_at = now;
         match command {
             Command::Meta(change, done) => {
                 let mut meta = self.swim.meta().as_ref().clone();
@@ -210,6 +254,7 @@ impl Driver {
                 let checked = meta.check();
                 if checked.is_ok() {
                     self.swim.step(now, Input::Meta(meta), out);
+                    self.check_offer();
                 }
                 // The caller may have stopped waiting; the change applies anyway.
                 done.send(checked).ok();
@@ -225,11 +270,19 @@ impl Driver {
             Command::Forget(node, done) => {
                 let is_removed = self.swim.forget(&node, out);
                 // Publish first, so that the caller's next view lacks the member.
-                self.publish(now, Vec::new());
+                self.publish(now);
                 done.send(is_removed).ok();
             }
             Command::Piggyback(piggyback) => self.piggyback = Some(piggyback),
             Command::Stop => {}
+        }
+    }
+
+    fn check_offer(&self) {
+        if self.swim.own_offer().is_none() {
+            tracing::warn!(
+                "this node's metadata has no room to announce the overlay, so the cluster stays a full mesh: remove a label"
+            );
         }
     }
 
@@ -304,9 +357,10 @@ impl Driver {
         if self.seeding.wake_at().is_none_or(|at| at > now) {
             return;
         }
-        let here = self.swim.snapshots().into_iter().filter(|s| s.state == State::Alive);
-        let mut occupied: BTreeSet<_> = here.map(|s| s.meta.cluster_addr).collect();
+        let view = self.publisher.view();
+        let mut occupied: BTreeSet<_> = view.alive().map(|it| it.meta.cluster_addr).collect();
         occupied.insert(self.transport.local_addr());
+        self.seeding.chance = self.swim.contact_chance();
         for addr in self.seeding.due(now, &occupied) {
             self.contact(ContactReason::Seed, addr);
         }
@@ -321,49 +375,39 @@ impl Driver {
         });
     }
 
-    /// Performs one output. Returns `true` if the view changed.
-    fn perform(&mut self, output: Output, events: &mut Vec<Event>) -> bool {
+    fn perform(&mut self, output: Output) {
         match output {
-            Output::Send { to, addr, path, bytes } => {
-                self.send(&to, addr, path, &bytes);
-                false
+            Output::Send { to, addr, path, bytes } => self.send(&to, addr, path, &bytes),
+            Output::Event(event) => self.unpublished.get_or_insert_default().push(event),
+            Output::Changed => {
+                self.unpublished.get_or_insert_default();
             }
-            Output::Event(event) => {
-                events.push(event);
-                true
-            }
-            Output::Changed => true,
-            Output::Keep { node, addr } => {
-                if let Err(error) = self.transport.add_peer(node.clone(), addr) {
-                    tracing::warn!(%node, %error, "cannot add the member as a peer");
-                }
-                false
-            }
-            Output::Release { node } => {
-                self.transport.release_peer(&node);
-                false
-            }
-            Output::Forget { node } => {
-                self.transport.remove_peer(&node);
-                false
-            }
+            Output::Keep { node, addr } => self.add_peer(node, addr),
+            Output::Release { node } => self.transport.release_peer(&node),
+            Output::Forget { node } => self.transport.remove_peer(&node),
             Output::Recontact { addr, .. } => {
                 if self.contacts.len() < RECONTACTS_MAX {
                     self.contact(ContactReason::Down, addr);
                 }
-                false
             }
             Output::Announced => {
                 if let Some(done) = self.announced.take() {
                     done.send(()).ok();
                 }
-                false
             }
             Output::Superseded => {
                 tracing::error!(node = %self.swim.node(), "a later incarnation of this node is in the cluster");
                 self.superseded.send_replace(true);
-                false
             }
+        }
+    }
+
+    /// Adds a peer. A reachable member is dialled once a view makes it a neighbour.
+    fn add_peer(&mut self, node: NodeId, addr: SocketAddr) {
+        match self.transport.add_peer_on_demand(node.clone(), addr) {
+            Ok(_) if self.swim.is_reachable(&node) => {}
+            Ok(peer) => drop(self.contacted.insert(node, peer.hold())),
+            Err(error) => tracing::warn!(%node, %error, "cannot add the member as a peer"),
         }
     }
 
@@ -373,7 +417,7 @@ impl Driver {
             (Path::Datagram, Some(addr)) => self.send_datagram(to, addr, bytes),
             (Path::Datagram, None) => false,
             (Path::Control, _) => self.transport.peer(to).is_some_and(|peer| {
-                peer.is_up()
+                (peer.is_up() || (self.publisher.overlay().is_on() && !peer.is_down()))
                     && peer
                         .send(
                             ChannelId::CONTROL,
@@ -409,22 +453,48 @@ impl Driver {
         self.piggyback.as_ref()?.upgrade()
     }
 
-    fn publish(&mut self, now: Instant, events: Vec<Event>) {
+    fn publish(&mut self, now: Instant) {
+        let events = self.unpublished.take().unwrap_or_default();
         for event in &events {
             tracing::info!(node = %event.node(), what = event.as_str(), ?event, "membership");
             metrics::counter!("purlin_cluster_events_total", "event" => event.as_str())
                 .increment(1);
         }
         let wall: WallTime = self.clock.wall();
-        self.publisher.publish(wall, self.swim.snapshots(), events);
+        let (snapshots, topology) = (self.swim.snapshots(), self.swim.topology());
+        let members = snapshots.len();
+        if members > BATCH_ABOVE {
+            self.publish_at = now + BATCH_PER_MEMBER * u32::try_from(members).unwrap_or(u32::MAX);
+        }
+        if topology != self.publisher.overlay().topology {
+            tracing::info!(?topology, "the topology of the cluster changed");
+            self.transport.set_overlay((topology != Topology::Mesh).then_some(self.idle_after));
+        }
+        if self.publisher.publish(wall, snapshots, topology, events) {
+            self.hold_neighbours();
+        }
         if now >= self.refresh_at {
-            self.refresh_at = now + REFRESH;
+            let periods = (members / BATCH_ABOVE).clamp(1, REFRESH_PERIODS_MAX);
+            self.refresh_at = now + REFRESH * u32::try_from(periods).unwrap_or(1);
             self.report();
         }
     }
 
+    fn hold_neighbours(&mut self) {
+        let overlay = self.publisher.overlay();
+        self.neighbours.set(&self.transport, &overlay.neighbours);
+        let (swim, transport) = (&mut self.swim, &self.transport);
+        self.contacted.retain(|node, _| !swim.is_reachable(node) && transport.peer(node).is_some());
+        let names = overlay.neighbours.iter().map(|node| node.name.clone());
+        swim.set_neighbours(overlay.is_on().then(|| names.collect()));
+    }
+
     fn report(&self) {
-        let view = self.publisher.view();
+        let overlay = self.publisher.overlay();
+        let view = &overlay.view;
+        let neighbours = u32::try_from(overlay.neighbours.len()).unwrap_or(u32::MAX);
+        metrics::gauge!("purlin_cluster_neighbours").set(neighbours);
+        metrics::gauge!("purlin_cluster_overlay").set(u8::from(overlay.is_on()));
         for state in [State::Alive, State::Suspect, State::Down, State::Left] {
             let count = view.members.iter().filter(|m| m.state == state).count();
             let count = u32::try_from(count).unwrap_or(u32::MAX);

@@ -9,6 +9,7 @@
 //! - [`cluster`]: the public API
 //! - [`view`]: reading the membership: snapshots, watching, events, selectors
 //! - [`members_rpc`]: remote calls by member name and selector; `forget`: removes a down member
+//! - [`overlay`]: which members a node stays connected to
 //! - [`swim`]: the failure detector, a pure state machine
 //! - [`piggyback`]: attachments to its datagrams; [`timeline`]: the events that operators see
 //! - [`discovery`]: finds seed addresses; `seeding`: schedules contacts to them
@@ -22,9 +23,12 @@ pub mod discovery;
 pub mod drain;
 mod drainer;
 mod driver;
+mod fan_out;
+mod flood;
 mod forget;
 mod guarded_rpc;
 pub mod members_rpc;
+pub mod overlay;
 pub mod piggyback;
 pub mod remote;
 mod seed_errors;
@@ -37,6 +41,7 @@ pub use cluster::{Cluster, ClusterConfig, StartError, Stopped, TooFewMembers, Up
 pub use drain::{DrainHook, DrainProgress, Intake, Phase, Stage};
 pub use forget::{ForgetError, ForgetReport};
 pub use members_rpc::{MemberCallError, MembersRpc};
+pub use overlay::{Overlay, OverlayConfig, Topology};
 pub use remote::{Remote, RemoteLimits, RemoteStats, WhereisError};
 pub use swim::{DownReason, Event, Meta, MetaError, State};
 pub use view::{ClusterEvent, Events, Member, Selector, View, Watch};

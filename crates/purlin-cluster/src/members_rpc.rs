@@ -6,6 +6,7 @@
 
 use std::{fmt, future::Future, sync::Arc, time::Duration};
 
+use futures_util::StreamExt as _;
 use purlin_core::{Clock, NodeId, NodeName};
 use purlin_net::{
     Peer, SendError, Transport,
@@ -190,6 +191,9 @@ impl MembersRpc {
     /// Calls `method` on all alive members that match `selector`, except this node. Returns one
     /// outcome per member, sorted by name, by the deadline at the latest.
     ///
+    /// # Limits
+    /// As [`fan_out`](Self::fan_out).
+    ///
     /// # Guarantees
     /// As [`call`](Self::call) for each member. The targets are chosen once, from the current view.
     ///
@@ -206,18 +210,15 @@ impl MembersRpc {
         Q: Serialize,
         R: DeserializeOwned,
     {
-        let view = self.cluster.view();
-        let me = self.cluster.node();
-        let mut outcomes = Vec::new();
-        let mut peers = Vec::new();
-        for member in view.select(selector).filter(|member| member.id != *me) {
-            match self.peer_of(member) {
-                Ok(peer) => peers.push(peer),
-                Err(error) => outcomes.push((member.id.clone(), Err(error))),
-            }
-        }
-        let called = self.rpc.multi_call(&peers, method, request, options).await;
-        outcomes.extend(called.into_iter().map(|(id, end)| (id, end.map_err(Into::into))));
+        let (view, options) = (self.cluster.view(), options.into());
+        let mut targets = Vec::from_iter(view.select(selector).map(|member| member.id.clone()));
+        targets.retain(|node| *node != view.me);
+        let call = move |node: NodeId, within| async move {
+            let peer = self.transport.peer(&node).ok_or(SendError::NotAPeer(node))?;
+            Ok(self.rpc.call(&peer, method, request, CallOptions { within, ..options }).await?)
+        };
+        let mut outcomes: Vec<_> =
+            self.fan_out(targets, Self::CALLS_IN_FLIGHT_MAX, options.within, call).collect().await;
         outcomes.sort_by(|(a, _), (b, _)| a.cmp(b));
         outcomes
     }
@@ -253,13 +254,9 @@ impl MembersRpc {
             .filter(|other| other.id != node && other.id != view.me && other.state != State::Left)
             .map(|other| other.name().clone())
             .collect();
-        let mut calls = Vec::new();
-        for other in &others {
-            calls.push(self.call(other, FORGET, &node, within));
-        }
-        let replies = futures_util::future::join_all(calls).await;
+        let replies = self.call_each(others, FORGET, &node, within).await;
         let (mut confirmed, mut unconfirmed) = (vec![view.me.name.clone()], Vec::new());
-        for (other, reply) in others.into_iter().zip(replies) {
+        for (other, reply) in replies {
             match reply {
                 Ok(true) => confirmed.push(other),
                 Ok(false) => unconfirmed.push((other, format!("{name} is not down in its view"))),

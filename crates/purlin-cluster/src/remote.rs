@@ -427,6 +427,10 @@ impl Service for Receiver {
         }
     }
 
+    fn owes_reply(&self, path: &ReturnPath) -> bool {
+        self.0.upgrade().is_some_and(|inner| inner.owes_reply(path))
+    }
+
     fn on_close(&self, path: &ReturnPath, was_open: bool, cause: &Cause) {
         if let Some(inner) = self.0.upgrade() {
             inner.closed(path, was_open, cause);

@@ -39,12 +39,14 @@ struct Seed {
 #[derive(Debug)]
 pub(crate) struct Seeding {
     seeds: BTreeMap<SocketAddr, Seed>,
+    /// The chance that a due contact is made; `None` if it always is.
+    pub(crate) chance: Option<f64>,
     rng: Rng,
 }
 
 impl Seeding {
     pub(crate) fn new(rng: Rng) -> Self {
-        Self { seeds: BTreeMap::new(), rng }
+        Self { seeds: BTreeMap::new(), chance: None, rng }
     }
 
     /// Replaces the set of addresses. New addresses are due immediately.
@@ -77,6 +79,8 @@ impl Seeding {
                 seed.backoff.reset();
                 seed.next_at = now + PAUSE_MAX;
                 (seed.failing_since, seed.is_reported) = (None, false);
+            } else if self.chance.is_some_and(|chance| !self.rng.chance(chance)) {
+                seed.next_at = now + PAUSE_MAX;
             } else {
                 due.push((*addr, seed));
             }
@@ -128,6 +132,19 @@ mod tests {
 
     fn at(ms: u64) -> Instant {
         Instant::from_start(Duration::from_millis(ms))
+    }
+
+    #[test]
+    fn few_members_of_a_large_cluster_contact_a_seed_in_each_round() {
+        let contacts = |member: &u64| {
+            let mut seeding = Seeding::new(Rng::from_seed(*member));
+            seeding.chance = Some(0.01);
+            seeding.replace(at(0), &[addr(1)].into());
+            let contacts = seeding.due(at(0), &BTreeSet::new()) == [addr(1)];
+            assert!(contacts || seeding.wake_at() == Some(at(2_000)));
+            contacts
+        };
+        assert!((1..25).contains(&(0..1_000).filter(contacts).count()));
     }
 
     #[test]

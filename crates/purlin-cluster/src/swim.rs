@@ -57,12 +57,14 @@ pub use config::{
 use dissemination::{GossipQueue, UpdateKind};
 use exchange::{Announcement, PacketSource};
 use health::{LocalHealth, RunningTime};
+use member::{Census, Member, Status, Tombstones};
 pub use member::{
     DownReason, LABELS_MAX, META_BYTES_MAX, META_TEXT_BYTES_MAX, Meta, MetaError, ROLES_MAX,
     Refutation, State,
 };
-use member::{Member, Status, Tombstones};
 use probing::{Probe, Purpose, Relay};
+
+use crate::overlay::{Topology, offer::Offer};
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "keeps the released path")]
@@ -151,7 +153,7 @@ pub enum Output {
     Event(Event),
     /// The view changed without an event.
     Changed,
-    /// Keep connections to this member.
+    /// Make this node a peer. A node that is not a reachable member must be connected at once.
     Keep {
         /// The member to connect to.
         node: NodeId,
@@ -296,6 +298,7 @@ struct LocalMember {
     refutation: Refutation,
     meta: Arc<Meta>,
     meta_version: u32,
+    offer: Option<Offer>,
     state: LocalState,
 }
 
@@ -311,6 +314,8 @@ struct Timers {
     pull_from: Option<NodeName>,
     /// The full identity of `pull_from` while it is not yet a member.
     pull_id: Option<NodeId>,
+    /// The source address of the datagram that `pull_id` sent.
+    pull_addr: Option<SocketAddr>,
     pull_allowed_at: Instant,
     recontact_allowed_at: Instant,
     forget: Instant,
@@ -321,6 +326,8 @@ const FORGET_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of contacted nodes that await a control channel. Further nodes only exchange
 /// identities when they connect, without a full sync.
 const CONTACTED_MAX: usize = 1_024;
+/// On the overlay, about this many members contact a seed or a down member in each round.
+const CONTACTING_MEMBERS: u32 = 8;
 
 /// Membership and failure detection of one node. See the module's documentation.
 ///
@@ -334,6 +341,11 @@ pub struct Swim {
     /// The suspect and down members, which are the only members with their own timers. The next
     /// timer is computed after every packet, and this index avoids a scan of all members.
     suspect_or_down: BTreeSet<NodeName>,
+    census: Census,
+    /// The members whose control channels stay connected; `None` if all do.
+    neighbours: Option<BTreeSet<NodeName>>,
+    /// The sender of this node's first full sync, while more of its packets are expected.
+    first_sync_from: Option<NodeId>,
     /// Nodes whose control channel is connected but whose first packet has not arrived yet. At most
     /// `members_max`. A missing entry makes failure detection slower, but not wrong.
     connected_non_members: BTreeMap<NodeName, Incarnation>,
@@ -378,6 +390,7 @@ impl Swim {
             sync: now + rng.jitter(settings.sync_interval),
             pull_from: None,
             pull_id: None,
+            pull_addr: None,
             pull_allowed_at: now,
             recontact_allowed_at: now,
             forget: now + FORGET_INTERVAL,
@@ -389,10 +402,14 @@ impl Swim {
                 refutation: Refutation(0),
                 meta: Arc::new(meta),
                 meta_version: 1,
+                offer: None,
                 state: LocalState::Active,
             },
             members: BTreeMap::new(),
             suspect_or_down: BTreeSet::new(),
+            census: Census::default(),
+            neighbours: None,
+            first_sync_from: None,
             connected_non_members: BTreeMap::new(),
             tombstones: Tombstones::default(),
             gossip_queue: GossipQueue::default(),
@@ -408,6 +425,48 @@ impl Swim {
             rng,
             counters: Counters::default(),
         })
+    }
+
+    /// Makes this node announce `offer`. Call it before the first step.
+    pub(crate) fn with_offer(mut self, offer: Offer) -> Self {
+        self.me.offer = Some(offer);
+        self
+    }
+
+    /// Sets the members whose control channels stay connected, or `None` for all. Packets to the
+    /// others avoid that channel where they can, because it would have to be dialled.
+    pub(crate) fn set_neighbours(&mut self, neighbours: Option<BTreeSet<NodeName>>) {
+        if neighbours.is_some() {
+            // No connection may follow a contact with a node that has become a member meanwhile.
+            let contacted = std::mem::take(&mut self.contacted);
+            self.contacted = contacted.into_iter().filter(|it| !self.is_reachable(it)).collect();
+        }
+        self.neighbours = neighbours;
+    }
+
+    /// The chance with which this node makes a contact that all members have the same reason for.
+    /// In a large cluster, a handshake from each would keep an overloaded node from recovering.
+    pub(crate) fn contact_chance(&self) -> Option<f64> {
+        let others = self.census.of(State::Alive) + self.census.of(State::Suspect);
+        let others = u32::try_from(others).unwrap_or(u32::MAX);
+        let is_large = self.neighbours.is_some() && others > CONTACTING_MEMBERS;
+        is_large.then(|| f64::from(CONTACTING_MEMBERS) / f64::from(others))
+    }
+
+    /// The topology that follows from the offers of this node and the reachable members.
+    pub(crate) fn topology(&self) -> Topology {
+        let others = self.members.values().filter(|m| m.is_contactable()).map(|m| m.offer);
+        Offer::topology([self.own_offer()].into_iter().chain(others))
+    }
+
+    /// This node's offer, unless its metadata has no room for it.
+    pub(crate) fn own_offer(&self) -> Option<Offer> {
+        self.me.offer.filter(|offer| offer.attach(&self.me.meta).is_some())
+    }
+
+    /// Whether `node` is an alive or suspect member.
+    pub(crate) fn is_reachable(&self, node: &NodeId) -> bool {
+        self.members.get(&node.name).is_some_and(|m| m.id == *node && m.is_contactable())
     }
 
     /// Applies one input. Never blocks, never fails; effects are pushed to `out`, in order.
@@ -580,6 +639,7 @@ impl Swim {
             "the index of suspect and down members is stale: {:?}",
             self.suspect_or_down
         );
+        debug_assert_eq!(self.census, self.members.values().map(|m| m.state).collect::<Census>());
         let names: Vec<_> =
             self.members.values().filter(|m| expired(m)).map(|m| m.id.name.clone()).collect();
         for name in names {
@@ -603,6 +663,7 @@ impl Swim {
     fn remove_member(&mut self, name: NodeName, out: &mut Vec<Output>) {
         let Some(member) = self.members.remove(&name) else { return };
         self.suspect_or_down.remove(&name);
+        self.census.remove(member.state);
         out.push(Output::Forget { node: member.id.clone() });
         self.gossip_queue.forget(&name);
         self.tombstones.insert(name, member.status());
@@ -711,9 +772,8 @@ impl Swim {
                     .cloned()
                     .collect(),
             })
-            .chain([me])
             .collect();
-        all.sort_by(|a, b| a.node.cmp(&b.node));
+        all.insert(all.partition_point(|other| other.node < me.node), me);
         all
     }
 

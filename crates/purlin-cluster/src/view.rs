@@ -25,6 +25,7 @@ use purlin_core::{
 };
 
 use crate::{
+    overlay::{Overlay, Topology},
     swim::{DownReason, Event, MemberSnapshot, Meta, State},
     timeline::{TimelineEntry, TimelineEvent},
 };
@@ -239,6 +240,7 @@ impl Event {
 #[derive(Debug)]
 pub(crate) struct ViewPublisher {
     view: ArcSwap<View>,
+    overlay: ArcSwap<Overlay>,
     /// `None` once the membership has stopped.
     changed: Mutex<Option<watch::Sender<Epoch>>>,
     epochs: watch::Receiver<Epoch>,
@@ -250,10 +252,11 @@ pub(crate) struct ViewPublisher {
 
 impl ViewPublisher {
     pub(crate) fn new(me: NodeId, snapshots: Vec<MemberSnapshot>) -> Self {
-        let view = View { epoch: Epoch(0), me, members: members(snapshots) };
+        let view = Arc::new(View { epoch: Epoch(0), me, members: members(snapshots) });
         let (changed, epochs) = watch::channel(Epoch(0));
         Self {
-            view: ArcSwap::from_pointee(view),
+            overlay: ArcSwap::from_pointee(Overlay::new(Arc::clone(&view), Topology::Mesh)),
+            view: ArcSwap::new(view),
             changed: Mutex::new(Some(changed)),
             epochs,
             event_log: EventLog::new(EVENTS_MAX),
@@ -276,16 +279,32 @@ impl ViewPublisher {
         self.view.load_full()
     }
 
+    pub(crate) fn overlay(&self) -> Arc<Overlay> {
+        self.overlay.load_full()
+    }
+
     /// Publishes a view of `snapshots` and the `events` that led to it. Starts a new epoch unless
-    /// only round-trip times changed, which they do constantly.
-    pub(crate) fn publish(&self, at: WallTime, snapshots: Vec<MemberSnapshot>, events: Vec<Event>) {
-        let old = self.view.load();
+    /// only round-trip times changed, which they do constantly. Returns whether it did.
+    pub(crate) fn publish(
+        &self,
+        at: WallTime,
+        snapshots: Vec<MemberSnapshot>,
+        topology: Topology,
+        events: Vec<Event>,
+    ) -> bool {
+        let (old, overlay) = (self.view.load(), self.overlay.load());
         let members = members(snapshots);
         let same = members.len() == old.members.len()
             && members.iter().zip(&old.members).all(|(new, old)| is_same(new, old));
-        let is_new = !same || !events.is_empty();
+        let is_new = !same || !events.is_empty() || topology != overlay.topology;
         let epoch = if is_new { old.epoch.next() } else { old.epoch };
-        self.view.store(Arc::new(View { epoch, me: old.me.clone(), members }));
+        let view = Arc::new(View { epoch, me: old.me.clone(), members });
+        // First, so that a reader of the view never finds an older overlay afterwards.
+        self.overlay.store(Arc::new(match is_new {
+            true => Overlay::new(Arc::clone(&view), topology),
+            false => Overlay { view: Arc::clone(&view), ..Overlay::clone(&overlay) },
+        }));
+        self.view.store(view);
         for what in events {
             self.add_to_timeline(at, TimelineEvent::Membership(what.clone()));
             self.event_log.push(|seq| ClusterEvent { seq, at, epoch, what });
@@ -293,6 +312,7 @@ impl ViewPublisher {
         if is_new && let Some(changed) = &*self.changed.lock() {
             changed.send_replace(epoch);
         }
+        is_new
     }
 
     pub(crate) fn add_to_timeline(&self, at: WallTime, what: TimelineEvent) {
@@ -367,6 +387,12 @@ impl Watch {
         self.changed.mark_unchanged();
         self.publisher.view()
     }
+
+    /// Returns the latest overlay, which changes only with the view.
+    #[must_use]
+    pub fn overlay(&self) -> Arc<Overlay> {
+        self.publisher.overlay()
+    }
 }
 
 impl Stream for Watch {
@@ -417,10 +443,15 @@ mod tests {
         let publisher = publisher();
         let mut seen = snapshot("n1", State::Alive);
         seen.rtt = Some(Duration::from_millis(1));
-        publisher.publish(WallTime::default(), vec![seen.clone()], vec![]);
+        publisher.publish(WallTime::default(), vec![seen.clone()], Topology::Mesh, vec![]);
         assert_eq!(publisher.view().epoch, Epoch(0));
         assert_eq!(publisher.view().members[0].rtt, seen.rtt);
-        publisher.publish(WallTime::default(), vec![snapshot("n1", State::Left)], vec![]);
+        publisher.publish(
+            WallTime::default(),
+            vec![snapshot("n1", State::Left)],
+            Topology::Mesh,
+            vec![],
+        );
         assert_eq!(publisher.view().epoch, Epoch(1));
     }
 
@@ -429,7 +460,12 @@ mod tests {
         let publisher = publisher();
         let mut watch = publisher.watch();
         for state in [State::Suspect, State::Down] {
-            publisher.publish(WallTime::default(), vec![snapshot("n2", state)], vec![]);
+            publisher.publish(
+                WallTime::default(),
+                vec![snapshot("n2", state)],
+                Topology::Mesh,
+                vec![],
+            );
         }
         assert_eq!(watch.changed().await.members[0].state, State::Down);
     }

@@ -292,6 +292,21 @@ impl Inner {
         route
     }
 
+    /// Whether a call that arrived on `path` is unanswered, or a cast is still in its mailbox. A new
+    /// connection would reset the sender's window, and its casts could then overflow the mailbox.
+    pub(crate) fn owes_reply(&self, path: &ReturnPath) -> bool {
+        let route = self.routes.read().iter().find(|(id, _)| *id == path.connection()).cloned();
+        let Some((_, route)) = route else { return false };
+        // The table and this function hold one reference each, and so does every call.
+        Arc::strong_count(&route) > 2
+            || route
+                .recipients
+                .lock()
+                .by_process
+                .values()
+                .any(|it| Arc::strong_count(&it.window) > 1)
+    }
+
     fn answer_whereis(&self, path: &ReturnPath, request: u64, name: &str) {
         let found = self.processes.registry().whereis(name);
         let found = found.filter(AnyProcess::is_remote);
@@ -329,15 +344,22 @@ impl Inner {
             }
         }
         let node = Pid { node: peer.node().clone(), process: ProcessId(0) };
-        let path = peer.path(ChannelId::RPC, PartitionKey::ZERO);
-        let path = path.map_err(|error| self.unsent(error, &node))?;
         let (sender, reply) = oneshot::channel();
         let slot = Arc::new(LookupSlot(Mutex::new(Some(sender))));
-        let span = CallSpan::caller(peer.node(), None, &|| "whereis".to_owned());
-        let waiter = Waiter::Callback(Caller { slot, within });
-        let sent = self.calls.send(&path, (0, None), within, waiter, span, |call, payload| {
-            Message::Whereis { request: call.0, name }.write(|part| payload.put(part));
-        });
+        let sent = loop {
+            let path = peer.path(ChannelId::RPC, PartitionKey::ZERO);
+            let path = path.map_err(|error| self.unsent(error, &node))?;
+            let span = CallSpan::caller(peer.node(), None, &|| "whereis".to_owned());
+            let slot = Arc::clone(&slot) as Arc<dyn ReplySlot>;
+            let waiter = Waiter::Callback(Caller { slot, within });
+            let sent = self.calls.send(&path, (0, None), within, waiter, span, |call, payload| {
+                Message::Whereis { request: call.0, name }.write(|part| payload.put(part));
+            });
+            if !matches!(&sent, Err(rpc::CallError::NotSent(error)) if error.is_idle()) {
+                break sent;
+            }
+        };
+        drop(slot);
         let call = sent.map_err(|error| match error {
             rpc::CallError::NotSent(error) => self.unsent(error, &node),
             _table_full => CallError::Full(node.node.clone()),

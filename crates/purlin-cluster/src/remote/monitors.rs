@@ -3,6 +3,7 @@
 //! The monitoring node owns the list of its monitors. It resends them after every reconnect and
 //! fires them all when the monitored node goes down. The monitored node only responds. A lost
 //! message in either direction can therefore delay an exit notification, but cannot suppress it.
+//! Each monitor holds its peer, so the control channel is never closed as idle.
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +16,7 @@ use std::{
 
 use parking_lot::Mutex;
 use purlin_core::{Deadline, NodeId};
-use purlin_net::{ChannelId, PartitionKey, PayloadBuf, Peer, SendError, Urgency};
+use purlin_net::{ChannelId, Hold, PartitionKey, PayloadBuf, Peer, SendError, Urgency};
 use purlin_process::{DownSink, ExitReason, MonitorId, Monitored, Pid, ProcessId, Target, Unwatch};
 
 use super::{
@@ -30,10 +31,11 @@ pub(crate) struct Monitors {
     watched: Mutex<BTreeMap<(NodeId, MonitorId), Unwatch>>,
 }
 
-#[derive(Clone)]
 struct Watch {
     process: ProcessId,
     sink: Arc<dyn DownSink>,
+    /// Only a connected control channel reports the failure of the monitored node.
+    _hold: Hold,
 }
 
 impl Monitors {
@@ -61,7 +63,7 @@ impl Inner {
             return Unwatch::new(|| {});
         };
         let key = (pid.node.clone(), monitor);
-        let watch = Watch { process: pid.process, sink };
+        let watch = Watch { process: pid.process, sink, _hold: peer.hold() };
         self.monitors.watches.lock().insert(key.clone(), watch);
         let is_sent =
             self.send_monitor_message(&peer, MonitorMessage::Monitor(monitor, pid.process));
@@ -131,7 +133,7 @@ impl Inner {
             nodes
         };
         for node in nodes {
-            match self.transport.peer(&node).filter(Peer::is_up) {
+            match self.transport.peer(&node).filter(|peer| !peer.is_down()) {
                 Some(peer) => self.resend_monitors(&peer),
                 None => self.node_down(&node),
             }

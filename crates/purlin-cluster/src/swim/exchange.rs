@@ -7,7 +7,7 @@ use purlin_core::{Instant, NodeId, NodeName};
 use super::{
     LocalState, Output, Path, Swim,
     dissemination::{UpdateKind, transmissions},
-    member::{State, Status},
+    member::{META_BYTES_MAX, State, Status},
     updates::FollowUp,
     wire::{
         self, CONTROL_BYTES_MAX, Header, Message, Packet, Update, WIRE_VERSION, Writer, stable_hash,
@@ -20,6 +20,12 @@ const SKIPPED_MAX: usize = 3;
 const UPDATES_PER_PACKET_MAX: usize = 64;
 /// The minimum interval between two unscheduled full syncs.
 const PULL_PAUSE: std::time::Duration = std::time::Duration::from_secs(1);
+/// Members are hashed into this many buckets, so that a sync sends only the buckets that differ.
+/// A cluster with fewer members sends them all.
+const BUCKETS: usize = 64;
+const ALL_BUCKETS: u64 = u64::MAX;
+/// How often an announcement tries datagrams before it dials a member that is not a neighbour.
+const DATAGRAM_TRIES: u32 = 4;
 
 /// An update about this node that every reachable member must acknowledge.
 #[derive(Debug)]
@@ -147,7 +153,13 @@ impl Swim {
         let is_state = matches!(packet.message, Message::SyncState { .. });
         // A new node, which knows at most its seed, does not gossip its first full sync. All other
         // members already have that state.
-        self.gossips_updates = !(is_state && self.members.len() <= 1);
+        let is_first_sync =
+            is_state && (self.members.len() <= 1 || self.first_sync_from.as_ref() == Some(from));
+        if is_first_sync {
+            let is_full = bytes.len() + 2 * META_BYTES_MAX > CONTROL_BYTES_MAX;
+            self.first_sync_from = is_full.then(|| from.clone());
+        }
+        self.gossips_updates = !is_first_sync;
         let mut follow_up = FollowUp::default();
         self.apply_header(now, from, &packet, &mut follow_up, out);
         let Packet { header, message, updates } = packet;
@@ -162,6 +174,7 @@ impl Swim {
         if (follow_up.pull || is_unknown) && !is_state {
             self.due.pull_from = Some(from.name.clone());
             self.due.pull_id = Some(from.clone());
+            self.due.pull_addr = source.addr;
         }
         let correct: Vec<_> = follow_up.correct.into_iter().collect();
         self.handle_message(now, from, path, header, message, &correct, out);
@@ -244,12 +257,14 @@ impl Swim {
             Message::Gossip => {}
             Message::SyncDigest { digest } => {
                 if digest != self.digest() {
-                    self.send_state(from, true, out);
+                    self.answer_digest(from, out);
                 }
             }
+            Message::SyncBuckets { digests } => self.answer_buckets(from, &digests, out),
+            Message::SyncWant { buckets } => self.send_state(from, buckets, false, out),
             Message::SyncState { answer } => {
                 if answer {
-                    self.send_state(from, false, out);
+                    self.send_state(from, ALL_BUCKETS, false, out);
                 }
             }
             Message::Announce { seq } => {
@@ -266,6 +281,10 @@ impl Swim {
     /// A hash of the member state that should converge on all nodes. It excludes suspicions, and
     /// also down and left members, which nodes remove at different times.
     pub(super) fn digest(&self) -> u64 {
+        self.bucket_digests().into_iter().fold(0, |a, b| a ^ b)
+    }
+
+    fn bucket_digests(&self) -> [u64; BUCKETS] {
         let entry = |name: &NodeName, status: Status, meta_version: u32| {
             stable_hash(&[
                 name.as_str().as_bytes(),
@@ -276,8 +295,39 @@ impl Swim {
             ])
         };
         let here = self.members.values().filter(|m| m.is_contactable());
-        here.map(|m| entry(&m.id.name, m.status(), m.meta_version))
-            .fold(entry(&self.me.id.name, self.local_status(), self.me.meta_version), |a, b| a ^ b)
+        let me = (&self.me.id.name, self.local_status(), self.me.meta_version);
+        let mut digests = [0; BUCKETS];
+        for (name, status, version) in
+            here.map(|m| (&m.id.name, m.status(), m.meta_version)).chain([me])
+        {
+            digests[bucket(name)] ^= entry(name, status, version);
+        }
+        digests
+    }
+
+    fn answer_digest(&mut self, to: &NodeId, out: &mut Vec<Output>) {
+        let knows_buckets =
+            self.members.get(&to.name).is_some_and(|m| m.id == *to && m.offer.is_some());
+        if knows_buckets && self.members.len() >= BUCKETS {
+            let digests = self.bucket_digests().to_vec();
+            self.send_on_control(to, &Message::SyncBuckets { digests }, out);
+        } else {
+            self.send_state(to, ALL_BUCKETS, true, out);
+        }
+    }
+
+    fn answer_buckets(&mut self, to: &NodeId, theirs: &[u64], out: &mut Vec<Output>) {
+        let ours = self.bucket_digests();
+        // A bucket without a digest may still hold members that are down.
+        let differs = |at: &usize| ours[*at] == 0 || theirs.get(*at) != Some(&ours[*at]);
+        let buckets = (0..BUCKETS).filter(differs).fold(0_u64, |set, at| set | 1 << at);
+        self.send_state(to, buckets, false, out);
+        self.send_on_control(to, &Message::SyncWant { buckets }, out);
+    }
+
+    fn send_on_control(&mut self, to: &NodeId, message: &Message, out: &mut Vec<Output>) {
+        let bytes = self.compose(Path::Control, message, &[]);
+        self.dispatch(to.clone(), None, Path::Control, bytes, out);
     }
 
     /// Sends this node's record to `to`, which need not be a member yet. Includes the state of `to`
@@ -301,9 +351,10 @@ impl Swim {
         self.dispatch(to.clone(), None, Path::Control, bytes, out);
     }
 
-    /// Sends the full member table to `to`, which need not be a member yet.
-    pub(super) fn send_state(&mut self, to: &NodeId, answer: bool, out: &mut Vec<Output>) {
-        let names = [&self.me.id.name].into_iter().chain(self.members.keys());
+    /// Sends the members in `buckets` to `to`, which need not be a member yet.
+    fn send_state(&mut self, to: &NodeId, buckets: u64, answer: bool, out: &mut Vec<Output>) {
+        let members = self.members.keys().filter(|name| (buckets >> bucket(name)) & 1 == 1);
+        let names = [&self.me.id.name].into_iter().chain(members);
         let state: Vec<_> =
             names.filter_map(|name| self.update_about(name, UpdateKind::Full)).collect();
         let header = self.header();
@@ -335,8 +386,12 @@ impl Swim {
             self.due.pull_from = None;
             self.due.pull_allowed_at = now + PULL_PAUSE;
             let non_member = self.due.pull_id.take().filter(|id| id.name == from);
+            let addr = self.due.pull_addr.take().filter(|_| non_member.is_some());
             if let Some(to) = non_member.or_else(|| self.members.get(&from).map(|m| m.id.clone())) {
-                self.send_digest(&to, out);
+                // This node cannot dial a non-member, and with the overlay on no connection may
+                // exist. A datagram makes that node dial.
+                let addr = addr.filter(|_| self.neighbours.is_some() && !self.is_reachable(&to));
+                self.send_digest(&to, addr, out);
             }
         }
         if self.due.sync > now {
@@ -344,18 +399,22 @@ impl Swim {
         }
         let interval = self.config.settings().sync_interval;
         self.due.sync = now + interval.mul_f64(0.8) + self.rng.jitter(interval.mul_f64(0.4));
-        if let Some(to) = self.random_members(1).pop()
-            && let Some(to) = self.members.get(&to).map(|m| m.id.clone())
-        {
-            self.send_digest(&to, out);
+        let to = match self.neighbours.as_ref().filter(|names| !names.is_empty()) {
+            Some(names) => names.iter().nth(self.rng.below(names.len())).cloned(),
+            None => self.random_members(1).pop(),
+        };
+        if let Some(to) = to.and_then(|to| self.members.get(&to)).map(|m| m.id.clone()) {
+            self.send_digest(&to, None, out);
         }
     }
 
-    fn send_digest(&mut self, to: &NodeId, out: &mut Vec<Output>) {
+    /// Sends this node's digest as a datagram to `addr`, or else on the control channel.
+    fn send_digest(&mut self, to: &NodeId, addr: Option<SocketAddr>, out: &mut Vec<Output>) {
         self.counters.syncs += 1;
+        let path = if addr.is_some() { Path::Datagram } else { Path::Control };
         let message = Message::SyncDigest { digest: self.digest() };
-        let bytes = self.compose(Path::Control, &message, &[]);
-        self.dispatch(to.clone(), None, Path::Control, bytes, out);
+        let bytes = self.compose(path, &message, &[]);
+        self.dispatch(to.clone(), addr, path, bytes, out);
     }
 
     /// Sends dedicated gossip packets until all urgent updates have reached their transmission
@@ -410,6 +469,7 @@ impl Swim {
             // Alternate between the control channel and datagrams, because either may be blocked.
             let path =
                 if announcement.tries.is_multiple_of(2) { Path::Control } else { Path::Datagram };
+            let may_dial = announcement.tries >= DATAGRAM_TRIES;
             announcement.tries += 1;
             announcement.resend_at = now + self.config.settings().ack_timeout * 2;
             let message = Message::Announce { seq: announcement.seq };
@@ -417,6 +477,8 @@ impl Swim {
             for name in &announcement.waiting {
                 let Some(member) = self.members.get(name) else { continue };
                 let (node, addr) = (member.id.clone(), member.meta.cluster_addr);
+                let is_connected = self.neighbours.as_ref().is_none_or(|it| it.contains(name));
+                let path = if is_connected || may_dial { path } else { Path::Datagram };
                 let bytes = self.compose(path, &message, about_me.as_slice());
                 self.dispatch(node, Some(addr), path, bytes, out);
             }
@@ -434,4 +496,8 @@ impl Swim {
             out.push(Output::Announced);
         }
     }
+}
+
+fn bucket(name: &NodeName) -> usize {
+    usize::from(stable_hash(&[name.as_str().as_bytes()]).to_le_bytes()[0]) % BUCKETS
 }

@@ -16,6 +16,7 @@ use super::{
     config::{Config, TOMBSTONES_MAX},
     suspicion::Suspicion,
 };
+use crate::overlay::offer::Offer;
 
 /// The maximum encoded size of a [`Meta`], chosen to fit into one datagram of the default size.
 pub const META_BYTES_MAX: usize = 700;
@@ -251,6 +252,8 @@ pub(crate) struct Member {
     pub(crate) why: Option<DownReason>,
     pub(crate) meta: Arc<Meta>,
     pub(crate) meta_version: u32,
+    /// The overlay settings that came with `meta`.
+    pub(crate) offer: Option<Offer>,
     /// Smoothed round trip of direct datagram probes.
     pub(crate) rtt: Option<Duration>,
     /// When we last received a packet or an indirect ack from the member, on any path.
@@ -278,6 +281,32 @@ impl Member {
     pub(crate) fn record_rtt(&mut self, sample: Duration) {
         // RFC 6298's gain of 1/8: one slow answer does not double the estimate.
         self.rtt = Some(self.rtt.map_or(sample, |old| old - old / 8 + sample / 8));
+    }
+}
+
+/// The number of other members in each state.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Census([usize; 4]);
+
+impl Census {
+    pub(crate) fn add(&mut self, state: State) {
+        self.0[state as usize] += 1;
+    }
+
+    pub(crate) fn remove(&mut self, state: State) {
+        self.0[state as usize] -= 1;
+    }
+
+    pub(crate) fn of(&self, state: State) -> usize {
+        self.0[state as usize]
+    }
+}
+
+impl FromIterator<State> for Census {
+    fn from_iter<I: IntoIterator<Item = State>>(states: I) -> Self {
+        let mut census = Self::default();
+        states.into_iter().for_each(|state| census.add(state));
+        census
     }
 }
 

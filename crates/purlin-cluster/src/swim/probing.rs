@@ -331,10 +331,12 @@ impl Swim {
             .map(|m| &m.id.name)
             .chain([&self.me.id.name])
             .filter(|name| *name != suspect)
-            .map(|name| (draw(name), name.clone()))
+            .map(|name| (draw(name), name))
             .collect();
-        drawn.sort_unstable();
-        drawn.into_iter().take(CONFIRMERS).map(|(_, name)| name).collect()
+        if drawn.len() > CONFIRMERS {
+            drawn.select_nth_unstable(CONFIRMERS);
+        }
+        drawn.into_iter().take(CONFIRMERS).map(|(_, name)| name.clone()).collect()
     }
 
     pub(super) fn accusers(&self, suspect: &NodeName) -> BTreeSet<NodeName> {
@@ -346,8 +348,9 @@ impl Swim {
     /// otherwise starts a probe.
     pub(super) fn expire_suspicions(&mut self, now: Instant, out: &mut Vec<Output>) {
         let suspects: Vec<_> = self
-            .members
-            .values()
+            .suspect_or_down
+            .iter()
+            .filter_map(|name| self.members.get(name))
             .filter(|m| m.state == State::Suspect)
             .map(|m| m.id.name.clone())
             .collect();
@@ -382,7 +385,7 @@ impl Swim {
             settings.suspicion_min,
             self.longest_suspicion(),
             settings.confirmations,
-            self.members.values().filter(|m| m.state == State::Alive).count(),
+            self.census.of(State::Alive),
         );
         // Do not mark a member down if a packet from it arrived recently, on any path.
         let responded = member.last_received_at.map(|at| at + settings.suspicion_min);
@@ -393,7 +396,7 @@ impl Swim {
     }
 
     pub(super) fn longest_suspicion(&self) -> Duration {
-        let contactable = self.members.values().filter(|m| m.is_contactable()).count();
+        let contactable = self.census.of(State::Alive) + self.census.of(State::Suspect);
         suspicion::longest(self.config.settings().suspicion_min, contactable + 1)
     }
 
@@ -558,8 +561,9 @@ impl Swim {
             return;
         }
         let next = self
-            .members
-            .values()
+            .suspect_or_down
+            .iter()
+            .filter_map(|name| self.members.get(name))
             .filter_map(|m| Some((m.recontact.as_ref()?.at, m.id.name.clone())))
             .min();
         let Some((at, name)) = next else { return };
@@ -568,6 +572,7 @@ impl Swim {
         }
         self.due.recontact_allowed_at = now + RECONTACT_SPACING;
         let longest = self.config.settings().recontact_max;
+        let contacts = self.contact_chance().is_none_or(|chance| self.rng.chance(chance));
         if let Some(member) = self.members.get_mut(&name)
             && let Some(recontact) = member.recontact.as_mut()
         {
@@ -575,7 +580,8 @@ impl Swim {
             let pause = recontact.backoff.delay();
             let jitter = self.rng.jitter(pause / 4);
             recontact.at = now + pause.saturating_sub(jitter);
-            out.push(Output::Recontact { node: member.id.clone(), addr: member.meta.cluster_addr });
+            let (node, addr) = (member.id.clone(), member.meta.cluster_addr);
+            out.extend(contacts.then_some(Output::Recontact { node, addr }));
         }
         let seq = self.next_seq();
         self.send(&name, Path::Datagram, &Message::Ping { seq }, &[], out);

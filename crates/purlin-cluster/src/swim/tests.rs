@@ -4,6 +4,7 @@ mod connected;
 mod forget;
 mod leave;
 mod meta;
+mod overlay;
 mod packet;
 mod refused;
 mod timer;

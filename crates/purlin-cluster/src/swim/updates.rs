@@ -12,6 +12,7 @@ use super::{
     suspicion::Suspicion,
     wire::Update,
 };
+use crate::overlay::offer::Offer;
 
 /// The maximum number of accusers (members whose probes failed) included in one update.
 const ACCUSERS_SENT_MAX: usize = 4;
@@ -134,7 +135,7 @@ impl Swim {
         status: Status,
         why: Option<DownReason>,
         meta_version: u32,
-        meta: Arc<Meta>,
+        mut meta: Arc<Meta>,
         out: &mut Vec<Output>,
     ) {
         if meta.check().is_err() {
@@ -157,6 +158,8 @@ impl Swim {
         let addr = meta.cluster_addr;
         let draining = meta.draining;
         let was_connected = self.connected_non_members.remove(name) == Some(id.incarnation);
+        let offer = Offer::detach(&mut meta);
+        self.census.add(if status.state == State::Down { State::Down } else { State::Alive });
         self.members.insert(
             name.clone(),
             Member {
@@ -167,6 +170,7 @@ impl Swim {
                 why: None,
                 meta,
                 meta_version,
+                offer,
                 rtt: None,
                 last_received_at: None,
                 was_connected,
@@ -206,6 +210,7 @@ impl Swim {
 
     fn supersede(&mut self, name: &NodeName, out: &mut Vec<Output>) {
         let Some(old) = self.members.remove(name) else { return };
+        self.census.remove(old.state);
         self.suspect_or_down.remove(name);
         self.probes.remove(name);
         self.gossip_queue.forget(name);
@@ -223,7 +228,7 @@ impl Swim {
         now: Instant,
         name: &NodeName,
         version: u32,
-        meta: Arc<Meta>,
+        mut meta: Arc<Meta>,
         out: &mut Vec<Output>,
     ) {
         if meta.check().is_err() {
@@ -234,6 +239,7 @@ impl Swim {
         let started_draining = meta.draining && !member.meta.draining;
         let moved = member.meta.cluster_addr != meta.cluster_addr;
         member.meta_version = version;
+        member.offer = Offer::detach(&mut meta);
         member.meta = meta;
         let node = member.id.clone();
         if moved && member.is_contactable() {
@@ -296,6 +302,8 @@ impl Swim {
             by.iter().take(super::suspicion::ACCUSERS_MAX).cloned().collect();
         member.refutation = status.refutation;
         member.state = status.state;
+        self.census.remove(was);
+        self.census.add(status.state);
         match status.state {
             State::Suspect | State::Down => self.suspect_or_down.insert(name.clone()),
             State::Alive | State::Left => self.suspect_or_down.remove(name),
@@ -412,7 +420,7 @@ impl Swim {
                     status,
                     why: None,
                     meta_version: self.me.meta_version,
-                    meta: Arc::clone(&self.me.meta),
+                    meta: with_offer(&self.me.meta, self.me.offer),
                 },
             });
         }
@@ -435,8 +443,12 @@ impl Swim {
                 status,
                 why,
                 meta_version: member.meta_version,
-                meta: Arc::clone(&member.meta),
+                meta: with_offer(&member.meta, member.offer),
             },
         })
     }
+}
+
+fn with_offer(meta: &Arc<Meta>, offer: Option<Offer>) -> Arc<Meta> {
+    offer.and_then(|offer| offer.attach(meta)).unwrap_or_else(|| Arc::clone(meta))
 }

@@ -66,6 +66,15 @@ pub(crate) enum Message {
     AnnounceAck {
         seq: u32,
     },
+    /// Answers a digest that differs, with one digest per bucket of members. The receiver sends
+    /// the buckets that differ, and a `SyncWant` for them. Sent only to a member with an offer.
+    SyncBuckets {
+        digests: Vec<u64>,
+    },
+    /// Requests the state of the members in `buckets`, a bit set.
+    SyncWant {
+        buckets: u64,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

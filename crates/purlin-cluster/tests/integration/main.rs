@@ -7,6 +7,8 @@
 mod world;
 
 mod cluster;
+mod fan_out;
+mod overlay;
 mod remote;
 mod span_log;
 mod swim_simulation;

@@ -694,3 +694,61 @@ async fn a_method_call_has_a_span_on_each_node() {
         ]
     );
 }
+
+/// Starts two nodes whose connections close after a few milliseconds without a message.
+async fn pair_on_demand() -> (Node, Node) {
+    let limits = RemoteLimits::default();
+    let (one, two) = (node("n1", 1, limits).await, node("n2", 1, limits).await);
+    for (at, other) in [(&one.transport, &two.transport), (&two.transport, &one.transport)] {
+        at.set_overlay(Some(Duration::from_millis(10)));
+        at.add_peer_on_demand(other.node().clone(), other.local_addr()).unwrap();
+    }
+    (one, two)
+}
+
+fn open_channels(node: &Node) -> Vec<ChannelId> {
+    node.transport.peers().iter().flat_map(Peer::stats).map(|it| it.channel).collect()
+}
+
+/// Opens `bulk` and waits until it closes, which shows that more than the idle time has passed.
+async fn outlast_idle_time(node: &Node) {
+    let peer = &node.transport.peers()[0];
+    let path = peer.path(ChannelId::BULK, PartitionKey::ZERO).unwrap();
+    until("bulk closes", || path.is_closed()).await;
+}
+
+#[tokio::test]
+async fn a_monitor_survives_idle_closes_and_still_reports_a_failure() {
+    let (one, two) = pair_on_demand().await;
+    let (local, _) = ledger(&two, "ledger").await;
+    let remote = find(&one, &two, "ledger").await;
+    let process = local.address().local().unwrap().untyped();
+    let (_watcher, mut seen) = watch(&one, remote.address()).await;
+    until("the monitor is registered", || process.info().monitors == 1).await;
+    outlast_idle_time(&one).await;
+    until("only control is open", || open_channels(&one) == [ChannelId::CONTROL]).await;
+    assert!(seen.try_recv().is_err());
+    assert_eq!(remote.add(1).await.unwrap(), [1]);
+    two.transport.close();
+    let down = ExitReason::NodeDown(two.transport.node().clone());
+    assert_eq!(with_timeout(seen.recv()).await, Some(down));
+}
+
+#[tokio::test]
+async fn waiting_calls_and_casts_keep_their_connection() {
+    let (one, two) = pair_on_demand().await;
+    let (_local, stuck) = ledger(&two, "ledger").await;
+    let remote = find(&one, &two, "ledger").await;
+    let check = async |delivered| {
+        until("all arrive", || two.processes.inbound_counts().delivered == delivered).await;
+        outlast_idle_time(&one).await;
+        assert_eq!(open_channels(&one), [ChannelId::RPC]);
+        stuck.notify_one();
+    };
+    tokio::join!(remote.wait(), check(1)).0.unwrap();
+    remote.pause().await.unwrap();
+    remote.note(1).await.unwrap();
+    check(3).await;
+    until("the connection closes", || open_channels(&one).is_empty()).await;
+    assert_eq!(remote.add(2).await.unwrap(), [1, 2]);
+}

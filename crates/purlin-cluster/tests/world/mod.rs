@@ -77,6 +77,8 @@ pub(crate) struct World {
     pub(crate) control: bool,
     /// Whether a crash is seen by its peers as reset and refused.
     pub(crate) resets: bool,
+    /// Whether a node connects only to the first node that it finds, instead of to all members.
+    pub(crate) is_sparse: bool,
     pub(crate) trace: u64,
     pub(crate) steps: u64,
     config: ConfigBuilder,
@@ -98,6 +100,7 @@ impl World {
             cuts: BTreeSet::new(),
             control: true,
             resets: false,
+            is_sparse: false,
             trace: 0,
             steps: 0,
             config,
@@ -268,8 +271,11 @@ impl World {
             Output::Event(event) => self.nodes.get_mut(&n).unwrap().events.push((now, event)),
             Output::Keep { node, .. } => {
                 let peer = number(&node);
-                self.nodes.get_mut(&n).unwrap().kept.insert(node);
-                self.connect(n, peer);
+                let keeper = self.nodes.get_mut(&n).unwrap();
+                keeper.kept.insert(node);
+                if !self.is_sparse || keeper.kept.len() == 1 {
+                    self.connect(n, peer);
+                }
             }
             Output::Forget { node } | Output::Release { node } => {
                 self.nodes.get_mut(&n).unwrap().kept.remove(&node);
