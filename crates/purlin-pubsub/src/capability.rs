@@ -2,14 +2,17 @@
 
 mod metrics;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use purlin_host::{
     Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
     config::{KeySpec, Problem, Settings},
 };
 
-use crate::{Limits, PubSub};
+use crate::{Limits, PubSub, RelayStats};
+
+/// How long a stopping node waits for a neighbour to take its last messages of wide topics.
+const HAND_OVER_WITHIN: Duration = Duration::from_millis(500);
 
 /// The capability whose service is [`PubSub`]. Without a cluster it serves one node.
 #[derive(Debug, Default)]
@@ -49,6 +52,12 @@ impl Capability for PubSubCapability {
     }
 
     async fn start(self, host: &Host, limits: Limits) -> Result<PubSub, BoxError> {
+        #[cfg(feature = "cluster")]
+        if let (Some(pubsub), Ok(cluster), Ok(transport)) =
+            (&self.connected, host.cluster(), host.transport())
+        {
+            pubsub.follow(cluster, transport);
+        }
         let alone = || PubSub::on_one_node(host.id().clone(), limits, Arc::clone(host.clock()));
         Ok(self.connected.unwrap_or_else(alone))
     }
@@ -56,6 +65,9 @@ impl Capability for PubSubCapability {
 
 impl Service for PubSub {
     async fn stop(&self, _: &Host, phase: StopPhase) {
+        if matches!(phase, StopPhase::Leaving(_) | StopPhase::Left) {
+            self.hub().hand_over(HAND_OVER_WITHIN).await;
+        }
         // Close subscriptions so that subscribers do not wait forever.
         if phase == StopPhase::Left {
             self.shut_down();
@@ -71,7 +83,7 @@ impl Service for PubSub {
     }
 
     async fn alarms(&self, _: &Host) -> Vec<Alarm> {
-        Vec::new()
+        relay_alarms(&self.hub().relay_stats())
     }
 
     async fn facts(&self, _: &Host, facts: &mut Facts) {
@@ -88,4 +100,22 @@ impl Service for PubSub {
     }
 
     async fn refresh_metrics(&self, _: &Host) {}
+}
+
+pub(crate) fn relay_alarms(relay: &RelayStats) -> Vec<Alarm> {
+    let stale = relay.stale_neighbours.iter().map(|node| {
+        format!(
+            "neighbour {} is a member but has relayed nothing for 30 s, so topics take other \
+             paths: check the connection to it",
+            node.name
+        )
+    });
+    let flooding = relay.flooding.iter().map(|node| {
+        format!(
+            "{} exceeds the rate for relayed topics, so its messages and subscriptions are delayed \
+             or lost: check what it publishes and subscribes to",
+            node.name
+        )
+    });
+    stale.chain(flooding).map(|text| Alarm::warning("topic_relay", text)).collect()
 }

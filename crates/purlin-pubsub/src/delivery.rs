@@ -11,7 +11,7 @@ use crate::message::Message;
 pub struct Published {
     /// Subscribers on this node that queued the message.
     pub subscribers: usize,
-    /// Other interested nodes whose connection accepted the message.
+    /// Other interested nodes whose connection accepted the message, or to which it is relayed.
     pub nodes: usize,
     /// Local push-back subscribers and other nodes that refused the message because they are full.
     pub full: usize,
@@ -30,7 +30,8 @@ pub struct Delivery {
 
 impl Delivery {
     /// Returns how many messages the subscription missed directly before this one. They were
-    /// dropped or replaced in its queue, or skipped by a publisher because the receiver was full.
+    /// dropped or replaced in its queue, skipped by a publisher because the receiver was full, or
+    /// lost in transit while the overlay is on. For a loss in transit, the count can be too high.
     #[must_use]
     pub fn missed(&self) -> u64 {
         self.missed

@@ -1,4 +1,4 @@
-//! Background tasks that announce interest, measure rates and end stalled subscriptions.
+//! Background tasks that announce interest, repair trees, measure rates and end stalled subscriptions.
 //!
 //! Messages do not pass through these tasks. They go directly from a connection to its subscribers.
 
@@ -25,6 +25,20 @@ pub(crate) async fn announce(hub: Weak<Hub>) {
     }
 }
 
+/// Runs the timers of the trees. Exits when the hub is shut down or dropped.
+pub(crate) async fn relay(hub: Weak<Hub>) {
+    let Some(wake) = hub.upgrade().map(|hub| Arc::clone(&hub.relay.wake)) else { return };
+    loop {
+        let Some(hub) = hub.upgrade().filter(|hub| !hub.is_shut_down()) else { return };
+        let delay = hub.run_relay_timers();
+        drop(hub);
+        match delay {
+            Some(delay) => drop(tokio::time::timeout(delay, wake.notified()).await),
+            None => wake.notified().await,
+        }
+    }
+}
+
 /// Runs periodic maintenance. Exits when the hub is shut down or dropped.
 pub(crate) async fn maintain(hub: Weak<Hub>) {
     let mut quiet = false;
@@ -35,6 +49,7 @@ pub(crate) async fn maintain(hub: Weak<Hub>) {
         let Some(hub) = hub.upgrade().filter(|hub| !hub.is_shut_down()) else { return };
         hub.flush_interest();
         hub.renew_allowances();
+        hub.maintain_order();
         hub.end_stalled();
         let total = hub.activity();
         let now = hub.clock().now();

@@ -1,7 +1,8 @@
 //! The shared state of one node's pubsub. Its submodules hold the operations on that state.
 //!
-//! Lock order: `announcer`, `tables`, a registry shard, a subscriber list, an inbox. A publish with
-//! a valid cached route takes at most one shard's read lock, plus the inbox lock of each local
+//! Lock order: the publishers' order or `announcer`, the progress of relayed interest, a tree, a
+//! merge, `tables`, a registry shard, a subscriber list, an inbox. Without an overlay, a publish
+//! with a valid cached route takes at most one shard's read lock, plus the inbox lock of each local
 //! subscriber.
 
 use std::{
@@ -17,11 +18,13 @@ use purlin_core::{Clock, Hlc, Instant, NodeId};
 use tokio::sync::Notify;
 
 use crate::{
+    hub::relay::Relay,
     inbox::{DeliveryCounts, Inbox},
-    interest::{Announcer, InterestLimits, PeerInterest},
+    interest::{Announcer, InterestLimits, InterestUpdate, PeerInterest},
     limits::Limits,
     pattern::PatternTree,
     peer::{Destination, ExpectedPeers, PeerLink},
+    plumtree::Members,
     registry::{Registry, Route, TopicSlot},
     subscribers::SubscriberList,
     topic::Topic,
@@ -33,7 +36,10 @@ mod maintenance;
 mod peers;
 pub(crate) mod publish;
 pub(crate) mod receive;
+pub(crate) mod relay;
+mod relayed_interest;
 mod subscribe;
+mod wide;
 
 /// Where a subscription is listed.
 #[derive(Debug)]
@@ -47,12 +53,21 @@ pub(crate) enum SubscriptionEntry {
 #[derive(Debug)]
 struct Tables {
     patterns: PatternTree<Arc<SubscriberList>>,
+    /// The connected peers. While the overlay is on, also all reachable members.
     peers: BTreeMap<NodeId, PeerEntry>,
+    /// The interest that arrived through relays. It stays while its node is down, because the tree
+    /// delivers nothing twice.
+    relayed: BTreeMap<NodeId, PeerInterest>,
+    /// The members that may use topics. Empty on a node that follows no membership.
+    members: Arc<Members>,
+    /// A topic is wide if more nodes than this want it. `None` while the overlay is off.
+    wide_above: Option<usize>,
 }
 
 #[derive(Debug)]
 struct PeerEntry {
     link: Arc<PeerLink>,
+    /// The interest that the peer announced directly.
     interest: PeerInterest,
     /// Per-topic accounting of the peer's messages. `None` unless the peer supports windows.
     receive_windows: Option<Arc<ReceiveWindows>>,
@@ -106,6 +121,7 @@ pub(crate) struct Hub {
     closed: AtomicBool,
     /// The transport's credit per peer. Per-topic windows are fractions of it.
     credit_bytes: u64,
+    pub(crate) relay: Relay,
 }
 
 impl Hub {
@@ -113,6 +129,7 @@ impl Hub {
         let interest = InterestLimits { entries_max: limits.interest_max.get() };
         Self {
             hlc: Hlc::new(&node),
+            relay: Relay::new(clock.now(), &node, interest.entries_max),
             node,
             clock,
             registry: Registry::new(limits.idle_topics_max),
@@ -120,6 +137,9 @@ impl Hub {
             tables: RwLock::new(Tables {
                 patterns: PatternTree::default(),
                 peers: BTreeMap::new(),
+                relayed: BTreeMap::new(),
+                members: Arc::default(),
+                wide_above: None,
             }),
             generation: AtomicU64::new(0),
             announcer: Mutex::new(Announcer::new(interest)),
@@ -172,6 +192,20 @@ impl Hub {
         }
     }
 
+    /// Invalidates the routes that a peer's announcement changed, or all if the other copy of its
+    /// interest now applies. To be called with the tables locked for writing.
+    fn apply_update(&self, update: &InterestUpdate, has_switched: bool) {
+        if update.patterns || has_switched {
+            self.invalidate_all();
+        }
+        self.invalidate(&update.topics);
+        self.totals.malformed.fetch_add(update.malformed as u64, Ordering::Relaxed);
+    }
+
+    fn interest_limits(&self) -> InterestLimits {
+        InterestLimits { entries_max: self.limits.interest_max.get() }
+    }
+
     fn route(&self, slot: &TopicSlot) -> Arc<Route> {
         let cached = slot.route.load_full();
         match cached.filter(|route| route.generation == self.generation.load(Ordering::Acquire)) {
@@ -185,12 +219,24 @@ impl Hub {
         let topic = slot.topic.as_str();
         let mut patterns = Vec::new();
         tables.patterns.for_each_match(topic, |subscribers| patterns.push(Arc::clone(subscribers)));
-        let interested = tables.peers.values().filter(|peer| peer.interest.wants(topic));
-        let peers = interested.map(|peer| peer.destination(&slot.topic)).collect();
+        let mut peers: Vec<_> =
+            tables.interested(topic).map(|peer| peer.destination(&slot.topic)).collect();
+        let can_be_relayed = |peer: &Destination| {
+            peer.window.is_none() && tables.relayed_interest(&peer.link.node).is_some()
+        };
+        let mut relayed = Vec::new();
+        if tables
+            .wide_above
+            .is_some_and(|few| peers.iter().filter(|it| can_be_relayed(it)).count() > few)
+        {
+            relayed.extend(peers.extract_if(.., |peer| can_be_relayed(peer)).map(|peer| peer.link));
+            peers.shrink_to_fit();
+        }
         let route = Arc::new(Route {
             generation: self.generation.load(Ordering::Acquire),
             patterns,
             peers,
+            relayed,
         });
         slot.route.store(Some(Arc::clone(&route)));
         route
@@ -216,8 +262,37 @@ impl Hub {
 
 impl Drop for Hub {
     fn drop(&mut self) {
-        // Wake the announcing task, so that it finds the hub dropped and exits.
+        // Wake the announcing and relaying tasks, so that they find the hub dropped and exit.
         self.announce.notify_one();
+        self.relay.wake.notify_one();
+    }
+}
+
+impl Tables {
+    /// The interest of a reachable member, if it has arrived through relays.
+    fn relayed_interest(&self, node: &NodeId) -> Option<&PeerInterest> {
+        self.relayed.get(node).filter(|it| it.applied() > 0 && self.members.is_reachable(node))
+    }
+
+    /// The newer of the two copies of a peer's interest. Both exist while the overlay switches.
+    fn interest<'a>(&'a self, peer: &'a PeerEntry) -> &'a PeerInterest {
+        let relayed = self.relayed_interest(&peer.link.node);
+        relayed.filter(|it| it.applied() >= peer.interest.applied()).unwrap_or(&peer.interest)
+    }
+
+    fn uses_relayed(&self, node: &NodeId) -> bool {
+        self.peers.get(node).is_some_and(|peer| !std::ptr::eq(self.interest(peer), &peer.interest))
+    }
+
+    fn interested(&self, topic: &str) -> impl Iterator<Item = &PeerEntry> {
+        self.peers.values().filter(move |peer| self.interest(peer).wants(topic))
+    }
+
+    /// Returns whether `node` was a peer. If so, the caller must invalidate all routes.
+    fn remove_peer(&mut self, node: &NodeId) -> bool {
+        let Some(peer) = self.peers.remove(node) else { return false };
+        peer.limited.values().for_each(|limited| limited.window.lift());
+        true
     }
 }
 

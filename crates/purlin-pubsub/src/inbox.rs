@@ -37,6 +37,7 @@ pub(crate) struct Inbox {
     pub(crate) id: SubscriptionId,
     pub(crate) pattern: Pattern,
     pub(crate) metadata: Box<str>,
+    pub(crate) subscribed_at: Instant,
     pushes_back: bool,
     state: Mutex<State>,
     capacity_freed: Notify,
@@ -55,13 +56,19 @@ impl State {
 }
 
 impl Inbox {
-    pub(crate) fn new(id: SubscriptionId, pattern: Pattern, options: SubscribeOptions) -> Self {
+    pub(crate) fn new(
+        now: Instant,
+        id: SubscriptionId,
+        pattern: Pattern,
+        options: SubscribeOptions,
+    ) -> Self {
         let queue =
             Queue::new(options.overflow, options.messages_max.get(), options.bytes_max.get());
         Self {
             id,
             pattern,
             metadata: options.metadata.into(),
+            subscribed_at: now,
             pushes_back: matches!(options.overflow, Overflow::PushBack { .. }),
             state: Mutex::new(State { queue, waker: None }),
             capacity_freed: Notify::new(),

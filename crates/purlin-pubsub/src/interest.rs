@@ -175,6 +175,11 @@ impl Announcer {
         self.peers.remove(peer);
     }
 
+    /// Stops announcing to every peer except `kept`.
+    pub(crate) fn retain_only(&mut self, kept: &NodeId) {
+        self.peers.retain(|peer, _| peer == kept);
+    }
+
     /// Schedules a snapshot for `peer` after a request, a failed send or a replaced control
     /// connection.
     pub(crate) fn resend(&mut self, peer: &NodeId, has_requested: bool) {
@@ -358,6 +363,8 @@ pub(crate) struct PeerInterest {
     limits: InterestLimits,
     /// `None` until the first snapshot is complete.
     version: Option<u64>,
+    /// The version of `topics` and `patterns`, even if that is stale. Zero before the first.
+    applied: u64,
     topics: HashSet<Topic>,
     patterns: PatternTree<()>,
     /// The entry limit was exceeded, so the peer is sent every topic until the next snapshot.
@@ -392,6 +399,7 @@ impl PeerInterest {
         Self {
             limits,
             version: None,
+            applied: 0,
             topics: HashSet::new(),
             patterns: PatternTree::default(),
             coarse: false,
@@ -418,6 +426,11 @@ impl PeerInterest {
     /// Whether the peer's current interest is known.
     pub(crate) fn is_known(&self) -> bool {
         self.version.is_some()
+    }
+
+    /// The version that [`PeerInterest::wants`] reflects, or zero.
+    pub(crate) fn applied(&self) -> u64 {
+        self.applied
     }
 
     /// Returns a snapshot request if one is needed and no recent request is pending.
@@ -497,7 +510,7 @@ impl PeerInterest {
         if last && let Some(staged) = self.staging.take() {
             (self.topics, self.patterns, self.coarse) =
                 (staged.topics, staged.patterns, staged.coarse);
-            (self.version, self.requested_at) = (Some(version), None);
+            (self.version, self.applied, self.requested_at) = (Some(version), version, None);
             applied.patterns = true;
             applied.reply = Some(InterestFrame::Ack { version });
         }
@@ -517,7 +530,7 @@ impl PeerInterest {
             return self.resync(now);
         }
         let version = from.saturating_add(1);
-        self.version = Some(version);
+        (self.version, self.applied) = (Some(version), version);
         let mut applied = InterestUpdate {
             reply: Some(InterestFrame::Ack { version }),
             ..InterestUpdate::default()

@@ -6,14 +6,19 @@
 //! sent once to each interested node. The publisher's thread or the connection's reader delivers it
 //! directly to all local subscribers, which share one copy of the bytes.
 //!
+//! A large cluster has no connection between most nodes. There, interest and the messages of *wide*
+//! topics, which many nodes want, are relayed from neighbour to neighbour.
+//!
 //! Delivery is at most once, and in order per publisher while connected. Each subscriber has a
 //! bounded queue and chooses what happens when it is full ([`Overflow`]).
 //!
 //! In reading order: [`topic`] and [`pattern`] (names), [`message`], `queue` (a subscriber's
 //! bounded queue, pure) and `inbox` (its lock and waker), `subscribers` and `registry` (subscriber
 //! lists and routes), `interest` (which node wants which topics, pure), `window` (per-topic flow
-//! control between two nodes), `hub` (publishing, delivery, incoming frames), `wire`, `transport`
-//! and `driver` (the I/O shells), [`typed`].
+//! control between two nodes), `plumtree` (broadcast through relays, pure), `merge` (the order of
+//! direct and relayed messages, pure), `ledger` (lost direct messages, pure), `hub` (publishing,
+//! delivery, incoming frames), `wire`, `transport`, `overlay` and `driver` (the I/O shells),
+//! [`typed`].
 //!
 //! Delivery between nodes needs the default cargo feature `cluster`.
 
@@ -30,12 +35,17 @@ mod error;
 mod hub;
 mod inbox;
 mod interest;
+mod ledger;
 mod limits;
+mod merge;
 pub mod message;
 mod metrics;
 mod options;
+#[cfg(feature = "cluster")]
+mod overlay;
 pub mod pattern;
 mod peer;
+mod plumtree;
 mod pubsub;
 mod queue;
 mod registry;
@@ -58,7 +68,7 @@ pub use options::{METADATA_BYTES_MAX, SubscribeOptions, SubscriptionId};
 pub use pattern::{Pattern, PatternTree};
 pub use pubsub::{PubSub, TopicHandle};
 pub use queue::{Closed, Overflow};
-pub use stats::{PeerStats, Stats, SubscriptionStats, TopicStats};
+pub use stats::{PeerStats, RelayStats, Stats, SubscriptionStats, TopicStats};
 pub use subscription::Subscription;
 pub use topic::{TOPIC_BYTES_MAX, TOPIC_LEVELS_MAX, Topic, TopicError};
 #[cfg(feature = "cluster")]

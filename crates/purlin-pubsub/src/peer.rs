@@ -5,20 +5,27 @@ use std::{
     fmt,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering},
     },
+    task::{Poll, ready},
     time::Duration,
 };
 
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 use purlin_core::NodeId;
 
-use crate::{interest::InterestFrame, topic::Topic, window::SendWindow, wire};
+use crate::{
+    interest::InterestFrame, ledger::Ledger, merge::Mark, topic::Topic, window::SendWindow, wire,
+};
 
 /// The maximum number of topics per peer with an unreported gap. A gap is reported with the topic's
-/// next message.
+/// next message, and on an overlay also within a second.
 const GAPS_MAX: usize = 4_096;
+
+/// The seconds after which a direct message has arrived or is lost, so that it needs no mark. Less
+/// than the default time after which an idle connection closes, so that a mark causes no dial.
+const IN_TRANSIT_TICKS: u8 = 20;
 
 /// Why a frame was not sent. No part of it left this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,6 +82,18 @@ struct LinkCounts {
     gaps: Mutex<HashMap<Topic, u64>>,
     /// The length of `gaps`, almost always zero. Lets a publish skip the lock.
     gaps_count: AtomicUsize,
+    /// The fields of the next [`Mark`].
+    passed: AtomicU64,
+    after: AtomicU64,
+    /// The [`position`] of the last mark that was sent.
+    marked: AtomicU64,
+    /// Counts down from the last direct message. Zero once a mark has followed it.
+    unmarked_ticks: AtomicU8,
+    /// Whether messages are counted in `ledger`, because the overlay is on.
+    is_numbered: AtomicBool,
+    /// Locked during each numbered send, so that the frames leave in the order of their numbers.
+    ledger: Mutex<Ledger>,
+    is_tally_due: AtomicBool,
 }
 
 /// An interested peer in a topic's route.
@@ -133,8 +152,10 @@ impl Destination {
 }
 
 impl PeerLink {
-    pub(crate) fn new(node: NodeId, port: Box<dyn PeerPort>) -> Self {
-        Self { node, port, counts: Arc::default() }
+    /// `epoch` must exceed that of every earlier link to `node`.
+    pub(crate) fn new(node: NodeId, port: Box<dyn PeerPort>, epoch: u64) -> Self {
+        let counts = LinkCounts { ledger: Mutex::new(Ledger::new(epoch)), ..LinkCounts::default() };
+        Self { node, port, counts: Arc::new(counts) }
     }
 
     /// Returns a link with the same peer and counters that uses another port.
@@ -148,10 +169,10 @@ impl PeerLink {
         head: &[u8],
         payload: &[u8],
     ) -> Result<(), SendFailure> {
-        if self.counts.gaps_count.load(Ordering::Relaxed) > 0 {
+        let result = self.send_mark().and_then(|()| {
             self.report_gap(topic);
-        }
-        let result = self.port.send_message(head, payload);
+            self.send_frame(topic, 1, head, payload)
+        });
         self.count(result, head.len() + payload.len());
         result
     }
@@ -163,12 +184,100 @@ impl PeerLink {
         payload: &[u8],
         within: Duration,
     ) -> Result<(), SendFailure> {
-        if self.counts.gaps_count.load(Ordering::Relaxed) > 0 {
+        let send = async {
+            if let Some(mark) = self.due_mark() {
+                self.send_tally(&self.counts.ledger.lock());
+                self.port.send_message_within(&wire::encode_mark(mark), &[], within).await?;
+                self.marked(mark);
+            }
             self.report_gap(topic);
-        }
-        let result = self.port.send_message_within(head, payload, within).await;
+            if self.is_numbered() {
+                return self.send_numbered_within(topic, head, payload, within).boxed().await;
+            }
+            self.port.send_message_within(head, payload, within).await
+        };
+        let result = match self.due_mark() {
+            // The mark and the message share the time.
+            Some(_) => tokio::time::timeout(within, send).await.unwrap_or(Err(SendFailure::Full)),
+            None => send.await,
+        };
         self.count(result, head.len() + payload.len());
         result
+    }
+
+    /// Sends a frame that stands for `messages` of `topic`.
+    #[inline]
+    fn send_frame(
+        &self,
+        topic: &Topic,
+        messages: u64,
+        head: &[u8],
+        payload: &[u8],
+    ) -> Result<(), SendFailure> {
+        if !self.is_numbered() {
+            return self.port.send_message(head, payload);
+        }
+        let mut ledger = self.counts.ledger.lock();
+        self.send_tally(&ledger);
+        self.port.send_message(&wire::encode_numbered(ledger.position(), head), payload)?;
+        ledger.record(topic, messages);
+        Ok(())
+    }
+
+    /// Locks the ledger only while it polls the send, and starts that again if another publisher has
+    /// used its number meanwhile.
+    async fn send_numbered_within(
+        &self,
+        topic: &Topic,
+        head: &[u8],
+        payload: &[u8],
+        within: Duration,
+    ) -> Result<(), SendFailure> {
+        let mut attempt = None;
+        let send = std::future::poll_fn(|cx| {
+            let mut ledger = self.counts.ledger.lock();
+            self.send_tally(&ledger);
+            let position = ledger.position();
+            attempt.take_if(|(used, _)| *used != position);
+            let (_, send) = attempt.get_or_insert_with(|| {
+                let head = wire::encode_numbered(position, head);
+                let send =
+                    async move { self.port.send_message_within(&head, payload, within).await };
+                (position, send.boxed())
+            });
+            ready!(send.poll_unpin(cx))?;
+            ledger.record(topic, 1);
+            Poll::Ready(Ok(()))
+        });
+        tokio::time::timeout(within, send).await.unwrap_or(Err(SendFailure::Full))
+    }
+
+    /// Sends the tally if it is due. If that fails, the next number still reveals a loss.
+    fn send_tally(&self, ledger: &Ledger) {
+        if self.counts.is_tally_due.swap(false, Ordering::AcqRel)
+            && let Some(tally) = ledger.tally()
+        {
+            match self.port.send_message(&wire::encode_tally(&tally), &[]) {
+                Ok(()) => self.counts.unmarked_ticks.store(IN_TRANSIT_TICKS, Ordering::Relaxed),
+                Err(_) => self.counts.is_tally_due.store(true, Ordering::Release),
+            }
+        }
+    }
+
+    pub(crate) fn set_numbered(&self, is_numbered: bool) {
+        self.counts.is_numbered.store(is_numbered, Ordering::Relaxed);
+    }
+
+    #[inline]
+    fn is_numbered(&self) -> bool {
+        self.counts.is_numbered.load(Ordering::Relaxed)
+    }
+
+    /// Records that frames may have been lost, so that the tally and the last mark are sent again.
+    /// Takes no lock, because a send may close its connection.
+    pub(crate) fn on_connection_failed(&self) {
+        self.counts.is_tally_due.store(true, Ordering::Release);
+        self.counts.marked.store(0, Ordering::Release);
     }
 
     /// Records that the peer supports gap frames and allowances.
@@ -187,20 +296,95 @@ impl PeerLink {
         match gaps.get_mut(topic) {
             Some(missed) => *missed += 1,
             None if has_capacity => drop(gaps.insert(topic.clone(), 1)),
+            // The numbers of the gap frames that follow reveal this loss.
+            None if self.is_numbered() => self.counts.ledger.lock().record(topic, 1),
             None => {}
         }
         self.counts.gaps_count.store(gaps.len(), Ordering::Relaxed);
     }
 
+    /// Sends the gap of `topic`, if it has one.
+    #[inline]
+    pub(crate) fn report_gap(&self, topic: &Topic) {
+        if self.counts.gaps_count.load(Ordering::Relaxed) > 0 {
+            let _retried_next_time = self.send_gap(topic);
+        }
+    }
+
     #[cold]
-    fn report_gap(&self, topic: &Topic) {
+    fn send_gap(&self, topic: &Topic) -> Result<(), SendFailure> {
         // Send under the lock, so that another publisher's message cannot overtake the gap frame.
         let mut gaps = self.counts.gaps.lock();
-        let Some(&missed) = gaps.get(topic) else { return };
-        if self.port.send_message(&wire::encode_gap(topic.as_str(), missed), &[]).is_ok() {
-            gaps.remove(topic);
-            self.counts.gaps_count.store(gaps.len(), Ordering::Relaxed);
+        let Some(&missed) = gaps.get(topic) else { return Ok(()) };
+        let gap = wire::encode_gap(topic.as_str(), missed);
+        self.send_mark()?;
+        self.send_frame(topic, missed, &gap, &[])?;
+        self.counts.unmarked_ticks.store(IN_TRANSIT_TICKS, Ordering::Relaxed);
+        gaps.remove(topic);
+        self.counts.gaps_count.store(gaps.len(), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Records that the peer gets the message `seq` through relays. Its next direct message follows
+    /// a mark.
+    pub(crate) fn relayed(&self, seq: u64) {
+        self.counts.after.store(seq, Ordering::Release);
+    }
+
+    /// Whether a relayed message could overtake a direct one.
+    pub(crate) fn has_unmarked_messages(&self) -> bool {
+        self.counts.unmarked_ticks.load(Ordering::Relaxed) > 0
+    }
+
+    /// Marks the end of the direct messages that precede the relayed message `seq`. Returns whether
+    /// the peer can expect the mark.
+    pub(crate) fn mark_passed(&self, seq: u64) -> bool {
+        self.counts.unmarked_ticks.store(0, Ordering::Relaxed);
+        self.counts.passed.store(seq, Ordering::Release);
+        self.send_mark() != Err(SendFailure::Unreachable)
+    }
+
+    /// Sends what no later message has carried, because the connection was full or has failed: the
+    /// tally, gaps, and a mark that the peer is waiting for. Call it every second.
+    pub(crate) fn maintain(&self) {
+        self.send_tally(&self.counts.ledger.lock());
+        if self.is_numbered() {
+            let mut topics: Vec<Topic> = self.counts.gaps.lock().keys().cloned().collect();
+            topics.sort();
+            let _retried_next_time = topics.iter().try_for_each(|topic| self.send_gap(topic));
         }
+        let LinkCounts { passed, marked, unmarked_ticks, .. } = &*self.counts;
+        let count_down = |ticks: u8| ticks.checked_sub(1);
+        let _was_zero =
+            unmarked_ticks.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count_down);
+        let awaited = Mark { passed: passed.load(Ordering::Acquire), after: 0 };
+        if position(awaited) > marked.load(Ordering::Acquire) {
+            let _retried_next_time = self.send_mark();
+        }
+    }
+
+    #[inline]
+    fn due_mark(&self) -> Option<Mark> {
+        let LinkCounts { passed, after, marked, .. } = &*self.counts;
+        // In the reverse order of their stores, so that a new `after` comes with its `passed`.
+        let after = after.load(Ordering::Acquire);
+        let passed = passed.load(Ordering::Acquire);
+        (position(Mark { passed, after }) > marked.load(Ordering::Acquire))
+            .then_some(Mark { passed, after })
+    }
+
+    #[inline]
+    fn send_mark(&self) -> Result<(), SendFailure> {
+        let Some(mark) = self.due_mark() else { return Ok(()) };
+        // The mark releases relayed messages, which must follow the gap.
+        self.send_tally(&self.counts.ledger.lock());
+        self.port.send_message(&wire::encode_mark(mark), &[])?;
+        self.marked(mark);
+        Ok(())
+    }
+
+    fn marked(&self, mark: Mark) {
+        self.counts.marked.fetch_max(position(mark), Ordering::AcqRel);
     }
 
     /// Returns whether the connection accepted the frame. The interest protocol retries, so callers
@@ -212,6 +396,7 @@ impl PeerLink {
     fn count(&self, result: Result<(), SendFailure>, bytes: usize) {
         match result {
             Ok(()) => {
+                self.counts.unmarked_ticks.store(IN_TRANSIT_TICKS, Ordering::Relaxed);
                 self.counts.sent.fetch_add(1, Ordering::Relaxed);
                 self.counts.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
             }
@@ -229,4 +414,9 @@ impl PeerLink {
         let LinkCounts { sent, sent_bytes, full, unreachable, .. } = &*self.counts;
         [sent, sent_bytes, full, unreachable].map(|count| count.load(Ordering::Relaxed))
     }
+}
+
+/// Orders the marks of one peer. The mark before a relayed message precedes the mark after it.
+fn position(mark: Mark) -> u64 {
+    (2 * mark.passed).saturating_sub(1).max(2 * mark.after)
 }

@@ -47,6 +47,9 @@ use crate::{
 /// breaks, and a failed send is reported to the publisher ([`Published`]). Partitioned: each side
 /// continues independently. Messages do not cross the partition and are not stored for later.
 /// Restarted: subscriptions and counters are lost with the process.
+///
+/// In a cluster with an overlay, every member relays the topics that many nodes want. Order and gap
+/// notices hold for these too. After a heal, their messages of the last 30 s may still arrive.
 #[derive(Debug, Clone)]
 pub struct PubSub {
     hub: Arc<Hub>,
@@ -69,6 +72,10 @@ impl PubSub {
 
     pub(crate) fn new(hub: Arc<Hub>) -> Self {
         Self { hub }
+    }
+
+    pub(crate) fn hub(&self) -> &Arc<Hub> {
+        &self.hub
     }
 
     /// Subscribes to a topic or pattern with the default options. The queue holds up to 4,096

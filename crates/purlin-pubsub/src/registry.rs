@@ -21,7 +21,12 @@ use std::{
 use arc_swap::ArcSwapOption;
 use parking_lot::RwLock;
 
-use crate::{peer::Destination, subscribers::SubscriberList, topic::Topic};
+use crate::{
+    inbox::Inbox,
+    peer::{Destination, PeerLink},
+    subscribers::SubscriberList,
+    topic::Topic,
+};
 
 /// A power of two, well above the number of cores that publish at once.
 const SHARDS: usize = 64;
@@ -32,7 +37,18 @@ pub(crate) struct Route {
     /// The route is valid while this equals the hub's generation.
     pub(crate) generation: u64,
     pub(crate) patterns: Vec<Arc<SubscriberList>>,
+    /// The peers that are sent the messages directly.
     pub(crate) peers: Vec<Destination>,
+    /// The peers that get them through relays. Empty unless the topic is wide.
+    pub(crate) relayed: Vec<Arc<PeerLink>>,
+}
+
+impl Route {
+    /// Visits each local subscriber of the topic of `slot`, to which this route belongs.
+    pub(crate) fn for_each_inbox(&self, slot: &TopicSlot, mut visit: impl FnMut(&Arc<Inbox>)) {
+        slot.subscribers.for_each(&mut visit);
+        self.patterns.iter().for_each(|subscribers| subscribers.for_each(&mut visit));
+    }
 }
 
 /// A topic's counters since its slot was created.

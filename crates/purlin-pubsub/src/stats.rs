@@ -37,8 +37,38 @@ pub struct Stats {
     pub interest_entries: usize,
     /// Whether the interest limit was exceeded, so that peers send this node every topic.
     pub interest_coarse: bool,
-    /// Connected peers, in order of their names.
+    /// Connected peers, in order of their names. With an overlay, all reachable members.
     pub peers: Vec<PeerStats>,
+    /// The relaying of interest and wide topics.
+    pub relay: RelayStats,
+}
+
+/// The statistics of relaying on one node. All are zero in a cluster that never had an overlay.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RelayStats {
+    /// Whether the overlay is on in this node's view.
+    pub is_on: bool,
+    /// The nodes with which this one exchanges announcements.
+    pub links: usize,
+    /// The size of the messages and the interest that are kept for repairs.
+    pub buffered_bytes: usize,
+    /// Messages and changes of interest sent to neighbours, of any origin.
+    pub sent: u64,
+    /// Messages and changes of interest that arrived a second time.
+    pub duplicates: u64,
+    /// How often another neighbour was asked, because the usual one did not deliver.
+    pub repairs: u64,
+    /// Messages of wide topics that their publisher skipped, or that no neighbour had any more.
+    pub lost: u64,
+    /// Messages that were dropped because a later one of their publisher had been delivered.
+    pub late: u64,
+    /// Frames ignored because a node exceeded its rate.
+    pub throttled: u64,
+    /// The neighbours that have sent nothing for 30 s.
+    pub stale_neighbours: Vec<NodeId>,
+    /// The nodes that exceeded their rate in the last minute.
+    pub flooding: Vec<NodeId>,
 }
 
 /// One peer's interest and the traffic sent to it.
@@ -47,8 +77,8 @@ pub struct Stats {
 pub struct PeerStats {
     /// The peer.
     pub node: NodeId,
-    /// Messages that the peer's connection accepted. Stays zero while the peer subscribes to none
-    /// of the published topics.
+    /// Messages that the peer's connection accepted, without relayed ones. Stays zero while the
+    /// peer subscribes to none of the published topics.
     pub messages_sent: u64,
     /// The size of the sent messages in bytes, including topics and headers.
     pub bytes_sent: u64,

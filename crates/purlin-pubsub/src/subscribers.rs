@@ -101,7 +101,8 @@ mod tests {
     };
 
     fn inbox(id: u64) -> Arc<Inbox> {
-        Arc::new(Inbox::new(SubscriptionId(id), Pattern::everything(), SubscribeOptions::default()))
+        let (now, options) = (purlin_core::Instant::ZERO, SubscribeOptions::default());
+        Arc::new(Inbox::new(now, SubscriptionId(id), Pattern::everything(), options))
     }
 
     proptest! {

@@ -27,7 +27,8 @@ use crate::{
 /// # Guarantees
 /// Healthy: one publisher's messages arrive in publish order, each at most once. Partitioned:
 /// messages from the other side are lost without notification. Watch the membership to detect a
-/// partition. Nothing is replayed after the heal. Restarted: a subscription ends with its node.
+/// partition. Nothing is replayed after the heal, except for recent messages that an overlay relays.
+/// Restarted: a subscription ends with its node.
 pub struct Subscription {
     inbox: Arc<Inbox>,
     hub: Arc<Hub>,
@@ -106,8 +107,9 @@ impl Subscription {
     /// on arrives here. True if they do, false if `within` passed first.
     ///
     /// # Guarantees
-    /// Covers peers that are connected or connecting. The call waits for an unreachable peer until
-    /// the cluster removes it. A node that joins later learns of the subscription when it connects.
+    /// Covers peers that are connected or connecting, and with an overlay all members that may use
+    /// topics. The call waits for an unreachable peer until the cluster removes it. A node that
+    /// joins later learns of the subscription when it connects.
     ///
     /// # Cancel safety
     /// Safe: it only waits.

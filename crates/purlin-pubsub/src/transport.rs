@@ -10,7 +10,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use purlin_core::{Clock, Deadline, NodeId};
 use purlin_net::{
     Cause, ChannelId, Credit, Incoming, PartitionKey, Peer, PeerEvent, ReturnPath, SendError,
-    Service, ServiceId, Transport, Urgency, WeakTransport,
+    Service, ServiceId, Transport, Urgency, WeakTransport, frame::ErrorReport,
 };
 use tokio::sync::broadcast::{self, error::RecvError};
 
@@ -30,10 +30,10 @@ use crate::{
 };
 
 /// Pubsub's service id. Messages use the `stream` channel, and interest frames use `control`.
-const SERVICE: ServiceId = ServiceId(3);
+pub(crate) const SERVICE: ServiceId = ServiceId(3);
 
 /// All frames share one partition key, so a publisher's messages stay in order even across topics.
-const KEY: PartitionKey = PartitionKey::ZERO;
+pub(crate) const KEY: PartitionKey = PartitionKey::ZERO;
 
 /// The most messages gathered before they are delivered, whatever the size of a read.
 const BATCH_MAX: usize = 1_024;
@@ -128,13 +128,19 @@ impl ExpectedPeers for WeakTransport {
 }
 
 fn port(peer: &Peer, clock: &Arc<dyn Clock>) -> Box<dyn PeerPort> {
-    Box::new(TransportPort { peer: peer.clone(), clock: Arc::clone(clock) })
+    Box::new(TransportPort::new(peer.clone(), clock))
 }
 
 #[derive(Debug)]
-struct TransportPort {
+pub(crate) struct TransportPort {
     peer: Peer,
     clock: Arc<dyn Clock>,
+}
+
+impl TransportPort {
+    pub(crate) fn new(peer: Peer, clock: &Arc<dyn Clock>) -> Self {
+        Self { peer, clock: Arc::clone(clock) }
+    }
 }
 
 impl PeerPort for TransportPort {
@@ -248,7 +254,7 @@ impl Batch {
                 receive_windows: receive_windows.as_ref(),
                 credit: credit.as_ref(),
             };
-            hub.deliver_arrived(&slot, &self.messages[start..end], arrival);
+            hub.on_direct(&slot, &self.messages[start..end], arrival);
             start = end;
         }
         if let (Some(receive_windows), Some(message)) = (&receive_windows, self.messages.first()) {
@@ -275,26 +281,39 @@ struct FrameService {
 impl Service for FrameService {
     fn on_frame(&self, mut frame: Incoming<'_>) {
         let peer = frame.peer();
+        if frame.channel() != ChannelId::STREAM
+            && let Some((tree, frame)) = wire::split_tree(frame.payload())
+        {
+            return self.hub.on_tree_frame(peer.node(), tree, frame);
+        }
         if frame.channel() == ChannelId::CONTROL {
             self.hub.on_interest(peer.node(), frame.payload(), || port(peer, self.hub.clock()));
             return;
         }
-        let bytes = frame.payload().len() as u64;
-        if let Some((topic, missed)) = wire::decode_gap(frame.payload()) {
+        let Some(payload) = self.hub.count_direct(peer.node(), frame.payload(), deliver_batch)
+        else {
+            return;
+        };
+        let bytes = payload.len() as u64;
+        if let Some((topic, missed)) = wire::decode_gap(payload) {
             // Deliver earlier messages first, so that the gap is recorded in order.
             deliver_batch();
-            self.hub.skip(topic, missed);
-            return;
+            return self.hub.on_gap(peer.node(), topic, missed);
+        }
+        if let Some(mark) = wire::decode_mark(payload) {
+            deliver_batch();
+            return self.hub.on_mark(peer.node(), mark);
         }
         let Some(InboundMessage { slot, message, pushes_back }) =
-            self.hub.accept(peer.node(), frame.payload())
+            self.hub.accept(peer.node(), payload)
         else {
             return;
         };
         if !BATCH.with_borrow(|batch| batch.has_capacity_for(&self.hub)) {
             deliver_batch();
         }
-        if pushes_back
+        // A message that waits for a relayed one keeps its credit too.
+        if (pushes_back || self.hub.relay.is_active())
             && let Err(credit) = BATCH.with_borrow_mut(|batch| batch.absorb(frame.take_credit()))
         {
             // The pending batch came from another connection, which closed in the middle of a read.
@@ -308,7 +327,16 @@ impl Service for FrameService {
         deliver_batch();
     }
 
-    fn on_close(&self, _path: &ReturnPath, _was_open: bool, _cause: &Cause) {
+    fn on_refused(&self, path: &ReturnPath, report: ErrorReport<'_>) {
+        if wire::split_tree(report.head).is_some() {
+            self.hub.on_tree_refused(path.node());
+        }
+    }
+
+    fn on_close(&self, path: &ReturnPath, _was_open: bool, cause: &Cause) {
+        if path.channel() == ChannelId::STREAM && *cause != Cause::Idle {
+            self.hub.on_connection_failed(path.node());
+        }
         // A read that ends with a goodbye frame may not be followed by `on_batch_end`.
         deliver_batch();
     }

@@ -18,14 +18,35 @@
 //! 8  how many messages, big endian
 //!    topic: the rest of the frame
 //! ```
+//!
+//! The remaining frames are sent only to members that have used an overlay.
+//!
+//! | first byte | channel | the rest |
+//! |---|---|---|
+//! | `0x30` | `stream` | a [`Mark`]: `passed` and `after`, eight bytes each, big endian |
+//! | `0x31` | `stream` | a [`Position`], `epoch` and `count` likewise; then a version 1 or 2 frame |
+//! | `0x32` | `stream` | a [`Tally`], in postcard's encoding |
+//! | `0x40` | `control` | a frame of the interest tree, likewise |
+//! | `0x41` | `bulk` for an entry, otherwise `control` | a frame of the message tree, likewise |
+//!
+//! An entry of the message tree holds an [`Envelope`], followed by a version 1 frame.
 
 use purlin_core::{HlcTimestamp, hlc::NodeTag};
+use serde::{Deserialize, Serialize};
 
-use crate::message::{HEADERS_BYTES_MAX, HEADERS_MAX, Headers};
+use crate::{
+    ledger::{Position, Tally},
+    merge::Mark,
+    message::{HEADERS_BYTES_MAX, HEADERS_MAX, Headers},
+    plumtree::Frame,
+};
 
 const VERSION: u8 = 1;
 const HAS_HEADERS: u8 = 1;
 const GAP: u8 = 2 << 4;
+const MARK: u8 = 3 << 4;
+const NUMBERED: u8 = MARK + 1;
+const TALLY: u8 = MARK + 2;
 
 /// The largest head: version, time, topic and headers.
 pub(crate) const HEAD_BYTES_MAX: usize = 10 + crate::TOPIC_BYTES_MAX + 1 + HEADERS_BYTES_MAX;
@@ -70,6 +91,85 @@ pub(crate) fn decode_gap(frame: &[u8]) -> Option<(&str, u64)> {
     let (&GAP, rest) = frame.split_first()? else { return None };
     let (missed, topic) = rest.split_first_chunk()?;
     Some((std::str::from_utf8(topic).ok()?, u64::from_be_bytes(*missed)))
+}
+
+pub(crate) fn encode_mark(mark: Mark) -> Vec<u8> {
+    [&[MARK], mark.passed.to_be_bytes().as_slice(), mark.after.to_be_bytes().as_slice()].concat()
+}
+
+pub(crate) fn decode_mark(frame: &[u8]) -> Option<Mark> {
+    let (&MARK, rest) = frame.split_first()? else { return None };
+    let (passed, rest) = rest.split_first_chunk()?;
+    Some(Mark {
+        passed: u64::from_be_bytes(*passed),
+        after: u64::from_be_bytes(*rest.first_chunk()?),
+    })
+}
+
+/// Prefixes the head of a message, or a gap frame, with the position before it.
+pub(crate) fn encode_numbered(before: Position, head: &[u8]) -> Vec<u8> {
+    [&[NUMBERED][..], &before.epoch.to_be_bytes(), &before.count.to_be_bytes(), head].concat()
+}
+
+/// Returns the position and the inner frame if `frame` is numbered.
+pub(crate) fn split_numbered(frame: &[u8]) -> Option<(Position, &[u8])> {
+    let (&NUMBERED, rest) = frame.split_first()? else { return None };
+    let (epoch, rest) = rest.split_first_chunk()?;
+    let (count, rest) = rest.split_first_chunk()?;
+    Some((Position { epoch: u64::from_be_bytes(*epoch), count: u64::from_be_bytes(*count) }, rest))
+}
+
+pub(crate) fn encode_tally(tally: &Tally) -> Vec<u8> {
+    postcard::to_extend(tally, vec![TALLY]).expect("strings and integers always encode")
+}
+
+pub(crate) fn decode_tally(frame: &[u8]) -> Option<Tally> {
+    let (&TALLY, rest) = frame.split_first()? else { return None };
+    postcard::from_bytes(rest).ok()
+}
+
+/// The two broadcasts. They are separate, so that messages cannot push interest out of a buffer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum Tree {
+    Interest = 0x40,
+    Messages = 0x41,
+}
+
+impl Tree {
+    pub(crate) const ALL: [Self; 2] = [Self::Interest, Self::Messages];
+}
+
+pub(crate) fn encode_tree(tree: Tree, frame: &Frame) -> Vec<u8> {
+    postcard::to_extend(frame, vec![tree as u8]).expect("strings and integers always encode")
+}
+
+/// Returns the tree and the encoded frame if `frame` belongs to a tree.
+pub(crate) fn split_tree(frame: &[u8]) -> Option<(Tree, &[u8])> {
+    let (first, rest) = frame.split_first()?;
+    Tree::ALL.into_iter().find(|tree| *tree as u8 == *first).map(|tree| (tree, rest))
+}
+
+/// The tags of the nodes for which a relayed message is special.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Envelope {
+    /// These wait for a mark, because direct messages precede this one.
+    pub(crate) marked: Vec<u64>,
+    /// These only relay the message, because they are sent it directly.
+    pub(crate) direct: Vec<u64>,
+}
+
+impl Envelope {
+    /// Encodes the envelope, followed by the parts of a message frame.
+    pub(crate) fn encode(&self, [head, payload]: [&[u8]; 2]) -> Vec<u8> {
+        let envelope = postcard::to_stdvec(self).expect("integers always encode");
+        [envelope.as_slice(), head, payload].concat()
+    }
+
+    /// Returns the envelope and the message frame.
+    pub(crate) fn decode(bytes: &[u8]) -> postcard::Result<(Self, &[u8])> {
+        postcard::take_from_bytes(bytes)
+    }
 }
 
 /// A decoded message head that borrows from its frame.

@@ -35,6 +35,47 @@ pub(super) const METRICS: &[Metric] = &[
     ),
     Metric::counter("purlin_pubsub_published_total", "", "Messages published on this node"),
     Metric::counter("purlin_pubsub_received_total", "", "Messages received from other nodes"),
+    Metric::gauge(
+        "purlin_pubsub_relay_buffered_bytes",
+        "",
+        "Bytes of messages and interest kept for repairs",
+    ),
+    Metric::counter(
+        "purlin_pubsub_relay_duplicates_total",
+        "",
+        "Relayed messages and interest received a second time",
+    ),
+    Metric::counter(
+        "purlin_pubsub_relay_late_total",
+        "",
+        "Messages dropped because a later one of their publisher had been delivered",
+    ),
+    Metric::gauge("purlin_pubsub_relay_links", "", "Nodes with which this node relays topics"),
+    Metric::counter(
+        "purlin_pubsub_relay_lost_total",
+        "",
+        "Messages of wide topics that were skipped or could not be repaired",
+    ),
+    Metric::counter(
+        "purlin_pubsub_relay_repairs_total",
+        "",
+        "Changes to another neighbour because the usual one did not deliver",
+    ),
+    Metric::counter(
+        "purlin_pubsub_relay_sent_total",
+        "",
+        "Messages and interest relayed to neighbours",
+    ),
+    Metric::gauge(
+        "purlin_pubsub_relay_stale_neighbours",
+        "",
+        "Neighbours that have sent nothing for 30 s",
+    ),
+    Metric::counter(
+        "purlin_pubsub_relay_throttled_total",
+        "",
+        "Frames ignored because a node exceeded its rate",
+    ),
     Metric::counter("purlin_pubsub_sent_bytes_total", "peer", "Bytes sent to a peer"),
     Metric::counter("purlin_pubsub_sent_total", "peer", "Messages sent to a peer"),
     Metric::counter(

@@ -13,6 +13,7 @@ use purlin_core::NodeId;
 use crate::{
     hub::{Hub, PeerEntry},
     inbox::Inbox,
+    interest::PeerInterest,
     stats::{PeerStats, Stats, SubscriptionStats, TopicStats},
     topic::Topic,
 };
@@ -52,6 +53,11 @@ impl Hub {
             let announcer = self.announcer.lock();
             (announcer.entries(), announcer.is_coarse())
         };
+        let relay = self.relay_stats();
+        let peers = {
+            let tables = self.tables.read();
+            tables.peers.values().map(|peer| peer.stats(tables.interest(peer))).collect()
+        };
         Stats {
             published: count(&totals.published),
             received: count(&totals.received),
@@ -65,7 +71,8 @@ impl Hub {
             topics_tracked: self.registry.len(),
             interest_entries,
             interest_coarse,
-            peers: self.tables.read().peers.values().map(PeerEntry::stats).collect(),
+            peers,
+            relay,
         }
     }
 
@@ -80,24 +87,27 @@ impl Hub {
     }
 
     pub(crate) fn subscriptions(&self, limit: usize) -> Vec<SubscriptionStats> {
+        self.inboxes().iter().take(limit).map(|inbox| SubscriptionStats::of(inbox)).collect()
+    }
+
+    /// All subscriptions, in order of their ids.
+    pub(super) fn inboxes(&self) -> Vec<Arc<Inbox>> {
         let mut all: Vec<Arc<Inbox>> = Vec::new();
         let mut list = |inbox: &Arc<Inbox>| all.push(Arc::clone(inbox));
         self.registry.for_each(|slot| slot.subscribers.for_each(&mut list));
         self.tables.read().patterns.for_each(|subscribers| subscribers.for_each(&mut list));
         all.sort_by_key(|inbox| inbox.id);
-        all.iter().take(limit).map(|inbox| SubscriptionStats::of(inbox)).collect()
+        all
     }
 
     /// Nodes that would be sent a message of `topic` now.
     pub(crate) fn interested(&self, topic: &Topic) -> Vec<NodeId> {
-        let tables = self.tables.read();
-        let wants = tables.peers.values().filter(|peer| peer.interest.wants(topic.as_str()));
-        wants.map(|peer| peer.link.node.clone()).collect()
+        self.tables.read().interested(topic.as_str()).map(|peer| peer.link.node.clone()).collect()
     }
 }
 
 impl PeerEntry {
-    fn stats(&self) -> PeerStats {
+    fn stats(&self, interest: &PeerInterest) -> PeerStats {
         let [messages_sent, bytes_sent, full, unreachable] = self.link.counts();
         PeerStats {
             node: self.link.node.clone(),
@@ -105,9 +115,9 @@ impl PeerEntry {
             bytes_sent,
             full,
             unreachable,
-            interest_known: self.interest.is_known(),
-            interest_entries: self.interest.entries(),
-            interest_coarse: self.interest.is_coarse(),
+            interest_known: interest.is_known(),
+            interest_entries: interest.entries(),
+            interest_coarse: interest.is_coarse(),
         }
     }
 }

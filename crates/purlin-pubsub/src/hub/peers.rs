@@ -10,7 +10,7 @@ use purlin_core::NodeId;
 
 use crate::{
     hub::{Hub, PeerEntry},
-    interest::{InterestFrame, InterestLimits, PeerInterest},
+    interest::{InterestFrame, PeerInterest},
     peer::{ExpectedPeers, PeerLink, PeerPort},
     window::ReceiveWindows,
 };
@@ -23,6 +23,7 @@ impl Hub {
     pub(crate) fn peer_up(&self, node: &NodeId, port: Box<dyn PeerPort>) {
         {
             let mut tables = self.tables.write();
+            let port = self.member_port(node).unwrap_or(port);
             match tables.peers.get_mut(node) {
                 // The peer may have disconnected unnoticed, leaving its old port unusable.
                 Some(entry) => {
@@ -54,20 +55,31 @@ impl Hub {
     }
 
     /// Removes a disconnected peer and its interest. Does nothing if the peer has already
-    /// reconnected, because its first frames may have arrived before this event.
+    /// reconnected, because its first frames may have arrived before this event. While the overlay
+    /// is on, the view decides instead.
     pub(crate) fn peer_down(&self, node: &NodeId) {
         {
             let mut tables = self.tables.write();
             if tables.peers.get(node).is_some_and(|peer| peer.link.port.is_up()) {
                 return;
             }
-            if let Some(peer) = tables.peers.remove(node) {
-                peer.limited.values().for_each(|limited| limited.window.lift());
+            let port = self.member_port(node).filter(|_| tables.members.is_reachable(node));
+            if let Some((port, peer)) = port.zip(tables.peers.get_mut(node)) {
+                peer.link = Arc::new(peer.link.with_port(port));
+                self.invalidate_all();
+            } else if tables.remove_peer(node) {
                 self.invalidate_all();
             }
         }
         self.announcer.lock().peer_down(node);
         self.settled.notify_waiters();
+    }
+
+    /// Handles a connection for messages that broke or could not be opened.
+    pub(crate) fn on_connection_failed(&self, node: &NodeId) {
+        if let Some(peer) = self.tables.read().peers.get(node) {
+            peer.link.on_connection_failed();
+        }
     }
 
     /// Recovers from missed peer events. Requests the interest of connected peers again and removes
@@ -107,13 +119,7 @@ impl Hub {
                         .entry(from.clone())
                         .or_insert_with(|| self.peer_entry(from, port()));
                     if InterestFrame::supports_windows(bytes) {
-                        entry.link.supports_windows();
-                        entry.receive_windows.get_or_insert_with(|| {
-                            Arc::new(ReceiveWindows::new(
-                                Arc::clone(&self.announce),
-                                self.credit_bytes,
-                            ))
-                        });
+                        self.enable_windows(entry);
                     }
                 }
                 {
@@ -132,19 +138,14 @@ impl Hub {
             }
             frame @ (InterestFrame::Snapshot { .. } | InterestFrame::Delta { .. }) => {
                 let mut tables = self.tables.write();
+                let was_relayed = tables.uses_relayed(from);
                 let entry = tables
                     .peers
                     .entry(from.clone())
                     .or_insert_with(|| self.peer_entry(from, port()));
                 let applied = entry.interest.apply(now, frame);
-                if applied.patterns {
-                    self.invalidate_all();
-                }
-                self.invalidate(&applied.topics);
-                if applied.malformed > 0 {
-                    self.totals.malformed.fetch_add(applied.malformed as u64, Ordering::Relaxed);
-                }
                 let link = Arc::clone(&entry.link);
+                self.apply_update(&applied, was_relayed != tables.uses_relayed(from));
                 drop(tables);
                 if let Some(reply) = applied.reply {
                     // If this send fails, the peer announces again or this node repeats the request.
@@ -154,11 +155,30 @@ impl Hub {
         }
     }
 
-    fn peer_entry(&self, node: &NodeId, port: Box<dyn PeerPort>) -> PeerEntry {
-        let limits = InterestLimits { entries_max: self.limits.interest_max.get() };
+    /// While the overlay is on, returns a port that outlasts the connections to `node`.
+    fn member_port(&self, node: &NodeId) -> Option<Box<dyn PeerPort>> {
+        self.relay.port.get().filter(|_| self.relay.is_on()).map(|overlay| overlay.port(node))
+    }
+
+    /// Records that a peer supports gap frames and allowances.
+    pub(super) fn enable_windows(&self, peer: &mut PeerEntry) {
+        peer.link.supports_windows();
+        peer.receive_windows.get_or_insert_with(|| {
+            Arc::new(ReceiveWindows::new(Arc::clone(&self.announce), self.credit_bytes))
+        });
+    }
+
+    /// Creates the entry of a new peer. With the tables locked for writing, so that the caller can
+    /// insert it before a route is computed.
+    pub(super) fn peer_entry(&self, node: &NodeId, port: Box<dyn PeerPort>) -> PeerEntry {
+        // Interest that came through relays applies from now on.
+        self.invalidate_all();
+        let port = self.member_port(node).unwrap_or(port);
+        let link = PeerLink::new(node.clone(), port, self.generation.load(Ordering::Acquire));
+        link.set_numbered(self.relay.is_on());
         PeerEntry {
-            link: Arc::new(PeerLink::new(node.clone(), port)),
-            interest: PeerInterest::new(limits),
+            link: Arc::new(link),
+            interest: PeerInterest::new(self.interest_limits()),
             receive_windows: None,
             limited: BTreeMap::new(),
         }
@@ -169,12 +189,24 @@ impl Hub {
         let now = self.clock.now();
         let mut due = Vec::new();
         let mut announcer = self.announcer.lock();
+        self.plan_checkpoint(&mut announcer);
         announcer.flush(now, &mut due);
         for send in due {
+            if send.to == self.node {
+                self.broadcast_interest(&send.frame);
+                continue;
+            }
             let link = self.tables.read().peers.get(&send.to).map(|peer| Arc::clone(&peer.link));
             if !link.is_some_and(|link| link.send_interest(&send.frame)) {
                 announcer.resend(&send.to, false);
             }
+        }
+        // The tree repairs its own losses.
+        let version = announcer.version();
+        announcer.known(now, &self.node, version);
+        if self.relay.is_on() {
+            // A peer that is still off has its snapshot now. Changes would keep its connection open.
+            return announcer.retain_only(&self.node);
         }
         drop(announcer);
         let mut requests = Vec::new();
@@ -203,8 +235,7 @@ impl Hub {
             loop {
                 let mut settled = std::pin::pin!(self.settled.notified());
                 settled.as_mut().enable();
-                let expected = self.expected.get().map(|source| source.peers()).unwrap_or_default();
-                if self.announcer.lock().is_acknowledged_by_all(version, &expected) {
+                if self.is_propagated(version) {
                     return;
                 }
                 // Poll, because no event reports the removal of a peer that never connected.
@@ -212,6 +243,15 @@ impl Hub {
             }
         };
         tokio::time::timeout(within, known).await.is_ok()
+    }
+
+    pub(super) fn is_propagated(&self, version: u64) -> bool {
+        let announcer = self.announcer.lock();
+        if self.relay.is_on() {
+            return self.is_relayed_to_all(&announcer, version);
+        }
+        let expected = self.expected.get().map(|source| source.peers()).unwrap_or_default();
+        announcer.is_acknowledged_by_all(version, &expected)
     }
 }
 

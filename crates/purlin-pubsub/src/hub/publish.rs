@@ -22,6 +22,9 @@ use crate::{
     wire,
 };
 
+/// A larger message is always sent directly, because it would displace most of a repair buffer.
+const RELAYED_BYTES_MAX: usize = 4 << 20;
+
 thread_local! {
     /// A per-thread buffer that avoids an allocation when a message head is encoded.
     static HEAD: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
@@ -41,6 +44,8 @@ pub(crate) struct FullReceivers {
     peers: Vec<Destination>,
     inboxes: Vec<Arc<Inbox>>,
     message: Option<Message>,
+    /// The publisher has waited for the rate of wide topics, so that does not refuse the message.
+    has_waited_for_rate: bool,
 }
 
 impl Hub {
@@ -57,38 +62,52 @@ impl Hub {
         let (payload, headers) = publication.into_parts();
         self.check(&payload)?;
         headers.check()?;
+        let route = self.route(slot);
+        let (one, all);
+        let (peers, is_wide, here) = match scope {
+            Scope::Cluster if payload.len() > RELAYED_BYTES_MAX => {
+                let direct = |link: &Arc<_>| Destination { link: Arc::clone(link), window: None };
+                all = [route.peers.clone(), route.relayed.iter().map(direct).collect()].concat();
+                (all.as_slice(), false, true)
+            }
+            Scope::Cluster => (route.peers.as_slice(), !route.relayed.is_empty(), true),
+            Scope::Node(node) if *node != self.node => {
+                one = self.destination(node, slot)?;
+                (one.as_slice(), false, false)
+            }
+            Scope::Local | Scope::Node(_) => (&[][..], false, true),
+        };
+        // Receivers compare the timestamps of direct and relayed messages, so take it in order.
+        let is_shared = !is_wide && !peers.is_empty() && self.relay.is_on();
+        let order =
+            (is_wide.then(|| self.relay.order.write()), is_shared.then(|| self.relay.order.read()));
         let published_at =
             self.hlc.now(self.clock.wall()).expect("a clock without a durable mark always issues");
-        let route = self.route(slot);
         let mut published = Published::default();
         let mut head = HEAD.take();
         head.clear();
-        let mut send = |peer: &Destination| {
-            if head.is_empty() {
-                wire::encode_head(slot.topic.as_str(), published_at, &headers, &mut head);
-            }
-            match peer.send(&slot.topic, &head, &payload) {
-                Ok(()) => published.nodes += 1,
-                Err(SendFailure::Unreachable) => published.unreachable += 1,
-                Err(SendFailure::Full) => {
+        if is_wide || !peers.is_empty() {
+            wire::encode_head(slot.topic.as_str(), published_at, &headers, &mut head);
+        }
+        for peer in peers {
+            match (peer.send(&slot.topic, &head, &payload), &mut refused) {
+                (Ok(()), _) => published.nodes += 1,
+                (Err(SendFailure::Full), Some(refused)) => {
                     published.full += 1;
-                    match &mut refused {
-                        Some(refused) => refused.peers.push(peer.clone()),
-                        None => peer.link.skipped(&slot.topic),
-                    }
+                    refused.peers.push(peer.clone());
                 }
-            }
-        };
-        let mut here = true;
-        match scope {
-            Scope::Cluster => route.peers.iter().for_each(send),
-            Scope::Local => {}
-            Scope::Node(node) if *node == self.node => {}
-            Scope::Node(node) => {
-                here = false;
-                self.destination(node, slot)?.iter().for_each(&mut send);
+                (Err(failure), _) => self.count_skipped(slot, peer, failure, &mut published),
             }
         }
+        if is_wide {
+            let has_waited = refused.as_ref().is_some_and(|refused| refused.has_waited_for_rate);
+            if self.publish_wide(&slot.topic, &route, [&head, &payload], has_waited) {
+                published.nodes += route.relayed.len();
+            } else {
+                published.full += route.relayed.len();
+            }
+        }
+        drop(order);
         HEAD.set(head);
         let bytes = payload.len() as u64;
         let has_local = here && !(slot.subscribers.is_empty() && route.patterns.is_empty());
@@ -106,6 +125,25 @@ impl Hub {
         slot.counts.bytes.fetch_add(bytes, Ordering::Relaxed);
         self.totals.published.fetch_add(1, Ordering::Relaxed);
         Ok(published)
+    }
+
+    /// Counts a message that `peer` was not sent, and notes the gap for its subscribers.
+    fn count_skipped(
+        &self,
+        slot: &TopicSlot,
+        peer: &Destination,
+        failure: SendFailure,
+        published: &mut Published,
+    ) {
+        match failure {
+            SendFailure::Full => published.full += 1,
+            SendFailure::Unreachable => published.unreachable += 1,
+        }
+        // With an overlay, a member stays alive when only its connection to this node fails, so
+        // the membership would not reveal the gap.
+        if failure == SendFailure::Full || self.relay.is_on() {
+            peer.link.skipped(&slot.topic);
+        }
     }
 
     fn check(&self, payload: &Bytes) -> Result<(), PublishError> {
@@ -128,7 +166,7 @@ impl Hub {
     ) -> Result<Option<Destination>, PublishError> {
         let tables = self.tables.read();
         let peer = tables.peers.get(node).ok_or_else(|| PublishError::NotAPeer(node.clone()))?;
-        Ok(peer.interest.wants(slot.topic.as_str()).then(|| peer.destination(&slot.topic)))
+        Ok(tables.interest(peer).wants(slot.topic.as_str()).then(|| peer.destination(&slot.topic)))
     }
 
     fn deliver(
@@ -141,7 +179,7 @@ impl Hub {
         mut refused: Option<&mut FullReceivers>,
     ) {
         let mut counts = DeliveryCounts::default();
-        let mut push = |inbox: &Arc<Inbox>| {
+        let push = |inbox: &Arc<Inbox>| {
             if skip == Some(inbox.id) {
                 return;
             }
@@ -160,8 +198,7 @@ impl Hub {
                 }
             }
         };
-        slot.subscribers.for_each(&mut push);
-        route.patterns.iter().for_each(|subscribers| subscribers.for_each(&mut push));
+        route.for_each_inbox(slot, push);
         published.subscribers +=
             usize::try_from(counts.queued).expect("counts subscribers in memory");
         self.count_deliveries(slot, counts);
@@ -176,17 +213,23 @@ impl Hub {
         skip: Option<SubscriptionId>,
         within: Duration,
     ) -> Result<Published, PublishError> {
-        let mut refused = FullReceivers::default();
+        let start = || Deadline::after(self.clock.now(), within);
+        let deadline = (matches!(scope, Scope::Cluster) && self.relay.is_on()).then(start);
+        let has_waited_for_rate = match deadline {
+            Some(deadline) => self.wait_for_rate(slot, deadline).await,
+            None => true,
+        };
+        let mut refused = FullReceivers { has_waited_for_rate, ..FullReceivers::default() };
         let mut published = self.publish(slot, publication, scope, skip, Some(&mut refused))?;
-        let Some(message) = refused.message.take().filter(|_| published.full > 0) else {
+        if let Some(message) = refused.message.take().filter(|_| published.full > 0) {
+            let deadline = deadline.unwrap_or_else(start);
+            published.full -= refused.peers.len() + refused.inboxes.len();
+            self.wait_for_peers(slot, &message, &refused.peers, deadline, &mut published).await;
+            self.wait_for_inboxes(slot, &message, &refused.inboxes, deadline, &mut published).await;
+        } else {
             // A publisher that never has to wait must still yield to other tasks.
             tokio::task::coop::consume_budget().await;
-            return Ok(published);
-        };
-        let deadline = Deadline::after(self.clock.now(), within);
-        published.full = 0;
-        self.wait_for_peers(slot, &message, &refused.peers, deadline, &mut published).await;
-        self.wait_for_inboxes(slot, &message, &refused.inboxes, deadline, &mut published).await;
+        }
         if published.full > 0 {
             return Err(PublishError::Full { published, within });
         }
@@ -215,11 +258,7 @@ impl Hub {
             let left = deadline.remaining(self.clock.now()).unwrap_or_default();
             match peer.send_within(&slot.topic, &head, message.payload(), left).await {
                 Ok(()) => published.nodes += 1,
-                Err(SendFailure::Full) => {
-                    published.full += 1;
-                    peer.link.skipped(&slot.topic);
-                }
-                Err(SendFailure::Unreachable) => published.unreachable += 1,
+                Err(failure) => self.count_skipped(slot, peer, failure, published),
             }
         }
     }

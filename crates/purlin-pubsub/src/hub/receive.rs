@@ -98,15 +98,32 @@ impl Hub {
     /// was full.
     pub(crate) fn skip(&self, topic: &str, missed: u64) {
         let Some(slot) = self.registry.get(topic) else { return };
-        let route = self.route(&slot);
+        self.skip_where(&slot, missed, |_| true);
+    }
+
+    /// Records a gap for the subscribers of a topic that `concerns` accepts.
+    pub(super) fn skip_where(
+        &self,
+        slot: &TopicSlot,
+        missed: u64,
+        concerns: impl Fn(&Inbox) -> bool,
+    ) {
         let mut counts = DeliveryCounts::default();
-        let mut skip = |inbox: &Arc<Inbox>| {
-            inbox.skip(missed);
-            counts.lost = counts.lost.saturating_add(missed);
-        };
-        slot.subscribers.for_each(&mut skip);
-        route.patterns.iter().for_each(|subscribers| subscribers.for_each(&mut skip));
-        self.count_deliveries(&slot, counts);
+        self.route(slot).for_each_inbox(slot, |inbox| {
+            if concerns(inbox) {
+                inbox.skip(missed);
+                counts.lost = counts.lost.saturating_add(missed);
+            }
+        });
+        self.count_deliveries(slot, counts);
+    }
+
+    /// Advances the clock to a received message. If that is too far ahead, the clock ignores it, but
+    /// the message is still delivered.
+    pub(super) fn observe(&self, message: &Message) {
+        if self.hlc.observe(message.published_at(), self.clock.wall()).is_err() {
+            self.totals.clock_ahead.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     /// Delivers messages of one topic and one peer that arrived together.
@@ -117,11 +134,8 @@ impl Hub {
         arrival: BatchCredit<'_>,
     ) {
         let Some(last) = batch.last() else { return };
-        // The clock needs only the newest timestamp. If that is too far ahead, the clock ignores
-        // it, but the messages are still delivered.
-        if self.hlc.observe(last.published_at(), self.clock.wall()).is_err() {
-            self.totals.clock_ahead.fetch_add(1, Ordering::Relaxed);
-        }
+        // The clock needs only the newest timestamp.
+        self.observe(last);
         let route = self.route(slot);
         let mut counts = DeliveryCounts::default();
         if let Some(receive_windows) = arrival.receive_windows {
@@ -130,9 +144,7 @@ impl Hub {
         // Create the hold lazily, because usually no subscriber is above its limit.
         let hold = OnceCell::new();
         let hold = || hold.get_or_init(|| arrival.hold(&slot.topic)).clone();
-        let mut push = |inbox: &Arc<Inbox>| inbox.push_arrived(batch, &hold, &mut counts);
-        slot.subscribers.for_each(&mut push);
-        route.patterns.iter().for_each(|subscribers| subscribers.for_each(&mut push));
+        route.for_each_inbox(slot, |inbox| inbox.push_arrived(batch, &hold, &mut counts));
         slot.counts.received.fetch_add(batch.len() as u64, Ordering::Relaxed);
         self.count_deliveries(slot, counts);
     }

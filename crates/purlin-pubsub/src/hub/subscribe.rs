@@ -31,7 +31,7 @@ impl Hub {
             return Err(SubscribeError::TooMany { limit });
         }
         let id = SubscriptionId(self.next_id.fetch_add(1, Ordering::Relaxed));
-        let inbox = Arc::new(Inbox::new(id, pattern, options));
+        let inbox = Arc::new(Inbox::new(self.clock.now(), id, pattern, options));
         if inbox.pushes_back() {
             self.push_back.lock().push(Arc::downgrade(&inbox));
         }
@@ -102,7 +102,8 @@ impl Hub {
         self.tables.read().patterns.for_each(everything);
         self.announcer.lock().withdraw();
         self.flush_interest();
-        // The announcing task finds the hub shut down and ends.
+        // The announcing and relaying tasks find the hub shut down and end.
         self.announce.notify_one();
+        self.relay.wake.notify_one();
     }
 }

@@ -12,6 +12,9 @@ use crate::{
     wire,
 };
 
+#[cfg(feature = "cluster")]
+mod overlay;
+
 fn node(name: &str) -> NodeId {
     NodeId::new(NodeName::parse(name).unwrap(), Incarnation(1))
 }

@@ -83,7 +83,7 @@ async fn next(subscription: &mut Subscription) -> String {
 }
 
 /// Receives `0..count` in order, with nothing missing.
-async fn expect_numbers(subscription: &mut Subscription, count: usize) {
+pub(crate) async fn expect_numbers(subscription: &mut Subscription, count: usize) {
     let (mut batch, mut expected) = (Vec::new(), 0);
     while expected < count {
         let received = tokio::time::timeout(TIMEOUT, subscription.recv_many(&mut batch, 256)).await;

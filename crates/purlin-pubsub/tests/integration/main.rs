@@ -2,3 +2,4 @@
 #![cfg(feature = "cluster")]
 
 mod cluster;
+mod overlay;
