@@ -416,6 +416,35 @@ impl Cell {
         done
     }
 
+    /// Turns the items that a join added into a delta that also removes what the join removed.
+    /// `before` and `after` are the stored cell around that join.
+    pub(crate) fn add_removals(&mut self, before: &Self, after: &Self) {
+        // A delta removes from a map only under the keys that it lists.
+        fn list_keys<K: Ord + Clone, S: DotStore<NodeTag> + PartialEq>(
+            delta: &mut DotMap<K, S>,
+            before: &DotMap<K, S>,
+            after: &DotMap<K, S>,
+        ) {
+            for (key, ..) in before.differences(after) {
+                delta.entry(key.clone());
+            }
+        }
+        let Some(before) = before.parts() else { return };
+        let none = Parts::default();
+        let after = after.parts().unwrap_or(&none);
+        self.edit(|delta| {
+            list_keys(&mut delta.set, &before.set, &after.set);
+            list_keys(&mut delta.map, &before.map, &after.map);
+            list_keys(&mut delta.nested_map, &before.nested_map, &after.nested_map);
+            let (before, after) = (&before.resettable_counter, &after.resettable_counter);
+            if before != after {
+                // A reset's dot can leave one account and stay in another, so all accounts are sent.
+                delta.resettable_counter = after.clone();
+                list_keys(&mut delta.resettable_counter, before, after);
+            }
+        });
+    }
+
     /// Returns the write if the cell holds only a single register write.
     pub(crate) fn as_single_write(&self) -> Option<(Dot<NodeTag>, &StampedValue)> {
         match self.0.as_deref() {

@@ -125,6 +125,31 @@ impl CausalHistory {
         self.pruned_to(incarnation).or_else(upto).unwrap_or(0)
     }
 
+    /// Returns the dots in `theirs` that the first context lacks and that are not pruned.
+    pub(crate) fn unseen(&self, theirs: &CausalContext<NodeTag>) -> Dots<NodeTag> {
+        let mut unseen = Dots::default();
+        for (&incarnation, first, last) in theirs.missing_from(self.first()) {
+            let after_pruned = self.pruned_to(incarnation).map_or(0, |it| it.saturating_add(1));
+            unseen.insert_span(incarnation, first.max(after_pruned), last);
+        }
+        unseen
+    }
+
+    /// Like [`CausalHistory::unseen`], for the context of a delta.
+    pub(crate) fn unseen_dots(&self, dots: &Dots<NodeTag>) -> Dots<NodeTag> {
+        let mut theirs = CausalContext::new();
+        theirs.insert_all(dots);
+        self.unseen(&theirs)
+    }
+
+    /// Returns the dots of `incarnation` that were observed for any key.
+    pub(crate) fn dots_of(&self, incarnation: NodeTag) -> CausalContext<NodeTag> {
+        let mut dots = CausalContext::new();
+        dots.fill(&incarnation, self.pruned_to(incarnation).unwrap_or(0));
+        self.contexts.iter().for_each(|context| dots.join_incarnation(&context.seen, &incarnation));
+        dots
+    }
+
     /// Whether a single context applies to all keys.
     pub(crate) fn is_uniform(&self) -> bool {
         self.contexts.len() == 1

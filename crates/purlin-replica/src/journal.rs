@@ -14,7 +14,7 @@ use crate::{
     context::{CausalHistory, ScopedContexts},
     digest::Leaf,
     interest::Interest,
-    store::{Entries, Store, Update, cell_weight},
+    store::{Entries, Joined, Store, Update, cell_weight},
     sync::KnownIncarnations,
     wire::Piece,
 };
@@ -154,7 +154,8 @@ impl Store {
             Record::Update(update) => drop(self.join(update)),
             Record::Piece { piece, keys, theirs } => {
                 let (from, to) = piece.range();
-                drop(self.join_piece(keys, &from, to.as_ref(), &piece.entries, theirs));
+                let joined = &mut Joined::new(false);
+                self.join_piece(keys, &from, to.as_ref(), &piece.entries, theirs, joined);
             }
             Record::Absorb(theirs, author) => self.absorb(theirs, *author),
             Record::Known(known) => self.set_history(known.clone()),
@@ -292,7 +293,8 @@ mod tests {
                         let entries = Entries::one(slot.clone(), cell.clone());
                         let piece = Piece { leaf, from, to: None, entries };
                         let (start, end) = piece.range();
-                        self.here.join_piece(&all, &start, end.as_ref(), &piece.entries, &theirs);
+                        let (end, joined) = (end.as_ref(), &mut Joined::new(false));
+                        self.here.join_piece(&all, &start, end, &piece.entries, &theirs, joined);
                         let (keys, theirs) = (all.clone(), theirs.clone());
                         self.log.push(Record::Piece { piece, keys, theirs });
                     }

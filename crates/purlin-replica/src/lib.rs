@@ -10,6 +10,7 @@
 //! - [`interest`], [`context`]: the keys that a replica stores, and their causal contexts
 //! - [`store`]: one replica's state, which produces and joins deltas
 //! - [`log`], [`digest`], [`wire`], [`sync`]: the replication protocol, without I/O
+//! - `overlay`: a replica's neighbours in a large cluster, without I/O
 //! - [`journal`]: the records that a durable replica persists
 //! - [`replica`]: [`ReplicaSet`], the I/O shell: channels, time, disk, readers
 //! - [`follower`]: keeps derived state up to date; [`ExportedEntry`]: backups
@@ -34,6 +35,8 @@ pub mod journal;
 mod kinds;
 mod leaves;
 pub mod log;
+#[doc(hidden)]
+pub mod overlay;
 mod pack;
 pub mod replica;
 pub mod slot;

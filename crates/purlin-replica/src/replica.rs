@@ -24,8 +24,8 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use purlin_cluster::Cluster;
-use purlin_core::{Clock, Hlc, HlcTimestamp, Instant, NodeName, Rng, hlc::NodeTag, watch};
+use purlin_cluster::{Cluster, view::Member};
+use purlin_core::{Clock, Hlc, HlcTimestamp, Instant, NodeId, NodeName, Rng, hlc::NodeTag, watch};
 use purlin_net::Transport;
 use purlin_store::Log;
 use tokio::sync::{Notify, mpsc};
@@ -37,7 +37,7 @@ pub use self::{
     watchers::{Change, Origin},
 };
 use self::{
-    network::{ReplicaService, follow_members, follow_peers},
+    network::{ReplicaService, follow_members, follow_peers, hold_peers},
     persistence::{FlushProgress, PendingAppend, run_compactions, track_appends},
     recovery::Recovered,
     watchers::{ChangedKey, Channels},
@@ -46,6 +46,7 @@ use crate::{
     cell::{Cell, Kind},
     interest::Interest,
     journal::JournalConfig,
+    overlay::{self, Effects, Overlay},
     slot::Slot,
     store::Changed,
     sync::{ContextSize, Counters, Input, InterestBacklogFull, Lag, Membership, Output, Sync},
@@ -105,6 +106,10 @@ struct Inner {
     clock: Arc<dyn Clock>,
     hlc: Arc<Hlc>,
     sync: Mutex<Sync>,
+    /// Locked only while `sync` is locked.
+    overlay: Mutex<Overlay>,
+    /// Whether the set follows a cluster, whose topology then decides its neighbours.
+    follows: AtomicBool,
     view: View,
     changes: Channels<Change>,
     changed_keys: Channels<ChangedKey>,
@@ -200,6 +205,8 @@ impl ReplicaSet {
             clock,
             hlc,
             sync: Mutex::new(sync),
+            overlay: Mutex::new(Overlay::new(transport.node().clone())),
+            follows: AtomicBool::new(false),
             view,
             log,
             journal,
@@ -227,6 +234,7 @@ impl ReplicaSet {
         let events = transport.events();
         transport.register(inner.config.service, Arc::new(ReplicaService(Arc::downgrade(&inner))));
         tokio::spawn(follow_peers(Arc::downgrade(&inner), events));
+        tokio::spawn(hold_peers(Arc::downgrade(&inner)));
         tokio::spawn(run_timer(Arc::downgrade(&inner)));
         if inner.log.is_some() {
             tokio::spawn(track_appends(Arc::downgrade(&inner), appends));
@@ -305,6 +313,18 @@ impl ReplicaSet {
         }
     }
 
+    /// Returns those of `members` whose state this replica has not received since they became
+    /// reachable. Until then, a missing entry may only be in transit. With the overlay on, the call
+    /// starts fetching that state through the neighbours, so repeat it until the list is empty.
+    #[must_use]
+    pub fn missing_from(&self, members: Vec<NodeId>) -> Vec<NodeId> {
+        let sync = self.inner.sync.lock();
+        let mut overlay = self.inner.overlay.lock();
+        let missing = overlay.missing(&sync, self.inner.clock.now(), members);
+        overlay.wake_at().into_iter().for_each(|at| self.inner.wake_by(at));
+        missing
+    }
+
     /// Changes which keys this node keeps.
     ///
     /// Added keys are fetched from neighbours in bounded pieces. Local writes to keys outside the
@@ -330,9 +350,17 @@ impl ReplicaSet {
     }
 
     /// Reports the membership of `cluster` to the set, now and on every change, until the set's
-    /// last handle is dropped.
+    /// last handle is dropped. While the cluster's overlay is on, the set then has only a few
+    /// neighbours. A set that follows no cluster stays connected to every peer.
     pub fn follow(&self, cluster: &Cluster) {
-        tokio::spawn(follow_members(Arc::downgrade(&self.inner), cluster.watch()));
+        self.follow_expecting(cluster, |_| true);
+    }
+
+    /// Like [`ReplicaSet::follow`], for a set that few members run. The overlay links the members
+    /// that `is_expected` accepts at once. It finds others by asking eight members every 5 s.
+    pub fn follow_expecting(&self, cluster: &Cluster, is_expected: fn(&Member) -> bool) {
+        self.inner.follows.store(true, Ordering::Relaxed);
+        tokio::spawn(follow_members(Arc::downgrade(&self.inner), cluster.watch(), is_expected));
     }
 
     /// A timestamp later than everything read or written here so far.
@@ -384,23 +412,33 @@ impl ReplicaSet {
 
 impl Inner {
     fn step(&self, input: Input) {
+        self.step_overlay(overlay::Input::Replica(input));
+    }
+
+    fn step_overlay(&self, input: overlay::Input) {
         let (now, wall) = (self.clock.now(), self.clock.wall());
-        let mut out = Vec::new();
+        let mut out = Effects::default();
         let mut sync = self.sync.lock();
         if self.shutdown.is_closed.load(Ordering::Relaxed) {
             return;
         }
-        sync.step(now, wall, input, &mut out);
-        self.apply_outputs(&sync, out);
+        let mut overlay = self.overlay.lock();
+        overlay.step(&mut sync, now, wall, input, &mut out);
+        overlay.wake_at().into_iter().for_each(|at| self.wake_by(at));
+        drop(overlay);
+        out.messages.iter().for_each(|(to, message)| self.send(to, &message.encode()));
+        self.apply_outputs(&sync, out.outputs);
         self.reschedule_timer(&sync);
     }
 
-    /// Wakes the timer task if a deadline precedes its scheduled wake-up. Most messages do not
-    /// advance a deadline, and waking the task for each would cost more than handling them.
     fn reschedule_timer(&self, sync: &Sync) {
-        let now = self.clock.now();
-        let due = nanos(sync.wake_at(now, self.clock.wall()));
-        if due < self.sleeps_until.load(Ordering::Relaxed) {
+        self.wake_by(sync.wake_at(self.clock.now(), self.clock.wall()));
+    }
+
+    /// Wakes the timer task if `due` precedes its scheduled wake-up. Most messages do not advance a
+    /// deadline, and waking the task for each would cost more than handling them.
+    fn wake_by(&self, due: Instant) {
+        if nanos(due) < self.sleeps_until.load(Ordering::Relaxed) {
             // Suppress further wake-ups until the task has recomputed its deadline.
             self.sleeps_until.store(0, Ordering::Relaxed);
             self.wake.notify_one();
@@ -410,7 +448,7 @@ impl Inner {
     fn apply_outputs(&self, sync: &Sync, out: Vec<Output>) {
         for output in out {
             match output {
-                Output::Send(to, message) => self.send(&to, &message),
+                Output::Send(to, message) => self.send(&to, &message.encode()),
                 Output::Changed { from, changed } => {
                     self.observe(&changed);
                     self.publish_all(sync, &changed, &Origin::Told(from));
@@ -459,7 +497,9 @@ async fn run_timer(inner: Weak<Inner>) {
             let now = strong.clock.now();
             // Wake no more often than the timer resolution, and at least once a second to check
             // whether any handle remains.
-            let due = sync.wake_at(now, strong.clock.wall()).max(last + WAKE_EVERY);
+            let due = sync.wake_at(now, strong.clock.wall());
+            let due = strong.overlay.lock().wake_at().map_or(due, |at| at.min(due));
+            let due = due.max(last + WAKE_EVERY);
             let due = due.min(now + Duration::from_secs(1));
             strong.sleeps_until.store(nanos(due), Ordering::Relaxed);
             due.saturating_since(now)

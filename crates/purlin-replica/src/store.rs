@@ -162,6 +162,31 @@ pub struct Changed {
     pub now: Option<Cell>,
 }
 
+/// The result of a join.
+#[derive(Debug)]
+pub(crate) struct Joined {
+    pub(crate) changed: Vec<Changed>,
+    /// The entries and the context of a delta that makes the same changes, if one is wanted.
+    delta: Option<(Entries, Dots<NodeTag>)>,
+}
+
+impl Joined {
+    pub(crate) fn new(wants_delta: bool) -> Self {
+        Self { changed: Vec::new(), delta: wants_delta.then(Default::default) }
+    }
+
+    /// Adds dots to the delta's context. Each must be in its entries, or be removed.
+    pub(crate) fn add_dots(&mut self, dots: &Dots<NodeTag>) {
+        self.delta.iter_mut().for_each(|(_, context)| context.join(dots));
+    }
+
+    /// Returns the delta, unless it is empty.
+    pub(crate) fn take_delta(&mut self) -> Option<Update> {
+        let (entries, context) = self.delta.take()?;
+        (!context.is_empty()).then(|| Update::new(entries, context))
+    }
+}
+
 /// One replica's whole state.
 #[derive(Debug)]
 pub struct Store {
@@ -598,12 +623,16 @@ impl Store {
 
     /// Joins a delta. Returns the changed keys, which are none if the delta was already observed.
     pub fn join(&mut self, update: &Update) -> Vec<Changed> {
-        let mut changed = Vec::new();
+        let mut joined = Joined::new(false);
+        self.join_into(update, &mut joined);
+        joined.changed
+    }
+
+    pub(crate) fn join_into(&mut self, update: &Update, joined: &mut Joined) {
         for (slot, cell) in update.store().iter() {
-            self.join_key(slot, cell, update.context(), Scope::Named, &mut changed);
+            self.join_key(slot, cell, update.context(), Scope::Named, joined);
         }
         self.history.insert_all(update.context());
-        changed
     }
 
     /// Joins a piece of another replica's state: all its entries of `keys` in `from..to`. `theirs`
@@ -616,23 +645,23 @@ impl Store {
         to: Option<&Slot>,
         entries: &Entries,
         theirs: &[ScopedContext],
-    ) -> Vec<Changed> {
+        joined: &mut Joined,
+    ) {
         let here = self.range(from, to).map(|(slot, _)| slot);
         let absent: Vec<Slot> = here
             .filter(|slot| entries.get(*slot).is_none() && keys.covers(slot.key()))
             .cloned()
             .collect();
-        let (mut changed, empty) = (Vec::new(), Cell::default());
+        let empty = Cell::default();
         for slot in &absent {
             let seen = context::for_key(theirs, slot.key());
-            self.join_key(slot, &empty, &seen, Scope::Whole, &mut changed);
+            self.join_key(slot, &empty, &seen, Scope::Whole, joined);
         }
         for (slot, cell) in entries.iter().filter(|(slot, _)| keys.covers(slot.key())) {
             let seen = context::for_key(theirs, slot.key());
-            self.join_key(slot, cell, &seen, Scope::Whole, &mut changed);
+            self.join_key(slot, cell, &seen, Scope::Whole, joined);
             cell.dots(&mut |dot| self.history.insert(dot));
         }
-        changed
     }
 
     fn join_key(
@@ -641,34 +670,39 @@ impl Store {
         cell: &Cell,
         theirs: &impl DotLookup<NodeTag>,
         scope: Scope,
-        changed: &mut Vec<Changed>,
+        joined: &mut Joined,
     ) {
         // Visit only the dots that the join adds or removes, because an entry may be a megabyte of
         // text.
         let kept = self.entries.entry(slot);
         let (mut delta, mut has_changed) = (0, false);
-        let stored_dots = &mut self.stored_dots;
-        kept.join_reporting(
-            &self.history.of(slot.key()),
-            cell,
-            theirs,
-            scope,
-            &mut |moved, dot| {
-                has_changed = true;
-                delta ^= digest(slot, dot);
-                match moved {
-                    DotChange::Added => *stored_dots.entry(dot.node).or_default() += 1,
-                    DotChange::Removed => forget_dot(stored_dots, dot.node),
-                }
-            },
-        );
+        let (stored_dots, ours) = (&mut self.stored_dots, self.history.of(slot.key()));
+        let before = joined.delta.as_ref().map(|_| kept.clone());
+        kept.join_reporting(&ours, cell, theirs, scope, &mut |moved, dot| {
+            has_changed = true;
+            delta ^= digest(slot, dot);
+            joined.delta.iter_mut().for_each(|(_, context)| context.insert(*dot));
+            match moved {
+                DotChange::Added => *stored_dots.entry(dot.node).or_default() += 1,
+                DotChange::Removed => forget_dot(stored_dots, dot.node),
+            }
+        });
+        if let (true, Some(before), Some((entries, context))) =
+            (has_changed, before, &mut joined.delta)
+        {
+            let mut added = Cell::default();
+            added.join(&ours, cell, theirs, scope);
+            added.add_removals(&before, kept);
+            context.join(&dots_of(&added));
+            entries.set(slot.clone(), added);
+        }
         let now = (!kept.is_empty()).then(|| kept.clone());
         if now.is_none() {
             self.entries.forget(slot);
         }
         if has_changed {
             self.toggle(slot, delta);
-            changed.push(Changed { slot: slot.clone(), now });
+            joined.changed.push(Changed { slot: slot.clone(), now });
         }
     }
 

@@ -20,8 +20,10 @@
 
 mod compare;
 mod delivery;
+mod forward;
 mod greeting;
 mod incarnations;
+mod links;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -84,7 +86,7 @@ pub struct SyncConfig {
     /// s and 30 s.
     pub compare_every: (Duration, Duration),
     /// Whether deltas from one neighbour are forwarded to the others. Required unless the nodes
-    /// form a full mesh.
+    /// form a full mesh. A set that follows a cluster also forwards while the overlay is on.
     pub forward: bool,
     /// Whether changes are persisted ([`Output::Persist`]).
     pub durable: bool,
@@ -206,6 +208,10 @@ struct Peer {
     /// Whether to start anti-entropy with the peer as soon as no session with it is running.
     compare: bool,
     last_caught_up: Option<Instant>,
+    /// The number of the last completed comparison with the peer, or 0.
+    completed: u64,
+    /// Whether the overlay knows that a comparison with the peer would change nothing.
+    is_settled: bool,
     handshake: Handshake,
     /// The interest from the peer's latest greeting.
     theirs: Option<PeerInterest>,
@@ -296,6 +302,12 @@ pub struct Sync {
     me: NodeTag,
     store: Store,
     log: Log,
+    /// The position of the last local write in the log.
+    last_written: Seq,
+    /// Whether the replica has links of the overlay, and must therefore forward.
+    is_linked: bool,
+    /// Whether any comparison has completed.
+    has_caught_up: bool,
     peers: BTreeMap<NodeId, Peer>,
     expiries: Expiries,
     compare_at: Instant,
@@ -323,6 +335,9 @@ impl Sync {
             me,
             store: Store::new(me),
             log: Log::new(config.log_bytes_max),
+            last_written: 0,
+            is_linked: false,
+            has_caught_up: false,
             peers: BTreeMap::new(),
             expiries: Expiries::default(),
             compare_at: now + config.compare_every.0,
@@ -507,7 +522,7 @@ impl Sync {
         if self.config.durable || !self.peers.is_empty() {
             let update = Update::from(effect.into());
             self.persist(out, || Record::Update(update.clone()));
-            self.enqueue(update, None);
+            self.enqueue(update);
             self.flush(now, out);
         }
         Ok(true)
@@ -574,6 +589,8 @@ impl Sync {
             pull: None,
             compare: true,
             last_caught_up: None,
+            completed: 0,
+            is_settled: false,
             handshake: Handshake::Pending,
             theirs: None,
             acknowledged: 0,
@@ -616,10 +633,12 @@ impl Sync {
         if self.compare_at <= now {
             self.compare_at = now + self.compare_backoff.advance();
             // Compare often while unwanted keys wait for proof that another replica has them.
-            if self.keeps != self.wants {
+            let is_narrowing = self.keeps != self.wants;
+            if is_narrowing {
                 self.compare_backoff.reset();
             }
-            let names: Vec<NodeId> = self.peers.keys().cloned().collect();
+            let peers = self.peers.iter().filter(|(_, peer)| is_narrowing || !peer.is_settled);
+            let names: Vec<NodeId> = peers.map(|(node, _)| node.clone()).collect();
             if !names.is_empty() {
                 let with = names[self.rng.below(names.len())].clone();
                 self.compare(now, &with, out);

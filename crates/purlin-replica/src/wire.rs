@@ -30,9 +30,11 @@ pub const VERSION: u8 = 1;
 pub const OLDEST: u8 = 1;
 
 /// The version byte of the messages whose layout is the same in all releases.
-const UNVERSIONED: u8 = 0;
+pub(crate) const UNVERSIONED: u8 = 0;
 const GREET: u8 = 1;
 const UNREADABLE: u8 = 2;
+/// Starts a message of the overlay, which only releases with an overlay receive.
+pub(crate) const OVERLAY: u8 = 3;
 
 /// A range of supported protocol versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

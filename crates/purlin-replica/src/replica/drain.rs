@@ -88,7 +88,8 @@ impl Inner {
         self.shutdown.is_leaving.store(true, Ordering::Relaxed);
         // With no neighbours, no replica can miss a write. The final writes of stopping processes
         // still reach the disk.
-        if late == LateWrites::Refused && sync.has_neighbours() {
+        let has_neighbours = sync.has_neighbours() || self.overlay.lock().unconfirmed_links() > 0;
+        if late == LateWrites::Refused && has_neighbours {
             self.shutdown.refuses.store(true, Ordering::Relaxed);
         }
     }
@@ -98,7 +99,7 @@ impl Inner {
         let mut sync = self.sync.lock();
         let behind = sync.neighbours_behind(self.clock.now(), waits_for_handshake, &mut out);
         self.apply_outputs(&sync, out);
-        behind
+        behind + if waits_for_handshake { self.overlay.lock().unconfirmed_links() } else { 0 }
     }
 }
 

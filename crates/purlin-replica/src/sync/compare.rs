@@ -11,7 +11,7 @@ use crate::{
     digest::{FANOUT, Leaf},
     journal::Record,
     slot::Slot,
-    store::{Changed, Entries},
+    store::{Changed, Entries, Joined},
     wire::{GreetingNumbers, Message, Piece, Session},
 };
 
@@ -19,6 +19,8 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Pull {
     session: Session,
+    /// The count of started comparisons, including this one.
+    number: u64,
     terms: GreetingNumbers,
     pub(super) give_up_at: Instant,
     stage: Stage,
@@ -99,13 +101,14 @@ impl Sync {
         let terms = GreetingNumbers { asker: self.number, answerer: theirs.number };
         let root = self.store.digests(&peer.shared).root();
         peer.compare = false;
+        self.counters.compared += 1;
         peer.pull = Some(Pull {
             session,
+            number: self.counters.compared,
             terms,
             give_up_at: now + self.config.resend_after * 5,
             stage: Stage::Requested { root },
         });
-        self.counters.compared += 1;
         let seen = self.store.history().contexts().clone();
         let ended = self.ended();
         let compare = Message::Compare { session, terms, root, seen, ended };
@@ -333,20 +336,11 @@ impl Sync {
         if next.is_none() {
             branches.pop();
         }
-        let mut has_changed = false;
         for piece in pieces {
-            match self.join_piece(wall, from, piece, &seen, out) {
-                Ok(changed) => has_changed |= changed,
-                Err(()) => {
-                    self.peers.get_mut(from).into_iter().for_each(|peer| peer.pull = None);
-                    return;
-                }
+            if self.join_piece(wall, from, piece, &seen, out).is_err() {
+                self.peers.get_mut(from).into_iter().for_each(|peer| peer.pull = None);
+                return;
             }
-        }
-        if has_changed && self.config.forward {
-            // Fetched pieces are not in the delta log, so other neighbours need anti-entropy to get
-            // them.
-            self.request_comparisons(from, out);
         }
         match self.next_branch(from) {
             Some(branch) => self.fetch(from, session, terms, branch, next, out),
@@ -368,8 +362,8 @@ impl Sync {
         branches.last().copied()
     }
 
-    /// Joins a piece, skipping invalid entries, and returns whether anything changed. Returns `Err`
-    /// if the piece contains forged dots or `from` is not a neighbour.
+    /// Joins a piece, skipping invalid entries. Returns `Err` if the piece contains forged dots or
+    /// `from` is not a neighbour.
     fn join_piece(
         &mut self,
         wall: WallTime,
@@ -377,7 +371,7 @@ impl Sync {
         mut piece: Piece,
         seen: &[ScopedContext],
         out: &mut Vec<Output>,
-    ) -> Result<bool, ()> {
+    ) -> Result<(), ()> {
         let mut dots = Dots::default();
         piece.entries.dots(&mut |dot| dots.insert(*dot));
         if self.check_dots(&dots).is_err() {
@@ -404,11 +398,12 @@ impl Sync {
         }
         self.counters.entries_pulled += piece.entries.len() as u64;
         let (start, end) = piece.range();
-        let changed = self.store.join_piece(&keys, &start, end.as_ref(), &piece.entries, seen);
+        let mut joined = Joined::new(self.forwards_fetched());
+        self.store.join_piece(&keys, &start, end.as_ref(), &piece.entries, seen, &mut joined);
         self.persist(out, || Record::Piece { piece, keys, theirs: seen.to_vec() });
-        let is_new = !changed.is_empty();
-        self.after_change(from, changed, out);
-        Ok(is_new)
+        self.forward(from, &mut joined);
+        self.after_change(from, joined.changed, out);
+        Ok(())
     }
 
     fn finish_pull(
@@ -421,6 +416,7 @@ impl Sync {
     ) {
         let Some(pull) = self.pull(from, session) else { return };
         let is_partial = matches!(pull.stage, Stage::Fetching { partial: true, .. });
+        let number = pull.number;
         let Some(peer) = self.peers.get_mut(from) else { return };
         peer.pull = None;
         if is_partial {
@@ -429,13 +425,15 @@ impl Sync {
             return;
         }
         peer.last_caught_up = Some(now);
+        peer.completed = number;
         let keeps_own = peer.theirs.as_ref().is_some_and(|theirs| theirs.keeps_own);
         if let Some(seen) = seen {
             let author = keeps_own.then(|| NodeTag::of(from));
-            self.store.absorb(seen, author);
+            self.absorb(from, seen, author, out);
             self.persist(out, || Record::Absorb(seen.clone(), author));
         }
         out.push(Output::CaughtUp(from.clone()));
+        self.after_comparison(now, from, out);
     }
 
     fn pull(&mut self, from: &NodeId, session: Session) -> Option<&mut Pull> {

@@ -79,7 +79,8 @@ impl Sync {
         waits_for_handshake: bool,
         out: &mut Vec<Output>,
     ) -> usize {
-        let last = self.log.last();
+        // Forwarded writes do not count, because they may never stop.
+        let last = self.last_written;
         let mut behind = 0;
         for (node, peer) in &mut self.peers {
             match peer.handshake {

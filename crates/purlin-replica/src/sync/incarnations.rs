@@ -4,7 +4,8 @@
 //! incarnations are pruned. An incarnation is *stable* once no member can deliver new writes of it:
 //! every member has reported it as ended and has observed no more of its dots than this replica. A
 //! stable incarnation is pruned when none of its writes is still stored. It then takes 16 bytes
-//! instead of an entry in every context.
+//! instead of an entry in every context. Neighbours report in their comparisons. The overlay collects
+//! the reports of all other members.
 //!
 //! An incarnation is never considered ended because it is unreachable, since that may be a
 //! partition. A node reports its own earlier incarnations as ended, and the membership reports
@@ -26,6 +27,7 @@ use purlin_cluster::{
     view::{Member, View},
 };
 use purlin_core::{Incarnation, Instant, NodeId, NodeName, hlc::NodeTag};
+use purlin_crdt::CausalContext;
 use serde::{Deserialize, Serialize};
 
 use super::{Output, Sync};
@@ -86,6 +88,12 @@ pub(super) struct Incarnations {
     present: BTreeSet<NodeName>,
     /// When pruning first considered each ended incarnation. Reset on restart.
     ended_since: BTreeMap<NodeTag, Instant>,
+    /// For ended incarnations, all dots that any of `acknowledged_by` has observed.
+    acknowledged: BTreeMap<NodeTag, CausalContext<NodeTag>>,
+    /// The members behind `acknowledged`, sorted.
+    acknowledged_by: Vec<NodeTag>,
+    /// The incarnations that the last pruning kept only for lack of acknowledgements.
+    awaited: Vec<NodeTag>,
 }
 
 impl Incarnations {
@@ -216,6 +224,64 @@ impl Sync {
         }
     }
 
+    /// Stops accepting messages of an incarnation that another replica reports as ended, and returns
+    /// the observed dots of it. Returns `None` if more of its writes may still arrive.
+    pub(crate) fn acknowledge_ended(
+        &mut self,
+        incarnation: NodeTag,
+    ) -> Option<CausalContext<NodeTag>> {
+        self.end(incarnation);
+        let is_neighbour = self.peers.keys().any(|node| NodeTag::of(node) == incarnation);
+        (incarnation != self.me && !is_neighbour).then(|| self.store.history().dots_of(incarnation))
+    }
+
+    /// Records that all of the sorted `members` have acknowledged the end of `incarnation`, and have
+    /// observed only the dots of it in `watermark`.
+    pub(crate) fn record_acknowledged(
+        &mut self,
+        members: &[NodeTag],
+        incarnation: NodeTag,
+        watermark: &CausalContext<NodeTag>,
+    ) {
+        let state = &mut self.incarnations;
+        if state.acknowledged_by != members {
+            state.acknowledged_by = members.to_vec();
+            state.acknowledged.clear();
+        }
+        if state.has_ended(incarnation) {
+            state.acknowledged.insert(incarnation, watermark.clone());
+        }
+    }
+
+    /// Returns the ended incarnations that need acknowledgements, once after each pruning.
+    pub(crate) fn take_awaited(&mut self) -> Vec<NodeTag> {
+        std::mem::take(&mut self.incarnations.awaited)
+    }
+
+    /// Returns those of `candidates` that are stable, and notes which others need acknowledgements.
+    fn find_stable(&mut self, candidates: Vec<NodeTag>, witnesses: &[NodeTag]) -> Vec<NodeTag> {
+        let (state, seen) = (&mut self.incarnations, self.store.context());
+        if !witnesses.iter().all(|witness| state.acknowledged_by.binary_search(witness).is_ok()) {
+            state.acknowledged.clear();
+        }
+        let covers = |witness: &NodeTag, incarnation: &NodeTag| {
+            let mut peers = self.peers.iter();
+            peers.any(|(node, peer)| {
+                NodeTag::of(node) == *witness && peer.covered.contains(incarnation)
+            })
+        };
+        let (stable, mut others): (Vec<_>, Vec<_>) = candidates.into_iter().partition(|it| {
+            state.acknowledged.get(it).is_some_and(|all| seen.covers_incarnation(all, it))
+                || witnesses.iter().all(|witness| covers(witness, it))
+        });
+        others.retain(|it| {
+            let has_gaps = self.store.history().seen_of(*it) < seen.highest(it);
+            !state.acknowledged.contains_key(it) && (has_gaps || self.store.stored_dots(*it) == 0)
+        });
+        state.awaited = others;
+        stable
+    }
+
     /// Prunes stable incarnations. If one still has stored writes, closes its gaps in the context
     /// instead.
     pub(super) fn prune(&mut self, now: Instant, out: &mut Vec<Output>) {
@@ -231,23 +297,14 @@ impl Sync {
         if !self.store.history().is_uniform() {
             return;
         }
-        let covers = |witness: &NodeTag, incarnation: &NodeTag| {
-            let mut peers = self.peers.iter();
-            peers.any(|(node, peer)| {
-                NodeTag::of(node) == *witness && peer.covered.contains(incarnation)
-            })
-        };
-        let stable: Vec<NodeTag> = old_enough
-            .into_iter()
-            .filter(|incarnation| witnesses.iter().all(|witness| covers(witness, incarnation)))
-            .collect();
-        for incarnation in stable {
+        for incarnation in self.find_stable(old_enough, &witnesses) {
             if self.store.stored_dots(incarnation) > 0 {
                 self.store.history_mut().close_gaps(incarnation);
             } else if self.store.history_mut().prune(incarnation) {
                 self.counters.pruned += 1;
                 self.incarnations.known.ended.remove(&incarnation);
                 self.incarnations.known.own.remove(&incarnation);
+                self.incarnations.acknowledged.remove(&incarnation);
                 for peer in self.peers.values_mut() {
                     peer.covered.remove(&incarnation);
                 }

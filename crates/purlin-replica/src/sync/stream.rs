@@ -86,13 +86,14 @@ impl Sync {
         self.log.confirmed(all.unwrap_or_else(|| self.log.last()));
     }
 
-    pub(super) fn enqueue(&mut self, update: Update, from: Option<NodeId>) {
+    pub(super) fn enqueue(&mut self, update: Update) {
         if self.peers.is_empty() {
             // Future neighbours get the write by anti-entropy.
             return;
         }
         let bytes = weight(update.store());
-        self.log.push(update, bytes, from);
+        self.log.push(update, bytes, None);
+        self.last_written = self.log.last();
     }
 
     pub(super) fn handle_updates(
@@ -119,9 +120,11 @@ impl Sync {
         let (update, invalid) = self.filter_valid(wall, update);
         if !update.context().is_empty() {
             self.counters.updates_joined += 1;
-            let changed = self.store.join(&update);
-            self.persist(out, || Record::Update(update.clone()));
-            self.after_change(from, changed, out);
+            if let Some(mut joined) = self.join_streamed(&update, header.whole) {
+                self.persist(out, || Record::Update(update.clone()));
+                self.forward(from, &mut joined);
+                self.after_change(from, joined.changed, out);
+            }
         }
         let upto = header.upto;
         match &invalid {
@@ -134,22 +137,9 @@ impl Sync {
                 out.push(Output::Send(from.clone(), Message::Refuse { upto, reason }));
             }
         }
-        if !self.config.forward || update.store().is_empty() {
-            return;
-        }
-        if header.whole && invalid.is_none() {
-            self.enqueue(update, Some(from.clone()));
+        if self.forwards() {
             self.flush(now, out);
-        } else {
-            // A filtered update has dots of omitted keys, so it is unsafe to forward to a replica
-            // that keeps more keys than we do.
-            self.request_comparisons(from, out);
         }
-    }
-
-    pub(super) fn request_comparisons(&self, from: &NodeId, out: &mut Vec<Output>) {
-        let others = self.peers.keys().filter(|node| *node != from);
-        out.extend(others.map(|node| Output::Send(node.clone(), Message::Behind)));
     }
 
     /// Removes entries with future timestamps or oversized values from an update, and returns the

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use purlin_cluster::OverlayConfig;
 use purlin_core::{Hlc, Rng, SystemClock};
 use purlin_net::{ServiceId, Transport, fault::FaultRule};
 use purlin_replica::{
@@ -12,7 +13,7 @@ use purlin_replica::{
     flags::Reason,
     replica::StartError,
 };
-use purlin_testkit::until;
+use purlin_testkit::{TestMember, until};
 
 pub(crate) struct Node {
     pub(crate) transport: Transport,
@@ -76,6 +77,49 @@ async fn a_write_reaches_every_node() {
         matches!(refused, StateError::Write(WriteError::WrongKind { is: Kind::Counter, .. })),
         "{refused}"
     );
+}
+
+/// Starts five members on one ring, each with a set.
+async fn ring(follows: bool) -> Vec<(TestMember, ReplicaSet)> {
+    let mut nodes: Vec<(TestMember, ReplicaSet)> = Vec::new();
+    for n in 1..=5 {
+        let seeds = Vec::from_iter(nodes.first().map(|(seed, _)| seed.transport.advertise()));
+        let transport = purlin_testkit::transport(&format!("n{n}"), 1).await;
+        let member = TestMember::with_overlay(transport, &seeds, OverlayConfig::forced());
+        let (config, hlc) = (ReplicaConfig::new(ServiceId(30), "state"), Arc::clone(&member.hlc));
+        let set = ReplicaSet::start(config, &member.transport, hlc, Rng::from_os()).unwrap();
+        if follows {
+            set.follow(&member.cluster);
+        }
+        set.add("started", 1).unwrap();
+        nodes.push((member, set));
+    }
+    nodes
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_the_overlay_a_write_reaches_nodes_that_are_not_neighbours() {
+    let nodes = ring(true).await;
+    for (member, set) in &nodes {
+        let others = nodes.iter().map(|(other, _)| other.id()).filter(|id| *id != member.id());
+        let others: Vec<_> = others.cloned().collect();
+        until("all states have arrived", || set.missing_from(others.clone()).is_empty()).await;
+        assert_eq!(set.read("started").unwrap().count(), 5);
+    }
+    until("each set has two neighbours", || nodes.iter().all(|it| it.1.status().lag.len() == 2))
+        .await;
+    nodes[0].1.put("cart:1", "apple", None).unwrap();
+    until("all read it", || nodes.iter().all(|(_, set)| value(set, "cart:1").is_some())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_set_that_follows_no_cluster_stays_a_full_mesh_on_the_overlay() {
+    let nodes = ring(false).await;
+    until("each set has all writes and four neighbours", || {
+        let is_complete = |set: &ReplicaSet| set.read("started").unwrap().count() == 5;
+        nodes.iter().all(|(_, set)| is_complete(set) && set.status().lag.len() == 4)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,6 +4,8 @@
 //! replicas must converge with every write accounted for. A failure prints its seed:
 //! `PURLIN_SIM_SEED=7 cargo test -p purlin-replica --test integration simulation`.
 
+mod overlay;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -16,6 +18,7 @@ use purlin_replica::{
     cell::StampedValue,
     digest::Leaf,
     journal::Record,
+    overlay::{self as links, Effects, Member, Overlay},
     slot::Slot,
     store::{Store, Update, WriteError},
     sync::{Counters, Input, Membership, Output, Sync, SyncConfig},
@@ -26,6 +29,7 @@ use purlin_testkit::simulation::{EventLoop, Network, replay_seed, seed_count};
 struct Node {
     id: NodeId,
     sync: Sync,
+    overlay: Overlay,
     hlc: Hlc,
     /// The encoded journal records.
     disk: Vec<Vec<u8>>,
@@ -84,6 +88,16 @@ struct World {
     part_bytes: usize,
     /// The probability of a compaction step per action.
     compacts: f64,
+    /// The topology that the next views announce.
+    announced: purlin_cluster::Topology,
+    /// Members without a replica.
+    bystanders: Vec<Member>,
+    /// The nodes that are down in the views of the others, and see the others as down.
+    minority: BTreeSet<usize>,
+    draining: BTreeSet<usize>,
+    /// The bytes sent to each member, and how many of all messages were the overlay's.
+    sent: BTreeMap<NodeName, usize>,
+    overlay_messages: usize,
 }
 
 /// The key prefixes from which interests are drawn.
@@ -95,6 +109,17 @@ impl World {
     }
 
     fn with(
+        seed: u64,
+        size: usize,
+        topology: Topology,
+        adjust: impl FnOnce(SyncConfig) -> SyncConfig,
+    ) -> Self {
+        let mut world = Self::unconnected(seed, size, topology, adjust);
+        world.connect();
+        world
+    }
+
+    fn unconnected(
         seed: u64,
         size: usize,
         topology: Topology,
@@ -140,17 +165,26 @@ impl World {
             value_bytes_max: 1 << sizes.below(10),
             part_bytes: 16 << sizes.below(8),
             compacts: [0.0, 0.05, 0.3, 0.8][sizes.below(4)],
+            announced: purlin_cluster::Topology::Mesh,
+            bystanders: Vec::new(),
+            minority: BTreeSet::new(),
+            draining: BTreeSet::new(),
+            sent: BTreeMap::new(),
+            overlay_messages: 0,
         };
         for n in 0..size {
             let node = world.start_node(n, 1, Vec::new());
             world.nodes.push(node);
         }
         world.membership_changed();
-        for (a, b) in world.edges.clone() {
-            let to = world.nodes[b].id.clone();
-            world.input(a, Input::Up(to));
-        }
         world
+    }
+
+    fn connect(&mut self) {
+        for (a, b) in self.edges.clone() {
+            let to = self.nodes[b].id.clone();
+            self.input(a, Input::Up(to));
+        }
     }
 
     fn start_node(&mut self, n: usize, incarnation: u64, disk: Vec<Vec<u8>>) -> Node {
@@ -164,7 +198,9 @@ impl World {
         let mut out = Vec::new();
         sync.begin(&wants, &mut out);
         let hlc = Hlc::new(&id);
-        let mut node = Node { hlc, sync, id, disk, compaction: None, away_until: None, epoch: 0 };
+        let overlay = Overlay::new(id.clone());
+        let mut node =
+            Node { hlc, sync, overlay, id, disk, compaction: None, away_until: None, epoch: 0 };
         for output in out {
             if let Output::Persist(record) = output {
                 node.disk.push(record.encode());
@@ -203,9 +239,18 @@ impl World {
         self.nodes[n].epoch = self.epoch;
         let others = self.nodes.iter().enumerate();
         let others = others.filter(|(m, node)| *m != n && node.away_until.is_none());
-        let others = others.map(|(_, node)| node.id.clone()).collect();
+        let others = others.map(|(_, node)| &node.id);
+        let others = others.chain(self.bystanders.iter().map(|it| &it.id)).cloned().collect();
         let membership = Membership { epoch: self.epoch, others, left: self.left.clone() };
         self.input(n, Input::Members(membership));
+        let present = self.nodes.iter().enumerate().filter(|(_, node)| node.away_until.is_none());
+        let members = present.map(|(m, node)| Member {
+            is_reachable: self.minority.contains(&m) == self.minority.contains(&n),
+            is_draining: self.draining.contains(&m),
+            ..overlay::member(node.id.clone())
+        });
+        let members = members.chain(self.bystanders.iter().cloned()).collect();
+        self.step(n, links::Input::View(self.announced, members));
     }
 
     fn wall(&self) -> WallTime {
@@ -215,10 +260,27 @@ impl World {
     }
 
     fn input(&mut self, n: usize, input: Input) {
+        self.step(n, links::Input::Replica(input));
+    }
+
+    fn step(&mut self, n: usize, input: links::Input) {
         let (now, wall) = (self.now, self.wall());
-        let mut out = Vec::new();
-        self.nodes[n].sync.step(now, wall, input, &mut out);
-        self.apply_outputs(n, out);
+        let (node, mut out) = (&mut self.nodes[n], Effects::default());
+        node.overlay.step(&mut node.sync, now, wall, input, &mut out);
+        self.overlay_messages += out.messages.len();
+        for (to, message) in out.messages {
+            self.send(n, &to, message.encode());
+        }
+        self.apply_outputs(n, out.outputs);
+    }
+
+    fn send(&mut self, n: usize, to: &NodeId, bytes: Vec<u8>) {
+        *self.sent.entry(to.name.clone()).or_default() += bytes.len();
+        if let Some(m) = self.nodes.iter().position(|node| node.id.name == to.name)
+            && !self.network.drops(&mut self.rng, n, m)
+        {
+            self.network.send(&mut self.rng, self.now, &self.nodes[n].id, to, bytes);
+        }
     }
 
     fn apply_outputs(&mut self, n: usize, out: Vec<Output>) {
@@ -226,12 +288,9 @@ impl World {
             if let Output::Persist(record) = &output {
                 self.nodes[n].disk.push(record.encode());
             }
-            let Output::Send(to, message) = output else { continue };
-            let m = self.nodes.iter().position(|node| node.id.name == to.name).unwrap();
-            if self.network.drops(&mut self.rng, n, m) {
-                continue;
+            if let Output::Send(to, message) = output {
+                self.send(n, &to, message.encode());
             }
-            self.network.send(&mut self.rng, self.now, &self.nodes[n].id, &to, message.encode());
         }
     }
 
@@ -541,7 +600,12 @@ impl EventLoop for World {
 
     fn sources(&self) -> impl IntoIterator<Item = Option<(Instant, Due)>> {
         let present = (0..self.nodes.len()).filter(|&n| self.nodes[n].away_until.is_none());
-        let wake = present.map(|n| (self.nodes[n].sync.wake_at(self.now, self.wall()), n)).min();
+        let wall = self.wall();
+        let wake_at = |node: &Node| {
+            let at = node.sync.wake_at(self.now, wall);
+            node.overlay.wake_at().map_or(at, |other| other.min(at))
+        };
+        let wake = present.map(|n| (wake_at(&self.nodes[n]), n)).min();
         [
             self.network.next_arrival().map(|at| (at, Due::Message)),
             wake.map(|(at, n)| (at, Due::Replica(n))),
@@ -553,8 +617,10 @@ impl EventLoop for World {
             Due::Message => {
                 let (from, to, bytes) = self.network.receive().unwrap();
                 let is_receiver = |node: &Node| node.id == to && node.away_until.is_none();
-                if let Some(n) = self.nodes.iter().position(is_receiver) {
-                    self.input(n, Input::Heard(from, Message::decode(&bytes).unwrap()));
+                let Some(n) = self.nodes.iter().position(is_receiver) else { return };
+                match links::Message::decode(&bytes) {
+                    Some(message) => self.step(n, links::Input::Received(from, message.unwrap())),
+                    None => self.input(n, Input::Heard(from, Message::decode(&bytes).unwrap())),
                 }
             }
             Due::Replica(n) => self.input(n, Input::Woke),
@@ -591,6 +657,7 @@ fn scenario(seed: u64) -> World {
     world.heal();
     world.until_converged(Duration::from_secs(120), seed);
     world.check_updates(seed);
+    assert_eq!(world.overlay_messages, 0, "seed {seed}: the overlay is off");
     world
 }
 
