@@ -49,6 +49,10 @@ pub(crate) struct Options {
     /// acknowledge-before-sink.
     #[arg(long, value_name = "BUG", requires = "scenario")]
     sabotage: Option<String>,
+    /// Switches the overlay on at any cluster size: few neighbours, and connections that close
+    /// after 1 s without a message.
+    #[arg(long)]
+    overlay: bool,
     /// Lists the scenarios.
     #[arg(long)]
     list: bool,
@@ -60,8 +64,7 @@ pub(crate) struct Options {
 impl Options {
     /// Converts the given options to the simulator's arguments.
     fn arguments(&self) -> Vec<String> {
-        let Self { scenario, seed, seeds, from, steps, trace, threads, sabotage, list, release: _ } =
-            self;
+        let Self { scenario, seed, seeds, from, steps, trace, threads, sabotage, .. } = self;
         let text = |number: Option<u64>| number.map(|number| number.to_string());
         let given = [
             ("--scenario", scenario.clone()),
@@ -75,9 +78,8 @@ impl Options {
         ];
         let given = given.into_iter().filter_map(|(name, value)| Some([name.to_owned(), value?]));
         let mut arguments: Vec<String> = given.flatten().collect();
-        if *list {
-            arguments.push("--list".to_owned());
-        }
+        let switches = [("--overlay", self.overlay), ("--list", self.list)];
+        arguments.extend(switches.iter().filter(|(_, on)| *on).map(|(name, _)| (*name).to_owned()));
         arguments
     }
 }

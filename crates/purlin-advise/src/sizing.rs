@@ -23,10 +23,13 @@ pub(crate) const THRESHOLDS: &[(&str, u64, Unit)] = &[
     ("tables-size-max", 50_000_000_000, Unit::Bytes),
     ("tables-memory-min", 512 << 20, Unit::Bytes),
     ("mesh-nodes-max", MESH_NODES_MAX, Unit::Count),
+    ("cluster-nodes-max", CLUSTER_NODES_MAX, Unit::Count),
 ];
 
 /// The usual limit of a full mesh. It is a rule of thumb and was not measured.
 const MESH_NODES_MAX: u64 = 50;
+/// The size for which the overlay is designed. Every node stores every member.
+const CLUSTER_NODES_MAX: u64 = 1_000;
 
 // The memory of one entry, without its key and value.
 pub(crate) const VALUE_BYTES: u64 = 280;
@@ -68,7 +71,7 @@ pub(crate) fn derive_service(facts: &mut Facts) {
         ("nodes-needed", needed),
         ("node-count", nodes),
         ("node-pairs", nodes.saturating_mul(nodes.saturating_sub(1)) / 2),
-        ("clusters", nodes.div_ceil(MESH_NODES_MAX)),
+        ("clusters", nodes.div_ceil(CLUSTER_NODES_MAX)),
         ("voters-needed", voters_needed),
         ("voter-count", voters),
         ("odd-voters", voters.saturating_sub(1) | 1),
@@ -97,7 +100,7 @@ pub(crate) fn derive_data(facts: &mut Facts, others: &[&Facts]) {
         let sum: u64 = placed(store).filter_map(|it| it.number(answer)).sum();
         facts.set(total, Value::Number(sum + facts.number(answer).unwrap_or(0), unit));
     }
-    let nodes = facts.number("node-count").unwrap_or(1).clamp(1, MESH_NODES_MAX);
+    let nodes = facts.number("node-count").unwrap_or(1).clamp(1, CLUSTER_NODES_MAX);
     let in_memory = placed("store = local|raft|crdt|presence|supervisor|near|partitioned");
     let used: u64 = in_memory.map(|it| bytes_per_node(it, nodes)).sum();
     let share = partitioned_share(facts, nodes);

@@ -1,11 +1,12 @@
 //! Forms the Raft group of the replicated store, and keeps its members equal to those of `main`.
 //!
 //! A group forms only after all of its first voters have opened it, and can add only nodes that
-//! have opened it. So a node that uses the store starts the service on every other member.
+//! have opened it. So a node that uses the store starts the service on its neighbours and on
+//! the members of `main`, which do the same.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::{StreamExt as _, future::BoxFuture};
 use purlin_cluster::MembersRpc;
 use purlin_consensus::{Group, GroupStatus, Machine, OnDisk, Raft, Role};
 use purlin_coordination::{
@@ -40,6 +41,8 @@ pub struct GroupManager {
     instance: Option<String>,
     raft: Raft,
     main: Group<Coordination>,
+    /// The configured voters of `main`.
+    voters: Vec<String>,
     kv: Kv,
     rpc: MembersRpc,
 }
@@ -55,6 +58,7 @@ impl GroupManager {
             instance: None,
             raft,
             main,
+            voters: host.settings().list("raft.voters"),
             kv: service.coordinator()?.kv(),
             rpc: host.rpc().ok()?.clone(),
         })
@@ -124,9 +128,16 @@ impl GroupManager {
         Ok(listing.entries.iter().map(|entry| entry.0[prefix.len()..].to_owned()).collect())
     }
 
-    /// Whether any alive member has started the service.
+    /// Whether a neighbour or a member of `main` has started the service.
     pub async fn is_used(&self) -> bool {
         self.call_members(false, &[]).await.iter().any(|(_, (is_started, ..))| *is_started)
+    }
+
+    /// Whether the overlay is on and this node is no member of `group`. Each request then needs a
+    /// connection that would otherwise close.
+    #[must_use]
+    pub fn is_distant<M: Machine>(&self, group: &Group<M>) -> bool {
+        self.rpc.cluster().overlay().is_on() && group.status().is_none()
     }
 
     /// Opens the group. If `founders` is empty, this reads or chooses them first.
@@ -247,22 +258,35 @@ impl GroupManager {
         (is_started, index, voters)
     }
 
-    /// Calls the other alive members that are not in `except`, and returns the replies.
+    /// Returns the alive neighbours and members of `main`. In a full mesh, these are all members.
+    fn contacts(&self) -> Vec<NodeId> {
+        let overlay = self.rpc.cluster().overlay();
+        let main = self.main.status().map(|it| &it.voters | &it.learners).unwrap_or_default();
+        let is_contact = |id: &&NodeId| {
+            overlay.neighbours.binary_search(id).is_ok()
+                || main.contains(&id.name)
+                || self.voters.iter().any(|voter| voter == id.name.as_str())
+        };
+        let others = overlay.view.alive().map(|it| &it.id).filter(|id| **id != overlay.view.me);
+        others.filter(is_contact).cloned().collect()
+    }
+
+    /// Calls the contacts that are not in `except`, and returns the replies.
     async fn call_members(&self, starts: bool, except: &[NodeId]) -> Vec<(NodeId, MemberState)> {
-        let view = self.rpc.cluster().view();
-        let mut calls = Vec::new();
-        for member in view.alive().filter(|it| it.id != view.me && !except.contains(&it.id)) {
-            calls.push(async move {
-                let (rpc, to) = (&self.rpc, member.name());
-                let state = match &self.instance {
-                    None => rpc.call(to, self.method(), &starts, CALL_TIMEOUT).await,
-                    Some(name) => {
-                        rpc.call(to, Method::new(self.spec.method), name, CALL_TIMEOUT).await
-                    }
-                };
-                Some((member.id.clone(), state.ok()?))
-            });
-        }
-        join_all(calls).await.into_iter().flatten().collect()
+        let mut members = self.contacts();
+        members.retain(|id| !except.contains(id));
+        let call = move |to: NodeId, within: Duration| async move {
+            let (rpc, to) = (&self.rpc, &to.name);
+            match &self.instance {
+                None => rpc.call(to, self.method(), &starts, within).await,
+                Some(name) => rpc.call(to, Method::new(self.spec.method), name, within).await,
+            }
+        };
+        let calls = self.rpc.fan_out(members, MembersRpc::CALLS_IN_FLIGHT_MAX, CALL_TIMEOUT, call);
+        let outcomes: Vec<_> = calls.collect().await;
+        let replies = outcomes.into_iter().filter_map(|(id, state)| Some((id, state.ok()?)));
+        let mut replies: Vec<_> = replies.collect();
+        replies.sort_by(|(a, _), (b, _)| a.cmp(b));
+        replies
     }
 }

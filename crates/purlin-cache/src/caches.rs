@@ -42,6 +42,11 @@ impl fmt::Debug for Caches {
 }
 
 impl Caches {
+    /// Whether a cache with near copies was opened, so that this node polls every member.
+    pub(crate) fn polls_members(&self) -> bool {
+        self.inner.node.invalidator.shortest_lease().is_some()
+    }
+
     /// Creates the caches of a node without a cluster. Every kind is stored locally, so the same
     /// program can later run in a cluster.
     #[must_use]

@@ -69,6 +69,7 @@ impl Service for Caches {
     }
 
     async fn facts(&self, _: &Host, facts: &mut Facts) {
+        facts.node.has_near_cache = Some(self.polls_members());
         if !self.stats().is_empty() {
             facts.used(CacheCapability::NAME);
         }

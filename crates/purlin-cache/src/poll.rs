@@ -5,6 +5,8 @@ use std::{
     time::Duration,
 };
 
+use futures_util::StreamExt as _;
+use purlin_cluster::{MemberCallError, MembersRpc};
 use purlin_core::NodeId;
 
 use crate::{
@@ -30,22 +32,28 @@ pub(crate) async fn poll_writers(inner: Weak<Registry>) {
         };
         let next = tokio::time::Instant::now() + lease / POLLS_PER_LEASE;
         let positions = registry.node.invalidator.positions();
-        let polls = positions.into_iter().map(|(node, at)| poll(&registry, node, at, lease));
-        futures_util::future::join_all(polls).await;
+        if !positions.is_empty() {
+            poll_each(&registry, positions, lease).await;
+        }
         drop(registry);
         tokio::time::sleep_until(next).await;
     }
 }
 
-async fn poll(registry: &Registry, writer: NodeId, at: Option<Position>, lease: Duration) {
+async fn poll_each(registry: &Registry, writers: Vec<(NodeId, Option<Position>)>, lease: Duration) {
     let node = &registry.node;
-    let polled_at = node.now();
-    let request =
-        PollRequest { at, lease_ms: u64::try_from(lease.as_millis()).unwrap_or(u64::MAX) };
-    match node.rpc().call(&writer.name, POLL, &request, lease / POLLS_PER_LEASE).await {
-        Ok(catchup) => node
-            .invalidator
-            .catch_up(&writer, polled_at, catchup, |write| registry.invalidate(write)),
-        Err(error) => tracing::debug!(%writer, %error, "invalidation poll failed"),
+    let lease_ms = u64::try_from(lease.as_millis()).unwrap_or(u64::MAX);
+    let poll = move |(writer, at): (NodeId, Option<Position>), within: Duration| async move {
+        let (polled_at, request) = (node.now(), PollRequest { at, lease_ms });
+        let catchup = node.rpc().call(&writer.name, POLL, &request, within).await?;
+        node.invalidator.catch_up(&writer, polled_at, catchup, |write| registry.invalidate(write));
+        Ok::<_, MemberCallError>(())
+    };
+    let (at_once, within) = (MembersRpc::CALLS_IN_FLIGHT_MAX, lease / POLLS_PER_LEASE);
+    let mut polls = node.rpc().fan_out(writers, at_once, within, poll);
+    while let Some(((writer, _), outcome)) = polls.next().await {
+        if let Err(error) = outcome {
+            tracing::debug!(%writer, %error, "invalidation poll failed");
+        }
     }
 }

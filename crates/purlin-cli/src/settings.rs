@@ -5,7 +5,7 @@
 
 use std::fmt::Write as _;
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream};
 use purlin_api::settings::{
     self as api, SettingsChangeReport, SettingsHistory, SettingsReport, SettingsRequest,
 };
@@ -20,6 +20,9 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
 use crate::args::{ChangeArgs, SettingsCommand};
+
+/// The most previews that the contacted node relays at a time.
+const PREVIEWS_AT_ONCE: usize = 16;
 
 pub(crate) async fn settings(
     client: &Client,
@@ -127,7 +130,8 @@ async fn change_all(
     output: &mut Output,
 ) -> CommandResult {
     let members = members(client, output).await?;
-    let results = join_all(members.iter().map(|(_, it)| request.send(it, Some(true), None))).await;
+    let sent = Vec::from_iter(members.iter().map(|(_, it)| request.send(it, Some(true), None)));
+    let results: Vec<_> = stream::iter(sent).buffered(PREVIEWS_AT_ONCE).collect().await;
     let mut previews = Vec::new();
     for ((name, _), result) in members.iter().zip(results) {
         let refused = |it: Failure| format!("no member was changed; {name}: {}", text(&it));

@@ -32,7 +32,9 @@ use self::{
 };
 use crate::args::UpArgs;
 
-/// How long the nodes may take to find each other before `up` gives up.
+/// The nodes that start together. More would starve each other, and be suspected of failure.
+const STARTS_AT_ONCE: usize = 16;
+/// How long a node may take to find the others before `up` gives up.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How often to check whether a crashed node was restarted manually.
@@ -67,12 +69,9 @@ pub(crate) async fn up(args: &UpArgs, context: Option<&str>, output: &mut Output
 
     let (exit_sender, mut exits) = mpsc::channel(64);
     let mut cluster = RunningCluster { nodes: Vec::new(), exit_sender };
-    for files in &layout.nodes {
-        cluster.start(files.clone())?;
-    }
     let client = layout.client()?;
     let ready = async {
-        cluster.until_ready(&layout, &mut exits).await?;
+        cluster.start_all(&layout, &mut exits, output).await?;
         until_registered(&client, &work.kinds(), output).await;
         CommandResult::Ok(())
     };
@@ -189,20 +188,42 @@ impl RunningCluster {
             .expect("only managed nodes report exits")
     }
 
-    /// Waits until every node sees every other alive.
-    async fn until_ready(
+    /// Starts the nodes in batches, and waits until every node sees every other alive.
+    async fn start_all(
         &mut self,
         layout: &Layout,
         exits: &mut mpsc::Receiver<NodeExit>,
+        output: &mut Output,
     ) -> CommandResult {
-        let deadline = Instant::now() + READY_WITHIN;
-        let mut waiting: Vec<&NodeFiles> = layout.nodes.iter().collect();
+        let all = layout.nodes.len();
+        for batch in layout.nodes.chunks(STARTS_AT_ONCE) {
+            for files in batch {
+                self.start(files.clone())?;
+            }
+            if self.nodes.len() < all {
+                self.until_ready(batch, layout, exits).await?;
+                output.note(&format!("started {} of {all} nodes", self.nodes.len()));
+            }
+        }
+        self.until_ready(&layout.nodes, layout, exits).await
+    }
+
+    /// Waits until each of `nodes` sees as many members alive as have started.
+    async fn until_ready(
+        &mut self,
+        nodes: &[NodeFiles],
+        layout: &Layout,
+        exits: &mut mpsc::Receiver<NodeExit>,
+    ) -> CommandResult {
+        let (started, mut deadline) = (self.nodes.len(), Instant::now() + READY_WITHIN);
+        let mut waiting: Vec<&NodeFiles> = nodes.iter().collect();
         while let Some(files) = waiting.last() {
             let client = Client::of(vec![files.endpoint(&layout.token)])?;
             tokio::select! {
                 members = Members::of(&client) => {
-                    if members.is_ok_and(|members| members.count("alive") == layout.nodes.len()) {
+                    if members.is_ok_and(|members| members.count("alive") >= started) {
                         waiting.pop();
+                        deadline = Instant::now() + READY_WITHIN;
                         continue;
                     }
                 }
@@ -217,8 +238,7 @@ impl RunningCluster {
                 let name = files.name.clone();
                 self.kill_all();
                 return Err(Failure::NotDone(format!(
-                    "{name} did not see all {} nodes alive within {READY_WITHIN:?}; see {}",
-                    layout.nodes.len(),
+                    "{name} did not see all {started} nodes alive within {READY_WITHIN:?}; see {}",
                     logs.display()
                 )));
             }

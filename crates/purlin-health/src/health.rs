@@ -65,7 +65,7 @@ impl Health {
         });
         let weak = Arc::downgrade(&shared);
         shared.rpc.serve(ROW, move |_, ()| {
-            let row = weak.upgrade().map(|shared| Self(shared).row());
+            let row = weak.upgrade().map(|shared| Self(shared).row().abridged());
             std::future::ready(row.ok_or_else(|| Rejection::here("this node has shut down")))
         })?;
         if shared.is_enabled {
@@ -101,6 +101,7 @@ impl Health {
     }
 
     /// Collects the rows of all members, within one second. The report names the missing members.
+    /// Above 64 other members, a row has only some of its links: see [`Row::links`].
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
@@ -110,9 +111,10 @@ impl Health {
         let (mut matrix, mut unanswered, mut unsupported) = (Vec::new(), Vec::new(), Vec::new());
         for member in view.members.iter().filter(|member| member.state != State::Left) {
             let name = member.name().to_string();
-            match replies.iter().find(|(id, _)| *id == member.id).map(|(_, reply)| reply) {
-                None if member.id == view.me => matrix.push(self.row()),
-                Some(Ok(row)) if row.node == name => matrix.push(row.clone()),
+            let found = replies.binary_search_by(|(id, _)| id.cmp(&member.id));
+            match found.ok().map(|at| &replies[at].1) {
+                None if member.id == view.me => matrix.push(self.row().abridged()),
+                Some(Ok(row)) if row.node == name => matrix.push(row.clone().abridged()),
                 Some(Err(MemberCallError::Call(CallError::NoMethod(_)))) => unsupported.push(name),
                 Some(_) | None => unanswered.push(name),
             }

@@ -2,6 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The longest row that a report has in full.
+const COMPLETE_LINKS_MAX: usize = 64;
+/// How many of its first links a longer row keeps, and how many of its other broken ones.
+const ABRIDGED_LINKS: usize = 16;
+
 /// A kind of fault that is detected while the cluster runs.
 // The order of the variants is part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -105,8 +110,25 @@ pub struct Measurement {
 pub struct Row {
     /// The measuring node.
     pub node: String,
-    /// One link per other member, sorted by name.
+    /// One link per other member, sorted by name. If there are more than 64, a report has only the
+    /// first 16, and up to 16 broken ones.
     pub links: Vec<Link>,
+}
+
+impl Row {
+    /// Shortens a long row, so that a report does not grow with the square of the cluster's size.
+    pub(crate) fn abridged(mut self) -> Self {
+        if self.links.len() > COMPLETE_LINKS_MAX {
+            let mut broken = self.links.split_off(ABRIDGED_LINKS);
+            broken.retain(|link| matches!(link.reach, Reach::InboundOnly | Reach::None));
+            // Every row has the members that are down. Only this row has its one-way faults.
+            broken.sort_by_key(|link| link.reach == Reach::None);
+            broken.truncate(ABRIDGED_LINKS);
+            broken.sort_by(|a, b| a.to.cmp(&b.to));
+            self.links.extend(broken);
+        }
+        self
+    }
 }
 
 /// The path from a row's node to another member.
@@ -159,4 +181,32 @@ pub struct Report {
     pub unanswered: Vec<String>,
     /// Members without detectors: an older release, or a build without the `health` feature.
     pub unsupported: Vec<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn row(links: usize) -> Row {
+        let link = |n: usize| Link {
+            to: format!("n{n:04}"),
+            reach: match n {
+                500..600 => Reach::None,
+                900 => Reach::InboundOnly,
+                _ => Reach::Both,
+            },
+            rtt_us: None,
+            clock_offset_ms: None,
+            clock_error_ms: None,
+        };
+        Row { node: "me".to_owned(), links: (0..links).map(link).collect() }
+    }
+
+    #[test]
+    fn only_a_long_row_is_cut_to_its_first_and_its_broken_links() {
+        assert_eq!(row(64).abridged(), row(64));
+        let kept = row(1_000).abridged().links.into_iter().map(|link| link.to);
+        let expected = (0..16).chain(500..515).chain([900]).map(|n| format!("n{n:04}"));
+        assert_eq!(Vec::from_iter(kept), Vec::from_iter(expected));
+    }
 }

@@ -5,8 +5,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
-use purlin_cluster::{MemberCallError, State};
+use futures_util::StreamExt as _;
+use purlin_cluster::{MemberCallError, MembersRpc, State};
 use purlin_core::{NodeName, Outcome};
 use purlin_net::rpc::{CallError, Method, ServeError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -91,15 +91,36 @@ impl Node {
         if let Some(members) = &self.members {
             let view = members.cluster().view();
             let present = view.members.iter().filter(|member| member.state != State::Left);
-            nodes.extend(present.map(|member| member.name().clone()));
+            let names = present.map(|member| member.name());
+            nodes.extend(names.filter(|name| **name != self.id.name).cloned());
         }
-        nodes.sort();
-        nodes.dedup();
-        let each = nodes.iter().map(|node| Box::pin(self.ask(node, name, command.clone())));
-        let replies = join_all(each.collect::<Vec<_>>()).await;
+        self.ask_each(nodes, name, command).await
+    }
+
+    /// Sends `command` to `nodes`, with a bound on the calls in flight and one deadline.
+    pub(crate) async fn ask_each<T: DeserializeOwned>(
+        &self,
+        nodes: Vec<NodeName>,
+        name: &str,
+        command: Command,
+    ) -> Asked<T> {
+        let command = &command;
+        let call = move |node: NodeName, limit| async move {
+            Ok(Box::pin(self.ask_within::<T>(&node, name, command.clone(), limit)).await)
+        };
+        let mut replies = Vec::new();
+        if let Some(members) = &self.members {
+            let at_once = MembersRpc::CALLS_IN_FLIGHT_MAX;
+            replies = members.fan_out(nodes, at_once, ANSWER_WITHIN, call).collect().await;
+        } else {
+            for node in nodes {
+                replies.push((node.clone(), call(node, ANSWER_WITHIN).await));
+            }
+        }
+        replies.sort_by(|(a, _), (b, _)| a.cmp(b));
         let mut asked = Asked { answers: Vec::new(), unanswered: Vec::new() };
-        for (node, reply) in nodes.into_iter().zip(replies) {
-            match reply {
+        for (node, reply) in replies {
+            match reply.unwrap_or_else(|why| Err(PipelineError::Unavailable(why.to_string()))) {
                 Ok(answer) => asked.answers.extend(answer.map(|answer| (node, answer))),
                 Err(why) => {
                     let (node, error) = (node.to_string(), why.to_string());
@@ -119,6 +140,16 @@ impl Node {
     ) -> Result<Option<T>> {
         let is_replay = matches!(command, Command::Replay(_));
         let limit = if is_replay { REPLAY_WITHIN + REPLAY_MARGIN } else { ANSWER_WITHIN };
+        self.ask_within(node, name, command, limit).await
+    }
+
+    async fn ask_within<T: DeserializeOwned>(
+        &self,
+        node: &NodeName,
+        name: &str,
+        command: Command,
+        limit: Duration,
+    ) -> Result<Option<T>> {
         let undecodable = |why| PipelineError::unknown(format!("cannot decode the reply: {why}"));
         let reply = match self.members.as_ref().filter(|_| *node != self.id.name) {
             None => {

@@ -12,7 +12,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use purlin_core::{Clock, NodeId, backoff::Backoff};
+use purlin_core::{Clock, Instant, NodeId, NodeName, backoff::Backoff};
 use purlin_services::lease::{Fencing, HeldLease, LeaseError};
 use tokio::{
     runtime::Handle,
@@ -29,6 +29,36 @@ const DEFER_FOR: Duration = Duration::from_millis(1_500);
 /// The pause between comparisons. It grows while the parts that this node gives up return to it.
 const BALANCE: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(300));
 const RELEASE_WITHIN: Duration = Duration::from_secs(1);
+/// The members that a node of a large cluster compares itself with between two surveys.
+const COMPARED_MAX: usize = 3;
+
+/// The last request to all members. On the overlay, one per comparison would keep all connected.
+struct Survey {
+    /// The epoch of the view. `None` in a full mesh, where every comparison asks all members.
+    epoch: Option<u64>,
+    next_at: Option<Instant>,
+    pause: Backoff,
+    /// The other members that held the fewest parts.
+    lightest: Vec<NodeName>,
+}
+
+impl Survey {
+    fn new(epoch: Option<u64>) -> Self {
+        Self { epoch, next_at: None, pause: BALANCE, lightest: Vec::new() }
+    }
+
+    /// Returns whether to ask all members now. Surveys become rarer while the view stays the same.
+    fn start(&mut self, epoch: Option<u64>, now: Instant) -> bool {
+        if epoch.is_none() || epoch != self.epoch {
+            *self = Self::new(epoch);
+        }
+        let is_due = self.next_at.is_none_or(|at| at <= now);
+        if is_due {
+            self.next_at = Some(now + self.pause.advance());
+        }
+        is_due
+    }
+}
 
 pub(crate) struct PartLeases {
     pipeline: String,
@@ -112,12 +142,15 @@ impl PartLeases {
 
     /// Gives parts to nodes that hold fewer, for as long as `node` exists.
     pub(crate) async fn balance(&self, node: &Weak<Node>) -> Option<()> {
-        let (mut pause, mut gave_up_at) = (BALANCE, None);
+        let (mut pause, mut gave_up_at, mut survey) = (BALANCE, None, Survey::new(None));
         loop {
             sleep(pause.advance()).await;
             let is_compared = self.state.lock().parts.len() > 1 && self.held() > 0;
-            let fewest =
-                if is_compared { self.fewest_of_others(&node.upgrade()?).await } else { None };
+            let fewest = if is_compared {
+                self.fewest_of_others(&node.upgrade()?, &mut survey).await
+            } else {
+                None
+            };
             let held = self.held();
             let mut state = self.state.lock();
             state.fewest = fewest;
@@ -125,7 +158,7 @@ impl PartLeases {
                 pause.reset();
             }
             if fewest.is_some_and(|fewest| fewest + 2 <= held) {
-                gave_up_at = Some(held);
+                (gave_up_at, survey) = (Some(held), Survey::new(None));
                 let last = state.parts.values().rev().find_map(|part| part.give_up.as_ref());
                 last.into_iter().for_each(CancellationToken::cancel);
             }
@@ -159,9 +192,21 @@ impl PartLeases {
         self.is_free(name).await
     }
 
-    async fn fewest_of_others(&self, node: &Arc<Node>) -> Option<usize> {
-        let answers = node.ask_all::<Option<usize>>(&self.pipeline, Command::Held).await.answers;
-        answers.into_iter().filter(|it| it.0 != self.holder.name).filter_map(|it| it.1).min()
+    async fn fewest_of_others(&self, node: &Arc<Node>, survey: &mut Survey) -> Option<usize> {
+        let overlay = node.members.as_ref().map(|members| members.cluster().overlay());
+        let epoch = overlay.filter(|it| it.is_on()).map(|it| it.view.epoch.0);
+        let asks_all = survey.start(epoch, self.clock.now());
+        let asked = match asks_all {
+            true => node.ask_all::<Option<usize>>(&self.pipeline, Command::Held).await,
+            false => node.ask_each(survey.lightest.clone(), &self.pipeline, Command::Held).await,
+        };
+        let others = asked.answers.into_iter().filter(|it| it.0 != self.holder.name);
+        let mut others: Vec<_> = others.filter_map(|(name, held)| Some((held?, name))).collect();
+        others.sort_unstable();
+        if asks_all {
+            survey.lightest = others.iter().take(COMPARED_MAX).map(|it| it.1.clone()).collect();
+        }
+        others.first().map(|(held, _)| *held)
     }
 }
 
@@ -172,5 +217,23 @@ impl Drop for Holding {
         // If the release fails, the lease expires.
         let release = async move { drop(timeout(RELEASE_WITHIN, lease.release()).await) };
         leases.releases.spawn_on(release, &leases.runtime);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn surveys_become_rare_only_on_the_overlay_and_restart_with_a_new_view() {
+        let mut survey = Survey::new(None);
+        let mut count = |epoch, from: u64| {
+            let times = (from..from + 1_200).step_by(3).map(Duration::from_secs);
+            times.filter(|at| survey.start(epoch, Instant::from_start(*at))).count()
+        };
+        assert_eq!(count(None, 0), 400);
+        assert_eq!(count(Some(1), 1_200), 10);
+        assert_eq!(count(Some(1), 2_400), 4);
+        assert_eq!(count(Some(2), 3_600), 10);
     }
 }

@@ -111,10 +111,19 @@ pub struct NodeFacts {
     pub is_http_exposed: Option<bool>,
     /// The timeouts in force.
     pub timeouts: Timeouts,
-    /// The smoothed round trip to each alive member, in microseconds.
+    /// The smoothed round trip to alive members, in microseconds. Of a large cluster, only the slowest
+    /// members and the voters of this node's groups are listed.
     pub round_trips_us: Option<Vec<(String, u64)>>,
     /// The number of open connections to other nodes.
     pub connections: Option<u64>,
+    /// Whether the overlay is on. `None` in a release without it.
+    pub is_overlay: Option<bool>,
+    /// The number of members to which the node stays connected.
+    pub neighbours: Option<u64>,
+    /// Whether a cache of the node keeps near copies, and therefore polls every member.
+    pub has_near_cache: Option<bool>,
+    /// Whether the node has a cluster-wide rate limit.
+    pub has_cluster_rate: Option<bool>,
     /// Datagrams under an unknown gossip key, and refused handshakes, since the start.
     pub rejected: Option<u64>,
     /// Calls that ended at their deadline, out of all calls since the start.

@@ -84,7 +84,7 @@ fn a_mistyped_id_is_found_or_gets_the_nearest_match() {
 fn without_facts_only_the_checks_of_the_member_list_pass() {
     let report = review(&cluster(3, |_| json!({"field_of_a_later_release": 1})));
     let passed = report.findings.iter().filter(|it| it.outcome == Pass).map(|it| &*it.id);
-    assert_eq!(passed.collect::<Vec<_>>(), ["MEMBER-001", "MEMBER-002", "MESH-001"]);
+    assert_eq!(passed.collect::<Vec<_>>(), ["MEMBER-001", "MEMBER-002", "MESH-001", "MESH-003"]);
     assert_eq!(report.finding("DISK-001").unwrap().evidence, ["not measured on n1, n2, n3"]);
 }
 
@@ -238,8 +238,63 @@ fn evidence_is_bounded_at_200_nodes() {
     for Finding { id, evidence, .. } in &report.findings {
         assert!(evidence.len() <= 10 && evidence.iter().all(|line| line.len() < 410), "{id}");
     }
-    assert_eq!(report.finding("MESH-001").unwrap().evidence, ["200 members form 19900 pairs"]);
     assert_eq!(report.finding("MESH-002").unwrap().evidence[9], "and 191 more");
+}
+
+#[test]
+fn a_large_full_mesh_is_reported_with_its_cause() {
+    let node = |is_overlay: bool, max: &str| json!({"is_overlay": is_overlay, "settings": [["cluster.mesh_members_max", max]]});
+    let with_n1 = |size, n1: Value, others: Value| {
+        let facts = cluster(size, |n| if n == 1 { n1.clone() } else { others.clone() });
+        finding(&facts, "MESH-001").evidence.concat()
+    };
+    let mesh = || node(false, "50");
+    assert_eq!(with_n1(60, node(true, "50"), node(true, "50")), "");
+    assert_eq!(with_n1(50, json!({}), mesh()), "");
+    assert_eq!(
+        with_n1(60, json!({}), mesh()),
+        "60 members form 1770 pairs: the release on n1 has no overlay"
+    );
+    assert!(with_n1(9, json!({}), node(false, "8")).ends_with("n1 has no overlay"));
+    assert!(with_n1(60, node(false, "99"), mesh()).ends_with("mesh_members_max is 99 on n1"));
+    assert!(with_n1(60, mesh(), mesh()).ends_with("too full to announce the overlay"));
+}
+
+#[test]
+fn on_the_overlay_only_the_backlogs_to_neighbours_count() {
+    let outcome = |is_overlay: bool| {
+        let node = json!({"is_overlay": is_overlay, "neighbours": 8, "connections": 1_000,
+            "memory": {"name": "machine", "used": 0, "of": 1 << 30},
+            "settings": [["limits.credit_bytes", "8388608"]]});
+        finding(&cluster(3, |_| node.clone()), "MESH-002").outcome
+    };
+    assert_eq!((outcome(true), outcome(false)), (Pass, Issues));
+}
+
+#[test]
+fn polls_of_many_members_are_an_issue_on_the_overlay() {
+    let outcome = |is_overlay: bool, caches: u64, rates: u64| {
+        let facts = cluster(60, |n| {
+            json!({"is_overlay": is_overlay, "has_near_cache": n <= caches,
+                "has_cluster_rate": n <= rates})
+        });
+        finding(&facts, "MESH-003").outcome
+    };
+    assert_eq!((outcome(false, 60, 60), outcome(true, 0, 50)), (Pass, Pass));
+    assert_eq!((outcome(true, 1, 0), outcome(true, 0, 51)), (Issues, Issues));
+}
+
+#[test]
+fn the_default_peer_limit_of_an_older_release_is_no_difference() {
+    let outcome = |is_overlay: Option<bool>, value: &str| {
+        let facts = cluster(3, |n| match n {
+            1 => json!({"is_overlay": is_overlay, "settings": [["limits.peers_max", value]]}),
+            _ => json!({"is_overlay": false, "settings": [["limits.peers_max", "4096"]]}),
+        });
+        finding(&facts, "CONFIG-002").outcome
+    };
+    assert_eq!(outcome(None, "1024"), Pass);
+    assert_eq!((outcome(None, "9"), outcome(Some(false), "1024")), (Issues, Issues));
 }
 
 #[test]

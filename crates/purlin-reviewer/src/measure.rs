@@ -1,6 +1,6 @@
 //! Measures what every node has: network, processes and guards.
 
-use std::time::Duration;
+use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
 use futures_util::future::BoxFuture;
 use purlin_guard::BreakerState;
@@ -19,6 +19,8 @@ use crate::{Review, machine};
 const RECENT_RESTART: Duration = Duration::from_secs(600);
 /// The number of processes that are read before other tasks get to run.
 const PROCESSES_PER_POLL: usize = 4_096;
+/// The slowest round trips that a node reports. All of them would make a review quadratic in size.
+const ROUND_TRIPS_MAX: usize = 50;
 
 /// Measures this node, and postpones its own scheduled review.
 pub(super) fn node_facts(review: Review<'_>, is_collector: bool) -> BoxFuture<'_, Box<NodeFacts>> {
@@ -36,8 +38,19 @@ pub(super) fn node_facts(review: Review<'_>, is_collector: bool) -> BoxFuture<'_
         without_services(&mut facts);
         let mut facts = host.facts(facts, is_collector).await;
         state.sources.lock().retain(|source| source(&mut facts));
+        abridge_round_trips(&mut facts);
         facts
     })
+}
+
+fn abridge_round_trips(facts: &mut NodeFacts) {
+    let Some(trips) = facts.round_trips_us.as_mut().filter(|it| it.len() > ROUND_TRIPS_MAX) else {
+        return;
+    };
+    let voters: BTreeSet<_> = facts.groups.iter().flatten().flat_map(|it| &it.voters).collect();
+    trips.sort_by_key(|(_, micros)| Reverse(*micros));
+    let faster = trips.split_off(ROUND_TRIPS_MAX);
+    trips.extend(faster.into_iter().filter(|(name, _)| voters.contains(name)));
 }
 
 /// Sets the facts that hold for a service that is not compiled or has not started.
@@ -47,6 +60,7 @@ fn without_services(facts: &mut NodeFacts) {
     facts.replicas = Some(Vec::new());
     facts.unfenced_singletons = Some(Vec::new());
     facts.unfenced_writes = Some(0);
+    facts.has_near_cache = Some(false);
     facts.supervisors_without_policy = Some(Vec::new());
     facts.failing_children = Some(Vec::new());
     facts.unused = Some(Vec::new());
@@ -64,6 +78,9 @@ fn network(review: Review<'_>, facts: &mut NodeFacts) {
     facts.round_trips_us = Some(round_trips.collect());
     let (stats, calls) = (transport.stats(), review.rpc().rpc().stats());
     facts.connections = Some(stats.channels.iter().map(|channel| channel.connections).sum());
+    let overlay = review.cluster().overlay();
+    facts.is_overlay = Some(overlay.is_on());
+    facts.neighbours = Some(overlay.neighbours.len() as u64);
     // The other refusals are normal when nodes start and stop.
     let mismatches = [
         RefusalCode::Version,
@@ -127,6 +144,8 @@ fn label(info: &ProcessInfo) -> String {
 }
 
 fn guards(host: &Host, facts: &mut NodeFacts) {
+    let all = host.processes().guards().all();
+    facts.has_cluster_rate = Some(all.iter().any(|guard| guard.cluster_rate().is_some()));
     let retries = facts.retries.insert(Vec::new());
     let open = facts.open_breakers.insert(Vec::new());
     for guard in host.processes().guards().snapshots() {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::StreamExt as _;
 use purlin_cluster::{MemberCallError, MembersRpc, swim::State, view::View};
 use purlin_core::{NodeId, WallTime};
 use purlin_host::{
@@ -159,8 +159,8 @@ struct EndedCall {
 
 /// Calls `targets` in order. Those whose turn comes after `within` are not called.
 ///
-/// Unlike `multi_call`, this bounds the calls in flight and times each one. Otherwise one member
-/// that times out would hide the clock offsets of all others.
+/// Unlike `multi_call`, this times each call. Otherwise one member that times out would hide the
+/// clock offsets of all others.
 async fn call_each(
     review: Review<'_>,
     targets: Vec<NodeId>,
@@ -169,21 +169,16 @@ async fn call_each(
     within: Duration,
     on_end: &mut (dyn FnMut(EndedCall) + Send),
 ) {
-    let (started, request) = (Instant::now(), &request);
-    let (mut targets, mut calls) = (targets.into_iter(), FuturesUnordered::new());
-    loop {
-        while calls.len() < CALLS_IN_FLIGHT_MAX
-            && started.elapsed() < within
-            && let Some(member) = targets.next()
-        {
-            calls.push(async move {
-                let queued = started.elapsed();
-                let timeout = CALL_TIMEOUT.min(within.saturating_sub(queued));
-                let result = review.rpc().call(&member.name, method, request, timeout).await;
-                EndedCall { member, queued, took: started.elapsed() - queued, result }
-            });
+    let (rpc, request) = (review.rpc(), &request);
+    let call = move |member: NodeId, remaining: Duration| async move {
+        let started = Instant::now();
+        let result = rpc.call(&member.name, method, request, CALL_TIMEOUT.min(remaining)).await;
+        Ok(EndedCall { member, queued: within - remaining, took: started.elapsed(), result })
+    };
+    let mut calls = rpc.fan_out(targets, CALLS_IN_FLIGHT_MAX, within, call);
+    while let Some((_, outcome)) = calls.next().await {
+        if let Ok(ended) = outcome {
+            on_end(ended);
         }
-        let Some(ended) = calls.next().await else { return };
-        on_end(ended);
     }
 }

@@ -14,10 +14,14 @@ const MEASURES = {
 const table = byId("matrix"), body = table.tBodies[0];
 let report = null, selected = null;
 
+/** Whether the rows are incomplete, as they are in a large cluster. */
+const isAbridged = () => report.matrix.length > NODES_MAX && report.matrix[0].links.length < NODES_MAX;
+
 function describe(from, to, link) {
   if (from === to) return `${from} does not probe itself`;
   if (link?.reach === "none") return `${from} receives nothing from ${to}`;
   if (link?.reach === "inbound_only") return `${from} receives from ${to}, but ${to} receives nothing from ${from}`;
+  if (!link && isAbridged()) return `${from} reports only its first and its broken links`;
   if (link?.reach !== "both") return `${from} has not measured ${to}`;
   const clocks = link.clock_offset_ms === null ? "" : `, clock offset ${offset(link.clock_offset_ms)} ± ${link.clock_error_ms} ms`;
   return `${from} to ${to}: round trip ${micros(link.rtt_us)}${clocks}`;
@@ -62,11 +66,18 @@ function draw() {
   const all = namesByFaults(), words = byId("matrix-search").value.toLowerCase().split(/[\s,]+/).filter(Boolean);
   // A large matrix scrolls, so it keeps the faults first, where they are visible.
   if (all.length <= NUMBERS_MAX) all.sort(byName);
-  const names = all.filter((name) => !words.length || words.some((word) => name.toLowerCase().includes(word))).slice(0, NODES_MAX);
-  const rows = [...new Set([...names, ...all])].slice(0, NODES_MAX).flatMap((name) => report.matrix.filter((row) => row.node === name));
+  const found = all.filter((name) => !words.length || words.some((word) => name.toLowerCase().includes(word))).slice(0, NODES_MAX);
+  let rows = [...new Set([...found, ...all])].slice(0, NODES_MAX).flatMap((name) => report.matrix.filter((row) => row.node === name));
+  let names = found;
+  if (isAbridged()) {
+    // The search selects rows, and the columns are the members that those rows list.
+    rows = rows.filter((row) => found.includes(row.node));
+    const listed = new Set(rows.flatMap((row) => row.links.map((link) => link.to)));
+    names = all.filter((name) => listed.has(name)).slice(0, NODES_MAX);
+  }
   const emptyText = all.length < 2 ? "No other member has been measured." : !names.length && "No node matches the search.";
   showNote(byId("matrix-empty"), emptyText);
-  showNote(byId("matrix-more"), all.length > NUMBERS_MAX && `${names.length} of ${all.length} columns, nodes with faults first. Search for up to ${NUMBERS_MAX} nodes to see their numbers.`);
+  showNote(byId("matrix-more"), all.length > NUMBERS_MAX && `${names.length} of ${all.length} columns, nodes with faults first. ${isAbridged() ? "Search for a node to see its row." : `Search for up to ${NUMBERS_MAX} nodes to see their numbers.`}`);
   byId("matrix-view").hidden = Boolean(emptyText);
   table.dataset.compact = String(names.length > NUMBERS_MAX);
   drawCells(table.tHead.rows[0], h("th", { scope: "col" }, "from \\ to"), names, (name) => h("th", { scope: "col", title: name }, h("span", {}, name)), () => {});

@@ -4,6 +4,8 @@
 import { byId, flash, micros, reconcile, s, setText } from "./draw.js";
 
 const WIDTH = 540, HEIGHT = 384, MEMBER_W = 144, MEMBER_H = 80;
+// Above MEMBERS_MAX, only EXCERPT members are drawn. A note lists at most NAMES_MAX names.
+const MEMBERS_MAX = 50, EXCERPT = 16, NAMES_MAX = 10;
 
 /** Returns the positions of `count` members: a point, a line, a triangle or a ring. */
 function positions(count) {
@@ -23,24 +25,40 @@ drawing.setAttribute("viewBox", `0 0 ${WIDTH} ${HEIGHT}`);
 const layers = Object.fromEntries(["links", "labels", "suspicions", "members"].map((name) => [name, drawing.appendChild(s("g", { class: name }))]));
 let before = new Map();
 
+const linksOf = (links, name) => links?.nodes?.find((node) => node.name === name)?.links;
+
 /** Returns the state of a link as `from` reports it. */
 function halfState(links, from, to) {
-  const known = links?.nodes?.find((node) => node.name === from);
-  return known?.links?.find((link) => link.to === to)?.state ?? "unknown";
+  return linksOf(links, from)?.find((link) => link.to === to)?.state ?? "unknown";
+}
+
+/** Whether to draw a line between two members. On the overlay, a member reports only some links. */
+function hasLink(links, a, b) {
+  const reports = [[a, b], [b, a]].map(([from, to]) => linksOf(links, from)?.some((link) => link.to === to));
+  return reports.includes(true) || !reports.includes(false);
+}
+
+/** Returns the members to draw. Of a large cluster: this node, then its links, then the members that are not alive. */
+function excerpt(members, links, own) {
+  if (members.length <= MEMBERS_MAX) return members;
+  const linked = new Set(linksOf(links, own)?.filter((link) => link.state === "up").map((link) => link.to));
+  const rank = (m) => (m.name === own ? 0 : linked.has(m.name) && linked.size < EXCERPT ? 1 : m.state !== "alive" ? 2 : 3);
+  return members.toSorted((a, b) => rank(a) - rank(b)).slice(0, EXCERPT);
 }
 function roundTrip(links, a, b) {
-  const both = [[a, b], [b, a]].map(([from, to]) => links?.nodes?.find((n) => n.name === from)?.links?.find((l) => l.to === to)?.rtt_us).filter((us) => us !== null && us !== undefined);
+  const both = [[a, b], [b, a]].map(([from, to]) => linksOf(links, from)?.find((l) => l.to === to)?.rtt_us).filter((us) => us !== null && us !== undefined);
   return both.length ? Math.min(...both) : null;
 }
 
 export function drawTopology(members, links, own) {
-  const shown = members.filter((m) => m.state !== "left").sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+  const present = members.filter((m) => m.state !== "left");
+  const shown = excerpt(present, links, own).sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
   const spots = positions(shown.length);
   const scale = shown.length > 8 ? 0.56 : shown.length > 5 ? 0.68 : shown.length > 3 ? 0.78 : 1;
   const at = new Map(shown.map((m, i) => [m.name, spots[i]]));
 
   const pairs = [];
-  shown.forEach((a, i) => shown.slice(i + 1).forEach((b) => pairs.push([a, b])));
+  shown.forEach((a, i) => shown.slice(i + 1).forEach((b) => hasLink(links, a.name, b.name) && pairs.push([a, b])));
   reconcile(layers.links, pairs, ([a, b]) => `${a.name} ${b.name}`,
     () => s("g", { class: "link-pair" }, ...[0, 1].map(() => s("g", { class: "link-half" }, s("line", { class: "link-edge" }), s("line", { class: "link" })))),
     (node, [a, b]) => {
@@ -103,9 +121,14 @@ export function drawTopology(members, links, own) {
       if (was !== undefined && was !== `${m.state} ${m.incarnation}`) flash(node);
     });
   before = new Map(shown.map((m) => [m.name, `${m.state} ${m.incarnation}`]));
-  drawing.setAttribute("aria-label", `Cluster of ${shown.length}: ${shown.map((m) => `${m.name} ${m.state}`).join(", ")}`);
+  drawing.setAttribute("aria-label", `Cluster of ${present.length}: ${shown.map((m) => `${m.name} ${m.state}`).join(", ")}`);
 
   const unresponsive = links?.silent ?? [], note = byId("topology-unreported");
-  note.hidden = unresponsive.length === 0;
-  if (unresponsive.length) setText(note, `No link report from: ${unresponsive.join(", ")}.`);
+  const more = unresponsive.length > NAMES_MAX ? ` and ${unresponsive.length - NAMES_MAX} more` : "";
+  const text = [
+    shown.length < present.length && `${shown.length} of ${present.length} members are drawn.`,
+    unresponsive.length && `No link report from: ${unresponsive.slice(0, NAMES_MAX).join(", ")}${more}.`,
+  ].filter(Boolean).join(" ");
+  note.hidden = !text;
+  if (text) setText(note, text);
 }

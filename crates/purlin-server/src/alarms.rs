@@ -44,6 +44,7 @@ pub(crate) fn register_rpc(node: &Node) {
             if let Some(host) = host {
                 let local = host.alarms().await.into_iter().filter(|it| !it.is_cluster_wide);
                 alarms.extend(local.map(|alarm| report(&host.id().name, alarm)));
+                alarms.extend(host.cluster().into_iter().flat_map(flood_alarms));
             }
             Ok(serde_json::to_vec(&alarms).expect("alarms are plain data"))
         }
@@ -63,6 +64,7 @@ pub(crate) async fn everywhere(node: &Node) -> AlarmsReport {
     );
     alarms.extend(own.into_iter().map(|alarm| report(&node.id().name, alarm)));
     alarms.extend(LocalChecks::of(node).alarms());
+    alarms.extend(flood_alarms(node.cluster()));
     let mut unanswered = Vec::new();
     for (id, reply) in replies {
         match reply.ok().and_then(|bytes| serde_json::from_slice::<Vec<AlarmReport>>(&bytes).ok()) {
@@ -135,6 +137,19 @@ impl LocalChecks {
         }
         alarms
     }
+}
+
+fn flood_alarms(cluster: &purlin::cluster::Cluster) -> Vec<AlarmReport> {
+    let me = &cluster.node().name;
+    let alarm = |sender| AlarmReport {
+        code: "gossip_flood".to_owned(),
+        severity: Severity::Warning,
+        text: format!(
+            "{sender} floods {me} with membership packets, and the excess is dropped: restart {sender}"
+        ),
+        node: Some(me.to_string()),
+    };
+    cluster.flooding().into_iter().map(alarm).collect()
 }
 
 /// Describes the nodes that this node refuses because they have another history, if there are any.

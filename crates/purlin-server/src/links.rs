@@ -10,7 +10,7 @@ use purlin::Node;
 use purlin_cluster::{Cluster, swim::State, view::Member};
 use purlin_core::{NodeName, Outcome};
 use purlin_net::{
-    Transport,
+    Peer, Transport,
     rpc::{CallError, Method},
 };
 use purlin_route::Problem;
@@ -24,6 +24,8 @@ const LINKS: Method<(), Vec<Link>> = Method::new("purlin.links");
 /// The timeout for members to report their links. A healthy member needs about a millisecond.
 const LINKS_WITHIN: Duration = Duration::from_secs(1);
 const PING_WITHIN: Duration = Duration::from_secs(3);
+/// With the overlay on, the most faulty links that a node reports besides those to its neighbours.
+const OTHER_LINKS_MAX: usize = 16;
 
 /// The wire form of one node's view of a link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,16 +76,26 @@ pub(crate) fn register_rpc(node: &Node) {
     }
 }
 
+/// Returns the links to all members or, with the overlay on, to neighbours and faulty members.
 fn own_links(cluster: &Cluster, transport: &Transport) -> Vec<Link> {
-    let (view, me) = (cluster.view(), transport.node());
+    let (overlay, me) = (cluster.overlay(), transport.node());
+    // The overlay's own view lacks the latest round trips.
+    let view = cluster.view();
     let others =
         view.members.iter().filter(|member| member.id != *me && member.state != State::Left);
-    others.map(|member| own_link(transport, member)).collect()
+    let (mut listed, others): (Vec<&Member>, Vec<&Member>) =
+        others.partition(|member| !overlay.is_on() || overlay.neighbours.contains(&member.id));
+    let is_faulty = |member: &&Member| {
+        member.state != State::Alive || transport.peer(&member.id).is_some_and(|it| it.is_down())
+    };
+    listed.extend(others.into_iter().filter(is_faulty).take(OTHER_LINKS_MAX));
+    listed.sort_by(|a, b| a.name().cmp(b.name()));
+    listed.into_iter().map(|member| own_link(transport, member)).collect()
 }
 
 fn own_link(transport: &Transport, member: &Member) -> Link {
     let peer = transport.peer(&member.id);
-    let is_connected = peer.as_ref().is_some_and(purlin_net::Peer::is_up);
+    let is_connected = peer.as_ref().is_some_and(Peer::is_up);
     let rtt = member.rtt.or_else(|| peer?.rtt());
     Link {
         to: member.id.name.clone(),
@@ -101,26 +113,28 @@ fn report(name: &NodeName, links: Vec<Link>) -> NodeLinks {
     NodeLinks { name: name.to_string(), links: links.into_iter().map(link).collect() }
 }
 
-/// Collects the links of every reachable member. A member without a connection is listed in
+/// Collects the links of every reachable member. A member whose connection is missing is listed in
 /// `silent` without waiting for it.
 pub(crate) async fn collect(node: &Node) -> LinksReport {
-    let view = node.cluster().view();
+    let (view, dials) = (node.cluster().view(), node.cluster().overlay().is_on());
     let me = &node.id().name;
     let mut nodes = vec![report(me, own_links(node.cluster(), node.transport()))];
     let mut unresponsive = Vec::new();
-    let mut peers = Vec::new();
+    let mut names = Vec::new();
     for member in
         view.members.iter().filter(|member| member.is_reachable() && member.id != *node.id())
     {
         match node.transport().peer(&member.id) {
-            Some(peer) if peer.is_up() => peers.push(peer),
+            Some(peer) if peer.is_up() || (dials && !peer.is_down()) => {
+                names.push(member.name().clone());
+            }
             Some(_) | None => unresponsive.push(member.id.name.to_string()),
         }
     }
-    for (id, reply) in node.rpc().rpc().multi_call(&peers, LINKS, &(), LINKS_WITHIN).await {
+    for (name, reply) in node.rpc().call_each(names, LINKS, &(), LINKS_WITHIN).await {
         match reply {
-            Ok(links) => nodes.push(report(&id.name, links)),
-            Err(_no_answer) => unresponsive.push(id.name.to_string()),
+            Ok(links) => nodes.push(report(&name, links)),
+            Err(_no_answer) => unresponsive.push(name.to_string()),
         }
     }
     nodes.sort_by(|a, b| a.name.cmp(&b.name));

@@ -23,6 +23,8 @@ use crate::{
 
 /// The sampling interval. Membership changes are sent immediately.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The members that are queried per sample on average. A larger cluster is queried less often.
+const MEMBERS_PER_SAMPLE: usize = 100;
 
 /// A snapshot of the state that has no change notifications and must be polled.
 #[derive(Debug, Clone)]
@@ -65,6 +67,8 @@ impl Sampler {
 async fn sample(app: Arc<App>) {
     let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    // The reports of all members, and the number of samples that may still repeat them.
+    let mut collected: Option<((LinksReport, AlarmsReport), usize)> = None;
     loop {
         tokio::select! {
             biased;
@@ -75,7 +79,16 @@ async fn sample(app: Arc<App>) {
             app.sampler.samples.send_replace(None);
             return;
         }
-        let (links, alarms) = tokio::join!(app.host.links_report(), app.host.alarms_report());
+        let (reports, repeats) = match collected.take() {
+            Some((reports, repeats @ 1..)) => (reports, repeats - 1),
+            _ => {
+                let reports = tokio::join!(app.host.links_report(), app.host.alarms_report());
+                let others = app.host.node().cluster().view().alive().count().saturating_sub(1);
+                (reports, others / MEMBERS_PER_SAMPLE)
+            }
+        };
+        collected = (repeats > 0).then(|| (reports.clone(), repeats));
+        let (links, alarms) = reports;
         let sample = Sample {
             node: app.host.node_report(app.resource_usage()),
             alarms,

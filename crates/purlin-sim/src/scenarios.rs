@@ -142,10 +142,39 @@ impl Scenario {
         show: impl FnMut(String),
         inspect: impl FnOnce(&World),
     ) -> Result<RunReport, Failure> {
-        let RunOptions { seed, steps } = options;
-        let name = self.name;
-        let replay = format!("cargo xtask sim --scenario {name} --seed {seed} --steps {steps}");
-        let builder = (self.build)(World::builder(seed).replay(replay));
+        let world = World::builder(options.seed).replay(self.replay_command(options));
+        self.run_in(world, options.steps, lines, show, inspect)
+    }
+
+    /// Like [`Scenario::run_with_inspection`], but with [`Builder::overlay`].
+    ///
+    /// # Errors
+    /// As [`Scenario::run`].
+    pub fn run_on_overlay(
+        &self,
+        options: RunOptions,
+        lines: usize,
+        show: impl FnMut(String),
+        inspect: impl FnOnce(&World),
+    ) -> Result<RunReport, Failure> {
+        let replay = self.replay_command(options) + " --overlay";
+        let world = World::builder(options.seed).overlay().replay(replay);
+        self.run_in(world, options.steps, lines, show, inspect)
+    }
+
+    fn replay_command(&self, RunOptions { seed, steps }: RunOptions) -> String {
+        format!("cargo xtask sim --scenario {} --seed {seed} --steps {steps}", self.name)
+    }
+
+    fn run_in(
+        &self,
+        world: Builder,
+        steps: u32,
+        lines: usize,
+        show: impl FnMut(String),
+        inspect: impl FnOnce(&World),
+    ) -> Result<RunReport, Failure> {
+        let builder = (self.build)(world);
         let mut world = if lines > RETAINED_EVENTS { builder.record() } else { builder }.build();
         let ended = (self.run)(&mut world, steps);
         world.with_trace(|trace| {

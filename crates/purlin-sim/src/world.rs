@@ -36,6 +36,7 @@ pub struct Builder {
     latency: Latency,
     records: bool,
     tolerates_panics: bool,
+    forces_overlay: bool,
     replay: Option<String>,
 }
 
@@ -62,6 +63,14 @@ impl Builder {
         self
     }
 
+    /// Switches the overlay on at any cluster size, with one ring for odd seeds and two for even
+    /// seeds. Connections close after 1 s without a message.
+    #[must_use]
+    pub fn overlay(mut self) -> Self {
+        self.forces_overlay = true;
+        self
+    }
+
     /// Sets the replay command that failures print. By default they print the seed.
     #[must_use]
     pub fn replay(mut self, command: impl Into<String>) -> Self {
@@ -83,6 +92,7 @@ impl Builder {
             replay,
             window: self.latency.min,
             tolerates_panics: self.tolerates_panics,
+            forces_overlay: self.forces_overlay,
             net: Arc::new(Mutex::new(net)),
             rng,
             hosts: Vec::new(),
@@ -133,6 +143,7 @@ pub struct World {
     replay: String,
     window: Duration,
     tolerates_panics: bool,
+    forces_overlay: bool,
     net: SharedNet,
     rng: Rng,
     hosts: Vec<Host>,
@@ -181,6 +192,7 @@ impl World {
             latency: Latency::default(),
             records: false,
             tolerates_panics: false,
+            forces_overlay: false,
             replay: None,
         }
     }

@@ -19,7 +19,7 @@ mod plan;
 use std::{
     cmp::Ordering,
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use purlin_cluster::view::Member;
@@ -188,7 +188,8 @@ pub struct Placer {
     nodes: Vec<Node>,
     /// The same nodes, in the same order, for hashing.
     buckets: Arc<[Bucket<RingNode>]>,
-    ring: Arc<Ring<RingNode>>,
+    /// Built at its first use. Most nodes of a large cluster place no child between two views.
+    ring: Arc<OnceLock<Ring<RingNode>>>,
     /// The load of nodes that are not candidates now. They may return before their children move.
     former_candidates: BTreeMap<NodeId, Load>,
     /// The mean cost of a child, or 1 when children are counted instead.
@@ -232,7 +233,7 @@ impl Placer {
             strategy,
             nodes: Vec::new(),
             buckets: Arc::from([]),
-            ring: Arc::new(Ring::new(Vec::new()).expect("no node is listed twice")),
+            ring: Arc::default(),
             former_candidates: BTreeMap::new(),
             unit: 1,
         }
@@ -339,7 +340,6 @@ impl Placer {
     }
 
     fn rehash(&mut self) {
-        let weight: u32 = self.nodes.iter().map(|node| node.candidate.weight).sum();
         let buckets: Vec<_> = self.nodes.iter().enumerate().map(bucket).collect();
         let same = |(a, b): (&Bucket<RingNode>, &Bucket<RingNode>)| {
             (&a.node.name, a.weight, &a.zone) == (&b.node.name, b.weight, &b.zone)
@@ -347,14 +347,18 @@ impl Placer {
         if buckets.len() == self.buckets.len() && buckets.iter().zip(&*self.buckets).all(same) {
             return;
         }
-        let points_max = u32::try_from(ring::POINTS_MAX).expect("a small constant");
-        // A very large cluster gets fewer points per weight, rather than no ring.
-        let per_weight = (points_max / weight.max(1)).clamp(1, ring::VIRTUAL_NODES_DEFAULT);
-        self.buckets = buckets.into();
-        self.ring = Arc::new(
+        (self.buckets, self.ring) = (buckets.into(), Arc::default());
+    }
+
+    fn ring(&self) -> &Ring<RingNode> {
+        self.ring.get_or_init(|| {
+            let weight: u32 = self.buckets.iter().map(|bucket| bucket.weight).sum();
+            let points_max = u32::try_from(ring::POINTS_MAX).expect("a small constant");
+            // A very large cluster gets fewer points per weight, rather than no ring.
+            let per_weight = (points_max / weight.max(1)).clamp(1, ring::VIRTUAL_NODES_DEFAULT);
             Ring::with_virtual_nodes(self.buckets.to_vec(), per_weight)
-                .expect("names are unique, and CANDIDATES_MAX bounds the points"),
-        );
+                .expect("names are unique, and CANDIDATES_MAX bounds the points")
+        })
     }
 
     /// Uses the reported costs if the strategy needs them and every node has reported one.
@@ -456,7 +460,7 @@ impl Placer {
         let total: u128 = among.iter().map(|&at| children(at)).sum::<u128>() + 1;
         let weights: u128 = among.iter().map(|&at| weight(at)).sum();
         let percent = 100 + u128::from(load_bound_percent);
-        self.ring
+        self.ring()
             .walk(key_hash(id.as_bytes()))
             .map(|point| point.node.at)
             .filter(|at| among.binary_search(at).is_ok())
@@ -483,7 +487,7 @@ impl Placer {
             |at: &usize| constraints.is_empty() || self.nodes[*at].candidate.fits(constraints);
         match self.strategy {
             Strategy::Ring { .. } => {
-                self.ring.walk(key_hash(id.as_bytes())).map(|point| point.node.at).find(fits)
+                self.ring().walk(key_hash(id.as_bytes())).map(|point| point.node.at).find(fits)
             }
             Strategy::Rendezvous => {
                 let among = self.fitting(constraints);

@@ -44,6 +44,14 @@ impl ClusterBuilder {
         builder.configure(move |_, node| node.raft_voters((1..=voters).map(|n| format!("n{n}"))))
     }
 
+    /// Switches the overlay on at any size, with one ring and connections that close after 1 s.
+    #[must_use]
+    pub fn overlay(self) -> Self {
+        self.set("cluster.mesh_members_max", "0")
+            .set("cluster.overlay_rings", "1")
+            .set("cluster.idle_after", "1s")
+    }
+
     /// Sets a configuration key on every node.
     #[must_use]
     pub fn set(self, key: &'static str, value: &'static str) -> Self {

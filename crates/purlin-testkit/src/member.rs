@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use purlin_cluster::{
-    Cluster, ClusterConfig, MembersRpc, Meta, Remote,
+    Cluster, ClusterConfig, MembersRpc, Meta, OverlayConfig, Remote,
     discovery::{Schedule, StaticSeeds},
 };
 use purlin_core::{Clock, Hlc, NodeId, Rng};
@@ -35,19 +35,34 @@ impl TestMember {
         seeds: &[SocketAddr],
         describe: impl FnOnce(&mut Meta),
     ) -> Self {
+        let mut meta = Meta::new(transport.advertise());
+        describe(&mut meta);
+        Self::with_config(transport, seeds, ClusterConfig::new(meta))
+    }
+
+    /// Starts a member with the settings `overlay`, usually [`OverlayConfig::forced`].
+    #[must_use]
+    pub fn with_overlay(
+        transport: Transport,
+        seeds: &[SocketAddr],
+        overlay: OverlayConfig,
+    ) -> Self {
+        let mut config = ClusterConfig::new(Meta::new(transport.advertise()));
+        config.overlay = overlay;
+        Self::with_config(transport, seeds, config)
+    }
+
+    fn with_config(transport: Transport, seeds: &[SocketAddr], config: ClusterConfig) -> Self {
         let clock = Arc::clone(transport.clock());
         let processes = Processes::new(transport.node().clone(), Arc::clone(&clock));
         let rpc = Rpc::new(&transport);
         let remote = Remote::start(&transport, &processes);
-        let mut meta = Meta::new(transport.advertise());
-        describe(&mut meta);
         let seeds = seeds.iter().map(ToString::to_string);
         let seeds =
             StaticSeeds::parse(seeds, Schedule::default(), Arc::clone(&clock), Rng::from_os());
         let seeds = Box::new(seeds.expect("socket addresses are valid seeds"));
-        let cluster =
-            Cluster::start(ClusterConfig::new(meta), transport.clone(), seeds, Rng::from_os())
-                .expect("the metadata is within its limits");
+        let cluster = Cluster::start(config, transport.clone(), seeds, Rng::from_os())
+            .expect("the settings are within their limits");
         let rpc = MembersRpc::new(cluster.clone(), transport.clone(), rpc);
         let hlc = Arc::new(Hlc::new(transport.node()));
         Self { transport, cluster, rpc, processes, remote, hlc, clock }

@@ -25,6 +25,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 const RUNNER_WAIT: Duration = Duration::from_millis(10);
 /// Lets jobs that expire close together share one flush of the archive.
 const ARCHIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node that does not poll checks whether it must, and the most checks between two polls.
+const STANDBY_INTERVAL: Duration = Duration::from_secs(1);
+const STANDBY_CHECKS_MAX: usize = 600;
 
 pub(crate) async fn run(work: Work) {
     let archiver_idle = watch::Sender::new(false);
@@ -32,6 +35,20 @@ pub(crate) async fn run(work: Work) {
 }
 
 impl Work {
+    /// Delays a periodic poll while the store is distant, this node has neither a session nor an
+    /// archive, and `is_needed` returns false. The store's members fire timers and move jobs.
+    pub(crate) async fn stand_by(&self, is_needed: impl Fn() -> bool) {
+        let Some(is_distant) = self.inner.is_distant.get() else { return };
+        let mut status = self.inner.status.subscribe();
+        for _ in 0..STANDBY_CHECKS_MAX {
+            let has_session = status.borrow_and_update().session.is_some();
+            if has_session || self.inner.archive.is_some() || is_needed() || !is_distant() {
+                return;
+            }
+            timeout(STANDBY_INTERVAL, status.changed()).await.ok();
+        }
+    }
+
     /// Reads the current duties, timers and time of the store.
     pub(crate) async fn duties(&self, runner: Option<RunnerId>) -> Result<Duties, WorkError> {
         let (cancelling, timers) = (Vec::new(), Timers::default());
@@ -47,6 +64,7 @@ async fn follow(work: &Work, archiver_idle: &watch::Sender<bool>) {
     let (mut timers, mut due_at) = (Timers::default(), None::<purlin_core::Instant>);
     let mut failures = FailureLog::new("claim jobs or fire their timers");
     loop {
+        work.stand_by(|| false).await;
         let Status { session, cancelling, .. } = status.borrow_and_update().clone();
         let archives = *idle.borrow_and_update();
         let query = Query::Duties { runner: session.clone(), cancelling, timers, archives };
@@ -182,5 +200,25 @@ impl FailureLog {
         }
         sleep(RETRY_DELAY).await;
         false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+    use crate::testing::TestWork;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_delays_its_polls_of_a_distant_store_until_it_has_a_session() {
+        let work = TestWork::live();
+        assert!(work.stand_by(|| false).now_or_never().is_some());
+        work.inner.is_distant.get_or_init(|| Box::new(|| true));
+        assert!(work.stand_by(|| true).now_or_never().is_some());
+        let mut waiting = Box::pin(work.stand_by(|| false));
+        assert!(timeout(10 * POLL_MAX, &mut waiting).await.is_err());
+        work.inner.status.send_modify(|it| it.session = Some(work.inner.runner.id.clone()));
+        assert!(waiting.now_or_never().is_some());
     }
 }

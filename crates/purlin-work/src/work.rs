@@ -133,6 +133,8 @@ pub(crate) struct Inner {
     pub(crate) alarms: Alarms,
     pub(crate) failing_since: Mutex<FailingSince>,
     pub(crate) status: watch::Sender<Status>,
+    /// Whether polling the store keeps a connection of a large cluster open. Unset means never.
+    pub(crate) is_distant: std::sync::OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     /// The continuous time after which no handler may be polled.
     pub(crate) must_stop_at_ms: AtomicU64,
     pub(crate) stopped: CancellationToken,
@@ -193,6 +195,7 @@ impl Work {
             alarms: Alarms::default(),
             failing_since: Mutex::default(),
             status: watch::Sender::new(Status::default()),
+            is_distant: std::sync::OnceLock::new(),
             must_stop_at_ms: AtomicU64::new(0),
             stopped: CancellationToken::new(),
             clock,

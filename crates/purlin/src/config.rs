@@ -36,6 +36,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration}
 
 #[cfg(feature = "chaos")]
 pub use purlin_chaos::ChaosSection;
+use purlin_cluster::OverlayConfig;
 #[cfg(feature = "coordination")]
 pub use purlin_coordination::RaftSection;
 pub use purlin_core::text::parse_duration;
@@ -171,6 +172,8 @@ pub struct ClusterSection {
     pub profile: Profile,
     /// The watched member policy. Without one, every member may do everything.
     pub policy_file: Option<PathBuf>,
+    /// Which members this node stays connected to.
+    pub overlay: OverlayConfig,
 }
 
 /// A preset for probe intervals and suspicion timeouts, chosen by the latency between members.
@@ -314,6 +317,11 @@ impl Config {
         }
         let rate =
             |key| u32::try_from(settings.count(key)).expect("the key's maximum is 10 million");
+        let mut overlay = OverlayConfig::default();
+        overlay.mesh_members_max = settings.count("cluster.mesh_members_max");
+        overlay.rings =
+            u8::try_from(settings.count("cluster.overlay_rings")).expect("the key's maximum is 8");
+        overlay.idle_after = settings.duration("cluster.idle_after");
         Self {
             #[cfg(feature = "data")]
             replica: config_of::<purlin_replica::ReplicaCapability>(&settings),
@@ -341,6 +349,7 @@ impl Config {
                 seed_file: settings.path("cluster.seed_file"),
                 dns: settings.list("cluster.dns"),
                 policy_file: settings.path("cluster.policy_file"),
+                overlay,
                 profile: match settings.text("cluster.profile").as_deref() {
                     Some("wan") => Profile::Wan,
                     _ => Profile::Lan,

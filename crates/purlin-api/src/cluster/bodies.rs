@@ -210,7 +210,8 @@ pub struct LinksReport {
 pub struct NodeLinks {
     /// The node's name.
     pub name: String,
-    /// One link per other member, in name order.
+    /// One link per other member, in name order. With the overlay on, only the links to the node's
+    /// neighbours, and up to 16 other links that are suspect or down.
     pub links: Vec<LinkReport>,
 }
 

@@ -8,7 +8,7 @@ use purlin_command::parsers::key_value;
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
     /// Number of nodes, named n1, n2, ...
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=32))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub(crate) nodes: u16,
     /// Directory of the cluster [default: the user's data directory]
     #[arg(long, value_name = "DIR")]

@@ -26,6 +26,8 @@ const CLUSTER_NAME: &str = "local";
 const LAST_LINES: usize = 8;
 /// The maximum number of Raft voters.
 const VOTERS_MAX: usize = 5;
+/// The maximum number of seeds of a node.
+const SEEDS_MAX: usize = 8;
 
 /// A prepared cluster directory, locked by this process.
 #[derive(Debug)]
@@ -172,6 +174,7 @@ impl NodeFiles {
         let seeds: Vec<_> = plan
             .iter()
             .filter(|node| node.name != self.name)
+            .take(SEEDS_MAX)
             .map(|node| format!("\"127.0.0.1:{}\"", node.cluster_port))
             .collect();
         // More voters would only make majorities larger.

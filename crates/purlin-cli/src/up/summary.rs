@@ -11,6 +11,9 @@ use serde::Serialize;
 
 use super::layout::Layout;
 
+/// The most nodes in the table.
+const ROWS_MAX: usize = 32;
+
 #[derive(Debug, Serialize)]
 struct Summary<'a> {
     context: &'a str,
@@ -75,6 +78,7 @@ pub(super) fn print(
     output.line("")?;
     let rows: Vec<_> = nodes
         .iter()
+        .take(ROWS_MAX)
         .map(|node| {
             vec![
                 (Tone::Good, format!("  {}", node.name)),
@@ -85,6 +89,9 @@ pub(super) fn print(
         })
         .collect();
     table(&["  NODE", "PID", "CLUSTER", "CONSOLE"], &rows, output)?;
+    if nodes.len() > ROWS_MAX {
+        output.line(&format!("  and {} more, on the next ports", nodes.len() - ROWS_MAX))?;
+    }
     output.line("")?;
     print_hints(&nodes, context, output)
 }

@@ -97,7 +97,7 @@ fn sighup_applies_a_valid_file_only() {
     reload("peers_max = 9");
     wait_for_log(&cluster, "the configuration was reloaded", || {});
     assert_eq!(value(&cluster, 1, "limits.processes_max").unwrap(), "5000");
-    expect(&cluster, 1, "ls", 0, "limits.peers_max 1024 -> 9 needs a restart");
+    expect(&cluster, 1, "ls", 0, "limits.peers_max 4096 -> 9 needs a restart");
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
-use futures_util::future::join_all;
-use purlin_cluster::{Member, MemberCallError, Selector};
+use futures_util::{StreamExt as _, stream};
+use purlin_cluster::{Member, MemberCallError, MembersRpc, Selector};
 use purlin_core::NodeName;
 use purlin_net::{
     PartitionKey,
@@ -184,6 +184,8 @@ impl GroupState {
             let is_eligible = self.has_disk_space(&node, ELIGIBILITY_TIMEOUT).await;
             is_eligible.then_some(Bucket { node, weight: 1, zone })
         });
-        join_all(probes).await.into_iter().flatten().collect()
+        // Each node gets the whole timeout, because a voter that does not reply is replaced.
+        let probes = stream::iter(Vec::from_iter(probes)).buffered(MembersRpc::CALLS_IN_FLIGHT_MAX);
+        probes.collect::<Vec<_>>().await.into_iter().flatten().collect()
     }
 }

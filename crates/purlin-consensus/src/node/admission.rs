@@ -8,7 +8,11 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use futures_util::{
+    StreamExt as _,
+    stream::{self, FuturesUnordered},
+};
+use purlin_cluster::MembersRpc;
 use purlin_core::{NodeName, backoff::Backoff};
 use purlin_net::policy::Action;
 use purlin_net::rpc::{RawRequest, Rejection};
@@ -277,7 +281,9 @@ impl Raft {
             let reported = engine.identify(&name, within).await;
             (name, reported)
         };
-        join_all(names.into_iter().map(ask)).await.into_iter().collect()
+        // Each node gets the whole timeout, because a missing reply can hide an existing group.
+        let calls = stream::iter(Vec::from_iter(names.into_iter().map(ask)));
+        calls.buffer_unordered(MembersRpc::CALLS_IN_FLIGHT_MAX).collect().await
     }
 }
 

@@ -112,10 +112,10 @@ impl TopicDelivery {
         pending: &mut BTreeSet<NodeName>,
         message: &Message,
     ) -> Vec<FailedDelivery> {
-        let (mut peers, mut is_local) = (Vec::new(), false);
+        let (mut names, mut is_local) = (Vec::new(), false);
         pending.retain(|name| match self.rpc.peer(name) {
-            Ok(peer) => {
-                peers.push(peer);
+            Ok(_) => {
+                names.push(name.clone());
                 false
             }
             Err(MemberCallError::Myself(_)) => {
@@ -126,7 +126,7 @@ impl TopicDelivery {
             // the message.
             Err(_) => matches!(to, Destination::Node(_)),
         });
-        let elsewhere = self.rpc.rpc().multi_call(&peers, DELIVER, message, DELIVERY_TIMEOUT);
+        let elsewhere = self.rpc.call_each(names, DELIVER, message, DELIVERY_TIMEOUT);
         let here = async {
             let delivered = match is_local {
                 true => message.publish_locally(&self.pubsub).await,
@@ -136,15 +136,15 @@ impl TopicDelivery {
             delivered.err().map(|error| (me, error.advice(), error.to_string()))
         };
         let (elsewhere, here) = tokio::join!(elsewhere, here);
-        let elsewhere = elsewhere.into_iter().filter_map(|(node, delivered)| {
+        let elsewhere = elsewhere.into_iter().filter_map(|(name, delivered)| {
             let error = delivered.err()?;
-            if matches!(error, CallError::Draining(_)) {
+            if matches!(error, MemberCallError::Call(CallError::Draining(_))) {
                 // A draining node refuses calls but still has subscribers, so send without
                 // acknowledgement.
-                let cast = self.rpc.cast(&node.name, DELIVER, message, CallOptions::default());
-                return cast.err().map(|error| (node.name, error.advice(), error.to_string()));
+                let cast = self.rpc.cast(&name, DELIVER, message, CallOptions::default());
+                return cast.err().map(|error| (name, error.advice(), error.to_string()));
             }
-            Some((node.name, error.advice(), error.to_string()))
+            Some((name, error.advice(), error.to_string()))
         });
         elsewhere.chain(here).collect()
     }

@@ -16,7 +16,7 @@ const VOTERS: Method<(), BTreeSet<NodeName>> = Method::new("purlin.voters");
 /// Delay before retrying a node that did not reply.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// The task that fetches `raft.voters` once from every other node.
+/// The task that fetches `raft.voters` once from each neighbour and voter.
 #[derive(Debug)]
 pub(crate) struct VoterCheck(AbortHandle);
 
@@ -43,7 +43,7 @@ async fn compare(rpc: MembersRpc, mut known: VoterSets) {
     let mut views = rpc.cluster().watch();
     let mut checked: BTreeSet<NodeId> = BTreeSet::new();
     loop {
-        let there = others(rpc.cluster());
+        let there = others(rpc.cluster(), &known.voters);
         checked.retain(|node| there.contains(node));
         let mut all_answered = true;
         for node in there {
@@ -72,10 +72,14 @@ async fn compare(rpc: MembersRpc, mut known: VoterSets) {
     }
 }
 
-fn others(cluster: &Cluster) -> Vec<NodeId> {
-    let view = cluster.view();
-    let others = view.alive().map(|member| &member.id);
-    others.filter(|node| *node != cluster.node()).cloned().collect()
+/// Returns the alive neighbours and `voters`. In a full mesh, every member is a neighbour.
+fn others(cluster: &Cluster, voters: &BTreeSet<NodeName>) -> Vec<NodeId> {
+    let overlay = cluster.overlay();
+    let others = overlay.view.alive().map(|member| &member.id).filter(|id| *id != cluster.node());
+    others
+        .filter(|id| voters.contains(&id.name) || overlay.neighbours.contains(id))
+        .cloned()
+        .collect()
 }
 
 /// This node's configured voters, and the differing voter sets already reported.

@@ -4,9 +4,10 @@
 //! Instead the caller asks each node whether it has received all of this node's writes up to a
 //! sequence number. The node replies once those writes are visible to its readers.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::StreamExt as _;
+use purlin_cluster::MembersRpc;
 use purlin_core::{NodeId, backoff::Backoff, hlc::NodeTag};
 use purlin_net::{
     Method,
@@ -18,6 +19,9 @@ use crate::error::SyncError;
 
 /// How long a node waits for another node's writes before it replies `false`.
 const WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// With the overlay on, how many more members than needed are asked at a time. This many may stall.
+const SPARE_CALLS: usize = 8;
 
 /// Asks whether all writes of an incarnation, up to a sequence number, have been received.
 const SEEN: Method<(NodeTag, u64), bool> = Method::new("dist.seen");
@@ -65,29 +69,30 @@ impl RowStore {
         within: Duration,
     ) -> Result<Vec<NodeId>, SyncError> {
         let wanted_writes = (NodeTag::of(&self.me), self.rows.written());
-        let view = self.cluster.view();
-        let others: BTreeSet<NodeId> = view
-            .members
-            .iter()
-            .filter(|member| member.is_reachable() && member.id != self.me)
-            .map(|member| member.id.clone())
-            .collect();
+        let overlay = self.cluster.overlay();
+        let reachable = overlay.view.members.iter().filter(|member| member.is_reachable());
+        let mut others: Vec<NodeId> = reachable.map(|member| member.id.clone()).collect();
+        others.retain(|node| *node != self.me);
+        // Neighbours receive the writes first.
+        others.sort_by_key(|node| overlay.neighbours.binary_search(node).is_err());
         let wanted = match to {
             SyncTo::All => others.len(),
             SyncTo::Nodes(nodes) => nodes,
         };
-        let mut calls: FuturesUnordered<_> = others
-            .into_iter()
-            .map(|node| async move {
-                let seen = self.rpc.call(&node.name, SEEN, &wanted_writes, within).await;
-                seen.is_ok_and(|seen| seen).then_some(node)
-            })
-            .collect();
+        let at_once = match overlay.is_on() {
+            true => wanted.saturating_add(SPARE_CALLS),
+            false => MembersRpc::CALLS_IN_FLIGHT_MAX,
+        };
+        let ask = move |node: NodeId, within: Duration| async move {
+            self.rpc.call(&node.name, SEEN, &wanted_writes, within).await
+        };
+        let mut calls = self.rpc.fan_out(others, at_once, within, ask);
         let mut confirmed = Vec::new();
         let all = async {
             while confirmed.len() < wanted {
                 match calls.next().await {
-                    Some(node) => confirmed.extend(node),
+                    Some((node, Ok(true))) => confirmed.push(node),
+                    Some(_) => {}
                     None => break,
                 }
             }

@@ -94,8 +94,11 @@ impl Node {
         seeds: &[SocketAddr],
         config: DistConfig,
     ) -> Self {
-        let TestMember { transport, cluster, rpc, processes, remote, hlc, .. } =
-            TestMember::start(text, incarnation, seeds).await;
+        Self::on(TestMember::start(text, incarnation, seeds).await, config)
+    }
+
+    pub(crate) fn on(member: TestMember, config: DistConfig) -> Self {
+        let TestMember { transport, cluster, rpc, processes, remote, hlc, .. } = member;
         let rows =
             ReplicaSet::start(DistConfig::replica(), &transport, hlc, Rng::from_os()).unwrap();
         let (members, local) = (cluster.clone(), processes.clone());

@@ -9,13 +9,14 @@ use std::{
     time::Duration,
 };
 
+use purlin_cluster::OverlayConfig;
 use purlin_core::{Advice, Outcome, event_log::Missed};
 use purlin_names::{
     ChangeReason, DistConfig, DistError, NameConflict, OnConflict, RegisterOptions, SyncTo,
 };
 use purlin_net::FaultRule;
 use purlin_process::{Address, ExitReason, Metadata, ProcessRef, Processes, SpawnOptions};
-use purlin_testkit::{TIMEOUT, until};
+use purlin_testkit::{TIMEOUT, TestMember, until};
 
 use crate::fixture::{Add, Cart, Node, Sleeper, all_see, cluster_of, next, none};
 
@@ -213,6 +214,22 @@ async fn concurrent_registrations_converge_on_one_holder() {
     }
     let lost: u64 = nodes.iter().map(|node| node.dist.stats().conflicts_lost).sum();
     assert!(lost <= 20, "one loser per name at most: {lost}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_the_overlay_members_that_are_not_neighbours_confirm_a_name() {
+    let mut nodes: Vec<Node> = Vec::new();
+    for n in 1..=5 {
+        let seeds = Vec::from_iter(nodes.first().map(|seed| seed.transport.local_addr()));
+        let transport = purlin_testkit::transport(&format!("n{n}"), 1).await;
+        let member = TestMember::with_overlay(transport, &seeds, OverlayConfig::forced());
+        nodes.push(Node::on(member, DistConfig::default()));
+    }
+    all_see(&nodes).await;
+    let (registry, cart) = (nodes[4].dist.registry(), nodes[4].cart(0).await);
+    registry.register("cart", &cart, none()).unwrap();
+    assert_eq!(registry.sync_to(SyncTo::All, TIMEOUT).await.unwrap().len(), 4);
+    assert!(nodes.iter().all(|node| node.has("cart", &nodes[4])));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

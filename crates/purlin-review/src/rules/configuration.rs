@@ -26,6 +26,13 @@ fn differences(run: &mut Evaluation<'_>, must_match: bool) {
             if key.starts_with("raft.") && node.list("raft.voters")?.is_empty() {
                 return None;
             }
+            // Releases without the overlay have a lower default, which an upgrade replaces.
+            if key == "limits.peers_max"
+                && node.is_overlay.is_none()
+                && node.setting(key)? == "1024"
+            {
+                return None;
+            }
             if !key.ends_with(".voters") {
                 return Some((node.setting(key)?.to_owned(), *name));
             }

@@ -1,7 +1,12 @@
 //! Rules on members, the links between them, their clocks, and the verdicts of the detectors.
 
 use super::{Evaluation, Rule, consensus::require_groups};
-use crate::{Outcome, Reply, VerdictFacts, text};
+use crate::{NodeFacts, Outcome, Reply, VerdictFacts, text};
+
+/// The usual limit of a full mesh, and the default of `cluster.mesh_members_max`.
+const MESH_MEMBERS_MAX: usize = 50;
+/// The channels between two nodes. Each has its own connection.
+const CHANNELS: u64 = 4;
 
 pub(super) const RULES: &[(&str, Rule)] = &[
     ("MEMBER-001", down),
@@ -13,6 +18,7 @@ pub(super) const RULES: &[(&str, Rule)] = &[
     ("CLOCK-002", clock_offset),
     ("MESH-001", mesh_size),
     ("MESH-002", mesh_cost),
+    ("MESH-003", polled_members),
     ("SLOW-001", verdicts),
     ("NET-001", verdicts),
     ("GRAY-001", verdicts),
@@ -128,10 +134,47 @@ fn clock_offset(run: &mut Evaluation<'_>) {
 }
 
 fn mesh_size(run: &mut Evaluation<'_>) {
-    let count = run.facts.members.len();
-    if count > 50 {
-        run.issue(format!("{count} members form {} pairs", count * (count - 1) / 2));
+    let reachable = || run.facts.members.iter().filter(|it| !matches!(it.reply, Reply::Down));
+    let count = reachable().count();
+    let threshold = |node: &NodeFacts| node.setting("cluster.mesh_members_max")?.parse().ok();
+    let thresholds = run.nodes.iter().filter_map(|(name, node)| Some((threshold(node)?, *name)));
+    let (threshold, setter) = thresholds.max().unwrap_or((MESH_MEMBERS_MAX, ""));
+    let is_overlay = run.nodes.iter().any(|(_, node)| node.is_overlay == Some(true));
+    if is_overlay || count <= threshold.min(MESH_MEMBERS_MAX) {
+        return;
     }
+    let older = reachable().filter(|member| match &member.reply {
+        Reply::Facts(node) => node.is_overlay.is_none(),
+        _ => false,
+    });
+    let older: Vec<_> = older.map(|member| &*member.name).collect();
+    let cause = if count <= threshold {
+        format!("cluster.mesh_members_max is {threshold} on {setter}")
+    } else if !older.is_empty() {
+        format!("the release on {} has no overlay", text::names(&older))
+    } else if run.nodes.len() < count {
+        "a member without facts may run an older release, or a member's metadata is full".to_owned()
+    } else {
+        "the metadata of a member is too full to announce the overlay".to_owned()
+    };
+    run.issue(format!("{count} members form {} pairs: {cause}", count * (count - 1) / 2));
+}
+
+fn polled_members(run: &mut Evaluation<'_>) {
+    // In a full mesh, polls open no further connection.
+    if run.nodes.iter().all(|(_, node)| node.is_overlay != Some(true)) {
+        return;
+    }
+    let with_rates = run.nodes.iter().filter(|(_, it)| it.has_cluster_rate == Some(true)).count();
+    run.each_node(&|run, node| {
+        if node.has_near_cache? {
+            run.issue("a near cache polls every member".to_owned());
+        }
+        if node.has_cluster_rate? && with_rates > MESH_MEMBERS_MAX {
+            run.issue(format!("{with_rates} members with cluster-wide rates poll each other"));
+        }
+        Some(())
+    });
 }
 
 fn mesh_cost(run: &mut Evaluation<'_>) {
@@ -139,7 +182,11 @@ fn mesh_cost(run: &mut Evaluation<'_>) {
         return;
     }
     run.each_node(&|run, node| {
-        let (connections, memory) = (node.connections?, node.memory.as_ref()?.of >> 20);
+        let (mut connections, memory) = (node.connections?, node.memory.as_ref()?.of >> 20);
+        if node.is_overlay == Some(true) {
+            // A request to all members, such as a review, leaves idle connections open for a while.
+            connections = connections.min(node.neighbours?.saturating_mul(CHANNELS));
+        }
         let each: u64 = node.setting("limits.credit_bytes")?.parse().ok()?;
         let worst = connections.saturating_mul(each) >> 20;
         run.observe(

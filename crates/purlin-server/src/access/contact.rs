@@ -119,7 +119,10 @@ fn is_enough(alive: usize, others: usize) -> bool {
 async fn probe(node: &Node, view: &View) -> Contact {
     let mut members: Vec<_> =
         view.members.iter().filter(|it| it.id != view.me && it.is_placeable()).collect();
-    members.sort_by_key(|member| member.meta.http_addr.is_none());
+    // Neighbours come first, so that not all nodes of a large cluster call the same member.
+    let overlay = node.cluster().overlay();
+    let is_distant = |member: &Member| overlay.neighbours.binary_search(&member.id).is_err();
+    members.sort_by_key(|member| (member.meta.http_addr.is_none(), is_distant(member)));
     let mut contact = Contact::Connected;
     for member in members.into_iter().take(PROBES_MAX) {
         match node.probe_access_records(member.name()).await {

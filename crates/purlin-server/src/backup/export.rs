@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use axum::http::StatusCode;
 use futures_util::{Stream, StreamExt as _, stream};
 use purlin::Node;
-use purlin_core::{Advice, Outcome};
+use purlin_core::{Advice, NodeId, Outcome};
 use purlin_replica::ReplicaSet;
 use purlin_route::Problem;
 
@@ -102,22 +102,31 @@ impl Snapshot {
     }
 }
 
-/// Waits until this node has synchronised its CRDTs and flags with each neighbour at least once.
+/// Waits until this node has synchronised its CRDTs and flags with each member at least once.
 /// Before that, a new or wiped node would pass off its empty replicas as the cluster's data.
 async fn wait_for_replicas(node: &Node) -> Result<(), Problem> {
     let deadline = tokio::time::Instant::now() + READ_WITHIN;
     loop {
-        let mut neighbours = node.crdt().status().lag;
-        neighbours.extend(flags(node).into_iter().flat_map(|set| set.status().lag));
-        let Some(neighbour) = neighbours.iter().find(|it| it.caught_up.is_none()) else {
-            return Ok(());
-        };
+        let mut missing = missing_members(node, node.crdt());
+        missing.extend(flags(node).into_iter().flat_map(|set| missing_members(node, set)));
+        let Some(member) = missing.first() else { return Ok(()) };
         if tokio::time::Instant::now() >= deadline {
-            let reason = format!("has not yet received the data of {}", neighbour.node.name);
+            let reason = format!("has not yet received the data of {}", member.name);
             return Err(partial_node(node, &reason));
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+}
+
+/// Returns the members whose data `set` can receive and has not received yet.
+fn missing_members(node: &Node, set: &ReplicaSet) -> Vec<NodeId> {
+    let overlay = node.cluster().overlay();
+    let mut members: Vec<NodeId> = match overlay.is_on() {
+        true => overlay.view.alive().map(|member| member.id.clone()).collect(),
+        false => set.status().lag.into_iter().map(|lag| lag.node).collect(),
+    };
+    members.retain(|member| member != node.id());
+    set.missing_from(members)
 }
 
 pub(super) fn partial_node(node: &Node, reason: &str) -> Problem {

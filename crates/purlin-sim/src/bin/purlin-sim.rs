@@ -52,7 +52,7 @@ struct Arguments {
     #[arg(long, value_name = "FILE")]
     offenders: Option<PathBuf>,
     /// Also runs a seed derived from this text, such as a commit hash. The largest scenarios skip
-    /// it.
+    /// it, and half of the others run it on the overlay.
     #[arg(long, value_name = "TEXT")]
     fresh: Option<String>,
     /// Number of simulations to run in parallel. Default: one per processor.
@@ -70,13 +70,17 @@ struct Arguments {
     /// condition-ignored. For `tables`: range-not-validated.
     #[arg(long, value_name = "BUG", requires = "scenario", value_parser = parse_sabotage)]
     sabotage: Option<&'static str>,
+    /// Switches the overlay on at any cluster size: few neighbours, and connections that close
+    /// after 1 s without a message.
+    #[arg(long)]
+    overlay: bool,
     /// Lists the scenarios.
     #[arg(long)]
     list: bool,
     /// Runs an experiment of `purlin chaos run` instead: a file, or a name from `purlin chaos ls`.
     #[arg(long, value_name = "FILE|NAME")]
     #[arg(conflicts_with_all = ["scenario", "steps", "offenders", "fresh", "threads", "trace"])]
-    #[arg(conflicts_with_all = ["every_step", "list"])]
+    #[arg(conflicts_with_all = ["every_step", "list", "overlay"])]
     experiment: Option<String>,
     /// Number of nodes for the experiment.
     #[arg(long, default_value_t = 5, requires = "experiment")]
@@ -105,12 +109,20 @@ struct Offender {
     scenario: String,
     seed: u64,
     steps: u32,
+    #[serde(default)]
+    overlay: bool,
     /// The bug that the seed found.
     #[expect(dead_code, reason = "documents the entry in the file")]
     found: String,
 }
 
-type Job = (&'static Scenario, RunOptions);
+/// One run of a scenario.
+struct Job {
+    scenario: &'static Scenario,
+    options: RunOptions,
+    overlay: bool,
+}
+
 /// How often each background job step was reached and interrupted.
 type Steps = BTreeMap<Step, StepCount>;
 
@@ -181,30 +193,34 @@ fn jobs(arguments: &Arguments) -> Result<Vec<Job>, String> {
         Some(name) => vec![find(name)?],
         None => scenarios::ALL.iter().collect(),
     };
-    let options = |scenario: &Scenario, seed| RunOptions {
-        seed,
-        steps: arguments.steps.unwrap_or(scenario.steps),
+    let job = |scenario: &'static Scenario, seed| Job {
+        scenario,
+        options: RunOptions { seed, steps: arguments.steps.unwrap_or(scenario.steps) },
+        overlay: arguments.overlay,
     };
     let mut jobs = Vec::new();
     if let Some(path) = &arguments.offenders {
         jobs.extend(offenders(path)?);
     }
     let fresh = arguments.fresh.as_deref().map(purlin_sim::seed_of);
-    for scenario in &chosen {
+    for (scenario, at) in chosen.iter().zip(0..) {
         if let Some(seed) = arguments.seed {
-            jobs.push((*scenario, options(scenario, seed)));
+            jobs.push(job(scenario, seed));
             continue;
         }
         // The largest scenarios skip the fresh seed: a short sweep already runs one seed of each.
-        let fresh = fresh.filter(|_| scenario.one_in == 1);
-        jobs.extend(fresh.map(|seed| (*scenario, options(scenario, seed))));
+        if let Some(seed) = fresh.filter(|_| scenario.one_in == 1) {
+            // The seed's lowest bit already selects the number of rings.
+            let overlay = arguments.overlay || (seed / 2 + at).is_multiple_of(2);
+            jobs.push(Job { overlay, ..job(scenario, seed) });
+        }
     }
     // Order by seed first, so that an interrupted sweep has covered every scenario.
     let alone = u64::from(arguments.seed.is_none() && fresh.is_none());
     let seeds = arguments.seeds.unwrap_or(alone);
     for seed in arguments.from..arguments.from.saturating_add(seeds) {
         let due = chosen.iter().filter(|it| (seed - arguments.from).is_multiple_of(it.one_in));
-        jobs.extend(due.map(|scenario| (*scenario, options(scenario, seed))));
+        jobs.extend(due.map(|scenario| job(scenario, seed)));
     }
     Ok(jobs)
 }
@@ -213,8 +229,8 @@ fn offenders(path: &PathBuf) -> Result<Vec<Job>, String> {
     let text = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
     let read: Offenders =
         toml::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))?;
-    let job = |offender: Offender| {
-        Ok((find(&offender.scenario)?, RunOptions { seed: offender.seed, steps: offender.steps }))
+    let job = |Offender { scenario, seed, steps, overlay, .. }| {
+        Ok(Job { scenario: find(&scenario)?, options: RunOptions { seed, steps }, overlay })
     };
     read.offender.into_iter().map(job).collect()
 }
@@ -239,14 +255,14 @@ fn sweep(jobs: &[Job], arguments: &Arguments) -> ExitCode {
                 while let Ok(at) = usize::try_from(next.fetch_add(1, Ordering::Relaxed))
                     && let Some(job) = jobs.get(at)
                 {
-                    if sender.send((job, run_job(job, arguments.trace))).is_err() {
+                    if sender.send((job, run_job(job, arguments))).is_err() {
                         return;
                     }
                 }
             });
         }
         drop(sender);
-        for ((scenario, options), (outcome, stepped)) in results {
+        for (Job { scenario, options, overlay }, (outcome, stepped)) in results {
             done += 1;
             add_steps(&mut steps, &stepped);
             match outcome {
@@ -268,8 +284,9 @@ fn sweep(jobs: &[Job], arguments: &Arguments) -> ExitCode {
                 }
                 Err(failure) => {
                     println!("\nFAILED: {} with seed {}\n{failure}\n", scenario.name, options.seed);
+                    let overlay = if *overlay { " --overlay" } else { "" };
                     failed.push(format!(
-                        "cargo xtask sim --scenario {} --seed {} --steps {}",
+                        "cargo xtask sim --scenario {} --seed {} --steps {}{overlay}",
                         scenario.name, options.seed, options.steps
                     ));
                 }
@@ -320,10 +337,15 @@ fn seconds(millis: u64) -> f64 {
     Duration::from_millis(millis).as_secs_f64()
 }
 
-fn run_job((scenario, options): &Job, lines: usize) -> (Result<RunReport, String>, Steps) {
+fn run_job(job: &Job, arguments: &Arguments) -> (Result<RunReport, String>, Steps) {
+    let Job { scenario, options, overlay } = job;
     let mut steps = Steps::new();
     let inspect = |world: &World| steps = world.steps();
-    let run = || scenario.run_with_inspection(*options, lines, |line| println!("{line}"), inspect);
+    let (lines, show) = (arguments.trace, |line: String| println!("{line}"));
+    let run = || match overlay {
+        true => scenario.run_on_overlay(*options, lines, show, inspect),
+        false => scenario.run_with_inspection(*options, lines, show, inspect),
+    };
     let report = match catch_unwind(AssertUnwindSafe(run)) {
         Ok(report) => report.map_err(|failure| failure.to_string()),
         Err(_) => Err("the scenario itself panicked; the message is above".to_owned()),

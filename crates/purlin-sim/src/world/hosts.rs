@@ -170,13 +170,19 @@ impl World {
         let rng = self.rng.fork();
         let host = self.host(name);
         let process = host.process.as_ref().expect("the process was just created");
-        let builder = Node::builder()
+        let mut builder = Node::builder()
             .name(name)
             .dev(authority())
             .bind(host.addr)
             .join(others)
             .data_dir("/data")
             .environment(process.environment(rng));
+        if self.forces_overlay {
+            builder = builder
+                .set("cluster.mesh_members_max", "0")
+                .set("cluster.overlay_rings", (2 - self.seed % 2).to_string())
+                .set("cluster.idle_after", "1s");
+        }
         let starting = process.spawn(setup(self.sizes.apply(builder)).start());
         let end = self.now + TIMEOUT;
         while !starting.is_finished() {

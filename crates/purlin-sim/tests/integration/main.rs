@@ -13,6 +13,7 @@ mod history;
 mod job_service;
 mod network;
 mod nodes;
+mod overlay;
 mod pipelines;
 mod raft;
 mod review_collection;

@@ -40,20 +40,18 @@ impl Service {
                 return;
             }
         }
-        let lag = self.records.status().lag;
-        let is_synced = |node: &NodeId| {
-            lag.iter().any(|peer| peer.node == *node && peer.caught_up.is_some())
-                || !self.rpc.rpc().authorizer().allows(&node.name, Action::Use(BuiltIn::Programs))
+        let present = view.alive().filter(|member| member.id != self.me);
+        let present: BTreeSet<NodeId> = present.map(|member| member.id.clone()).collect();
+        let shares_records = |node: &&NodeId| {
+            self.rpc.rpc().authorizer().allows(&node.name, Action::Use(BuiltIn::Programs))
         };
+        let missing =
+            self.records.missing_from(present.iter().filter(shares_records).cloned().collect());
         let complete = {
             let mut sync_progress = self.sync_progress.lock();
-            let present = view.alive().filter(|member| member.id != self.me);
-            let present: BTreeSet<NodeId> = present.map(|member| member.id.clone()).collect();
-            let missing: BTreeMap<NodeId, Instant> = present
-                .iter()
-                .filter(|node| !is_synced(node))
-                .map(|node| (node.clone(), sync_progress.since.get(node).copied().unwrap_or(now)))
-                .collect();
+            let since = |node: &NodeId| sync_progress.since.get(node).copied().unwrap_or(now);
+            let missing: BTreeMap<NodeId, Instant> =
+                missing.iter().map(|node| (node.clone(), since(node))).collect();
             let is_discovered = now >= self.discovery_until || !present.is_empty();
             // A departing member adds no records, so completeness still holds.
             let is_applied = is_applied

@@ -93,6 +93,8 @@ impl Startup {
             let own = group.clone();
             self.is_leader
                 .get_or_init(|| Box::new(move || own.leader().as_ref() == Some(own.node())));
+            let (of, own) = (Arc::clone(manager), group.clone());
+            self.work.inner.is_distant.get_or_init(|| Box::new(move || of.is_distant(&own)));
             let maintenance = Arc::clone(manager).maintain(group, self.record.clone());
             return Ok((Box::new(store), Some(Box::pin(maintenance))));
         }

@@ -36,6 +36,7 @@ pub(crate) async fn run(work: Work) {
             is_failing = text.is_some();
             work.alarms().set(ALARM, "move", text);
             sleep(result.unwrap_or(CHECK_INTERVAL)).await;
+            work.stand_by(|| is_failing).await;
         }
     };
     join(history.rows.mirror(&work), moves).await;

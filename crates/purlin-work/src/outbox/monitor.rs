@@ -66,7 +66,10 @@ impl Work {
     /// Keeps the [alarm](Work::alarms) `outbox` current, and never returns. A node runs this.
     ///
     /// `own_problem` returns why this node's [`Outbox`](super::Outbox) does not move all rows.
-    pub(crate) async fn monitor_outbox(&self, own_problem: impl Fn() -> Option<String> + Send) {
+    pub(crate) async fn monitor_outbox(
+        &self,
+        own_problem: impl Fn() -> Option<String> + Send + Sync,
+    ) {
         let mut monitor = Monitor { outboxes: None, since: Instant::now() };
         let mut healthy_at = Instant::now();
         loop {
@@ -79,6 +82,9 @@ impl Work {
             self.alarms().set(CODE, "reader", text);
             self.alarms().replace(CODE, "unread", self.check_readers(&mut monitor).await);
             sleep(INTERVAL).await;
+            let has_outbox = monitor.outboxes.as_ref().is_none_or(|all| !all.is_empty());
+            let has_inserted = || self.inner.outbox.first_insert_at.get().is_some();
+            self.stand_by(|| has_outbox || has_inserted() || own_problem().is_some()).await;
         }
     }
 

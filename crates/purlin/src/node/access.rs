@@ -12,7 +12,7 @@ use purlin_net::{
     ServiceId,
     rpc::{CallError, Method},
 };
-use purlin_replica::{ReplicaConfig, ReplicaSet, ReplicaSets};
+use purlin_replica::{LateWrites, ReplicaConfig, ReplicaSet, ReplicaSets};
 
 use super::{Inner, Node};
 
@@ -91,7 +91,8 @@ impl Node {
 
 fn start(node: &Node) -> Result<ReplicaSet, BoxError> {
     let config = ReplicaSets::durable(node.host(), ReplicaConfig::new(SERVICE, "access"));
-    let set = ReplicaSets::start_following(node.host(), config)?;
+    let set = ReplicaSets::start(node.host(), config, LateWrites::Refused)?;
+    set.follow_expecting(node.cluster(), |member| member.meta.http_addr.is_some());
     // The node owns the handler, so a strong reference would be a cycle.
     let inner = Arc::downgrade(&node.inner);
     let served = node.rpc().serve(CONFIRM, move |_, (key, field)| {

@@ -1,6 +1,7 @@
 //! A node's guards, their state on all members, and cluster-wide rate limits.
 
 mod shares;
+mod users;
 
 use std::{
     future::ready,
@@ -8,7 +9,6 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 use purlin_cluster::{MemberCallError, MembersRpc, swim::State};
 use purlin_core::NodeName;
@@ -17,7 +17,10 @@ use purlin_host::node::Stage;
 use purlin_net::rpc::{CallError, Method};
 use tokio::time::{Instant, sleep};
 
-use self::shares::{Usage, next_share};
+use self::{
+    shares::{Usage, next_share},
+    users::RateUsers,
+};
 use super::{Inner, Node};
 
 const SNAPSHOTS: Method<(), Vec<GuardSnapshot>> = Method::new("purlin.guard.snapshots");
@@ -42,10 +45,7 @@ impl Node {
         within: Duration,
     ) -> Vec<(NodeName, Result<Vec<GuardSnapshot>, MemberCallError>)> {
         let (rpc, me) = (self.rpc(), &self.id().name);
-        let others = other_members(rpc);
-        let replies =
-            join_all(others.iter().map(|name| rpc.call(name, SNAPSHOTS, &(), within))).await;
-        let mut all: Vec<_> = others.into_iter().zip(replies).collect();
+        let mut all = rpc.call_each(other_members(rpc), SNAPSHOTS, &(), within).await;
         let at = all.partition_point(|(name, _)| name < me);
         all.insert(at, (me.clone(), Ok(self.guards().snapshots())));
         all
@@ -69,12 +69,17 @@ pub(super) fn start(node: &Node) {
     let last_round = Arc::<Mutex<Vec<Measured>>>::default();
     let served = Arc::clone(&last_round);
     let row = |it: &Measured| (it.guard.clone(), it.usage.share, it.usage.demand);
+    let users = Arc::<Mutex<RateUsers>>::default();
+    let callers = Arc::clone(&users);
     node.rpc()
-        .serve(RATES, move |_, ()| ready(Ok(served.lock().iter().map(row).collect())))
+        .serve(RATES, move |context, ()| {
+            callers.lock().record_query(context.from);
+            ready(Ok(served.lock().iter().map(row).collect()))
+        })
         .expect(UNUSED);
 
     let weak = Arc::downgrade(&node.inner);
-    let mut task = Some(divide_rates(Weak::clone(&weak), last_round));
+    let mut task = Some(divide_rates(Weak::clone(&weak), last_round, users));
     node.guards().on_cluster_rate(Box::new(move |guard| {
         let Some(inner) = weak.upgrade() else { return };
         guard.set_rate_share(1.0 / (other_members(&inner.rpc).len() + 1) as f64);
@@ -85,7 +90,11 @@ pub(super) fn start(node: &Node) {
 }
 
 /// Adjusts this node's shares once per round, until the node stops or is dropped.
-async fn divide_rates(node: Weak<Inner>, last_round: Arc<Mutex<Vec<Measured>>>) {
+async fn divide_rates(
+    node: Weak<Inner>,
+    last_round: Arc<Mutex<Vec<Measured>>>,
+    users: Arc<Mutex<RateUsers>>,
+) {
     let mut measured_at = Instant::now();
     loop {
         sleep(ROUND).await;
@@ -95,8 +104,17 @@ async fn divide_rates(node: Weak<Inner>, last_round: Arc<Mutex<Vec<Measured>>>) 
         else {
             return;
         };
-        let members = other_members(&rpc);
-        let replies = join_all(members.iter().map(|name| rpc.call(name, RATES, &(), ROUND))).await;
+        let overlay = rpc.cluster().overlay();
+        let view = &overlay.view;
+        let others = view.members.iter().filter(|it| it.id != view.me).map(|it| (&it.id, it.state));
+        let names = users.lock().start_round(others.collect(), overlay.is_on());
+        let replies = rpc.call_each(names, RATES, &(), ROUND).await;
+        for (name, reply) in &replies {
+            if let (Some(member), Ok(rates)) = (view.get(name), reply) {
+                users.lock().record_reply(&member.id, !rates.is_empty());
+            }
+        }
+        let replies: Vec<_> = replies.into_iter().map(|(_, reply)| reply).collect();
         // Release 0.1.0 lacks the method, and uses no part of any rate.
         let unreachable = replies
             .iter()

@@ -60,6 +60,7 @@ pub(super) fn cluster_config(
         Profile::Wan => swim::Config::wan(),
     };
     cluster.swim = preset.build().expect("presets are within their bounds");
+    cluster.overlay = config.cluster.overlay;
     cluster
 }
 

@@ -124,6 +124,29 @@ pub(super) const KEYS: &[Key] = &[
         doc: "failure detection timing: lan for one site, wan for several regions",
     },
     Key {
+        section: "cluster",
+        name: "mesh_members_max",
+        kind: Kind::Count { min: 0, max: 65_536 },
+        default: Some("50"),
+        doc: "most members that form a full mesh; a larger cluster uses the overlay; the largest \
+              value among the members applies",
+    },
+    Key {
+        section: "cluster",
+        name: "overlay_rings",
+        kind: Kind::Count { min: 1, max: purlin_cluster::overlay::RINGS_MAX as _ },
+        default: Some("4"),
+        doc: "hash rings of the overlay, each with two neighbours per node; the largest value \
+              among the members applies",
+    },
+    Key {
+        section: "cluster",
+        name: "idle_after",
+        kind: Kind::Duration { min: Duration::from_secs(1), max: Duration::from_secs(86_400) },
+        default: Some("30s"),
+        doc: "with the overlay on, how long a connection stays open without a message",
+    },
+    Key {
         section: "http",
         name: "bind",
         kind: Kind::Address,
@@ -383,8 +406,8 @@ pub(super) const KEYS: &[Key] = &[
         section: "limits",
         name: "peers_max",
         kind: Kind::Count { min: 1, max: 65_536 },
-        default: Some("1024"),
-        doc: "maximum connected peers; further peers are refused",
+        default: Some("4096"),
+        doc: "maximum peers, connected or not; further peers are refused",
     },
     Key {
         section: "limits",
