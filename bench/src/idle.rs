@@ -61,7 +61,8 @@ fn read(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
 
 /// Waits until all nodes have written their pid files, and returns the pids.
 pub(crate) fn pids(data: &Path, nodes: usize) -> Result<Vec<u32>, Failure> {
-    let until = Instant::now() + Duration::from_secs(15);
+    let seconds = 15 + nodes as u64 / 2;
+    let until = Instant::now() + Duration::from_secs(seconds);
     loop {
         let found: Vec<u32> = (1..=nodes)
             .filter_map(|node| fs::read_to_string(data.join(format!("n{node}")).join("pid")).ok())
@@ -73,7 +74,7 @@ pub(crate) fn pids(data: &Path, nodes: usize) -> Result<Vec<u32>, Failure> {
         if Instant::now() > until {
             return Err(Failure::Process {
                 label: "purlin up".to_owned(),
-                what: format!("{} of {nodes} nodes had started after 15 s", found.len()),
+                what: format!("{} of {nodes} nodes had started after {seconds} s", found.len()),
             });
         }
         std::thread::sleep(Duration::from_millis(50));

@@ -11,12 +11,14 @@
 //! baselines. `docs/benchmarks.md` explains each row and how the comparison is kept fair.
 
 mod adder;
+mod broadcast;
 mod case;
 mod children;
 mod deployment;
 mod detectors;
 mod events;
 mod failure;
+mod growth;
 mod guard;
 mod handshake;
 mod harness;
@@ -56,6 +58,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
+// The Plumtree sources that `broadcast` includes expect it here.
+use purlin_pubsub::TOPIC_BYTES_MAX;
 
 use crate::case::Case;
 use crate::failure::Failure;
@@ -107,6 +111,7 @@ fn cases() -> Vec<Case> {
         telemetry::cases(),
         pubsub::cases(),
         idle::cases(),
+        growth::cases(),
         streams::cases(),
         pure::cases(),
         guard::cases(),
@@ -124,6 +129,7 @@ fn cases() -> Vec<Case> {
         tables::cases(),
         pipelines::cases(),
         membership::cases(),
+        broadcast::cases(),
         mesh::cases(),
         detectors::cases(),
         simulator::cases(),

@@ -44,7 +44,7 @@ pub(crate) fn cases() -> Vec<Case> {
         Case::Measurement(Measurement {
             name: "membership-1000",
             about: "time until membership converges when 1,000 simulated nodes join through one seed",
-            rows: &[LimitRow { name: "membership-join-1000", unit: "s", limit: f64::INFINITY }],
+            rows: &[LimitRow { name: "membership-join-1000", unit: "s", limit: 30.0 }],
             read: at_1000,
         }),
     ]
@@ -85,6 +85,8 @@ fn detection_time(world: &mut World) -> Duration {
 
 fn at_1000(_: &Harness, _: bool) -> Result<Readings, Failure> {
     let mut world = World::new(1, MANY, lan());
+    // As on the overlay, members learn of each other by gossip and not by a connection.
+    world.is_sparse = true;
     for node in 1..MANY {
         world.meet(node, 0);
     }

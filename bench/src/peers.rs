@@ -4,6 +4,7 @@ pub(crate) mod brokers;
 pub(crate) mod duroxide;
 pub(crate) mod erlang;
 pub(crate) mod etcd;
+pub(crate) mod gossip;
 mod grpc;
 pub(crate) mod kameo;
 pub(crate) mod mpsc;
