@@ -586,7 +586,8 @@ class DetectorLink(TypedDict):
 
 class DetectorRow(TypedDict):
     """What one node measures: its row of the matrix of all pairs."""
-    #: One link per other member, sorted by name.
+    #: One link per other member, sorted by name. If there are more than 64, a report has only the
+    #: first 16, and up to 16 broken ones.
     links: List[DetectorLink]
     #: The measuring node.
     node: str
@@ -1807,7 +1808,8 @@ class NodeGuards(TypedDict):
 
 class NodeLinks(TypedDict):
     """The links of one node as that node sees them."""
-    #: One link per other member, in name order.
+    #: One link per other member, in name order. With the overlay on, only the links to the node's
+    #: neighbours, and up to 16 other links that are suspect or down.
     links: List[LinkReport]
     #: The node's name.
     name: str

@@ -600,7 +600,10 @@ export interface DetectorLink {
 
 /** What one node measures: its row of the matrix of all pairs. */
 export interface DetectorRow {
-  /** One link per other member, sorted by name. */
+  /**
+   * One link per other member, sorted by name. If there are more than 64, a report has only the
+   * first 16, and up to 16 broken ones.
+   */
   links: Array<DetectorLink>;
   /** The measuring node. */
   node: string;
@@ -1865,7 +1868,10 @@ export interface NodeGuards {
 
 /** The links of one node as that node sees them. */
 export interface NodeLinks {
-  /** One link per other member, in name order. */
+  /**
+   * One link per other member, in name order. With the overlay on, only the links to the node's
+   * neighbours, and up to 16 other links that are suspect or down.
+   */
   links: Array<LinkReport>;
   /** The node's name. */
   name: string;
