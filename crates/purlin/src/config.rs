@@ -36,6 +36,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration}
 
 #[cfg(feature = "chaos")]
 pub use purlin_chaos::ChaosSection;
+#[cfg(feature = "cluster")]
 use purlin_cluster::OverlayConfig;
 #[cfg(feature = "coordination")]
 pub use purlin_coordination::RaftSection;
@@ -173,6 +174,7 @@ pub struct ClusterSection {
     /// The watched member policy. Without one, every member may do everything.
     pub policy_file: Option<PathBuf>,
     /// Which members this node stays connected to.
+    #[cfg(feature = "cluster")]
     pub overlay: OverlayConfig,
 }
 
@@ -317,11 +319,6 @@ impl Config {
         }
         let rate =
             |key| u32::try_from(settings.count(key)).expect("the key's maximum is 10 million");
-        let mut overlay = OverlayConfig::default();
-        overlay.mesh_members_max = settings.count("cluster.mesh_members_max");
-        overlay.rings =
-            u8::try_from(settings.count("cluster.overlay_rings")).expect("the key's maximum is 8");
-        overlay.idle_after = settings.duration("cluster.idle_after");
         Self {
             #[cfg(feature = "data")]
             replica: config_of::<purlin_replica::ReplicaCapability>(&settings),
@@ -349,7 +346,8 @@ impl Config {
                 seed_file: settings.path("cluster.seed_file"),
                 dns: settings.list("cluster.dns"),
                 policy_file: settings.path("cluster.policy_file"),
-                overlay,
+                #[cfg(feature = "cluster")]
+                overlay: overlay(&settings),
                 profile: match settings.text("cluster.profile").as_deref() {
                     Some("wan") => Profile::Wan,
                     _ => Profile::Lan,
@@ -415,4 +413,14 @@ impl Config {
             capabilities,
         }
     }
+}
+
+#[cfg(feature = "cluster")]
+fn overlay(settings: &Settings) -> OverlayConfig {
+    const { assert!(purlin_cluster::overlay::RINGS_MAX == 8, "the key's maximum must follow") };
+    let (mut overlay, rings) = (OverlayConfig::default(), settings.count("cluster.overlay_rings"));
+    overlay.mesh_members_max = settings.count("cluster.mesh_members_max");
+    overlay.rings = u8::try_from(rings).expect("the key's maximum is 8");
+    overlay.idle_after = settings.duration("cluster.idle_after");
+    overlay
 }

@@ -134,7 +134,7 @@ pub(super) const KEYS: &[Key] = &[
     Key {
         section: "cluster",
         name: "overlay_rings",
-        kind: Kind::Count { min: 1, max: purlin_cluster::overlay::RINGS_MAX as _ },
+        kind: Kind::Count { min: 1, max: 8 },
         default: Some("4"),
         doc: "hash rings of the overlay, each with two neighbours per node; the largest value \
               among the members applies",
