@@ -74,7 +74,9 @@ fn text_below(folder: &Path) -> Result<String, Failure> {
     for file in files_below(folder, "rs")? {
         let text = read(&file)?;
         for path in text.lines().filter_map(|line| line.strip_prefix("#[path = \"")) {
-            all += &read(&file.with_file_name(path.trim_end_matches("\"]")))?;
+            let path = file.with_file_name(path.trim_end_matches("\"]"));
+            // The path of an inline module is a folder.
+            all += &if path.is_dir() { text_below(&path)? } else { read(&path)? };
         }
         all += &text;
     }
