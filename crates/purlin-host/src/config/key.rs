@@ -124,7 +124,8 @@ impl Kind {
                 format!("bytes from {min} to {max}, with a unit such as KiB or MiB")
             }
             Self::Duration { min, max } => {
-                format!("a duration from {min:?} to {max:?}, for instance \"250ms\"")
+                let example = Duration::from_millis(250).max(min).min(max);
+                format!("a duration from {min:?} to {max:?}, for instance \"{example:?}\"")
             }
             Self::Choice(words) => format!("one of {}", words.join(", ")),
             Self::Switch => "true or false".to_owned(),
