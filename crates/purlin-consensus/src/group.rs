@@ -120,8 +120,10 @@ pub(crate) struct GroupState {
     pub(crate) name: String,
     pub(crate) id: u64,
     pub(crate) me: NodeName,
-    /// The nodes to contact while no leader is known.
+    /// The voters with which this node opened the group.
     pub(crate) voters: BTreeSet<NodeName>,
+    /// The nodes to contact while no leader is known. They start as `voters`.
+    pub(crate) contacts: Mutex<BTreeSet<NodeName>>,
     pub(crate) rpc: MembersRpc,
     /// Whether this node's disk has free space.
     pub(crate) disk_space: LogHealth,
@@ -166,6 +168,7 @@ impl GroupState {
             name,
             id,
             me,
+            contacts: Mutex::new(voters.clone()),
             voters,
             rpc,
             disk_space,

@@ -5,7 +5,7 @@
 //! leaders. `admission`, `voter_choice` and `leaving` add, choose and remove members. `reopen` and
 //! `recovery` restore a group, and `ending` deletes it. `quiet` stops the heartbeats of idle
 //! groups. `founding` reports which founding of a group a log belongs to. `damage` opens and
-//! replaces a group's file of rows.
+//! replaces a group's file of rows. `placed` serves the groups whose members a balancer chooses.
 
 mod admission;
 mod config;
@@ -16,6 +16,7 @@ mod founding;
 mod inbox;
 mod leaving;
 mod management;
+mod placed;
 mod quiet;
 mod recovery;
 mod reopen;

@@ -32,6 +32,7 @@ use crate::machine::{
     Claimants, Command, Coordination, Kind, Query, QueryResult, Reply, Resource,
     advance::{Advance, UPGRADE_SEQUENCE},
     refusals,
+    shard::{self, Control},
 };
 
 mod backend;
@@ -155,8 +156,8 @@ impl Coordinator {
     /// # Cancel safety
     /// If the future is dropped, the outcome is unknown.
     pub async fn execute(&self, command: &Command) -> Result<Reply, RequestError> {
-        if Advance::decode(command).is_some() {
-            // Refuses the reserved sequence names, which may come from user input.
+        if Advance::decode(command).is_some() || Control::is_in(command) {
+            // Refuses the reserved names, which may come from user input.
             command.check().map_err(CommandError::from)?;
         }
         self.writes.record(command);
@@ -193,8 +194,17 @@ impl Coordinator {
         Ok(())
     }
 
+    /// Sends a command that only a shard accepts.
+    #[doc(hidden)]
+    pub async fn control(&self, control: &Control) -> Result<(), RequestError> {
+        self.submit(&control.command()).await.map(drop)
+    }
+
     async fn submit(&self, command: &Command) -> Result<Reply, RequestError> {
         match self.group.command(command, self.within).await?.reply {
+            Reply::Refused(refused) if shard::is_closed(&refused) => {
+                Err(CommandError::Resharding { group: self.group.name().to_owned() }.into())
+            }
             Reply::Refused(refused) => {
                 Err(RequestError::Command(refusals::for_display(refused).into()))
             }
@@ -286,9 +296,9 @@ impl Coordinator {
     /// # Cancel safety
     /// Safe: it changes nothing.
     pub async fn query(&self, query: &Query) -> Result<QueryResult, ReadError> {
-        let here = |machine: &Coordination| machine.answer(query).0;
+        let here = |it: &Coordination| it.is_readable().then(|| it.answer(query).0);
         match self.group.linearizable(self.within, here).await {
-            Ok(seen) => Ok(seen.into_inner()),
+            Ok(seen) => seen.into_inner().ok_or_else(|| self.resharding()),
             Err(ReadError::NotMember { .. }) => {
                 let query = encoded(query);
                 self.decoded(&self.group.query(&query, self.within).await?)
@@ -305,7 +315,14 @@ impl Coordinator {
         self.decoded(&answer)
     }
 
+    fn resharding(&self) -> ReadError {
+        ReadError::Resharding { group: self.group.name().to_owned() }
+    }
+
     fn decoded(&self, answer: &[u8]) -> Result<QueryResult, ReadError> {
+        if answer == shard::UNREADABLE {
+            return Err(self.resharding());
+        }
         // An undecodable answer comes from a newer release, so this node cannot use it.
         decode_whole(answer).map_err(|_unknown| ReadError::NotMember {
             group: self.group.name().to_owned(),

@@ -11,6 +11,7 @@
 //! - `sequences`, `barriers`
 //! - `query`: read-only queries, which nodes outside the group can also send
 //! - `advance`: raises tokens and revisions after a restore
+//! - `numbers`: the counter of lease ids and tokens; `shard`: the machine as one shard of a store
 //! - `refusals`: the refusal texts that are part of the replicated state
 //!
 //! All times are on the group's clock ([`LogTime`]), never a local clock. A lease expires through a
@@ -33,7 +34,9 @@ use self::{
     kv::Kv,
     leases::Leases,
     locks::{ClaimStatus, Claims},
+    numbers::Numbers,
     sequences::Sequences,
+    shard::{Control, Shard},
 };
 
 pub(crate) mod advance;
@@ -43,9 +46,12 @@ mod history;
 mod kv;
 mod leases;
 mod locks;
+mod numbers;
 mod query;
 pub(crate) mod refusals;
 mod sequences;
+#[doc(hidden)]
+pub mod shard;
 #[cfg(test)]
 mod tests;
 
@@ -76,8 +82,9 @@ pub struct Coordination {
     claims: Claims,
     sequences: Sequences,
     barriers: Barriers,
-    /// The last number given to a lease, a grant or a round.
-    last_number: u64,
+    numbers: Numbers,
+    /// `None` unless the group is a shard.
+    shard: Option<Shard>,
     /// The deadline that the timer is set to.
     armed: Option<LogTime>,
     /// When the last command was applied.
@@ -185,7 +192,7 @@ impl Coordination {
     /// Returns a number that no fencing token or lease ID granted so far exceeds.
     #[must_use]
     pub fn last_token(&self) -> u64 {
-        self.last_number
+        self.numbers.last
     }
 
     /// Lists the sequences by name, each with the last number allocated from it.
@@ -196,7 +203,7 @@ impl Coordination {
     fn advance(&mut self, advance: Advance) -> Result<Reply, Refused> {
         advance.check()?;
         match advance {
-            Advance::Token(token) => self.last_number = self.last_number.max(token),
+            Advance::Token(token) => self.numbers.raise(token),
             Advance::Revision(revision) => self.kv.advance(revision),
         }
         Ok(Reply::Noted)
@@ -204,6 +211,7 @@ impl Coordination {
 
     fn decide(&mut self, now: LogTime, command: Command) -> Result<Reply, Refused> {
         command.check()?;
+        self.shard.map_or(Ok(()), |shard| shard.admit(&command))?;
         match command {
             Command::Put { key, value, if_version, ttl_ms, lease } => {
                 if let Some(conflict) = self.conflict(&key, if_version) {
@@ -274,9 +282,9 @@ impl Coordination {
 
     fn new_lease(&mut self, now: LogTime, ttl_ms: u64, owner: &str) -> Result<u64, Refused> {
         self.leases.check_quota()?;
-        self.last_number += 1;
-        self.leases.grant(self.last_number, now, ttl_ms, owner);
-        Ok(self.last_number)
+        let lease = self.numbers.next();
+        self.leases.grant(lease, now, ttl_ms, owner);
+        Ok(lease)
     }
 
     fn renew(
@@ -305,7 +313,7 @@ impl Coordination {
         };
         self.kv.remove_all(&lease.keys, &mut self.leases);
         for resource in &lease.claims {
-            self.claims.release(resource, id, &mut self.last_number);
+            self.claims.release(resource, id, &mut self.numbers);
         }
         for barrier in &lease.barriers {
             self.barriers.leave(barrier, id);
@@ -358,7 +366,7 @@ impl Coordination {
             }
         };
         self.leases.attached(lease, |lease| lease.claims.insert(resource.clone()));
-        let claim_status = self.claims.claim(resource, lease, mode, value, &mut self.last_number);
+        let claim_status = self.claims.claim(resource, lease, mode, value, &mut self.numbers);
         Ok(self.claim_status(now, lease, claim_status))
     }
 
@@ -400,7 +408,7 @@ impl Coordination {
             return self.end_lease(lease);
         }
         self.leases.attached(lease, |lease| lease.claims.remove(resource));
-        self.claims.release(resource, lease, &mut self.last_number);
+        self.claims.release(resource, lease, &mut self.numbers);
         Reply::Noted
     }
 
@@ -416,8 +424,7 @@ impl Coordination {
         if let Some(round) = self.barriers.of_lease(barrier, lease) {
             return Ok(arrived(round));
         }
-        let reply =
-            arrived(self.barriers.arrive(barrier, lease, parties, &mut self.last_number)?);
+        let reply = arrived(self.barriers.arrive(barrier, lease, parties, &mut self.numbers)?);
         self.leases.attached(lease, |lease| lease.barriers.insert(barrier.to_owned()));
         Ok(reply)
     }
@@ -437,6 +444,8 @@ impl Coordination {
     /// Sets the timer to the next expiry, if that has changed.
     fn arm(&mut self, now: LogTime, effects: &mut Effects) {
         let next = [self.leases.next_expiry(), self.kv.next_expiry()].into_iter().flatten().min();
+        // Nothing expires while a shard is copied.
+        let next = next.filter(|_| self.shard.is_none_or(Shard::is_open));
         if next == self.armed {
             return;
         }
@@ -463,6 +472,9 @@ struct Header {
     armed: Option<LogTime>,
     #[n(4)]
     now: LogTime,
+    /// It is not encoded unless it is set, so the snapshots of other groups are unchanged.
+    #[n(5)]
+    shard: Option<Shard>,
 }
 
 impl Machine for Coordination {
@@ -473,8 +485,9 @@ impl Machine for Coordination {
 
     fn apply(&mut self, meta: &Meta, command: Command, effects: &mut Effects) -> Reply {
         self.now = meta.time;
-        let reply = match Advance::decode(&command) {
-            Some(advance) if meta.version >= advance::SINCE => self.advance(advance),
+        let reply = match (Advance::decode(&command), Control::decode(&command)) {
+            (Some(advance), _) if meta.version >= advance::SINCE => self.advance(advance),
+            (_, Some(control)) => self.control(control),
             _ => self.decide(meta.time, command),
         };
         self.arm(meta.time, effects);
@@ -482,6 +495,9 @@ impl Machine for Coordination {
     }
 
     fn check(&self, command: &Command) -> Result<(), Refused> {
+        if Control::is_in(command) {
+            return Ok(());
+        }
         Advance::decode(command).map_or_else(|| command.check(), Advance::check)
     }
 
@@ -510,11 +526,12 @@ impl Machine for Coordination {
 
     fn snapshot(&self, into: &mut SnapshotWriter<'_>) -> io::Result<()> {
         into.record(&Header {
-            last_number: self.last_number,
+            last_number: self.numbers.last,
             revision: self.kv.revision(),
             compacted: self.kv.compacted(),
             armed: self.armed,
             now: self.now,
+            shard: self.shard,
         })?;
         into.many(self.kv.entries())?;
         into.many(self.kv.history().iter())?;
@@ -528,7 +545,8 @@ impl Machine for Coordination {
         let head: Header = from.record()?;
         let mut machine = Self {
             kv: Kv::at(head.revision, head.compacted),
-            last_number: head.last_number,
+            numbers: Numbers { last: head.last_number, step: Shard::number_step(head.shard) },
+            shard: head.shard,
             armed: head.armed,
             now: head.now,
             ..Self::default()

@@ -8,7 +8,7 @@ thread_local! {
 }
 
 /// The names of all deliberate bugs.
-pub const ALL: [&str; 9] = [
+pub const ALL: [&str; 11] = [
     "claim-without-fence",
     "slot-released-twice",
     "acknowledge-before-store",
@@ -18,6 +18,8 @@ pub const ALL: [&str; 9] = [
     "range-not-validated",
     "acknowledge-before-sink",
     "commit-after-revocation",
+    "moved-replica-serves-reads",
+    "copy-without-freeze",
 ];
 
 /// Returns whether the bug `name` is switched on for the current thread.

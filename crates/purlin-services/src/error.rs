@@ -193,10 +193,16 @@ pub enum CommandError {
     /// The member policy does not grant coordination to this node. The text names the grant.
     #[error("{0}")]
     Denied(String),
+    /// The group is a shard whose keys are being moved to other shards. Nothing was done.
+    #[error("the shard {group} accepts no writes, because its store is being re-sharded")]
+    Resharding {
+        /// The name of the group.
+        group: String,
+    },
 }
 
 purlin_core::outcomes!(CommandError {
-    NoLeader | NoQuorum | Full | TooNew | SessionsFull | NoSpace => NotDone, Retry;
+    NoLeader | NoQuorum | Full | TooNew | SessionsFull | NoSpace | Resharding => NotDone, Retry;
     Stopped | Left => NotDone, RetryElsewhere(None);
     Refused | Denied | Halted | Undecodable => NotDone, GiveUp;
     Unknown | ReplyLost => Unknown, SameRequestIdOnly;
@@ -271,11 +277,17 @@ pub enum ReadError {
         /// This node.
         node: NodeName,
     },
+    /// The group is a shard whose keys are being moved to other shards.
+    #[error("the shard {group} serves no reads, because its store is being re-sharded")]
+    Resharding {
+        /// The name of the group.
+        group: String,
+    },
 }
 
 purlin_core::outcomes!(ReadError {
     // Reads change nothing.
-    NoLeader | NoQuorum | Behind => NotDone, Retry;
+    NoLeader | NoQuorum | Behind | Resharding => NotDone, Retry;
     NotLeader { leader, .. } => NotDone, RetryElsewhere(leader.clone());
     NotMember | TooOld | Stopped | Left => NotDone, RetryElsewhere(None);
 });

@@ -38,9 +38,9 @@ impl GroupState {
     /// member receives no updates and may not know of its removal. It may even consider itself the
     /// leader.
     pub(crate) async fn target(&self, attempt: usize, deadline: Instant) -> Option<NodeName> {
-        let hint = || self.hint.lock().clone();
+        let hint = || self.leader_hint();
         let Some(engine) = self.engine() else {
-            return hint().or_else(|| self.next_contact(&self.voters));
+            return hint().or_else(|| self.next_contact(&self.contacts.lock()));
         };
         if attempt.is_multiple_of(2) {
             return engine.leader().or_else(hint);
@@ -68,7 +68,7 @@ impl GroupState {
     /// have an unknown outcome.
     async fn discover_leader(&self, engine: &Engine, deadline: Instant) {
         let mut voters = engine.status().voters;
-        voters.extend(self.voters.iter().cloned());
+        voters.extend(self.contacts.lock().iter().cloned());
         let Some(other) = self.next_contact(&voters) else { return };
         let answer = tokio::select! {
             biased;
@@ -102,6 +102,11 @@ impl GroupState {
         Some(indexed)
     }
 
+    /// Returns the leader that another node reported.
+    pub(crate) fn leader_hint(&self) -> Option<NodeName> {
+        self.hint.lock().clone()
+    }
+
     /// Stores the leader that another node reported.
     pub(crate) fn set_leader_hint(&self, leader: Option<NodeName>) {
         *self.hint.lock() = leader.filter(|leader| *leader != self.me);
@@ -109,7 +114,8 @@ impl GroupState {
 
     /// Whether `name` is a configured voter or the last reported leader.
     pub(crate) fn is_contact(&self, name: &NodeName) -> bool {
-        self.voters.contains(name) || self.hint.lock().as_ref() == Some(name)
+        let is_listed = self.contacts.lock().contains(name);
+        is_listed || self.hint.lock().as_ref() == Some(name)
     }
 
     /// Picks another node to ask for the leader, rotating through `voters`. Every fourth pick is

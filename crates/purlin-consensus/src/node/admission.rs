@@ -276,7 +276,9 @@ impl Raft {
         within: Duration,
     ) -> BTreeMap<NodeName, Option<Identity>> {
         let mut names = names.clone();
-        names.extend(self.0.cluster.view().alive().map(|member| member.name().clone()));
+        if !self.is_placed(engine.group()) {
+            names.extend(self.0.cluster.view().alive().map(|member| member.name().clone()));
+        }
         let ask = async |name: NodeName| {
             let reported = engine.identify(&name, within).await;
             (name, reported)

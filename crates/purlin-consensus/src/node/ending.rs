@@ -17,7 +17,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use purlin_core::{WallTime, backoff::Backoff};
+use purlin_core::{NodeName, WallTime, backoff::Backoff};
 use purlin_net::{
     Peer,
     rpc::{CallOptions, RawRequest, Rejection},
@@ -80,15 +80,20 @@ fn evict_oldest(ended: &mut BTreeMap<u64, Tombstone>, most: usize) -> Option<u64
 /// Deletes `group` after its final entry is applied, and notifies the other nodes.
 pub(super) async fn end(of: Weak<Inner>, group: u64, engine: Engine) {
     let logs = engine.logs();
-    let mut backoff = BACKOFF;
+    let (members, mut backoff) = (engine.status(), BACKOFF);
+    let is_member =
+        |name: &NodeName| members.voters.contains(name) || members.learners.contains(name);
     loop {
         // If the node is shutting down, its log still has the final entry for the next start.
         let Some(raft) = of.upgrade().map(Raft) else { return };
+        let is_placed = raft.is_placed(group);
         match raft.delete_ended(group, logs.clone()).await {
             Ok(()) => {
                 // Notify all nodes, because non-members may have handles too.
                 for node in &raft.0.cluster.view().members {
-                    if let Ok(peer) = raft.0.rpc.peer(node.name()) {
+                    if (!is_placed || is_member(node.name()))
+                        && let Ok(peer) = raft.0.rpc.peer(node.name())
+                    {
                         raft.notify_ended(group, &peer);
                     }
                 }
@@ -153,6 +158,12 @@ impl Raft {
             let why = format!("group {name} cannot be ended: other services depend on it");
             return Err(ManageError::Refused(why));
         }
+        self.end_lasting(name, within).await
+    }
+
+    /// As [`Raft::end`], also for a lasting group. For the capability that owns the group.
+    #[doc(hidden)]
+    pub async fn end_lasting(&self, name: &str, within: Duration) -> Result<(), ManageError> {
         let id = group_id(name);
         if self.has_ended(id) {
             return Ok(());

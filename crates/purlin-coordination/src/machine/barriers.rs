@@ -10,7 +10,7 @@ use minicbor::{Decode, Encode};
 
 use purlin_services::{error::Refused, limits, validate};
 
-use super::refusals;
+use super::{numbers::Numbers, refusals};
 
 /// A round of a barrier.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -50,7 +50,7 @@ impl Barriers {
         name: &str,
         lease: u64,
         parties: u32,
-        last_number: &mut u64,
+        numbers: &mut Numbers,
     ) -> Result<(u64, &Round), Refused> {
         validate::quota("arrivals", self.arrivals as u64 + 1, limits::ARRIVALS_MAX as u64)?;
         let waiting = self.rounds.get(name).and_then(|rounds| {
@@ -62,13 +62,7 @@ impl Barriers {
             let why = format!("{} {needs}", refusals::OTHER_PARTIES);
             return Err(validate::malformed("parties", parties, &why));
         }
-        let id = waiting.map_or_else(
-            || {
-                *last_number += 1;
-                *last_number
-            },
-            |(id, _)| id,
-        );
+        let id = waiting.map_or_else(|| numbers.next(), |(id, _)| id);
         let empty = Round { parties, arrived: BTreeSet::new(), is_open: false };
         let round = self.rounds.entry(name.to_owned()).or_default().entry(id).or_insert(empty);
         self.arrivals += usize::from(round.arrived.insert(lease));

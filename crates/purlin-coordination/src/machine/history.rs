@@ -72,10 +72,9 @@ impl History {
         if after < self.compacted {
             return Err(Compacted { compacted: self.compacted });
         }
-        let from = self.changes.partition_point(|change| change.revision <= after);
         let mut changes = Vec::new();
         let mut through = after;
-        for (n, change) in self.changes.range(from..).enumerate() {
+        for (n, change) in self.after(after).enumerate() {
             if n >= most && change.revision != through {
                 return Ok(Changes { changes, through });
             }
@@ -85,6 +84,11 @@ impl History {
             }
         }
         Ok(Changes { changes, through: after.max(now) })
+    }
+
+    /// Returns the kept changes after revision `after`.
+    pub(super) fn after(&self, after: u64) -> impl Iterator<Item = &Change> {
+        self.changes.range(self.changes.partition_point(|change| change.revision <= after)..)
     }
 
     pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = Change> {

@@ -223,7 +223,7 @@ impl Kv {
     }
 
     /// Removes a key from the map, its lease and the expiry index. Returns whether it existed.
-    fn detach(&mut self, key: &str, leases: &mut Leases) -> bool {
+    pub(super) fn detach(&mut self, key: &str, leases: &mut Leases) -> bool {
         let Some((key, entry)) = self.entries.remove_entry(key) else {
             return false;
         };
@@ -284,6 +284,11 @@ impl Kv {
             self.revision = revision;
             self.history.compact(revision);
         }
+    }
+
+    /// Returns the entries after the key `after`, in order.
+    pub(super) fn after(&self, after: &str) -> impl Iterator<Item = (&String, &Entry)> {
+        self.entries.range::<str, _>((Bound::Excluded(after), Bound::Unbounded))
     }
 
     pub(super) fn entries(&self) -> impl ExactSizeIterator<Item = (String, Entry)> {

@@ -82,8 +82,11 @@ impl Leases {
     }
 
     /// Restarts a lease's time to live, optionally with a new value. Returns whether it exists.
+    ///
+    /// Only a lease that was copied from another shard has no time to live. It cannot be renewed,
+    /// because its other copies would expire.
     pub(super) fn renew(&mut self, id: u64, now: LogTime, ttl_ms: Option<u64>) -> bool {
-        let Some(lease) = self.open.get_mut(&id) else {
+        let Some(lease) = self.open.get_mut(&id).filter(|lease| lease.ttl_ms > 0) else {
             return false;
         };
         lease.ttl_ms = ttl_ms.unwrap_or(lease.ttl_ms);
@@ -120,6 +123,11 @@ impl Leases {
         if let Some(lease) = self.open.get_mut(&id) {
             change(lease);
         }
+    }
+
+    /// Returns the leases whose id is greater than `after`, in order.
+    pub(super) fn after(&self, after: u64) -> impl Iterator<Item = (u64, &Lease)> {
+        self.open.range(after.saturating_add(1)..).map(|(id, lease)| (*id, lease))
     }
 
     pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (u64, Lease)> {

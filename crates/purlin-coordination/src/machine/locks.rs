@@ -27,7 +27,7 @@ use purlin_services::{
     validate,
 };
 
-use super::refusals;
+use super::{numbers::Numbers, refusals};
 
 /// How a resource is claimed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -115,7 +115,7 @@ impl ResourceState {
         of - taken
     }
 
-    fn grant_next(&mut self, last_number: &mut u64) -> bool {
+    fn grant_next(&mut self, numbers: &mut Numbers) -> bool {
         let Some(next) = self.queue.front() else {
             return false;
         };
@@ -124,8 +124,7 @@ impl ResourceState {
             return false;
         }
         let mut claim = self.queue.pop_front().expect("the queue is not empty: checked above");
-        *last_number += 1;
-        claim.token = *last_number;
+        claim.token = numbers.next();
         self.granted.push(claim);
         true
     }
@@ -226,15 +225,15 @@ impl Claims {
         lease: u64,
         mode: Mode,
         value: Bytes,
-        last_number: &mut u64,
+        numbers: &mut Numbers,
     ) -> ClaimStatus {
         self.count += 1;
         self.value_bytes += value.len() as u64;
         let held = self.held.entry(resource.clone()).or_default();
         held.queue.push_back(Claim { lease, mode, token: 0, value });
         let ahead = held.queue.len() - 1;
-        if held.grant_next(last_number) {
-            ClaimStatus::Granted(*last_number)
+        if held.grant_next(numbers) {
+            ClaimStatus::Granted(numbers.last)
         } else {
             ClaimStatus::Waits(ahead)
         }
@@ -246,13 +245,13 @@ impl Claims {
         &mut self,
         resource: &Resource,
         lease: u64,
-        last_number: &mut u64,
+        numbers: &mut Numbers,
     ) -> bool {
         let Some(held) = self.held.get_mut(resource) else {
             return false;
         };
         let removed = held.remove(lease);
-        while held.grant_next(last_number) {}
+        while held.grant_next(numbers) {}
         if held.granted.is_empty() && held.queue.is_empty() {
             self.held.remove(resource);
         }

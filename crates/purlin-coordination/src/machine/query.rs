@@ -309,6 +309,9 @@ impl Coordination {
     }
 
     pub(super) fn answer_encoded(&self, query: &[u8]) -> Option<QueryReply> {
+        if let Some(answer) = self.answer_as_shard(query) {
+            return Some(QueryReply { answer, is_news: true });
+        }
         let query = decode_whole::<Query>(query).ok()?;
         let (answer, is_news) = self.answer(&query);
         let answer = encoded(&answer);

@@ -12,6 +12,7 @@ mod claims;
 mod histories;
 mod keys;
 mod model;
+mod shards;
 
 /// A single-member group with a manually advanced clock.
 #[derive(Debug, Default)]
@@ -84,6 +85,7 @@ impl Group {
         }
         let until = machine.leases.next_expiry();
         let next = [until, machine.kv.next_expiry()].into_iter().flatten().min();
+        let next = next.filter(|_| machine.shard.is_none_or(Shard::is_open));
         assert_eq!(machine.armed, next, "the timer is set to the next end");
     }
 }

@@ -70,6 +70,9 @@ struct State {
     rng: Rng,
     bytes_max: u64,
     flush_takes: Duration,
+    /// How long a flush takes for each MiB, and the bytes that were written since the last flush.
+    mebibyte_takes: Duration,
+    unflushed_bytes: usize,
     fail_syncs: u32,
     fail_writes: u32,
     faults: DiskFaults,
@@ -141,6 +144,8 @@ impl FaultyDisk {
             rng: Rng::from_seed(seed),
             bytes_max: u64::MAX,
             flush_takes: Duration::ZERO,
+            mebibyte_takes: Duration::ZERO,
+            unflushed_bytes: 0,
             fail_syncs: 0,
             fail_writes: 0,
             faults: DiskFaults::default(),
@@ -170,6 +175,11 @@ impl FaultyDisk {
     /// Sets how long each flush takes on the runtime's clock.
     pub fn slow_down(&self, flush_takes: Duration) {
         self.shared.lock().flush_takes = flush_takes;
+    }
+
+    /// Makes each flush of a log longer by this time for each MiB that it writes.
+    pub fn limit_bandwidth(&self, mebibyte_takes: Duration) {
+        self.shared.lock().mebibyte_takes = mebibyte_takes;
     }
 
     /// Makes the next `count` file flushes fail. Later flushes do not persist the affected writes.
@@ -487,7 +497,9 @@ impl Disk for FaultyDisk {
     }
 
     fn pace(&self) -> Pace {
-        Pace::Sleeps(self.shared.lock().flush_takes)
+        let state = self.shared.lock();
+        let kibibytes = u32::try_from(state.unflushed_bytes >> 10).unwrap_or(u32::MAX);
+        Pace::Sleeps(state.flush_takes + state.mebibyte_takes * kibibytes / 1_024)
     }
 
     fn reached(&self, step: Step) {
@@ -542,6 +554,7 @@ impl DiskFile for FaultyFile {
             fits = fits.min(bytes.len() / 2);
         }
         state.changes += 1;
+        state.unflushed_bytes += fits;
         // The bytes that fit are stored even if the write fails.
         contents.change(Change::Write(offset, bytes[..fits].to_vec()));
         if fits < bytes.len() {
@@ -553,6 +566,7 @@ impl DiskFile for FaultyFile {
 
     fn sync_data(&self) -> io::Result<()> {
         let mut state = self.mounted_state()?;
+        state.unflushed_bytes = 0;
         match state.fatal_flush.as_mut().filter(|(file, _)| Arc::ptr_eq(file, &self.contents)) {
             Some((_, 0)) => {
                 drop(state);

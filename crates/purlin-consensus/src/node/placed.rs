@@ -1,0 +1,89 @@
+//! What a node needs for groups whose members change often, such as shards.
+//!
+//! The caller must never open such a group as a founder once it has formed, because these methods
+//! delete logs without a trace.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use purlin_core::NodeName;
+use purlin_store::SharedLog;
+use tokio::time::Instant;
+
+use super::{Raft, group_id};
+use crate::{Group, Machine, engine::Engine};
+
+#[doc(hidden)]
+impl Raft {
+    /// The start of the names of such groups. Their owner records where they are, so their founding
+    /// and their end involve no other nodes.
+    pub const PLACED_PREFIX: &str = "purlin.shard.";
+
+    /// Returns a handle to the group `name` if this node has opened it with the machine `M`.
+    #[must_use]
+    pub fn opened<M: Machine>(&self, name: &str) -> Option<Group<M>> {
+        let groups = self.0.groups.read();
+        let running = groups.get(&group_id(name)).filter(|it| it.kind.name == M::NAME)?;
+        Some(Group::new(Arc::clone(&running.group_state)))
+    }
+
+    /// Whether this node's disk accepts entries.
+    #[must_use]
+    pub fn has_disk_space(&self) -> bool {
+        let health = self.0.log.lock().as_ref().map(SharedLog::health);
+        health.is_some_and(|it| it.has_space() && !it.has_failed())
+    }
+
+    pub(super) fn is_placed(&self, id: u64) -> bool {
+        let groups = self.0.groups.read();
+        groups.get(&id).is_some_and(|it| it.group_state.name.starts_with(Self::PLACED_PREFIX))
+    }
+
+    /// Replaces the nodes that this node asks for the leader of group `name`.
+    pub fn set_contacts(&self, name: &str, contacts: &BTreeSet<NodeName>) {
+        let Ok(group) = self.group_state(name) else { return };
+        if group.leader_hint().is_some_and(|hint| !contacts.contains(&hint)) {
+            group.set_leader_hint(None);
+        }
+        group.contacts.lock().clone_from(contacts);
+    }
+
+    /// Whether this node has a log of the open group `name`.
+    #[must_use]
+    pub fn has_log(&self, name: &str) -> bool {
+        self.engine(name).is_ok()
+    }
+
+    /// Deletes this node's log of group `name` if the leader confirms that this node is no member.
+    /// Handles keep working.
+    pub async fn drop_if_removed(&self, name: &str, within: Duration) {
+        let Ok(group) = self.group_state(name) else { return };
+        if Box::pin(group.has_quorum(Instant::now() + within)).await {
+            Box::pin(self.drop_engine(name, Engine::is_removed)).await;
+        }
+    }
+
+    /// Forgets the group `name` on this node, unless its log has entries.
+    pub async fn close_if_blank(&self, name: &str) {
+        Box::pin(self.drop_engine(name, Engine::is_blank)).await;
+        let _guard = self.0.opening.lock().await;
+        if let Some(group) = self.group_state(name).ok().filter(|it| it.engine().is_none()) {
+            self.0.groups.write().remove(&group.id);
+            group.end();
+        }
+    }
+
+    async fn drop_engine(&self, name: &str, is_unused: fn(&Engine) -> bool) {
+        let (_guard, id) = (self.0.opening.lock().await, group_id(name));
+        let Some(log) = self.0.log.lock().clone() else { return };
+        let engine = self.0.groups.write().get_mut(&id).and_then(|running| {
+            running.group_state.engine().filter(is_unused)?;
+            (running.founders, running.tasks) = (None, None);
+            running.group_state.leave()
+        });
+        let Some(engine) = engine else { return };
+        engine.stop().await;
+        if let Err(error) = self.drop_log(&log, id).await {
+            tracing::warn!(group = name, %error, "an unused log is deleted at the next start");
+        }
+    }
+}
