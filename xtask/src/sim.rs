@@ -46,7 +46,7 @@ pub(crate) struct Options {
     /// `work-embedded`: claim-without-fence, slot-released-twice or acknowledge-before-store
     /// (embedded only). For `events`: acknowledge-before-flush, checkpoint-before-write or
     /// condition-ignored. For `tables`: range-not-validated. For `pipelines`:
-    /// acknowledge-before-sink.
+    /// acknowledge-before-sink. For `shards`: moved-replica-serves-reads or copy-without-freeze.
     #[arg(long, value_name = "BUG", requires = "scenario")]
     sabotage: Option<String>,
     /// Switches the overlay on at any cluster size: few neighbours, and connections that close

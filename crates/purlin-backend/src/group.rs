@@ -24,6 +24,8 @@ use crate::{FirstUse, Founders, GroupClient, Merging, Record, StoreError, StoreS
 /// Whether the member has started the service, and its committed index and voters of `main`.
 type MemberState = (bool, u64, BTreeSet<NodeName>);
 
+/// Stands for the founders of an instance that is placed like a shard. No node can have this name.
+const SPREAD: &str = "(spread)";
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the first use waits for all voters of `main`. Afterwards a majority forms the group.
 const ALL_VOTERS_WITHIN: Duration = Duration::from_secs(2);
@@ -115,6 +117,26 @@ impl GroupManager {
                 state.ok_or_else(|| Rejection::new("the node cannot open the group")),
             )
         })
+    }
+
+    /// Whether the balancer of shards places the instance `name`, so that it must not be opened here. With
+    /// `proposes`, a new instance becomes such a one. The key of the founders records the first choice.
+    ///
+    /// # Errors
+    /// The group `main` did not answer.
+    pub async fn is_spread(&self, name: &str, proposes: bool) -> Result<bool, StoreError> {
+        let key = self.founders_key() + name;
+        let unavailable = |error: KvError| StoreError::Unavailable(error.to_string());
+        loop {
+            match self.kv.get(&key).await.map_err(unavailable)?.entry {
+                Some(entry) => return Ok(entry.value == SPREAD),
+                None if !proposes => return Ok(false),
+                None => match self.kv.put_if(&key, SPREAD, 0).await {
+                    Ok(_) | Err(KvError::Conflict { .. }) => {}
+                    Err(error) => return Err(unavailable(error)),
+                },
+            }
+        }
     }
 
     /// Lists the instances that any member has formed.

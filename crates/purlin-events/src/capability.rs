@@ -16,6 +16,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     EventStore,
+    spread::Spread,
     store::{Inner, Runtime, Source},
 };
 
@@ -70,6 +71,14 @@ impl Capability for EventsCapability {
         .default("8"),
         KeySpec::new(
             "events",
+            "placement",
+            Kind::Choice(&["voters", "spread"]),
+            "where the group of a new replicated scope is: on the voters of main, or spread over all \
+             nodes and zones like a shard",
+        )
+        .default("voters"),
+        KeySpec::new(
+            "events",
             "scopes_max",
             Kind::Count { min: 1, max: 1_000 },
             "maximum scopes, including default; a replicated scope is a Raft group with a file",
@@ -97,7 +106,7 @@ impl Capability for EventsCapability {
         Metric::gauge("purlin_events_dead_letters", "scope", "Parked events of all subscriptions"),
     ];
     const METHODS: &[(&str, Grant)] = &[(STORE.method, Grant::Coordination)];
-    const AFTER: &[&str] = &["coordination"];
+    const AFTER: &[&str] = &["coordination", "shards"];
 
     type Config = ();
     type Service = EventService;
@@ -143,6 +152,7 @@ impl Capability for EventsCapability {
         let store = EventStore(Arc::new(Inner {
             kind,
             source,
+            spread: Spread::new(host),
             record: Record::read(host, &STORE, kind).map_err(ConfigError::from)?,
             scopes_max: settings.count("events.scopes_max"),
             scopes: Mutex::default(),

@@ -4,7 +4,9 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use purlin_backend::{FirstUse, GroupManager, Record, StoreError, StoreKind, wait_after};
+use purlin_backend::{
+    FirstUse, GroupClient, GroupManager, Record, StoreError, StoreKind, wait_after,
+};
 use purlin_core::{Clock, Rng};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -13,6 +15,7 @@ use crate::{
     backend::Backend,
     limits::{check_name, check_size},
     replicated::Replicated,
+    spread::Spread,
 };
 
 /// The event store of a node. Cheap to clone.
@@ -22,6 +25,7 @@ pub struct EventStore(pub(crate) Arc<Inner>);
 pub(crate) struct Inner {
     pub(crate) kind: StoreKind,
     pub(crate) source: Source,
+    pub(crate) spread: Option<Spread>,
     /// The file that prevents an accidental change of the back end.
     pub(crate) record: Record,
     pub(crate) scopes_max: usize,
@@ -159,6 +163,14 @@ impl EventStore {
         match &self.0.source {
             Source::Missing => Err(missing()),
             Source::Replicated(manager) => {
+                let is_on_voters = record.founders.as_ref().is_some_and(|it| !it.is_empty());
+                if let Some(spread) = self.0.spread.as_ref().filter(|_| !is_on_voters)
+                    && let Some(group) = spread.open(manager, name).await?
+                {
+                    let (client, sender) = GroupClient::new(group);
+                    self.0.runtime.tasks.add(Box::pin(sender));
+                    return Ok((Box::new(Replicated(client)), Box::pin(async {})));
+                }
                 let (client, [sender, maintenance]) = manager.open_instance(name, record).await?;
                 self.0.runtime.tasks.add(sender);
                 Ok((Box::new(Replicated(client)), maintenance))

@@ -87,7 +87,7 @@ impl TableRequest {
 }
 
 fn is_reserved(table: &str) -> bool {
-    table.split_once('.').map_or(table, |(_, name)| name).starts_with('_')
+    table.rsplit_once('.').map_or(table, |(_, name)| name).starts_with('_')
 }
 
 /// Lets only administrators change Purlin's own tables, which hold fencing tokens and checkpoints.

@@ -80,7 +80,7 @@ impl Capability for TablesCapability {
         Metric::gauge("purlin_tables_bytes", "group", "Size of these rows as JSON"),
     ];
     const METHODS: &[(&str, Grant)] = &[(STORE.method, Grant::Coordination)];
-    const AFTER: &[&str] = &["coordination"];
+    const AFTER: &[&str] = &["coordination", "shards"];
 
     type Config = StoreKind;
     type Service = TablesService;
@@ -108,6 +108,8 @@ impl Capability for TablesCapability {
         };
         let inner = Arc::new(Inner {
             kind,
+            #[cfg(feature = "replicated")]
+            shards: crate::sharded::register(host),
             source,
             record,
             groups_max: host.settings().count("tables.groups_max"),

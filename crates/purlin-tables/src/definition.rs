@@ -15,8 +15,8 @@ pub(crate) const FIELD_BYTES_MAX: usize = 128;
 
 /// The name, key and indexes of a table with JSON rows. Pass it to [`Tables::create`].
 ///
-/// The name is `NAME`, or `GROUP.NAME` outside the default group. A field may be a path such as
-/// `address.city`. In an index, a missing field counts as null, and null may repeat in a unique one.
+/// The name is `NAME`, or `GROUP.NAME` outside the default group, or `STORE.{TAG}.NAME` in a sharded
+/// store. A field may be a path such as `address.city`. In an index, a missing field counts as null, and null may repeat in a unique one.
 // It is stored in the log and in backups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[must_use]
@@ -112,10 +112,22 @@ pub(crate) fn is_group(name: &str) -> bool {
     is_word(name, GROUP_BYTES_MAX) && !name.starts_with('_')
 }
 
-/// Checks the name of a table, and returns its group and the rest.
+/// Returns the store and the number of the shard whose group has this name.
+pub(crate) fn as_shard(group: &str) -> Option<(&str, usize)> {
+    let (store, index) = group.split_once('#')?;
+    Some((store, index.parse().ok()?))
+}
+
+/// Checks the name of a table, and returns its group or store, and the name after any tag.
 pub(crate) fn split_name(name: &str) -> Result<(&str, &str), TableError> {
     let (group, table) = name.split_once('.').unwrap_or((Tables::DEFAULT_GROUP, name));
-    let problem = if !is_group(group) || !is_word(table, NAME_BYTES_MAX) {
+    let tagged = table.strip_prefix('{').and_then(|rest| rest.split_once("}."));
+    let is_tagged = |(tag, table)| is_word(tag, NAME_BYTES_MAX) && is_word(table, NAME_BYTES_MAX);
+    let problem = if let Some((_, table)) = tagged.filter(|it| is_group(group) && is_tagged(*it)) {
+        return Ok((group, table));
+    } else if name.contains(['{', '}']) {
+        "write STORE.{TAG}.NAME with lower-case letters, digits, `-` and `_`".to_owned()
+    } else if !is_group(group) || !is_word(table, NAME_BYTES_MAX) {
         format!(
             "write NAME or GROUP.NAME with lower-case letters, digits, `-` and `_`, at most \
              {NAME_BYTES_MAX} for the name and {GROUP_BYTES_MAX} for the group"

@@ -34,7 +34,7 @@
 //! - [`Table`], [`Write`], [`Query`], [`Watch`]: single rows, ranges and changes
 //! - [`Transaction`]: reads at the caller, which the commit validates
 //! - `value`: the order of keys; `machine`: the state machine, which runs no code of the application
-//! - `store`: runs the machine on a local file or in a Raft group
+//! - `store`: runs the machine on a local file or in a Raft group; `sharded`: in a shard of a store
 //!
 //! # Source
 //! Kung and Robinson 1981 (optimistic concurrency control).
@@ -46,6 +46,8 @@ pub mod limits;
 mod machine;
 mod query;
 mod row;
+#[cfg(feature = "replicated")]
+mod sharded;
 mod store;
 mod table;
 mod tables;

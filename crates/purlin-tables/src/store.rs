@@ -12,7 +12,7 @@ use purlin_rows::Rows;
 
 pub(crate) use self::embedded::Embedded;
 #[cfg(feature = "replicated")]
-pub(crate) use self::replicated::Replicated;
+pub(crate) use self::replicated::{Replicated, TableMachine};
 use crate::{
     TableError,
     error::Rejection,

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::{
     Consistency, Definition, Json, Row, Table, TableError, TableInfo,
     capability::STORE,
-    definition::{is_group, split_name},
+    definition::{as_shard, is_group, split_name},
     limits::check_size,
     machine::{Answer, Command, Question, Reply, Schema},
     store::{Embedded, Freshness, Group, Store},
@@ -26,6 +26,9 @@ const FORM_WITHIN: Duration = Duration::from_secs(30);
 ///
 /// Each table belongs to a group, which its name gives: `billing.invoices` is in the group `billing`, and
 /// `users` in the default group. A group is one Raft group, or one file on a node without `raft.voters`.
+///
+/// A name with a tag, such as `billing.{acme}.invoices`, is in the sharded store `billing`. The tag chooses
+/// its shard, and a transaction can use the tables of one tag.
 #[derive(Clone)]
 pub struct Tables {
     pub(crate) inner: Arc<Inner>,
@@ -36,6 +39,8 @@ pub struct Tables {
 pub(crate) struct Inner {
     pub(crate) kind: StoreKind,
     pub(crate) source: Source,
+    #[cfg(feature = "replicated")]
+    pub(crate) shards: Option<purlin_shards::Shards>,
     /// The file that prevents an accidental change of the store.
     pub(crate) record: Record,
     pub(crate) groups_max: usize,
@@ -72,7 +77,16 @@ impl Tables {
     /// The stored table has another key, an index cannot be built, or the group did not answer. It is safe
     /// to repeat.
     pub async fn open<R: Row>(&self) -> Result<Table<R>, TableError> {
-        let table = Box::pin(self.create(&Definition::of::<R>())).await?.with_type::<R>();
+        self.open_as(R::TABLE).await
+    }
+
+    /// As [`Tables::open`], with another name than that of `R`, such as `billing.{acme}.invoices`.
+    ///
+    /// # Errors
+    /// As [`Tables::open`].
+    pub async fn open_as<R: Row>(&self, name: &str) -> Result<Table<R>, TableError> {
+        let definition = Definition { name: name.to_owned(), ..Definition::of::<R>() };
+        let table = Box::pin(self.create(&definition)).await?.with_type::<R>();
         Box::pin(table.complete_indexes()).await?;
         Ok(table)
     }
@@ -101,7 +115,10 @@ impl Tables {
         definition: &Definition,
     ) -> Result<Table<Json>, TableError> {
         definition.check()?;
-        let group = self.group(self.group_of(&definition.name)?)?;
+        let group = match self.shard_of(&definition.name, true).await? {
+            Some(shard) => shard,
+            None => self.group(self.group_of(&definition.name)?)?,
+        };
         let until = Instant::now() + FORM_WITHIN;
         let is_complete = |schema: &Schema| {
             schema.version >= definition.version
@@ -139,10 +156,10 @@ impl Tables {
         name: &str,
         read: Consistency,
     ) -> Result<Table<Json>, TableError> {
-        let group = self.group_of(name)?;
-        let is_open = self.inner.groups.lock().contains_key(group);
+        let (group, shard) = (self.group_of(name)?, self.shard_of(name, false).await?);
+        let is_open = shard.is_some() || self.inner.groups.lock().contains_key(group);
         if is_open || Box::pin(self.group_names()).await?.iter().any(|other| other == group) {
-            let group = self.open_group(group);
+            let group = shard.unwrap_or_else(|| self.open_group(group));
             for age in [Freshness::Of(read), Freshness::LATEST] {
                 if let Some(schema) = group.schemas(&Question::Find(name), age).await?.0.pop() {
                     return Ok(Table::new(group, schema));
@@ -200,6 +217,23 @@ impl Tables {
         }
     }
 
+    /// A node without Raft has no sharded stores.
+    #[cfg(not(feature = "replicated"))]
+    fn shard_of(
+        &self,
+        table: &str,
+        _: bool,
+    ) -> std::future::Ready<Result<Option<Arc<Group>>, TableError>> {
+        let text = format!(
+            "a table with a tag needs raft.voters and a sharded store, unlike these {self:?}"
+        );
+        std::future::ready(if table.contains('{') {
+            Err(TableError::Invalid(text))
+        } else {
+            Ok(None)
+        })
+    }
+
     /// Lists the groups that any node has used.
     #[cfg_attr(
         not(feature = "replicated"),
@@ -212,6 +246,8 @@ impl Tables {
             names.extend(manager.instances().await?);
         }
         names.retain(|name| is_group(name) && (self.is_system || name != SYSTEM_GROUP));
+        #[cfg(feature = "replicated")]
+        names.extend(self.shard_names().await?);
         names.sort();
         names.dedup();
         Ok(names)
@@ -224,7 +260,9 @@ impl Tables {
 
     /// Returns a group, and creates it if the limit allows that. A group is never deleted.
     pub(crate) fn group(&self, name: &str) -> Result<Arc<Group>, TableError> {
-        let is_counted = |name: &str| ![Self::DEFAULT_GROUP, SYSTEM_GROUP].contains(&name);
+        let is_counted = |name: &str| {
+            ![Self::DEFAULT_GROUP, SYSTEM_GROUP].contains(&name) && as_shard(name).is_none()
+        };
         let groups = self.inner.groups.lock();
         if is_counted(name) && !groups.contains_key(name) {
             let count = groups.keys().filter(|it| is_counted(it)).count() + 2;
@@ -266,6 +304,10 @@ impl Tables {
     }
 
     async fn connect(&self, group: &Group) -> Result<(), StoreError> {
+        #[cfg(feature = "replicated")]
+        if let Some(shard) = as_shard(&group.name) {
+            return self.connect_shard(group, shard).await;
+        }
         let Inner { source, record, clock, tasks, .. } = &*self.inner;
         let store = match (source, record.instance(&group.name).await?) {
             (Source::Missing, _) => return Err(missing()),

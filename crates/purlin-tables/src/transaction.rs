@@ -43,6 +43,8 @@ pub struct Transaction(Arc<Mutex<Attempt>>);
 struct Attempt {
     /// The group of the first table that was used.
     group: Option<Arc<Group>>,
+    /// The tag of that table, if it is in a sharded store.
+    tag: Option<String>,
     reads: BTreeMap<Vec<u8>, (Option<Bytes>, Time)>,
     ranges: Vec<RangeCheck>,
     /// `None` deletes the row.
@@ -76,7 +78,7 @@ impl Tables {
     /// transaction has changed what it read, so it must have no other effects.
     ///
     /// # Limits
-    /// All tables must be in one group. The attempts may take 10 s together, and the commit 10 s more.
+    /// All tables must be in one group, or have one tag. The attempts may take 10 s together, and the commit 10 s more.
     ///
     /// # Errors
     /// The error of `body`, or a [`TableError`]. Only [`TableError::Store`] can have an unknown outcome.
@@ -357,6 +359,17 @@ where
 impl Attempt {
     fn enter<R>(&mut self, table: &Table<R>) -> Result<(), TableError> {
         self.failure.clone().map_or(Ok(()), Err)?;
+        // Tags that share a shard in one cluster may not in another.
+        let tag = table.name().split_once('{').and_then(|(_, rest)| rest.split_once('}'));
+        if let Some((tag, _)) = tag
+            && let first = self.tag.get_or_insert_with(|| tag.to_owned())
+            && first != tag
+        {
+            return Err(TableError::CrossGroup(format!(
+                "a transaction with the tag {{{first}}} cannot use {table:?}, which may be in another \
+                 shard: give tables that change together one tag"
+            )));
+        }
         let group = self.group.get_or_insert_with(|| Arc::clone(&table.group));
         if Arc::ptr_eq(group, &table.group) {
             return Ok(());
@@ -418,7 +431,7 @@ impl<R> Table<R> {
     }
 
     fn name_beside(&self, name: &str) -> String {
-        match self.name().split_once('.') {
+        match self.name().rsplit_once('.') {
             Some((group, _)) => format!("{group}.{name}"),
             None => name.to_owned(),
         }

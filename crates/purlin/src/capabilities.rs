@@ -31,6 +31,9 @@ pub(crate) const BUILT_IN: &[BuiltIn] = &[
         create: coordination,
         ..cluster_node::<purlin_coordination::CoordinationCapability>()
     },
+    // It takes no seed. The tables and scopes in its shards need it when they start or are restored.
+    #[cfg(feature = "shards")]
+    cluster_node::<purlin_shards::ShardsCapability>(),
     #[cfg(feature = "programs")]
     cluster_node::<purlin_programs::ProgramsCapability>(),
     #[cfg(feature = "review")]
@@ -71,6 +74,8 @@ fn coordination() -> Registration {
     Registration::new(purlin_coordination::CoordinationCapability::with_lasting(&[
         #[cfg(feature = "work")]
         purlin_work::store::ReplicatedStore::GROUP,
+        #[cfg(feature = "shards")]
+        purlin_shards::Shards::GROUP_PREFIX,
         #[cfg(feature = "events")]
         purlin_events::EventStore::GROUP_PREFIX,
         #[cfg(feature = "tables")]

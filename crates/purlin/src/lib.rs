@@ -32,6 +32,7 @@
 //! | 3 | [`Node::pipelines`], also on [`LocalNode`] | at least once; an audit names the positions that were missed |
 //! | 4 | [`Node::crdt`], [`Node::ephemeral`], [`Node::flags`] | strong eventual consistency; writable on every side of a partition |
 //! | 4 | [`Node::cache`], also on [`LocalNode`] | may drop entries at any time; staleness depends on the cache kind |
+//! | 5 | [`Node::shards`] | each shard is linearizable; a shard without a majority refuses its requests |
 //!
 //! # Cargo features
 //! The features from `cluster` to `pipelines` are on by default. Without default features,
@@ -50,13 +51,14 @@
 //! | `supervisor` | [`supervisor`]: children, singletons, actors | `names` |
 //! | `programs` | [`programs`]: operating system programs | `supervisor` |
 //! | `coordination` | [`consensus`], [`coordination`]: Raft, keys, locks, elections | `cluster`, `pubsub` |
+//! | `shards` | [`shards`]: keys, locks and tables in many Raft groups | `coordination` |
 //! | `health` | [`health`]: detectors for slow nodes, one-way partitions and other faults | `cluster` |
 //! | `review` | [`review`], [`Node::review`]: checks of production readiness | `cluster` |
 //! | `chaos` | [`chaos`]: fault experiments, if `chaos.allow` is set | `pubsub`, `review` |
 //! | `tables` | [`tables`], [`macro@Row`]: tables, indexes and transactions; replicated with `coordination` | |
 //! | `work` | [`work`], [`worker`], [`workflow`]: jobs, cron, workflows and sagas | `tables` |
 //! | `work-external` | [`work_external`]: commands and HTTP calls as jobs; jobs from topics | `work`, `programs`, `pubsub` |
-//! | `events` | [`events`], [`event`], [`aggregate`], [`projection`]; with `work`, [`ProcessManager`] | `coordination` |
+//! | `events` | [`events`], [`event`], [`aggregate`], [`projection`]; with `work`, [`ProcessManager`] | `shards` |
 //! | `pipelines` | [`pipelines`], [`pipeline`]; connectors for files, HTTP, topics, events, tables and jobs | `events`, `work` |
 //! | `pipelines-testing` | the test kit for pipelines, and the conformance kit for connectors | `pipelines` |
 //! | `kafka`, `nats`, `rabbitmq` | the connectors of that broker; `kafka` needs a C compiler and make | `pipelines` |
@@ -242,6 +244,9 @@ pub use purlin_ring as ring;
 #[cfg(any(feature = "names", feature = "coordination", feature = "etcd"))]
 #[doc(inline)]
 pub use purlin_services as services;
+#[cfg(feature = "shards")]
+#[doc(inline)]
+pub use purlin_shards as shards;
 #[doc(inline)]
 pub use purlin_store as store;
 #[cfg(feature = "supervisor")]

@@ -42,6 +42,8 @@ mod programs;
 mod pubsub;
 #[cfg(feature = "review")]
 mod review;
+#[cfg(feature = "shards")]
+mod shards;
 #[cfg(feature = "supervisor")]
 mod supervisor;
 #[cfg(feature = "tables")]

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::tail::{TailExport, TailPiece};
 use crate::{
     ChangeKind, Consistency, Definition, Json, StoreError, Table, TableError, Tables,
-    definition::is_group,
+    definition::{as_shard, is_group},
     limits::{PAGE_ROWS_MAX, TTL_MAX},
     machine::{Changes, Command, Header, Question, Schema, Time, encode},
     store::{Freshness, Group},
@@ -242,7 +242,12 @@ async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), Table
                 bytes >= RESTORE_BYTES
             };
             let (parts, opened): (Vec<_>, _) = (rows.split_inclusive(is_full).collect(), &opened);
-            for part in parts {
+            // A transaction has one tag.
+            let is_sharded = as_shard(group).is_some();
+            let parts = parts
+                .into_iter()
+                .flat_map(|it| it.chunk_by(|a, b| !is_sharded || a.table == b.table));
+            for part in Vec::from_iter(parts) {
                 tables.transact(|tx| write_rows(tx, opened, part)).await?;
             }
         }
@@ -304,9 +309,9 @@ impl BackupPart for Tables {
     fn restore<'a>(&'a self, _: &'a Host, page: Page) -> BoxFuture<'a, Result<(), BackupError>> {
         Box::pin(async move {
             let decoded = postcard::from_bytes::<(String, Piece)>(&page.bytes).ok();
-            let Some((group, piece)) =
-                decoded.filter(|(name, _)| page.version == FORMAT && is_group(name))
-            else {
+            let Some((group, piece)) = decoded.filter(|(name, _)| {
+                page.version == FORMAT && is_group(as_shard(name).map_or(name, |it| it.0))
+            }) else {
                 let text =
                     format!("a page of format {} is damaged or from a newer release", page.version);
                 return Err(BackupError::Refused(text));

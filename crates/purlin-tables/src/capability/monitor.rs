@@ -9,6 +9,7 @@ use tokio::time::timeout;
 
 use crate::{
     Consistency, IndexState, Tables,
+    definition::as_shard,
     machine::{Question, Schema},
     store::{Freshness, Group},
 };
@@ -25,7 +26,10 @@ const INDEXES_MAX: usize = 16;
 type Measured = (Arc<Group>, Option<Result<Vec<Schema>, String>>);
 
 async fn measure(tables: &Tables, consistency: Consistency, within: Duration) -> Vec<Measured> {
-    let each = tables.opened().into_iter().map(|group| async move {
+    // A shard is measured where it has a replica, and the balancer reports one without a majority.
+    let mut groups = tables.opened();
+    groups.retain(|it| as_shard(&it.name).is_none() || it.local(|_| ()).is_ok());
+    let each = groups.into_iter().map(|group| async move {
         let listed =
             timeout(within, group.schemas(&Question::List, Freshness::Of(consistency))).await;
         (
@@ -91,7 +95,8 @@ pub(super) async fn add_facts(tables: &Tables, facts: &mut Facts) {
         return;
     }
     facts.used("tables");
-    facts.limit("tables.groups_max", measured.len() as u64, tables.inner.groups_max as u64);
+    let groups = measured.iter().filter(|(group, _)| as_shard(&group.name).is_none()).count();
+    facts.limit("tables.groups_max", groups as u64, tables.inner.groups_max as u64);
     let (mut errors, mut stopped) = (Vec::new(), Vec::new());
     for (group, listed) in measured {
         let listed = listed.unwrap_or_else(|| Err(format!("no answer within {within:?}")));

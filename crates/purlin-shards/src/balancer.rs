@@ -1,0 +1,254 @@
+//! Runs on the leader of `main`: surveys the shards, and carries out the plan.
+//!
+//! It is not needed for any request. A deposed balancer can at worst repeat a step, which is an
+//! ordinary change of a Raft group. The next survey then corrects the table.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use purlin_core::NodeName;
+use purlin_host::Alarm;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{
+    ShardError,
+    directory::{Listed, Table},
+    layout::Shard,
+    plan::{HostState, Plan, Step, next_step},
+    shards::Inner,
+    survey::Survey,
+};
+
+/// The pause between two surveys while shards move, and otherwise.
+const BUSY_PAUSE: Duration = Duration::from_millis(200);
+const IDLE_PAUSE: Duration = Duration::from_secs(3);
+const STEP_WITHIN: Duration = Duration::from_secs(5);
+/// A group's leader is transferred at most this often, because a failed transfer costs an election.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(5);
+/// How long a shard has no leader, or a move fails, before an alarm says so.
+const UNAVAILABLE_AFTER: Duration = Duration::from_secs(2);
+const STUCK_AFTER: Duration = Duration::from_secs(30);
+const LEADER_CHECK: Duration = Duration::from_millis(250);
+
+#[derive(Default)]
+struct Memory {
+    transferred_at: BTreeMap<String, Instant>,
+    leaderless_since: BTreeMap<String, Instant>,
+    /// Since when the steps of a group have failed, and the last reason.
+    failing: BTreeMap<String, (Instant, String)>,
+}
+
+impl Inner {
+    /// Balances and maintains the stores whenever this node leads `main`. Never returns.
+    pub(crate) async fn lead(self: &Arc<Self>) {
+        loop {
+            self.until_leading(true).await;
+            // An earlier leadership's knowledge of missing nodes is out of date.
+            self.known.lock().clear();
+            tokio::select! {
+                biased;
+                () = self.until_leading(false) => {}
+                () = Box::pin(self.balance()) => {}
+                () = Box::pin(self.maintain_stores()) => {}
+            }
+            self.alarms.lock().clear();
+            self.obstacles.lock().clear();
+        }
+    }
+
+    pub(crate) fn leads_main(&self) -> bool {
+        let main = self.main.group();
+        main.is_member() && main.leader().as_ref() == Some(&self.me)
+    }
+
+    async fn until_leading(&self, leads: bool) {
+        while self.leads_main() != leads {
+            sleep(if self.main.group().is_member() { LEADER_CHECK } else { IDLE_PAUSE }).await;
+        }
+    }
+
+    async fn balance(self: &Arc<Self>) {
+        let (mut memory, mut changes) = (Memory::default(), self.directory.subscribe());
+        loop {
+            let directory = Arc::clone(&changes.borrow_and_update());
+            let table = &directory.table;
+            let is_busy = table.revision > 0 && !table.layouts.is_empty() && {
+                let survey = self.survey(table).await;
+                self.round(table, &survey, &mut memory).await
+            };
+            if table.layouts.is_empty() {
+                self.alarms.lock().clear();
+            }
+            sleep(BUSY_PAUSE).await;
+            if !is_busy {
+                timeout(IDLE_PAUSE, changes.changed()).await.ok();
+            }
+        }
+    }
+
+    /// Takes one step for each shard that needs one. Returns whether any shard is not at rest.
+    async fn round(&self, table: &Table, survey: &Survey, memory: &mut Memory) -> bool {
+        let shards = table.shards();
+        let steps = self.steps(table, &shards, survey, memory);
+        let results = steps.iter().map(|(at, step)| self.take(&shards[*at], step));
+        let results = join_all(Vec::from_iter(results)).await;
+        let mut failing = std::mem::take(&mut memory.failing);
+        for ((at, _), result) in steps.iter().zip(results) {
+            let (group, Err(why)) = (&shards[*at].group, result) else { continue };
+            tracing::debug!(group, why, "a step of the balancer failed");
+            let since = failing.remove(group).map_or_else(Instant::now, |(since, _)| since);
+            memory.failing.insert(group.clone(), (since, why));
+        }
+        let before = std::mem::take(&mut memory.leaderless_since);
+        for it in shards.iter().filter(|it| !survey.shards.contains_key(&it.group)) {
+            let since = before.get(&it.group).copied().unwrap_or_else(Instant::now);
+            memory.leaderless_since.insert(it.group.clone(), since);
+        }
+        *self.alarms.lock() = alarms(&shards, survey, memory);
+        let moves =
+            |it: &Listed<'_>| it.shard.target.is_some() && survey.shards.contains_key(&it.group);
+        !steps.is_empty() || shards.iter().any(moves)
+    }
+
+    fn steps(
+        &self,
+        table: &Table,
+        shards: &[Listed<'_>],
+        survey: &Survey,
+        memory: &mut Memory,
+    ) -> Vec<(usize, Step)> {
+        let (mut steps, mut groups, mut moving) = (Vec::new(), survey.groups(table), 0);
+        for (at, it) in shards.iter().enumerate() {
+            let Some(led) = survey.shards.get(&it.group) else { continue };
+            moving += usize::from(it.shard.target.is_some());
+            if let Some(step) = next_step(it.shard, &led.members, &survey.hosts) {
+                groups[at].is_busy = true;
+                steps.push((at, step));
+            }
+        }
+        let moves_max = self.tuning.lock().moves_max;
+        let mut plan = Plan::new(&survey.hosts, groups.clone());
+        for (at, voters) in (moving..moves_max).map_while(|_| plan.next_move()) {
+            steps.push((
+                at,
+                Step::Record(Shard { target: Some(voters), ..shards[at].shard.clone() }),
+            ));
+        }
+        if moves_max == 0 || moving > 0 || !steps.is_empty() {
+            return steps;
+        }
+        memory.transferred_at.retain(|_, at| at.elapsed() < TRANSFER_PAUSE);
+        for (group, it) in groups.iter_mut().zip(shards) {
+            group.is_busy |= memory.transferred_at.contains_key(&it.group);
+            let current = survey.shards.get(&it.group).map(|led| &led.members.current);
+            group.voters.retain(|voter| current.is_some_and(|all| all.contains(voter)));
+        }
+        for (at, to) in Plan::new(&survey.hosts, groups).next_transfers(&self.leader_zones) {
+            memory.transferred_at.insert(shards[at].group.clone(), Instant::now());
+            steps.push((at, Step::Transfer(to)));
+        }
+        steps
+    }
+
+    async fn take(&self, it: &Listed<'_>, step: &Step) -> Result<(), String> {
+        let group = &it.group;
+        match step {
+            Step::Record(shard) => self.record(it, shard).await.map_err(|error| error.to_string()),
+            Step::Change(voters, learners) => {
+                let changed = self.raft.set_members(group, voters, learners, STEP_WITHIN);
+                changed.await.map_err(|error| error.to_string())
+            }
+            Step::Transfer(to) => {
+                metrics::counter!("purlin_shards_leader_transfers_total").increment(1);
+                self.raft.transfer(group, to, STEP_WITHIN).await.map_err(|error| error.to_string())
+            }
+        }
+    }
+
+    /// Replaces a shard's record, unless it has changed since the survey.
+    async fn record(&self, it: &Listed<'_>, shard: &Shard) -> Result<(), ShardError> {
+        let replaced = self.change(&it.layout.id, |layout, _| {
+            let current = layout.current.as_mut().filter(|now| now.number == it.generation.number);
+            if let Some(old) =
+                current.map(|now| &mut now.shards[it.index]).filter(|old| **old == *it.shard)
+            {
+                old.clone_from(shard);
+            }
+            Ok(())
+        });
+        Box::pin(replaced).await?;
+        if shard.voters != it.shard.voters {
+            metrics::counter!("purlin_shards_moves_total").increment(1);
+            tracing::info!(group = it.group, voters = ?shard.voters, "a shard has moved");
+        }
+        Ok(())
+    }
+}
+
+fn alarms(shards: &[Listed<'_>], survey: &Survey, memory: &Memory) -> Vec<Alarm> {
+    let state = |node: &NodeName| survey.hosts.get(node).map(|host| host.state);
+    let mut alarms = Vec::new();
+    for store in shards.chunk_by(|a, b| a.store == b.store) {
+        let id = &store[0].layout.id;
+        let (down, up): (Vec<_>, Vec<_>) = store.iter().partition(|it| {
+            memory
+                .leaderless_since
+                .get(&it.group)
+                .is_some_and(|at| at.elapsed() >= UNAVAILABLE_AFTER)
+        });
+        if !down.is_empty() {
+            let mut missing: Vec<_> = down.iter().flat_map(|it| &it.shard.voters).collect();
+            missing.retain(|node| state(node) != Some(HostState::Available));
+            let remedy = match list(missing) {
+                nodes if nodes.is_empty() => "see `purlin raft ls` on their nodes".to_owned(),
+                nodes => format!("bring back {nodes}"),
+            };
+            let text = format!(
+                "{} of {id} has no majority and refuses requests, while other shards work: {remedy}",
+                label(&down)
+            );
+            alarms.push(Alarm::error("shard_unavailable", text));
+        }
+        let is_short = |it: &&Listed<'_>| {
+            let kept = it.shard.voters.iter().filter(|node| state(node) != Some(HostState::Gone));
+            it.shard.target.is_none() && kept.count() < it.layout.replicas
+        };
+        let short: Vec<_> = up.into_iter().filter(is_short).collect();
+        if !short.is_empty() {
+            let text = format!(
+                "{} of {id} has fewer than {} replicas: add a node unless moves are under way, and check \
+                 that shards.moves_max is not 0",
+                label(&short),
+                store[0].layout.replicas
+            );
+            alarms.push(Alarm::warning("shard_replicas", text));
+        }
+        let failing = store.iter().find_map(|it| Some((it, memory.failing.get(&it.group)?)));
+        if let Some((it, (_, why))) =
+            failing.filter(|(_, (since, _))| since.elapsed() >= STUCK_AFTER)
+        {
+            let text = format!("the move of shard {} of {id} makes no progress: {why}", it.index);
+            alarms.push(Alarm::warning("shard_change", text));
+        }
+    }
+    alarms
+}
+
+fn label(shards: &[&Listed<'_>]) -> String {
+    match shards {
+        [one] => format!("shard {}", one.index),
+        _ => format!("each of the shards {}", list(shards.iter().map(|it| it.index).collect())),
+    }
+}
+
+/// Joins the first few distinct items.
+pub(crate) fn list<T: Ord + ToString>(mut items: Vec<T>) -> String {
+    const SHOWN: usize = 8;
+    items.sort();
+    items.dedup();
+    let shown = Vec::from_iter(items.iter().take(SHOWN).map(T::to_string)).join(", ");
+    match items.len().checked_sub(SHOWN) {
+        Some(more @ 1..) => format!("{shown} and {more} more"),
+        _ => shown,
+    }
+}

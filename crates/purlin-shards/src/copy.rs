@@ -1,0 +1,210 @@
+//! Fills the next generation of a store from the current one, which serves requests meanwhile.
+//!
+//! Writes wait only while the last changes are copied. After any error the copy starts again as a new
+//! attempt, and the shards refuse the delayed commands of earlier attempts.
+
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use purlin_consensus::hosted::decode_whole;
+use purlin_coordination::{
+    Coordinator,
+    client::{DEFAULT_TIMEOUT, RequestError},
+    machine::shard::{Batch, Control, Export, Import, Position, Shard, Stage, shard_of},
+};
+use purlin_services::error::Refused;
+
+use crate::{
+    Kind, ShardError,
+    layout::{Generation, Layout},
+    lifecycle::AT_ONCE,
+    shards::Inner,
+};
+
+/// The shards that are read at a time. Each has one batch in memory.
+const SOURCES_AT_ONCE: usize = 4;
+/// The rounds after the last key in which the copy may catch up before writes are stopped.
+const CATCH_UP_ROUNDS: usize = 20;
+/// The steps of one attempt: 0 begins it, 1 freezes the old shards, 2 opens the new ones, 3 gives it up.
+const STEPS: u64 = 4;
+
+/// Reads one shard.
+pub(crate) struct Reader {
+    shard: Coordinator,
+    at: Position,
+    pub(crate) is_complete: bool,
+    /// The shard's revision and its last token, as of the last batch.
+    pub(crate) counters: (u64, u64),
+}
+
+impl Reader {
+    pub(crate) fn new(shard: Coordinator) -> Self {
+        Self { shard, at: Position::default(), is_complete: false, counters: (0, 0) }
+    }
+
+    pub(crate) fn has_all_keys(&self) -> bool {
+        self.at.has_all_keys
+    }
+
+    pub(crate) async fn next(&mut self, leases_for: Option<u32>) -> Result<Batch, ShardError> {
+        let (group, query) =
+            (self.shard.group(), Export { from: self.at.clone(), leases_for }.to_query());
+        let answer =
+            Box::pin(group.read(&query, DEFAULT_TIMEOUT)).await.map_err(RequestError::from)?;
+        let failed = |why| ShardError::Unavailable(format!("the shard {} {why}", group.name()));
+        let mut batch: Batch =
+            decode_whole(&answer).map_err(|_empty| failed("is being re-sharded"))?;
+        self.at = batch.next.take().ok_or_else(|| failed("changes faster than it is copied"))?;
+        (self.is_complete, self.counters) =
+            (batch.is_complete, (batch.state.revision, batch.state.token));
+        Ok(batch)
+    }
+}
+
+/// Writes each key and lease of `batch` to its shard. Every shard gets the counters if `to_all` is set.
+pub(crate) async fn write(
+    targets: &[Coordinator],
+    batch: Batch,
+    to_all: bool,
+) -> Result<(), ShardError> {
+    let Batch { state: Import { step, revision, token, entries, .. }, leases, .. } = batch;
+    let count = u32::try_from(targets.len()).unwrap_or(u32::MAX);
+    let empty = || Import { step, revision, token, ..Import::default() };
+    let mut parts: BTreeMap<_, _> = (0..count).filter(|_| to_all).map(|at| (at, empty())).collect();
+    for entry in entries {
+        parts.entry(shard_of(&entry.0, count)).or_insert_with(empty).entries.push(entry);
+    }
+    for (at, lease) in leases {
+        parts.entry(at).or_insert_with(empty).leases.push(lease);
+    }
+    let send = |(at, part): (u32, Import)| async move {
+        let sent = Box::pin(targets[at as usize].control(&Control::Import(part))).await;
+        sent.map_err(|error| match error.refused() {
+            Some(Refused::OverQuota { .. }) => {
+                ShardError::Invalid(format!("shard {at} is full: {error}"))
+            }
+            _ => error.into(),
+        })
+    };
+    stream::iter(parts).map(Ok).try_for_each_concurrent(AT_ONCE, send).await
+}
+
+impl Inner {
+    /// Fills `next`, and makes it the current generation.
+    pub(crate) async fn fill(&self, seen: &Layout, next: &Generation) -> Result<(), ShardError> {
+        let is_wanted = |now: &Layout| now.next.as_ref() == Some(next);
+        let overtaken =
+            || ShardError::Unavailable("another change of the store came first".to_owned());
+        let begun = self.change(&seen.id, |now, _| {
+            now.attempt += 1;
+            if is_wanted(now) { Ok(()) } else { Err(overtaken()) }
+        });
+        let layout = begun.await?;
+        let failure = match layout.id.kind {
+            Kind::Keys => match Box::pin(self.copy(&layout, next)).await {
+                Ok(()) => None,
+                Err(ShardError::Invalid(why)) => Some(why),
+                Err(error) => {
+                    // Writes must not wait for the next attempt, which needs `main`.
+                    if let Some(current) = &layout.current {
+                        self.set_stage(&layout, current, Stage::Open, 3).await.ok();
+                    }
+                    return Err(error);
+                }
+            },
+            Kind::Tables | Kind::Events => None,
+        };
+        let switched = self.change(&layout.id, |now, _| {
+            if now.attempt != layout.attempt || !is_wanted(now) {
+                return Err(overtaken());
+            }
+            match &failure {
+                Some(_) => now.abandon_next(),
+                None => {
+                    (now.previous, now.current, now.is_open) =
+                        (now.current.take(), now.next.take(), false)
+                }
+            }
+            now.failure.clone_from(&failure);
+            Ok(())
+        });
+        switched.await.map(drop)
+    }
+
+    async fn copy(&self, layout: &Layout, next: &Generation) -> Result<(), ShardError> {
+        let Some(current) = &layout.current else {
+            return self.set_stage(layout, next, Stage::Filling, 0).await;
+        };
+        // An earlier attempt may have frozen them.
+        self.set_stage(layout, current, Stage::Open, 0).await?;
+        self.set_stage(layout, next, Stage::Filling, 0).await?;
+        let (targets, step) = (self.coordinators(layout, next)?, Some(layout.attempt * STEPS));
+        let mut readers =
+            Vec::from_iter(self.coordinators(layout, current)?.into_iter().map(Reader::new));
+        let mut rounds_left = CATCH_UP_ROUNDS;
+        while rounds_left > 0 && !readers.iter().all(|reader| reader.is_complete) {
+            copy_round(&mut readers, &targets, step, None).await?;
+            rounds_left -= usize::from(readers.iter().all(Reader::has_all_keys));
+        }
+        if !purlin_core::sabotage::is_active("copy-without-freeze") {
+            self.set_stage(layout, current, Stage::Frozen, 1).await?;
+        }
+        let (mut revision, mut token) = (0, 0);
+        while !readers.is_empty() {
+            copy_round(&mut readers, &targets, step, Some(next.count())).await?;
+            for reader in readers.extract_if(.., |reader| reader.is_complete) {
+                (revision, token) = (revision.max(reader.counters.0), token.max(reader.counters.1));
+            }
+        }
+        let state = Import { step, revision, token, ..Import::default() };
+        write(&targets, Batch { state, ..Batch::default() }, true).await
+    }
+
+    /// Sends `stage` to every shard, also after one has failed. `offset` is the step within the attempt.
+    pub(crate) async fn set_stage(
+        &self,
+        layout: &Layout,
+        generation: &Generation,
+        stage: Stage,
+        offset: u64,
+    ) -> Result<(), ShardError> {
+        let (count, step) = (generation.count(), layout.attempt * STEPS + offset);
+        let send = |(index, shard): (u32, Coordinator)| async move {
+            Box::pin(shard.control(&Control::Become(Shard { index, count, stage, step }))).await
+        };
+        let shards = stream::iter((0..).zip(self.coordinators(layout, generation)?));
+        let results: Vec<_> = shards.map(send).buffer_unordered(4 * AT_ONCE).collect().await;
+        Ok(results.into_iter().collect::<Result<(), _>>()?)
+    }
+
+    pub(crate) fn coordinators(
+        &self,
+        layout: &Layout,
+        generation: &Generation,
+    ) -> Result<Vec<Coordinator>, ShardError> {
+        let open = |name: String| {
+            let closed =
+                || ShardError::Unavailable(format!("{} cannot open the shard {name}", self.me));
+            self.raft.opened(&name).map(Coordinator::new).ok_or_else(closed)
+        };
+        layout.groups(generation).into_iter().map(open).collect()
+    }
+}
+
+/// Copies one batch of each shard.
+async fn copy_round(
+    readers: &mut [Reader],
+    targets: &[Coordinator],
+    step: Option<u64>,
+    leases_for: Option<u32>,
+) -> Result<(), ShardError> {
+    let copies = readers.iter_mut().map(|reader| async move {
+        let mut batch = reader.next(leases_for).await?;
+        metrics::counter!("purlin_shards_copied_keys_total")
+            .increment(batch.state.entries.len() as u64);
+        batch.state.step = step;
+        write(targets, batch, false).await
+    });
+    let at_once = if leases_for.is_some() { AT_ONCE } else { SOURCES_AT_ONCE };
+    stream::iter(Vec::from_iter(copies)).buffer_unordered(at_once).try_collect().await
+}

@@ -1,0 +1,246 @@
+//! The shard table: one JSON record in `main` for each store. Format 1.
+//!
+//! A shard's Raft group decides who its members are. The record follows it, and tells other nodes
+//! where to look.
+
+use std::{collections::BTreeSet, fmt};
+
+use purlin_consensus::Raft;
+use purlin_core::{Fnv1a, NodeName};
+use serde::{Deserialize, Serialize};
+
+use crate::ShardError;
+
+/// The start of the records' keys in `main`.
+pub(crate) const KEY_PREFIX: &str = "raft/shards/";
+/// A longer name would not fit into the name of a Raft group.
+const NAME_BYTES_MAX: usize = 32;
+const FORMAT: u32 = 1;
+
+pub(crate) type Names = BTreeSet<NodeName>;
+
+/// What the shards of a store hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Kind {
+    /// Keys and locks.
+    Keys,
+    /// The tables of the store with the same name.
+    Tables,
+    /// One scope of the event store.
+    Events,
+}
+
+impl Kind {
+    /// Returns `keys`, `tables` or `events`.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Keys => "keys",
+            Self::Tables => "tables",
+            Self::Events => "events",
+        }
+    }
+}
+
+/// Identifies a record.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct StoreId {
+    pub(crate) name: String,
+    pub(crate) kind: Kind,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Layout {
+    format: u32,
+    pub(crate) id: StoreId,
+    /// The number of voters that each shard should have.
+    pub(crate) replicas: usize,
+    /// The shards that clients use. `None` until the first have formed.
+    pub(crate) current: Option<Generation>,
+    /// Whether `current` accepts requests.
+    pub(crate) is_open: bool,
+    /// The shards that are being formed or filled.
+    pub(crate) next: Option<Generation>,
+    /// The shards that `current` replaces. They must be retired before it opens.
+    pub(crate) previous: Option<Generation>,
+    /// The shards whose groups must be ended.
+    pub(crate) discarded: Vec<Generation>,
+    /// Counts the attempts to fill `next`. Only the latest can finish.
+    pub(crate) attempt: u64,
+    /// Why the last re-shard was abandoned.
+    pub(crate) failure: Option<String>,
+    pub(crate) is_removed: bool,
+}
+
+/// A set of shards. A re-shard copies a store from one generation to the next.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Generation {
+    /// A revision of `main`, so no earlier generation with this store's name had it.
+    pub(crate) number: u64,
+    /// Whether every group has had a leader. No node founds one afterwards.
+    pub(crate) is_formed: bool,
+    pub(crate) shards: Vec<Shard>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Shard {
+    pub(crate) voters: Names,
+    /// The voters after the move that is under way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) target: Option<Names>,
+    /// Whether an operator has placed it. It then moves only to replace a lost replica.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_pinned: bool,
+}
+
+impl StoreId {
+    pub(crate) fn new(kind: Kind, name: &str) -> Self {
+        Self { name: name.to_owned(), kind }
+    }
+
+    /// As [`StoreId::new`], for a name that a user has given to a store.
+    pub(crate) fn checked(kind: Kind, name: &str) -> Result<Self, ShardError> {
+        let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
+        let is_valid = name.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && name.len() <= NAME_BYTES_MAX
+            && name.bytes().all(is_allowed);
+        // The event store has its own rule for the names of scopes.
+        if is_valid || kind == Kind::Events {
+            return Ok(Self::new(kind, name));
+        }
+        Err(ShardError::Invalid(format!(
+            "invalid store name {name:.80?}: begin with a letter or digit, and use at most \
+             {NAME_BYTES_MAX} lower-case letters, digits, `-` or `_`"
+        )))
+    }
+
+    pub(crate) fn key(&self) -> String {
+        format!("{KEY_PREFIX}{}/{}", self.kind.as_str(), self.name)
+    }
+
+    /// Returns the name of a shard's Raft group.
+    pub(crate) fn group(&self, generation: u64, index: usize) -> String {
+        let name = match self.name.len() {
+            ..=NAME_BYTES_MAX => self.name.clone(),
+            _ => format!("{:.23}_{:08x}", self.name, Fnv1a::hash(self.name.as_bytes()) >> 32),
+        };
+        format!("{}{name}.{:.1}{generation:x}.{index}", Raft::PLACED_PREFIX, self.kind.as_str())
+    }
+
+    pub(crate) fn not_found(&self) -> ShardError {
+        ShardError::NotFound(self.name.clone())
+    }
+}
+
+impl fmt::Display for StoreId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.kind {
+            Kind::Keys => write!(f, "the store {}", self.name),
+            Kind::Tables => write!(f, "the tables of the store {}", self.name),
+            Kind::Events => write!(f, "the event scope {}", self.name),
+        }
+    }
+}
+
+impl Layout {
+    pub(crate) fn new(id: StoreId, replicas: usize, first: Generation) -> Self {
+        Self {
+            format: FORMAT,
+            id,
+            replicas,
+            current: None,
+            is_open: false,
+            next: Some(first),
+            previous: None,
+            discarded: Vec::new(),
+            attempt: 0,
+            failure: None,
+            is_removed: false,
+        }
+    }
+
+    /// Returns `None` for a record of a later release.
+    pub(crate) fn decode(json: &[u8]) -> Option<Self> {
+        serde_json::from_slice(json).ok().filter(|layout: &Self| layout.format == FORMAT)
+    }
+
+    pub(crate) fn encode(&self) -> String {
+        serde_json::to_string(self).expect("a layout is plain data")
+    }
+
+    /// Returns the shards that clients use now or will use first.
+    pub(crate) fn shown(&self) -> Option<&Generation> {
+        self.current.as_ref().or(self.next.as_ref())
+    }
+
+    /// Returns the shards that clients may use.
+    pub(crate) fn usable(&self) -> Option<&Generation> {
+        self.current.as_ref().filter(|_| !self.is_removed)
+    }
+
+    pub(crate) fn generations(&self) -> impl Iterator<Item = &Generation> {
+        self.current.iter().chain(&self.next).chain(&self.previous).chain(&self.discarded)
+    }
+
+    pub(crate) fn groups(&self, generation: &Generation) -> Vec<String> {
+        (0..generation.shards.len()).map(|at| self.id.group(generation.number, at)).collect()
+    }
+
+    /// Whether the store needs no forming, copying or ending.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.is_open && self.next.is_none() && self.discarded.is_empty() && !self.is_removed
+    }
+
+    /// Gives up `next`. The current shards may be frozen, so they are opened again.
+    pub(crate) fn abandon_next(&mut self) {
+        self.discarded.extend(self.next.take());
+        (self.attempt, self.is_open) = (self.attempt + 1, false);
+    }
+}
+
+impl Generation {
+    pub(crate) fn new(number: u64, voters: Vec<Names>) -> Self {
+        let shard = |voters| Shard { voters, target: None, is_pinned: false };
+        Self { number, is_formed: false, shards: voters.into_iter().map(shard).collect() }
+    }
+
+    pub(crate) fn count(&self) -> u32 {
+        u32::try_from(self.shards.len()).unwrap_or(u32::MAX)
+    }
+}
+
+impl Shard {
+    /// Lists the nodes that have a replica or are getting one.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = &NodeName> {
+        self.voters.iter().chain(self.target.iter().flatten())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn format_1_is_read_and_written_unchanged() {
+        let stored = concat!(
+            r#"{"format":1,"id":{"name":"orders","kind":"keys"},"replicas":1,"current":{"number":26,"#,
+            r#""is_formed":true,"shards":[{"voters":["n1"]},{"voters":["n2"],"target":["n3"],"#,
+            r#""is_pinned":true}]},"is_open":true,"next":null,"previous":null,"discarded":[],"#,
+            r#""attempt":1,"failure":null,"is_removed":false}"#
+        );
+        let layout = Layout::decode(stored.as_bytes()).unwrap();
+        assert_eq!(layout.encode(), stored);
+        assert_eq!(layout.groups(layout.usable().unwrap())[1], "purlin.shard.orders.k1a.1");
+        assert_eq!(Layout::decode(stored.replace(r#"mat":1"#, r#"mat":2"#).as_bytes()), None);
+    }
+
+    #[test]
+    fn the_longest_names_fit_into_the_name_of_a_group() {
+        for name in ["a".repeat(NAME_BYTES_MAX), "a".repeat(48)] {
+            let group = StoreId::new(Kind::Events, &name).group((1 << 48) - 1, 255);
+            assert!(group.len() <= purlin_consensus::node::GROUP_NAME_BYTES_MAX, "{group}");
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Asks nodes whether they hold shards, and which shards they lead.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use purlin_cluster::{Member, View};
+use purlin_consensus::{GroupStatus, Raft, Role};
+use purlin_coordination::Coordination;
+use purlin_core::{NodeId, NodeName};
+use purlin_net::{
+    policy::Action,
+    rpc::{Method, Rejection, ServeError},
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout};
+
+use crate::{
+    directory::Table,
+    layout::Names,
+    plan::{Group, Host, HostState, Hosts, Members},
+    shards::Inner,
+};
+
+/// Earlier releases give every new method under `purlin.` the grant of operations.
+pub(crate) const METHOD: &str = "purlin-shards.survey";
+/// The request is the revision of the table that the node must open first, or 0. The reply is a [`Report`]
+/// as JSON, so that later releases can add fields.
+const SURVEY: Method<u64, Vec<u8>> = Method::new(METHOD);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The longest time until a node that did not reply is asked again. It may run an older release.
+const ASK_AGAIN_MAX: Duration = Duration::from_secs(60);
+/// A member that lacks at most this many entries counts as current.
+const LAG_MAX: u64 = 1_000;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Report {
+    is_host: bool,
+    has_space: bool,
+    /// The shards that the node leads with a majority, by the name of their group.
+    leads: BTreeMap<String, Led>,
+}
+
+/// A shard, as its leader reports it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Led {
+    term: u64,
+    pub(crate) members: Members,
+    /// The number of keys and their bytes, if the shard holds keys.
+    pub(crate) size: Option<(u64, u64)>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Survey {
+    pub(crate) hosts: Hosts,
+    pub(crate) shards: BTreeMap<String, Led>,
+}
+
+/// What this node remembers of another between surveys.
+#[derive(Debug)]
+pub(crate) struct Known {
+    id: Option<NodeId>,
+    /// Its last reply: whether it holds shards, and whether it has disk space.
+    reply: Option<(bool, bool)>,
+    /// When it was last asked, and since when it has not been usable.
+    asked_at: Instant,
+    missing_since: Option<Instant>,
+}
+
+impl Inner {
+    pub(crate) fn serve_surveys(self: &Arc<Self>) -> Result<(), ServeError> {
+        // The handler's table belongs to this value, so a strong reference would be a cycle.
+        let inner = Arc::downgrade(self);
+        self.rpc.serve(SURVEY, move |_, revision| {
+            let inner = inner.upgrade();
+            async move {
+                let report =
+                    inner.ok_or_else(|| Rejection::new("the node stopped"))?.report(revision).await;
+                Ok(serde_json::to_vec(&report).expect("a report is plain data"))
+            }
+        })
+    }
+
+    async fn report(self: Arc<Self>, revision: u64) -> Report {
+        if revision > 0 {
+            // A node that is behind still reports what it leads.
+            timeout(REPLY_TIMEOUT / 3, self.caught_up(revision)).await.ok();
+        }
+        let mut statuses = self.raft.statuses();
+        statuses.retain(|it| it.role == Role::Leader && it.name.starts_with(Raft::PLACED_PREFIX));
+        let leads = statuses.into_iter().map(|it| (it.name.clone(), self.led(it))).collect();
+        Report { is_host: self.is_host, has_space: self.raft.has_disk_space(), leads }
+    }
+
+    fn led(&self, status: GroupStatus) -> Led {
+        let current =
+            status.followers.into_iter().filter(|it| it.matched.is_some() && it.lag <= LAG_MAX);
+        let current = current.map(|it| it.node).chain([self.me.clone()]).collect();
+        let group = self.raft.opened::<Coordination>(&status.name);
+        let usage = group.and_then(|group| group.stale(Coordination::usage).ok());
+        let GroupStatus { term, voters, learners, is_joint, .. } = status;
+        let members = Members { leader: self.me.clone(), voters, learners, current, is_joint };
+        Led { term, members, size: usage.map(|it| (it.keys as u64, it.kv_bytes)) }
+    }
+
+    /// Asks the nodes in `table`, which thereby open their shards, and the members that were never asked.
+    pub(crate) async fn survey(self: &Arc<Self>, table: &Table) -> Survey {
+        let generations = table.layouts.values().flat_map(|layout| layout.generations());
+        let holders = generations.flat_map(|it| &it.shards).flat_map(|shard| shard.nodes());
+        let (holders, view): (Names, _) = (holders.cloned().collect(), self.rpc.cluster().view());
+        let (holding, others) =
+            self.due(&view, &holders).into_iter().partition(|it| holders.contains(it));
+        let (mut replies, more, own) = tokio::join!(
+            self.rpc.call_each(holding, SURVEY, &table.revision, REPLY_TIMEOUT),
+            self.rpc.call_each(others, SURVEY, &0, REPLY_TIMEOUT),
+            Arc::clone(self).report(0)
+        );
+        replies.extend(more);
+        let decode = |json: Vec<u8>| serde_json::from_slice::<Report>(&json).ok();
+        let reports = replies.into_iter().map(|(node, reply)| (node, reply.ok().and_then(decode)));
+        let (mut shards, mut known) = (BTreeMap::<_, Led>::new(), self.known.lock());
+        for (node, report) in reports.chain([(self.me.clone(), Some(own))]) {
+            let id = view.get(&node).map(|member| member.id.clone());
+            let entry = known.entry(node).or_insert_with(Known::new);
+            (entry.id, entry.asked_at) = (id, Instant::now());
+            entry.reply = report.as_ref().map(|it| (it.is_host, it.has_space));
+            for (group, led) in report.into_iter().flat_map(|report| report.leads) {
+                if shards.get(&group).is_none_or(|other| other.term < led.term) {
+                    shards.insert(group, led);
+                }
+            }
+        }
+        known.retain(|node, _| holders.contains(node) || view.get(node).is_some());
+        holders.into_iter().for_each(|node| _ = known.entry(node).or_insert_with(Known::new));
+        let hosts =
+            known.iter_mut().map(|(node, it)| (node.clone(), self.host(view.get(node), it)));
+        Survey { hosts: hosts.collect(), shards }
+    }
+
+    /// Makes the leader of `main` follow the table now. Otherwise it finds the first store at its next check.
+    pub(crate) async fn wake_balancer(&self) {
+        if let Some(leader) = self.main.group().leader().filter(|leader| *leader != self.me) {
+            self.rpc.call(&leader, SURVEY, &1, REPLY_TIMEOUT).await.ok();
+        }
+    }
+
+    fn due(&self, view: &View, holders: &Names) -> Vec<NodeName> {
+        let known = self.known.lock();
+        let is_due = |member: &&Member| match known.get(member.name()) {
+            Some(it) if it.id.as_ref() == Some(&member.id) && !holders.contains(member.name()) => {
+                // The pause doubles, because it is as long as the node had been missing.
+                let missing =
+                    it.missing_since.map(|since| it.asked_at.saturating_duration_since(since));
+                it.reply.is_none_or(|(_, has_space)| !has_space)
+                    && it.asked_at.elapsed() >= missing.unwrap_or(ASK_AGAIN_MAX).min(ASK_AGAIN_MAX)
+            }
+            _ => true,
+        };
+        let others = view.members.iter().filter(|it| it.is_reachable() && *it.name() != self.me);
+        others.filter(is_due).map(|member| member.name().clone()).collect()
+    }
+
+    fn host(&self, member: Option<&Member>, known: &mut Known) -> Host {
+        let is_usable = member.is_some_and(|it| {
+            it.is_placeable()
+                && known.id.as_ref() == Some(&it.id)
+                && self.rpc.rpc().authorizer().allows(it.name(), Action::Vote)
+        });
+        let is_usable = is_usable && known.reply.is_some_and(|(_, has_space)| has_space);
+        known.missing_since =
+            (!is_usable).then(|| known.missing_since.unwrap_or_else(Instant::now));
+        let slow = self.rpc.cluster().slow_members();
+        let state = match known.missing_since {
+            _ if known.reply.is_some_and(|(is_host, _)| !is_host) => HostState::Gone,
+            Some(since) if since.elapsed() >= self.tuning.lock().replace_after => HostState::Gone,
+            None if member.is_some_and(|it| !slow.borrow().contains(it.name())) => {
+                HostState::Available
+            }
+            _ => HostState::Resting,
+        };
+        Host { zone: member.and_then(|it| it.meta.zone.clone()), state }
+    }
+}
+
+impl Known {
+    fn new() -> Self {
+        Self { id: None, reply: None, asked_at: Instant::now(), missing_since: None }
+    }
+}
+
+impl Survey {
+    /// Lists the shards that count for the plan. The current ones come first, in the order of
+    /// [`Table::shards`].
+    pub(crate) fn groups(&self, table: &Table) -> Vec<Group> {
+        let mut groups = Vec::new();
+        for it in table.shards() {
+            // Stores of one shard, such as event scopes, are spread as if they were one store.
+            let store = if it.generation.shards.len() == 1 { 0 } else { it.store + 1 };
+            let leader = self.shards.get(&it.group).map(|led| led.members.leader.clone());
+            let (replicas, is_pinned) = (it.layout.replicas, it.shard.is_pinned);
+            let voters = it.shard.target.as_ref().unwrap_or(&it.shard.voters).clone();
+            let is_busy = it.shard.target.is_some() || !it.layout.is_open;
+            groups.push(Group { store, replicas, voters, leader, is_pinned, is_busy });
+        }
+        let forming = table.layouts.values().filter(|layout| layout.current.is_none());
+        for shard in forming.flat_map(|layout| &layout.next).flat_map(|next| &next.shards) {
+            let (store, replicas, voters) =
+                (usize::MAX - 1, shard.voters.len(), shard.voters.clone());
+            groups.push(Group {
+                store,
+                replicas,
+                voters,
+                leader: None,
+                is_pinned: false,
+                is_busy: true,
+            });
+        }
+        groups
+    }
+}
