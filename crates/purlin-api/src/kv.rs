@@ -37,6 +37,8 @@ endpoints! {
         query: {
             /// `linearizable` (default), `lease` or `stale`
             read: String,
+            /// The sharded store; default: the group `main`
+            store: String,
         },
         response: 200 Data<Binary> = "The value",
         errors: [errors::COORDINATION_READ],
@@ -60,6 +62,8 @@ endpoints! {
             ttl_ms: u64,
             /// Remove the key when this lease ends. Leases come from `/v1/kv-leases`, locks and elections. Excludes `ttl_ms`
             lease: String,
+            /// The sharded store; default: the group `main`
+            store: String,
         },
         body: Data<Binary> = "At most 1 MiB",
         response: 200 Json<KvWritten>,
@@ -80,6 +84,8 @@ endpoints! {
         query: {
             /// Only if the key currently has this version
             if_version: u64,
+            /// The sharded store; default: the group `main`
+            store: String,
         },
         response: 200 Json<KvDeleted>,
         errors: [errors::COORDINATION_WRITE],
@@ -114,6 +120,10 @@ endpoints! {
         grant: GrantRule::Body(Service::Kv),
         traffic: Traffic::Application,
         audit: Audit::Never,
+        query: {
+            /// The sharded store; default: the group `main`
+            store: String,
+        },
         body: Json<TxnRequest> = "At most 2 MiB",
         response: 200 Json<TxnReport>,
         errors: [errors::COORDINATION_WRITE],
@@ -133,6 +143,10 @@ endpoints! {
             ttl_ms: u64,
             /// A display name for the client, at most 256 bytes
             owner: String,
+            /// The sharded store; default: the group `main`
+            store: String,
+            /// Needed with `store`: the tag of the keys that will use the lease
+            tag: String,
         },
         response: 200 Json<LeaseReport>,
         errors: [errors::COORDINATION_WRITE],
@@ -150,6 +164,10 @@ endpoints! {
             /// The lease
             lease: Segment,
         },
+        query: {
+            /// The sharded store; default: the group `main`
+            store: String,
+        },
         response: 200 Json<LeaseReport>,
         errors: [errors::COORDINATION_WRITE, &[
             (410, "The lease has ended, and its keys were removed"),
@@ -166,6 +184,10 @@ endpoints! {
         path: {
             /// The lease
             lease: Segment,
+        },
+        query: {
+            /// The sharded store; default: the group `main`
+            store: String,
         },
         response: 200 Json<ReleasedReport>,
         errors: [errors::COORDINATION_WRITE],

@@ -35,6 +35,7 @@ pub mod programs;
 pub mod raft;
 pub mod review;
 pub mod settings;
+pub mod shards;
 pub mod state;
 pub mod streams;
 pub mod supervisors;

@@ -36,6 +36,8 @@ endpoints! {
             wait_ms: u64,
             /// A display name for the client, at most 256 bytes
             owner: String,
+            /// The sharded store; default: the group `main`
+            store: String,
         },
         response: 200 Json<GrantReport>,
         errors: [errors::COORDINATION_WRITE],
@@ -56,6 +58,10 @@ endpoints! {
         required: {
             /// The lease of the grant
             lease: String,
+        },
+        query: {
+            /// The sharded store; default: the group `main`
+            store: String,
         },
         response: 200 Json<GrantReport>,
         errors: [errors::COORDINATION_WRITE, &[
@@ -78,6 +84,10 @@ endpoints! {
             /// The lease of the grant
             lease: String,
         },
+        query: {
+            /// The sharded store; default: the group `main`
+            store: String,
+        },
         response: 200 Json<ReleasedReport>,
         errors: [errors::COORDINATION_WRITE],
     }
@@ -92,6 +102,10 @@ endpoints! {
         path: {
             /// The lock
             name: Segment,
+        },
+        query: {
+            /// The sharded store; default: the group `main`
+            store: String,
         },
         response: 200 Json<LockReport>,
         errors: [errors::COORDINATION_READ],

@@ -15,6 +15,16 @@ pub const JOB_GROUP: &str = "purlin.work";
 pub const EVENT_GROUP_PREFIX: &str = "purlin.events.";
 /// The same for each group of tables.
 pub const TABLE_GROUP_PREFIX: &str = "purlin.tables.";
+/// The start of the group name of each shard. The balancer chooses their members.
+pub const SHARD_GROUP_PREFIX: &str = "purlin.shard.";
+/// The keys that record on which nodes Raft groups are. Only nodes change them, and backups omit them.
+pub const PLACEMENT_KEY_PREFIXES: [&str; 2] = ["raft/founders/", "raft/shards/"];
+
+/// Whether `key` has one of the [`PLACEMENT_KEY_PREFIXES`].
+#[must_use]
+pub fn is_placement_key(key: &str) -> bool {
+    PLACEMENT_KEY_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
+}
 
 endpoints! {
     /// Lists the Raft groups that this node is a member of. With `everywhere`, also lists the groups of

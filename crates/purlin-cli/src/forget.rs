@@ -110,11 +110,16 @@ fn print_voters(groups: &VotersByGroup, output: &mut Output) -> CommandResult {
             output.flush()?;
         }
         // The groups of jobs, events and tables follow the members of `main`, which gets its own note.
-        let follows_main = group == ReplicatedStore::GROUP
-            || [EventStore::GROUP_PREFIX, Tables::GROUP_PREFIX]
-                .iter()
-                .any(|it| group.starts_with(it));
-        if voters.len() < 3 && !follows_main {
+        // The balancer replaces the voter of a shard.
+        let is_managed = group == ReplicatedStore::GROUP
+            || [
+                EventStore::GROUP_PREFIX,
+                Tables::GROUP_PREFIX,
+                purlin_api::raft::SHARD_GROUP_PREFIX,
+            ]
+            .iter()
+            .any(|it| group.starts_with(it));
+        if voters.len() < 3 && !is_managed {
             output.note(&format!(
                 "group {group} cannot survive the loss of a voter: add nodes, then run `purlin raft members {group} --spread 3`"
             ));

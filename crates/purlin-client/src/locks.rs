@@ -59,13 +59,14 @@ pub struct LockRequest {
     wait: Duration,
     owner: String,
     is_shared: bool,
+    store: Option<String>,
 }
 
 impl LockRequest {
     fn new(client: &Client, kind: &'static str, name: &str, value: Bytes) -> Self {
         let (client, name, owner) = (client.clone(), name.to_owned(), String::new());
         let (ttl, wait) = (Duration::from_secs(10), Duration::ZERO);
-        Self { client, kind, name, value, ttl, wait, owner, is_shared: false }
+        Self { client, kind, name, value, ttl, wait, owner, is_shared: false, store: None }
     }
 
     /// Sets how long the lease lasts without a renewal: from 100 ms to 30 days. Default: 10 s.
@@ -86,6 +87,12 @@ impl LockRequest {
     /// Shares a lock with other shared holders. Nodes refuse this for an election.
     pub fn shared(self) -> Self {
         Self { is_shared: true, ..self }
+    }
+
+    /// Takes the lock in a sharded store. For the `purlin` command, which makes no fenced writes.
+    #[doc(hidden)]
+    pub fn store(self, store: Option<&str>) -> Self {
+        Self { store: store.map(str::to_owned), ..self }
     }
 
     /// Acquires the lock or leadership, and starts a task that renews its lease.
@@ -115,8 +122,8 @@ impl LockRequest {
         let Granted { token, lease } = response.json()?;
         let lease = lease.parse().map_err(|error| response.invalid(&error))?;
         let (client, ttl) = (self.client.clone(), self.ttl);
-        let (kind, name) = (self.kind, self.name.clone());
-        let mut grant = Grant { client, kind, name, lease, token, ttl, clock, requested_at };
+        let (kind, name, store) = (self.kind, self.name.clone(), self.store.clone());
+        let mut grant = Grant { client, kind, name, store, lease, token, ttl, clock, requested_at };
         if let Err(error) = self.confirm(&mut grant).await {
             grant.release().await;
             return Err(error);
@@ -128,7 +135,7 @@ impl LockRequest {
         let (ttl_ms, mode) = (millis(self.ttl), self.is_shared.then_some("shared"));
         if self.kind == LOCK {
             let acquire = locks::Acquire::new(&self.name).ttl_ms(ttl_ms).owner(&self.owner);
-            return Request::to(acquire.mode(mode), ());
+            return Request::to(acquire.mode(mode).store(self.store.as_deref()), ());
         }
         let campaign = locks::Campaign::new(&self.name).ttl_ms(ttl_ms).owner(&self.owner);
         // An election has no mode. Sending one makes the node refuse it, instead of ignoring it here.
@@ -203,6 +210,7 @@ pub struct Grant {
     client: Client,
     kind: &'static str,
     name: String,
+    store: Option<String>,
     lease: u64,
     token: u64,
     ttl: Duration,
@@ -236,7 +244,9 @@ impl Grant {
     /// The code is `lease_over` if the lease has ended. Otherwise the error is that of the last node.
     pub async fn renew(&self) -> Result<(), Error> {
         let request = match (self.kind, self.lease.to_string()) {
-            (LOCK, lease) => Request::to(locks::Renew::new(&self.name, lease), ()),
+            (LOCK, lease) => {
+                Request::to(locks::Renew::new(&self.name, lease).store(self.store.as_deref()), ())
+            }
             (_, lease) => Request::to(locks::RenewLeadership::new(&self.name, lease), ()),
         };
         let request = request.timeout(usable_for(self.ttl));
@@ -261,7 +271,9 @@ impl Grant {
     /// Releases the lease, and waits up to 5 s for the response. On failure the lease expires.
     pub async fn release(&self) {
         let request = match (self.kind, self.lease.to_string()) {
-            (LOCK, lease) => Request::to(locks::Release::new(&self.name, lease), ()),
+            (LOCK, lease) => {
+                Request::to(locks::Release::new(&self.name, lease).store(self.store.as_deref()), ())
+            }
             (_, lease) => Request::to(locks::Resign::new(&self.name, lease), ()),
         };
         drop(timeout(RELEASE_WITHIN, self.client.send(request)).await);

@@ -307,7 +307,7 @@ impl Client {
             Ok(response) => Ok(response.map(|response| response.body)),
             Err(Error::Refused(problem))
                 if problem.status == StatusCode::NOT_FOUND
-                    && problem.code.as_deref() != Some("no_member") =>
+                    && !matches!(problem.code.as_deref(), Some("no_member" | "no_such_store")) =>
             {
                 Err(Failure::NotDone(format!("{} does not have this route", problem.node)))
             }

@@ -1,19 +1,21 @@
-//! The commands of keys, locks, elections and Raft groups.
+//! The commands of keys, locks, elections, Raft groups and shards.
 
 mod args;
 mod holding;
 mod kv;
 mod raft;
+mod shards;
 
 use clap::Subcommand;
 use purlin_command::{Client, CommandResult, Commands, Global, Group, Output, on_runtime};
 
 use self::{
-    args::{ElectArgs, KvCommand, LockArgs},
+    args::{ElectArgs, KvArgs, LockArgs},
     raft::args::RaftCommand,
+    shards::args::ShardsCommand,
 };
 
-/// Returns the commands `kv`, `lock`, `elect` and `raft`.
+/// Returns the commands `kv`, `lock`, `elect`, `raft` and `shards`.
 pub fn commands() -> Commands {
     Commands::new(Group::Data, run_data)
         // `lock` and `elect` re-execute the binary as the sentinel of their command.
@@ -24,8 +26,7 @@ pub fn commands() -> Commands {
 #[derive(Debug, Subcommand)]
 enum DataCommand {
     /// Read and write keys in the strongly consistent key-value store
-    #[command(subcommand)]
-    Kv(KvCommand),
+    Kv(KvArgs),
     /// Run a command while holding a lock
     #[command(after_help = "\
 Examples:
@@ -59,11 +60,14 @@ enum ClusterCommand {
     /// Inspect Raft groups, manage their members and leaders, and repair their log
     #[command(subcommand)]
     Raft(RaftCommand),
+    /// Create, inspect and change sharded stores of keys, locks and tables
+    #[command(subcommand)]
+    Shards(ShardsCommand),
 }
 
 async fn run_data(client: &Client, command: &DataCommand, output: &mut Output) -> CommandResult {
     match command {
-        DataCommand::Kv(command) => kv::kv(client, command, output).await,
+        DataCommand::Kv(args) => kv::kv(client, args, output).await,
         DataCommand::Lock(args) => holding::lock(client, args, output).await,
         DataCommand::Elect(args) => holding::elect(client, args, output).await,
     }
@@ -75,6 +79,9 @@ fn run_cluster(global: &Global, command: &ClusterCommand, output: &mut Output) -
         ClusterCommand::Raft(RaftCommand::Log(command)) => raft::log(command, output),
         ClusterCommand::Raft(command) => {
             on_runtime(raft::raft(&Client::new(global)?, command, output))
+        }
+        ClusterCommand::Shards(command) => {
+            on_runtime(shards::shards(&Client::new(global)?, command, output))
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The front of keys, locks, elections and Raft groups: HTTP routes, console pages and commands.
+//! The front of keys, locks, elections, Raft groups and shards: HTTP routes, console pages and commands.
 //!
 //! `purlin-server` and the `purlin` binary include this crate, so a service does not depend on it.
 
@@ -11,6 +11,7 @@ mod problems;
 mod removal;
 mod reserved;
 mod routes;
+mod space;
 
 use purlin_route::{Group, Module, console_files};
 
@@ -29,6 +30,7 @@ pub use self::{
 pub fn module() -> Module {
     routes::routes()
         .page(Group::Cluster, "consensus", "Consensus", "Raft groups, locks and elections")
+        .page(Group::Cluster, "shards", "Shards", "sharded stores, their leaders and their moves")
         .page(Group::Data, "keys", "Keys", "the strongly consistent key-value store (kv)")
         .files(console_files![
             "consensus.html",
@@ -37,6 +39,8 @@ pub fn module() -> Module {
             "key-value.js",
             "keys.css",
             "keys.html",
-            "keys.js"
+            "keys.js",
+            "shards.html",
+            "shards.js"
         ])
 }

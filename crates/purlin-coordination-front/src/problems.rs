@@ -8,6 +8,7 @@ use purlin::{
         client::{Coordinator, KvError, LockError, RequestError},
         machine::{Entry, limits},
     },
+    shards::ShardError,
 };
 use purlin_api::{kv::KvEntry, text_or_base64};
 use purlin_core::Advice;
@@ -63,6 +64,33 @@ pub fn kv_problem(error: &KvError) -> Problem {
     }
 }
 
+/// Converts the error of managing a sharded store to a problem document.
+pub(crate) fn shard_problem(error: &ShardError) -> Problem {
+    let text = error.to_string();
+    match error {
+        ShardError::Invalid(_) => {
+            Problem::new(StatusCode::BAD_REQUEST, "bad_input", "Invalid input", text)
+        }
+        ShardError::NotFound(_) => {
+            Problem::new(StatusCode::NOT_FOUND, "no_such_store", "No such store", text)
+        }
+        ShardError::Disabled => return not_enabled(),
+        ShardError::Unknown(_) => Problem::new(
+            StatusCode::GATEWAY_TIMEOUT,
+            "unknown",
+            "The change may still complete",
+            text,
+        ),
+        _ => Problem::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "unavailable",
+            "The store cannot change now",
+            text,
+        ),
+    }
+    .with_outcome(error.outcome(), &error.advice())
+}
+
 /// 409: the key does not have the expected version.
 pub(crate) fn version_mismatch(version: u64, detail: String) -> Problem {
     let title = "Version mismatch";
@@ -110,6 +138,7 @@ fn command_problem(error: &CommandError) -> Problem {
         CommandError::TooNew { .. } => unavailable("too_new", text),
         CommandError::Stopped { .. } => unavailable("group_stopped", text),
         CommandError::Left { .. } => unavailable("left", text),
+        CommandError::Resharding { .. } => unavailable("resharding", text),
         CommandError::Halted { .. } => unavailable("halted", text),
         CommandError::Denied(_) => Problem::new(
             StatusCode::FORBIDDEN,
@@ -140,6 +169,7 @@ pub fn read_problem(error: &ReadError) -> Problem {
         ReadError::NoQuorum { .. } => "no_quorum",
         ReadError::NotMember { .. } => "not_member",
         ReadError::Left { .. } => "left",
+        ReadError::Resharding { .. } => "resharding",
         _ => "not_readable",
     };
     unavailable(code, error.to_string()).with_outcome(error.outcome(), &error.advice())

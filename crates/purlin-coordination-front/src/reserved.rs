@@ -5,6 +5,7 @@
 
 use axum::http::StatusCode;
 use purlin::coordination::{client::Coordinator, machine::Kind};
+use purlin_api::raft::PLACEMENT_KEY_PREFIXES;
 use purlin_route::{Problem, problem::refused};
 
 use crate::problems::read_problem;
@@ -13,8 +14,6 @@ use crate::problems::read_problem;
 const LOCKS: [&str; 4] = ["lease/name/", "lease/program/", "lease/singleton/", "lease/split/"];
 /// The common prefix of [`LOCKS`].
 const LEASE_LOCKS: &str = "lease/";
-/// The keys that record the first voters of each Raft group.
-const KEYS: [&str; 1] = ["raft/founders/"];
 const LOCKS_PER_READ: usize = 1_000;
 
 /// Refuses a change of a reserved lock.
@@ -24,7 +23,7 @@ pub(crate) fn check_lock(name: &str) -> Result<(), Problem> {
 
 /// Refuses a change of a reserved key.
 pub(crate) fn check_key(key: &str) -> Result<(), Problem> {
-    check("keys", &KEYS, key)
+    check("keys", &PLACEMENT_KEY_PREFIXES, key)
 }
 
 /// Refuses a change of a lease that holds a reserved lock.

@@ -1,11 +1,12 @@
-//! Routes for keys, locks, elections and Raft groups.
+//! Routes for keys, locks, elections, Raft groups and shards.
 
 mod kv;
 mod locks;
 mod raft;
+mod shards;
 
 use purlin_route::Module;
 
 pub(super) fn routes() -> Module {
-    kv::routes().merge(locks::routes()).merge(raft::routes())
+    kv::routes().merge(locks::routes()).merge(raft::routes()).merge(shards::routes())
 }

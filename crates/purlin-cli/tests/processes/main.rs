@@ -41,6 +41,7 @@ mod revocation;
 mod rust_client;
 mod service_manager;
 mod settings;
+mod shards;
 mod status;
 mod stored;
 mod support;

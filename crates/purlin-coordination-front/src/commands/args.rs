@@ -5,6 +5,15 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use purlin_command::parsers::duration;
 
+#[derive(Debug, Args)]
+pub(crate) struct KvArgs {
+    /// Use this sharded store; see `purlin shards` [default: the group main]
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(crate) store: Option<String>,
+    #[command(subcommand)]
+    pub(crate) command: KvCommand,
+}
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum KvCommand {
     /// Print a value, byte for byte
@@ -57,7 +66,7 @@ Examples:
   purlin kv delete motd --if-version 3
   purlin kv delete --prefix sessions/
 
-With --prefix, keys are removed in transactions of 128, and the number removed is printed.
+With --prefix, keys are removed in transactions of up to 128, and the number removed is printed.
 Exit code 3: some keys may remain; run it again.")]
     Delete {
         /// The key
@@ -146,6 +155,9 @@ If the node becomes unreachable, the watch resumes on another node from its last
         /// Start after this revision [default: now]
         #[arg(long, value_name = "REVISION")]
         from: Option<u64>,
+        /// With --store: start after this cursor, which `kv ls --output json` prints [default: now]
+        #[arg(long, conflicts_with = "from")]
+        cursor: Option<String>,
         /// Stop after this many changes
         #[arg(long, value_name = "N")]
         count: Option<u64>,
@@ -182,6 +194,9 @@ pub(crate) struct LockArgs {
     /// Acquire the lock in shared mode, which allows other shared holders
     #[arg(long)]
     pub(crate) shared: bool,
+    /// Take the lock in this sharded store; see `purlin shards` [default: the group main]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) store: Option<String>,
     /// Command to run while holding the lock
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub(crate) command: Vec<String>,

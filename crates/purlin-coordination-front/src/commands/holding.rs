@@ -44,7 +44,7 @@ const WAIT_MAX: Duration = Duration::from_secs(600);
 const RETRY_EVERY: Duration = Duration::from_millis(250);
 
 pub(crate) async fn lock(client: &Client, args: &LockArgs, output: &mut Output) -> CommandResult {
-    let lock = client.api()?.lock(&args.name);
+    let lock = client.api()?.lock(&args.name).store(args.store.as_deref());
     let lock = if args.shared { lock.shared() } else { lock };
     let request = LeaseRequest { client, lock, description: format!("lock {:?}", args.name) };
     request.run(&args.holding, &args.command, output).await

@@ -1,9 +1,13 @@
 //! `purlin kv`: the strongly consistent key-value store.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use purlin_api::kv::{
-    self as api, KvChange, KvEntry, KvPage, KvWritten, TxnCondition, TxnOperation, TxnPut,
-    TxnReport, TxnRequest,
+use purlin_api::{
+    kv::{
+        self as api, KvChange, KvEntry, KvPage, KvWritten, TxnCondition, TxnOperation, TxnPut,
+        TxnReport, TxnRequest,
+    },
+    raft::is_placement_key,
+    shards::{ListKeys, StorePage, WatchKeys},
 };
 use purlin_command::{
     Client, CommandResult, Failure, Output, Tone,
@@ -16,7 +20,7 @@ use purlin_command::{
 };
 use purlin_endpoint::content::Unchecked;
 
-use super::args::KvCommand;
+use super::args::{KvArgs, KvCommand, ReadConsistency};
 
 /// The maximum number of characters of a value shown in a table.
 const SHOWN_CHARS: usize = 60;
@@ -24,14 +28,16 @@ const SHOWN_CHARS: usize = 60;
 /// The maximum number of operations in one transaction.
 const TXN_OPERATIONS_MAX: usize = 128;
 
-pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output) -> CommandResult {
-    match command {
+pub(crate) async fn kv(client: &Client, args: &KvArgs, output: &mut Output) -> CommandResult {
+    let store = args.store.as_deref();
+    match &args.command {
         KvCommand::Get { key, read: consistency } => {
-            let endpoint = api::Get::new(key).read(consistency.as_str());
+            let endpoint = api::Get::new(key).read(consistency.as_str()).store(store);
             read(client, endpoint, key, output).await
         }
         KvCommand::Put { key, value, ttl, lease, if_version, if_absent } => {
             let put = api::Put::new(key)
+                .store(store)
                 .ttl_ms(ttl.map(millis))
                 .lease(lease.as_ref().map(ToString::to_string));
             let put = put.if_version(if_version.or((*if_absent).then_some(0)));
@@ -39,9 +45,12 @@ pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output
             let written: KvWritten = client.call(put, value).await?;
             print_written(&written, output)
         }
-        KvCommand::Delete { key, prefix: true, .. } => delete_prefix(client, key, output).await,
+        KvCommand::Delete { key, prefix: true, .. } => {
+            delete_prefix(client, store, key, output).await
+        }
         KvCommand::Delete { key, if_version, prefix: false } => {
-            let deleted = client.call(api::Remove::new(key).if_version(if_version), ()).await?;
+            let deleted =
+                client.call(api::Remove::new(key).if_version(if_version).store(store), ()).await?;
             if output.is_json() {
                 return output.json(&deleted);
             }
@@ -50,10 +59,12 @@ pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output
             }
             Ok(())
         }
-        KvCommand::Cas { key, expected, value } => cas(client, key, expected, value, output).await,
+        KvCommand::Cas { key, expected, value } => {
+            cas(client, store, key, expected, value, output).await
+        }
         KvCommand::Txn { txn } => {
             let txn = object_of("the transaction", txn.as_deref()).map_err(refused_by_nodes)?;
-            let report = client.call(api::Transact::new(), Unchecked(txn)).await?;
+            let report = client.call(api::Transact::new().store(store), Unchecked(txn)).await?;
             if output.is_json() {
                 output.json_entry(&report)?;
             } else {
@@ -64,15 +75,30 @@ pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output
             }
             Err(Failure::NotDone("a condition did not hold".to_owned()))
         }
-        KvCommand::Export { prefix, read } => {
-            export(client, first_page(prefix, read.as_str()), output).await
+        KvCommand::Export { read: ReadConsistency::Stale, .. }
+        | KvCommand::Ls { read: ReadConsistency::Stale, .. }
+            if store.is_some() =>
+        {
+            Err(Failure::Usage("a sharded store has no stale reads".to_owned()))
         }
-        KvCommand::Ls { prefix, read } => {
-            let endpoint = first_page(prefix, read.as_str());
-            list(client, endpoint, &["KEY", "VERSION", "EXPIRES", "VALUE"], keys_page, output).await
-        }
-        KvCommand::Watch { prefix, from, count } => {
-            watch(client, prefix, *from, *count, output).await
+        KvCommand::Export { prefix, read } => export(client, (store, prefix), *read, output).await,
+        KvCommand::Ls { prefix, read } => ls(client, (store, prefix), *read, output).await,
+        KvCommand::Watch { prefix, from, cursor, count } => {
+            let (what, ids) = (format!("{prefix:?}"), ResumeScope::AnyNode);
+            match (store, from, cursor) {
+                (None, _, None) => {
+                    let endpoint = api::Watch::new().prefix(prefix).from(from);
+                    watching::follow(client, endpoint, &what, ids, *count, output, change_line).await
+                }
+                (Some(store), None, _) => {
+                    let endpoint = WatchKeys::new(store).prefix(prefix).cursor(cursor.as_deref());
+                    watching::follow(client, endpoint, &what, ids, *count, output, change_line).await
+                }
+                _ => Err(Failure::Usage(
+                    "each shard has its own revisions: use --cursor with --store, and --from without it"
+                        .to_owned(),
+                )),
+            }
         }
     }
 }
@@ -81,23 +107,83 @@ fn first_page(prefix: &str, read: &str) -> api::List {
     api::List::new().limit(1_000).read(read).prefix(prefix)
 }
 
-/// Prints each page of the listing at `path` as it arrives.
-async fn export(client: &Client, mut next_page: api::List, output: &mut Output) -> CommandResult {
-    loop {
-        let page = client.call(next_page.clone(), ()).await?;
-        page.entries.iter().try_for_each(|entry| output.json(entry))?;
-        let Some(next) = page.next else { return Ok(()) };
-        next_page = next_page.after(next);
+/// A sharded store unless the keys are in `main`, and a prefix.
+type Keys<'a> = (Option<&'a str>, &'a str);
+
+/// Reads the page that follows `after`, and replaces `after` by its `next`.
+async fn next_page(
+    client: &Client,
+    (store, prefix): Keys<'_>,
+    read: ReadConsistency,
+    after: &mut Option<String>,
+) -> Result<Vec<KvEntry>, Failure> {
+    let entries;
+    (entries, *after) = match store {
+        None => {
+            let page =
+                client.call(first_page(prefix, read.as_str()).after(after.as_deref()), ()).await?;
+            (page.entries, page.next)
+        }
+        Some(store) => {
+            let page = client
+                .call(ListKeys::new(store).prefix(prefix).after(after.as_deref()), ())
+                .await?;
+            (page.entries, page.next)
+        }
+    };
+    Ok(entries)
+}
+
+async fn ls(
+    client: &Client,
+    keys: Keys<'_>,
+    read: ReadConsistency,
+    output: &mut Output,
+) -> CommandResult {
+    let head = &["KEY", "VERSION", "EXPIRES", "VALUE"];
+    match keys {
+        (None, prefix) => {
+            let page = |it: &KvPage| keys_page(&it.entries, it.next.as_deref());
+            list(client, first_page(prefix, read.as_str()), head, page, output).await
+        }
+        (Some(store), prefix) => {
+            let page = |it: &StorePage| keys_page(&it.entries, it.next.as_deref());
+            list(client, ListKeys::new(store).prefix(prefix), head, page, output).await
+        }
     }
 }
 
-async fn delete_prefix(client: &Client, prefix: &str, output: &mut Output) -> CommandResult {
+/// Prints each page as it arrives.
+async fn export(
+    client: &Client,
+    keys: Keys<'_>,
+    read: ReadConsistency,
+    output: &mut Output,
+) -> CommandResult {
+    let mut after = None;
+    loop {
+        next_page(client, keys, read, &mut after)
+            .await?
+            .iter()
+            .try_for_each(|it| output.json(it))?;
+        if after.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+async fn delete_prefix(
+    client: &Client,
+    store: Option<&str>,
+    prefix: &str,
+    output: &mut Output,
+) -> CommandResult {
     // An unset shell variable must not remove every key.
     if prefix.is_empty() {
         return Err(Failure::Usage("the prefix must not be empty".to_owned()));
     }
     let mut removed = 0;
-    match delete_pages(client, prefix, &mut removed).await {
+    match delete_pages(client, (store, prefix), &mut removed).await {
         Ok(()) if output.is_json() => output.json(&serde_json::json!({ "count": removed })),
         Ok(()) => output.line(&removed.to_string()),
         Err(failure) if removed == 0 => Err(failure),
@@ -109,22 +195,27 @@ async fn delete_prefix(client: &Client, prefix: &str, output: &mut Output) -> Co
 }
 
 /// Removes the keys with `prefix` in one pass, and counts them in `removed`.
-async fn delete_pages(client: &Client, prefix: &str, removed: &mut usize) -> CommandResult {
-    let mut next_page = first_page(prefix, "linearizable");
+async fn delete_pages(client: &Client, keys: Keys<'_>, removed: &mut usize) -> CommandResult {
+    let mut after = None;
+    let tag = |it: &KvEntry| Some(it.key.split_once('{')?.1.split_once('}')?.0.to_owned());
+    let may_share = |a: &KvEntry, b: &KvEntry| {
+        keys.0.is_none() || tag(a).is_some_and(|it| !it.is_empty() && Some(it) == tag(b))
+    };
     let delete =
         |it: &KvEntry| TxnOperation { delete: Some(it.key.clone()), ..TxnOperation::default() };
     loop {
-        let mut page = client.call(next_page.clone(), ()).await?;
+        let mut page = next_page(client, keys, ReadConsistency::Linearizable, &mut after).await?;
         // The nodes' own keys are reserved, and would make the whole transaction fail.
-        page.entries.retain(|it| !it.key.starts_with("raft/founders/"));
-        for entries in page.entries.chunks(TXN_OPERATIONS_MAX) {
+        page.retain(|it| !is_placement_key(&it.key));
+        for entries in page.chunk_by(may_share).flat_map(|it| it.chunks(TXN_OPERATIONS_MAX)) {
             let then = entries.iter().map(delete).collect();
             let request = TxnRequest { then, ..TxnRequest::default() };
-            let report = client.call(api::Transact::new(), &request).await?;
+            let report = client.call(api::Transact::new().store(keys.0), &request).await?;
             *removed += report.results.iter().filter(|it| it.removed == Some(true)).count();
         }
-        let Some(next) = page.next else { return Ok(()) };
-        next_page = next_page.after(next);
+        if after.is_none() {
+            return Ok(());
+        }
     }
 }
 
@@ -137,6 +228,7 @@ fn print_written(written: &KvWritten, output: &mut Output) -> CommandResult {
 
 async fn cas(
     client: &Client,
+    store: Option<&str>,
     key: &str,
     expected: &str,
     value: &str,
@@ -152,7 +244,7 @@ async fn cas(
         then: vec![TxnOperation { put: Some(put), ..TxnOperation::default() }],
         otherwise: vec![TxnOperation { get: Some(key.to_owned()), ..TxnOperation::default() }],
     };
-    let report = client.call(api::Transact::new(), &request).await?;
+    let report = client.call(api::Transact::new().store(store), &request).await?;
     let result = report.results.first();
     if report.succeeded {
         let version = result.and_then(|result| result.version).unwrap_or_default();
@@ -212,7 +304,7 @@ pub(crate) fn text(value: Option<&str>, base64: Option<&str>) -> String {
     }
 }
 
-fn keys_page(report: &KvPage) -> Page {
+fn keys_page(entries: &[KvEntry], next: Option<&str>) -> Page {
     let row = |entry: &KvEntry| {
         let ends = match (&entry.lease, entry.expires_in_ms) {
             (Some(lease), _) => format!("with lease {lease}"),
@@ -226,29 +318,17 @@ fn keys_page(report: &KvPage) -> Page {
             (Tone::Quiet, value_text(entry)),
         ]
     };
-    let rows = report.entries.iter().map(row).collect();
-    Page::new(report.next.as_deref(), rows)
+    Page::new(next, entries.iter().map(row).collect())
 }
 
-async fn watch(
-    client: &Client,
-    prefix: &str,
-    from: Option<u64>,
-    count: Option<u64>,
-    output: &mut Output,
-) -> CommandResult {
-    let endpoint = api::Watch::new().prefix(prefix).from(from);
-    let what = format!("{prefix:?}");
-    let line = |change: &KvChange, output: &Output| {
-        let KvChange { key, revision, version, value, value_base64 } = change;
-        match version {
-            Some(version) => {
-                let value = text(value.as_deref(), value_base64.as_deref());
-                let set = output.styled(Tone::Good, "set");
-                format!("{revision} {set} {key} = {value} (version {version})")
-            }
-            None => format!("{revision} {} {key}", output.styled(Tone::Bad, "deleted")),
+fn change_line(change: &KvChange, output: &Output) -> String {
+    let KvChange { key, revision, version, value, value_base64 } = change;
+    match version {
+        Some(version) => {
+            let value = text(value.as_deref(), value_base64.as_deref());
+            let set = output.styled(Tone::Good, "set");
+            format!("{revision} {set} {key} = {value} (version {version})")
         }
-    };
-    watching::follow(client, endpoint, &what, ResumeScope::AnyNode, count, output, line).await
+        None => format!("{revision} {} {key}", output.styled(Tone::Bad, "deleted")),
+    }
 }

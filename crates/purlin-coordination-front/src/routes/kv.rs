@@ -14,7 +14,7 @@ use bytes::Bytes;
 use purlin::{
     consensus::LogTime,
     coordination::{
-        client::{GetResult, Kv, KvError, Watch},
+        client::{Coordinator, GetResult, Kv, KvError, Watch},
         machine::{Change, Condition, Kind, Operation, Outcome, Relation, Resource, Txn, limits},
     },
 };
@@ -39,6 +39,7 @@ use purlin_route::{
 use crate::{
     problems::{coordinator, entry, kv_problem, lease_ended, request_problem},
     reserved,
+    space::Space,
 };
 
 /// The default time to live of a lease.
@@ -83,11 +84,16 @@ fn consistency(params: &Params) -> Result<ReadConsistency, Problem> {
 
 async fn get(State(context): State<Context>, params: Params) -> Result<Response, Problem> {
     let key = params.path("key")?;
-    let kv = coordinator(context.node())?.kv();
-    let got = match consistency(&params)? {
-        ReadConsistency::Linearizable => kv.get(&key).await,
-        ReadConsistency::Lease => kv.get_leased(&key).await,
-        ReadConsistency::Stale => kv.get_stale(&key),
+    let got = match (Space::of(&context, &params).await?, consistency(&params)?) {
+        (Space::Main(main), ReadConsistency::Linearizable) => main.kv().get(&key).await,
+        (Space::Main(main), ReadConsistency::Lease) => main.kv().get_leased(&key).await,
+        (Space::Main(main), ReadConsistency::Stale) => main.kv().get_stale(&key),
+        (Space::Sharded(_), ReadConsistency::Stale) => {
+            let detail =
+                "a sharded store has no stale reads, because most nodes lack the key's shard";
+            return Err(Problem::bad_input("read", "stale", "linearizable or lease", detail));
+        }
+        (Space::Sharded(store), _) => store.get(&key).await,
     };
     let GetResult { entry, revision } = got.map_err(|error| kv_problem(&error))?;
     let entry = entry.ok_or_else(|| absent("key", &key))?;
@@ -113,8 +119,10 @@ async fn put(
     let ttl = params.number("ttl_ms", &(least..=most))?.map(Duration::from_millis);
     let lease = params.number("lease", &(1..=u64::MAX))?;
     let value = value(&context, &headers, body).await?;
-    let kv = coordinator(context.node())?.kv();
-    let written = kv.put_with(&key, value, if_version, ttl, lease).await;
+    let written = match Space::of(&context, &params).await? {
+        Space::Main(main) => main.kv().put_with(&key, value, if_version, ttl, lease).await,
+        Space::Sharded(store) => store.put_with(&key, value, if_version, ttl, lease).await,
+    };
     let written = written.map_err(|error| kv_problem(&error))?;
     Ok(Json(KvWritten { version: written.version, revision: written.revision }))
 }
@@ -130,8 +138,9 @@ async fn remove(
     if !caller.credential().is_admin() || if_version.is_none() {
         reserved::check_key(&key)?;
     }
-    let kv = coordinator(context.node())?.kv();
-    let done = kv.delete(&key, if_version).await.map_err(|error| kv_problem(&error))?;
+    let (space, key) = (Space::of(&context, &params).await?, &key);
+    let done = space.on(key, |group| async move { group.kv().delete(key, if_version).await }).await;
+    let done = done.map_err(|error| kv_problem(&error))?;
     Ok(Json(KvDeleted { removed: done.0, revision: done.1 }))
 }
 
@@ -156,7 +165,7 @@ async fn list(State(context): State<Context>, params: Params) -> Result<Json<KvP
 async fn txn(
     State(context): State<Context>,
     caller: Caller,
-
+    params: Params,
     body: JsonObject,
 ) -> Result<Json<TxnReport>, Problem> {
     let request: TxnRequest = body.read("an object with if, then and else")?;
@@ -170,11 +179,12 @@ async fn txn(
     // ran.
     let (then, otherwise) = (keys_of(&txn.then), keys_of(&txn.otherwise));
     then.iter().chain(&otherwise).try_for_each(|key| caller.require(Service::Kv, key))?;
-    let coordinator = coordinator(context.node())?;
-    let done = coordinator.kv().txn(txn).await.map_err(|error| kv_problem(&error))?;
-    let (succeeded, outcomes, revision) = done;
+    let (done, now) = match Space::of(&context, &params).await? {
+        Space::Main(main) => (main.kv().txn(txn).await, main.time()),
+        Space::Sharded(store) => (store.txn(txn).await, None),
+    };
+    let (succeeded, outcomes, revision) = done.map_err(|error| kv_problem(&error))?;
     let keys = if succeeded { then } else { otherwise };
-    let now = coordinator.time();
     let results = keys.iter().zip(outcomes).map(|(key, outcome)| result(key, outcome, now));
     Ok(Json(TxnReport { succeeded, results: results.collect(), revision }))
 }
@@ -311,8 +321,16 @@ async fn grant(
     let (least, most) = limits::TTL_MS;
     let ttl_ms = params.number("ttl_ms", &(least..=most))?.unwrap_or(LEASE_TTL_MS);
     let owner = params.get("owner").unwrap_or_default();
-    let granted =
-        coordinator(context.node())?.grant_lease(Duration::from_millis(ttl_ms), owner).await;
+    let tag = params.get("tag").unwrap_or_default();
+    if tag.is_empty() == params.get("store").is_some() {
+        let detail =
+            "a lease of a sharded store needs the tag of its keys, and no other lease has one";
+        return Err(Problem::bad_input("tag", tag, "given together with store", detail));
+    }
+    let grant = |group: Coordinator| async move {
+        group.grant_lease(Duration::from_millis(ttl_ms), owner).await
+    };
+    let granted = Space::of(&context, &params).await?.on(tag, grant).await;
     let lease = granted.map_err(|error| request_problem(&error))?;
     Ok(Json(LeaseReport { lease: lease.to_string(), expires_in_ms: ttl_ms }))
 }
@@ -320,9 +338,11 @@ async fn grant(
 async fn renew(
     State(context): State<Context>,
     Path(lease): Path<String>,
+    params: Params,
 ) -> Result<Json<LeaseReport>, Problem> {
-    reserved::check_lease(coordinator(context.node())?, lease_number(&lease)?).await?;
-    let renewed = coordinator(context.node())?.renew_lease(lease_number(&lease)?).await;
+    let (space, number) = (Space::of(&context, &params).await?, lease_number(&lease)?);
+    let renewed =
+        space.on_lease(number, |group| async move { group.renew_lease(number).await }).await?;
     match renewed.map_err(|error| request_problem(&error))? {
         Some(ttl) => {
             let expires_in_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
@@ -335,9 +355,11 @@ async fn renew(
 async fn revoke(
     State(context): State<Context>,
     Path(lease): Path<String>,
+    params: Params,
 ) -> Result<Json<ReleasedReport>, Problem> {
-    reserved::check_lease(coordinator(context.node())?, lease_number(&lease)?).await?;
-    let revoked = coordinator(context.node())?.revoke_lease(lease_number(&lease)?).await;
+    let (space, number) = (Space::of(&context, &params).await?, lease_number(&lease)?);
+    let revoked =
+        space.on_lease(number, |group| async move { group.revoke_lease(number).await }).await?;
     Ok(Json(ReleasedReport { released: revoked.map_err(|error| request_problem(&error))? }))
 }
 
@@ -405,7 +427,7 @@ impl Source for KvSource {
     }
 }
 
-fn change_report(change: &Change) -> KvChange {
+pub(super) fn change_report(change: &Change) -> KvChange {
     let (value, value_base64) =
         change.value.as_ref().map_or((None, None), |it| text_or_base64(&it.value));
     KvChange {

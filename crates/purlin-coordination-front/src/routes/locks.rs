@@ -29,6 +29,7 @@ use purlin_route::{
 use crate::{
     problems::{coordinator, lease_ended, lock_problem, read_problem, request_problem},
     reserved,
+    space::Space,
 };
 
 /// The default time to live of a lease.
@@ -58,11 +59,17 @@ async fn acquire(
     params: Params,
 ) -> Result<Json<GrantReport>, Problem> {
     reserved::check_lock(&name)?;
-    let locks = coordinator(context.node())?.locks();
-    let options = options(&params, Bytes::new())?;
+    let space = Space::of(&context, &params).await?;
+    let (name, options) = (&name, &options(&params, Bytes::new())?);
     let guard = match params.get("mode") {
-        None | Some("exclusive") => locks.lock(&name, options).await,
-        Some("shared") => locks.lock_shared(&name, options).await,
+        None | Some("exclusive") => {
+            space.on(name, |it| async move { it.locks().lock(name, options.clone()).await }).await
+        }
+        Some("shared") => {
+            space
+                .on(name, |it| async move { it.locks().lock_shared(name, options.clone()).await })
+                .await
+        }
         Some(other) => {
             let detail = format!("mode must be exclusive or shared, not {other:?}");
             return Err(Problem::bad_input("mode", other, "exclusive or shared", detail));
@@ -102,8 +109,9 @@ async fn renew_claim(
     params: &Params,
 ) -> Result<Json<GrantReport>, Problem> {
     let lease = lease(params)?;
-    let coordinator = coordinator(context.node())?;
-    let renewed = coordinator.renew_claim(&resource, lease).await;
+    let (space, resource) = (Space::of(context, params).await?, &resource);
+    let renewed =
+        space.on(&resource.name, |it| async move { it.renew_claim(resource, lease).await }).await;
     match renewed.map_err(|error| request_problem(&error))? {
         Some((token, ttl)) => {
             let expires_in_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
@@ -135,18 +143,21 @@ async fn release_claim(
     params: &Params,
 ) -> Result<Json<ReleasedReport>, Problem> {
     let lease = lease(params)?;
-    let released = coordinator(context.node())?.release_claim(&resource, lease).await;
+    let (space, resource) = (Space::of(context, params).await?, &resource);
+    let released =
+        space.on(&resource.name, |it| async move { it.release_claim(resource, lease).await }).await;
     Ok(Json(ReleasedReport { released: released.map_err(|error| request_problem(&error))? }))
 }
 
 async fn get(
     State(context): State<Context>,
     Path(name): Path<String>,
+    params: Params,
 ) -> Result<Json<LockReport>, Problem> {
-    let resource = Resource::new(Kind::Lock, &name);
-    let found = coordinator(context.node())?.claimants(&resource).await;
-    let found = found.map_err(|error| read_problem(&error))?;
-    found.as_ref().map(report).map(Json).ok_or_else(|| absent("lock", &name))
+    let (space, name) = (Space::of(&context, &params).await?, &name);
+    let found = space.on(name, |it| async move { it.locks().held(name).await }).await;
+    let found = found.map_err(|error| request_problem(&error))?;
+    found.as_ref().map(report).map(Json).ok_or_else(|| absent("lock", name))
 }
 
 async fn list(

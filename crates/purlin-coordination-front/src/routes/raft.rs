@@ -78,6 +78,10 @@ async fn members(
         let detail = format!("group {group} follows group main: change the members of main");
         return Err(Problem::bad_input("group", &group, "a group with its own members", detail));
     }
+    if group.starts_with(api::SHARD_GROUP_PREFIX) {
+        let detail = format!("the balancer places group {group}: use `purlin shards move`");
+        return Err(Problem::bad_input("group", &group, "a group with its own members", detail));
+    }
     let members = match request.spread {
         None if !request.dry_run => named,
         Some(count) if is_empty => {

@@ -20,8 +20,6 @@ use super::{
     format::{BATCH_BYTES, BackupSummary, Record},
 };
 
-/// These keys name the first voters of the application's groups. A new cluster chooses its own.
-const FOUNDERS_PREFIX: &str = "raft/founders/";
 /// How far revisions jump, to pass those issued after the backup was taken.
 const COUNTER_GAP: u64 = 1 << 32;
 /// The timeout of one Raft command.
@@ -45,7 +43,7 @@ impl Snapshot {
             for (key, entry) in page.entries {
                 if entry.lease.is_some() {
                     self.summary.omitted_leased_keys += 1;
-                } else if !key.starts_with(FOUNDERS_PREFIX) {
+                } else if !purlin_api::raft::is_placement_key(&key) {
                     let expires_at_ms = entry.until.map(|until| {
                         let ttl_ms = until.as_millis().saturating_sub(page.now.as_millis());
                         self.summary.taken_at_ms + ttl_ms

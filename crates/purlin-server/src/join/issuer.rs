@@ -28,6 +28,8 @@ const INHERITED: &[&str] = &[
     "limits",
     "dist",
     "raft",
+    "shards.moves_max",
+    "shards.replace_after",
     "exec.enabled",
     "exec.split",
     "exec.voters",

@@ -13,6 +13,7 @@ mod console_keys;
 mod console_pipelines;
 mod console_review;
 mod console_search;
+mod console_shards;
 mod console_tables;
 mod console_work;
 mod coordination;

@@ -1,0 +1,56 @@
+//! Tests of `purlin shards` and `--store` against running nodes. The simulator covers faults and moves.
+
+use serde_json::json;
+
+use crate::support::{Cluster, Sandbox};
+
+fn keys(user: &Sandbox, prefix: &str) -> Vec<String> {
+    let listing = user.json(&format!("kv ls {prefix} --store orders"));
+    listing["entries"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|it| it["key"].as_str().unwrap().into())
+        .collect()
+}
+
+#[test]
+fn the_commands_of_keys_and_locks_work_on_a_store_through_a_reshard() {
+    let cluster = Cluster::start(1);
+    let user = &cluster.sandbox;
+    assert!(user.expect_exit(1, "kv get a --store orders").contains("shards create"));
+    assert!(user.expect_exit(1, "shards create orders --count 257").contains("1 to 256"));
+    user.expect_exit(0, "shards create orders --count 3");
+    assert!(user.expect_exit(1, "shards create orders --count 4").contains("reshard"));
+    let cursor = user.json("kv ls --store orders")["cursor"].as_str().unwrap().to_owned();
+    user.expect_exit(0, "kv put k/1 one --store orders");
+    let change = user.json(&format!("kv watch --store orders --cursor {cursor} --count 1"));
+    assert_eq!(change["key"], "k/1");
+    user.expect_exit(1, "kv get k/1");
+    user.expect_exit(0, "kv put k/2 two --store orders");
+    let across = r#"kv txn {"then":[{"delete":"k/1"},{"delete":"k/2"}]} --store orders"#;
+    assert!(user.expect_exit(1, across).contains("{tag}"));
+
+    user.expect_exit(0, "shards reshard orders --count 2");
+    assert_eq!(user.json("shards ls")["stores"][0]["shards"].as_array().unwrap().len(), 2);
+    assert_eq!(user.expect_exit(0, "kv cas k/1 one uno --store orders"), "2");
+    assert_eq!(keys(user, "k/"), ["k/1", "k/2"]);
+    user.expect_exit(0, "lock nightly --store orders -- true");
+    assert_eq!(user.expect_exit(0, "kv delete --prefix k/ --store orders"), "2");
+
+    user.expect_exit(1, "shards remove orders");
+    user.expect_exit(0, "shards remove orders --yes-lose");
+    user.expect_exit(1, "kv put a b --store orders");
+}
+
+#[test]
+fn the_keys_and_tables_of_a_stored_backup_are_restored() {
+    let cluster = Cluster::start(1);
+    let user = &cluster.sandbox;
+    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/backup-shards-1.purlin");
+    cluster.run_ok(1, &["restore", stored]);
+    assert_eq!(keys(user, "k/"), ["k/1", "k/2", "k/3"]);
+    assert_eq!(user.expect_exit(0, "kv put k/1 again --store orders"), "3");
+    assert_eq!(user.json("table get orders.{acme}.invoices 7"), json!({"id": 7}));
+    assert_eq!(user.json("table get orders.{zeta}.invoices 8"), json!({"id": 8}));
+}
