@@ -43,6 +43,7 @@ mod remote;
 mod replica;
 mod report;
 mod run;
+mod shards;
 mod simulator;
 mod stats;
 mod streams;
@@ -130,6 +131,7 @@ fn cases() -> Vec<Case> {
         pipelines::cases(),
         membership::cases(),
         broadcast::cases(),
+        shards::cases(),
         mesh::cases(),
         detectors::cases(),
         simulator::cases(),

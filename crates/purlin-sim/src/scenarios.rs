@@ -25,6 +25,7 @@ mod replica;
 mod returning_disk;
 mod services;
 mod setup;
+mod shards;
 mod singleton;
 mod steady;
 mod supervised;
@@ -98,6 +99,7 @@ pub const ALL: &[Scenario] = &[
     events::SCENARIO,
     tables::SCENARIO,
     pipelines::SCENARIO,
+    shards::SCENARIO,
     steady::SCENARIO,
 ];
 

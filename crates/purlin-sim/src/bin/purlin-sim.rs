@@ -67,7 +67,8 @@ struct Arguments {
     /// Switches on a deliberate bug, so that the scenario must fail. For `work` and
     /// `work-embedded`: claim-without-fence, slot-released-twice or acknowledge-before-store
     /// (embedded only). For `events`: acknowledge-before-flush, checkpoint-before-write or
-    /// condition-ignored. For `tables`: range-not-validated.
+    /// condition-ignored. For `tables`: range-not-validated. For `shards`:
+    /// moved-replica-serves-reads or copy-without-freeze.
     #[arg(long, value_name = "BUG", requires = "scenario", value_parser = parse_sabotage)]
     sabotage: Option<&'static str>,
     /// Switches the overlay on at any cluster size: few neighbours, and connections that close

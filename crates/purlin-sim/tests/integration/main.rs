@@ -19,6 +19,7 @@ mod raft;
 mod review_collection;
 mod review_faults;
 mod scenarios;
+mod shards;
 mod supervised;
 mod tables;
 mod work;
