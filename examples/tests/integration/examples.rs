@@ -118,6 +118,11 @@ fn ticket_sales_sells_a_seat_once() {
 }
 
 #[test]
+fn tenants_reads_an_order_of_a_sharded_store_on_another_node() {
+    assert_prints(env!("CARGO_BIN_EXE_tenants"), &["changed: {acme}/order/7", "n3 reads: paid"]);
+}
+
+#[test]
 fn http_service_serves_its_data_through_the_mounted_api_until_sigterm() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_http_service"));
     let mut service = command.arg("127.0.0.1:0").stdout(Stdio::piped()).spawn().unwrap();
