@@ -200,7 +200,7 @@ fn alarms(shards: &[Listed<'_>], survey: &Survey, memory: &Memory) -> Vec<Alarm>
             let mut missing: Vec<_> = down.iter().flat_map(|it| &it.shard.voters).collect();
             missing.retain(|node| state(node) != Some(HostState::Available));
             let remedy = match list(missing) {
-                nodes if nodes.is_empty() => "see `purlin raft ls` on their nodes".to_owned(),
+                nodes if nodes.is_empty() => "see `purlin raft groups` on their nodes".to_owned(),
                 nodes => format!("bring back {nodes}"),
             };
             let text = format!(
