@@ -54,14 +54,15 @@ fn measure() -> Result<Readings, purlin_sim::Failure> {
     }
     // The leaders spread meanwhile.
     world.run_for(secs(10))?;
-    let one = load(&mut world, false, SATURATING, |world| world.run_for(secs(1)).map(drop))?;
-    let many = load(&mut world, true, SATURATING, |world| world.run_for(secs(1)).map(drop))?;
+    let one = load(&mut world, false, SATURATING, |world| world.run_for(secs(4)).map(drop))?;
+    let many = load(&mut world, true, SATURATING, |world| world.run_for(secs(4)).map(drop))?;
     let at_rest = load(&mut world, true, MODERATE, |world| world.run_for(secs(1)).map(drop))?;
     let moving = load(&mut world, true, MODERATE, |world| {
         world.on(&hosts[0], move_leading_replica)?.map_err(|error| world.failure(error.to_string()))
     })?;
     let (rest, moved) = (p99(at_rest), p99(moving));
-    let (one, many) = (one.len() as f64, many.len() as f64);
+    // Writes end in large batches, so a shorter time would count one batch too many or too few.
+    let (one, many) = (one.len() as f64 / 4.0, many.len() as f64 / 4.0);
     Ok(readings([one / many, moved / rest, one, many, rest, moved]))
 }
 
