@@ -111,6 +111,10 @@ class Client(BaseClient):
         return Settings(self)
 
     @property
+    def shards(self) -> Shards:
+        return Shards(self)
+
+    @property
     def state(self) -> State:
         return State(self)
 
@@ -1158,7 +1162,7 @@ class Jobs(Group):
 
 
 class Kv(Group):
-    def get(self, key: str, *, read: str | None = None) -> Value | None:
+    def get(self, key: str, *, read: str | None = None, store: str | None = None) -> Value | None:
         """Returns the raw value of a key, with the headers `Purlin-Version` and `Purlin-Revision`.
 
         `read=linearizable` (default) sees every write acknowledged before the read began. `lease` gives
@@ -1168,11 +1172,12 @@ class Kv(Group):
         GET /v1/kv/{key}
 
         :param read: `linearizable` (default), `lease` or `stale`
+        :param store: The sharded store; default: the group `main`
         """
-        request = Request("GET", f"/v1/kv/{segment(key)}", query={"read": read})
+        request = Request("GET", f"/v1/kv/{segment(key)}", query={"read": read, "store": store})
         return self._client.find(request)
 
-    def grant(self, *, ttl_ms: int | None = None, owner: str | None = None) -> models.LeaseReport:
+    def grant(self, *, ttl_ms: int | None = None, owner: str | None = None, store: str | None = None, tag: str | None = None) -> models.LeaseReport:
         """Grants a lease. Keys written with the lease are removed when it ends.
 
         The client must renew the lease well before `expires_in_ms` has elapsed.
@@ -1181,8 +1186,10 @@ class Kv(Group):
 
         :param ttl_ms: Lease duration in milliseconds, from 100 ms to 30 days; default 10,000
         :param owner: A display name for the client, at most 256 bytes
+        :param store: The sharded store; default: the group `main`
+        :param tag: Needed with `store`: the tag of the keys that will use the lease
         """
-        request = Request("POST", "/v1/kv-leases", query={"ttl_ms": ttl_ms, "owner": owner})
+        request = Request("POST", "/v1/kv-leases", query={"ttl_ms": ttl_ms, "owner": owner, "store": store, "tag": tag})
         return self._client.send(request).json()
 
     def list(self, *, prefix: str | None = None, after: str | None = None, limit: int | None = None, read: str | None = None) -> models.KvPage:
@@ -1198,7 +1205,7 @@ class Kv(Group):
         request = Request("GET", "/v1/kv", query={"prefix": prefix, "after": after, "limit": limit, "read": read})
         return self._client.send(request).json()
 
-    def put(self, key: str, body: bytes | str, *, if_version: int | None = None, ttl_ms: int | None = None, lease: str | None = None) -> models.KvWritten:
+    def put(self, key: str, body: bytes | str, *, if_version: int | None = None, ttl_ms: int | None = None, lease: str | None = None, store: str | None = None) -> models.KvWritten:
         """Stores the body as the value of a key.
 
         PUT /v1/kv/{key}
@@ -1208,49 +1215,54 @@ class Kv(Group):
         :param if_version: Only if the key currently has this version; 0: only if it is absent
         :param ttl_ms: Time to live in milliseconds, from 100 ms to 30 days
         :param lease: Remove the key when this lease ends. Leases come from `/v1/kv-leases`, locks and elections. Excludes `ttl_ms`
+        :param store: The sharded store; default: the group `main`
         """
-        request = Request("PUT", f"/v1/kv/{segment(key)}", query={"if_version": if_version, "ttl_ms": ttl_ms, "lease": lease}, data=body)
+        request = Request("PUT", f"/v1/kv/{segment(key)}", query={"if_version": if_version, "ttl_ms": ttl_ms, "lease": lease, "store": store}, data=body)
         return self._client.send(request).json()
 
-    def remove(self, key: str, *, if_version: int | None = None) -> models.KvDeleted:
+    def remove(self, key: str, *, if_version: int | None = None, store: str | None = None) -> models.KvDeleted:
         """Removes a key.
 
         DELETE /v1/kv/{key}
 
         :param if_version: Only if the key currently has this version
+        :param store: The sharded store; default: the group `main`
         """
-        request = Request("DELETE", f"/v1/kv/{segment(key)}", query={"if_version": if_version})
+        request = Request("DELETE", f"/v1/kv/{segment(key)}", query={"if_version": if_version, "store": store})
         return self._client.send(request).json()
 
-    def renew(self, lease: str) -> models.LeaseReport:
+    def renew(self, lease: str, *, store: str | None = None) -> models.LeaseReport:
         """Renews a lease for its full time to live, counted from now.
 
         POST /v1/kv-leases/{lease}/renew
 
         :param lease: The lease
+        :param store: The sharded store; default: the group `main`
         """
-        request = Request("POST", f"/v1/kv-leases/{segment(lease)}/renew")
+        request = Request("POST", f"/v1/kv-leases/{segment(lease)}/renew", query={"store": store})
         return self._client.send(request).json()
 
-    def revoke(self, lease: str) -> models.ReleasedReport:
+    def revoke(self, lease: str, *, store: str | None = None) -> models.ReleasedReport:
         """Revokes a lease and removes its keys.
 
         DELETE /v1/kv-leases/{lease}
 
         :param lease: The lease
+        :param store: The sharded store; default: the group `main`
         """
-        request = Request("DELETE", f"/v1/kv-leases/{segment(lease)}")
+        request = Request("DELETE", f"/v1/kv-leases/{segment(lease)}", query={"store": store})
         return self._client.send(request).json()
 
-    def txn(self, body: models.TxnRequest) -> models.TxnReport:
+    def txn(self, body: models.TxnRequest, *, store: str | None = None) -> models.TxnReport:
         """Runs a transaction atomically: the `then` operations if all `if` conditions hold, otherwise the
         `else` operations.
 
         POST /v1/kv-txn
 
         :param body: At most 2 MiB
+        :param store: The sharded store; default: the group `main`
         """
-        request = Request("POST", "/v1/kv-txn", json=body)
+        request = Request("POST", "/v1/kv-txn", query={"store": store}, json=body)
         return self._client.send(request).json()
 
     def watch(self, *, prefix: str | None = None, from_: int | None = None, last_event_id: str | None = None) -> Stream[models.KvChange]:
@@ -1272,7 +1284,7 @@ class Kv(Group):
 
 
 class Locks(Group):
-    def acquire(self, name: str, *, mode: str | None = None, ttl_ms: int | None = None, wait_ms: int | None = None, owner: str | None = None) -> models.GrantReport:
+    def acquire(self, name: str, *, mode: str | None = None, ttl_ms: int | None = None, wait_ms: int | None = None, owner: str | None = None, store: str | None = None) -> models.GrantReport:
         """Acquires a lock, waiting in its queue for up to `wait_ms`.
 
         The client must renew the lease well before `expires_in_ms` has elapsed, and stop the protected
@@ -1286,18 +1298,20 @@ class Locks(Group):
         :param ttl_ms: Lease duration in milliseconds, from 100 ms to 30 days; default 10,000
         :param wait_ms: How long to wait: 0 (default) to 600,000
         :param owner: A display name for the client, at most 256 bytes
+        :param store: The sharded store; default: the group `main`
         """
-        request = Request("POST", f"/v1/locks/{segment(name)}", query={"mode": mode, "ttl_ms": ttl_ms, "wait_ms": wait_ms, "owner": owner})
+        request = Request("POST", f"/v1/locks/{segment(name)}", query={"mode": mode, "ttl_ms": ttl_ms, "wait_ms": wait_ms, "owner": owner, "store": store})
         return self._client.send(request).json()
 
-    def get(self, name: str) -> models.LockReport:
+    def get(self, name: str, *, store: str | None = None) -> models.LockReport:
         """Returns the holders and waiters of a lock.
 
         GET /v1/locks/{name}
 
         :param name: The lock
+        :param store: The sharded store; default: the group `main`
         """
-        request = Request("GET", f"/v1/locks/{segment(name)}")
+        request = Request("GET", f"/v1/locks/{segment(name)}", query={"store": store})
         return self._client.send(request).json()
 
     def list(self, *, after: str | None = None, limit: int | None = None) -> models.LocksReport:
@@ -1311,26 +1325,28 @@ class Locks(Group):
         request = Request("GET", "/v1/locks", query={"after": after, "limit": limit})
         return self._client.send(request).json()
 
-    def release(self, name: str, *, lease: str) -> models.ReleasedReport:
+    def release(self, name: str, *, lease: str, store: str | None = None) -> models.ReleasedReport:
         """Releases a lock.
 
         DELETE /v1/locks/{name}
 
         :param name: The lock
         :param lease: The lease of the grant
+        :param store: The sharded store; default: the group `main`
         """
-        request = Request("DELETE", f"/v1/locks/{segment(name)}", query={"lease": lease})
+        request = Request("DELETE", f"/v1/locks/{segment(name)}", query={"lease": lease, "store": store})
         return self._client.send(request).json()
 
-    def renew(self, name: str, *, lease: str) -> models.GrantReport:
+    def renew(self, name: str, *, lease: str, store: str | None = None) -> models.GrantReport:
         """Renews a lock's lease for its full time to live, counted from now.
 
         POST /v1/locks/{name}/renew
 
         :param name: The lock
         :param lease: The lease of the grant
+        :param store: The sharded store; default: the group `main`
         """
-        request = Request("POST", f"/v1/locks/{segment(name)}/renew", query={"lease": lease})
+        request = Request("POST", f"/v1/locks/{segment(name)}/renew", query={"lease": lease, "store": store})
         return self._client.send(request).json()
 
 
@@ -2209,6 +2225,97 @@ class Settings(Group):
         """
         request = Request("POST", "/v1/settings/rollback", query={"to": to, "preview": preview, "if_revision": if_revision, "why": why})
         return self._client.send(request).json()
+
+
+class Shards(Group):
+    def create(self, store: str, *, count: int, replicas: int | None = None) -> models.StoreList:
+        """Creates a store, and responds once its shards have formed. It is safe to repeat.
+
+        PUT /v1/shards/{store}
+
+        :param store: At most 32 lower-case letters, digits, `-` and `_`
+        :param count: The number of shards, 1 to 256
+        :param replicas: The replicas of each shard: 1, 3, 5 or 7; default 3, or 1 with fewer than three `raft.voters`
+        """
+        request = Request("PUT", f"/v1/shards/{segment(store)}", query={"count": count, "replicas": replicas})
+        return self._client.send(request).json()
+
+    def keys(self, store: str, *, prefix: str | None = None, after: str | None = None, limit: int | None = None) -> models.StorePage:
+        """Lists a page of a store's keys that start with a prefix, in order. If the prefix has a `{tag}`, only
+        its shard is read.
+
+        GET /v1/shards/{store}/keys
+
+        :param store: The store
+        :param prefix: Only keys with this prefix
+        :param after: The `next` value of the previous page
+        :param limit: 1 to 1,000 (default); a page may have fewer keys although more follow
+        """
+        request = Request("GET", f"/v1/shards/{segment(store)}/keys", query={"prefix": prefix, "after": after, "limit": limit})
+        return self._client.send(request).json()
+
+    def list(self) -> models.StoreList:
+        """Lists the sharded stores, and asks each node that holds a shard which shards it leads.
+
+        GET /v1/shards
+        """
+        request = Request("GET", "/v1/shards")
+        return self._client.send(request).json()
+
+    def move(self, store: str, *, shard: int, kind: str | None = None, from_: str | None = None, to: str | None = None) -> models.StoreList:
+        """Starts to move one replica of a shard, and pins the shard. Without `to`, it unpins the shard, so that
+        the balancer may move it again.
+
+        POST /v1/shards/{store}/move
+
+        :param store: The store, or the event scope
+        :param shard: The number of the shard, from 0
+        :param kind: `keys` (default), `tables` or `events`
+        :param from_: The node that gives up its replica; default: one in the zone of `to`
+        :param to: The node that receives a replica
+        """
+        request = Request("POST", f"/v1/shards/{segment(store)}/move", query={"shard": shard, "kind": kind, "from": from_, "to": to})
+        return self._client.send(request).json()
+
+    def remove(self, store: str) -> models.StoreList:
+        """Removes a store with all of its keys, locks and tables.
+
+        DELETE /v1/shards/{store}
+
+        :param store: The store
+        """
+        request = Request("DELETE", f"/v1/shards/{segment(store)}")
+        return self._client.send(request).json()
+
+    def reshard(self, store: str, *, count: int | None = None, replicas: int | None = None) -> models.StoreList:
+        """Starts to copy a store's keys and locks to another number of shards, or to change its number of
+        replicas. The store stays usable. Its current number of shards cancels a copy.
+
+        POST /v1/shards/{store}/reshard
+
+        :param store: The store
+        :param count: The number of shards, 1 to 256
+        :param replicas: The replicas of each shard: 1, 3, 5 or 7
+        """
+        request = Request("POST", f"/v1/shards/{segment(store)}/reshard", query={"count": count, "replicas": replicas})
+        return self._client.send(request).json()
+
+    def watch(self, store: str, *, prefix: str | None = None, cursor: str | None = None, last_event_id: str | None = None) -> Stream[models.KvChange]:
+        """Streams every change to a store's keys that start with a prefix, in the order of each shard.
+
+        Events: `ready` once, then `change`. A `gap` event means that changes were compacted or that the
+        store was re-sharded: read the keys again. Ids are cursors, so a client can resume on any node with
+        `Last-Event-ID`.
+
+        GET /v1/shards/{store}/watch
+
+        :param store: The store
+        :param prefix: Only keys with this prefix
+        :param cursor: Start after the `cursor` of a listing's first page; default: now
+        :param last_event_id: The id of the last event seen
+        """
+        request = Request("GET", f"/v1/shards/{segment(store)}/watch", query={"prefix": prefix, "cursor": cursor}, headers={"Last-Event-ID": last_event_id})
+        return self._client.stream(request, "same_node")
 
 
 class State(Group):

@@ -3296,6 +3296,26 @@ class SettingsRevision(TypedDict):
 Severity: TypeAlias = 'Literal["error", "warning"]'
 
 
+class ShardReport(TypedDict):
+    """One shard."""
+    #: The size of these keys and their values.
+    bytes: NotRequired[int | None]
+    #: The name of its Raft group.
+    group: str
+    #: The number of keys, if it has a leader and holds keys.
+    keys: NotRequired[int | None]
+    #: The node that leads it with a majority. Without one, the shard refuses requests.
+    leader: NotRequired[str | None]
+    #: The voters after the move that is under way.
+    moving_to: NotRequired[List[str] | None]
+    #: Whether an operator has placed it.
+    pinned: bool
+    #: Its number, from 0.
+    shard: int
+    #: The nodes that have a replica.
+    voters: List[str]
+
+
 class SpliceReport(TypedDict):
     """A change of a text."""
     #: The position of the edit, in characters from 0.
@@ -3373,6 +3393,42 @@ class StoppedReport(TypedDict):
     ended: bool
     #: If `ended` is `false`: the child's last node, and why its exit is unconfirmed.
     reason: NotRequired[str | None]
+
+
+class StoreList(TypedDict):
+    """Sharded stores."""
+    #: The stores, in order of name. The tables of a store have their own entry.
+    stores: List[StoreReport]
+
+
+class StorePage(TypedDict):
+    """A page of a store's keys, in order. The keys of each shard are from one moment of that shard."""
+    #: A watch from the first page's cursor misses no change.
+    cursor: str
+    #: The keys.
+    entries: List[KvEntry]
+    #: The value to pass as `after` for the next page. `null` on the last page.
+    next: NotRequired[str | None]
+
+
+class StoreReport(TypedDict):
+    """A store's keys or tables, or an event scope that is placed like a shard."""
+    #: The keys that the new shards have so far, during a re-shard.
+    copied_keys: NotRequired[int | None]
+    #: Why the last re-shard was abandoned.
+    failure: NotRequired[str | None]
+    #: `keys`, `tables` or `events`.
+    kind: str
+    #: The name of the store or scope.
+    name: str
+    #: The new number of shards, during a re-shard.
+    next_count: NotRequired[int | None]
+    #: The number of replicas that each shard should have.
+    replicas: int
+    #: The shards, by their number.
+    shards: List[ShardReport]
+    #: `ready`, `unavailable` if a shard has no leader, `creating`, `resharding` or `removing`.
+    state: str
 
 
 class StoredEvent(TypedDict):

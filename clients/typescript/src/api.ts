@@ -29,6 +29,7 @@ export class Client extends BaseClient {
   readonly review = new Review(this);
   readonly sets = new Sets(this);
   readonly settings = new Settings(this);
+  readonly shards = new Shards(this);
   readonly state = new State(this);
   readonly supervisors = new Supervisors(this);
   readonly switches = new Switches(this);
@@ -1218,8 +1219,10 @@ export class Kv extends Group {
   async get(key: string, options: {
     /** `linearizable` (default), `lease` or `stale` */
     read?: string;
+    /** The sharded store; default: the group `main` */
+    store?: string;
   } = {}): Promise<Value | null> {
-    return this.client.find({ method: "GET", path: `/v1/kv/${segment(key)}`, query: { read: options.read } });
+    return this.client.find({ method: "GET", path: `/v1/kv/${segment(key)}`, query: { read: options.read, store: options.store } });
   }
 
   /**
@@ -1234,8 +1237,12 @@ export class Kv extends Group {
     ttl_ms?: models.Int64;
     /** A display name for the client, at most 256 bytes */
     owner?: string;
+    /** The sharded store; default: the group `main` */
+    store?: string;
+    /** Needed with `store`: the tag of the keys that will use the lease */
+    tag?: string;
   } = {}): Promise<models.LeaseReport> {
-    return (await this.client.send({ method: "POST", path: `/v1/kv-leases`, query: { ttl_ms: options.ttl_ms, owner: options.owner } })).json();
+    return (await this.client.send({ method: "POST", path: `/v1/kv-leases`, query: { ttl_ms: options.ttl_ms, owner: options.owner, store: options.store, tag: options.tag } })).json();
   }
 
   /**
@@ -1270,8 +1277,10 @@ export class Kv extends Group {
     ttl_ms?: models.Int64;
     /** Remove the key when this lease ends. Leases come from `/v1/kv-leases`, locks and elections. Excludes `ttl_ms` */
     lease?: string;
+    /** The sharded store; default: the group `main` */
+    store?: string;
   } = {}): Promise<models.KvWritten> {
-    return (await this.client.send({ method: "PUT", path: `/v1/kv/${segment(key)}`, query: { if_version: options.if_version, ttl_ms: options.ttl_ms, lease: options.lease }, data: body })).json();
+    return (await this.client.send({ method: "PUT", path: `/v1/kv/${segment(key)}`, query: { if_version: options.if_version, ttl_ms: options.ttl_ms, lease: options.lease, store: options.store }, data: body })).json();
   }
 
   /**
@@ -1282,8 +1291,10 @@ export class Kv extends Group {
   async remove(key: string, options: {
     /** Only if the key currently has this version */
     if_version?: models.Int64;
+    /** The sharded store; default: the group `main` */
+    store?: string;
   } = {}): Promise<models.KvDeleted> {
-    return (await this.client.send({ method: "DELETE", path: `/v1/kv/${segment(key)}`, query: { if_version: options.if_version } })).json();
+    return (await this.client.send({ method: "DELETE", path: `/v1/kv/${segment(key)}`, query: { if_version: options.if_version, store: options.store } })).json();
   }
 
   /**
@@ -1292,8 +1303,11 @@ export class Kv extends Group {
    * `POST /v1/kv-leases/{lease}/renew`
    * @param lease The lease
    */
-  async renew(lease: string): Promise<models.LeaseReport> {
-    return (await this.client.send({ method: "POST", path: `/v1/kv-leases/${segment(lease)}/renew` })).json();
+  async renew(lease: string, options: {
+    /** The sharded store; default: the group `main` */
+    store?: string;
+  } = {}): Promise<models.LeaseReport> {
+    return (await this.client.send({ method: "POST", path: `/v1/kv-leases/${segment(lease)}/renew`, query: { store: options.store } })).json();
   }
 
   /**
@@ -1302,8 +1316,11 @@ export class Kv extends Group {
    * `DELETE /v1/kv-leases/{lease}`
    * @param lease The lease
    */
-  async revoke(lease: string): Promise<models.ReleasedReport> {
-    return (await this.client.send({ method: "DELETE", path: `/v1/kv-leases/${segment(lease)}` })).json();
+  async revoke(lease: string, options: {
+    /** The sharded store; default: the group `main` */
+    store?: string;
+  } = {}): Promise<models.ReleasedReport> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/kv-leases/${segment(lease)}`, query: { store: options.store } })).json();
   }
 
   /**
@@ -1313,8 +1330,11 @@ export class Kv extends Group {
    * `POST /v1/kv-txn`
    * @param body At most 2 MiB
    */
-  async txn(body: models.TxnRequest): Promise<models.TxnReport> {
-    return (await this.client.send({ method: "POST", path: `/v1/kv-txn`, json: body })).json();
+  async txn(body: models.TxnRequest, options: {
+    /** The sharded store; default: the group `main` */
+    store?: string;
+  } = {}): Promise<models.TxnReport> {
+    return (await this.client.send({ method: "POST", path: `/v1/kv-txn`, query: { store: options.store }, json: body })).json();
   }
 
   /**
@@ -1359,8 +1379,10 @@ export class Locks extends Group {
     wait_ms?: models.Int64;
     /** A display name for the client, at most 256 bytes */
     owner?: string;
+    /** The sharded store; default: the group `main` */
+    store?: string;
   } = {}): Promise<models.GrantReport> {
-    return (await this.client.send({ method: "POST", path: `/v1/locks/${segment(name)}`, query: { mode: options.mode, ttl_ms: options.ttl_ms, wait_ms: options.wait_ms, owner: options.owner } })).json();
+    return (await this.client.send({ method: "POST", path: `/v1/locks/${segment(name)}`, query: { mode: options.mode, ttl_ms: options.ttl_ms, wait_ms: options.wait_ms, owner: options.owner, store: options.store } })).json();
   }
 
   /**
@@ -1369,8 +1391,11 @@ export class Locks extends Group {
    * `GET /v1/locks/{name}`
    * @param name The lock
    */
-  async get(name: string): Promise<models.LockReport> {
-    return (await this.client.send({ method: "GET", path: `/v1/locks/${segment(name)}` })).json();
+  async get(name: string, options: {
+    /** The sharded store; default: the group `main` */
+    store?: string;
+  } = {}): Promise<models.LockReport> {
+    return (await this.client.send({ method: "GET", path: `/v1/locks/${segment(name)}`, query: { store: options.store } })).json();
   }
 
   /**
@@ -1396,8 +1421,10 @@ export class Locks extends Group {
   async release(name: string, options: {
     /** The lease of the grant */
     lease: string;
+    /** The sharded store; default: the group `main` */
+    store?: string;
   }): Promise<models.ReleasedReport> {
-    return (await this.client.send({ method: "DELETE", path: `/v1/locks/${segment(name)}`, query: { lease: options.lease } })).json();
+    return (await this.client.send({ method: "DELETE", path: `/v1/locks/${segment(name)}`, query: { lease: options.lease, store: options.store } })).json();
   }
 
   /**
@@ -1409,8 +1436,10 @@ export class Locks extends Group {
   async renew(name: string, options: {
     /** The lease of the grant */
     lease: string;
+    /** The sharded store; default: the group `main` */
+    store?: string;
   }): Promise<models.GrantReport> {
-    return (await this.client.send({ method: "POST", path: `/v1/locks/${segment(name)}/renew`, query: { lease: options.lease } })).json();
+    return (await this.client.send({ method: "POST", path: `/v1/locks/${segment(name)}/renew`, query: { lease: options.lease, store: options.store } })).json();
   }
 }
 
@@ -2435,6 +2464,117 @@ export class Settings extends Group {
     why?: string;
   } = {}): Promise<models.SettingsChangeReport> {
     return (await this.client.send({ method: "POST", path: `/v1/settings/rollback`, query: { to: options.to, preview: options.preview, if_revision: options.if_revision, why: options.why } })).json();
+  }
+}
+
+export class Shards extends Group {
+  /**
+   * Creates a store, and responds once its shards have formed. It is safe to repeat.
+   *
+   * `PUT /v1/shards/{store}`
+   * @param store At most 32 lower-case letters, digits, `-` and `_`
+   */
+  async create(store: string, options: {
+    /** The number of shards, 1 to 256 */
+    count: number;
+    /** The replicas of each shard: 1, 3, 5 or 7; default 3, or 1 with fewer than three `raft.voters` */
+    replicas?: number;
+  }): Promise<models.StoreList> {
+    return (await this.client.send({ method: "PUT", path: `/v1/shards/${segment(store)}`, query: { count: options.count, replicas: options.replicas } })).json();
+  }
+
+  /**
+   * Lists a page of a store's keys that start with a prefix, in order. If the prefix has a `{tag}`, only
+   * its shard is read.
+   *
+   * `GET /v1/shards/{store}/keys`
+   * @param store The store
+   */
+  async keys(store: string, options: {
+    /** Only keys with this prefix */
+    prefix?: string;
+    /** The `next` value of the previous page */
+    after?: string;
+    /** 1 to 1,000 (default); a page may have fewer keys although more follow */
+    limit?: number;
+  } = {}): Promise<models.StorePage> {
+    return (await this.client.send({ method: "GET", path: `/v1/shards/${segment(store)}/keys`, query: { prefix: options.prefix, after: options.after, limit: options.limit } })).json();
+  }
+
+  /**
+   * Lists the sharded stores, and asks each node that holds a shard which shards it leads.
+   *
+   * `GET /v1/shards`
+   */
+  async list(): Promise<models.StoreList> {
+    return (await this.client.send({ method: "GET", path: `/v1/shards` })).json();
+  }
+
+  /**
+   * Starts to move one replica of a shard, and pins the shard. Without `to`, it unpins the shard, so that
+   * the balancer may move it again.
+   *
+   * `POST /v1/shards/{store}/move`
+   * @param store The store, or the event scope
+   */
+  async move(store: string, options: {
+    /** The number of the shard, from 0 */
+    shard: number;
+    /** `keys` (default), `tables` or `events` */
+    kind?: string;
+    /** The node that gives up its replica; default: one in the zone of `to` */
+    from?: string;
+    /** The node that receives a replica */
+    to?: string;
+  }): Promise<models.StoreList> {
+    return (await this.client.send({ method: "POST", path: `/v1/shards/${segment(store)}/move`, query: { shard: options.shard, kind: options.kind, from: options.from, to: options.to } })).json();
+  }
+
+  /**
+   * Removes a store with all of its keys, locks and tables.
+   *
+   * `DELETE /v1/shards/{store}`
+   * @param store The store
+   */
+  async remove(store: string): Promise<models.StoreList> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/shards/${segment(store)}` })).json();
+  }
+
+  /**
+   * Starts to copy a store's keys and locks to another number of shards, or to change its number of
+   * replicas. The store stays usable. Its current number of shards cancels a copy.
+   *
+   * `POST /v1/shards/{store}/reshard`
+   * @param store The store
+   */
+  async reshard(store: string, options: {
+    /** The number of shards, 1 to 256 */
+    count?: number;
+    /** The replicas of each shard: 1, 3, 5 or 7 */
+    replicas?: number;
+  } = {}): Promise<models.StoreList> {
+    return (await this.client.send({ method: "POST", path: `/v1/shards/${segment(store)}/reshard`, query: { count: options.count, replicas: options.replicas } })).json();
+  }
+
+  /**
+   * Streams every change to a store's keys that start with a prefix, in the order of each shard.
+   *
+   * Events: `ready` once, then `change`. A `gap` event means that changes were compacted or that the
+   * store was re-sharded: read the keys again. Ids are cursors, so a client can resume on any node with
+   * `Last-Event-ID`.
+   *
+   * `GET /v1/shards/{store}/watch`
+   * @param store The store
+   */
+  async watch(store: string, options: {
+    /** Only keys with this prefix */
+    prefix?: string;
+    /** Start after the `cursor` of a listing's first page; default: now */
+    cursor?: string;
+    /** The id of the last event seen */
+    last_event_id?: string;
+  } = {}): Promise<Stream<models.KvChange>> {
+    return this.client.stream({ method: "GET", path: `/v1/shards/${segment(store)}/watch`, query: { prefix: options.prefix, cursor: options.cursor }, headers: { "Last-Event-ID": options.last_event_id } }, "same_node");
   }
 }
 

@@ -3417,6 +3417,26 @@ export interface SettingsRevision {
 /** The severity of an alarm. */
 export type Severity = "error" | "warning";
 
+/** One shard. */
+export interface ShardReport {
+  /** The size of these keys and their values. */
+  bytes?: Int64 | null;
+  /** The name of its Raft group. */
+  group: string;
+  /** The number of keys, if it has a leader and holds keys. */
+  keys?: Int64 | null;
+  /** The node that leads it with a majority. Without one, the shard refuses requests. */
+  leader?: string | null;
+  /** The voters after the move that is under way. */
+  moving_to?: Array<string> | null;
+  /** Whether an operator has placed it. */
+  pinned: boolean;
+  /** Its number, from 0. */
+  shard: number;
+  /** The nodes that have a replica. */
+  voters: Array<string>;
+}
+
 /** A change of a text. */
 export interface SpliceReport {
   /** The position of the edit, in characters from 0. */
@@ -3502,6 +3522,42 @@ export interface StoppedReport {
   ended: boolean;
   /** If `ended` is `false`: the child's last node, and why its exit is unconfirmed. */
   reason?: string | null;
+}
+
+/** Sharded stores. */
+export interface StoreList {
+  /** The stores, in order of name. The tables of a store have their own entry. */
+  stores: Array<StoreReport>;
+}
+
+/** A page of a store's keys, in order. The keys of each shard are from one moment of that shard. */
+export interface StorePage {
+  /** A watch from the first page's cursor misses no change. */
+  cursor: string;
+  /** The keys. */
+  entries: Array<KvEntry>;
+  /** The value to pass as `after` for the next page. `null` on the last page. */
+  next?: string | null;
+}
+
+/** A store's keys or tables, or an event scope that is placed like a shard. */
+export interface StoreReport {
+  /** The keys that the new shards have so far, during a re-shard. */
+  copied_keys?: Int64 | null;
+  /** Why the last re-shard was abandoned. */
+  failure?: string | null;
+  /** `keys`, `tables` or `events`. */
+  kind: string;
+  /** The name of the store or scope. */
+  name: string;
+  /** The new number of shards, during a re-shard. */
+  next_count?: number | null;
+  /** The number of replicas that each shard should have. */
+  replicas: Int64;
+  /** The shards, by their number. */
+  shards: Array<ShardReport>;
+  /** `ready`, `unavailable` if a shard has no leader, `creating`, `resharding` or `removing`. */
+  state: string;
 }
 
 /** A stored event. */
