@@ -1,4 +1,5 @@
 //! Keeps the orders of many tenants in a sharded store, on three nodes in one process.
+#![expect(clippy::print_stdout, reason = "the example prints its results")]
 
 use std::time::Duration;
 
