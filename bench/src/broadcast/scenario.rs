@@ -45,9 +45,9 @@ pub(crate) struct Figures {
     pub(crate) hops: f64,
     /// The payloads of such a broadcast per receiver.
     pub(crate) payloads: f64,
-    /// A broadcast that is sent with the crash, one second later.
+    /// The survivors that lack a broadcast one second after it was sent with the crash.
     pub(crate) missed_at_once: f64,
-    /// The same broadcast, five seconds later.
+    /// The survivors that still lack that broadcast five seconds after the crash.
     pub(crate) missed_after_repair: f64,
     /// A broadcast that is sent five seconds after the crash, one second later.
     pub(crate) missed_next: f64,

@@ -45,7 +45,7 @@ pub struct ClusterConfig {
     pub meta: Meta,
     /// How failures are detected.
     pub swim: Config,
-    /// Which members this node stays connected to.
+    /// The overlay's settings: the largest full mesh, the number of rings and the idle timeout.
     pub overlay: OverlayConfig,
 }
 

@@ -131,7 +131,7 @@ impl Inner {
         }
     }
 
-    /// Lists the groups of which this node has a log, although the table says otherwise.
+    /// Lists the shards that have moved to other nodes, and whose logs this node still has.
     pub(crate) fn moved(&self) -> BTreeSet<String> {
         let (directory, mut moved) = (self.directory(), BTreeSet::new());
         for layout in directory.table.layouts.values() {

@@ -173,7 +173,7 @@ pub struct ClusterSection {
     pub profile: Profile,
     /// The watched member policy. Without one, every member may do everything.
     pub policy_file: Option<PathBuf>,
-    /// Which members this node stays connected to.
+    /// The overlay's settings: the largest full mesh, the number of rings and the idle timeout.
     #[cfg(feature = "cluster")]
     pub overlay: OverlayConfig,
 }

@@ -12,7 +12,8 @@ use super::Plumtree;
 /// How long a neighbour may send nothing before a substitute is added.
 const SILENT_AFTER: Duration = Duration::from_secs(5);
 
-/// The same if most neighbours send nothing, because this node may then have no path to the others.
+/// The shorter wait for a substitute if most neighbours send nothing. This node may then have no
+/// path to the others.
 const MOST_SILENT_AFTER: Duration = Duration::from_secs(3);
 
 /// How long a node that was silent, or that refused a frame, is skipped on the rings.

@@ -101,8 +101,8 @@ impl Watch {
         }
     }
 
-    /// Returns the cursor from which a new watch misses no change. It repeats a transaction of which only a
-    /// part was delivered.
+    /// Returns the cursor at which a new watch resumes without missing a change. If this watch has
+    /// delivered only a part of a transaction, the new watch delivers that whole transaction.
     #[must_use]
     pub fn cursor(&self) -> &Cursor {
         &self.cursor
