@@ -151,6 +151,9 @@ impl Driver {
     pub(crate) async fn run(mut self) {
         let mut out = Vec::new();
         self.check_offer();
+        // The transport listens before the membership starts.
+        self.meet_connected_peers(self.clock.now(), &mut out);
+        out.drain(..).for_each(|output| self.perform(output));
         loop {
             self.contact_seeds();
             let next = self.wait().await;
@@ -304,14 +307,17 @@ impl Driver {
             Ok(_) => return,
             Err(broadcast::error::RecvError::Lagged(missed)) => {
                 tracing::warn!(missed, "membership fell behind the transport's events");
-                for peer in self.transport.peers().into_iter().filter(purlin_net::Peer::is_up) {
-                    self.swim.step(now, Input::Met { node: peer.node().clone() }, out);
-                }
-                return;
+                return self.meet_connected_peers(now, out);
             }
             Err(broadcast::error::RecvError::Closed) => return,
         };
         self.swim.step(now, input, out);
+    }
+
+    fn meet_connected_peers(&mut self, now: Instant, out: &mut Vec<Output>) {
+        for peer in self.transport.peers().into_iter().filter(purlin_net::Peer::is_up) {
+            self.swim.step(now, Input::Met { node: peer.node().clone() }, out);
+        }
     }
 
     fn contacted(&mut self, now: Instant, contacted: ContactResult, out: &mut Vec<Output>) {

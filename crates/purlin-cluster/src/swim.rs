@@ -536,11 +536,15 @@ impl Swim {
             Some(known) => node.supersedes(&known.id),
             None => !has_left(self.tombstones.get(&node.name)),
         };
-        if wanted {
-            if self.contacted.len() < CONTACTED_MAX {
-                self.contacted.insert(node.clone());
-            }
-            out.push(Output::Keep { node, addr });
+        if !wanted {
+            return;
+        }
+        out.push(Output::Keep { node: node.clone(), addr });
+        if self.connected_non_members.get(&node.name) == Some(&node.incarnation) {
+            // No new connection will follow. The node dropped the first record if it was starting.
+            self.send_own_record(&node, true, out);
+        } else if self.contacted.len() < CONTACTED_MAX {
+            self.contacted.insert(node);
         }
     }
 

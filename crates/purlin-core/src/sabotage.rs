@@ -8,7 +8,7 @@ thread_local! {
 }
 
 /// The names of all deliberate bugs.
-pub const ALL: [&str; 11] = [
+pub const ALL: [&str; 13] = [
     "claim-without-fence",
     "slot-released-twice",
     "acknowledge-before-store",
@@ -20,6 +20,8 @@ pub const ALL: [&str; 11] = [
     "commit-after-revocation",
     "moved-replica-serves-reads",
     "copy-without-freeze",
+    "failover-without-waiting",
+    "handover-without-draining",
 ];
 
 /// Returns whether the bug `name` is switched on for the current thread.

@@ -79,3 +79,11 @@ async fn a_member_that_floods_datagrams_is_named() {
     until("the sender is named", flood).await;
     assert_eq!(members[2].cluster.flooding(), []);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_was_dialled_before_its_membership_started_joins() {
+    let late = transport("n2", 1).await;
+    let early = TestMember::on(transport("n1", 1).await, &[late.advertise()], |_| {});
+    until("the seed is connected", || late.peers().iter().any(Peer::is_up)).await;
+    until_connected(&[early, TestMember::on(late, &[], |_| {})], 1).await;
+}

@@ -14,6 +14,14 @@ fn a_node_found_at_a_seed_is_asked_for_a_full_sync() {
 }
 
 #[test]
+fn a_connected_node_that_has_not_replied_is_asked_again_at_the_next_contact() {
+    let mut fixture = Fixture::with_members(&[]);
+    fixture.step(Input::Met { node: id("a") });
+    let out = fixture.step(Input::Contacted { node: id("a"), addr: addr("a") });
+    assert!(matches!(packet_to(&out, "a").message, Message::SyncDigest { .. }));
+}
+
+#[test]
 fn an_incoming_connection_receives_only_the_local_record() {
     let mut fixture = Fixture::with_members(&["a"]);
     let out = fixture.step(Input::Met { node: id("x") });
