@@ -13,6 +13,7 @@
 mod adder;
 mod broadcast;
 mod case;
+mod cells;
 mod children;
 mod deployment;
 mod detectors;
@@ -132,6 +133,7 @@ fn cases() -> Vec<Case> {
         membership::cases(),
         broadcast::cases(),
         shards::cases(),
+        cells::cases(),
         mesh::cases(),
         detectors::cases(),
         simulator::cases(),

@@ -47,6 +47,7 @@ pub(crate) struct Options {
     /// (embedded only). For `events`: acknowledge-before-flush, checkpoint-before-write or
     /// condition-ignored. For `tables`: range-not-validated. For `pipelines`:
     /// acknowledge-before-sink. For `shards`: moved-replica-serves-reads or copy-without-freeze.
+    /// For `cells`: failover-without-waiting or handover-without-draining.
     #[arg(long, value_name = "BUG", requires = "scenario")]
     sabotage: Option<String>,
     /// Switches the overlay on at any cluster size: few neighbours, and connections that close

@@ -87,9 +87,11 @@ pub enum Service {
     Tables,
     /// Pipelines and their dead letters, by the name of the pipeline.
     Pipelines,
+    /// The keys of tenants, as `TENANT/KEY`.
+    Tenants,
 }
 
-const SERVICES: [(Service, &str); 20] = [
+const SERVICES: [(Service, &str); 21] = [
     (Service::Topics, "topics"),
     (Service::State, "state"),
     (Service::Ephemeral, "ephemeral"),
@@ -110,6 +112,7 @@ const SERVICES: [(Service, &str); 20] = [
     (Service::Events, "events"),
     (Service::Tables, "tables"),
     (Service::Pipelines, "pipelines"),
+    (Service::Tenants, "tenants"),
 ];
 
 impl Service {

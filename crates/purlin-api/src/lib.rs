@@ -15,6 +15,7 @@
 
 pub mod access;
 pub mod caches;
+pub mod cells;
 pub mod chaos;
 pub mod cluster;
 pub mod ephemeral;

@@ -29,7 +29,9 @@ pub const SCENARIOS: &[(&str, &str)] = scenarios![
     "thundering-herd",
     "rolling-restart",
     "zone-loss",
-    "clock-jump"
+    "clock-jump",
+    "region-loss",
+    "one-way-wan"
 ];
 
 /// Returns the file of the built-in scenario `name`.
@@ -210,6 +212,9 @@ fn step(fields: &Fields<'_>, default_ms: Option<u64>) -> Result<Step, FileError>
     if fault.target.is_empty() {
         let why = "is missing: use node names, leader, follower, minority, zone, zone:NAME or all";
         return Err(fields.error("target", why));
+    }
+    if fault.action.traffic().is_some_and(Traffic::is_wan) && !fault.peers.is_empty() {
+        return Err(fields.error("peers", "cannot be used with the channel `wan`"));
     }
     if fault.action.is_one_shot() && !fault.breaks.is_empty() {
         return Err(fields.error("breaks", "cannot be checked on a node that does not run"));

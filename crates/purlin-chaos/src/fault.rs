@@ -15,6 +15,8 @@ pub(crate) const CONCURRENT_MAX: usize = 8;
 pub(crate) const OFFSET_MS: RangeInclusive<i64> = -3_600_000..=3_000;
 /// The name that selects datagrams instead of a channel.
 pub const DATAGRAMS: &str = "datagrams";
+/// The name that selects a gateway's traffic with other cells instead of a channel.
+pub(crate) const WAN: &str = "wan";
 
 /// What a fault does to each of its targets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +58,12 @@ pub struct Traffic {
     pub channel: Option<String>,
 }
 
+impl Traffic {
+    pub(crate) fn is_wan(&self) -> bool {
+        self.channel.as_deref() == Some(WAN)
+    }
+}
+
 impl Action {
     pub(crate) fn is_within_bounds(&self) -> bool {
         match *self {
@@ -71,6 +79,7 @@ impl Action {
     /// membership probes begin to fail.
     pub(crate) fn disables(&self) -> bool {
         match *self {
+            _ if self.traffic().is_some_and(Traffic::is_wan) => false,
             Self::Drop(percent, _) | Self::FailCalls(percent) => percent >= 20,
             Self::Delay(by, jitter, _) => by.saturating_add(jitter) >= 100,
             Self::Clock(_) | Self::Poison | Self::Publish(..) | Self::Herd(_) => false,
@@ -138,7 +147,8 @@ impl fmt::Display for Fault {
         }?;
         let Some(traffic) = self.action.traffic() else { return Ok(()) };
         let peers = self.peers.join(", ");
-        let peers = if peers.is_empty() { "the other nodes" } else { &peers };
+        let others = if traffic.is_wan() { "the other cells" } else { "the other nodes" };
+        let peers = if peers.is_empty() { others } else { &peers };
         match (traffic.sent, traffic.received) {
             (true, true) => write!(f, " between {nodes} and {peers}"),
             (true, false) => write!(f, " from {nodes} to {peers}"),

@@ -43,6 +43,10 @@ pub trait Host: Send + Sync + fmt::Debug {
     fn catch_up(&self, _within: Duration) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async { Ok(()) })
     }
+    /// Returns the transport to other cells, if this node is a gateway.
+    fn wan(&self) -> Option<Transport> {
+        None
+    }
     /// Publishes `payload`, and returns how many subscribers and nodes it was sent to.
     fn publish(&self, topic: &str, payload: &str) -> usize;
     /// Checks that the cluster would survive the loss of each set of nodes, one set at a time.

@@ -111,7 +111,9 @@ fn print_voters(groups: &VotersByGroup, output: &mut Output) -> CommandResult {
         }
         // The groups of jobs, events and tables follow the members of `main`, which gets its own note.
         // The balancer replaces the voter of a shard.
-        let is_managed = group == ReplicatedStore::GROUP
+        // The alarm `gateway` says how to replace a gateway.
+        let is_managed = [ReplicatedStore::GROUP, purlin::cells::Cells::GROUP]
+            .contains(&group.as_str())
             || [
                 EventStore::GROUP_PREFIX,
                 Tables::GROUP_PREFIX,

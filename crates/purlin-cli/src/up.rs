@@ -4,6 +4,7 @@
 //! as in production. This process only starts the nodes, suggests commands to try, reports node
 //! exits and forwards Ctrl-C. It holds a pipe to each node, so the nodes drain if it is killed.
 
+mod cells;
 mod child;
 mod layout;
 mod ports;
@@ -64,15 +65,22 @@ pub(crate) async fn up(args: &UpArgs, context: Option<&str>, output: &mut Output
     let plan = ports::plan(args)?;
     ports::probe(&plan)?;
     let context = context_name(args, context)?;
-    let layout = Layout::prepare(&dir, &plan, args)?;
+    let layouts = match args.cells {
+        Some(_) => cells::prepare(&dir, &plan, args)?,
+        None => vec![(context, Layout::prepare(&dir, &plan, args, None)?)],
+    };
     let mut signals = Signals::new()?;
 
     let (exit_sender, mut exits) = mpsc::channel(64);
     let mut cluster = RunningCluster { nodes: Vec::new(), exit_sender };
-    let client = layout.client()?;
     let ready = async {
-        cluster.start_all(&layout, &mut exits, output).await?;
-        until_registered(&client, &work.kinds(), output).await;
+        for (_, layout) in &layouts {
+            cluster.start_all(layout, &mut exits, output).await?;
+            until_registered(&layout.client()?, &work.kinds(), output).await;
+        }
+        if args.cells.is_some() {
+            cells::until_joined(&layouts, output).await?;
+        }
         CommandResult::Ok(())
     };
     tokio::select! {
@@ -82,11 +90,17 @@ pub(crate) async fn up(args: &UpArgs, context: Option<&str>, output: &mut Output
             return Err(Failure::NotDone("stopped before the cluster was up".to_owned()));
         }
     }
-    let context = announce(&layout, context, output);
-    summary::print(&layout, &context, &cluster.pids(), started.elapsed(), output)?;
+    let announced = layouts.iter().map(|(name, it)| (announce(it, name.clone(), output), it));
+    let (announced, pids) = (announced.collect::<Vec<_>>(), cluster.pids());
+    match &announced[..] {
+        [(context, layout)] if args.cells.is_none() => {
+            summary::print(layout, context, &pids, started.elapsed(), output)?;
+        }
+        cells => summary::print_cells(cells, &pids, started.elapsed(), output)?,
+    }
     output.flush()?;
 
-    cluster.watch(args.restart, &client, &mut exits, &mut signals, output).await?;
+    cluster.watch(args.restart, &mut exits, &mut signals, output).await?;
     let stopped = cluster.drain_all(&mut exits, &mut signals, output).await;
     if let Err(error) = contexts::withdraw(std::process::id()) {
         output.note(&format!(
@@ -153,6 +167,8 @@ struct RunningCluster {
 
 struct ManagedNode {
     files: NodeFiles,
+    /// A client of the node's cluster.
+    client: Client,
     /// The process that `up` started, or `None` once it has exited.
     process: Option<NodeProcess>,
     started: Instant,
@@ -164,10 +180,11 @@ struct ManagedNode {
 }
 
 impl RunningCluster {
-    fn start(&mut self, files: NodeFiles) -> CommandResult {
+    fn start(&mut self, files: NodeFiles, client: Client) -> CommandResult {
         let process = NodeProcess::spawn(&files, self.exit_sender.clone())?;
         self.nodes.push(ManagedNode {
             files,
+            client,
             process: Some(process),
             started: Instant::now(),
             failures: 0,
@@ -195,27 +212,29 @@ impl RunningCluster {
         exits: &mut mpsc::Receiver<NodeExit>,
         output: &mut Output,
     ) -> CommandResult {
-        let all = layout.nodes.len();
+        let (all, client, mut started) = (layout.nodes.len(), layout.client()?, 0);
         for batch in layout.nodes.chunks(STARTS_AT_ONCE) {
             for files in batch {
-                self.start(files.clone())?;
+                self.start(files.clone(), client.clone())?;
             }
-            if self.nodes.len() < all {
-                self.until_ready(batch, layout, exits).await?;
-                output.note(&format!("started {} of {all} nodes", self.nodes.len()));
+            started += batch.len();
+            if started < all {
+                self.until_ready(batch, started, layout, exits).await?;
+                output.note(&format!("started {started} of {all} nodes"));
             }
         }
-        self.until_ready(&layout.nodes, layout, exits).await
+        self.until_ready(&layout.nodes, all, layout, exits).await
     }
 
     /// Waits until each of `nodes` sees as many members alive as have started.
     async fn until_ready(
         &mut self,
         nodes: &[NodeFiles],
+        started: usize,
         layout: &Layout,
         exits: &mut mpsc::Receiver<NodeExit>,
     ) -> CommandResult {
-        let (started, mut deadline) = (self.nodes.len(), Instant::now() + READY_WITHIN);
+        let mut deadline = Instant::now() + READY_WITHIN;
         let mut waiting: Vec<&NodeFiles> = nodes.iter().collect();
         while let Some(files) = waiting.last() {
             let client = Client::of(vec![files.endpoint(&layout.token)])?;
@@ -251,7 +270,6 @@ impl RunningCluster {
     async fn watch(
         &mut self,
         restart: bool,
-        client: &Client,
         exits: &mut mpsc::Receiver<NodeExit>,
         signals: &mut Signals,
         output: &mut Output,
@@ -261,7 +279,7 @@ impl RunningCluster {
             tokio::select! {
                 () = signals.next() => return Ok(()),
                 Some(exit) = exits.recv() => self.handle_exit(&exit, restart, output).await?,
-                _ = poll.tick(), if self.nodes.iter().any(|node| node.missing) => self.report_restarted(client, output).await?,
+                _ = poll.tick(), if self.nodes.iter().any(|node| node.missing) => self.report_restarted(output).await?,
             }
             output.flush()?;
             if self.nodes.iter().all(|node| node.process.is_none() && !node.missing)
@@ -324,9 +342,12 @@ impl RunningCluster {
         Ok(())
     }
 
-    async fn report_restarted(&mut self, client: &Client, output: &mut Output) -> CommandResult {
-        let Ok(members) = Members::of(client).await else { return Ok(()) };
+    async fn report_restarted(&mut self, output: &mut Output) -> CommandResult {
         for node in self.nodes.iter_mut().filter(|node| node.missing) {
+            if node.process.is_none() && !node.files.is_running() {
+                continue;
+            }
+            let Ok(members) = Members::of(&node.client).await else { continue };
             let Some(member) =
                 members.find(&node.files.name).filter(|member| member.state == "alive")
             else {
@@ -334,7 +355,7 @@ impl RunningCluster {
             };
             // Just after a crash the old incarnation may still be listed as alive.
             let is_new = Some(member.incarnation) != node.exited_incarnation;
-            if is_new && (node.process.is_some() || node.files.is_running()) {
+            if is_new {
                 node.missing = false;
                 output.line(&format!(
                     "{} is back (incarnation {})",
@@ -405,6 +426,7 @@ struct NodePlan {
     name: String,
     http_port: u16,
     cluster_port: u16,
+    gateway_port: Option<u16>,
 }
 
 impl NodeFiles {

@@ -496,6 +496,9 @@ impl Driver {
     }
 
     fn report(&self) {
+        if !self.transport.config().sets_gauges {
+            return;
+        }
         let overlay = self.publisher.overlay();
         let view = &overlay.view;
         let neighbours = u32::try_from(overlay.neighbours.len()).unwrap_or(u32::MAX);

@@ -1,22 +1,12 @@
 // The shards page: each sharded store, and its shards with their leaders and moves.
 
 import { request } from "./api.js";
-import { byId, h, printable, reconcile, setText } from "./draw.js";
+import { byId, fillTable, setText } from "./draw.js";
 import { whenShown } from "./pages.js";
 import { poller } from "./poll.js";
 
 const SHARDS_SHOWN = 256;
 const count = (n) => (n === null ? "–" : n.toLocaleString("en"));
-
-/** Draws one row for each item. `cells` returns its texts, and `isBad` marks its column `marked`. */
-function fill(id, items, key, cells, marked, isBad) {
-  const table = byId(id), heads = [...table.querySelectorAll("th")];
-  const cell = (head, n) => h("td", n === 0 ? {} : { class: head.className, "data-label": head.textContent.toLowerCase() });
-  reconcile(table.querySelector("tbody"), items, key, () => h("tr", {}, ...heads.map(cell)), (row, item) => {
-    cells(item).forEach((text, n) => setText(row.children[n], printable(text)));
-    row.children[marked].classList.toggle("bad", isBad(item));
-  });
-}
 
 function state({ state, next_count, copied_keys, failure }) {
   if (next_count !== null) return `resharding to ${next_count}, ${count(copied_keys)} keys copied`;
@@ -27,7 +17,7 @@ function draw({ stores }) {
   const keys = ({ shards }) => (shards.some((shard) => shard.keys === null) ? null : shards.reduce((sum, shard) => sum + shard.keys, 0));
   byId("stores").hidden = byId("shard-list-panel").hidden = stores.length === 0;
   byId("stores-empty").hidden = stores.length > 0;
-  fill("stores", stores, (store) => `${store.name} ${store.kind}`,
+  fillTable("stores", stores, (store) => `${store.name} ${store.kind}`,
     (store) => [store.name, store.kind, state(store), count(store.shards.length), count(store.replicas), count(keys(store))],
     2, (store) => store.state === "unavailable");
 
@@ -35,7 +25,7 @@ function draw({ stores }) {
   const urgency = (shard) => (shard.leader === null ? 2 : shard.moving_to ? 1 : 0);
   const shards = stores.flatMap((store) => store.shards.map((shard) => ({ ...shard, store }))).sort((a, b) => urgency(b) - urgency(a));
   setText(byId("shard-list-note"), shards.length > SHARDS_SHOWN ? `${SHARDS_SHOWN} of ${count(shards.length)}` : "");
-  fill("shard-list", shards.slice(0, SHARDS_SHOWN), (shard) => shard.group,
+  fillTable("shard-list", shards.slice(0, SHARDS_SHOWN), (shard) => shard.group,
     ({ store, shard, leader, voters, moving_to, pinned, keys }) => [
       `${store.name} ${store.kind} ${shard}`, leader ?? "no leader", voters.join(", "),
       moving_to ? `moving to ${moving_to.join(", ")}` : pinned ? "pinned" : "–", count(keys),

@@ -126,5 +126,16 @@ pub fn state_report(node: &Node) -> StateReport {
         #[cfg(feature = "flags")]
         node.flags().set(),
     ];
-    StateReport { sets: sets.map(set_report).to_vec() }
+    StateReport { sets: sets.into_iter().chain(exported(node)).map(set_report).collect() }
+}
+
+/// Returns the set of the names that begin with `cells/`, if the node is in a cell.
+#[cfg(feature = "cells")]
+pub(crate) fn exported(node: &Node) -> Option<&ReplicaSet> {
+    node.cells().crdt().ok()
+}
+
+#[cfg(not(feature = "cells"))]
+pub(crate) fn exported(_: &Node) -> Option<&ReplicaSet> {
+    None
 }

@@ -25,7 +25,7 @@ use purlin_route::{Context, Module, Params, Problem, page::Page};
 
 use self::{
     body::value_response,
-    target::{Family, Target},
+    target::{Family, Target, set_of_name},
     watch::{cause, watch as stream},
 };
 use crate::reports::{entry, named};
@@ -71,7 +71,9 @@ fn set_of<'a>(
     params: &Params,
 ) -> Result<(&'static str, &'a ReplicaSet), Problem> {
     match params.path("set")?.as_str() {
-        "crdt" => Ok(("crdt", context.node().crdt())),
+        "crdt" => {
+            Ok(("crdt", set_of_name(context.node(), params.get("prefix").unwrap_or_default())))
+        }
         "ephemeral" => Ok(("ephemeral", context.node().ephemeral())),
         other => {
             let detail = format!("set must be crdt or ephemeral, not {other:?}");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 pub use purlin_review::{
-    EventFacts, GroupFacts, NodeFacts, PipelineFacts, ReplicaFacts, TableFacts, Usage,
+    CellFacts, EventFacts, GroupFacts, NodeFacts, PipelineFacts, ReplicaFacts, TableFacts, Usage,
     VerdictFacts, WorkFacts,
 };
 

@@ -73,6 +73,8 @@ pub(crate) struct Shared {
     pub(crate) joined: OnceLock<Joined>,
     #[cfg(feature = "cluster")]
     discovery: Mutex<Vec<Box<dyn purlin_cluster::discovery::Discovery>>>,
+    #[cfg(feature = "cluster")]
+    wan: OnceLock<purlin_net::Transport>,
     /// In start order.
     pub(crate) slots: Vec<Slot>,
     /// The runtime on which deferred services start. Set when the start begins.
@@ -152,6 +154,8 @@ impl Host {
             joined: OnceLock::new(),
             #[cfg(feature = "cluster")]
             discovery: Mutex::default(),
+            #[cfg(feature = "cluster")]
+            wan: OnceLock::new(),
             runtime: OnceLock::new(),
             stage: watch::Sender::new(Stage::Running),
             stop_extension: Mutex::default(),
@@ -325,6 +329,12 @@ impl Host {
 
     pub fn join(&self, joined: Joined) {
         self.0.joined.get_or_init(|| joined);
+    }
+
+    /// The transport of a gateway to other cells, into which experiments inject faults.
+    #[must_use]
+    pub fn wan(&self) -> &OnceLock<purlin_net::Transport> {
+        &self.0.wan
     }
 
     /// The sources of addresses for the membership. A capability adds to them in `prepare`.

@@ -99,6 +99,9 @@ pub struct TransportConfig {
     pub versions: (u16, u16),
     /// The socket implementation. Default [`Kernel`]; a simulator supplies its own.
     pub network: Arc<dyn Network>,
+    /// Whether the transport and its membership set gauges. Default `true`. A second transport in a process
+    /// would overwrite those of the first.
+    pub sets_gauges: bool,
 }
 
 impl TransportConfig {
@@ -130,6 +133,7 @@ impl TransportConfig {
             reconnect: Reconnect::default(),
             versions: (VERSION_MIN, VERSION),
             network: Arc::new(Kernel),
+            sets_gauges: true,
         }
     }
 

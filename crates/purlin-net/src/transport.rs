@@ -31,7 +31,7 @@ use crate::{
     revocation::exchange::{self, ExchangeService},
     service::Service,
     state::TransportState,
-    stats::{Counters, TransportStats, lossy},
+    stats::{ChannelStats, Counters, TransportStats, lossy},
     tls::TlsIdentity,
     trust::Trust,
 };
@@ -302,6 +302,13 @@ impl Transport {
         }
     }
 
+    /// The configuration with which the transport was bound.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn config(&self) -> &TransportConfig {
+        &self.inner.config
+    }
+
     /// The peer with exactly this incarnation.
     #[must_use]
     pub fn peer(&self, node: &NodeId) -> Option<Peer> {
@@ -488,13 +495,13 @@ async fn tick_loop(inner: Weak<TransportState>, env: Arc<Environment>, keep_aliv
         }
         if now - published_at >= Duration::from_secs(1) {
             published_at = now;
-            for channel in inner.stats().channels {
-                channel.publish();
-            }
             let (wall, validity) = (inner.env.clock.wall(), inner.config.tls.validity());
-            validity.publish(wall);
-            let revocations = env.trust.revocations().entries() as u64;
-            metrics::gauge!("purlin_net_revocations").set(lossy(revocations));
+            if inner.config.sets_gauges {
+                inner.stats().channels.iter().for_each(ChannelStats::publish);
+                validity.publish(wall);
+                let revocations = env.trust.revocations().entries() as u64;
+                metrics::gauge!("purlin_net_revocations").set(lossy(revocations));
+            }
             if let Some(warning) = warnings.due(wall, validity) {
                 tracing::warn!(node = %inner.config.node, "{warning}");
             }

@@ -125,6 +125,13 @@ impl CausalHistory {
         self.pruned_to(incarnation).or_else(upto).unwrap_or(0)
     }
 
+    /// Returns the first context together with the dots of the pruned incarnations.
+    pub(crate) fn with_pruned(&self) -> CausalContext<NodeTag> {
+        let mut seen = self.first().clone();
+        self.pruned.iter().for_each(|(incarnation, last)| seen.fill(incarnation, *last));
+        seen
+    }
+
     /// Returns the dots in `theirs` that the first context lacks and that are not pruned.
     pub(crate) fn unseen(&self, theirs: &CausalContext<NodeTag>) -> Dots<NodeTag> {
         let mut unseen = Dots::default();

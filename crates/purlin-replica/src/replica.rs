@@ -4,6 +4,8 @@
 //! publishes the change to readers and queues it on the channels. A connection's reader joins
 //! incoming deltas. One timer task per set drives retransmission and anti-entropy.
 
+#[doc(hidden)]
+pub mod bridge;
 mod config;
 mod drain;
 mod error;

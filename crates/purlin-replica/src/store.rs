@@ -664,6 +664,24 @@ impl Store {
         }
     }
 
+    /// Joins whole entries of a replica that has observed `seen`, and the dots that it has `removed`.
+    /// Adds only the dots that this changes to the context, and returns them as a delta.
+    pub(crate) fn join_foreign(
+        &mut self,
+        entries: &[(Slot, Cell)],
+        seen: &CausalContext<NodeTag>,
+        removed: &Dots<NodeTag>,
+    ) -> (Vec<Changed>, Option<Update>) {
+        let mut joined = Joined::new(true);
+        for (slot, cell) in entries {
+            self.join_key(slot, cell, seen, Scope::Whole, &mut joined);
+        }
+        joined.add_dots(&self.history.unseen_dots(removed));
+        let delta = joined.take_delta();
+        delta.iter().for_each(|delta| self.history.insert_all(delta.context()));
+        (joined.changed, delta)
+    }
+
     fn join_key(
         &mut self,
         slot: &Slot,

@@ -186,6 +186,8 @@ pub struct NodeFacts {
     pub tables: Option<TableFacts>,
     /// The pipelines. Empty if none runs on the node.
     pub pipelines: Option<PipelineFacts>,
+    /// The cell and its federation. Only the active gateway reports them.
+    pub cells: Option<CellFacts>,
 }
 
 impl NodeFacts {
@@ -333,6 +335,21 @@ pub struct TableFacts {
     pub stopped_indexes: Vec<String>,
     /// Whether the tables are stored on this node only.
     pub is_local: bool,
+}
+
+/// The problems of a cell and its federation, each as a sentence.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct CellFacts {
+    /// The regions without which the global group has no majority.
+    pub voters: Vec<String>,
+    /// Why the cell would not survive the loss of a gateway, or is not set up for production.
+    pub gateways: Vec<String>,
+    /// The tenants of this cell without a standby in another region.
+    pub tenants: Vec<String>,
+    /// The exports that lag, fail or are paused.
+    pub exports: Vec<String>,
 }
 
 /// The problems of the pipelines that run on a node, each as a sentence.

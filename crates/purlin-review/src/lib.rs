@@ -30,8 +30,8 @@ pub use self::{
     catalogue::Check,
     evaluation::review,
     facts::{
-        ClusterFacts, EventFacts, GroupFacts, MemberFacts, NodeFacts, PipelineFacts, ReplicaFacts,
-        Reply, TableFacts, Timeouts, Usage, VerdictFacts, WorkFacts,
+        CellFacts, ClusterFacts, EventFacts, GroupFacts, MemberFacts, NodeFacts, PipelineFacts,
+        ReplicaFacts, Reply, TableFacts, Timeouts, Usage, VerdictFacts, WorkFacts,
     },
     records::{Change, Drill, HISTORY_MAX, OperatorAnswer, Records, Snapshot},
     report::{Finding, Outcome, Report, Severity, Unanswered},

@@ -1,6 +1,7 @@
 //! The rule that evaluates each check. `checks.txt` states every threshold, under `measured`.
 
 mod capacity;
+mod cells;
 mod configuration;
 mod consensus;
 mod credentials;
@@ -17,8 +18,9 @@ use crate::{Check, evaluation::Evaluation};
 type Rule = fn(&mut Evaluation<'_>);
 
 /// The rules of the measured checks, by id.
-pub(crate) const MEASURED: [&[(&str, Rule)]; 11] = [
+pub(crate) const MEASURED: [&[(&str, Rule)]; 12] = [
     capacity::RULES,
+    cells::RULES,
     configuration::RULES,
     consensus::RULES,
     credentials::RULES,

@@ -190,6 +190,14 @@ fn each_problem_of_tables_has_its_outcome() {
 }
 
 #[test]
+fn each_problem_of_cells_has_its_outcome() {
+    let facts = cluster(2, |_| json!({"cells": {"voters": ["europe has 2 of 3 voters"]}}));
+    assert_eq!(finding(&facts, "CELL-001").outcome, Fail);
+    assert_eq!(finding(&facts, "CELL-003").outcome, Pass);
+    assert_eq!(finding(&cluster(2, |_| json!({})), "CELL-001").outcome, Skipped);
+}
+
+#[test]
 fn each_problem_of_pipelines_has_its_outcome() {
     for (pipelines, id, expected) in [
         (json!({"faults": ["billing has halted"]}), "PIPE-001", Fail),

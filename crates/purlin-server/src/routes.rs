@@ -40,6 +40,8 @@ pub(crate) const FRONTS: &[fn() -> Module] = &[
     purlin_pubsub_front::module,
     #[cfg(feature = "coordination")]
     purlin_coordination_front::module,
+    #[cfg(feature = "cells")]
+    purlin_cells_front::module,
     purlin_data_front::module,
     #[cfg(feature = "tables")]
     purlin_tables_front::module,

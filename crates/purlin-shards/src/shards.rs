@@ -151,6 +151,8 @@ impl Shards {
     /// [`ShardError`]. It is safe to repeat.
     pub async fn set_replicas(&self, name: &str, replicas: usize) -> Result<(), ShardError> {
         check_replicas(replicas)?;
+        // Refuses more replicas than nodes.
+        Box::pin(self.inner()?.place(1, replicas)).await?;
         Box::pin(self.change_all_kinds(name, |layout| layout.replicas = replicas)).await
     }
 
@@ -230,11 +232,12 @@ impl Shards {
                 return invalid(format!(
                     "{to} cannot hold a shard: it must be an alive member, with shards.host set"
                 ));
+            } else if !voters.contains(&from) {
+                return invalid(format!("{from} has no replica of shard {index}"));
             } else if !voters.insert(to.clone()) {
                 return invalid(format!("{to} has a replica of shard {index} already"));
-            } else if !voters.remove(&from) {
-                return invalid(format!("{from} has no replica of shard {index}"));
             }
+            voters.remove(&from);
             shard.target = Some(voters);
             Ok(())
         });

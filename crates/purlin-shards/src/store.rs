@@ -242,8 +242,10 @@ impl Store {
                 error.outcome() == purlin_core::Outcome::NotDone
                     && (is_resharding(error) || is_replaced())
             };
+            // A request that waited for a lock has outlasted the timeout.
+            let may_repeat = || is_replaced() || Instant::now() < until;
             match request(routes).await {
-                Err(error) if error.of_group().is_some_and(is_early) && Instant::now() < until => {}
+                Err(error) if error.of_group().is_some_and(is_early) && may_repeat() => {}
                 result => return result,
             }
             let mut changes = self.inner.directory.subscribe();

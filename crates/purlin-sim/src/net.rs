@@ -244,6 +244,11 @@ impl Net {
         id
     }
 
+    /// The address that the next added host will have.
+    pub(crate) fn next_ip(&self) -> IpAddr {
+        ip_of(HostId(u32::try_from(self.kernels.len()).expect("fewer hosts than addresses")))
+    }
+
     pub(crate) fn ip(&self, host: HostId) -> IpAddr {
         self.kernels[host.index()].ip
     }

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 pub use crate::deprecated::{Play, Played};
 use crate::{Builder, Failure, World, trace::RETAINED_EVENTS};
 
+mod cells;
 mod departures;
 mod disk_group;
 mod events;
@@ -100,6 +101,7 @@ pub const ALL: &[Scenario] = &[
     tables::SCENARIO,
     pipelines::SCENARIO,
     shards::SCENARIO,
+    cells::SCENARIO,
     steady::SCENARIO,
 ];
 

@@ -1,5 +1,6 @@
 //! The world: hosts, the network between them, and time.
 
+mod cells;
 mod host_faults;
 mod hosts;
 mod network_faults;

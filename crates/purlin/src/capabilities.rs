@@ -50,6 +50,8 @@ pub(crate) const BUILT_IN: &[BuiltIn] = &[
     any_node::<purlin_tables::TablesCapability>(),
     #[cfg(feature = "pipelines")]
     any_node::<purlin_pipeline::PipelinesCapability>(),
+    #[cfg(feature = "cells")]
+    cluster_node::<purlin_cells::CellsCapability>(),
 ];
 
 pub(crate) struct BuiltIn {
@@ -80,6 +82,8 @@ fn coordination() -> Registration {
         purlin_events::EventStore::GROUP_PREFIX,
         #[cfg(feature = "tables")]
         purlin_tables::Tables::GROUP_PREFIX,
+        #[cfg(feature = "cells")]
+        purlin_cells::Cells::GROUP,
     ]))
 }
 

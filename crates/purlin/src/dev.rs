@@ -135,8 +135,11 @@ impl DevAuthority {
         self.authority.issue(&name, now, NODE_VALID_FOR)?.store(&certificate, &key)
     }
 
-    /// A fresh identity for the node `name`, and the gossip keys.
-    pub(crate) fn identity(&self, name: &NodeName) -> Result<(TlsIdentity, GossipKeys), CertError> {
+    /// Issues a fresh identity for the node or gateway `name`, and returns it with the gossip keys.
+    ///
+    /// # Errors
+    /// [`CertError`] if the certificate cannot be issued.
+    pub fn identity(&self, name: &NodeName) -> Result<(TlsIdentity, GossipKeys), CertError> {
         let (from, valid_for) = match self.is_timeless {
             true => TIMELESS,
             false => (SystemClock::new().wall(), NODE_VALID_FOR),

@@ -33,9 +33,10 @@
 //! | 4 | [`Node::crdt`], [`Node::ephemeral`], [`Node::flags`] | strong eventual consistency; writable on every side of a partition |
 //! | 4 | [`Node::cache`], also on [`LocalNode`] | may drop entries at any time; staleness depends on the cache kind |
 //! | 5 | [`Node::shards`] | each shard is linearizable; a shard without a majority refuses its requests |
+//! | 5 | [`Node::cells`] | only exports cross between cells; a tenant has one home, and global keys survive a region |
 //!
 //! # Cargo features
-//! The features from `cluster` to `pipelines` are on by default. Without default features,
+//! The features from `cluster` to `cells` are on by default. Without default features,
 //! the crate provides [`LocalNode`], [`process`] and [`guard`]. Purlin runs on Unix only.
 //!
 //! | feature | adds | also enables |
@@ -60,6 +61,7 @@
 //! | `work-external` | [`work_external`]: commands and HTTP calls as jobs; jobs from topics | `work`, `programs`, `pubsub` |
 //! | `events` | [`events`], [`event`], [`aggregate`], [`projection`]; with `work`, [`ProcessManager`] | `shards` |
 //! | `pipelines` | [`pipelines`], [`pipeline`]; connectors for files, HTTP, topics, events, tables and jobs | `events`, `work` |
+//! | `cells` | [`cells`]: gateways between clusters, exports, tenants and global keys | `events`, `flags` |
 //! | `pipelines-testing` | the test kit for pipelines, and the conformance kit for connectors | `pipelines` |
 //! | `kafka`, `nats`, `rabbitmq` | the connectors of that broker; `kafka` needs a C compiler and make | `pipelines` |
 //! | `kafka-tls` | TLS and SCRAM for Kafka; compiles OpenSSL | `kafka` |
@@ -171,6 +173,9 @@ pub use purlin_reviewer::{DrillKind, RecordError, Review};
 #[cfg(feature = "cache")]
 #[doc(inline)]
 pub use purlin_cache as cache;
+#[cfg(feature = "cells")]
+#[doc(inline)]
+pub use purlin_cells as cells;
 #[cfg(feature = "chaos")]
 #[doc(inline)]
 pub use purlin_chaos as chaos;

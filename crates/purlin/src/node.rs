@@ -18,6 +18,8 @@ mod signals;
 mod access;
 #[cfg(feature = "cache")]
 mod cache;
+#[cfg(feature = "cells")]
+mod cells;
 #[cfg(feature = "chaos")]
 mod chaos;
 #[cfg(feature = "coordination")]

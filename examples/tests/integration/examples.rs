@@ -123,6 +123,12 @@ fn tenants_reads_an_order_of_a_sharded_store_on_another_node() {
 }
 
 #[test]
+fn regions_hands_a_tenant_over_and_calls_its_new_home() {
+    let lines = ["acme is in us, epoch 2", "eu reads: gold", "served by us for eu"];
+    assert_prints(env!("CARGO_BIN_EXE_regions"), &lines);
+}
+
+#[test]
 fn http_service_serves_its_data_through_the_mounted_api_until_sigterm() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_http_service"));
     let mut service = command.arg("127.0.0.1:0").stdout(Stdio::piped()).spawn().unwrap();

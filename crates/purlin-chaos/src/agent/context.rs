@@ -8,11 +8,11 @@ use std::{
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use purlin_core::Instant;
-use purlin_net::{ChannelName, Lane};
+use purlin_net::{ChannelName, Lane, Transport};
 
 use crate::{
     experiment::suggest,
-    fault::{DATAGRAMS, Traffic},
+    fault::{Action, DATAGRAMS, Traffic, WAN},
     host::{Dependencies, ProcessFault},
     protocol::{Tally, millis},
 };
@@ -46,9 +46,17 @@ impl Context {
         }
     }
 
+    /// The transport that `action` affects. `None` for a fault between cells on a node that is no gateway.
+    pub(super) fn transport(&self, action: &Action) -> Option<Transport> {
+        match action.traffic().is_some_and(Traffic::is_wan) {
+            true => self.node.host.wan(),
+            false => Some(self.node.transport.clone()),
+        }
+    }
+
     pub(super) fn lane(&self, traffic: &Traffic) -> Result<Lane, String> {
         let name = match traffic.channel.as_deref() {
-            None => return Ok(Lane::Everything),
+            None | Some(WAN) => return Ok(Lane::Everything),
             Some(DATAGRAMS) => return Ok(Lane::Datagrams),
             Some(name) => name,
         };
@@ -57,7 +65,7 @@ impl Context {
         channel.map(Lane::Channel).ok_or_else(|| {
             let channels = transport.stats().channels;
             let known: Vec<_> =
-                channels.iter().map(|it| it.name.as_str()).chain([DATAGRAMS]).collect();
+                channels.iter().map(|it| it.name.as_str()).chain([DATAGRAMS, WAN]).collect();
             format!("no channel is named {name:?}: {}", suggest(name, &known))
         })
     }

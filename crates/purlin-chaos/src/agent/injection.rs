@@ -83,8 +83,9 @@ impl ActivePhase {
     /// Removes the faults and stops the tasks.
     pub(super) fn heal(self) {
         self.add_event("chaos_ended", "ended", false);
-        let (transport, hooks) = (&self.context.node.transport, &self.context.node.hooks);
+        let hooks = &self.context.node.hooks;
         for fault in self.faults.iter().flatten() {
+            let Some(transport) = self.context.transport(&fault.action) else { continue };
             for rule in &fault.rules {
                 transport.faults().remove(*rule);
             }
@@ -164,11 +165,11 @@ impl ActivePhase {
             (true, false) => Direction::Outgoing,
             (false, _) => Direction::Incoming,
         };
-        let faults = self.context.node.transport.faults();
-        let add = |peer| faults.add(FaultRule { peer, lane, direction, effect });
+        let Some(transport) = self.context.transport(&fault.action) else { return Vec::new() };
+        let add = |peer| transport.faults().add(FaultRule { peer, lane, direction, effect });
         // The targets of a partition form one side, so they still reach each other.
         let has_side = matches!(fault.action, Action::Drop(100, _)) && fault.targets.len() > 1;
-        if fault.peers.is_empty() && !has_side {
+        if traffic.is_wan() || (fault.peers.is_empty() && !has_side) {
             return add(None).into_iter().collect();
         }
         let is_affected = |name: String| match fault.peers.is_empty() {
@@ -201,9 +202,11 @@ impl ActivePhase {
     }
 
     fn effect(&self, fault: &ActiveFault) -> Tally {
-        let faults = self.context.node.transport.faults();
         let mut tally = fault.tally.lock().clone();
-        tally.done += fault.rules.iter().map(|rule| faults.hits(*rule)).sum::<u64>();
+        if let Some(transport) = self.context.transport(&fault.action) {
+            tally.done +=
+                fault.rules.iter().map(|rule| transport.faults().hits(*rule)).sum::<u64>();
+        }
         tally.done += self.hook_hits(&fault.action) - fault.hits_before;
         tally
     }

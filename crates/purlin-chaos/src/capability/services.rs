@@ -54,6 +54,10 @@ impl crate::Host for Services {
         })
     }
 
+    fn wan(&self) -> Option<purlin_net::Transport> {
+        self.0.upgrade()?.wan().get().cloned()
+    }
+
     fn publish(&self, topic: &str, payload: &str) -> usize {
         let publish = |host: Host| {
             host.started::<PubSubCapability>()?.publish(topic, payload.to_owned()).ok()

@@ -48,8 +48,8 @@ Roles: read watches and reads. operate also writes data, manages jobs and superv
 administer also runs programs, takes backups, changes membership and manages tokens.
 
 Services: topics, state, ephemeral, flags, kv, locks, elections, caches, registry, groups,
-presence, programs, supervisors, events, tables, pipelines, modules; without a prefix: jobs,
-members, metrics.
+presence, programs, supervisors, events, tables, pipelines, tenants, modules; without a prefix:
+jobs, members, metrics.
 Needs the role administer.")]
 pub(crate) struct CreateTokenArgs {
     /// Label in listings and the audit log; with --join, the name of the new node

@@ -28,6 +28,12 @@ pub(crate) struct UpArgs {
     /// Spread the nodes over this many zones [default: one zone per node]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=32))]
     pub(crate) zones: Option<u16>,
+    /// Start this many cells (eu, us, ap, ...), each a cluster of --nodes nodes in its own region
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=9))]
+    pub(crate) cells: Option<u16>,
+    /// Add this round trip between the cells, up to 1s
+    #[arg(long, value_name = "TIME", requires = "cells", value_parser = purlin_command::parsers::duration)]
+    pub(crate) wan: Option<std::time::Duration>,
     /// Run the jobs, cron entries, workflows and pipelines that this TOML file defines
     #[arg(long, value_name = "FILE")]
     pub(crate) work: Option<PathBuf>,

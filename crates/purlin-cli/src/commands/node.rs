@@ -25,6 +25,7 @@ Examples:
   purlin up --nodes 5 --data /tmp/five           five nodes, files in /tmp/five
   purlin up --http-port 5900 --cluster-port 8400 --data /tmp/second
                                                  a second cluster: `purlin --cluster second ...`
+  purlin up --cells 3 --wan 80ms                 three regions: `purlin --cluster us ...`
 
 Each node has its own directory DIR/nI with purlin.toml, pid, log and data. A later `up` on the
 same DIR resumes it. Ctrl-C drains all nodes; a second Ctrl-C stops them at once.

@@ -16,7 +16,7 @@ use purlin_command::{
     files::{self, Secret},
 };
 
-use super::{NodePlan, absolute};
+use super::{NodePlan, absolute, cells::Cell};
 use crate::args::UpArgs;
 
 /// A larger log is rotated when its node starts. One old log is kept.
@@ -52,7 +52,12 @@ pub(super) struct NodeFiles {
 
 impl Layout {
     /// Creates or completes the directory and locks it.
-    pub(super) fn prepare(dir: &Path, plan: &[NodePlan], args: &UpArgs) -> Result<Self, Failure> {
+    pub(super) fn prepare(
+        dir: &Path,
+        plan: &[NodePlan],
+        args: &UpArgs,
+        cell: Option<&Cell<'_>>,
+    ) -> Result<Self, Failure> {
         let dir = absolute(dir);
         let refused = |error: io::Error| {
             Failure::NotDone(format!("directory {} (--data) is not usable: {error}", dir.display()))
@@ -67,7 +72,10 @@ impl Layout {
             let files = NodeFiles::of(&dir, node);
             files::private_dir(&files.dir).map_err(refused)?;
             authority.store_for(&node.name, &files.dir).map_err(Failure::not_done)?;
-            let config = files.config(plan, args);
+            let mut config = files.config(plan, args, cell.map(Cell::name));
+            if let Some(cell) = cell {
+                config.push_str(&cell.prepare(node, &files.dir)?);
+            }
             files::write(&files.dir.join("purlin.toml"), config.as_bytes(), files::Access::Private)
                 .map_err(refused)?;
             nodes.push(files);
@@ -170,7 +178,9 @@ impl NodeFiles {
             .map(purlin::config::Key::env)
     }
 
-    fn config(&self, plan: &[NodePlan], args: &UpArgs) -> String {
+    fn config(&self, plan: &[NodePlan], args: &UpArgs, cell: Option<&str>) -> String {
+        let region = cell.map(|cell| format!("region = \"{cell}\"\n")).unwrap_or_default();
+        let cluster = cell.unwrap_or(CLUSTER_NAME);
         let seeds: Vec<_> = plan
             .iter()
             .filter(|node| node.name != self.name)
@@ -207,9 +217,9 @@ impl NodeFiles {
 name = \"{name}\"
 data_dir = \"data\"
 zone = \"{zone}\"
-
+{region}
 [cluster]
-name = \"{CLUSTER_NAME}\"
+name = \"{cluster}\"
 bind = \"{cluster_addr}\"
 seeds = [{seeds}]
 

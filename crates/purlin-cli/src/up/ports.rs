@@ -10,25 +10,32 @@ use purlin_command::{CommandResult, Failure, contexts};
 use super::NodePlan;
 use crate::args::UpArgs;
 
+const GATEWAYS_MAX: u16 = 3;
+
 /// Gives each node its ports.
 pub(super) fn plan(args: &UpArgs) -> Result<Vec<NodePlan>, Failure> {
-    let last = args.nodes - 1;
-    for (flag, first) in [("--http-port", args.http_port), ("--cluster-port", args.cluster_port)] {
-        if first.checked_add(last).is_none() {
+    let nodes = args.nodes * args.cells.unwrap_or(1);
+    // The ports of the gateways follow the cluster ports.
+    let cluster_ports = if args.cells.is_some() { 2 * nodes } else { nodes };
+    let (http, cluster) = (args.http_port, args.cluster_port);
+    for (flag, first, count) in
+        [("--http-port", http, nodes), ("--cluster-port", cluster, cluster_ports)]
+    {
+        if first.checked_add(count - 1).is_none() {
             return Err(Failure::Usage(format!(
-                "{flag} {first} leaves too few ports for {} nodes below port 65536",
-                args.nodes
+                "{flag} {first} leaves too few ports for {nodes} nodes below port 65536"
             )));
         }
     }
-    if args.http_port.abs_diff(args.cluster_port) <= last {
+    if http.abs_diff(cluster) < if http < cluster { nodes } else { cluster_ports } {
         return Err(Failure::Usage(format!(
-            "--http-port {} and --cluster-port {} overlap for {} nodes",
-            args.http_port, args.cluster_port, args.nodes
+            "--http-port {http} and --cluster-port {cluster} overlap for {nodes} nodes"
         )));
     }
-    Ok((0..args.nodes)
+    let is_gateway = |index: u16| args.cells.is_some() && index % args.nodes < GATEWAYS_MAX;
+    Ok((0..nodes)
         .map(|index| NodePlan {
+            gateway_port: is_gateway(index).then(|| cluster + nodes + index),
             name: format!("n{}", index + 1),
             http_port: args.http_port + index,
             cluster_port: args.cluster_port + index,
@@ -48,7 +55,10 @@ pub(super) fn probe(plan: &[NodePlan]) -> CommandResult {
             ("TCP", "--cluster-port", node.cluster_port, tcp(node.cluster_port)),
             ("UDP", "--cluster-port", node.cluster_port, udp(node.cluster_port)),
         ];
-        for (protocol, flag, port, result) in checks {
+        let of_gateway = node.gateway_port.into_iter().flat_map(|port| {
+            [("TCP", "--cluster-port", port, tcp(port)), ("UDP", "--cluster-port", port, udp(port))]
+        });
+        for (protocol, flag, port, result) in checks.into_iter().chain(of_gateway) {
             match result {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {

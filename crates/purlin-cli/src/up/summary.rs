@@ -9,7 +9,7 @@ use purlin_command::{
 use purlin_endpoint::Endpoint as _;
 use serde::Serialize;
 
-use super::layout::Layout;
+use super::{cells::NAMES, layout::Layout};
 
 /// The most nodes in the table.
 const ROWS_MAX: usize = 32;
@@ -33,18 +33,9 @@ struct NodeSummary<'a> {
     dir: &'a std::path::Path,
 }
 
-pub(super) fn print(
-    layout: &Layout,
-    context: &str,
-    pids: &[u32],
-    took: Duration,
-    output: &mut Output,
-) -> CommandResult {
-    let nodes: Vec<_> = layout
-        .nodes
-        .iter()
-        .zip(pids)
-        .map(|(node, &pid)| NodeSummary {
+impl<'a> Summary<'a> {
+    fn of(layout: &'a Layout, context: &'a str, pids: &[u32], took: Duration) -> Self {
+        let nodes = layout.nodes.iter().zip(pids).map(|(node, &pid)| NodeSummary {
             name: &node.name,
             pid,
             url: node.url(),
@@ -52,17 +43,24 @@ pub(super) fn print(
             console: format!("{}/#token={}", node.url(), layout.token.reveal()),
             cluster_addr: node.cluster_addr.to_string(),
             dir: &node.dir,
-        })
-        .collect();
-    if output.is_json() {
-        return output.json(&Summary {
-            context,
-            dir: &layout.dir,
-            token_file: &layout.token_file,
-            took_ms: took.as_millis(),
-            nodes,
         });
+        let (dir, token_file) = (&*layout.dir, &*layout.token_file);
+        Self { context, dir, token_file, took_ms: took.as_millis(), nodes: nodes.collect() }
     }
+}
+
+pub(super) fn print(
+    layout: &Layout,
+    context: &str,
+    pids: &[u32],
+    took: Duration,
+    output: &mut Output,
+) -> CommandResult {
+    let summary = Summary::of(layout, context, pids, took);
+    if output.is_json() {
+        return output.json(&summary);
+    }
+    let nodes = summary.nodes;
     let count = match nodes.len() {
         1 => "one node".to_owned(),
         2 => "two nodes".to_owned(),
@@ -76,6 +74,53 @@ pub(super) fn print(
         layout.dir.display()
     ))?;
     output.line("")?;
+    print_nodes(&nodes, output)?;
+    print_hints(&nodes, context, output)
+}
+
+/// Prints one summary for each cell and its context.
+pub(super) fn print_cells(
+    cells: &[(String, &Layout)],
+    pids: &[u32],
+    took: Duration,
+    output: &mut Output,
+) -> CommandResult {
+    let summaries = cells.iter().zip(pids.chunks(pids.len() / cells.len()));
+    let summaries: Vec<_> =
+        summaries.map(|((name, it), pids)| Summary::of(it, name, pids, took)).collect();
+    if output.is_json() {
+        return output.json(&serde_json::json!({ "cells": summaries }));
+    }
+    for (cell, Summary { context, dir, nodes, .. }) in NAMES.iter().zip(&summaries) {
+        let cell = output.styled(Tone::Strong, cell);
+        output.line(&format!(
+            "cell {cell}, reached with --cluster {context}; files in {}",
+            dir.display()
+        ))?;
+        print_nodes(nodes, output)?;
+    }
+    let (last, program) = (cells.len() - 1, crate::program::name());
+    let at = |cell: usize, command: &str| {
+        format!("{program} --cluster {} cells {command}", cells[cell].0)
+    };
+    let pids: Vec<_> = summaries[0].nodes.iter().map(|node| node.pid.to_string()).collect();
+    let mut hints = vec![
+        (at(0, "ls"), "the cells and their lag"),
+        (at(0, &format!("home acme {}", NAMES[0])), "give a tenant a home"),
+        (at(last, "put acme/plan gold"), "write from any cell"),
+    ];
+    if cells.len() >= 3 {
+        hints.push((format!("kill -9 {}", pids.join(" ")), "lose the tenant's region"));
+        hints.push((at(last, "failover acme --yes-lose"), "move the tenant to a standby"));
+    }
+    output.line("Try in another terminal:")?;
+    print_commands(
+        hints.into_iter().map(|(command, why)| (command, why.to_owned())).collect(),
+        output,
+    )
+}
+
+fn print_nodes(nodes: &[NodeSummary<'_>], output: &mut Output) -> CommandResult {
     let rows: Vec<_> = nodes
         .iter()
         .take(ROWS_MAX)
@@ -92,8 +137,7 @@ pub(super) fn print(
     if nodes.len() > ROWS_MAX {
         output.line(&format!("  and {} more, on the next ports", nodes.len() - ROWS_MAX))?;
     }
-    output.line("")?;
-    print_hints(&nodes, context, output)
+    output.line("")
 }
 
 fn print_hints(nodes: &[NodeSummary<'_>], context: &str, output: &mut Output) -> CommandResult {
@@ -142,6 +186,10 @@ fn print_hints(nodes: &[NodeSummary<'_>], context: &str, output: &mut Output) ->
             format!("stop {} gracefully", last.name),
         ));
     }
+    print_commands(hints, output)
+}
+
+fn print_commands(hints: Vec<(String, String)>, output: &mut Output) -> CommandResult {
     let width = hints.iter().map(|(command, _)| command.len()).max().unwrap_or(0).min(44);
     for (command, why) in hints {
         let command = output.styled_cell(Tone::Strong, &command, width);

@@ -2,7 +2,13 @@
 
 use std::time::Duration;
 
-use axum::{Json, body::Body, extract::State, http::HeaderMap, response::Response};
+use axum::{
+    Json,
+    body::Body,
+    extract::State,
+    http::{HeaderMap, StatusCode},
+    response::Response,
+};
 use bytes::Bytes;
 use purlin::{
     consensus::ReadError,
@@ -19,6 +25,7 @@ use purlin_api::{
     streams::End,
     text_or_base64,
 };
+use purlin_core::{Advice, Outcome};
 use purlin_route::{
     Context, Module, Params, Problem,
     input::{Path, value},
@@ -117,8 +124,25 @@ async fn renew_claim(
             let expires_in_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
             Ok(Json(GrantReport { token, lease: lease.to_string(), expires_in_ms }))
         }
+        // A holder that is told that its lease has ended must stop at once.
+        None if outlasts_reshard(&space, &resource.name, lease).await => {
+            let detail =
+                format!("lease {lease} cannot be renewed after a re-shard, and will expire");
+            let problem =
+                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "resharded", "Not renewed", detail);
+            Err(problem.with_outcome(Outcome::NotDone, &Advice::GiveUp))
+        }
         None => Err(lease_ended(&format!("lease {lease} no longer holds {:?}", resource.name))),
     }
+}
+
+/// Whether `lease` still holds the lock `name`, which a re-shard has copied.
+async fn outlasts_reshard(space: &Space, name: &str, lease: u64) -> bool {
+    let Space::Sharded(store) = space else { return false };
+    let held = Box::pin(store.on(name, |it| async move { it.locks().held(name).await })).await;
+    held.ok()
+        .flatten()
+        .is_some_and(|it| it.holders.iter().any(|holder| holder.claim.lease == lease))
 }
 
 fn lease(params: &Params) -> Result<u64, Problem> {

@@ -46,9 +46,15 @@ impl<F: Family> FromRequestParts<Context> for Target<F> {
             .encoded_path("key")
             .or_else(|| params.encoded_path("element"))
             .map(str::to_owned);
-        let kind = kind(F::KINDS, context.node().crdt(), &name, params.get("type"))?;
+        let kind = kind(F::KINDS, set_of_name(context.node(), &name), &name, params.get("type"))?;
         Ok(Self { context: context.clone(), name, kind, entry, params, family: PhantomData })
     }
+}
+
+/// Returns the set that stores `name`, or the names that begin with it.
+pub(super) fn set_of_name<'a>(node: &'a purlin::Node, name: &str) -> &'a ReplicaSet {
+    let exported = crate::reports::exported(node).filter(|_| name.starts_with("cells/"));
+    exported.unwrap_or_else(|| node.crdt())
 }
 
 fn kind(
@@ -88,7 +94,7 @@ pub(super) fn path_of(raw: &str) -> Result<Vec<Bytes>, Problem> {
 
 impl<F: Family> Target<F> {
     pub(super) fn set(&self) -> &ReplicaSet {
-        self.context.node().crdt()
+        set_of_name(self.context.node(), &self.name)
     }
 
     pub(super) fn word(&self) -> String {

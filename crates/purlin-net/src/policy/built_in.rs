@@ -91,7 +91,7 @@ pub(super) fn of_service(id: ServiceId) -> Option<Action<'static>> {
         // (2) and revocation lists (5).
         1 | 2 | 4 | 5 => Action::Join,
         3 => Action::Use(BuiltIn::Topics),
-        8..=12 => Action::Use(BuiltIn::Data),
+        8..=12 | 14 => Action::Use(BuiltIn::Data),
         13 => Action::Use(BuiltIn::Programs),
         15 => Action::Use(BuiltIn::Tokens),
         APPLICATION_SERVICE_MIN.. => return None,

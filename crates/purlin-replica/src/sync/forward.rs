@@ -6,12 +6,15 @@
 //! A receiver treats a dot in a delta's context as removed unless the delta also has its value. So
 //! a forwarded context has only the dots of its own values and dots that are known to be removed.
 
-use purlin_core::{Instant, NodeId, hlc::NodeTag};
-use purlin_crdt::Dots;
+use purlin_core::{Instant, NodeId, WallTime, hlc::NodeTag};
+use purlin_crdt::{CausalContext, Dots};
 
 use super::{Output, Sync, weight};
 use crate::{
+    cell::Cell,
     context::ScopedContext,
+    journal::Record,
+    slot::Slot,
     store::{Entries, Joined, Update},
     wire::Message,
 };
@@ -45,6 +48,29 @@ impl Sync {
             joined.add_dots(&unseen);
         }
         (!joined.changed.is_empty() || !unseen.is_empty()).then_some(joined)
+    }
+
+    /// Joins entries from another cluster, and sends the new part to all neighbours as a local write
+    /// would. Changes nothing if an entry is invalid.
+    pub(crate) fn join_foreign(
+        &mut self,
+        (now, wall): (Instant, WallTime),
+        from: &NodeId,
+        entries: Vec<(Slot, Cell)>,
+        (seen, removed): (&CausalContext<NodeTag>, &Dots<NodeTag>),
+        out: &mut Vec<Output>,
+    ) -> Result<(), String> {
+        if let (_, Some(reason)) = self.find_invalid(wall, &entries.iter().cloned().collect()) {
+            return Err(reason);
+        }
+        let (changed, delta) = self.store.join_foreign(&entries, seen, removed);
+        if let Some(delta) = delta {
+            self.persist(out, || Record::Update(delta.clone()));
+            self.enqueue_received(from, delta);
+            self.after_change(from, changed, out);
+            self.flush(now, out);
+        }
+        Ok(())
     }
 
     /// Queues the new part of a join for all neighbours except `from`.

@@ -19,6 +19,9 @@ use super::exchange::JoinGrant;
 const INHERITED: &[&str] = &[
     "cluster.name",
     "cluster.profile",
+    "cluster.mesh_members_max",
+    "cluster.overlay_rings",
+    "cluster.idle_after",
     "cluster.dns",
     "cluster.policy_file",
     "cluster.seed_file",
@@ -28,6 +31,8 @@ const INHERITED: &[&str] = &[
     "limits",
     "dist",
     "raft",
+    "cells.name",
+    "cells.gateways",
     "shards.moves_max",
     "shards.replace_after",
     "exec.enabled",

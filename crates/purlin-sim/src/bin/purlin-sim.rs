@@ -68,7 +68,8 @@ struct Arguments {
     /// `work-embedded`: claim-without-fence, slot-released-twice or acknowledge-before-store
     /// (embedded only). For `events`: acknowledge-before-flush, checkpoint-before-write or
     /// condition-ignored. For `tables`: range-not-validated. For `shards`:
-    /// moved-replica-serves-reads or copy-without-freeze.
+    /// moved-replica-serves-reads or copy-without-freeze. For `cells`: failover-without-waiting or
+    /// handover-without-draining.
     #[arg(long, value_name = "BUG", requires = "scenario", value_parser = parse_sabotage)]
     sabotage: Option<&'static str>,
     /// Switches the overlay on at any cluster size: few neighbours, and connections that close

@@ -356,7 +356,7 @@ impl World {
 
 /// Returns the CA that all worlds in this process share. Keys are expensive to generate and do not
 /// affect scenarios.
-fn authority() -> &'static DevAuthority {
+pub(super) fn authority() -> &'static DevAuthority {
     static AUTHORITY: OnceLock<DevAuthority> = OnceLock::new();
     AUTHORITY.get_or_init(|| {
         let authority = DevAuthority::timeless().expect("the system's random source works");

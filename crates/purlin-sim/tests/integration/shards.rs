@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use purlin::{
     Node,
     coordination::{
-        client::KvError,
+        client::{KvError, LockOptions},
         machine::{Operation, Txn},
     },
     core::Outcome,
@@ -240,6 +240,26 @@ fn an_event_scope_is_placed_and_moved_like_a_shard() {
 #[test]
 fn a_read_from_a_replica_that_has_moved_is_detected() {
     assert_detected("shards", "moved-replica-serves-reads", "the history is linearizable", 1);
+}
+
+#[test]
+fn a_waiter_gets_its_lock_after_a_reshard() {
+    let mut world = filled(3);
+    let wait = async |node: Node| {
+        let (store, options) = (node.shards().open("s").await.unwrap(), LockOptions::default());
+        let _held =
+            store.lock("l", LockOptions { ttl: secs(12), ..options.clone() }).await.unwrap();
+        let waiter = store.lock("l", LockOptions { wait: Some(secs(25)), ..options });
+        let (guard, _) = tokio::join!(Box::pin(waiter), Box::pin(node.shards().reshard("s", 2)));
+        guard.map(drop)
+    };
+    world.on("a1", wait).unwrap().unwrap();
+}
+
+#[test]
+fn more_replicas_than_nodes_are_refused() {
+    let changed = filled(3).on("a1", async |node| node.shards().set_replicas("s", 5).await);
+    assert_eq!(changed.unwrap().unwrap_err().outcome(), Outcome::NotDone);
 }
 
 #[test]

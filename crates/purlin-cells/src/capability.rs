@@ -1,0 +1,257 @@
+//! Cells as a capability of a node. Without `cells.name` it does nothing.
+
+mod backup;
+
+use std::sync::{Arc, Weak, atomic::AtomicUsize};
+
+use bytes::Bytes;
+use purlin_cluster::MembersRpc;
+use purlin_coordination::CoordinationCapability;
+use purlin_events::EventsCapability;
+use purlin_host::{
+    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    config::{KeySpec, Problem, Settings},
+};
+use purlin_net::{GossipKeys, Rejection, ServiceId, TlsIdentity, rpc::ServeError};
+use purlin_replica::{FlagsCapability, ReplicaConfig, ReplicaSets};
+use tokio::task::AbortHandle;
+
+use crate::{
+    CellError, Cells, CellsSection,
+    cells::Inner,
+    config,
+    gateway::{GROUP, Gateway},
+    methods::Methods,
+    wire::{self, INVOKE, MANAGE, PING, Request, USE},
+};
+
+/// The service id of the CRDTs that can be exported.
+const SHARED: ServiceId = ServiceId(14);
+/// A gateway reads all keys of the set when it compares them.
+const SHARED_KEYS_MAX: usize = 200_000;
+
+/// The capability whose service is [`CellsService`].
+#[derive(Debug, Default)]
+pub struct CellsCapability {
+    identity: Option<(TlsIdentity, GossipKeys)>,
+}
+
+impl CellsCapability {
+    /// Gives a gateway its identity in the federation, instead of `cells.ca` and the other files.
+    #[must_use]
+    pub fn with_identity(tls: TlsIdentity, gossip: GossipKeys) -> Self {
+        Self { identity: Some((tls, gossip)) }
+    }
+}
+
+/// One node's part in its cell.
+#[derive(Debug)]
+pub struct CellsService {
+    cells: Cells,
+    gateway: Option<(Arc<Gateway>, AbortHandle)>,
+    backup: backup::Part,
+}
+
+impl Capability for CellsCapability {
+    const NAME: &str = "cells";
+    const KEYS: &[KeySpec] = config::KEYS;
+    const METRICS: &[Metric] = &[
+        Metric::gauge(
+            "purlin_cells_active_gateway",
+            "",
+            "1 if this gateway is the active one of its cell",
+        ),
+        Metric::gauge(
+            "purlin_cells_lag_seconds",
+            "export, cell",
+            "Time since this cell had all data of an export from another cell",
+        ),
+        Metric::counter(
+            "purlin_cells_sent_bytes_total",
+            "export, cell",
+            "Bytes of an export sent to another cell, after compression",
+        ),
+        Metric::counter(
+            "purlin_cells_missed_messages_total",
+            "export, cell",
+            "Messages of another cell that were not published here",
+        ),
+    ];
+    const METHODS: &[(&str, Grant)] = &[
+        (USE.name(), Grant::Coordination),
+        (MANAGE.name(), Grant::Operations),
+        // Its handler accepts only gateways.
+        (INVOKE.name(), Grant::Member),
+        (PING.name(), Grant::Member),
+    ];
+    const AFTER: &[&str] =
+        &[CoordinationCapability::NAME, FlagsCapability::NAME, EventsCapability::NAME];
+
+    type Config = Option<CellsSection>;
+    type Service = CellsService;
+
+    fn configure(settings: &Settings, problems: &mut Vec<Problem>) -> Self::Config {
+        CellsSection::read(settings, problems)
+    }
+
+    fn check(settings: &Settings, config: &Self::Config) -> Vec<Problem> {
+        let node = settings.text("node.name").unwrap_or_default();
+        let gateway = config.iter().filter(|config| config.is_gateway(&node));
+        gateway.filter_map(|config| config.identity(settings, &node).err()).collect()
+    }
+
+    fn prepare(&mut self, host: &Host, config: &Self::Config) -> Result<(), BoxError> {
+        let node = host.id().name.as_str();
+        if let Some(config) =
+            config.as_ref().filter(|it| it.is_gateway(node) && self.identity.is_none())
+        {
+            self.identity =
+                Some(config.identity(&host.settings(), node).map_err(|it| it.to_string())?);
+        }
+        Ok(())
+    }
+
+    async fn start(self, host: &Host, config: Self::Config) -> Result<CellsService, BoxError> {
+        let Some(config) = config.map(Arc::new) else { return Ok(CellsService::new(None, None)) };
+        let mut shared = ReplicaSets::durable(host, ReplicaConfig::new(SHARED, "cells"));
+        shared.keys_max = SHARED_KEYS_MAX;
+        let (shared, methods) =
+            (ReplicaSets::start_following(host, shared)?, Arc::<Methods>::default());
+        let (rpc, mut gateway) = (host.rpc()?.clone(), None);
+        serve_invocations(&rpc, &config, &methods)?;
+        if let Some(identity) = self.identity.filter(|_| config.is_gateway(host.id().name.as_str()))
+        {
+            let raft = host
+                .get::<CoordinationCapability>()?
+                .raft()
+                .ok_or("a gateway needs raft.voters")?;
+            let group = raft.group(GROUP, &config.gateways.iter().cloned().collect()).await?;
+            let parts = (shared.clone(), Arc::clone(&methods));
+            let started =
+                Arc::new(Gateway::new(host, Arc::clone(&config), (rpc.clone(), group), parts));
+            serve_requests(&rpc, &Arc::downgrade(&started))?;
+            let task = tokio::spawn(Arc::clone(&started).run(identity)).abort_handle();
+            gateway = Some((started, task));
+        }
+        let inner = Inner {
+            gateway: gateway.as_ref().map(|(it, _)| Arc::downgrade(it)).unwrap_or_default(),
+            preferred: AtomicUsize::new(0),
+            runtime: tokio::runtime::Handle::current(),
+            config,
+            rpc,
+            shared,
+            methods,
+        };
+        Ok(CellsService::new(Some(inner), gateway))
+    }
+}
+
+fn stopped() -> Rejection {
+    Rejection::here("the node has stopped")
+}
+
+fn serve_invocations(
+    rpc: &MembersRpc,
+    config: &Arc<CellsSection>,
+    methods: &Arc<Methods>,
+) -> Result<(), ServeError> {
+    let (config, methods) = (Arc::clone(config), Arc::downgrade(methods));
+    rpc.serve(INVOKE, move |context, body: Bytes| {
+        let (is_gateway, methods) =
+            (config.gateways.contains(&context.from.name), methods.upgrade());
+        async move {
+            let call = wire::decode(&body).ok().filter(|_| is_gateway);
+            let call = call.ok_or_else(|| {
+                Rejection::new("this node's cells.gateways does not list the caller")
+            })?;
+            Ok(wire::seal(&methods.ok_or_else(stopped)?.invoke(&call).await))
+        }
+    })
+}
+
+fn serve_requests(rpc: &MembersRpc, gateway: &Weak<Gateway>) -> Result<(), ServeError> {
+    for (method, may_manage) in [(USE, false), (MANAGE, true)] {
+        let gateway = Weak::clone(gateway);
+        rpc.serve(method, move |context, body: Bytes| {
+            let gateway = gateway.upgrade();
+            async move {
+                let gateway = gateway.ok_or_else(stopped)?;
+                let deadline = gateway.deadline(&context);
+                Ok(wire::seal(&match wire::decode::<Request>(&body) {
+                    Ok(request) if may_manage || !request.is_management() => {
+                        gateway.answer(context.from.name, request, deadline).await
+                    }
+                    Ok(_) => {
+                        Some(Err(CellError::Invalid(format!("use the method {}", MANAGE.name()))))
+                    }
+                    Err(error) => Some(Err(error)),
+                }))
+            }
+        })?;
+    }
+    rpc.serve(PING, async |_, ()| Ok(()))
+}
+
+impl CellsService {
+    fn new(inner: Option<Inner>, gateway: Option<(Arc<Gateway>, AbortHandle)>) -> Self {
+        let cells = Cells::new(inner);
+        Self { backup: backup::Part::new(&cells), cells, gateway }
+    }
+
+    /// Returns the handle.
+    #[must_use]
+    pub fn cells(&self) -> &Cells {
+        &self.cells
+    }
+
+    fn gateway(&self) -> Option<&Gateway> {
+        self.gateway.as_ref().map(|(gateway, _)| &**gateway)
+    }
+}
+
+impl Service for CellsService {
+    async fn stop(&self, _: &Host, phase: StopPhase) {
+        if phase != StopPhase::Services {
+            return;
+        }
+        self.cells.inner.iter().for_each(|inner| inner.methods.clear());
+        if let Some((gateway, task)) = &self.gateway {
+            task.abort();
+            Box::pin(gateway.leave()).await;
+        }
+    }
+
+    async fn may_drain(&self, _: &Host) -> Result<(), Objection> {
+        self.gateway().map_or(Ok(()), Gateway::may_drain)
+    }
+
+    fn backup(&self) -> Backup<'_> {
+        Backup::Part(&self.backup)
+    }
+
+    async fn alarms(&self, _: &Host) -> Vec<Alarm> {
+        let Some(gateway) = self.gateway() else { return Vec::new() };
+        Box::pin(gateway.alarms()).await
+    }
+
+    async fn facts(&self, _: &Host, facts: &mut Facts) {
+        if let Some((of_cell, (bytes, limit))) = self.gateway().and_then(Gateway::facts) {
+            facts.used("cells");
+            facts.limit("the tenants of this cell", bytes, limit);
+            facts.node.cells = Some(of_cell);
+        }
+    }
+
+    async fn refresh_metrics(&self, _: &Host) {
+        self.gateway().into_iter().for_each(Gateway::refresh_metrics);
+    }
+}
+
+impl Drop for CellsService {
+    fn drop(&mut self) {
+        if let Some((gateway, task)) = &self.gateway {
+            task.abort();
+            gateway.close();
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! Carries the messages of a topic pattern, at most once and in each publisher's order.
+//!
+//! An imported message has the header [`ORIGIN`], and is never exported again. That prevents loops.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use minicbor::{Decode, Encode, bytes::ByteVec};
+use parking_lot::Mutex;
+use purlin_core::watch;
+use purlin_pubsub::{
+    Delivery, Overflow, Pattern, PubSub, PubSubCapability, Publication, SubscribeOptions,
+};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout},
+};
+
+use super::{Limits, Link, service};
+use crate::{CellError, gateway::Gateway, wire};
+
+/// The header that names the cell in which a message was published.
+const ORIGIN: &str = "purlin-cell";
+/// The header of the first message after missed ones: their number, or `unknown`.
+const GAP: &str = "purlin-gap";
+/// A cell that is away for longer than this many bytes misses the oldest messages.
+const BUFFER_BYTES_MAX: usize = 16 << 20;
+const MESSAGE_OVERHEAD: usize = 128;
+/// A former active gateway may still publish a few imported messages.
+const REPEATS_TOLERATED: i64 = 8;
+const LOOP_REPORTED_FOR: Duration = Duration::from_secs(60);
+const PUBLISH_WITHIN: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Encode, Decode)]
+struct Carried {
+    #[n(0)]
+    topic: String,
+    #[n(1)]
+    headers: Vec<(String, String)>,
+    #[n(2)]
+    payload: ByteVec,
+    /// The messages that were dropped just before this one.
+    #[n(3)]
+    missed: u64,
+}
+
+/// The id of an outbox, and the number of its next message.
+type Cursor = (u64, u64);
+
+/// The recent messages of one pattern, which all cells read from.
+#[derive(Debug)]
+pub(super) struct Outbox {
+    id: u64,
+    pattern: Pattern,
+    pubsub: PubSub,
+    buffer: Arc<watch::Sender<Buffer>>,
+    /// The next number for each cell. A new gateway of that cell continues there.
+    sent: Mutex<BTreeMap<String, u64>>,
+    _reader: JoinSet<()>,
+}
+
+#[derive(Debug, Default)]
+struct Buffer {
+    messages: VecDeque<(u64, Delivery)>,
+    next: u64,
+    bytes: usize,
+    /// The imported messages that this gateway has received, less those that it has published.
+    repeats: i64,
+    looped_at: Option<Instant>,
+}
+
+impl Buffer {
+    fn push(&mut self, delivery: Delivery) {
+        // A dropped message takes a number, so readers see it as a gap.
+        self.next += delivery.missed();
+        if delivery.headers().get(ORIGIN).is_some() {
+            self.repeats += 1;
+            if self.repeats > REPEATS_TOLERATED {
+                (self.repeats, self.looped_at) = (0, Some(Instant::now()));
+            }
+            return;
+        }
+        self.bytes += delivery.bytes() + MESSAGE_OVERHEAD;
+        self.messages.push_back((self.next, delivery));
+        self.next += 1;
+        while self.bytes > BUFFER_BYTES_MAX
+            && let Some((_, oldest)) = self.messages.pop_front()
+        {
+            self.bytes -= oldest.bytes() + MESSAGE_OVERHEAD;
+        }
+    }
+
+    fn from(&self, number: u64) -> impl ExactSizeIterator<Item = &(u64, Delivery)> {
+        self.messages.range(self.messages.partition_point(|(it, _)| *it < number)..)
+    }
+}
+
+impl Outbox {
+    pub(super) fn start(gateway: &Gateway, pattern: &str) -> Result<Arc<Self>, CellError> {
+        let pubsub = service::<PubSubCapability, _>(gateway, PubSub::clone)?;
+        let options = SubscribeOptions::new(Overflow::DropOldest)
+            .messages_max(1 << 16)
+            .bytes_max(BUFFER_BYTES_MAX);
+        let subscription =
+            pubsub.subscribe_with(pattern, options.metadata("export to other cells"));
+        let mut subscription = subscription.map_err(CellError::unavailable)?;
+        let (pattern, buffer) =
+            (subscription.pattern().clone(), Arc::new(watch::Sender::new(Buffer::default())));
+        let (filled, mut reader) = (Arc::clone(&buffer), JoinSet::new());
+        reader.spawn(async move {
+            let mut deliveries = Vec::new();
+            while subscription.recv_many(&mut deliveries, 256).await > 0 {
+                filled.send_modify(|buffer| deliveries.drain(..).for_each(|it| buffer.push(it)));
+            }
+        });
+        let id = gateway.rng.lock().next_u64();
+        Ok(Arc::new(Self { id, pattern, pubsub, buffer, sent: Mutex::default(), _reader: reader }))
+    }
+
+    pub(super) fn has_loop(&self) -> bool {
+        self.buffer.borrow().looped_at.is_some_and(|at| at.elapsed() < LOOP_REPORTED_FOR)
+    }
+
+    pub(super) async fn answer(
+        &self,
+        cell: &str,
+        ask: &[u8],
+        limits: Limits,
+    ) -> Result<(ByteVec, u64), CellError> {
+        let cursor = wire::decode::<Option<Cursor>>(ask)?.filter(|(id, _)| *id == self.id);
+        let mut next =
+            cursor.map_or_else(|| self.sent.lock().get(cell).copied().unwrap_or(0), |(_, it)| it);
+        let mut changes = self.buffer.subscribe();
+        timeout(limits.wait, changes.wait_for(|buffer| buffer.from(next).len() > 0))
+            .await
+            .map(drop)
+            .ok();
+        let (buffer, mut page, mut bytes) = (self.buffer.borrow(), Vec::new(), 0);
+        for (number, message) in buffer.from(next) {
+            if bytes >= limits.bytes_max {
+                break;
+            }
+            bytes += message.bytes() + 16;
+            page.push(Carried {
+                topic: message.topic().to_string(),
+                headers: message
+                    .headers()
+                    .iter()
+                    .map(|(name, value)| (name.into(), value.into()))
+                    .collect(),
+                payload: message.payload().to_vec().into(),
+                missed: number - next,
+            });
+            next = number + 1;
+        }
+        self.sent.lock().insert(cell.to_owned(), next);
+        Ok((wire::encode(&((self.id, next), page)), buffer.from(next).len() as u64))
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Sink {
+    cursor: Option<Cursor>,
+    missed: u64,
+    /// Whether the sender's outbox was replaced, with the messages that it still had.
+    has_unknown_gap: bool,
+}
+
+impl Sink {
+    pub(super) fn ask(&self) -> ByteVec {
+        wire::encode(&self.cursor)
+    }
+
+    pub(super) async fn apply(
+        &mut self,
+        outbox: &Outbox,
+        (export, cell): &Link,
+        body: &[u8],
+    ) -> Result<(), CellError> {
+        let (cursor, page): (Cursor, Vec<Carried>) = wire::decode(body)?;
+        self.has_unknown_gap |= self.cursor.replace(cursor).is_some_and(|(id, _)| id != cursor.0);
+        let count = |missed| {
+            let labels = [("export", export.clone()), ("cell", cell.clone())];
+            metrics::counter!("purlin_cells_missed_messages_total", &labels).increment(missed);
+            missed
+        };
+        for Carried { topic, headers, payload, missed } in page {
+            self.missed += if missed > 0 { count(missed) } else { 0 };
+            let message = Publication::new(Vec::from(payload));
+            let message =
+                headers.iter().fold(message, |message, (name, value)| message.header(name, value));
+            let message = match (self.has_unknown_gap, self.missed) {
+                (true, _) => message.header(GAP, "unknown"),
+                (false, 0) => message,
+                (false, missed) => message.header(GAP, &missed.to_string()),
+            };
+            outbox.buffer.send_modify(|buffer| buffer.repeats -= 1);
+            let publish =
+                outbox.pubsub.publish_within(&topic, message.header(ORIGIN, cell), PUBLISH_WITHIN);
+            if outbox.pattern.matches(&topic) && publish.await.is_ok() {
+                (self.missed, self.has_unknown_gap) = (0, false);
+            } else {
+                outbox.buffer.send_modify(|buffer| buffer.repeats += 1);
+                self.missed += count(1);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,78 @@
+//! Decides the next thing that a cell must do for one tenant.
+
+use std::time::Duration;
+
+use purlin_core::sabotage;
+
+use super::{
+    copy::{Base, Progress, Step},
+    directory::{Assignment, Change, Phase, Start},
+};
+
+#[derive(Debug)]
+pub(crate) enum Duty {
+    /// Changes the cell's copy.
+    Step(Step),
+    /// Changes the directory.
+    Report(Change),
+    /// A change is under way, so ask again soon.
+    Wait,
+}
+
+/// What the active gateway knows of one tenant.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Situation<'a> {
+    pub(crate) cell: &'a str,
+    pub(crate) home: Option<&'a Assignment>,
+    pub(crate) copy: Progress,
+    pub(crate) has_data: bool,
+    /// The time since the gateway read this version of `home`.
+    pub(crate) waited: Duration,
+    /// Whether the cell has just received all that the home had.
+    pub(crate) is_caught_up: bool,
+}
+
+pub(crate) fn next(situation: Situation<'_>) -> Option<Duty> {
+    let Situation { cell, home, copy, has_data, .. } = situation;
+    let last_epoch = copy.epoch.max(copy.closed);
+    let Some(home) = home.filter(|home| !(1..home.first_epoch).contains(&last_epoch)) else {
+        // The tenant was removed, so its writes are no loss.
+        let base = Base { epoch: copy.epoch, shared: u64::MAX };
+        return has_data.then_some(Duty::Step(Step::Drop(base)));
+    };
+    if !home.has_copy_in(cell) {
+        return has_data.then(|| Duty::Step(Step::Drop(Base::of(copy, home))));
+    }
+    let Start { epoch, position, .. } = home.start();
+    if home.cell == cell && copy.owned < epoch {
+        return Some(Duty::Step(Step::Own(epoch, position)));
+    }
+    let (target, phase) = home.change.as_ref()?;
+    let (is_home, is_target) = (home.cell == cell, target == cell);
+    (is_home || is_target).then(|| of_change(situation, home, *phase, is_target))
+}
+
+fn of_change(situation: Situation<'_>, home: &Assignment, phase: Phase, is_target: bool) -> Duty {
+    let Situation { cell, copy, waited, is_caught_up, .. } = situation;
+    let (epoch, has_waited) = (home.epoch(), waited >= Duration::from_millis(home.lease_ms));
+    let close = Duty::Step(Step::Close(epoch));
+    match phase {
+        Phase::CatchUp if is_target && is_caught_up && copy.epoch == epoch => {
+            Duty::Report(Change::Ready(home.version))
+        }
+        Phase::CatchUp => Duty::Wait,
+        _ if is_target && copy.closed >= epoch => {
+            let (position, shared) = (copy.head, copy.head.min(home.shared_with(copy.epoch)));
+            let start = Start { epoch: epoch + 1, position, shared, is_forced: copy.whole < epoch };
+            Duty::Report(Change::Complete(cell.to_owned(), start))
+        }
+        _ if !is_target && copy.closed >= epoch => match phase == Phase::Handover && has_waited {
+            true => Duty::Report(Change::Abort(home.version)),
+            false => Duty::Wait,
+        },
+        _ if home.cell == cell => close,
+        Phase::Failover if has_waited || sabotage::is_active("failover-without-waiting") => close,
+        Phase::Handover if sabotage::is_active("handover-without-draining") => close,
+        Phase::Failover | Phase::Handover | Phase::Removal => Duty::Wait,
+    }
+}

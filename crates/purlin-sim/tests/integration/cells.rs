@@ -1,0 +1,367 @@
+//! Cells on whole nodes, and the deliberate bugs that the scenario `cells` must detect.
+//!
+//! These tests run in the simulator because they need several clusters, and wait for leases and alarms.
+
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use purlin::{
+    Node, NodeBuilder,
+    cells::{CellError, Direction, Export, Route},
+    core::Outcome,
+    events::{NewEvent, Query},
+    net::Method,
+    pubsub::Publication,
+    replica::{Flag, Reason},
+};
+use purlin_sim::{World, ms, secs};
+
+use crate::events::assert_detected;
+
+const VOTERS: &str = "a--a1,b--b1,c--c1";
+const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
+const WHERE: Method<u32, (String, String)> = Method::new("test.where");
+
+fn configure(node: NodeBuilder) -> NodeBuilder {
+    node.services([]).set("detectors.enabled", "false").set("cells.lease", "3s")
+}
+
+/// The cell `a` has `hosts`, and `b` and `c` one host each.
+fn federation(hosts: &[&str]) -> World {
+    let mut world = World::builder(1).latency(ms(5), ms(10)).build();
+    world.start_cells(&[("a", hosts), ("b", &["b1"]), ("c", &["c1"])], configure).unwrap();
+    world
+}
+
+fn on<T: Send + 'static, F>(world: &mut World, host: &str, act: impl FnOnce(Node) -> F) -> T
+where
+    F: Future<Output = Result<T, CellError>> + Send + 'static,
+{
+    world.on(host, act).unwrap().unwrap()
+}
+
+fn export(world: &mut World, hosts: &[&str], export: &Export) {
+    for host in hosts {
+        let export = export.clone();
+        on(world, host, async move |node| node.cells().export(export).await);
+    }
+}
+
+fn wait(world: &mut World, time: Duration) {
+    world.run_for(time).unwrap();
+}
+
+fn alarms(world: &mut World, host: &str) -> String {
+    world.on(host, async |node| format!("{:?}", node.host().alarms().await)).unwrap()
+}
+
+fn count(world: &World, host: &str, name: &str) -> Option<i128> {
+    world.at(host, |node| node.cells().crdt().unwrap().read(name).map(|it| it.count())).unwrap()
+}
+
+fn add(world: &World, host: &str, name: &str, by: i64) {
+    world.at(host, |node| node.cells().crdt().unwrap().add(name.to_owned(), by).unwrap()).unwrap();
+}
+
+/// Collects the payloads of `pattern`, each with the value of the header `purlin-gap`.
+fn collect(world: &mut World, host: &str, pattern: &'static str) -> Arc<Mutex<Vec<String>>> {
+    let received = Arc::<Mutex<Vec<String>>>::default();
+    let filled = Arc::clone(&received);
+    world.spawn(host, async move |node| {
+        let mut subscription = node.pubsub().subscribe(pattern).unwrap();
+        while let Some(message) = subscription.recv().await {
+            let gap = message
+                .headers()
+                .get("purlin-gap")
+                .map(|it| format!(" after {it}"))
+                .unwrap_or_default();
+            filled.lock().push(format!("{:.8}{gap}", String::from_utf8_lossy(message.payload())));
+        }
+    });
+    wait(world, ms(200));
+    received
+}
+
+fn publish(world: &World, host: &str, topic: &str, payload: String) {
+    world.at(host, |node| node.pubsub().publish(topic, payload).unwrap()).unwrap();
+}
+
+#[test]
+fn a_topic_crosses_once_and_only_between_cells_that_declare_it() {
+    let mut world = federation(&["a1", "a2", "a3", "a4"]);
+    export(&mut world, &["a4", "b1"], &Export::topics("x/open/**"));
+    let received = ["a4", "b1", "c1"].map(|host| collect(&mut world, host, "x/**"));
+    publish(&world, "a4", "x/open/1", "from a".into());
+    publish(&world, "a4", "x/closed", "private".into());
+    wait(&mut world, secs(3));
+    publish(&world, "b1", "x/open/2", "from b".into());
+    wait(&mut world, secs(3));
+    assert_eq!(
+        received.map(|it| it.lock().join(",")),
+        ["from a,private,from b", "from a,from b", ""]
+    );
+}
+
+#[test]
+fn a_paused_topic_catches_up_from_its_buffer_and_reports_the_gap() {
+    let mut world = federation(&["a1"]);
+    export(&mut world, &["a1", "b1"], &Export::topics("x"));
+    let received = collect(&mut world, "b1", "x");
+    wait(&mut world, secs(2));
+    on(&mut world, "a1", async |node| node.cells().pause(None, true).await);
+    for number in 0..20 {
+        publish(&world, "a1", "x", format!("{number:<8}{}", "0".repeat(1_000_000)));
+        wait(&mut world, ms(10));
+    }
+    wait(&mut world, secs(20));
+    assert!(received.lock().is_empty());
+    assert!(alarms(&mut world, "b1").contains("topics:x is paused in a"));
+    on(&mut world, "a1", async |node| node.cells().pause(None, false).await);
+    wait(&mut world, secs(5));
+    assert_eq!((received.lock()[0].as_str(), received.lock().len()), ("4        after 4", 16));
+}
+
+#[test]
+fn an_export_sends_no_more_than_its_budget() {
+    let mut world = federation(&["a1"]);
+    export(&mut world, &["a1", "b1"], &Export::topics("x").budget(10_000).compressed(false));
+    let received = collect(&mut world, "b1", "x");
+    (0..200).for_each(|_| publish(&world, "a1", "x", "0".repeat(1_000)));
+    wait(&mut world, secs(8));
+    let count = received.lock().len();
+    assert!((60..=105).contains(&count), "{count}");
+    wait(&mut world, secs(15));
+    assert_eq!(received.lock().len(), 200);
+}
+
+#[test]
+fn a_program_that_publishes_imported_messages_again_causes_an_alarm_and_no_loop() {
+    let mut world = federation(&["a1"]);
+    export(&mut world, &HOSTS, &Export::topics("x/**"));
+    world.spawn("b1", async |node| {
+        let mut subscription = node.pubsub().subscribe("x/in").unwrap();
+        while let Some(message) = subscription.recv().await {
+            let headers = message.headers().iter();
+            let copy = headers
+                .fold(Publication::new("copy"), |copy, (name, value)| copy.header(name, value));
+            node.pubsub().publish("x/out", copy).unwrap();
+        }
+    });
+    let received = collect(&mut world, "a1", "x/out");
+    (0..20).for_each(|_| publish(&world, "a1", "x/in", "original".into()));
+    wait(&mut world, secs(3));
+    assert!(received.lock().is_empty());
+    assert!(alarms(&mut world, "b1").contains("export_loop"));
+}
+
+#[test]
+fn exported_crdts_merge_after_days_apart_and_a_later_export_removes_nothing() {
+    let mut world = federation(&["a1", "a2"]);
+    export(&mut world, &HOSTS, &Export::crdt("cells/a/"));
+    for name in ["cells/a/sum", "cells/later", "cells/a/removed"] {
+        add(&world, "a2", name, 1);
+    }
+    wait(&mut world, secs(3));
+    assert_eq!(
+        (count(&world, "c1", "cells/a/sum"), count(&world, "c1", "cells/later")),
+        (Some(1), None)
+    );
+    world.isolate("c1");
+    add(&world, "c1", "cells/a/sum", 10);
+    add(&world, "a2", "cells/a/sum", 100);
+    world.at("a2", |node| node.cells().crdt().unwrap().remove("cells/a/removed").unwrap());
+    wait(&mut world, secs(30));
+    world.advance_wall_clocks(secs(3 * 24 * 3_600)).crash("c1").restart("c1").unwrap().heal();
+    export(&mut world, &HOSTS, &Export::crdt("cells/later"));
+    wait(&mut world, secs(30));
+    for host in ["a1", "a2", "b1", "c1"] {
+        let counts =
+            ["cells/a/sum", "cells/later", "cells/a/removed"].map(|name| count(&world, host, name));
+        assert_eq!(counts, [Some(111), Some(1), None], "{host}");
+    }
+}
+
+#[test]
+fn writes_that_do_not_cross_leave_no_growing_gaps_in_the_context_of_another_cell() {
+    let mut world = federation(&["a1"]);
+    export(&mut world, &["a1", "b1"], &Export::crdt("cells/open"));
+    for _ in 0..100 {
+        ["cells/open", "cells/closed"].into_iter().for_each(|name| add(&world, "a1", name, 1));
+        wait(&mut world, ms(50));
+    }
+    wait(&mut world, secs(15));
+    assert_eq!(count(&world, "b1", "cells/open"), Some(100));
+    assert!(
+        world.at("b1", |node| node.cells().crdt().unwrap().status().context.gaps).unwrap() <= 1
+    );
+}
+
+#[test]
+fn flags_cross_only_in_the_declared_direction() {
+    let mut world = federation(&["a1"]);
+    export(&mut world, &["a1"], &Export::flags("").direction(Direction::Send));
+    export(&mut world, &["b1"], &Export::flags(""));
+    for host in ["a1", "b1"] {
+        let reason = Reason { who: "test".into(), why: String::new() };
+        world.at(host, |node| node.flags().define(host, Flag::default(), &reason).unwrap());
+    }
+    wait(&mut world, secs(3));
+    assert_eq!(
+        HOSTS.map(|host| world.at(host, |node| node.flags().list("", None, 9).len()).unwrap()),
+        [1, 2, 0]
+    );
+}
+
+#[test]
+fn an_event_scope_is_copied_exactly_once_through_a_restart() {
+    let mut world = federation(&["a1"]);
+    export(&mut world, &["a1", "b1"], &Export::events("orders"));
+    let append = async |node: Node| {
+        let events = (0..300)
+            .map(|n| NewEvent::new("paid", format!("{n}")).stream("s").tag("t").subject("ada"));
+        node.events()
+            .scope("orders")
+            .unwrap()
+            .append(events.collect::<Vec<_>>())
+            .await
+            .map(drop)
+            .unwrap();
+    };
+    world.on("a1", append).unwrap();
+    wait(&mut world, secs(5));
+    world.power_off("b1").on("a1", append).unwrap();
+    world.restart("b1").unwrap().run_for(secs(15)).unwrap();
+    let [source, copy] = [("a1", "orders"), ("b1", "orders.from-a")].map(|(host, scope)| {
+        let read = async move |node: Node| {
+            node.events().scope(scope).unwrap().read(Query::all()).limit(1_000).await
+        };
+        let events = world.on(host, read).unwrap().unwrap().events;
+        events
+            .iter()
+            .map(|it| {
+                (it.position(), it.id().into_owned(), it.version(), it.at(), it.data().to_vec())
+            })
+            .collect::<Vec<_>>()
+    });
+    assert_eq!((copy.len(), copy), (600, source));
+}
+
+#[test]
+fn a_call_goes_to_the_home_or_the_nearest_cell_that_exports_its_method() {
+    let mut world = federation(&["a1", "a2"]);
+    for host in ["a2", "c1"] {
+        let serve = |node: &Node| {
+            node.cells()
+                .serve(WHERE, move |caller, _| async move { Ok((caller.cell, host.to_owned())) })
+        };
+        world.at(host, serve).unwrap().unwrap();
+    }
+    let call = |world: &mut World, host: &str, route: Route| {
+        let reply =
+            world.on(host, async move |node| node.cells().call(route, WHERE, &7).await).unwrap();
+        reply.map(|(from, host)| format!("{from} to {host}"))
+    };
+    on(&mut world, "b1", async |node| node.cells().set_home("t", "c").await);
+    assert!(matches!(call(&mut world, "b1", Route::Home("t".into())), Err(CellError::NotFound(_))));
+    export(&mut world, &HOSTS, &Export::method(WHERE.name()));
+    world.delay_between("b1", "c1", ms(50), ms(0)).run_for(secs(20)).unwrap();
+    assert_eq!(call(&mut world, "b1", Route::Home("t".into())).unwrap(), "b to c1");
+    assert_eq!(call(&mut world, "b1", Route::Nearest).unwrap(), "b to a2");
+    assert_eq!(call(&mut world, "c1", Route::Nearest).unwrap(), "c to c1");
+}
+
+#[test]
+fn a_region_that_returns_after_a_forced_failover_is_fenced_and_reports_its_loss() {
+    let mut world = federation(&["a1"]);
+    on(&mut world, "a1", async |node| node.cells().set_home("t", "a").await);
+    on(&mut world, "a1", async |node| node.cells().tenant("t").put("kept", "1").await);
+    world.run_for(secs(2)).unwrap().isolate("a1");
+    on(&mut world, "a1", async |node| node.cells().tenant("t").put("lost", "2").await);
+    let home = on(&mut world, "b1", async |node| {
+        let cells = node.cells().within(secs(15));
+        cells.fail_over(&cells.rehearse("t", None).await?).await?;
+        let home = cells.settled("t").await?;
+        assert_eq!(cells.lost("t").await?.pending, ["a"]);
+        Ok(home)
+    });
+    assert_eq!((home.cell.as_str(), home.forced_at), ("b", Some(1)));
+    let refused =
+        world.on("a1", async |node| node.cells().tenant("t").put("late", "3").await).unwrap();
+    assert_eq!(refused.unwrap_err().outcome(), Outcome::NotDone);
+    world.heal().run_for(secs(15)).unwrap();
+    assert!(alarms(&mut world, "a1").contains("lost 1 write of t"));
+    let lost = on(&mut world, "c1", async |node| node.cells().lost("t").await).losses;
+    assert_eq!((lost.len(), lost[0].writes, lost[0].changes[0].key.as_str()), (1, 1, "lost"));
+    assert_eq!(
+        on(&mut world, "a1", async |node| node.cells().copy_of("t").scan("", None, 9).await).len(),
+        1
+    );
+    on(&mut world, "c1", async |node| node.cells().discard_lost("t").await);
+    assert_eq!(alarms(&mut world, "a1"), "[]");
+}
+
+#[test]
+fn a_second_cluster_with_the_name_of_a_cell_is_refused_and_named_by_an_alarm() {
+    let mut world = federation(&["a1"]);
+    on(&mut world, "a1", async |node| node.cells().set_home("t", "c").await);
+    let other_name = |node| configure(node).set("cluster.name", "twin");
+    world.start_cell("c", &["twin"], VOTERS, other_name).unwrap().run_for(secs(15)).unwrap();
+    for host in ["twin", "a1"] {
+        assert!(alarms(&mut world, host).contains("another cluster is the cell c"), "{host}");
+    }
+    assert!(
+        world
+            .on("twin", async |node| node.cells().tenant("t").put("x", "1").await)
+            .unwrap()
+            .is_err()
+    );
+    on(&mut world, "a1", async |node| node.cells().tenant("t").put("x", "2").await);
+}
+
+#[test]
+fn a_listed_gateway_that_runs_none_is_named_by_an_alarm() {
+    let mut world = federation(&["a1"]);
+    world
+        .start_cell("d", &["d1"], VOTERS, |node| configure(node).set("cells.gateways", "d1,old"))
+        .unwrap();
+    let first = world.addr("d1");
+    world.start_with("old", move |node| node.join([first]).set("cluster.name", "d")).unwrap();
+    wait(&mut world, secs(12));
+    assert!(alarms(&mut world, "d1").contains("old runs no gateway, because its release is older"));
+    on(&mut world, "b1", async |node| node.cells().global().put("x", "1").await);
+}
+
+#[test]
+fn a_cell_joins_later_and_replaces_a_lost_one_as_a_voter() {
+    let mut world = federation(&["a1"]);
+    on(&mut world, "a1", async |node| node.cells().global().put("x", "1").await);
+    world
+        .crash("c1")
+        .start_cell("d", &["d1"], VOTERS, configure)
+        .unwrap()
+        .run_for(secs(15))
+        .unwrap();
+    on(&mut world, "d1", async |node| {
+        node.cells().forget("c").await?;
+        node.cells()
+            .within(secs(20))
+            .set_voters(&["a--a1", "b--b1", "d--d1"].map(String::from))
+            .await
+    });
+    world.crash("a1");
+    let cells = on(&mut world, "d1", async |node| {
+        assert_eq!(node.cells().global().get("x").await?.unwrap().value, "1");
+        node.cells().status().await
+    });
+    assert_eq!(cells.global_voters, ["a--a1", "b--b1", "d--d1"]);
+}
+
+#[test]
+fn a_failover_that_does_not_wait_for_the_lease_is_detected() {
+    assert_detected("cells", "failover-without-waiting", "one home writes at a time", 1);
+}
+
+#[test]
+fn a_handover_that_does_not_wait_for_the_last_writes_is_detected() {
+    assert_detected("cells", "handover-without-draining", "the history is linearizable", 1);
+}
