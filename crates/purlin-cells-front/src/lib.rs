@@ -15,5 +15,5 @@ pub use self::commands::commands;
 pub fn module() -> Module {
     routes::routes()
         .page(Group::Cluster, "cells", "Cells", "a map of the regions, and the lag of each export")
-        .files(console_files!["cells.css", "cells.html", "cells.js"])
+        .files(console_files!["regions.css", "regions.html", "regions.js"])
 }

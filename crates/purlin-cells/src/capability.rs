@@ -95,9 +95,9 @@ impl Capability for CellsCapability {
     }
 
     fn check(settings: &Settings, config: &Self::Config) -> Vec<Problem> {
-        let node = settings.text("node.name").unwrap_or_default();
-        let gateway = config.iter().filter(|config| config.is_gateway(&node));
-        gateway.filter_map(|config| config.identity(settings, &node).err()).collect()
+        let node = config::node_name(settings);
+        let gateway = config.iter().filter(|config| config.is_gateway(node));
+        gateway.filter_map(|config| config.identity(settings, node).err()).collect()
     }
 
     fn prepare(&mut self, host: &Host, config: &Self::Config) -> Result<(), BoxError> {

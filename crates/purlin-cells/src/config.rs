@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use purlin_core::NodeName;
-use purlin_host::config::{KeySpec, Kind, Problem, Settings};
+use purlin_host::config::{KeySpec, Kind, Problem, Settings, Value};
 use purlin_net::{GossipKeys, TlsIdentity};
 
 /// Joins a cell and a node into the name of a gateway: `eu--n1`. The certificate proves both.
@@ -129,7 +129,7 @@ impl CellsSection {
     }
 
     fn conflicts(&self, settings: &Settings) -> Vec<(&'static str, &'static str)> {
-        let is_gateway = settings.text("node.name").is_some_and(|it| self.is_gateway(&it));
+        let is_gateway = self.is_gateway(node_name(settings));
         let is_unspecified =
             self.advertise.or(self.bind).is_some_and(|it| it.ip().is_unspecified());
         let of_all = [
@@ -200,6 +200,13 @@ impl CellsSection {
         }
         let gossip = GossipKeys::from_file(&gossip?);
         Ok((tls, gossip.map_err(|error| settings.problem("cells.gossip_key_file", error))?))
+    }
+}
+
+pub(crate) fn node_name(settings: &Settings) -> &str {
+    match settings.get("node.name") {
+        Some(Value::NodeName(name)) => name.as_str(),
+        _ => "",
     }
 }
 

@@ -1,7 +1,8 @@
 // The shards page: each sharded store, and its shards with their leaders and moves.
 
 import { request } from "./api.js";
-import { byId, fillTable, setText } from "./draw.js";
+import { drawTexts } from "./cells.js";
+import { byId, setText } from "./draw.js";
 import { whenShown } from "./pages.js";
 import { poller } from "./poll.js";
 
@@ -15,9 +16,9 @@ function state({ state, next_count, copied_keys, failure }) {
 
 function draw({ stores }) {
   const keys = ({ shards }) => (shards.some((shard) => shard.keys === null) ? null : shards.reduce((sum, shard) => sum + shard.keys, 0));
-  byId("stores").hidden = byId("shard-list-panel").hidden = stores.length === 0;
+  byId("shard-list-panel").hidden = stores.length === 0;
   byId("stores-empty").hidden = stores.length > 0;
-  fillTable("stores", stores, (store) => `${store.name} ${store.kind}`,
+  drawTexts(byId("stores"), stores, (store) => `${store.name} ${store.kind}`,
     (store) => [store.name, store.kind, state(store), count(store.shards.length), count(store.replicas), count(keys(store))],
     2, (store) => store.state === "unavailable");
 
@@ -25,7 +26,7 @@ function draw({ stores }) {
   const urgency = (shard) => (shard.leader === null ? 2 : shard.moving_to ? 1 : 0);
   const shards = stores.flatMap((store) => store.shards.map((shard) => ({ ...shard, store }))).sort((a, b) => urgency(b) - urgency(a));
   setText(byId("shard-list-note"), shards.length > SHARDS_SHOWN ? `${SHARDS_SHOWN} of ${count(shards.length)}` : "");
-  fillTable("shard-list", shards.slice(0, SHARDS_SHOWN), (shard) => shard.group,
+  drawTexts(byId("shard-list"), shards.slice(0, SHARDS_SHOWN), (shard) => shard.group,
     ({ store, shard, leader, voters, moving_to, pinned, keys }) => [
       `${store.name} ${store.kind} ${shard}`, leader ?? "no leader", voters.join(", "),
       moving_to ? `moving to ${moving_to.join(", ")}` : pinned ? "pinned" : "–", count(keys),

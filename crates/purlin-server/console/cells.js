@@ -50,3 +50,12 @@ export function drawTable(table, items, key, cells) {
   table.hidden = !items.length;
   reconcile(table.tBodies[0], items, key, () => h("tr"), (row, item) => patch(row, cells(item)));
 }
+
+/** Like `drawTable`, for cells that are only text. Column `marked` is red if `isBad` accepts the item. */
+export function drawTexts(table, items, key, texts, marked, isBad) {
+  const heads = [...table.querySelectorAll("th")];
+  drawTable(table, items, key, (item) => texts(item).map((text, n) => el("td", {
+    class: n === marked && isBad(item) ? "bad" : heads[n].className || null,
+    "data-label": n === 0 ? null : heads[n].textContent.toLowerCase(),
+  }, text)));
+}

@@ -84,13 +84,3 @@ export function span(ms) {
   return `${Math.floor(seconds / 86400)} d`;
 }
 export const clock = (ms) => new Date(ms).toTimeString().slice(0, 8);
-
-/** Draws one row for each item. `cells` returns its texts, and `isBad` marks its column `marked`. */
-export function fillTable(id, items, key, cells, marked, isBad) {
-  const table = byId(id), heads = [...table.querySelectorAll("th")];
-  const cell = (head, n) => h("td", n === 0 ? {} : { class: head.className, "data-label": head.textContent.toLowerCase() });
-  reconcile(table.querySelector("tbody"), items, key, () => h("tr", {}, ...heads.map(cell)), (row, item) => {
-    cells(item).forEach((text, n) => setText(row.children[n], printable(text)));
-    row.children[marked].classList.toggle("bad", isBad(item));
-  });
-}

@@ -71,10 +71,10 @@ impl Inner {
             for generation in layout.generations() {
                 for (name, shard) in layout.groups(generation).into_iter().zip(&generation.shards) {
                     unlisted.remove(&name);
-                    if opened.get(&name) == Some(shard) {
+                    let joins = self.joins(layout, generation, shard);
+                    if opened.get(&name) == Some(shard) && (!joins || self.raft.has_log(&name)) {
                         continue;
                     }
-                    let joins = self.joins(layout, generation, shard);
                     match open(&self.raft, &name, &shard.voters, joins).await {
                         Ok(()) | Err(GroupError::Ended(_)) => {
                             self.raft.set_contacts(&name, &shard.nodes().cloned().collect());
@@ -128,6 +128,8 @@ impl Inner {
             let still = &moved & &self.moved();
             let drops = still.iter().map(|name| self.raft.drop_if_removed(name, RETRY_DELAY));
             join_all(Vec::from_iter(drops)).await;
+            // A shard may have moved back meanwhile, and must then be joined again.
+            self.table.send_modify(|_| {});
         }
     }
 

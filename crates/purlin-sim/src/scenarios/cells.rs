@@ -29,8 +29,15 @@ pub(super) const SCENARIO: Scenario = Scenario {
 };
 
 const CELLS: [&str; 3] = ["a", "b", "c"];
-const FAULTS: [Fault; 5] =
-    [Fault::Partition, Fault::OneWay, Fault::Pause, Fault::Crash, Fault::PowerLoss];
+const FAULTS: [Fault; 7] = [
+    Fault::DiskFull,
+    Fault::Skew,
+    Fault::Partition,
+    Fault::OneWay,
+    Fault::Pause,
+    Fault::Crash,
+    Fault::PowerLoss,
+];
 
 fn run(world: &mut World, steps: u32) -> Result<(), Failure> {
     let mut rng = world.rng();

@@ -219,7 +219,7 @@ fn an_event_scope_is_copied_exactly_once_through_a_restart() {
     let append = async |node: Node| {
         let events = (0..300)
             .map(|n| NewEvent::new("paid", format!("{n}")).stream("s").tag("t").subject("ada"));
-        node.events()
+        node.event_store()
             .scope("orders")
             .unwrap()
             .append(events.collect::<Vec<_>>())
@@ -233,7 +233,7 @@ fn an_event_scope_is_copied_exactly_once_through_a_restart() {
     world.restart("b1").unwrap().run_for(secs(15)).unwrap();
     let [source, copy] = [("a1", "orders"), ("b1", "orders.from-a")].map(|(host, scope)| {
         let read = async move |node: Node| {
-            node.events().scope(scope).unwrap().read(Query::all()).limit(1_000).await
+            node.event_store().scope(scope).unwrap().read(Query::all()).limit(1_000).await
         };
         let events = world.on(host, read).unwrap().unwrap().events;
         events

@@ -1,7 +1,8 @@
 // The cells page: a map of the cells with the lag between them, and this cell's exports.
 
 import { request } from "./api.js";
-import { byId, bytes, fillTable, micros, s, setText } from "./draw.js";
+import { drawTexts } from "./cells.js";
+import { byId, bytes, micros, s, setText } from "./draw.js";
 import { whenShown } from "./pages.js";
 import { poller } from "./poll.js";
 
@@ -45,12 +46,12 @@ function draw(status) {
   drawMap(status);
   const leader = status.global_leader ? `is led by ${status.global_leader}` : "has no reachable majority";
   setText(byId("cells-global"), `The global group ${leader}. Its voters are ${status.global_voters.join(", ")}.`);
-  fillTable("cell-list", status.cells, (cell) => cell.name, (cell) => [
+  drawTexts(byId("cell-list"), status.cells, (cell) => cell.name, (cell) => [
     cell.name, cell.region, cell.name === status.cell ? "this cell" : cell.reachable ? "reachable" : "unreachable",
     cell.gateways.join(", "), time(cell.round_trip_ms), time(Math.max(-1, ...Object.values(cell.lag_ms))), cell.tenants.toLocaleString("en"),
   ], 2, (cell) => !cell.reachable);
   const rows = status.exports.flatMap((of) => (of.imports.length ? of.imports : [null]).map((from) => ({ of, from })));
-  fillTable("cell-exports", rows, ({ of, from }) => `${from?.from} ${of.name}`,
+  drawTexts(byId("cell-exports"), rows, ({ of, from }) => `${from?.from} ${of.name}`,
     ({ of, from }) => [of.name, from?.from ?? "–", importState(of, from), time(from?.lag_ms ?? null), bytes(of.sent_bytes)],
     2, ({ of, from }) => of.paused || Boolean(from?.problem));
 }

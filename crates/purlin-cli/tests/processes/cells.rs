@@ -1,0 +1,59 @@
+//! Tests of `purlin up --cells` and `purlin cells`. The simulator covers faults and exports.
+
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+
+use crate::support::{Background, Sandbox, free_ports};
+
+/// Starts three cells of one node each. The nodes drain when the result is dropped.
+fn three_cells(user: &Sandbox) -> Background {
+    let ((http, cluster), dir) = (free_ports(6), user.path("up"));
+    let ports = format!("--http-port {http} --cluster-port {cluster}");
+    let up =
+        user.spawn(&format!("up --cells 3 --nodes 1 --wan 20ms {ports} --data {}", dir.display()));
+    user.wait_for_output("--cluster ap cells ls", "led by");
+    up
+}
+
+#[test]
+fn a_tenant_is_handed_over_and_then_failed_over_when_its_region_is_killed() {
+    let user = Sandbox::new();
+    let _up = three_cells(&user);
+    user.expect_exit(0, "cells home acme eu");
+    user.expect_exit(0, "--cluster ap cells put acme/plan gold");
+    assert_eq!(user.json("cells home acme us")["epoch"], 2);
+    assert!(user.expect_exit(1, "cells put acme/plan x --if-version 0").contains("has version"));
+    assert!(user.expect_exit(1, "cells get acme/absent").contains("does not exist"));
+    user.wait_for_output("cells get acme/plan --copy", "gold");
+
+    let pid = std::fs::read_to_string(user.path("up/us/n2/pid")).unwrap();
+    kill(Pid::from_raw(pid.trim().parse().unwrap()), Signal::SIGKILL).unwrap();
+    user.wait_for_output("cells put owner acme --global", "");
+    assert!(user.expect_exit(1, "cells failover acme").contains("--yes-lose"));
+    user.expect_exit(0, "cells failover --cell us --to eu --yes-lose");
+    assert_eq!(user.expect_exit(0, "--cluster ap cells get acme/plan"), "gold");
+    assert!(user.expect_exit(3, "cells lost acme").contains("us has not reported"));
+}
+
+#[test]
+fn a_backup_brings_tenants_global_keys_and_counters_into_a_new_federation() {
+    let (old, new) = (Sandbox::new(), Sandbox::new());
+    let (up, file) = (three_cells(&old), old.path("eu.purlin"));
+    for line in ["cells home acme eu", "cells put acme/plan gold", "cells put owner acme --global"]
+    {
+        old.expect_exit(0, line);
+    }
+    old.expect_exit(0, "cells export crdt:cells/");
+    old.expect_exit(0, "counter add cells/visits 3");
+    old.expect_exit(0, &format!("backup {}", file.display()));
+    drop(up);
+
+    let _up = three_cells(&new);
+    new.expect_exit(0, &format!("restore {}", file.display()));
+    assert_eq!(new.expect_exit(0, "--cluster us cells get acme/plan"), "gold");
+    assert_eq!(new.expect_exit(0, "--cluster us cells get owner --global"), "acme");
+    new.expect_exit(0, "--cluster us cells export crdt:cells/");
+    new.wait_for_output("--cluster us counter get cells/visits", "3");
+}
