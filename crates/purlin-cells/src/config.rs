@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use purlin_core::NodeName;
-use purlin_host::config::{KeySpec, Kind, Problem, Settings, Value};
+use purlin_host::config::{KeySpec, Kind, Problem, Settings, value::Value};
 use purlin_net::{GossipKeys, TlsIdentity};
 
 /// Joins a cell and a node into the name of a gateway: `eu--n1`. The certificate proves both.
