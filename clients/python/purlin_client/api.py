@@ -27,6 +27,10 @@ class Client(BaseClient):
         return Caches(self)
 
     @property
+    def cells(self) -> Cells:
+        return Cells(self)
+
+    @property
     def cluster(self) -> Cluster:
         return Cluster(self)
 
@@ -304,6 +308,248 @@ class Caches(Group):
         :param cache: The name
         """
         request = Request("GET", f"/v1/caches/{segment(cache)}")
+        return self._client.send(request).json()
+
+
+class Cells(Group):
+    def export(self, *, name: str, direction: str | None = None, cells: str | None = None, budget: int | None = None, compress: bool | None = None) -> models.CellChanged:
+        """Declares an export of this cell, or replaces the one with its name. It crosses only between cells that
+        both declare it.
+
+        PUT /v1/cell-exports
+
+        :param name: `topics:PATTERN`, `crdt:PREFIX`, `flags[:PREFIX]`, `method:NAME`, `events:SCOPE` or `tenants`
+        :param direction: `both` (default), `send` or `receive`
+        :param cells: Only these cells, separated by commas; default: all
+        :param budget: Bytes per second to each cell, at least 1,024; default 4 MiB
+        :param compress: Default `true`
+        """
+        request = Request("PUT", "/v1/cell-exports", query={"name": name, "direction": direction, "cells": cells, "budget": budget, "compress": compress})
+        return self._client.send(request).json()
+
+    def forget(self, cell: str) -> models.CellChanged:
+        """Removes a cell that is lost for good, so that another cluster can take its name.
+
+        DELETE /v1/cells/{cell}
+
+        :param cell: The cell
+        """
+        request = Request("DELETE", f"/v1/cells/{segment(cell)}")
+        return self._client.send(request).json()
+
+    def global_get(self, key: str) -> models.CellKey:
+        """Reads a global key.
+
+        GET /v1/global/{key}
+
+        :param key: 1 to 1,024 bytes
+        """
+        request = Request("GET", f"/v1/global/{segment(key)}")
+        return self._client.send(request).json()
+
+    def global_list(self, *, prefix: str | None = None, after: str | None = None) -> models.CellKeyPage:
+        """Lists a page of the global keys.
+
+        GET /v1/global
+
+        :param prefix: Only keys with this prefix
+        :param after: The `next` value of the previous page
+        """
+        request = Request("GET", "/v1/global", query={"prefix": prefix, "after": after})
+        return self._client.send(request).json()
+
+    def global_put(self, key: str, body: bytes | str, *, if_version: int | None = None) -> models.CellKeyWritten:
+        """Writes a global key.
+
+        PUT /v1/global/{key}
+
+        :param key: 1 to 1,024 bytes
+        :param body: At most 128 KiB
+        :param if_version: Only if the key has this version; 0: only if it is absent
+        """
+        request = Request("PUT", f"/v1/global/{segment(key)}", query={"if_version": if_version}, data=body)
+        return self._client.send(request).json()
+
+    def global_remove(self, key: str, *, if_version: int | None = None) -> models.CellChanged:
+        """Deletes a global key.
+
+        DELETE /v1/global/{key}
+
+        :param key: 1 to 1,024 bytes
+        :param if_version: Only if the key has this version; 0: only if it is absent
+        """
+        request = Request("DELETE", f"/v1/global/{segment(key)}", query={"if_version": if_version})
+        return self._client.send(request).json()
+
+    def pause(self, *, name: str | None = None, paused: bool | None = None) -> models.CellChanged:
+        """Pauses or resumes an export of this cell, in both directions.
+
+        POST /v1/cell-exports/pause
+
+        :param name: The export; default: all
+        :param paused: `false` resumes; default `true`
+        """
+        request = Request("POST", "/v1/cell-exports/pause", query={"name": name, "paused": paused})
+        return self._client.send(request).json()
+
+    def regional_get(self, key: str, *, copy: bool | None = None) -> models.CellKey:
+        """Reads a key of a tenant, at its home.
+
+        GET /v1/regional/{key}
+
+        :param key: `TENANT/KEY`
+        :param copy: Reads this cell's copy, which may be stale, instead of the home's
+        """
+        request = Request("GET", f"/v1/regional/{segment(key)}", query={"copy": copy})
+        return self._client.send(request).json()
+
+    def regional_list(self, *, prefix: str, after: str | None = None, copy: bool | None = None) -> models.CellKeyPage:
+        """Lists a page of a tenant's keys.
+
+        GET /v1/regional
+
+        :param prefix: `TENANT/`, and optionally the beginning of the keys
+        :param after: The `next` value of the previous page
+        :param copy: Reads this cell's copy, which may be stale, instead of the home's
+        """
+        request = Request("GET", "/v1/regional", query={"prefix": prefix, "after": after, "copy": copy})
+        return self._client.send(request).json()
+
+    def regional_put(self, key: str, body: bytes | str, *, if_version: int | None = None) -> models.CellKeyWritten:
+        """Writes a key of a tenant, at its home.
+
+        PUT /v1/regional/{key}
+
+        :param key: `TENANT/KEY`
+        :param body: At most 128 KiB
+        :param if_version: Only if the key has this version; 0: only if it is absent
+        """
+        request = Request("PUT", f"/v1/regional/{segment(key)}", query={"if_version": if_version}, data=body)
+        return self._client.send(request).json()
+
+    def regional_remove(self, key: str, *, if_version: int | None = None) -> models.CellChanged:
+        """Deletes a key of a tenant, at its home.
+
+        DELETE /v1/regional/{key}
+
+        :param key: `TENANT/KEY`
+        :param if_version: Only if the key has this version; 0: only if it is absent
+        """
+        request = Request("DELETE", f"/v1/regional/{segment(key)}", query={"if_version": if_version})
+        return self._client.send(request).json()
+
+    def status(self) -> models.CellsReport:
+        """Reports the cells with their lag, the global group, and this cell's exports.
+
+        GET /v1/cells
+        """
+        request = Request("GET", "/v1/cells")
+        return self._client.send(request).json()
+
+    def tenants_discard_lost(self, tenant: str) -> models.CellChanged:
+        """Discards the list of lost writes, which ends its alarm.
+
+        DELETE /v1/tenants/{tenant}/lost
+
+        :param tenant: At most 64 lower-case letters, digits, `-`, `_` and `.`
+        """
+        request = Request("DELETE", f"/v1/tenants/{segment(tenant)}/lost")
+        return self._client.send(request).json()
+
+    def tenants_failover(self, tenant: str, *, to: str | None = None, epoch: int | None = None) -> models.FailoverPlan:
+        """Begins a forced failover. It loses the writes that the target has not received when the home's lease ends.
+
+        POST /v1/tenants/{tenant}/failover
+
+        :param tenant: At most 64 lower-case letters, digits, `-`, `_` and `.`
+        :param to: The standby that takes over; default: the one with the most writes
+        :param epoch: Only if the tenant still has this epoch, which makes the request safe to repeat
+        """
+        request = Request("POST", f"/v1/tenants/{segment(tenant)}/failover", query={"to": to, "epoch": epoch})
+        return self._client.send(request).json()
+
+    def tenants_get(self, tenant: str) -> models.TenantHome:
+        """Returns the home of a tenant.
+
+        GET /v1/tenants/{tenant}
+
+        :param tenant: At most 64 lower-case letters, digits, `-`, `_` and `.`
+        """
+        request = Request("GET", f"/v1/tenants/{segment(tenant)}")
+        return self._client.send(request).json()
+
+    def tenants_list(self, *, cell: str | None = None, after: str | None = None) -> models.TenantList:
+        """Lists a page of tenants with their homes.
+
+        GET /v1/tenants
+
+        :param cell: Only the tenants of this home
+        :param after: The `next` value of the previous page
+        """
+        request = Request("GET", "/v1/tenants", query={"cell": cell, "after": after})
+        return self._client.send(request).json()
+
+    def tenants_lost(self, tenant: str) -> models.LossList:
+        """Lists the writes that forced failovers have lost.
+
+        GET /v1/tenants/{tenant}/lost
+
+        :param tenant: At most 64 lower-case letters, digits, `-`, `_` and `.`
+        """
+        request = Request("GET", f"/v1/tenants/{segment(tenant)}/lost")
+        return self._client.send(request).json()
+
+    def tenants_put(self, tenant: str, *, cell: str | None = None, standbys: str | None = None) -> models.TenantHome:
+        """Creates a tenant, begins its planned handover, or sets its standbys. It is safe to repeat.
+
+        PUT /v1/tenants/{tenant}
+
+        :param tenant: At most 64 lower-case letters, digits, `-`, `_` and `.`
+        :param cell: The home; the current one cancels a handover
+        :param standbys: The cells that receive a copy, separated by commas, or `none`; a new tenant has two by default
+        """
+        request = Request("PUT", f"/v1/tenants/{segment(tenant)}", query={"cell": cell, "standbys": standbys})
+        return self._client.send(request).json()
+
+    def tenants_rehearse(self, tenant: str, *, to: str | None = None) -> models.FailoverPlan:
+        """Rehearses a failover, and changes nothing.
+
+        GET /v1/tenants/{tenant}/failover
+
+        :param tenant: At most 64 lower-case letters, digits, `-`, `_` and `.`
+        :param to: The standby that takes over; default: the one with the most writes
+        """
+        request = Request("GET", f"/v1/tenants/{segment(tenant)}/failover", query={"to": to})
+        return self._client.send(request).json()
+
+    def tenants_remove(self, tenant: str) -> models.CellChanged:
+        """Begins to remove a tenant with its keys in all cells.
+
+        DELETE /v1/tenants/{tenant}
+
+        :param tenant: At most 64 lower-case letters, digits, `-`, `_` and `.`
+        """
+        request = Request("DELETE", f"/v1/tenants/{segment(tenant)}")
+        return self._client.send(request).json()
+
+    def unexport(self, *, name: str) -> models.CellChanged:
+        """Removes an export of this cell. The data that has crossed stays.
+
+        DELETE /v1/cell-exports
+
+        :param name: `topics:PATTERN`, `crdt:PREFIX`, `flags[:PREFIX]`, `method:NAME`, `events:SCOPE` or `tenants`
+        """
+        request = Request("DELETE", "/v1/cell-exports", query={"name": name})
+        return self._client.send(request).json()
+
+    def voters(self, *, voters: str) -> models.CellChanged:
+        """Replaces the voters of the global group.
+
+        PUT /v1/cell-voters
+
+        :param voters: Gateways such as `eu--n1`, separated by commas
+        """
+        request = Request("PUT", "/v1/cell-voters", query={"voters": voters})
         return self._client.send(request).json()
 
 

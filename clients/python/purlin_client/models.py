@@ -316,6 +316,72 @@ class CatalogueReport(TypedDict):
     set: str
 
 
+class CellChanged(TypedDict):
+    """The result of a change."""
+    #: `false` if a deletion found no key.
+    changed: bool
+
+
+class CellKey(TypedDict):
+    """A key of a tenant, or a global key."""
+    #: The key. That of a tenant begins with `TENANT/`.
+    key: str
+    #: The value, if it is text.
+    value: NotRequired[str | None]
+    #: The value in base64, if it is not UTF-8.
+    value_base64: NotRequired[str | None]
+    #: The key's version. It is text, because it may exceed 2^53.
+    version: str
+
+
+class CellKeyPage(TypedDict):
+    """A page of keys, in order."""
+    #: The keys.
+    entries: List[CellKey]
+    #: The value to pass as `after` for the next page. `null` on the last page.
+    next: NotRequired[str | None]
+
+
+class CellKeyWritten(TypedDict):
+    """The result of writing a key."""
+    #: The key's new version.
+    version: str
+
+
+class CellReport(TypedDict):
+    """One cell of the federation."""
+    #: Its gateways that are alive.
+    gateways: List[str]
+    #: Its greatest lag behind each cell from which it receives.
+    lag_ms: Dict[str, int]
+    #: Its name.
+    name: str
+    #: Whether its active gateway has just replied.
+    reachable: bool
+    #: The `node.region` of its gateways, or else its name.
+    region: str
+    #: The shortest round trip to one of its gateways.
+    round_trip_ms: NotRequired[int | None]
+    #: The number of tenants whose home it is.
+    tenants: int
+
+
+class CellsReport(TypedDict):
+    """The federation, as this cell's active gateway sees it."""
+    #: The name of this cell.
+    cell: str
+    #: All cells, in order of name.
+    cells: List[CellReport]
+    #: This cell's exports, in order of name.
+    exports: List[ExportReport]
+    #: The node that is its active gateway.
+    gateway: str
+    #: The gateway that leads the global group, if that has a majority.
+    global_leader: NotRequired[str | None]
+    #: The voters of the global group.
+    global_voters: List[str]
+
+
 class ChangedJobs(TypedDict):
     """The result of a bulk action."""
     #: The number of selected jobs whose state allowed the action.
@@ -963,6 +1029,26 @@ class EventSubscriptions(TypedDict):
     subscriptions: List[EventSubscription]
 
 
+class ExportReport(TypedDict):
+    """One export of this cell."""
+    #: The bytes per second that it may send to each cell.
+    budget: int
+    #: The cells to which it is limited; empty for all.
+    cells: List[str]
+    #: Whether it is compressed.
+    compressed: bool
+    #: `both`, `send` or `receive`.
+    direction: str
+    #: What it receives from each other cell.
+    imports: List[ImportReport]
+    #: Its name, such as `topics:orders/**`.
+    name: str
+    #: Whether it is paused.
+    paused: bool
+    #: The bytes that this gateway has sent since it became active.
+    sent_bytes: int
+
+
 class FailedTry(TypedDict):
     """An error of a job."""
     #: The Unix time in milliseconds.
@@ -971,6 +1057,25 @@ class FailedTry(TypedDict):
     attempt: int
     #: The cause.
     error: str
+
+
+#: What a failover would do now.
+FailoverPlan = TypedDict("FailoverPlan", {
+    #: The epoch that the failover ends.
+    "epoch": 'int',
+    #: Its home.
+    "from": 'str',
+    #: The writes of the home that the standby lacks; `null` if the home does not reply.
+    "missing": 'NotRequired[int | None]',
+    #: The number of writes that this standby has.
+    "position": 'int',
+    #: The tenant.
+    "tenant": 'str',
+    #: The standby that takes over.
+    "to": 'str',
+    #: The longest time for which the standby waits for the home's lease to expire.
+    "wait_ms": 'int',
+})
 
 
 class FlagDefinition(TypedDict):
@@ -1128,6 +1233,20 @@ class HotKeyReport(TypedDict):
     key_base64: NotRequired[str | None]
     #: A lower bound on the key's share of recent reads, in thousandths.
     per_mille: int
+
+
+#: What one export receives from one cell.
+ImportReport = TypedDict("ImportReport", {
+    #: The messages, keys, events or tenants that the other cell has yet to send.
+    "behind": 'int',
+    #: The sending cell.
+    "from": 'str',
+    #: The time since this cell had everything; for a method, the duration of the last call. `null` if the
+    #: other cell does not send the export.
+    "lag_ms": 'NotRequired[int | None]',
+    #: Why nothing arrives.
+    "problem": 'NotRequired[str | None]',
+})
 
 
 class ImportedEvents(TypedDict):
@@ -1609,6 +1728,42 @@ class LogSourceReport(TypedDict):
     incarnation: int
     #: The node that stores the lines.
     node: str
+
+
+class LossList(TypedDict):
+    """The writes of a tenant that forced failovers have left behind."""
+    #: What each cell has reported. The former home has all; a standby may have some of them.
+    losses: List[LossReport]
+    #: The cells that do not reply or have not yet compared their copies. They may report more.
+    pending: List[str]
+
+
+class LossReport(TypedDict):
+    """The writes that one cell had to discard. They include writes whose outcome was unknown."""
+    #: The position of the last write that survived.
+    after: int
+    #: The cell.
+    cell: str
+    #: The last lost change of each key, in order.
+    changes: List[LostWrite]
+    #: `false` if more than 10,000 deletions were lost, so that some are not listed.
+    complete: bool
+    #: The epoch of its copy.
+    epoch: int
+    #: The number of lost writes.
+    writes: int
+
+
+class LostWrite(TypedDict):
+    """The last lost change of one key. A deletion has no value."""
+    #: The key.
+    key: str
+    #: The position of the write.
+    position: int
+    #: The value, if it is text.
+    value: NotRequired[str | None]
+    #: The value in base64, if it is not UTF-8.
+    value_base64: NotRequired[str | None]
 
 
 class MapReport(TypedDict):
@@ -3634,6 +3789,32 @@ class TableTransaction(TypedDict):
     fence: NotRequired[TableFence | None]
     #: The operations, at least one. Each sees the writes of those before it.
     operations: List[RowOperation]
+
+
+class TenantHome(TypedDict):
+    """Where a tenant lives."""
+    #: The cell that serves it.
+    cell: str
+    #: Grows with each change of the home. Use it as a fencing token.
+    epoch: int
+    #: If a forced failover began this epoch: the number of earlier writes that it kept.
+    forced_at: NotRequired[int | None]
+    #: The target of a handover or failover that is under way.
+    moving_to: NotRequired[str | None]
+    #: The cells that receive a copy.
+    standbys: List[str]
+    #: `ready`, `catching_up`, `handing_over`, `failing_over` or `removing`.
+    state: str
+    #: The tenant.
+    tenant: str
+
+
+class TenantList(TypedDict):
+    """A page of tenants, in order of name."""
+    #: The value to pass as `after` for the next page. `null` on the last page.
+    next: NotRequired[str | None]
+    #: The tenants.
+    tenants: List[TenantHome]
 
 
 class TenantWeight(TypedDict):

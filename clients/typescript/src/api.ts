@@ -8,6 +8,7 @@ export class Client extends BaseClient {
   readonly access = new Access(this);
   readonly backup = new Backup(this);
   readonly caches = new Caches(this);
+  readonly cells = new Cells(this);
   readonly cluster = new Cluster(this);
   readonly counters = new Counters(this);
   readonly elections = new Elections(this);
@@ -217,6 +218,290 @@ export class Caches extends Group {
    */
   async stats(cache: string): Promise<models.CacheReport> {
     return (await this.client.send({ method: "GET", path: `/v1/caches/${segment(cache)}` })).json();
+  }
+}
+
+export class Cells extends Group {
+  /**
+   * Declares an export of this cell, or replaces the one with its name. It crosses only between cells that
+   * both declare it.
+   *
+   * `PUT /v1/cell-exports`
+   */
+  async export(options: {
+    /** `topics:PATTERN`, `crdt:PREFIX`, `flags[:PREFIX]`, `method:NAME`, `events:SCOPE` or `tenants` */
+    name: string;
+    /** `both` (default), `send` or `receive` */
+    direction?: string;
+    /** Only these cells, separated by commas; default: all */
+    cells?: string;
+    /** Bytes per second to each cell, at least 1,024; default 4 MiB */
+    budget?: models.Int64;
+    /** Default `true` */
+    compress?: boolean;
+  }): Promise<models.CellChanged> {
+    return (await this.client.send({ method: "PUT", path: `/v1/cell-exports`, query: { name: options.name, direction: options.direction, cells: options.cells, budget: options.budget, compress: options.compress } })).json();
+  }
+
+  /**
+   * Removes a cell that is lost for good, so that another cluster can take its name.
+   *
+   * `DELETE /v1/cells/{cell}`
+   * @param cell The cell
+   */
+  async forget(cell: string): Promise<models.CellChanged> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/cells/${segment(cell)}` })).json();
+  }
+
+  /**
+   * Reads a global key.
+   *
+   * `GET /v1/global/{key}`
+   * @param key 1 to 1,024 bytes
+   */
+  async globalGet(key: string): Promise<models.CellKey> {
+    return (await this.client.send({ method: "GET", path: `/v1/global/${segment(key)}` })).json();
+  }
+
+  /**
+   * Lists a page of the global keys.
+   *
+   * `GET /v1/global`
+   */
+  async globalList(options: {
+    /** Only keys with this prefix */
+    prefix?: string;
+    /** The `next` value of the previous page */
+    after?: string;
+  } = {}): Promise<models.CellKeyPage> {
+    return (await this.client.send({ method: "GET", path: `/v1/global`, query: { prefix: options.prefix, after: options.after } })).json();
+  }
+
+  /**
+   * Writes a global key.
+   *
+   * `PUT /v1/global/{key}`
+   * @param key 1 to 1,024 bytes
+   * @param body At most 128 KiB
+   */
+  async globalPut(key: string, body: Uint8Array | string, options: {
+    /** Only if the key has this version; 0: only if it is absent */
+    if_version?: models.Int64;
+  } = {}): Promise<models.CellKeyWritten> {
+    return (await this.client.send({ method: "PUT", path: `/v1/global/${segment(key)}`, query: { if_version: options.if_version }, data: body })).json();
+  }
+
+  /**
+   * Deletes a global key.
+   *
+   * `DELETE /v1/global/{key}`
+   * @param key 1 to 1,024 bytes
+   */
+  async globalRemove(key: string, options: {
+    /** Only if the key has this version; 0: only if it is absent */
+    if_version?: models.Int64;
+  } = {}): Promise<models.CellChanged> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/global/${segment(key)}`, query: { if_version: options.if_version } })).json();
+  }
+
+  /**
+   * Pauses or resumes an export of this cell, in both directions.
+   *
+   * `POST /v1/cell-exports/pause`
+   */
+  async pause(options: {
+    /** The export; default: all */
+    name?: string;
+    /** `false` resumes; default `true` */
+    paused?: boolean;
+  } = {}): Promise<models.CellChanged> {
+    return (await this.client.send({ method: "POST", path: `/v1/cell-exports/pause`, query: { name: options.name, paused: options.paused } })).json();
+  }
+
+  /**
+   * Reads a key of a tenant, at its home.
+   *
+   * `GET /v1/regional/{key}`
+   * @param key `TENANT/KEY`
+   */
+  async regionalGet(key: string, options: {
+    /** Reads this cell's copy, which may be stale, instead of the home's */
+    copy?: boolean;
+  } = {}): Promise<models.CellKey> {
+    return (await this.client.send({ method: "GET", path: `/v1/regional/${segment(key)}`, query: { copy: options.copy } })).json();
+  }
+
+  /**
+   * Lists a page of a tenant's keys.
+   *
+   * `GET /v1/regional`
+   */
+  async regionalList(options: {
+    /** `TENANT/`, and optionally the beginning of the keys */
+    prefix: string;
+    /** The `next` value of the previous page */
+    after?: string;
+    /** Reads this cell's copy, which may be stale, instead of the home's */
+    copy?: boolean;
+  }): Promise<models.CellKeyPage> {
+    return (await this.client.send({ method: "GET", path: `/v1/regional`, query: { prefix: options.prefix, after: options.after, copy: options.copy } })).json();
+  }
+
+  /**
+   * Writes a key of a tenant, at its home.
+   *
+   * `PUT /v1/regional/{key}`
+   * @param key `TENANT/KEY`
+   * @param body At most 128 KiB
+   */
+  async regionalPut(key: string, body: Uint8Array | string, options: {
+    /** Only if the key has this version; 0: only if it is absent */
+    if_version?: models.Int64;
+  } = {}): Promise<models.CellKeyWritten> {
+    return (await this.client.send({ method: "PUT", path: `/v1/regional/${segment(key)}`, query: { if_version: options.if_version }, data: body })).json();
+  }
+
+  /**
+   * Deletes a key of a tenant, at its home.
+   *
+   * `DELETE /v1/regional/{key}`
+   * @param key `TENANT/KEY`
+   */
+  async regionalRemove(key: string, options: {
+    /** Only if the key has this version; 0: only if it is absent */
+    if_version?: models.Int64;
+  } = {}): Promise<models.CellChanged> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/regional/${segment(key)}`, query: { if_version: options.if_version } })).json();
+  }
+
+  /**
+   * Reports the cells with their lag, the global group, and this cell's exports.
+   *
+   * `GET /v1/cells`
+   */
+  async status(): Promise<models.CellsReport> {
+    return (await this.client.send({ method: "GET", path: `/v1/cells` })).json();
+  }
+
+  /**
+   * Discards the list of lost writes, which ends its alarm.
+   *
+   * `DELETE /v1/tenants/{tenant}/lost`
+   * @param tenant At most 64 lower-case letters, digits, `-`, `_` and `.`
+   */
+  async tenantsDiscardLost(tenant: string): Promise<models.CellChanged> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/tenants/${segment(tenant)}/lost` })).json();
+  }
+
+  /**
+   * Begins a forced failover. It loses the writes that the target has not received when the home's lease ends.
+   *
+   * `POST /v1/tenants/{tenant}/failover`
+   * @param tenant At most 64 lower-case letters, digits, `-`, `_` and `.`
+   */
+  async tenantsFailover(tenant: string, options: {
+    /** The standby that takes over; default: the one with the most writes */
+    to?: string;
+    /** Only if the tenant still has this epoch, which makes the request safe to repeat */
+    epoch?: models.Int64;
+  } = {}): Promise<models.FailoverPlan> {
+    return (await this.client.send({ method: "POST", path: `/v1/tenants/${segment(tenant)}/failover`, query: { to: options.to, epoch: options.epoch } })).json();
+  }
+
+  /**
+   * Returns the home of a tenant.
+   *
+   * `GET /v1/tenants/{tenant}`
+   * @param tenant At most 64 lower-case letters, digits, `-`, `_` and `.`
+   */
+  async tenantsGet(tenant: string): Promise<models.TenantHome> {
+    return (await this.client.send({ method: "GET", path: `/v1/tenants/${segment(tenant)}` })).json();
+  }
+
+  /**
+   * Lists a page of tenants with their homes.
+   *
+   * `GET /v1/tenants`
+   */
+  async tenantsList(options: {
+    /** Only the tenants of this home */
+    cell?: string;
+    /** The `next` value of the previous page */
+    after?: string;
+  } = {}): Promise<models.TenantList> {
+    return (await this.client.send({ method: "GET", path: `/v1/tenants`, query: { cell: options.cell, after: options.after } })).json();
+  }
+
+  /**
+   * Lists the writes that forced failovers have lost.
+   *
+   * `GET /v1/tenants/{tenant}/lost`
+   * @param tenant At most 64 lower-case letters, digits, `-`, `_` and `.`
+   */
+  async tenantsLost(tenant: string): Promise<models.LossList> {
+    return (await this.client.send({ method: "GET", path: `/v1/tenants/${segment(tenant)}/lost` })).json();
+  }
+
+  /**
+   * Creates a tenant, begins its planned handover, or sets its standbys. It is safe to repeat.
+   *
+   * `PUT /v1/tenants/{tenant}`
+   * @param tenant At most 64 lower-case letters, digits, `-`, `_` and `.`
+   */
+  async tenantsPut(tenant: string, options: {
+    /** The home; the current one cancels a handover */
+    cell?: string;
+    /** The cells that receive a copy, separated by commas, or `none`; a new tenant has two by default */
+    standbys?: string;
+  } = {}): Promise<models.TenantHome> {
+    return (await this.client.send({ method: "PUT", path: `/v1/tenants/${segment(tenant)}`, query: { cell: options.cell, standbys: options.standbys } })).json();
+  }
+
+  /**
+   * Rehearses a failover, and changes nothing.
+   *
+   * `GET /v1/tenants/{tenant}/failover`
+   * @param tenant At most 64 lower-case letters, digits, `-`, `_` and `.`
+   */
+  async tenantsRehearse(tenant: string, options: {
+    /** The standby that takes over; default: the one with the most writes */
+    to?: string;
+  } = {}): Promise<models.FailoverPlan> {
+    return (await this.client.send({ method: "GET", path: `/v1/tenants/${segment(tenant)}/failover`, query: { to: options.to } })).json();
+  }
+
+  /**
+   * Begins to remove a tenant with its keys in all cells.
+   *
+   * `DELETE /v1/tenants/{tenant}`
+   * @param tenant At most 64 lower-case letters, digits, `-`, `_` and `.`
+   */
+  async tenantsRemove(tenant: string): Promise<models.CellChanged> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/tenants/${segment(tenant)}` })).json();
+  }
+
+  /**
+   * Removes an export of this cell. The data that has crossed stays.
+   *
+   * `DELETE /v1/cell-exports`
+   */
+  async unexport(options: {
+    /** `topics:PATTERN`, `crdt:PREFIX`, `flags[:PREFIX]`, `method:NAME`, `events:SCOPE` or `tenants` */
+    name: string;
+  }): Promise<models.CellChanged> {
+    return (await this.client.send({ method: "DELETE", path: `/v1/cell-exports`, query: { name: options.name } })).json();
+  }
+
+  /**
+   * Replaces the voters of the global group.
+   *
+   * `PUT /v1/cell-voters`
+   */
+  async voters(options: {
+    /** Gateways such as `eu--n1`, separated by commas */
+    voters: string;
+  }): Promise<models.CellChanged> {
+    return (await this.client.send({ method: "PUT", path: `/v1/cell-voters`, query: { voters: options.voters } })).json();
   }
 }
 

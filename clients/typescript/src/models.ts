@@ -325,6 +325,72 @@ export interface CatalogueReport {
   set: string;
 }
 
+/** The result of a change. */
+export interface CellChanged {
+  /** `false` if a deletion found no key. */
+  changed: boolean;
+}
+
+/** A key of a tenant, or a global key. */
+export interface CellKey {
+  /** The key. That of a tenant begins with `TENANT/`. */
+  key: string;
+  /** The value, if it is text. */
+  value?: string | null;
+  /** The value in base64, if it is not UTF-8. */
+  value_base64?: string | null;
+  /** The key's version. It is text, because it may exceed 2^53. */
+  version: string;
+}
+
+/** A page of keys, in order. */
+export interface CellKeyPage {
+  /** The keys. */
+  entries: Array<CellKey>;
+  /** The value to pass as `after` for the next page. `null` on the last page. */
+  next?: string | null;
+}
+
+/** The result of writing a key. */
+export interface CellKeyWritten {
+  /** The key's new version. */
+  version: string;
+}
+
+/** One cell of the federation. */
+export interface CellReport {
+  /** Its gateways that are alive. */
+  gateways: Array<string>;
+  /** Its greatest lag behind each cell from which it receives. */
+  lag_ms: Record<string, Int64>;
+  /** Its name. */
+  name: string;
+  /** Whether its active gateway has just replied. */
+  reachable: boolean;
+  /** The `node.region` of its gateways, or else its name. */
+  region: string;
+  /** The shortest round trip to one of its gateways. */
+  round_trip_ms?: Int64 | null;
+  /** The number of tenants whose home it is. */
+  tenants: Int64;
+}
+
+/** The federation, as this cell's active gateway sees it. */
+export interface CellsReport {
+  /** The name of this cell. */
+  cell: string;
+  /** All cells, in order of name. */
+  cells: Array<CellReport>;
+  /** This cell's exports, in order of name. */
+  exports: Array<ExportReport>;
+  /** The node that is its active gateway. */
+  gateway: string;
+  /** The gateway that leads the global group, if that has a majority. */
+  global_leader?: string | null;
+  /** The voters of the global group. */
+  global_voters: Array<string>;
+}
+
 /** The result of a bulk action. */
 export interface ChangedJobs {
   /** The number of selected jobs whose state allowed the action. */
@@ -994,6 +1060,26 @@ export interface EventSubscriptions {
   subscriptions: Array<EventSubscription>;
 }
 
+/** One export of this cell. */
+export interface ExportReport {
+  /** The bytes per second that it may send to each cell. */
+  budget: Int64;
+  /** The cells to which it is limited; empty for all. */
+  cells: Array<string>;
+  /** Whether it is compressed. */
+  compressed: boolean;
+  /** `both`, `send` or `receive`. */
+  direction: string;
+  /** What it receives from each other cell. */
+  imports: Array<ImportReport>;
+  /** Its name, such as `topics:orders/**`. */
+  name: string;
+  /** Whether it is paused. */
+  paused: boolean;
+  /** The bytes that this gateway has sent since it became active. */
+  sent_bytes: Int64;
+}
+
 /** An error of a job. */
 export interface FailedTry {
   /** The Unix time in milliseconds. */
@@ -1002,6 +1088,24 @@ export interface FailedTry {
   attempt: number;
   /** The cause. */
   error: string;
+}
+
+/** What a failover would do now. */
+export interface FailoverPlan {
+  /** The epoch that the failover ends. */
+  epoch: Int64;
+  /** Its home. */
+  from: string;
+  /** The writes of the home that the standby lacks; `null` if the home does not reply. */
+  missing?: Int64 | null;
+  /** The number of writes that this standby has. */
+  position: Int64;
+  /** The tenant. */
+  tenant: string;
+  /** The standby that takes over. */
+  to: string;
+  /** The longest time for which the standby waits for the home's lease to expire. */
+  wait_ms: Int64;
 }
 
 /**
@@ -1166,6 +1270,21 @@ export interface HotKeyReport {
   key_base64?: string | null;
   /** A lower bound on the key's share of recent reads, in thousandths. */
   per_mille: number;
+}
+
+/** What one export receives from one cell. */
+export interface ImportReport {
+  /** The messages, keys, events or tenants that the other cell has yet to send. */
+  behind: Int64;
+  /** The sending cell. */
+  from: string;
+  /**
+   * The time since this cell had everything; for a method, the duration of the last call. `null` if the
+   * other cell does not send the export.
+   */
+  lag_ms?: Int64 | null;
+  /** Why nothing arrives. */
+  problem?: string | null;
 }
 
 /** The result of an import. */
@@ -1657,6 +1776,42 @@ export interface LogSourceReport {
   incarnation: Int64;
   /** The node that stores the lines. */
   node: string;
+}
+
+/** The writes of a tenant that forced failovers have left behind. */
+export interface LossList {
+  /** What each cell has reported. The former home has all; a standby may have some of them. */
+  losses: Array<LossReport>;
+  /** The cells that do not reply or have not yet compared their copies. They may report more. */
+  pending: Array<string>;
+}
+
+/** The writes that one cell had to discard. They include writes whose outcome was unknown. */
+export interface LossReport {
+  /** The position of the last write that survived. */
+  after: Int64;
+  /** The cell. */
+  cell: string;
+  /** The last lost change of each key, in order. */
+  changes: Array<LostWrite>;
+  /** `false` if more than 10,000 deletions were lost, so that some are not listed. */
+  complete: boolean;
+  /** The epoch of its copy. */
+  epoch: Int64;
+  /** The number of lost writes. */
+  writes: Int64;
+}
+
+/** The last lost change of one key. A deletion has no value. */
+export interface LostWrite {
+  /** The key. */
+  key: string;
+  /** The position of the write. */
+  position: Int64;
+  /** The value, if it is text. */
+  value?: string | null;
+  /** The value in base64, if it is not UTF-8. */
+  value_base64?: string | null;
 }
 
 /** `GET /v1/maps/{name}`: entries in key order. */
@@ -3766,6 +3921,32 @@ export interface TableTransaction {
   fence?: TableFence | null;
   /** The operations, at least one. Each sees the writes of those before it. */
   operations: Array<RowOperation>;
+}
+
+/** Where a tenant lives. */
+export interface TenantHome {
+  /** The cell that serves it. */
+  cell: string;
+  /** Grows with each change of the home. Use it as a fencing token. */
+  epoch: Int64;
+  /** If a forced failover began this epoch: the number of earlier writes that it kept. */
+  forced_at?: Int64 | null;
+  /** The target of a handover or failover that is under way. */
+  moving_to?: string | null;
+  /** The cells that receive a copy. */
+  standbys: Array<string>;
+  /** `ready`, `catching_up`, `handing_over`, `failing_over` or `removing`. */
+  state: string;
+  /** The tenant. */
+  tenant: string;
+}
+
+/** A page of tenants, in order of name. */
+export interface TenantList {
+  /** The value to pass as `after` for the next page. `null` on the last page. */
+  next?: string | null;
+  /** The tenants. */
+  tenants: Array<TenantHome>;
 }
 
 /** A tenant's share of a queue. */
