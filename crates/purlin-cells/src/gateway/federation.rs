@@ -24,8 +24,8 @@ use purlin_consensus::{
 use purlin_core::{ClusterName, Incarnation, NodeId, NodeName, Outcome};
 use purlin_host::{BoxError, Host};
 use purlin_net::{
-    CallError, CallOptions, ChannelId, Direction, Effect, FaultRule, GossipKeys, Lane, PeerEvent,
-    RefusalCode, Rejection, Rpc, TlsIdentity, Transport, TransportConfig,
+    CallError, CallOptions, ChannelId, Direction, Effect, FaultRule, GossipKeys, KeepAlive, Lane,
+    PeerEvent, RefusalCode, Rejection, Rpc, TlsIdentity, Transport, TransportConfig,
 };
 use purlin_process::Processes;
 use tokio::{
@@ -45,6 +45,7 @@ pub(super) const GLOBAL: &str = "global";
 /// A gateway's incarnation ends with these bits of its cell's id. The transport can therefore refuse the
 /// gateway of a second cluster with the same name, before it supersedes the first.
 const TAG_BITS: u32 = 20;
+const SILENT_AFTER_MIN: Duration = Duration::from_millis(1_600);
 const LEAVE_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -229,6 +230,9 @@ fn transport_config(
     let bind = section.bind.ok_or("cells.bind is not set")?;
     let mut config = TransportConfig::new(ClusterName::parse("cells")?, id, bind, tls, gossip);
     (config.advertise, config.sets_gauges) = (section.advertise, false);
+    // A gateway that is no voter learns that the global leader is lost only when its connection ends.
+    let silent_after = (section.round_trip_max * 8).max(SILENT_AFTER_MIN);
+    config.keep_alive = KeepAlive { interval: silent_after / 4, silent_after };
     config.network = Arc::clone(&host.transport()?.config().network);
     config.revocation_file = host.settings().path("cells.revocation_file");
     Ok(config)

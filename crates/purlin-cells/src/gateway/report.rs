@@ -251,9 +251,9 @@ impl Gateway {
             ));
         }
         if !me.added_round_trip.is_zero() {
-            facts
-                .gateways
-                .push("cells.added_round_trip delays all traffic to other cells".to_owned());
+            facts.gateways.push(
+                "remove cells.added_round_trip, which delays all traffic to other cells".to_owned(),
+            );
         }
         let homed = view
             .homes

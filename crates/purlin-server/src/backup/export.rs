@@ -19,8 +19,9 @@ use crate::{
 pub(super) const READ_WITHIN: Duration = Duration::from_secs(10);
 /// The group that stores keys and sequences.
 const MAIN_GROUP: &str = "main";
-/// The names of the groups of shards, events and tables begin with these. Their parts copy their data.
-const COPIED_GROUP_PREFIXES: [&str; 3] = ["purlin.shard.", "purlin.events.", "purlin.tables."];
+/// The names of the groups of cells, shards, events and tables begin with these. Their parts copy their data.
+const COPIED_GROUP_PREFIXES: [&str; 4] =
+    ["purlin.cells", "purlin.shard.", "purlin.events.", "purlin.tables."];
 
 /// A copy of the cluster's data, without the pages of most parts. Values share their memory with the running node.
 #[derive(Debug)]

@@ -118,7 +118,8 @@ fn a_paused_topic_catches_up_from_its_buffer_and_reports_the_gap() {
     assert!(alarms(&mut world, "b1").contains("topics:x is paused in a"));
     on(&mut world, "a1", async |node| node.cells().pause(None, false).await);
     wait(&mut world, secs(5));
-    assert_eq!((received.lock()[0].as_str(), received.lock().len()), ("4        after 4", 16));
+    let received = received.lock();
+    assert_eq!((received[0].as_str(), received.len()), ("4        after 4", 16));
 }
 
 #[test]
