@@ -147,6 +147,13 @@ impl CellsSection {
         ];
         let of_gateway = [
             (self.bind.is_none(), "cells.bind", "is not set, but this node is in cells.gateways"),
+            (
+                self.bind.is_some_and(|it| {
+                    it.port() != 0 && Some(it) == settings.address("cluster.bind")
+                }),
+                "cells.bind",
+                "is also cluster.bind: choose another port",
+            ),
             (is_unspecified, "cells.advertise", "must be an address that other cells can reach"),
             (
                 self.voters.is_empty(),

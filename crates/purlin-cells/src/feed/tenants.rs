@@ -38,7 +38,14 @@ impl Source {
         ask: &[u8],
         limits: Limits,
     ) -> Result<(ByteVec, u64), CellError> {
-        self.wants.extend(wire::decode::<Vec<(String, Want)>>(ask)?);
+        for (tenant, want) in wire::decode::<Vec<(String, Want)>>(ask)? {
+            if gateway
+                .state(|state| state.copies.get(&tenant).is_some_and(|copy| copy.is_behind(want)))?
+            {
+                Box::pin(gateway.restart_epoch(&tenant, want.epoch)).await?;
+            }
+            self.wants.insert(tenant, want);
+        }
         CellError::check_size("the number of wanted tenants", self.wants.len(), 2 * TENANTS_MAX)?;
         let page = gateway.wait_for(|state| {
             let (shipments, behind) = self.page(gateway, state, cell, limits.bytes_max);

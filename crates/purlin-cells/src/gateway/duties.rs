@@ -113,6 +113,16 @@ impl Gateway {
         results.into_iter().collect()
     }
 
+    /// Fails `tenant` over to its own home. The standbys then report the writes that the home has lost.
+    pub(crate) async fn restart_epoch(&self, tenant: &str, epoch: u64) -> Result<(), CellError> {
+        tracing::error!(
+            tenant,
+            "a standby has writes that this home lacks, so its disks are older"
+        );
+        self.report(tenant.to_owned(), Change::Failover(self.config.name.clone(), epoch)).await?;
+        self.read_directory(WITHIN).await
+    }
+
     async fn report(&self, tenant: String, change: Change) -> Result<(), CellError> {
         tracing::info!(tenant, ?change, "reporting to the directory");
         Box::pin(self.global_command(directory::Command::Tenant(tenant, change), WITHIN))

@@ -156,6 +156,13 @@ impl TenantCopy {
         (progress.closed < epoch && !is_of_removed).then_some(Want { epoch, cursor, is_current })
     }
 
+    /// Whether the standby has writes of this home that it lacks, because it has started from an old disk.
+    pub(crate) fn is_behind(&self, want: Want) -> bool {
+        self.progress.is_open(want.epoch)
+            && want.is_current
+            && want.cursor.position > self.progress.head
+    }
+
     /// Returns the home's next shipment for `want`, if there is one.
     pub(crate) fn ship(&self, want: Want, bytes_max: usize) -> Option<Shipment> {
         let Progress { epoch, owned, closed, head, .. } = self.progress;

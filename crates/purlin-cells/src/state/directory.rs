@@ -233,13 +233,22 @@ impl Directory {
 
     fn forget(&mut self, cell: &str) -> Result<(), CellError> {
         self.check_cell(cell)?;
+        // A lost home cannot confirm a removal.
+        let removed = self
+            .homes
+            .iter()
+            .filter(|(_, it)| it.cell == cell && it.phase() == Some(Phase::Removal));
+        for tenant in removed.map(|(tenant, _)| tenant.clone()).collect::<Vec<_>>() {
+            self.store(tenant, None);
+            self.version += 1;
+        }
         let is_target = |home: &Assignment| home.change.as_ref().is_some_and(|(to, _)| to == cell);
         if let Some((tenant, _)) =
             self.homes.iter().find(|(_, it)| it.cell == cell || is_target(it))
         {
             return Err(CellError::Invalid(format!(
-                "{cell} is the home of {tenant}: move its tenants first, with `purlin cells home` or \
-                 `purlin cells failover --cell {cell}`"
+                "{cell} is the home of {tenant}: run `purlin cells failover --cell {cell}` first, and \
+                 `purlin cells remove` for a tenant without a standby"
             )));
         }
         let affected = self.homes.iter().filter(|(_, home)| home.has_copy_in(cell));

@@ -229,6 +229,29 @@ fn a_second_cluster_cannot_take_the_name_of_a_cell() {
     assert_eq!(it.home().standbys, ["c"]);
 }
 
+#[test]
+fn a_lost_cell_is_forgotten_with_the_tenants_that_are_being_removed() {
+    let mut it = Federation::new();
+    it.change(Change::Remove).unwrap();
+    it.directory.run(directory::Command::Forget("a".into())).unwrap();
+    assert!(it.directory.homes.is_empty());
+}
+
+#[test]
+fn a_home_with_an_old_disk_begins_an_epoch_in_which_its_standby_reports_the_loss() {
+    let mut it = Federation::new();
+    let old = snapshot(&it.cells["a"]);
+    it.write("a", "x", Some("1")).unwrap();
+    it.ship("b");
+    it.cells.insert("a", CellState::restore(&mut SnapshotReader::new(&mut &old[..])).unwrap());
+    assert!(
+        it.cells["a"].copies["t"].is_behind(it.cells["b"].copies["t"].want(&it.home()).unwrap())
+    );
+    it.fail_over("a");
+    it.ship("b");
+    assert_eq!((it.keys("b"), it.cells["b"].copies["t"].losses.len()), (String::new(), 1));
+}
+
 fn snapshot(machine: &impl Machine) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut writer = SnapshotWriter::new(&mut bytes);

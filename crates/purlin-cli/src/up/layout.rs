@@ -300,15 +300,15 @@ mod tests {
 
     fn plan() -> Vec<NodePlan> {
         vec![
-            NodePlan { name: "n1".into(), http_port: 5001, cluster_port: 6001 },
-            NodePlan { name: "n2".into(), http_port: 5002, cluster_port: 6002 },
+            NodePlan { name: "n1".into(), http_port: 5001, cluster_port: 6001, gateway_port: None },
+            NodePlan { name: "n2".into(), http_port: 5002, cluster_port: 6002, gateway_port: None },
         ]
     }
 
     #[test]
     fn up_writes_a_valid_config() {
         let dir = tempfile::tempdir().unwrap();
-        let layout = Layout::prepare(dir.path(), &plan(), &args()).unwrap();
+        let layout = Layout::prepare(dir.path(), &plan(), &args(), None).unwrap();
         let config =
             purlin::Sources::new().file(layout.nodes[1].dir.join("purlin.toml")).load().unwrap();
         config.check().unwrap();
@@ -323,15 +323,16 @@ mod tests {
     #[test]
     fn a_second_start_keeps_the_credentials() {
         let dir = tempfile::tempdir().unwrap();
-        let first = Layout::prepare(dir.path(), &plan(), &args()).unwrap();
+        let first = Layout::prepare(dir.path(), &plan(), &args(), None).unwrap();
         let keep = |name: &str| fs::read(dir.path().join(name)).unwrap();
         let before = [keep("ca/ca.pem"), keep("ca/gossip.key"), keep("admin.token")];
-        let Err(Failure::NotDone(text)) = Layout::prepare(dir.path(), &plan(), &args()) else {
+        let Err(Failure::NotDone(text)) = Layout::prepare(dir.path(), &plan(), &args(), None)
+        else {
             panic!("held twice")
         };
         assert!(text.contains("already running (pid"), "{text}");
         drop(first);
-        Layout::prepare(dir.path(), &plan(), &args()).unwrap();
+        Layout::prepare(dir.path(), &plan(), &args(), None).unwrap();
         assert_eq!(before, [keep("ca/ca.pem"), keep("ca/gossip.key"), keep("admin.token")]);
     }
 
@@ -339,7 +340,7 @@ mod tests {
     fn only_the_owner_can_read_secrets() {
         use std::os::unix::fs::PermissionsExt as _;
         let dir = tempfile::tempdir().unwrap();
-        drop(Layout::prepare(dir.path(), &plan(), &args()).unwrap());
+        drop(Layout::prepare(dir.path(), &plan(), &args(), None).unwrap());
         for name in ["admin.token", "ca/gossip.key", "ca/ca.key", "n1/node.key"] {
             let mode = fs::metadata(dir.path().join(name)).unwrap().permissions().mode();
             assert_eq!(mode & 0o077, 0, "{name} has mode {mode:o}");

@@ -139,7 +139,10 @@ mod tests {
     #[test]
     fn each_node_has_the_next_ports() {
         let plan = plan(&UpArgs::of(&["--nodes", "2", "--http-port", "5000"])).unwrap();
-        assert_eq!(plan[1], NodePlan { name: "n2".into(), http_port: 5001, cluster_port: 7401 });
+        assert_eq!(
+            plan[1],
+            NodePlan { name: "n2".into(), http_port: 5001, cluster_port: 7401, gateway_port: None }
+        );
     }
 
     #[test]
@@ -153,7 +156,8 @@ mod tests {
     fn the_error_for_a_used_port_names_its_process() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        let plan = [NodePlan { name: "n1".into(), http_port: port, cluster_port: 0 }];
+        let plan =
+            [NodePlan { name: "n1".into(), http_port: port, cluster_port: 0, gateway_port: None }];
         let Err(Failure::NotDone(text)) = probe(&plan) else { panic!("the port is taken") };
         assert!(text.contains(&format!("TCP port {port}")), "{text}");
         assert!(text.contains(&format!("(pid {})", std::process::id())), "{text}");
