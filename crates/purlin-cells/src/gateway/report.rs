@@ -179,7 +179,21 @@ impl Gateway {
         };
         let gone =
             cells.iter().filter(|(name, it)| **name != self.config.name && is_gone(name, it.id));
-        gone.map(|(name, _)| format!("no gateway of the cell {name} is reachable")).collect()
+        gone.map(|(name, _)| format!("no gateway of the cell {name} is reachable"))
+            .chain(self.missing_voters())
+            .collect()
+    }
+
+    fn missing_voters(&self) -> Vec<String> {
+        let Ok(view) = self.federation().map(|it| it.rpc.cluster().view()) else {
+            return Vec::new();
+        };
+        let is_missing = |voter: &NodeName| !view.get(voter).is_some_and(|it| it.is_reachable());
+        let advice = "start it, or replace it with `purlin cells voters`";
+        let missing = self.voters().into_iter().filter(is_missing);
+        missing
+            .map(|voter| format!("{voter}, a voter of the global group, is unreachable: {advice}"))
+            .collect()
     }
 
     fn export_problems(&self, feeds: &Feeds) -> Vec<String> {
@@ -194,8 +208,10 @@ impl Gateway {
                 if let Some(seconds) =
                     import.lag_ms.filter(|ms| *ms > millis(LAG_MAX)).map(|ms| ms / 1_000)
                 {
-                    let why =
-                        import.problem.as_deref().unwrap_or("its budget there may be too small");
+                    let why = import
+                        .problem
+                        .as_deref()
+                        .unwrap_or("it is catching up, or its budget there is too small");
                     problems.push(format!("{name} lags {seconds} s behind {}: {why}", import.from));
                 }
             }
@@ -233,7 +249,7 @@ impl Gateway {
     pub(crate) fn facts(&self) -> Option<(CellFacts, (u64, u64))> {
         let (feeds, voters, mut facts) = (self.active()?, self.voters(), CellFacts::default());
         facts.exports = self.export_problems(&feeds);
-        let bytes = self.state(|state| state.bytes).ok()?;
+        let (bytes, missing) = (self.state(|state| state.bytes).ok()?, self.missing_voters());
         let (view, me) = (self.view.lock(), &self.config);
         let region = |cell: &str| {
             view.cells.get(cell).map_or_else(|| cell.to_owned(), |it| it.region.clone())
@@ -244,6 +260,7 @@ impl Gateway {
         facts.voters = needed
             .map(|(region, count)| format!("{region} has {count} of the {} voters", voters.len()))
             .collect();
+        facts.voters.extend(missing);
         if me.gateways.len() < 3 {
             facts.gateways.push(format!(
                 "cells.gateways lists {} of the 3 nodes that tolerate a failure",

@@ -63,6 +63,8 @@ impl Write {
     pub(crate) fn check(&self) -> Result<(), CellError> {
         if self.key.is_empty() {
             return Err(CellError::Invalid("the key is empty".to_owned()));
+        } else if self.key.contains(char::is_control) {
+            return Err(CellError::Invalid("the key has a control character".to_owned()));
         }
         CellError::check_size("the key's size", self.key.len(), KEY_BYTES_MAX)?;
         let bytes = self.value.as_ref().map_or(0, Vec::len);

@@ -349,7 +349,10 @@ fn a_cell_joins_later_and_replaces_a_lost_one_as_a_voter() {
             .set_voters(&["a--a1", "b--b1", "d--d1"].map(String::from))
             .await
     });
-    world.crash("a1");
+    world.crash("a1").run_for(secs(10)).unwrap();
+    assert!(
+        alarms(&mut world, "d1").contains("a--a1, a voter of the global group, is unreachable")
+    );
     let cells = on(&mut world, "d1", async |node| {
         assert_eq!(node.cells().global().get("x").await?.unwrap().value, "1");
         node.cells().status().await
