@@ -36,7 +36,7 @@ fn every_default_obeys_its_own_bounds() {
     for setting in config.effective_settings() {
         assert_eq!(
             setting.value.is_some(),
-            setting.key.default.is_some() || setting.key.name == "name",
+            setting.key.default.is_some() || setting.key.path() == "node.name",
             "{setting:?}"
         );
     }
@@ -144,8 +144,11 @@ fn every_key_can_come_from_its_variable() {
         let value = match key.path().as_str() {
             "node.name" => "other",
             "http.url" => "https://n1.example",
-            // These are valid only together: see the tests of `https`.
+            // These are valid only together: see the tests of `https` and of cells.
             "http.tls_cert" | "http.tls_key" => continue,
+            "cells.name" | "cells.gateways" | "cells.bind" | "cells.voters" => continue,
+            "cells.advertise" => "10.0.0.1:7500",
+            "cells.seeds" => "a:1,b:2",
             "cluster.advertise" => "10.0.0.1:7400",
             "cluster.seeds" => "a:1,b:2",
             "discovery.multicast" => "239.255.74.0:7399",
