@@ -94,6 +94,8 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
             "purlin-discovery/src/backend/kubernetes.rs",
             // Certificates for other servers, which simulated nodes do not call.
             "purlin-http/src/tls.rs",
+            // The authorities of a gateway. A simulated one is given its identity.
+            "purlin-cells/src/config.rs",
             "purlin/src/config/check.rs",
             "purlin-discovery/src/capability/section.rs",
             "purlin/src/config/file.rs",
