@@ -1039,7 +1039,7 @@ class ExportReport(TypedDict):
     compressed: bool
     #: `both`, `send` or `receive`.
     direction: str
-    #: What it receives from each other cell.
+    #: The export's lag behind each other cell.
     imports: List[ImportReport]
     #: Its name, such as `topics:orders/**`.
     name: str

@@ -1070,7 +1070,7 @@ export interface ExportReport {
   compressed: boolean;
   /** `both`, `send` or `receive`. */
   direction: string;
-  /** What it receives from each other cell. */
+  /** The export's lag behind each other cell. */
   imports: Array<ImportReport>;
   /** Its name, such as `topics:orders/**`. */
   name: string;

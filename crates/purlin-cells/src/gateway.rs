@@ -182,7 +182,7 @@ impl Gateway {
         Ok(self.group.stale(read)?.value)
     }
 
-    /// Resolves when the cell's state differs from that which `read` found nothing in.
+    /// Calls `read` after each change of the cell's state, until it returns a value.
     pub(crate) async fn wait_for<T>(
         &self,
         mut read: impl FnMut(&CellState) -> Option<T>,

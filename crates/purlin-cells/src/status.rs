@@ -64,7 +64,7 @@ pub struct ExportStatus {
     pub paused: bool,
     /// The bytes that this gateway has sent since it became active.
     pub sent_bytes: u64,
-    /// What it receives from each other cell.
+    /// The export's lag behind each other cell.
     pub imports: Vec<ImportStatus>,
 }
 

@@ -139,7 +139,7 @@ pub(crate) struct Inventory {
     pub(crate) federation: u64,
     #[n(1)]
     pub(crate) exports: Vec<Export>,
-    /// The tenants of which this cell is the home, with their standbys.
+    /// The tenants whose home is this cell, each with its standbys.
     #[n(2)]
     pub(crate) tenants: Vec<(String, Vec<String>)>,
 }

@@ -1,4 +1,4 @@
-//! A cell's part of a backup: its exports, the tenants whose home it is, the global keys and the exported
+//! A cell's part of a backup: its exports, the tenants homed in it, the global keys and the exported
 //! CRDTs. A page is the id of the federation and a [`Piece`], in CBOR: format 1.
 //!
 //! Other cells have later copies of most of this. So a restore into the same federation brings back only the

@@ -262,7 +262,7 @@ impl Gateway {
         Ok(())
     }
 
-    /// A cell that runs would register again at once.
+    /// Refuses to forget a running cell, because it would register again at once.
     fn forget(&self, cell: String) -> Result<directory::Command, CellError> {
         let id = self.view.lock().cells.get(&cell).map(|record| record.id);
         match id.is_some() && !self.federation()?.gateways(&cell, id).is_empty() {

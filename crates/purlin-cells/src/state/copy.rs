@@ -25,7 +25,7 @@ pub(crate) struct Progress {
     /// The copy no longer changes or serves in this epoch and earlier ones.
     #[n(2)]
     pub(crate) closed: u64,
-    /// The last epoch of which the copy has all writes.
+    /// The latest epoch whose writes are all in this copy.
     #[n(3)]
     pub(crate) whole: u64,
     #[n(4)]
