@@ -74,6 +74,8 @@ endpoints! {
             budget: u64,
             /// Default `true`
             compress: bool,
+            /// Store the events of other cells in `NAME.from-CELL`; default: the name of the scope
+            copied_as: String,
         },
         response: 200 Json<CellChanged>,
         errors: [errors::COORDINATION_WRITE],

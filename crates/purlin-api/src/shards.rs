@@ -10,7 +10,7 @@ use purlin_endpoint::{
 };
 
 pub use self::bodies::*;
-use crate::{errors, kv::KvChange};
+use crate::errors;
 
 endpoints! {
     /// Lists the sharded stores, and asks each node that holds a shard which shards it leads.
@@ -161,7 +161,7 @@ endpoints! {
             /// The id of the last event seen
             last_event_id: "Last-Event-ID",
         },
-        response: 200 Events<KvChange> = "Server-Sent Events",
+        response: 200 Events<StoreChange> = "Server-Sent Events",
         errors: [errors::COORDINATION_READ],
     }
 }

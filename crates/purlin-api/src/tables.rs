@@ -26,6 +26,10 @@ endpoints! {
         grant: GrantRule::Body(Service::Tables),
         traffic: Traffic::Application,
         audit: Audit::Never,
+        query: {
+            /// List the groups that do not answer in `unavailable`, instead of failing
+            partial: bool,
+        },
         response: 200 Json<TableList>,
         errors: [errors::READ],
     }

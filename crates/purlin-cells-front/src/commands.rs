@@ -54,9 +54,9 @@ async fn run(
         CellsCommand::Remove { tenant, yes_lose: true } => {
             return tenants::remove(client, tenant, output).await;
         }
-        CellsCommand::Export { name, direction, cells, budget, no_compress } => {
+        CellsCommand::Export { name, direction, cells, budget, no_compress, copied_as } => {
             let cells = (!cells.is_empty()).then(|| cells.join(","));
-            let endpoint = api::PutExport::new(name).direction(direction).cells(cells.as_deref());
+            let endpoint = api::PutExport::new(name).direction(direction).cells(cells.as_deref()).copied_as(copied_as.as_deref());
             let declared = client
                 .call_within(endpoint.budget(budget).compress(!no_compress), (), WITHIN)
                 .await?;

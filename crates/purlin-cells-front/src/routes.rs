@@ -119,6 +119,7 @@ async fn export(State(context): State<Context>, params: Params) -> Reply<CellCha
         .direction(direction)
         .compressed(params.flag("compress")?.unwrap_or(true));
     let export = params.number("budget", &(0..=u64::MAX))?.into_iter().fold(export, Export::budget);
+    let export = params.get("copied_as").into_iter().fold(export, Export::copied_as);
     let limited = params.get("cells").map(list);
     // An empty list would mean all cells.
     if limited.as_ref().is_some_and(Vec::is_empty) {

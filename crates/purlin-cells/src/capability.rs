@@ -113,6 +113,9 @@ impl Capability for CellsCapability {
 
     async fn start(self, host: &Host, config: Self::Config) -> Result<CellsService, BoxError> {
         let Some(config) = config.map(Arc::new) else { return Ok(CellsService::new(None, None)) };
+        if let Some(events) = host.started::<EventsCapability>() {
+            events.store().protect_copies(crate::export::MIRROR_MARK);
+        }
         let mut shared = ReplicaSets::durable(host, ReplicaConfig::new(SHARED, "cells"));
         shared.keys_max = SHARED_KEYS_MAX;
         let (shared, methods) =

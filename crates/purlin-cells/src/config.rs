@@ -134,7 +134,7 @@ impl CellsSection {
             self.advertise.or(self.bind).is_some_and(|it| it.ip().is_unspecified());
         let of_all = [
             (
-                self.gateways.is_empty(),
+                settings.list("cells.gateways").is_empty(),
                 "cells.gateways",
                 "is empty: list one node of this cell, or three",
             ),
@@ -156,7 +156,7 @@ impl CellsSection {
             ),
             (is_unspecified, "cells.advertise", "must be an address that other cells can reach"),
             (
-                self.voters.is_empty(),
+                settings.list("cells.voters").is_empty(),
                 "cells.voters",
                 "is empty: list a gateway in each of three regions, as in eu--n1",
             ),

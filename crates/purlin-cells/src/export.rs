@@ -32,6 +32,9 @@ pub struct Export {
     pub(crate) is_compressed: bool,
     #[n(6)]
     pub(crate) is_paused: bool,
+    /// Replaces the scope's name in the names of its copies.
+    #[n(7)]
+    pub(crate) copy_name: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -144,6 +147,7 @@ impl Export {
             budget: DEFAULT_BUDGET,
             is_compressed: true,
             is_paused: false,
+            copy_name: None,
         }
     }
 
@@ -165,6 +169,16 @@ impl Export {
     /// Sets whether this cell compresses what it sends. Default `true`.
     pub fn compressed(self, is_compressed: bool) -> Self {
         Self { is_compressed, ..self }
+    }
+
+    /// Stores the events of other cells in `NAME.from-CELL`. A new name begins a new copy from the first event.
+    pub fn copied_as(self, name: &str) -> Self {
+        Self { copy_name: Some(name.to_owned()), ..self }
+    }
+
+    /// Returns the scope that has this cell's copy of the events of `cell`.
+    pub(crate) fn copy_of(&self, cell: &str) -> String {
+        format!("{}{MIRROR_MARK}{cell}", self.copy_name.as_ref().unwrap_or(&self.pattern))
     }
 
     /// Returns the name that [`Export::parse`] reads.
@@ -193,7 +207,11 @@ impl Export {
     fn problem(&self) -> Option<String> {
         let pattern = self.pattern.as_str();
         let is_scope = |c: u8| matches!(c, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.');
+        let is_valid = |scope: &str| {
+            scope.len() <= SCOPE_BYTES_MAX && scope.bytes().all(is_scope) && scope.starts_with(char::is_alphanumeric)
+        };
         let why = match self.kind {
+            kind if kind != Kind::Events && self.copy_name.is_some() => "only events have a copy with a name",
             _ if self.budget < BUDGET_MIN => "the budget must be at least 1 KiB per second",
             _ if pattern.contains(char::is_control) => "it has a control character",
             Kind::Topics if matches!(pattern.split('/').next(), Some("*" | "**" | "purlin")) => {
@@ -208,10 +226,7 @@ impl Export {
             Kind::Events if pattern.contains(MIRROR_MARK) => {
                 "this scope is the copy of another cell's scope, so its events would go round in a loop"
             }
-            Kind::Events
-                if pattern.len() > SCOPE_BYTES_MAX
-                    || !pattern.bytes().all(is_scope)
-                    || !pattern.starts_with(char::is_alphanumeric) =>
+            Kind::Events if !is_valid(pattern) || !self.copy_name.as_deref().is_none_or(is_valid) =>
             {
                 "name a scope of at most 22 bytes, as in events:default"
             }
@@ -234,7 +249,8 @@ impl Export {
             kind if kind != other.kind => false,
             Kind::Topics => patterns_overlap(a, b),
             Kind::Crdt | Kind::Flags => a.starts_with(b) || b.starts_with(a),
-            Kind::Method | Kind::Events | Kind::Tenants => a == b,
+            Kind::Events => a == b || self.copy_of("") == other.copy_of(""),
+            Kind::Method | Kind::Tenants => a == b,
         }
     }
 }

@@ -194,9 +194,12 @@ impl Feeds {
         pages: &mut u64,
     ) -> Result<std::convert::Infallible, CellError> {
         let ((name, cell), session) = (link, gateway.rng.lock().next_u64());
-        let mut sink = self.sink(gateway, export, cell)?;
+        let declared = gateway.export(name, cell, Direction::Receive)?;
+        let mut sink = self.sink(gateway, &declared, cell)?;
         loop {
-            _ = gateway.export(name, cell, Direction::Receive)?;
+            if gateway.export(name, cell, Direction::Receive)?.copy_name != declared.copy_name {
+                return Err(CellError::unavailable("the copy has a new name"));
+            }
             let ask = match &mut sink {
                 Sink::Topics => topics.ask(),
                 Sink::Replica(receiver) => receiver.ask().into(),
@@ -232,7 +235,7 @@ impl Feeds {
                     origin,
                 ))
             }
-            Kind::Events => Sink::Events(events::Sink::new(gateway, &export.pattern, cell)?),
+            Kind::Events => Sink::Events(events::Sink::new(gateway, export.copy_of(cell))?),
             Kind::Tenants | Kind::Method => Sink::Tenants(tenants::Sink::default()),
         })
     }

@@ -141,8 +141,16 @@ impl Gateway {
     }
 
     async fn follow_role(self: &Arc<Self>) {
+        let mut following_since = Instant::now();
         loop {
+            if self.is_leader() || self.group.leader().is_none() || !self.is_confirmed() {
+                following_since = Instant::now();
+            }
+            // By then the active gateway has ended the epochs, if that was necessary.
+            self.view.lock().is_continuous |= following_since.elapsed() > WITHIN;
             if self.is_leader() && self.has_majority().await {
+                let is_new = self.state(|state| state.federation == 0).unwrap_or(false);
+                self.view.lock().is_continuous |= is_new;
                 tracing::info!(cell = self.config.name, "this node is the active gateway");
                 let feeds = Arc::new(Feeds::default());
                 *self.feeds.lock() = Some(Arc::clone(&feeds));

@@ -163,6 +163,11 @@ impl Append {
         if events.is_empty() {
             return Err(EventError::Invalid("an append needs at least one event".to_owned()));
         }
+        let mark = scope.0.runtime.copy_mark.get().filter(|_| !command.is_import);
+        if mark.is_some_and(|mark| scope.name().contains(mark)) {
+            let text = format!("{} is the copy of another cell's scope: append there", scope.name());
+            return Err(EventError::Invalid(text));
+        }
         let trace = purlin_net::rpc::tracer::context(&tracing::Span::current());
         let trace = trace.filter(|_| !command.is_import).map(|it| it.to_string());
         // All bodies share one allocation.

@@ -142,6 +142,7 @@ impl Capability for EventsCapability {
             tasks: FirstUse::new(Handle::current()),
             handlers: TaskTracker::new(),
             stopping: closed.child_token(),
+            copy_mark: std::sync::OnceLock::new(),
             closed,
         };
         let (stop_requested, stopping) = (host.stop_requested(), runtime.stopping.clone());

@@ -54,6 +54,8 @@ pub(crate) struct Runtime {
     /// Cancelled when the node begins to stop. Consumers then claim no further batch.
     pub(crate) stopping: CancellationToken,
     pub(crate) closed: CancellationToken,
+    /// A scope with this text in its name accepts only imports.
+    pub(crate) copy_mark: std::sync::OnceLock<&'static str>,
 }
 
 type Opened = (Box<dyn Backend>, BoxFuture<'static, ()>);
@@ -118,6 +120,12 @@ impl EventStore {
     #[must_use]
     pub fn backend(&self) -> Option<&'static str> {
         (!matches!(self.0.source, Source::Missing)).then(|| self.0.kind.as_str())
+    }
+
+    /// Refuses appends to the scopes that have `mark` in their name. For Purlin's own crates.
+    #[doc(hidden)]
+    pub fn protect_copies(&self, mark: &'static str) {
+        self.0.runtime.copy_mark.get_or_init(|| mark);
     }
 
     /// Returns the scopes that this node has opened.

@@ -285,6 +285,9 @@ async fn connect_to_peer(transport: &TransportState, peer: &Peer) -> Result<Stre
             if let Ok(stream) = connect_through(transport, &relay, peer.node()).await {
                 tracing::debug!(peer = %peer.node(), relay = %relay.node(), "dial is relayed");
                 transport.counters().dials_relayed(1);
+                let mut dials = transport.relayed_dials.lock();
+                dials.retain(|_, at| at.elapsed() < relay::REPORTED_FOR);
+                dials.insert(peer.node().name.clone(), tokio::time::Instant::now());
                 return Some(stream);
             }
         }

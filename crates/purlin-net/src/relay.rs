@@ -27,6 +27,8 @@ use crate::{
 
 /// The most connections that a node relays at a time. Each needs two sockets.
 pub(crate) const RELAYED_MAX: usize = 256;
+/// How long a relayed dial is reported.
+pub(crate) const REPORTED_FOR: Duration = Duration::from_secs(60);
 /// How many relays one dial tries.
 const ATTEMPTS_MAX: usize = 3;
 

@@ -406,6 +406,14 @@ impl Transport {
         self.inner.stats()
     }
 
+    /// Lists the peers that a dial reached only through a relay in the last minute.
+    #[must_use]
+    pub fn relayed_peers(&self) -> Vec<purlin_core::NodeName> {
+        let dials = self.inner.relayed_dials.lock();
+        let recent = dials.iter().filter(|(_, at)| at.elapsed() < crate::relay::REPORTED_FOR);
+        recent.map(|(name, _)| name.clone()).collect()
+    }
+
     /// Closes the transport for all its clones and sends a goodbye frame to each peer.
     pub fn close(&self) {
         self.inner.close();

@@ -482,6 +482,8 @@ impl Inner {
         let latest = cells.filter_map(Cell::last_written).max();
         if let Some(latest) = latest
             && let Err(error) = self.hlc.observe(latest, self.clock.wall())
+            // The clock has recorded this timestamp, and the node then raises the stored limit.
+            && !matches!(error, purlin_core::hlc::HlcError::CeilingReached { .. })
         {
             tracing::warn!(set = self.config.name, %error, "the clock rejected a remote timestamp");
         }

@@ -27,6 +27,8 @@ const SOURCES_AT_ONCE: usize = 4;
 const CATCH_UP_ROUNDS: usize = 20;
 /// The steps of one attempt: 0 begins it, 1 freezes the old shards, 2 opens the new ones, 3 gives it up.
 const STEPS: u64 = 4;
+/// A key of `main`, whose value is a decimal number.
+const REMOVED_TOKEN_KEY: &str = "raft/shard-token";
 
 /// Reads one shard.
 pub(crate) struct Reader {
@@ -133,7 +135,10 @@ impl Inner {
 
     async fn copy(&self, layout: &Layout, next: &Generation) -> Result<(), ShardError> {
         let Some(current) = &layout.current else {
-            return self.set_stage(layout, next, Stage::Filling, 0).await;
+            self.set_stage(layout, next, Stage::Filling, 0).await?;
+            let (step, token) = (Some(layout.attempt * STEPS), self.removed_token().await?.0);
+            let batch = Batch { state: Import { step, token, ..Import::default() }, ..Batch::default() };
+            return write(&self.coordinators(layout, next)?, batch, token > 0).await;
         };
         // An earlier attempt may have frozen them.
         self.set_stage(layout, current, Stage::Open, 0).await?;
@@ -158,6 +163,27 @@ impl Inner {
         }
         let state = Import { step, revision, token, ..Import::default() };
         write(&targets, Batch { state, ..Batch::default() }, true).await
+    }
+
+    /// Returns the last fencing token of all removed stores, and the version of its key.
+    async fn removed_token(&self) -> Result<(u64, u64), ShardError> {
+        let entry = Box::pin(self.main.kv().get(REMOVED_TOKEN_KEY)).await?.entry;
+        let token = |value: &[u8]| str::from_utf8(value).ok()?.parse().ok();
+        Ok(entry.map_or((0, 0), |it| (token(&it.value).unwrap_or(0), it.version)))
+    }
+
+    /// Stops the writes of a removed store, and records its last token, above which later stores begin. A shard
+    /// without a majority is left out.
+    pub(crate) async fn keep_last_token(&self, layout: &Layout, current: &Generation) -> Result<(), ShardError> {
+        self.set_stage(layout, current, Stage::Frozen, STEPS).await.ok();
+        let read = |shard| async move { Reader::new(shard).next(None).await.map_or(0, |it| it.state.token) };
+        let shards = stream::iter(self.coordinators(layout, current).unwrap_or_default());
+        let tokens: Vec<_> = shards.map(read).buffer_unordered(AT_ONCE).collect().await;
+        let (last, (known, version)) = (tokens.into_iter().max().unwrap_or(0), self.removed_token().await?);
+        if last > known {
+            Box::pin(self.main.kv().put_if(REMOVED_TOKEN_KEY, last.to_string(), version)).await?;
+        }
+        Ok(())
     }
 
     /// Sends `stage` to every shard, also after one has failed. `offset` is the step within the attempt.

@@ -43,12 +43,10 @@ impl Inner {
                 }
             }
             tokio::select! {
-                            biased;
-                            Some(id) = running.next() => {
-             busy.remove(&id);
+                biased;
+                Some(id) = running.next() => drop(busy.take(&id)),
+                _ = changes.changed() => {}
             }
-                            _ = changes.changed() => {}
-                        }
         }
     }
 
@@ -163,6 +161,9 @@ impl Inner {
     }
 
     async fn remove(&self, layout: &Layout) -> Result<(), ShardError> {
+        if let Some(current) = layout.current.as_ref().filter(|_| layout.id.kind == Kind::Keys) {
+            Box::pin(self.keep_last_token(layout, current)).await?;
+        }
         for generation in layout.generations() {
             self.end(layout, generation).await;
         }

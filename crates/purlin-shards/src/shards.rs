@@ -206,6 +206,9 @@ impl Shards {
         to: Option<&NodeName>,
     ) -> Result<(), ShardError> {
         let (inner, id) = (self.inner()?, StoreId::checked(kind, name)?);
+        if !self.knows(kind, name) && self.knows(Kind::Events, name) {
+            return Err(ShardError::Invalid(format!("{name} is an event scope: pass --kind events")));
+        }
         let hosts = Box::pin(inner.survey(&inner.directory().table)).await.hosts;
         let zone = |node: &NodeName| hosts.get(node).and_then(|host| host.zone.as_deref());
         let invalid = |text: String| Err(ShardError::Invalid(text));
@@ -215,6 +218,9 @@ impl Shards {
             let Some(shard) = shards.get_mut(index) else {
                 return invalid(format!("{id} has the shards 0 to {last}, not {index}"));
             };
+            if let Some(to) = to.filter(|to| from == Some(*to)) {
+                return invalid(format!("the shard cannot move from {to} to {to}"));
+            }
             shard.is_pinned = to.is_some();
             let mut voters = shard.target.as_ref().unwrap_or(&shard.voters).clone();
             let Some(to) =

@@ -27,7 +27,9 @@ impl Tables {
         table: &str,
         creates: bool,
     ) -> Result<Option<Arc<Group>>, TableError> {
-        let Some((store, _)) = table.split_once(".{") else { return Ok(None) };
+        let Some((store, _)) = table.split_once(".{") else {
+            return if creates { Box::pin(self.check_untagged(table)).await.map(|()| None) } else { Ok(None) };
+        };
         let shards = self.inner.shards.as_ref().ok_or_else(|| convert(ShardError::Disabled))?;
         let count = match creates {
             true => Box::pin(shards.ensure(Kind::Tables, store)).await.map(Some),
@@ -36,6 +38,19 @@ impl Tables {
         let missing = || TableError::NotFound(format!("the table {table} does not exist"));
         let index = purlin_shards::shard_of(table, count.map_err(convert)?.ok_or_else(missing)?);
         Ok(Some(self.open_group(&format!("{store}#{index}"))))
+    }
+
+    /// Refuses a new group with the name of a sharded store, because the table's tag was probably forgotten.
+    async fn check_untagged(&self, table: &str) -> Result<(), TableError> {
+        let (Some(shards), Some((store, name))) = (&self.inner.shards, table.split_once('.')) else {
+            return Ok(());
+        };
+        if shards.knows(Kind::Keys, store) && !self.group_names().await?.iter().any(|it| it == store) {
+            return Err(TableError::Invalid(format!(
+                "{store} is a sharded store: give the table a tag, as in {store}.{{TAG}}.{name}"
+            )));
+        }
+        Ok(())
     }
 
     pub(crate) async fn shard_names(&self) -> Result<Vec<String>, TableError> {

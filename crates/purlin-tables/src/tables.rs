@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
+use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use purlin_backend::{Deferred, FirstUse, Record, StoreError, StoreKind, wait_after};
 use purlin_core::{Advice, Clock};
@@ -21,6 +22,7 @@ use crate::{
 const SYSTEM_GROUP: &str = "purlin";
 /// How long the creation of a table waits for its group, whose other voters may start later.
 const FORM_WITHIN: Duration = Duration::from_secs(30);
+const GROUPS_AT_ONCE: usize = 64;
 
 /// The tables of a node. Cheap to clone.
 ///
@@ -174,14 +176,27 @@ impl Tables {
     /// # Errors
     /// A group did not answer.
     pub async fn list(&self) -> Result<Vec<TableInfo>, TableError> {
-        let mut all = Vec::new();
-        for name in Box::pin(self.group_names()).await? {
-            let (schemas, _) =
-                self.open_group(&name).schemas(&Question::List, Freshness::LATEST).await?;
-            all.extend(schemas.into_iter().map(TableInfo::from));
+        let (all, failures) = Box::pin(self.list_available()).await?;
+        failures.into_values().next().map_or(Ok(all), Err)
+    }
+
+    /// As [`Tables::list`], but returns the error of each group that did not answer. For Purlin's own crates.
+    #[doc(hidden)]
+    pub async fn list_available(&self) -> Result<(Vec<TableInfo>, BTreeMap<String, TableError>), TableError> {
+        let list = |name: String| async move {
+            let listed = self.open_group(&name).schemas(&Question::List, Freshness::LATEST).await;
+            (name, listed)
+        };
+        let names = stream::iter(Box::pin(self.group_names()).await?);
+        let (mut lists, mut all, mut failures) = (names.map(list).buffered(GROUPS_AT_ONCE), Vec::new(), BTreeMap::new());
+        while let Some((name, listed)) = lists.next().await {
+            match listed {
+                Ok((schemas, _)) => all.extend(schemas.into_iter().map(TableInfo::from)),
+                Err(error) => drop(failures.insert(name, error)),
+            }
         }
         all.sort_by(|left, right| left.name.cmp(&right.name));
-        Ok(all)
+        Ok((all, failures))
     }
 
     /// Removes a table with its rows and indexes. Later writes reuse its space in the file.

@@ -71,3 +71,22 @@ pub struct StorePage {
     /// A watch from the first page's cursor misses no change.
     pub cursor: String,
 }
+
+/// One change of `GET /v1/shards/{store}/watch`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct StoreChange {
+    /// The revision of the change in its shard.
+    pub revision: u64,
+    /// The key that changed.
+    pub key: String,
+    /// The key's new version, or `null` if it was removed or expired.
+    pub version: Option<u64>,
+    /// The value, if it is text.
+    pub value: Option<String>,
+    /// The value in base64, if it is not UTF-8.
+    pub value_base64: Option<String>,
+    /// A watch from this cursor begins after this change.
+    pub cursor: String,
+}

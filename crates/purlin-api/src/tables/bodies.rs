@@ -14,6 +14,9 @@ pub struct TableList {
     pub store: String,
     /// The tables, in order of name.
     pub tables: Vec<TableReport>,
+    /// The groups whose tables are missing, because they did not answer.
+    #[serde(default)]
+    pub unavailable: Vec<String>,
 }
 
 /// The key and indexes of a table. A field may be a path, such as `address.city`.

@@ -36,6 +36,9 @@ replaces all options. An event scope arrives as SCOPE.from-CELL.")]
         /// Send without compression
         #[arg(long)]
         no_compress: bool,
+        /// Store the events of other cells in NAME.from-CELL; a new name begins a new copy
+        #[arg(long, value_name = "NAME")]
+        copied_as: Option<String>,
     },
     /// Remove an export of this cell; the data that has crossed stays
     #[command(after_help = "Examples:\n  purlin cells unexport 'topics:prices/**'")]
@@ -121,7 +124,7 @@ pub(crate) struct Which {
 
 #[derive(Debug, Args)]
 pub(crate) struct HomeArgs {
-    /// At most 64 lower-case letters, digits, -, _ and .
+    /// At most 64 lower-case letters, digits, hyphens, underscores and dots
     pub(crate) tenant: Option<String>,
     /// Its home
     pub(crate) cell: Option<String>,

@@ -33,6 +33,15 @@ pub(super) async fn home(client: &Client, args: &HomeArgs, output: &mut Output) 
         return list(client, api::ListTenants::new(), &HEAD, page, output).await;
     };
     let standbys = (!args.standby.is_empty()).then(|| args.standby.join(","));
+    if !args.standby.is_empty() {
+        let cell = match &args.cell {
+            Some(cell) => cell.clone(),
+            None => client.call_within(api::GetTenant::new(tenant), (), WITHIN).await?.cell,
+        };
+        if args.standby.contains(&cell) {
+            return Err(Failure::Usage(format!("{cell} is the home, so it cannot be a standby")));
+        }
+    }
     let mut home = match (&args.cell, standbys) {
         (None, None) => client.call_within(api::GetTenant::new(tenant), (), WITHIN).await?,
         (cell, standbys) => {
@@ -42,6 +51,7 @@ pub(super) async fn home(client: &Client, args: &HomeArgs, output: &mut Output) 
         }
     };
     if let (Some(cell), Some(_)) = (&args.cell, &home.moving_to) {
+        output.note(&format!("{cell} catches up; if that takes long, see `purlin cells ls`"));
         let _bar = progress_bar("{spinner} handing over", output);
         home = settled(client, tenant, CHANGE_WITHIN).await?;
         if home.cell != *cell {
@@ -241,11 +251,13 @@ pub(super) async fn lost(client: &Client, tenant: &str, output: &mut Output) -> 
     }
     if !list.pending.is_empty() {
         return Err(Failure::Unknown(format!(
-            "more may be lost: {} has not reported yet",
+            "more may be lost: there is no report yet from {}",
             list.pending.join(", ")
         )));
     } else if list.losses.is_empty() {
-        output.note(&format!("no cell has lost writes of {tenant}"));
+        let forced = client.call_within(api::GetTenant::new(tenant), (), WITHIN).await?.forced_at;
+        let caveat = forced.map_or("", |_| "; a report ends when it is discarded or its cell is forgotten");
+        output.note(&format!("no cell reports lost writes of {tenant}{caveat}"));
     }
     Ok(())
 }

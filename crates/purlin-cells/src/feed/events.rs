@@ -8,7 +8,7 @@ use purlin_events::{Event, EventError, EventStore, EventsCapability, NewEvent, Q
 use tokio::time::{sleep, timeout};
 
 use super::{Limits, service};
-use crate::{CellError, export::MIRROR_MARK, gateway::Gateway, wire};
+use crate::{CellError, gateway::Gateway, wire};
 
 #[derive(Debug, Encode, Decode)]
 struct Carried {
@@ -104,8 +104,8 @@ pub(super) async fn answer(
             || scope.event_at(after).await.map_err(failed)?.is_some_and(|it| it.id() != id))
     {
         return Err(CellError::Invalid(format!(
-            "the copy of {name} has an event at position {after} that its source lacks: something else \
-             wrote to the copy, or the source was restored"
+            "the copy of {name} has an event at position {after} that its source lacks: the source was \
+             restored, so begin a new copy with `purlin cells export events:{name} --copied-as NAME`"
         )));
     }
     let mut follow = scope.follow(Query::all(), after);
@@ -136,10 +136,10 @@ pub(super) struct Sink {
 }
 
 impl Sink {
-    pub(super) fn new(gateway: &Gateway, scope: &str, cell: &str) -> Result<Self, CellError> {
+    pub(super) fn new(gateway: &Gateway, mirror: String) -> Result<Self, CellError> {
         Ok(Self {
             store: store(gateway)?,
-            mirror: format!("{scope}{MIRROR_MARK}{cell}"),
+            mirror,
             last: None,
         })
     }

@@ -32,6 +32,10 @@ struct Agenda {
 
 impl Gateway {
     pub(super) async fn perform_duties(&self, feeds: &Feeds) {
+        while let Err(error) = Box::pin(self.end_epochs()).await {
+            tracing::debug!(%error, "the tenants wait for a new epoch");
+            sleep(CHECK_EVERY * 5).await;
+        }
         let mut agenda = Agenda::default();
         loop {
             let duties =
@@ -46,6 +50,24 @@ impl Gateway {
             };
             sleep(pause).await;
         }
+    }
+
+    /// Ends the epochs of this cell's tenants, unless a gateway has run since they began.
+    async fn end_epochs(&self) -> Result<(), CellError> {
+        let (version, steps) = {
+            let view = self.view.lock();
+            if view.is_continuous {
+                return Ok(());
+            } else if !view.is_registered {
+                return Err(CellError::unavailable("the directory has not been read"));
+            }
+            let homed = view.homes.iter().filter(|(_, home)| home.cell == self.config.name);
+            let steps = homed.flat_map(|(tenant, home)| duty::end_epoch(home).map(|it| (tenant.clone(), it)));
+            (view.version, steps.collect())
+        };
+        self.command(Command::Steps(version, steps)).await?;
+        self.view.lock().is_continuous = true;
+        Ok(())
     }
 
     fn duties(&self, state: &CellState, feeds: &Feeds, agenda: &mut Agenda) -> Vec<(String, Duty)> {

@@ -74,7 +74,7 @@ impl Gateway {
         }
     }
 
-    fn is_confirmed(&self) -> bool {
+    pub(super) fn is_confirmed(&self) -> bool {
         self.view
             .lock()
             .confirmed_at
@@ -200,6 +200,12 @@ impl Gateway {
         let mut problems = Vec::new();
         for export in self.state(|state| feeds.status(state)).unwrap_or_default() {
             let name = &export.name;
+            let is_unknown = |cell: &&String| {
+                let view = self.view.lock();
+                view.is_registered && !view.cells.contains_key(*cell)
+            };
+            let unknown = export.cells.iter().filter(is_unknown);
+            problems.extend(unknown.map(|cell| format!("{name} names {cell}, which is no cell")));
             if export.paused {
                 problems.push(format!("the export {name} is paused"));
                 continue;
@@ -238,7 +244,7 @@ impl Gateway {
             let describe = |(tenant, copy): (&String, &crate::state::copy::TenantCopy)| {
                 let writes: u64 = copy.losses.iter().map(|(range, _)| range.through - range.after).sum();
                 let noun = if writes == 1 { "write" } else { "writes" };
-                format!("a forced failover lost {writes} {noun} of {tenant}: see `purlin cells lost {tenant}`")
+                format!("a forced failover or a restart from old disks lost {writes} {noun} of {tenant}: see `purlin cells lost {tenant}`")
             };
             copies.map(describe).collect()
         });

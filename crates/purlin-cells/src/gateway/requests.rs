@@ -230,6 +230,10 @@ impl Gateway {
         let commands = match manage {
             Manage::Export(export) => {
                 export.check()?;
+                if export.cells == [self.config.name.as_str()] {
+                    let text = format!("{} is this cell: name the other cells", self.config.name);
+                    return Err(CellError::Invalid(text));
+                }
                 return self.command(Command::Export(export)).await.map(drop);
             }
             Manage::Unexport(name) => return self.command(Command::Unexport(name)).await.map(drop),

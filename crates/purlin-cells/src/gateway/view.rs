@@ -37,6 +37,8 @@ pub(crate) struct View {
     pub(super) confirmed_at: Option<Instant>,
     /// Whether the directory lists this cluster as this cell.
     pub(crate) is_registered: bool,
+    /// Whether this gateway knows that the cell's state is not from old disks, or has ended its epochs.
+    pub(super) is_continuous: bool,
     /// Whether this cell has a duty that waits for the directory.
     pub(super) is_in_change: bool,
 }
@@ -156,7 +158,12 @@ impl Gateway {
             _ if self.active().is_none() => return Ok(()),
             Some(known) if known == record && self.view.lock().is_registered => return Ok(()),
             Some(known) if known == record => self.command(cell::Command::Join(id)).await?,
-            _ => self.global_command(Command::Register(name.clone(), record), WITHIN).await?,
+            _ => {
+                if known.is_none() && self.state(|state| state.federation)? != 0 {
+                    tracing::warn!(cell = name, "this cell was forgotten, and joins again without tenants");
+                }
+                self.global_command(Command::Register(name.clone(), record), WITHIN).await?
+            }
         };
         self.read_directory(WITHIN).await
     }
@@ -184,6 +191,7 @@ impl Gateway {
         let why = match view.homes.get(tenant).filter(|home| home.cell == *me && view.is_registered)
         {
             None => "is not its home",
+            Some(_) if !view.is_continuous => "has just started",
             Some(home) if home.phase() == Some(Phase::Failover) => {
                 "has lost its lease in a failover"
             }

@@ -152,7 +152,7 @@ pub(crate) enum Change {
     /// The target has caught up with the assignment of this version.
     #[n(4)]
     Ready(#[n(0)] u64),
-    /// The target has not completed the handover of this version in time.
+    /// The home has closed its copy, and no other cell has taken over in the assignment of this version.
     #[n(5)]
     Abort(#[n(0)] u64),
     /// The target has closed its copy, from which this epoch can start.
@@ -375,7 +375,7 @@ fn change_home(
         (Change::Ready(version), Some(Phase::CatchUp)) if version == home.version => {
             home.change.take().map(|(to, _)| (to, Phase::Handover))
         }
-        (Change::Abort(version), Some(Phase::Handover)) if version == home.version => {
+        (Change::Abort(version), None | Some(Phase::CatchUp | Phase::Handover)) if version == home.version => {
             Some((home.cell.clone(), Phase::Handover))
         }
         (

@@ -47,9 +47,18 @@ pub(crate) fn next(situation: Situation<'_>) -> Option<Duty> {
     if home.cell == cell && copy.owned < epoch {
         return Some(Duty::Step(Step::Own(epoch, position)));
     }
+    if home.cell == cell && copy.closed >= epoch && matches!(home.phase(), None | Some(Phase::CatchUp)) {
+        return Some(Duty::Report(Change::Abort(home.version)));
+    }
     let (target, phase) = home.change.as_ref()?;
     let (is_home, is_target) = (home.cell == cell, target == cell);
     (is_home || is_target).then(|| of_change(situation, home, *phase, is_target))
+}
+
+/// Ends the epoch of a home whose disks may be old. A standby with later writes then reports them as lost.
+pub(crate) fn end_epoch(home: &Assignment) -> [Step; 2] {
+    let Start { epoch, position, .. } = home.start();
+    [Step::Own(epoch, position), Step::Close(epoch)]
 }
 
 fn of_change(situation: Situation<'_>, home: &Assignment, phase: Phase, is_target: bool) -> Duty {

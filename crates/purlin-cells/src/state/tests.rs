@@ -252,6 +252,21 @@ fn a_home_with_an_old_disk_begins_an_epoch_in_which_its_standby_reports_the_loss
     assert_eq!((it.keys("b"), it.cells["b"].copies["t"].losses.len()), (String::new(), 1));
 }
 
+#[test]
+fn a_home_that_restarts_from_an_old_disk_cannot_write_past_its_standby() {
+    let mut it = Federation::new();
+    let old = snapshot(&it.cells["a"]);
+    it.write("a", "x", Some("1")).unwrap();
+    it.ship("b");
+    it.cells.insert("a", CellState::restore(&mut SnapshotReader::new(&mut &old[..])).unwrap());
+    let steps = duty::end_epoch(&it.home()).map(|step| ("t".to_owned(), step));
+    it.run("a", Command::Steps(0, steps.into())).unwrap();
+    it.work("a", Duration::ZERO);
+    ["y", "z"].into_iter().for_each(|key| _ = it.write("a", key, Some("2")).unwrap());
+    it.ship("b");
+    assert_eq!((it.keys("b"), it.cells["b"].copies["t"].losses.len()), ("y=2 z=2".into(), 1));
+}
+
 fn snapshot(machine: &impl Machine) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut writer = SnapshotWriter::new(&mut bytes);

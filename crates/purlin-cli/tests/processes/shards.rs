@@ -26,6 +26,8 @@ fn the_commands_of_keys_and_locks_work_on_a_store_through_a_reshard() {
     user.expect_exit(0, "kv put k/1 one --store orders");
     let change = user.json(&format!("kv watch --store orders --cursor {cursor} --count 1"));
     assert_eq!(change["key"], "k/1");
+    assert!(change["cursor"].as_str().is_some_and(|next| next != cursor));
+    assert!(user.expect_exit(1, "table create orders.invoices --key id").contains("a tag"));
     user.expect_exit(1, "kv get k/1");
     user.expect_exit(0, "kv put k/2 two --store orders");
     let across = r#"kv txn {"then":[{"delete":"k/1"},{"delete":"k/2"}]} --store orders"#;
@@ -41,6 +43,19 @@ fn the_commands_of_keys_and_locks_work_on_a_store_through_a_reshard() {
     user.expect_exit(1, "shards remove orders");
     user.expect_exit(0, "shards remove orders --yes-lose");
     user.expect_exit(1, "kv put a b --store orders");
+}
+
+#[test]
+fn a_store_with_the_name_of_a_removed_one_continues_its_fencing_tokens() {
+    let cluster = Cluster::start(1);
+    let user = &cluster.sandbox;
+    let tokens = [(); 2].map(|()| {
+        user.expect_exit(0, "shards create orders --count 2");
+        let token = user.expect_exit(0, "lock a --store orders -- printenv PURLIN_FENCE");
+        user.expect_exit(0, "shards remove orders --yes-lose");
+        token.parse::<u64>().unwrap()
+    });
+    assert!(tokens[0] < tokens[1], "{tokens:?}");
 }
 
 #[test]

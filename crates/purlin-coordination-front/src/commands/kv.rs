@@ -7,7 +7,7 @@ use purlin_api::{
         TxnReport, TxnRequest,
     },
     raft::is_placement_key,
-    shards::{ListKeys, StorePage, WatchKeys},
+    shards::{ListKeys, StoreChange, StorePage, WatchKeys},
 };
 use purlin_command::{
     Client, CommandResult, Failure, Output, Tone,
@@ -92,7 +92,11 @@ pub(crate) async fn kv(client: &Client, args: &KvArgs, output: &mut Output) -> C
                 }
                 (Some(store), None, _) => {
                     let endpoint = WatchKeys::new(store).prefix(prefix).cursor(cursor.as_deref());
-                    watching::follow(client, endpoint, &what, ids, *count, output, change_line).await
+                    let line = |change: &StoreChange, output: &Output| {
+                        let StoreChange { revision, key, version, value, value_base64, .. } = change.clone();
+                        change_line(&KvChange { revision, key, version, value, value_base64 }, output)
+                    };
+                    watching::follow(client, endpoint, &what, ids, *count, output, line).await
                 }
                 _ => Err(Failure::Usage(
                     "each shard has its own revisions: use --cursor with --store, and --from without it"

@@ -12,7 +12,8 @@ use purlin::{
     shards::{Cursor, Kind, ShardError, ShardStatus, Store, StoreState, StoreStatus, Watch},
 };
 use purlin_api::{
-    shards::{self as api, ShardReport, StoreList, StorePage, StoreReport},
+    kv::KvChange,
+    shards::{self as api, StoreChange, ShardReport, StoreList, StorePage, StoreReport},
     streams::End,
 };
 use purlin_core::NodeName;
@@ -225,7 +226,10 @@ impl Source for StoreSource {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
         let result = match &mut self.watch {
             Some(watch) => watch.next().await.map(|change| {
-                frames.json("change", Some(&watch.cursor().to_string()), &change_report(&change));
+                let KvChange { revision, key, version, value, value_base64 } = change_report(&change);
+                let cursor = watch.cursor().to_string();
+                let change = purlin_route::build!(StoreChange { revision, key, version, value, value_base64, cursor });
+                frames.json("change", Some(&change.cursor), &change);
             }),
             // The gap follows the start of the new watch, so a client that lists again misses nothing.
             None => self.store.watch(&self.prefix, None).await.map(|watch| {

@@ -160,10 +160,14 @@ pub(crate) async fn join_text(node: &Node, id: &str) -> Result<String, Problem> 
 }
 
 fn inherited_settings(config: &Config) -> BTreeMap<String, String> {
-    let explicit =
-        config.effective_settings().into_iter().filter(|it| it.origin != Origin::Default);
+    let mut explicit = config.effective_settings();
+    explicit.retain(|it| it.origin != Origin::Default);
+    // A cell is in one region, but another cluster may span several.
+    let is_cell = explicit.iter().any(|it| it.key.path() == "cells.name");
+    let is_inherited = |path: &str| INHERITED.contains(&path) || (is_cell && path == "node.region");
     explicit
-        .filter(|it| INHERITED.contains(&it.key.section) || INHERITED.contains(&&*it.key.path()))
+        .into_iter()
+        .filter(|it| is_inherited(it.key.section) || is_inherited(&it.key.path()))
         .filter_map(|it| Some((it.key.path(), it.value?)))
         .collect()
 }

@@ -248,6 +248,46 @@ fn an_event_scope_is_copied_exactly_once_through_a_restart() {
 }
 
 #[test]
+fn a_copy_of_events_refuses_appends_and_begins_again_under_a_new_name() {
+    let mut world = federation(&["a1"]);
+    export(&mut world, &["a1", "b1"], &Export::events("orders"));
+    let mut append = |host, scope| {
+        let append = async move |node: Node| {
+            node.event_store().scope(scope).unwrap().append(vec![NewEvent::new("paid", "1")]).await
+        };
+        world.on(host, append).unwrap().map(drop).map_err(|error| error.to_string())
+    };
+    append("a1", "orders").unwrap();
+    assert!(append("b1", "orders.from-a").unwrap_err().contains("copy of another cell"));
+    export(&mut world, &["b1"], &Export::events("orders").copied_as("again"));
+    wait(&mut world, secs(10));
+    let info = async |node: Node| node.event_store().scope("again.from-a").unwrap().info().await;
+    assert_eq!(world.on("b1", info).unwrap().unwrap().head, 1);
+}
+
+#[test]
+fn a_home_begins_a_new_epoch_only_after_all_its_gateways_have_restarted() {
+    let hosts = ["a1", "a2", "a3"];
+    let mut world = federation(&hosts);
+    on(&mut world, "a1", async |node| node.cells().set_home("t", "a").await);
+    on(&mut world, "a1", async |node| node.cells().tenant("t").put("x", "1").await);
+    let epoch = |world: &mut World| {
+        wait(world, secs(15));
+        on(world, "b1", async |node| {
+            assert!(node.cells().tenant("t").get("x").await?.is_some());
+            Ok(node.cells().home("t").await?.epoch)
+        })
+    };
+    for host in hosts {
+        assert_eq!(epoch(&mut world), 1);
+        world.crash(host).run_for(secs(5)).unwrap().restart(host).unwrap();
+    }
+    hosts.into_iter().for_each(|host| _ = world.crash(host));
+    hosts.into_iter().for_each(|host| _ = world.restart(host).unwrap());
+    assert_eq!(epoch(&mut world), 2);
+}
+
+#[test]
 fn a_call_goes_to_the_home_or_the_nearest_cell_that_exports_its_method() {
     let mut world = federation(&["a1", "a2"]);
     for host in ["a2", "c1"] {

@@ -80,5 +80,6 @@ fn a_call_is_relayed_around_a_broken_link() -> Result<(), Failure> {
     let call = async move |node: Node| node.rpc().call(&target, ECHO, &7, secs(5)).await;
     assert_eq!(world.on("n1", call)?, Ok(7));
     assert!(world.at("n1", |node| node.transport().stats().dials_relayed) > Some(0));
+    assert_eq!(world.at("n1", |node| node.transport().relayed_peers().len()), Some(1));
     Ok(())
 }

@@ -94,15 +94,20 @@ pub(super) async fn list(
     name: Option<&str>,
     output: &mut Output,
 ) -> CommandResult {
-    let (tables, document) = match name {
-        Some(name) => client.document(api::Info::new(name)).await.map(|it| (vec![it.0], it.1))?,
-        None => client.document(api::List::new()).await.map(|it| (it.0.tables, it.1))?,
+    let (tables, unavailable, document) = match name {
+        Some(name) => client.document(api::Info::new(name)).await.map(|it| (vec![it.0], Vec::new(), it.1))?,
+        None => client.document(api::List::new().partial(true)).await.map(|it| (it.0.tables, it.0.unavailable, it.1))?,
     };
     if output.is_json() {
-        return output.json(&document);
+        output.json(&document)?;
+    } else {
+        let lines: Vec<_> = tables.iter().flat_map(lines).collect();
+        table(&["TABLE", "KEY", "ROWS", "SIZE", "INDEX", "STATE"], &lines, output)?;
     }
-    let lines: Vec<_> = tables.iter().flat_map(lines).collect();
-    table(&["TABLE", "KEY", "ROWS", "SIZE", "INDEX", "STATE"], &lines, output)
+    match unavailable.join(", ") {
+        groups if groups.is_empty() => Ok(()),
+        groups => Err(Failure::NotDone(format!("the list lacks the groups that did not answer: {groups}"))),
+    }
 }
 
 /// Returns a line for each index. Only the first has the cells of the table.

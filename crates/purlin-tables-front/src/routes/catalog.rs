@@ -4,7 +4,7 @@ use axum::{Json, extract::State, http::StatusCode};
 use purlin::tables::{Definition, IndexInfo, IndexState, TableError, TableInfo};
 use purlin_api::tables::{self as api, IndexReport, TableDefinition, TableList, TableReport};
 use purlin_endpoint::Service;
-use purlin_route::{Caller, Context, Module, Problem, build, verbatim::Body};
+use purlin_route::{Caller, Context, Module, Params, Problem, build, verbatim::Body};
 
 use super::{
     TableRequest, is_reserved,
@@ -21,12 +21,17 @@ pub(super) fn routes() -> Module {
         .serve::<api::RemoveIndex, _>(remove_index)
 }
 
-async fn list(State(context): State<Context>, caller: Caller) -> Result<Json<TableList>, Problem> {
+async fn list(State(context): State<Context>, caller: Caller, params: Params) -> Result<Json<TableList>, Problem> {
     let (tables, permissions) = (context.node().tables(), caller.credential().permissions());
-    let all = tables.list().await.map_err(problem)?.into_iter();
-    let covered = all.filter(|table| permissions.covers(Service::Tables, &table.name));
+    let is_partial = params.flag("partial")?.unwrap_or(false);
+    let (all, mut failures) = tables.list_available().await.map_err(problem)?;
+    let unavailable = failures.keys().cloned().collect();
+    if let Some((_, error)) = failures.pop_first().filter(|_| !is_partial || all.is_empty()) {
+        return Err(problem(error));
+    }
+    let covered = all.into_iter().filter(|table| permissions.covers(Service::Tables, &table.name));
     let (store, tables) = (tables.store().to_owned(), covered.map(report).collect());
-    Ok(Json(build!(TableList { store, tables })))
+    Ok(Json(build!(TableList { store, tables, unavailable })))
 }
 
 async fn create(
