@@ -26,6 +26,7 @@ mod markdown;
 mod namespaces;
 mod needs;
 mod packages;
+mod projects;
 mod released;
 mod sim;
 mod suite;
@@ -69,6 +70,8 @@ enum Task {
     Sim(sim::Options),
     /// Fuzzes the frame and datagram decoders.
     Fuzz(fuzz::Options),
+    /// Builds and tests the projects that `purlin new` writes.
+    Projects(projects::Options),
 }
 
 fn main() -> ExitCode {
@@ -92,5 +95,6 @@ fn run(task: Task) -> Result<(), Failure> {
         Task::DocsCheck => docs::run(&checkout),
         Task::Sim(options) => sim::run(&checkout, &options),
         Task::Fuzz(options) => fuzz::run(&checkout, &options),
+        Task::Projects(options) => projects::run(&checkout, &options),
     }
 }

@@ -91,6 +91,11 @@ const STAGES: &[Stage] = &[
             },
             Step { name: "doc-tests", does: "code in doc comments and README.md", run: doc_tests },
             Step { name: "dist", does: "packages, unit file and Dockerfile", run: dist },
+            Step {
+                name: "projects",
+                does: "two projects of `purlin new`",
+                run: |it, _| crate::projects::check_two(it),
+            },
             Step { name: ON_REQUEST, does: "the tests of the benchmark program", run: bench_tests },
         ],
         // The feature matrix keeps only one processor busy, so it runs beside tests and simulations.
@@ -118,8 +123,13 @@ const ON_REQUEST: &str = "bench-tests";
 const COMPILE_KAFKA: &[&str] = &["build", "clippy", "doc-tests", "package", "rustdoc"];
 
 /// Pairs of a step and an earlier step whose result it uses.
-const PREREQUISITES: &[(&str, &str)] =
-    &[("tests", "build"), ("tests", "packages"), ("sim", "build"), ("dist", "build")];
+const PREREQUISITES: &[(&str, &str)] = &[
+    ("tests", "build"),
+    ("tests", "packages"),
+    ("sim", "build"),
+    ("dist", "build"),
+    ("projects", "build"),
+];
 
 /// The state of one run.
 #[derive(Debug)]

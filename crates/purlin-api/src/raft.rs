@@ -18,7 +18,8 @@ pub const TABLE_GROUP_PREFIX: &str = "purlin.tables.";
 /// The start of the group name of each shard. The balancer chooses their members.
 pub const SHARD_GROUP_PREFIX: &str = "purlin.shard.";
 /// The keys that record on which nodes Raft groups are. Only nodes change them, and backups omit them.
-pub const PLACEMENT_KEY_PREFIXES: [&str; 3] = ["raft/founders/", "raft/shards/", "raft/shard-token"];
+pub const PLACEMENT_KEY_PREFIXES: [&str; 3] =
+    ["raft/founders/", "raft/shards/", "raft/shard-token"];
 
 /// Whether `key` has one of the [`PLACEMENT_KEY_PREFIXES`].
 #[must_use]

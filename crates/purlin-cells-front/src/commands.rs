@@ -56,7 +56,10 @@ async fn run(
         }
         CellsCommand::Export { name, direction, cells, budget, no_compress, copied_as } => {
             let cells = (!cells.is_empty()).then(|| cells.join(","));
-            let endpoint = api::PutExport::new(name).direction(direction).cells(cells.as_deref()).copied_as(copied_as.as_deref());
+            let endpoint = api::PutExport::new(name)
+                .direction(direction)
+                .cells(cells.as_deref())
+                .copied_as(copied_as.as_deref());
             let declared = client
                 .call_within(endpoint.budget(budget).compress(!no_compress), (), WITHIN)
                 .await?;

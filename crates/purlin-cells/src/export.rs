@@ -208,10 +208,14 @@ impl Export {
         let pattern = self.pattern.as_str();
         let is_scope = |c: u8| matches!(c, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.');
         let is_valid = |scope: &str| {
-            scope.len() <= SCOPE_BYTES_MAX && scope.bytes().all(is_scope) && scope.starts_with(char::is_alphanumeric)
+            scope.len() <= SCOPE_BYTES_MAX
+                && scope.bytes().all(is_scope)
+                && scope.starts_with(char::is_alphanumeric)
         };
         let why = match self.kind {
-            kind if kind != Kind::Events && self.copy_name.is_some() => "only events have a copy with a name",
+            kind if kind != Kind::Events && self.copy_name.is_some() => {
+                "only events have a copy with a name"
+            }
             _ if self.budget < BUDGET_MIN => "the budget must be at least 1 KiB per second",
             _ if pattern.contains(char::is_control) => "it has a control character",
             Kind::Topics if matches!(pattern.split('/').next(), Some("*" | "**" | "purlin")) => {
@@ -226,7 +230,8 @@ impl Export {
             Kind::Events if pattern.contains(MIRROR_MARK) => {
                 "this scope is the copy of another cell's scope, so its events would go round in a loop"
             }
-            Kind::Events if !is_valid(pattern) || !self.copy_name.as_deref().is_none_or(is_valid) =>
+            Kind::Events
+                if !is_valid(pattern) || !self.copy_name.as_deref().is_none_or(is_valid) =>
             {
                 "name a scope of at most 22 bytes, as in events:default"
             }

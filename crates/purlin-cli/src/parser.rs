@@ -150,7 +150,7 @@ impl Parser {
             && !has(Exception::ReportFormats)
         {
             let text =
-                "only the report of `purlin review` has this format: use --output text or json";
+                "only the reports of `purlin review` have this format: use --output text or json";
             return Err(clap::Error::raw(ErrorKind::InvalidValue, text));
         }
         let subcommand = matches.subcommand().filter(|_| !has(Exception::OwnJsonFlag));

@@ -165,7 +165,8 @@ impl Append {
         }
         let mark = scope.0.runtime.copy_mark.get().filter(|_| !command.is_import);
         if mark.is_some_and(|mark| scope.name().contains(mark)) {
-            let text = format!("{} is the copy of another cell's scope: append there", scope.name());
+            let text =
+                format!("{} is the copy of another cell's scope: append there", scope.name());
             return Err(EventError::Invalid(text));
         }
         let trace = purlin_net::rpc::tracer::context(&tracing::Span::current());

@@ -34,9 +34,15 @@ impl Check {
     /// Returns all checks, in the order of the catalogue.
     #[must_use]
     pub fn all() -> &'static [Self] {
-        static ALL: LazyLock<Vec<Check>> =
-            LazyLock::new(|| SOURCE.split("\n\n").filter_map(Check::parse).collect());
+        static ALL: LazyLock<Vec<Check>> = LazyLock::new(|| Check::parse_all(SOURCE));
         &ALL
+    }
+
+    /// Parses a catalogue. For Purlin's own crates.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn parse_all(source: &'static str) -> Vec<Self> {
+        source.split("\n\n").filter_map(Self::parse).collect()
     }
 
     /// Finds a check by id. Accepts any letter case, `_` for `-`, and omitted leading zeros.
@@ -44,12 +50,18 @@ impl Check {
     /// # Errors
     /// [`InputError`] with the nearest id.
     pub fn find(id: &str) -> Result<&'static Self, InputError> {
+        Self::find_among(Self::all(), id)
+    }
+
+    /// As [`Check::find`], in another catalogue. For Purlin's own crates.
+    #[doc(hidden)]
+    pub fn find_among<'a>(checks: &'a [Self], id: &str) -> Result<&'a Self, InputError> {
         let id = text::one_line(id.trim());
         let upper = id.to_uppercase();
         let (area, number) = upper.split_once(['-', '_']).unwrap_or((&upper, ""));
         let wanted = format!("{area}-{number:0>3}");
-        Self::all().iter().find(|check| check.id == wanted).ok_or_else(|| {
-            let ids: Vec<_> = Self::all().iter().map(|check| check.id).collect();
+        checks.iter().find(|check| check.id == wanted).ok_or_else(|| {
+            let ids: Vec<_> = checks.iter().map(|check| check.id).collect();
             InputError(format!(
                 "unknown check {id:?}: did you mean {}? `purlin review explain` lists all checks",
                 text::nearest(&wanted, &ids)

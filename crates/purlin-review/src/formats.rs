@@ -1,4 +1,4 @@
-//! Writes a report as Markdown, SARIF or JUnit XML.
+//! Writes a report as Markdown, SARIF or JUnit XML. The review of source code shares the free functions.
 
 use serde_json::{Value, json};
 
@@ -75,97 +75,63 @@ impl Report {
     /// missing members are notifications, because GitHub ignores the suppression of a result.
     #[must_use]
     pub fn to_sarif(&self) -> String {
-        let rules = self.findings.iter().map(|finding| {
-            let mut rule =
-                json!({"id": finding.id, "shortDescription": {"text": finding.question}});
-            if let Ok(check) = Check::find(&finding.id) {
-                rule["fullDescription"]["text"] = check.why.into();
-                rule["help"]["text"] = check.fix_with(&[]).into();
-            }
-            rule
-        });
-        let notify = |level, line: &str| json!({"level": level, "message": sarif_message(line)});
-        let mut notes: Vec<_> = self.notices().iter().map(|line| notify("warning", line)).collect();
+        let rules = self
+            .findings
+            .iter()
+            .map(|it| sarif_rule(&it.id, &it.question, Check::find(&it.id).ok()));
+        let mut notes: Vec<_> =
+            self.notices().iter().map(|line| sarif_note("warning", line)).collect();
         let mut results = Vec::new();
         for finding @ Finding { id, outcome, .. } in &self.findings {
             match outcome {
                 Outcome::Pass => {}
                 Outcome::Skipped => {
-                    notes.push(notify("note", &format!("{id} skipped: {}", finding.notes())));
+                    notes.push(sarif_note("note", &format!("{id} skipped: {}", finding.notes())));
                 }
                 Outcome::Issues | Outcome::Fail if finding.accepted.is_some() => {
-                    notes.push(notify("note", &format!("{id}: {}", finding.notes())));
+                    notes.push(sarif_note("note", &format!("{id}: {}", finding.notes())));
                 }
                 Outcome::Issues | Outcome::Fail => results.push(self.sarif_result(finding)),
             }
         }
-        let driver = json!({
-            "name": "purlin review",
-            "version": env!("CARGO_PKG_VERSION"),
-            "rules": rules.collect::<Value>(),
-        });
-        let invocation = json!({"executionSuccessful": true, "toolExecutionNotifications": notes});
-        json!({
-            "$schema": "https://json.schemastore.org/sarif-2.1.0.json",
-            "version": "2.1.0",
-            "runs": [{"tool": {"driver": driver}, "invocations": [invocation], "results": results}],
-        })
-        .to_string()
+        sarif("purlin review", rules.collect(), notes, results)
     }
 
     fn sarif_result(&self, finding: &Finding) -> Value {
-        let level = match (finding.outcome, finding.severity) {
-            (Outcome::Fail, _) => "error",
-            (_, Severity::Low) => "note",
-            _ => "warning",
-        };
-        json!({
-            "ruleId": finding.id,
-            "level": level,
-            "message": sarif_message(&finding.details()),
-            // Code scanning services require a file, although a finding is about the cluster.
-            "locations": [{
-                "physicalLocation": {
-                    "artifactLocation": {"uri": "purlin.toml"},
-                    "region": {"startLine": 1},
-                },
-                "logicalLocations": [{"name": self.cluster, "kind": "resource"}],
-            }],
-            "partialFingerprints": {"check/v1": format!("{}/{}", self.cluster, finding.id)},
-            "suppressions": [],
-            "properties": {"severity": finding.severity.to_string()},
-        })
+        let mut result =
+            sarif_result(&finding.id, finding.outcome, finding.severity, &finding.details());
+        // Code scanning services require a file, although a finding is about the cluster.
+        result["locations"] = json!([{
+            "physicalLocation": {
+                "artifactLocation": {"uri": "purlin.toml"},
+                "region": {"startLine": 1},
+            },
+            "logicalLocations": [{"name": self.cluster, "kind": "resource"}],
+        }]);
+        result["partialFingerprints"] =
+            json!({"check/v1": format!("{}/{}", self.cluster, finding.id)});
+        result
     }
 
     /// Writes the report as JUnit XML, with one test case per check. A problem is a failed test if
     /// `is_failure` returns true for it. Skipped checks and accepted risks are skipped tests.
     #[must_use]
     pub fn to_junit(&self, is_failure: &dyn Fn(&Finding) -> bool) -> String {
-        let (mut cases, mut failures, mut skipped) = (String::new(), 0, 0);
-        let suite = xml(&format!("purlin.review.{}", self.cluster));
-        for finding in &self.findings {
-            let (notes, details) = (xml(&finding.notes()), xml(&finding.details()));
-            let body = if finding.is_problem() && is_failure(finding) {
-                failures += 1;
-                let severity = finding.severity;
-                format!("<failure type=\"{severity}\" message=\"{notes}\">{details}</failure>")
-            } else if finding.is_problem() {
-                format!("<system-out>{details}</system-out>")
-            } else if finding.outcome == Outcome::Pass {
-                String::new()
-            } else {
-                skipped += 1;
-                format!("<skipped message=\"{notes}\"/>")
+        let case = |finding: &Finding| {
+            let case = match finding.is_problem() {
+                true if is_failure(finding) => {
+                    TestCase::Failed(finding.severity, finding.notes(), finding.details())
+                }
+                true => TestCase::Passed(finding.details()),
+                false if finding.outcome == Outcome::Pass => TestCase::Passed(String::new()),
+                false => TestCase::Skipped(finding.notes()),
             };
-            let name = xml(&format!("{} {}", finding.id, finding.question));
-            cases +=
-                &format!("<testcase classname=\"{suite}\" name=\"{name}\">{body}</testcase>\n");
-        }
-        let (tests, notices) = (self.findings.len(), xml(&self.notices().join("\n")));
-        format!(
-            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n<testsuite name=\"{suite}\" \
-             tests=\"{tests}\" failures=\"{failures}\" errors=\"0\" skipped=\"{skipped}\">\n\
-             {cases}<system-err>{notices}</system-err>\n</testsuite>\n</testsuites>"
+            (format!("{} {}", finding.id, finding.question), case)
+        };
+        junit(
+            &format!("purlin.review.{}", self.cluster),
+            self.findings.iter().map(case).collect(),
+            &self.notices(),
         )
     }
 
@@ -194,12 +160,106 @@ impl Finding {
     }
 }
 
+/// The result of one test in JUnit XML.
+#[derive(Debug)]
+pub enum TestCase {
+    /// With its output, which may be empty.
+    Passed(String),
+    /// With the reason.
+    Skipped(String),
+    /// With a message and details.
+    Failed(Severity, String, String),
+}
+
+/// Writes one suite of named tests.
+#[must_use]
+pub fn junit(suite: &str, tests: Vec<(String, TestCase)>, notices: &[String]) -> String {
+    let (suite, count, mut cases, mut failures, mut skipped) =
+        (xml(suite), tests.len(), String::new(), 0, 0);
+    for (name, case) in tests {
+        let body = match case {
+            TestCase::Passed(output) if output.is_empty() => output,
+            TestCase::Passed(output) => format!("<system-out>{}</system-out>", xml(&output)),
+            TestCase::Skipped(why) => {
+                skipped += 1;
+                format!("<skipped message=\"{}\"/>", xml(&why))
+            }
+            TestCase::Failed(severity, message, details) => {
+                failures += 1;
+                format!(
+                    "<failure type=\"{severity}\" message=\"{}\">{}</failure>",
+                    xml(&message),
+                    xml(&details)
+                )
+            }
+        };
+        cases +=
+            &format!("<testcase classname=\"{suite}\" name=\"{}\">{body}</testcase>\n", xml(&name));
+    }
+    let notices = xml(&notices.join("\n"));
+    format!(
+        "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n<testsuite name=\"{suite}\" \
+         tests=\"{count}\" failures=\"{failures}\" errors=\"0\" skipped=\"{skipped}\">\n\
+         {cases}<system-err>{notices}</system-err>\n</testsuite>\n</testsuites>"
+    )
+}
+
+/// Writes one run of `tool`.
+#[must_use]
+pub fn sarif(tool: &str, rules: Vec<Value>, notes: Vec<Value>, results: Vec<Value>) -> String {
+    let driver = json!({"name": tool, "version": env!("CARGO_PKG_VERSION"), "rules": rules});
+    let invocation = json!({"executionSuccessful": true, "toolExecutionNotifications": notes});
+    let run = json!({
+        "tool": {"driver": driver},
+        "invocations": [invocation],
+        "columnKind": "unicodeCodePoints",
+        "results": results,
+    });
+    json!({"$schema": "https://json.schemastore.org/sarif-2.1.0.json", "version": "2.1.0", "runs": [run]}).to_string()
+}
+
+/// Describes a check. One of a later release is not in the catalogue.
+#[must_use]
+pub fn sarif_rule(id: &str, question: &str, check: Option<&Check>) -> Value {
+    let mut rule = json!({"id": id, "shortDescription": {"text": question}});
+    if let Some(check) = check {
+        rule["fullDescription"]["text"] = check.why.into();
+        rule["help"]["text"] = check.fix_with(&[]).into();
+    }
+    rule
+}
+
+/// Returns a notification.
+#[must_use]
+pub fn sarif_note(level: &str, text: &str) -> Value {
+    json!({"level": level, "message": sarif_message(text)})
+}
+
+/// Returns a result without its place.
+#[must_use]
+pub fn sarif_result(id: &str, outcome: Outcome, severity: Severity, text: &str) -> Value {
+    let level = match (outcome, severity) {
+        (Outcome::Fail, _) => "error",
+        (_, Severity::Low) => "note",
+        _ => "warning",
+    };
+    json!({
+        "ruleId": id,
+        "level": level,
+        "message": sarif_message(text),
+        "suppressions": [],
+        "properties": {"severity": severity.to_string()},
+    })
+}
+
 /// Escapes brackets, which SARIF viewers read as links.
 fn sarif_message(text: &str) -> Value {
     json!({"text": escaped(text, "\\[]")})
 }
 
-fn markdown(text: &str) -> String {
+/// Escapes text for Markdown.
+#[must_use]
+pub fn markdown(text: &str) -> String {
     escaped(text, "\\`*_[]<>&|~#$")
 }
 

@@ -16,7 +16,8 @@ mod catalogue;
 mod deprecated;
 mod evaluation;
 mod facts;
-mod formats;
+#[doc(hidden)]
+pub mod formats;
 mod records;
 mod report;
 mod rules;
@@ -39,7 +40,7 @@ pub use self::{
     topology::{Danger, Member, Quorum, Topology},
 };
 #[doc(hidden)]
-pub use deprecated::Answer;
+pub use {deprecated::Answer, text::one_line};
 
 /// An invalid check id, answer or file. Nothing was changed. The text names the remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -45,7 +45,8 @@ pub(crate) fn names(names: &[&str]) -> String {
 }
 
 /// Shortens `text`, and replaces the characters that are unsafe in a terminal or invalid in XML.
-pub(crate) fn one_line(text: &str) -> String {
+#[must_use]
+pub fn one_line(text: &str) -> String {
     let mut chars = text.chars().map(|c| match c {
         '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{fffe}' | '\u{ffff}' => ' ',
         c if c.is_control() => ' ',

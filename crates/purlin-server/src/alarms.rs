@@ -129,7 +129,11 @@ impl LocalChecks {
             alarms.push(alarm("other_history", Severity::Error, text));
         }
         if let [first, others @ ..] = &self.transport.relayed_peers()[..] {
-            let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+            let more = if others.is_empty() {
+                String::new()
+            } else {
+                format!(" and {} more", others.len())
+            };
             let text = format!("{} reaches {first}{more} only through a relay", self.node);
             alarms.push(alarm("relayed_link", Severity::Warning, text));
         }

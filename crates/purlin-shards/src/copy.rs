@@ -137,7 +137,8 @@ impl Inner {
         let Some(current) = &layout.current else {
             self.set_stage(layout, next, Stage::Filling, 0).await?;
             let (step, token) = (Some(layout.attempt * STEPS), self.removed_token().await?.0);
-            let batch = Batch { state: Import { step, token, ..Import::default() }, ..Batch::default() };
+            let batch =
+                Batch { state: Import { step, token, ..Import::default() }, ..Batch::default() };
             return write(&self.coordinators(layout, next)?, batch, token > 0).await;
         };
         // An earlier attempt may have frozen them.
@@ -174,12 +175,19 @@ impl Inner {
 
     /// Stops the writes of a removed store, and records its last token, above which later stores begin. A shard
     /// without a majority is left out.
-    pub(crate) async fn keep_last_token(&self, layout: &Layout, current: &Generation) -> Result<(), ShardError> {
+    pub(crate) async fn keep_last_token(
+        &self,
+        layout: &Layout,
+        current: &Generation,
+    ) -> Result<(), ShardError> {
         self.set_stage(layout, current, Stage::Frozen, STEPS).await.ok();
-        let read = |shard| async move { Reader::new(shard).next(None).await.map_or(0, |it| it.state.token) };
+        let read = |shard| async move {
+            Reader::new(shard).next(None).await.map_or(0, |it| it.state.token)
+        };
         let shards = stream::iter(self.coordinators(layout, current).unwrap_or_default());
         let tokens: Vec<_> = shards.map(read).buffer_unordered(AT_ONCE).collect().await;
-        let (last, (known, version)) = (tokens.into_iter().max().unwrap_or(0), self.removed_token().await?);
+        let (last, (known, version)) =
+            (tokens.into_iter().max().unwrap_or(0), self.removed_token().await?);
         if last > known {
             Box::pin(self.main.kv().put_if(REMOVED_TOKEN_KEY, last.to_string(), version)).await?;
         }

@@ -207,7 +207,9 @@ impl Shards {
     ) -> Result<(), ShardError> {
         let (inner, id) = (self.inner()?, StoreId::checked(kind, name)?);
         if !self.knows(kind, name) && self.knows(Kind::Events, name) {
-            return Err(ShardError::Invalid(format!("{name} is an event scope: pass --kind events")));
+            return Err(ShardError::Invalid(format!(
+                "{name} is an event scope: pass --kind events"
+            )));
         }
         let hosts = Box::pin(inner.survey(&inner.directory().table)).await.hosts;
         let zone = |node: &NodeName| hosts.get(node).and_then(|host| host.zone.as_deref());

@@ -28,7 +28,11 @@ impl Tables {
         creates: bool,
     ) -> Result<Option<Arc<Group>>, TableError> {
         let Some((store, _)) = table.split_once(".{") else {
-            return if creates { Box::pin(self.check_untagged(table)).await.map(|()| None) } else { Ok(None) };
+            return if creates {
+                Box::pin(self.check_untagged(table)).await.map(|()| None)
+            } else {
+                Ok(None)
+            };
         };
         let shards = self.inner.shards.as_ref().ok_or_else(|| convert(ShardError::Disabled))?;
         let count = match creates {
@@ -42,10 +46,13 @@ impl Tables {
 
     /// Refuses a new group with the name of a sharded store, because the table's tag was probably forgotten.
     async fn check_untagged(&self, table: &str) -> Result<(), TableError> {
-        let (Some(shards), Some((store, name))) = (&self.inner.shards, table.split_once('.')) else {
+        let (Some(shards), Some((store, name))) = (&self.inner.shards, table.split_once('.'))
+        else {
             return Ok(());
         };
-        if shards.knows(Kind::Keys, store) && !self.group_names().await?.iter().any(|it| it == store) {
+        if shards.knows(Kind::Keys, store)
+            && !self.group_names().await?.iter().any(|it| it == store)
+        {
             return Err(TableError::Invalid(format!(
                 "{store} is a sharded store: give the table a tag, as in {store}.{{TAG}}.{name}"
             )));

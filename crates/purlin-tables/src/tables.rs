@@ -182,13 +182,16 @@ impl Tables {
 
     /// As [`Tables::list`], but returns the error of each group that did not answer. For Purlin's own crates.
     #[doc(hidden)]
-    pub async fn list_available(&self) -> Result<(Vec<TableInfo>, BTreeMap<String, TableError>), TableError> {
+    pub async fn list_available(
+        &self,
+    ) -> Result<(Vec<TableInfo>, BTreeMap<String, TableError>), TableError> {
         let list = |name: String| async move {
             let listed = self.open_group(&name).schemas(&Question::List, Freshness::LATEST).await;
             (name, listed)
         };
         let names = stream::iter(Box::pin(self.group_names()).await?);
-        let (mut lists, mut all, mut failures) = (names.map(list).buffered(GROUPS_AT_ONCE), Vec::new(), BTreeMap::new());
+        let (mut lists, mut all, mut failures) =
+            (names.map(list).buffered(GROUPS_AT_ONCE), Vec::new(), BTreeMap::new());
         while let Some((name, listed)) = lists.next().await {
             match listed {
                 Ok((schemas, _)) => all.extend(schemas.into_iter().map(TableInfo::from)),

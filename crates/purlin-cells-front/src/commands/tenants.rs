@@ -256,7 +256,8 @@ pub(super) async fn lost(client: &Client, tenant: &str, output: &mut Output) -> 
         )));
     } else if list.losses.is_empty() {
         let forced = client.call_within(api::GetTenant::new(tenant), (), WITHIN).await?.forced_at;
-        let caveat = forced.map_or("", |_| "; a report ends when it is discarded or its cell is forgotten");
+        let caveat =
+            forced.map_or("", |_| "; a report ends when it is discarded or its cell is forgotten");
         output.note(&format!("no cell reports lost writes of {tenant}{caveat}"));
     }
     Ok(())

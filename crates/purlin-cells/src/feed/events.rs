@@ -137,11 +137,7 @@ pub(super) struct Sink {
 
 impl Sink {
     pub(super) fn new(gateway: &Gateway, mirror: String) -> Result<Self, CellError> {
-        Ok(Self {
-            store: store(gateway)?,
-            mirror,
-            last: None,
-        })
+        Ok(Self { store: store(gateway)?, mirror, last: None })
     }
 
     pub(super) async fn ask(&mut self) -> Result<ByteVec, CellError> {

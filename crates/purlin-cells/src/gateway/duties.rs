@@ -62,7 +62,8 @@ impl Gateway {
                 return Err(CellError::unavailable("the directory has not been read"));
             }
             let homed = view.homes.iter().filter(|(_, home)| home.cell == self.config.name);
-            let steps = homed.flat_map(|(tenant, home)| duty::end_epoch(home).map(|it| (tenant.clone(), it)));
+            let steps = homed
+                .flat_map(|(tenant, home)| duty::end_epoch(home).map(|it| (tenant.clone(), it)));
             (view.version, steps.collect())
         };
         self.command(Command::Steps(version, steps)).await?;

@@ -160,7 +160,10 @@ impl Gateway {
             Some(known) if known == record => self.command(cell::Command::Join(id)).await?,
             _ => {
                 if known.is_none() && self.state(|state| state.federation)? != 0 {
-                    tracing::warn!(cell = name, "this cell was forgotten, and joins again without tenants");
+                    tracing::warn!(
+                        cell = name,
+                        "this cell was forgotten, and joins again without tenants"
+                    );
                 }
                 self.global_command(Command::Register(name.clone(), record), WITHIN).await?
             }

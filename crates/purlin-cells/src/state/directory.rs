@@ -375,7 +375,9 @@ fn change_home(
         (Change::Ready(version), Some(Phase::CatchUp)) if version == home.version => {
             home.change.take().map(|(to, _)| (to, Phase::Handover))
         }
-        (Change::Abort(version), None | Some(Phase::CatchUp | Phase::Handover)) if version == home.version => {
+        (Change::Abort(version), None | Some(Phase::CatchUp | Phase::Handover))
+            if version == home.version =>
+        {
             Some((home.cell.clone(), Phase::Handover))
         }
         (

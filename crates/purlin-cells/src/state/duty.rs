@@ -47,7 +47,10 @@ pub(crate) fn next(situation: Situation<'_>) -> Option<Duty> {
     if home.cell == cell && copy.owned < epoch {
         return Some(Duty::Step(Step::Own(epoch, position)));
     }
-    if home.cell == cell && copy.closed >= epoch && matches!(home.phase(), None | Some(Phase::CatchUp)) {
+    if home.cell == cell
+        && copy.closed >= epoch
+        && matches!(home.phase(), None | Some(Phase::CatchUp))
+    {
         return Some(Duty::Report(Change::Abort(home.version)));
     }
     let (target, phase) = home.change.as_ref()?;

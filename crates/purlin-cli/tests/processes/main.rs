@@ -14,6 +14,7 @@ mod cells;
 mod chart;
 mod client_reference;
 mod clients;
+mod code_review;
 mod commands;
 mod contexts;
 mod discovery;

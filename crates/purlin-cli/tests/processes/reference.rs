@@ -103,14 +103,27 @@ fn the_check_reference_is_current() {
         }
     }
     page += "\n## Catalogue\n";
-    for it @ Check { id, severity, question, why, impact, .. } in Check::all() {
-        let (method, fix) = (it.measured.unwrap_or("An operator answers it."), it.fix_with(&[]));
+    check("checks.md", &(page + &catalogue(Check::all(), "An operator answers it.")));
+}
+
+#[test]
+fn the_checks_of_source_code_are_current() {
+    let head = "# Checks of source code\n\n[`purlin review code`](../guide/code-review.md) runs these checks.\n\n## Catalogue\n";
+    let checks =
+        catalogue(purlin_code_review::checks(), "Syntax cannot decide it, so the report asks.");
+    check("code-checks.md", &format!("{head}{checks}"));
+}
+
+fn catalogue(checks: &[Check], asked: &str) -> String {
+    let mut page = String::new();
+    for it @ Check { id, severity, question, why, impact, .. } in checks {
+        let (method, fix) = (it.measured.unwrap_or(asked), it.fix_with(&[]));
         page += &format!(
             "\n### {id}\n\n**{question}** {why}\n\n- Method: {method}\n\
              - Impact ({severity}): {impact}\n- Fix: {fix}\n"
         );
     }
-    check("checks.md", &page);
+    page
 }
 
 fn check(file: &str, page: &str) {

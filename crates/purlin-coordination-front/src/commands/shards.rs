@@ -90,7 +90,8 @@ async fn reshard(
         }
     };
     let store = wait(client, (name, "keys"), pending, output).await?;
-    let has_tables = |list: StoreList| list.stores.iter().any(|it| it.name == name && it.kind == "tables");
+    let has_tables =
+        |list: StoreList| list.stores.iter().any(|it| it.name == name && it.kind == "tables");
     if wanted.is_none() && client.call(api::List::new(), ()).await.is_ok_and(has_tables) {
         wait(client, (name, "tables"), pending, output).await?;
     }

@@ -13,7 +13,7 @@ use purlin::{
 };
 use purlin_api::{
     kv::KvChange,
-    shards::{self as api, StoreChange, ShardReport, StoreList, StorePage, StoreReport},
+    shards::{self as api, ShardReport, StoreChange, StoreList, StorePage, StoreReport},
     streams::End,
 };
 use purlin_core::NodeName;
@@ -226,9 +226,17 @@ impl Source for StoreSource {
     async fn fill(&mut self, frames: &mut Frames) -> Next {
         let result = match &mut self.watch {
             Some(watch) => watch.next().await.map(|change| {
-                let KvChange { revision, key, version, value, value_base64 } = change_report(&change);
+                let KvChange { revision, key, version, value, value_base64 } =
+                    change_report(&change);
                 let cursor = watch.cursor().to_string();
-                let change = purlin_route::build!(StoreChange { revision, key, version, value, value_base64, cursor });
+                let change = purlin_route::build!(StoreChange {
+                    revision,
+                    key,
+                    version,
+                    value,
+                    value_base64,
+                    cursor
+                });
                 frames.json("change", Some(&change.cursor), &change);
             }),
             // The gap follows the start of the new watch, so a client that lists again misses nothing.

@@ -18,14 +18,17 @@ use purlin_api::review;
 use purlin_command::{Client, CommandResult, Failure, Global, Output, Tone};
 use serde_json::json;
 
-use self::{args::AdviseArgs, interview::Interview};
+use self::{
+    args::{AdviseArgs, AnswerFlags},
+    interview::Interview,
+};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 const NO_INPUT: &str = "\
 no answers were given, and there is no terminal for the questions. Pass one of these:
   flags     purlin advise --load 10k --survive node --data orders:size=5GB
-  a file    purlin advise answers.toml    ('-' reads standard input)
+  a file    purlin advise answers.toml    ('-' reads standard input; `purlin new` takes --answers)
   --live    to read the running cluster
 `purlin advise --help` lists the questions";
 
@@ -47,7 +50,7 @@ pub(crate) async fn advise(
     let mut report = if args.live {
         observe(&fetch_facts(&Client::new(global)?).await?).advise()
     } else {
-        answers(args, output)?.advise()
+        answers(args.file.as_deref(), &args.answers, args.save.as_deref(), output)?.advise()
     };
     if !args.explain {
         report.path.clear();
@@ -80,22 +83,27 @@ fn print(text: &str, output: &mut Output) -> CommandResult {
 }
 
 /// Takes the answers from the file and the flags, or else from prompts. Saves them if requested.
-fn answers(args: &AdviseArgs, output: &mut Output) -> Result<Answers, Failure> {
-    let mut answers = args.file.as_deref().map(read).transpose()?.unwrap_or_default();
-    for (id, text) in &args.answers.0 {
+pub(super) fn answers(
+    file: Option<&Path>,
+    flags: &AnswerFlags,
+    save_to: Option<&Path>,
+    output: &mut Output,
+) -> Result<Answers, Failure> {
+    let mut answers = file.map(read).transpose()?.unwrap_or_default();
+    for (id, text) in &flags.service {
         answers.set(None, id, text).map_err(usage)?;
     }
-    for data in &args.data {
+    for data in &flags.data {
         answers.set_data(data).map_err(usage)?;
     }
-    if args.file.is_none() && answers.is_empty() {
+    if file.is_none() && answers.is_empty() {
         if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
             return Err(usage(NO_INPUT));
         }
         let mut show = |text: &str| drop(output.program(true, text.as_bytes()));
-        return Interview::new(&mut io::stdin().lock(), &mut show).run(args.save.as_deref());
+        return Interview::new(&mut io::stdin().lock(), &mut show).run(save_to);
     }
-    if let Some(path) = &args.save {
+    if let Some(path) = save_to {
         save(&answers, path).map_err(Failure::NotDone)?;
     }
     Ok(answers)

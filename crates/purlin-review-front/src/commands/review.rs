@@ -1,6 +1,7 @@
 //! `purlin review`: whether the cluster is safe to run, with evidence and fixes.
 
 pub(super) mod args;
+mod code;
 mod print;
 #[cfg(test)]
 mod tests;
@@ -57,7 +58,8 @@ async fn report(global: &Global, args: &ReviewArgs, output: &mut Output) -> Comm
         report.compare(&history(&client).await?, since);
     }
     risks.unwrap_or_default().apply(&mut report);
-    let is_failure = |finding: &Finding| reaches(finding, args.fail_on.unwrap_or(FailOn::Fail));
+    let is_failure =
+        |it: &Finding| args.fail_on.unwrap_or(FailOn::Fail).is_reached_by(it.outcome, it.severity);
     let printed = match global.output {
         OutputForm::Text => print::report(&report, args.all, output),
         OutputForm::Json => output.json_text(&report.to_json()),
@@ -65,11 +67,13 @@ async fn report(global: &Global, args: &ReviewArgs, output: &mut Output) -> Comm
         OutputForm::Sarif => output.json_text(&report.to_sarif()),
         OutputForm::Junit => output.line(&report.to_junit(&is_failure)),
     };
+    conclude(printed, report.problems().any(is_failure), output)
+}
+
+fn conclude(printed: CommandResult, has_failed: bool, output: &mut Output) -> CommandResult {
     match printed.and_then(|()| output.flush()) {
         // A closed pipe must not turn a failed review into a success.
-        Ok(()) | Err(Failure::OutputClosed) if report.problems().any(is_failure) => {
-            Err(Failure::Exited(1))
-        }
+        Ok(()) | Err(Failure::OutputClosed) if has_failed => Err(Failure::Exited(1)),
         other => other,
     }
 }
@@ -83,8 +87,12 @@ async fn subcommand(
     let (request, confirmation) = match command {
         ReviewCommand::Explain { id: None } => return print::catalogue(output),
         ReviewCommand::Explain { id: Some(id) } => {
-            return print::check(Check::find(id).map_err(usage)?, output);
+            return print::check(
+                Check::find_among(&print::all_checks(), id).map_err(usage)?,
+                output,
+            );
         }
+        ReviewCommand::Code(args) => return code::review(global, args, output),
         ReviewCommand::History { since } => {
             let since = since.as_deref().map(|text| parse_since(text, now())).transpose()?;
             let history = history(&Client::new(global)?).await?;
@@ -130,15 +138,17 @@ async fn history(client: &Client) -> Result<Vec<Snapshot>, Failure> {
     Ok(client.json::<Body>(Request::to(api::GetHistory::new(), ())).await?.history)
 }
 
-/// Whether a problem is bad enough for exit code 1.
-fn reaches(problem: &Finding, level: FailOn) -> bool {
-    match level {
-        FailOn::Fail => problem.outcome == Outcome::Fail,
-        FailOn::Issues | FailOn::Low => true,
-        FailOn::Medium => problem.severity >= Severity::Medium,
-        FailOn::High => problem.severity >= Severity::High,
-        FailOn::Critical => problem.severity == Severity::Critical,
-        FailOn::Never => false,
+impl FailOn {
+    /// Whether a problem is bad enough for exit code 1.
+    fn is_reached_by(self, outcome: Outcome, severity: Severity) -> bool {
+        match self {
+            Self::Fail => outcome == Outcome::Fail,
+            Self::Issues | Self::Low => true,
+            Self::Medium => severity >= Severity::Medium,
+            Self::High => severity >= Severity::High,
+            Self::Critical => severity == Severity::Critical,
+            Self::Never => false,
+        }
     }
 }
 

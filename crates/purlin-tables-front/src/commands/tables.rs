@@ -95,8 +95,13 @@ pub(super) async fn list(
     output: &mut Output,
 ) -> CommandResult {
     let (tables, unavailable, document) = match name {
-        Some(name) => client.document(api::Info::new(name)).await.map(|it| (vec![it.0], Vec::new(), it.1))?,
-        None => client.document(api::List::new().partial(true)).await.map(|it| (it.0.tables, it.0.unavailable, it.1))?,
+        Some(name) => {
+            client.document(api::Info::new(name)).await.map(|it| (vec![it.0], Vec::new(), it.1))?
+        }
+        None => client
+            .document(api::List::new().partial(true))
+            .await
+            .map(|it| (it.0.tables, it.0.unavailable, it.1))?,
     };
     if output.is_json() {
         output.json(&document)?;
@@ -106,7 +111,9 @@ pub(super) async fn list(
     }
     match unavailable.join(", ") {
         groups if groups.is_empty() => Ok(()),
-        groups => Err(Failure::NotDone(format!("the list lacks the groups that did not answer: {groups}"))),
+        groups => Err(Failure::NotDone(format!(
+            "the list lacks the groups that did not answer: {groups}"
+        ))),
     }
 }
 

@@ -21,7 +21,11 @@ pub(super) fn routes() -> Module {
         .serve::<api::RemoveIndex, _>(remove_index)
 }
 
-async fn list(State(context): State<Context>, caller: Caller, params: Params) -> Result<Json<TableList>, Problem> {
+async fn list(
+    State(context): State<Context>,
+    caller: Caller,
+    params: Params,
+) -> Result<Json<TableList>, Problem> {
     let (tables, permissions) = (context.node().tables(), caller.credential().permissions());
     let is_partial = params.flag("partial")?.unwrap_or(false);
     let (all, mut failures) = tables.list_available().await.map_err(problem)?;

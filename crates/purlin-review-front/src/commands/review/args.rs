@@ -11,6 +11,7 @@ Examples:
   purlin review --since 24h                      what changed since yesterday
   purlin review --accept risks.toml --fail-on high --output junit > review.xml
   purlin review explain QUORUM-001
+  purlin review code .                           source code instead of a cluster
 
 Asks all members and needs no majority. --output also takes markdown, sarif and junit.
 The exit code is 1 if a finding reaches --fail-on and its risk is not accepted.
@@ -51,6 +52,8 @@ pub(crate) enum FailOn {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReviewCommand {
+    /// Find distributed faults in Elixir, Erlang and Rust source code; needs no cluster
+    Code(super::code::CodeArgs),
     /// Describe one check, or list all; needs no cluster
     #[command(after_help = "Examples:\n  purlin review explain\n  purlin review explain ZONE-001")]
     Explain {

@@ -98,19 +98,39 @@ pub(super) fn history(history: &[Snapshot], since: WallTime, output: &mut Output
     table(&["TIME", "FAIL", "ISSUES", "CHANGES"], &rows, output)
 }
 
+/// The checks of a cluster, and then those of source code.
+pub(super) fn all_checks() -> Vec<Check> {
+    [Check::all(), purlin_code_review::checks()].concat()
+}
+
+fn is_of_code(check: &Check) -> bool {
+    purlin_code_review::checks().iter().any(|it| it.id == check.id)
+}
+
 pub(super) fn catalogue(output: &mut Output) -> CommandResult {
     if output.is_json() {
-        return output.json(&json!({"checks": Check::all()}));
+        return output
+            .json(&json!({"checks": Check::all(), "code_checks": purlin_code_review::checks()}));
     }
     let row = |check: &Check| {
         vec![
             (Tone::Strong, check.id.to_owned()),
             (Tone::Quiet, check.severity.to_string()),
-            (Tone::Quiet, if check.is_asked() { "asked" } else { "measured" }.to_owned()),
+            (
+                Tone::Quiet,
+                if is_of_code(check) {
+                    "code"
+                } else if check.is_asked() {
+                    "asked"
+                } else {
+                    "measured"
+                }
+                .to_owned(),
+            ),
             (Tone::Strong, check.question.to_owned()),
         ]
     };
-    let rows: Vec<_> = Check::all().iter().map(row).collect();
+    let rows: Vec<_> = all_checks().iter().map(row).collect();
     table(&["ID", "SEVERITY", "KIND", "QUESTION"], &rows, output)
 }
 
@@ -119,10 +139,15 @@ pub(super) fn check(check: &Check, output: &mut Output) -> CommandResult {
         return output.json(&json!(check));
     }
     output.line(&format!("{} {}\n", output.styled(Tone::Strong, check.id), check.question))?;
+    let asked = if is_of_code(check) {
+        "No. Syntax cannot decide it, so the report asks."
+    } else {
+        "No. An operator answers this question."
+    };
     let fields = [
         ("severity", &*check.severity.to_string()),
         ("why", check.why),
-        ("measured", check.measured.unwrap_or("No. An operator answers this question.")),
+        ("measured", check.measured.unwrap_or(asked)),
         ("impact", check.impact),
         ("fix", &check.fix_with(&[])),
         ("covers", &check.covers.join(", ")),
@@ -131,7 +156,7 @@ pub(super) fn check(check: &Check, output: &mut Output) -> CommandResult {
 }
 
 /// Prints `text` after a label, unless it is empty.
-fn labelled(tone: Tone, label: &str, text: &str, output: &mut Output) -> CommandResult {
+pub(super) fn labelled(tone: Tone, label: &str, text: &str, output: &mut Output) -> CommandResult {
     if text.is_empty() {
         return Ok(());
     }

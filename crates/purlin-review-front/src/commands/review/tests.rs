@@ -26,7 +26,9 @@ fn the_text_report_starts_with_missing_members_and_failures() {
 fn fail_on_selects_problems_by_outcome_or_severity() {
     use FailOn::{Critical, Fail, High, Issues, Medium, Never};
     let report = report_with_a_down_member();
-    let count = |level| report.problems().filter(|problem| reaches(problem, level)).count();
+    let count = |level| {
+        report.problems().filter(|it| FailOn::is_reached_by(level, it.outcome, it.severity)).count()
+    };
     assert_eq!([Fail, Issues, Medium, High, Critical, Never].map(count), [1, 3, 3, 2, 0, 0]);
 }
 

@@ -1,0 +1,127 @@
+//! The Rust files of a project.
+//!
+//! In a template, `__WORD__` stands for a value. The lines between `// if CONDITION` and `// end` are optional.
+
+use crate::{
+    example::Partition,
+    plan::{DataSet, Plan},
+};
+
+const FENCED_LEADER: &[&str] = &["LEADER-002", "LEADER-009"];
+const OTHER_LEADER: &[&str] = &["LEADER-003", "LEADER-007"];
+
+pub(crate) fn sources(plan: &Plan) -> Vec<(String, String)> {
+    let each =
+        |line: &dyn Fn(&DataSet) -> String| plan.data_sets.iter().map(line).collect::<String>();
+    let routes = each(&|it| {
+        format!(
+            "    let routes = routes.merge(routes_of::<data::{}::Store>(node).await?);\n",
+            it.name
+        )
+    });
+    let modules = each(&|it| format!("pub mod {};\n", it.name));
+    let simulated = each(&|it| simulation_test(plan, it));
+    let files = [
+        ("src/main.rs", include_str!("../templates/main.rs"), "", true),
+        ("src/lib.rs", include_str!("../templates/lib.rs"), &*routes, true),
+        ("src/error.rs", include_str!("../templates/error.rs"), "", true),
+        ("src/data.rs", "//! One example for each data set.\n\n__TESTS__!();\n", &modules, true),
+        ("src/leader.rs", include_str!("../templates/leader.rs"), "", holds(plan, "leader")),
+        (
+            "tests/partition.rs",
+            include_str!("../templates/partition.rs"),
+            &simulated,
+            !simulated.is_empty(),
+        ),
+        ("tests/service.rs", include_str!("../templates/service.rs"), &each(&service_tests), true),
+    ];
+    let fixed = files.into_iter().filter(|it| it.3).map(|(path, template, lines, _)| {
+        (
+            path.to_owned(),
+            fill(plan, template)
+                .replace("    __ROUTES__!();\n", lines)
+                .replace("__TESTS__!();\n", lines),
+        )
+    });
+    let examples = plan.data_sets.iter().map(|data| {
+        let cache = match data.rule {
+            "LADDER-081" => "near",
+            "LADDER-082" => "partitioned",
+            _ => "local",
+        };
+        let text = fill(plan, data.example.template)
+            .replace("__NAME__", &data.name)
+            .replace("__CACHE__", cache);
+        (format!("src/data/{}.rs", data.name), text)
+    });
+    fixed.chain(examples).collect()
+}
+
+/// The function of `templates/partition.rs` that tests `data`.
+pub(crate) fn simulation(plan: &Plan, data: &DataSet) -> Option<&'static str> {
+    match plan.partition(data) {
+        Partition::Majority => Some("writes_only_with_a_majority"),
+        Partition::Merges => Some("merges_the_writes_of_both_sides"),
+        Partition::EachSide | Partition::OfStore => Some("works_on_each_side"),
+        Partition::Outside { .. } => None,
+    }
+}
+
+fn simulation_test(plan: &Plan, data: &DataSet) -> String {
+    let (name, Some(test)) = (&data.name, simulation(plan, data)) else { return String::new() };
+    format!(
+        "\n#[test]\nfn {name}_{test}() {{\n    SEEDS.into_iter().for_each({test}::<data::{name}::Store>);\n}}\n"
+    )
+}
+
+/// The value of the example's `EXAMPLE`.
+pub(crate) fn example_value(data: &DataSet) -> &'static str {
+    let own = data.example.template.split_once("EXAMPLE: &str = \"");
+    own.and_then(|(_, rest)| rest.split('"').next()).unwrap_or("5")
+}
+
+fn service_tests(data: &DataSet) -> String {
+    let (name, value) = (&data.name, example_value(data));
+    let reads = format!(
+        "fn {name}_reads_what_was_written() {{\n    reads_what_was_written({name:?}, {value:?});\n}}\n"
+    );
+    let Partition::Outside { variable, scheme } = data.example.partition else {
+        return format!("\n#[test]\n{reads}");
+    };
+    format!(
+        "\n#[test]\n#[ignore = \"needs a server: set {variable}, and pass --include-ignored\"]\n{reads}\n#[test]\n\
+         fn {name}_fails_while_its_server_is_silent() {{\n    \
+         fails_while_its_server_is_silent({name:?}, {variable:?}, {scheme:?});\n}}\n"
+    )
+}
+
+fn holds(plan: &Plan, condition: &str) -> bool {
+    match condition {
+        "cluster" => plan.is_cluster(),
+        "alone" => !plan.is_cluster(),
+        "raft" => plan.has_raft(),
+        "database" => plan.has_feature("postgres"),
+        "fenced" => plan.has_rule(FENCED_LEADER),
+        "leader" => plan.has_rule(FENCED_LEADER) || plan.has_rule(OTHER_LEADER),
+        "outside" => plan.data_sets.iter().any(|it| simulation(plan, it).is_none()),
+        test => plan.data_sets.iter().any(|it| simulation(plan, it) == Some(test)),
+    }
+}
+
+fn fill(plan: &Plan, template: &str) -> String {
+    let (mut text, mut is_wanted) = (String::new(), true);
+    for line in template.lines() {
+        match line.trim().strip_prefix("// if ") {
+            Some(condition) => is_wanted = holds(plan, condition),
+            None if line.trim() == "// end" => is_wanted = true,
+            None if is_wanted => text.extend([line, "\n"]),
+            None => {}
+        }
+    }
+    let events = if plan.has_feature("events") { ".events_url(url)" } else { "" };
+    text.replace("__PACKAGE__", &plan.package)
+        .replace("__CRATE__", &plan.package.replace('-', "_"))
+        .replace("__CLUSTER__", &plan.package.replace('_', "-"))
+        .replace(".__VOTERS__()", if plan.has_raft() { ".raft_voters(NODES)" } else { "" })
+        .replace(".__DATABASE__()", &format!(".postgres_url(url){events}"))
+}
