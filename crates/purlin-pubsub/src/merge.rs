@@ -226,12 +226,13 @@ impl<D, R> Merge<D, R> {
         let Waiting { bytes, what, .. } = self.relayed.pop_front()?;
         self.bytes -= bytes;
         self.released = what.seq;
-        if what.is_loss && self.passed < what.seq {
+        // A message without a mark can overtake too, because the publisher may have given up a
+        // connection that still delivers.
+        if (what.is_loss || what.item.is_some()) && self.passed < what.seq {
             self.overtaking_until = Some(what.seq);
         }
         let (item, at) = what.item?;
         if self.passed < self.needed {
-            self.overtaking_until = self.overtaking_until.max(Some(self.needed));
             self.needed = 0;
         }
         let is_late = at.is_some() && at < self.newest_direct;

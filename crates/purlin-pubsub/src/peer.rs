@@ -235,6 +235,8 @@ impl PeerLink {
     ) -> Result<(), SendFailure> {
         let mut attempt = None;
         let send = std::future::poll_fn(|cx| {
+            // Without a mark, a relayed message from the time of this wait would make this one late.
+            let _full_for_the_message_too = self.send_mark();
             let mut ledger = self.counts.ledger.lock();
             self.send_tally(&ledger);
             let position = ledger.position();

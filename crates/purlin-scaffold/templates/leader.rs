@@ -2,7 +2,10 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use purlin::{Node, supervisor::singleton::SingletonRun};
+use purlin::{
+    Node,
+    supervisor::singleton::{RunError, SingletonRun},
+};
 
 use crate::{Error, Result};
 
@@ -13,7 +16,12 @@ pub async fn offer(node: &Node) -> Result<()> {
     let singleton =
         singleton.fenced(node.fencing().ok_or_else(|| Error::not_done("set raft.voters"))?);
     // end
-    singleton.run(task).await.map_err(Error::not_done)
+    match singleton.run(task).await {
+        // The offer stands, and the task starts when enough nodes run.
+        Err(error @ RunError::Start(_)) => tracing::warn!(%error, "the task has not started yet"),
+        result => result.map_err(Error::not_done)?,
+    }
+    Ok(())
 }
 
 async fn task(run: SingletonRun) -> std::result::Result<(), Infallible> {

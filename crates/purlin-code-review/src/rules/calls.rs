@@ -6,6 +6,7 @@ use crate::facts::{Expr, Kind};
 pub(super) const RULES: &[Rule] = &[
     ("CODE-001", Kind::Call, without_timeout),
     ("CODE-001", Kind::Call, client_without_timeout),
+    ("CODE-001", Kind::Call, channel_without_timeout),
     ("CODE-002", Kind::Receive, receive_without_timeout),
     ("CODE-003", Kind::Call, misplaced_arguments),
 ];
@@ -129,6 +130,14 @@ fn client_without_timeout(call: Expr<'_>) -> Option<Hit<'_>> {
     )?;
     require(!file.mentions(&["timeout", "deadline"]))?;
     call.likely(format!("{} has no timeout by default, and this file sets none", call.callee()))
+}
+
+fn channel_without_timeout(call: Expr<'_>) -> Option<Hit<'_>> {
+    require(call.is_call(&[".connect", ".connect_lazy"]))?;
+    let endpoint = ["tonic.transport.Endpoint.", "tonic.transport.Channel."];
+    require(call.child(0)?.value().all().any(|it| it.is_call_in(&endpoint)))?;
+    require(!call.facts.root().mentions(&["timeout", "deadline"]))?;
+    call.likely("a tonic channel has no timeout by default, and this file sets none")
 }
 
 fn receive_without_timeout(receive: Expr<'_>) -> Option<Hit<'_>> {

@@ -91,6 +91,17 @@ proptest! {
 }
 
 #[test]
+fn a_message_from_an_abandoned_connection_is_late_after_a_relayed_one() {
+    let mut merge = Numbers::default();
+    let item = Some((2, stamp(2)));
+    merge.push_relayed(Relayed { seq: 1, is_marked: false, is_loss: false, item }, 0);
+    assert_eq!(release(&mut merge), [(2, false)]);
+    assert!(!merge.try_pass_direct(stamp(1)));
+    merge.push_direct(Direct::Item(1, stamp(1)), 0);
+    assert_eq!(release(&mut merge), [(1, true)]);
+}
+
+#[test]
 fn messages_stop_waiting_above_the_bound() {
     let mut merge = Numbers::default();
     merge.push_direct(Direct::Mark(Mark { passed: 0, after: 1 }), 0);
