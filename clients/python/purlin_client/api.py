@@ -312,7 +312,7 @@ class Caches(Group):
 
 
 class Cells(Group):
-    def export(self, *, name: str, direction: str | None = None, cells: str | None = None, budget: int | None = None, compress: bool | None = None) -> models.CellChanged:
+    def export(self, *, name: str, direction: str | None = None, cells: str | None = None, budget: int | None = None, compress: bool | None = None, copied_as: str | None = None) -> models.CellChanged:
         """Declares an export of this cell, or replaces the one with its name. It crosses only between cells that
         both declare it.
 
@@ -323,8 +323,9 @@ class Cells(Group):
         :param cells: Only these cells, separated by commas; default: all
         :param budget: Bytes per second to each cell, at least 1,024; default 4 MiB
         :param compress: Default `true`
+        :param copied_as: Store the events of other cells in `NAME.from-CELL`; default: the name of the scope
         """
-        request = Request("PUT", "/v1/cell-exports", query={"name": name, "direction": direction, "cells": cells, "budget": budget, "compress": compress})
+        request = Request("PUT", "/v1/cell-exports", query={"name": name, "direction": direction, "cells": cells, "budget": budget, "compress": compress, "copied_as": copied_as})
         return self._client.send(request).json()
 
     def forget(self, cell: str) -> models.CellChanged:
@@ -2546,7 +2547,7 @@ class Shards(Group):
         request = Request("POST", f"/v1/shards/{segment(store)}/reshard", query={"count": count, "replicas": replicas})
         return self._client.send(request).json()
 
-    def watch(self, store: str, *, prefix: str | None = None, cursor: str | None = None, last_event_id: str | None = None) -> Stream[models.KvChange]:
+    def watch(self, store: str, *, prefix: str | None = None, cursor: str | None = None, last_event_id: str | None = None) -> Stream[models.StoreChange]:
         """Streams every change to a store's keys that start with a prefix, in the order of each shard.
 
         Events: `ready` once, then `change`. A `gap` event means that changes were compacted or that the
@@ -2816,12 +2817,14 @@ class Tables(Group):
         request = Request("GET", f"/v1/tables/{segment(table)}")
         return self._client.send(request).json()
 
-    def list(self) -> models.TableList:
+    def list(self, *, partial: bool | None = None) -> models.TableList:
         """Lists the tables that the token's grants cover, and names the store.
 
         GET /v1/tables
+
+        :param partial: List the groups that do not answer in `unavailable`, instead of failing
         """
-        request = Request("GET", "/v1/tables")
+        request = Request("GET", "/v1/tables", query={"partial": partial})
         return self._client.send(request).json()
 
     def put(self, table: str, body: models.Json, *, if_revision: int | None = None, if_absent: bool | None = None, ttl_ms: int | None = None, permanent: bool | None = None, version: int | None = None) -> models.RowWritten:

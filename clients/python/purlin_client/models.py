@@ -3550,6 +3550,22 @@ class StoppedReport(TypedDict):
     reason: NotRequired[str | None]
 
 
+class StoreChange(TypedDict):
+    """One change of `GET /v1/shards/{store}/watch`."""
+    #: A watch from this cursor begins after this change.
+    cursor: str
+    #: The key that changed.
+    key: str
+    #: The revision of the change in its shard.
+    revision: int
+    #: The value, if it is text.
+    value: NotRequired[str | None]
+    #: The value in base64, if it is not UTF-8.
+    value_base64: NotRequired[str | None]
+    #: The key's new version, or `null` if it was removed or expired.
+    version: NotRequired[int | None]
+
+
 class StoreList(TypedDict):
     """Sharded stores."""
     #: The stores, in order of name. The tables of a store have their own entry.
@@ -3752,6 +3768,8 @@ class TableList(TypedDict):
     store: str
     #: The tables, in order of name.
     tables: List[TableReport]
+    #: The groups whose tables are missing, because they did not answer.
+    unavailable: NotRequired[List[str]]
 
 
 class TableReport(TypedDict):

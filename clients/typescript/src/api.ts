@@ -239,8 +239,10 @@ export class Cells extends Group {
     budget?: models.Int64;
     /** Default `true` */
     compress?: boolean;
+    /** Store the events of other cells in `NAME.from-CELL`; default: the name of the scope */
+    copied_as?: string;
   }): Promise<models.CellChanged> {
-    return (await this.client.send({ method: "PUT", path: `/v1/cell-exports`, query: { name: options.name, direction: options.direction, cells: options.cells, budget: options.budget, compress: options.compress } })).json();
+    return (await this.client.send({ method: "PUT", path: `/v1/cell-exports`, query: { name: options.name, direction: options.direction, cells: options.cells, budget: options.budget, compress: options.compress, copied_as: options.copied_as } })).json();
   }
 
   /**
@@ -2858,7 +2860,7 @@ export class Shards extends Group {
     cursor?: string;
     /** The id of the last event seen */
     last_event_id?: string;
-  } = {}): Promise<Stream<models.KvChange>> {
+  } = {}): Promise<Stream<models.StoreChange>> {
     return this.client.stream({ method: "GET", path: `/v1/shards/${segment(store)}/watch`, query: { prefix: options.prefix, cursor: options.cursor }, headers: { "Last-Event-ID": options.last_event_id } }, "same_node");
   }
 }
@@ -3155,8 +3157,11 @@ export class Tables extends Group {
    *
    * `GET /v1/tables`
    */
-  async list(): Promise<models.TableList> {
-    return (await this.client.send({ method: "GET", path: `/v1/tables` })).json();
+  async list(options: {
+    /** List the groups that do not answer in `unavailable`, instead of failing */
+    partial?: boolean;
+  } = {}): Promise<models.TableList> {
+    return (await this.client.send({ method: "GET", path: `/v1/tables`, query: { partial: options.partial } })).json();
   }
 
   /**

@@ -3679,6 +3679,22 @@ export interface StoppedReport {
   reason?: string | null;
 }
 
+/** One change of `GET /v1/shards/{store}/watch`. */
+export interface StoreChange {
+  /** A watch from this cursor begins after this change. */
+  cursor: string;
+  /** The key that changed. */
+  key: string;
+  /** The revision of the change in its shard. */
+  revision: Int64;
+  /** The value, if it is text. */
+  value?: string | null;
+  /** The value in base64, if it is not UTF-8. */
+  value_base64?: string | null;
+  /** The key's new version, or `null` if it was removed or expired. */
+  version?: Int64 | null;
+}
+
 /** Sharded stores. */
 export interface StoreList {
   /** The stores, in order of name. The tables of a store have their own entry. */
@@ -3884,6 +3900,8 @@ export interface TableList {
   store: string;
   /** The tables, in order of name. */
   tables: Array<TableReport>;
+  /** The groups whose tables are missing, because they did not answer. */
+  unavailable?: Array<string>;
 }
 
 /** The state of a table. */

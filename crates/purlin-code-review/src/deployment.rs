@@ -53,7 +53,10 @@ fn cookie_argument((at, line): &Line<'_>) -> Option<Found> {
         let (name, value) = line.split_once('=')?;
         COOKIE_VARIABLES.iter().any(|it| name.ends_with(it)).then_some(value)
     };
-    let value = line.split_once("-setcookie ").map(|(_, value)| value).or_else(assigned)?;
+    let flag = line.split_once("-setcookie ").filter(|(before, _)| {
+        before.is_empty() || before.starts_with(['-', '+']) || before.contains('=')
+    });
+    let value = flag.map(|(_, value)| value).or_else(assigned)?;
     is_literal(value.split_whitespace().next()?)
         .then(|| ("CODE-022", at.clone(), "the cookie is in this file".to_owned()))
 }

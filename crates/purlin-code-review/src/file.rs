@@ -64,6 +64,14 @@ pub(crate) fn review(
             }
             reviewer.suppress(&|_| true);
         }
+        FileKind::Code(_)
+            if source
+                .lines()
+                .take(3)
+                .any(|line| line.starts_with(['/', '#', '%']) && line.contains("@generated")) =>
+        {
+            return Err("it is generated".to_owned());
+        }
         FileKind::Code(language) => {
             let parsed = languages::parse(language, source, has_tests)?;
             reviewer.result.problem = parsed.problem();
@@ -127,7 +135,10 @@ impl Reviewer<'_> {
     ) {
         let (place, check) = (self.place(bytes), check(id));
         let line = self.line(place.line).trim();
-        let excerpt = match id == "CODE-022" || mentions(line, &["cookie", "password", "secret"]) {
+        let excerpt = match id == "CODE-022"
+            || mentions(line, &["cookie"])
+            || (line.contains(['"', '\'']) && mentions(line, &["password", "secret"]))
+        {
             true => "(not shown, because the line may have a secret)".to_owned(),
             false => one_line(&format!("{line:.EXCERPT_CHARS_MAX$}")),
         };

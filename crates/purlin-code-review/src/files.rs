@@ -10,24 +10,16 @@ use std::{
 
 use ignore::{DirEntry, WalkBuilder};
 
-use crate::{InputError, Unread, deployment::Format, languages::Language};
+use crate::{InputError, Unread, deployment::Format, facts::has_word, languages::Language};
 
 /// Parsing needs up to a hundred times a file's size, and larger files are generated.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 const FILES_MAX: usize = 200_000;
 const NOT_OWN_CODE: &[&str] = &["deps", "_build", "target", "node_modules"];
-const TEST_FOLDERS: &[&str] = &[
-    "test",
-    "tests",
-    "bench",
-    "benches",
-    "benchmarks",
-    "examples",
-    "fuzz",
-    "e2e",
-    "testkit",
-    "eunit",
-];
+const TEST_FOLDERS: &[&str] = &["examples", "fuzz", "e2e", "eunit"];
+/// A folder with one of these words in its name has test code.
+const TEST_WORDS: &[&str] =
+    &["test", "tests", "testkit", "testing", "ct", "bench", "benches", "benchmarks"];
 const TEST_ENDINGS: &[&str] = &[
     "_test.exs",
     "_SUITE.erl",
@@ -169,7 +161,10 @@ impl Listing {
                         shown(inner)
                     }
                 );
-                let is_test = own.split('/').any(|it| TEST_FOLDERS.contains(&it))
+                let is_test = own
+                    .rsplit('/')
+                    .skip(1)
+                    .any(|it| TEST_FOLDERS.contains(&it) || has_word(it, TEST_WORDS))
                     || TEST_ENDINGS.iter().any(|it| own.ends_with(it));
                 return self.files.push(SourceFile { path: path.to_owned(), name, kind, is_test });
             }

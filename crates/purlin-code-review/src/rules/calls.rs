@@ -155,7 +155,7 @@ fn receive_without_timeout(receive: Expr<'_>) -> Option<Hit<'_>> {
         let spawns = ["Node.spawn", "global.send", "rpc.cast", "erpc.cast"];
         (it.is_call(&spawns) || it.is_call(SENDS))
             && it.children().skip(1).flat_map(Expr::all).any(is_self)
-            && !it.child(0).is_some_and(is_self)
+            && !it.child(0).is_some_and(|to| is_self(to) || to.mentions(&["port"]))
     };
     let request = receive
         .enclosing(Kind::Block)?

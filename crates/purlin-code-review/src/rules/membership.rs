@@ -99,6 +99,14 @@ fn hash_modulo(item: Expr<'_>) -> Option<Hit<'_>> {
         item.is_call(&["erlang.phash2", "erlang.phash"])
             || (is_modulo && item.child(0)?.sources().iter().any(is_hash)),
     )?;
+    // A hash of the time only picks a random node.
+    require(!item.child(0)?.value().is_call_in(&[
+        "erlang.monotonic_time",
+        "erlang.make_ref",
+        "erlang.now",
+        "erlang.self",
+        "os.",
+    ]))?;
     let count = item.child(1)?.value();
     let list = count.child(0).filter(|_| count.is_call(COUNTS))?;
     let text = "a key's node is a hash modulo the number of nodes";

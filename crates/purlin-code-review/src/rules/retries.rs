@@ -18,7 +18,6 @@ const NOT_IDEMPOTENT: &[&str] = &[
     "incr",
     "append",
     "enqueue",
-    "transfer",
     "debit",
     "credit",
     "withdraw",
