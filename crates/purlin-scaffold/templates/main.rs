@@ -15,7 +15,8 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 #[tokio::main]
 async fn main() -> ExitCode {
     let level = __CRATE__::setting("LOG", "warn").parse().unwrap_or(tracing::Level::WARN);
-    tracing_subscriber::fmt().with_max_level(level).with_writer(std::io::stderr).init();
+    let log = tracing_subscriber::fmt().with_max_level(level).with_ansi(false);
+    log.with_writer(std::io::stderr).init();
     let Err(error) = Box::pin(serve()).await else { return ExitCode::SUCCESS };
     eprintln!("{error}");
     ExitCode::FAILURE

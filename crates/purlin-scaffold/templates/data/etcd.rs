@@ -20,10 +20,8 @@ impl DataSet for Store {
 
     async fn write(&self, key: String, value: String) -> Result<String> {
         let name = format!("{}/{key}", Self::NAME);
-        // Compute the new value from this entry. The write fails if another node has changed it since.
-        let entry = self.0.get(&name).await.map_err(Error::not_done)?.entry;
-        let version = entry.map_or(0, |it| it.version);
-        self.0.put_if(&name, value, version).await.map_err(|it| Error::new(it.outcome(), it))?;
+        // To change a value that was read, use `txn` with a condition on its version.
+        self.0.put(&name, value).await.map_err(|it| Error::new(it.outcome(), it))?;
         Ok(key)
     }
 

@@ -34,8 +34,14 @@ impl DataSet for Store {
     const NAME: &str = "__NAME__";
 
     async fn open(node: &Node) -> Result<Self> {
-        let jobs = WorkerJobs::work(node.jobs(), Worker).await.map_err(Error::not_done)?;
-        Ok(Self { work: node.jobs().clone(), jobs })
+        let work = node.jobs().clone();
+        // The worker waits for its store, and the service starts meanwhile.
+        tokio::spawn(async move {
+            if let Err(error) = WorkerJobs::work(&work, Worker).await {
+                tracing::error!(%error, "this node runs no jobs");
+            }
+        });
+        Ok(Self { work: node.jobs().clone(), jobs: WorkerJobs::client(node.jobs()) })
     }
 
     async fn write(&self, key: String, value: String) -> Result<String> {
