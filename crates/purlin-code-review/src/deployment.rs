@@ -45,6 +45,8 @@ pub(crate) fn review(format: Format, source: &str) -> Result<Vec<Found>, String>
 
 fn is_literal(value: &str) -> bool {
     let value = value.trim().trim_matches(['"', '\'']);
+    // The default in `${NAME:-default}` is a literal too.
+    let value = value.split_once(":-").map_or(value, |(_, default)| default.trim_end_matches('}'));
     !value.is_empty() && !value.contains(['$', '{', '<', '`', '%'])
 }
 
@@ -86,31 +88,29 @@ fn value<'a>(line: &'a str, key: &str) -> Option<&'a str> {
     (!before.ends_with(char::is_alphanumeric)).then(|| rest.trim_matches(['"', '\'']))
 }
 
+/// Finds the literal values of these variables, as keys or as items of `env`.
+fn variables<'a>(lines: &[Line<'a>], names: &[&str]) -> Vec<Line<'a>> {
+    let of = |(index, (at, line)): (usize, &Line<'a>)| {
+        let name = names.iter().find(|name| line.contains(*name))?;
+        let inline = value(line, name).or_else(|| value(line, "value"));
+        // The other key of the item follows its first line, or is that line.
+        let other = if line.starts_with('-') { index + 1 } else { index.wrapping_sub(1) };
+        let beside =
+            || lines.get(other).and_then(|(at, line)| Some((at.clone(), value(line, "value")?)));
+        inline.map(|it| (at.clone(), it)).or_else(beside)
+    };
+    lines.iter().enumerate().filter_map(of).filter(|(_, value)| is_literal(value)).collect()
+}
+
 fn manifest(lines: &[Line<'_>]) -> Vec<Found> {
     let all =
         |key| lines.iter().filter_map(move |(at, line)| Some((at.clone(), value(line, key)?)));
-    let variable = |names: &[&str]| {
-        let at = lines.iter().position(|(_, line)| names.iter().any(|name| line.contains(name)))?;
-        let inline = names
-            .iter()
-            .find_map(|name| value(lines[at].1, name))
-            .map(|it| (lines[at].0.clone(), it));
-        inline.or_else(|| {
-            lines[at..]
-                .iter()
-                .take(2)
-                .find_map(|(at, line)| Some((at.clone(), value(line, "value")?)))
-        })
-    };
-    let mut found = Vec::new();
-    if let Some((at, _)) = variable(COOKIE_VARIABLES).filter(|(_, value)| is_literal(value)) {
-        found.push(("CODE-022", at, "the cookie is in this manifest".to_owned()));
-    }
-    if let Some((at, voters)) =
-        variable(&["PURLIN_RAFT__VOTERS"]).filter(|(_, value)| is_literal(value))
-    {
-        found.extend(even(voters.split(',').count(), at));
-    }
+    let cookies = variables(lines, COOKIE_VARIABLES).into_iter();
+    let mut found: Vec<_> = cookies
+        .map(|(at, _)| ("CODE-022", at, "the cookie is in this manifest".to_owned()))
+        .collect();
+    let voters = variables(lines, &["PURLIN_RAFT__VOTERS"]).into_iter();
+    found.extend(voters.filter_map(|(at, voters)| even(voters.split(',').count(), at)));
     let Some((set, _)) = all("kind").find(|(_, kind)| *kind == "StatefulSet") else { return found };
     let is_voter = |image: &str| {
         VOTING_IMAGES.contains(

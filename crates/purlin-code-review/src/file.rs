@@ -42,6 +42,8 @@ struct Reviewer<'a> {
     starts: Vec<usize>,
     /// How often each fingerprint has occurred, so that equal lines get different ones.
     seen: BTreeMap<String, usize>,
+    /// Any line of such a file may have the cookie, so none is shown.
+    sets_cookie: bool,
     result: Reviewed,
 }
 
@@ -53,7 +55,10 @@ pub(crate) fn review(
 ) -> Result<Option<Reviewed>, String> {
     let starts = [0].into_iter().chain(source.match_indices('\n').map(|(at, _)| at + 1)).collect();
     let result = Reviewed { lines: source.lines().count(), ..Reviewed::default() };
-    let mut reviewer = Reviewer { file, source, starts, seen: BTreeMap::new(), result };
+    let sets_cookie = mentions(source, &["set_cookie", "setcookie", "cookie:", "_cookie="])
+        || source.contains("_COOKIE");
+    let mut reviewer =
+        Reviewer { file, source, starts, seen: BTreeMap::new(), sets_cookie, result };
     match file.kind {
         FileKind::Deployment(Format::Kubernetes) if !source.contains("apiVersion:") => {
             return Ok(None);
@@ -82,13 +87,22 @@ pub(crate) fn review(
     Ok(Some(reviewer.result))
 }
 
+fn may_have_secret(line: &str) -> bool {
+    let has_login = line.split_once("://").is_some_and(|(_, rest)| rest.contains('@'));
+    has_login
+        || mentions(line, &["cookie"])
+        || (line.contains(['"', '\'']) && mentions(line, &["password", "secret"]))
+}
+
 impl Reviewer<'_> {
     fn run_rules(&mut self, facts: &Facts<'_>) {
         for item in facts.root().all() {
             self.result.traits.extend(rules::trait_of(item));
             if let Some(part) = map::part_of(item) {
-                let place = self.place(item.bytes());
-                self.result.parts.entry(part).or_insert((0, place)).0 += 1;
+                match self.result.parts.get_mut(&part) {
+                    Some((count, _)) => *count += 1,
+                    None => drop(self.result.parts.insert(part, (1, self.place(item.bytes())))),
+                }
             }
             for (id, _, rule) in
                 RULES.into_iter().flatten().filter(|(_, kind, _)| *kind == item.kind())
@@ -135,10 +149,7 @@ impl Reviewer<'_> {
     ) {
         let (place, check) = (self.place(bytes), check(id));
         let line = self.line(place.line).trim();
-        let excerpt = match id == "CODE-022"
-            || mentions(line, &["cookie"])
-            || (line.contains(['"', '\'']) && mentions(line, &["password", "secret"]))
-        {
+        let excerpt = match id == "CODE-022" || self.sets_cookie || may_have_secret(line) {
             true => "(not shown, because the line may have a secret)".to_owned(),
             false => one_line(&format!("{line:.EXCERPT_CHARS_MAX$}")),
         };
@@ -193,6 +204,7 @@ impl Reviewer<'_> {
                 "the suppression has no effect without a reason: write {MARKER} {id} REASON"
             ));
         }
+        let reason = if id == "CODE-022" { "a comment accepts it" } else { reason };
         let mut result = Err(format!(
             "the suppression of {id} matches no finding on line {line}: remove or move it"
         ));

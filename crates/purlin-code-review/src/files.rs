@@ -12,7 +12,7 @@ use ignore::{DirEntry, WalkBuilder};
 
 use crate::{InputError, Unread, deployment::Format, facts::has_word, languages::Language};
 
-/// Parsing needs up to a hundred times a file's size, and larger files are generated.
+/// Parsing needs up to 250 times a file's size, and larger files are generated.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 const FILES_MAX: usize = 200_000;
 const NOT_OWN_CODE: &[&str] = &["deps", "_build", "target", "node_modules"];

@@ -17,6 +17,8 @@ use crate::{
 
 /// Each thread needs the memory for one parsed file.
 const THREADS_MAX: usize = 8;
+/// Larger files are parsed one at a time.
+const LARGE_BYTES: usize = 128 << 10;
 const STACK_BYTES: usize = 16 << 20;
 
 /// What a review covers.
@@ -65,17 +67,18 @@ fn review_all(
     has_tests: bool,
     progress: &(dyn Fn(usize, usize) + Sync),
 ) -> Result<Vec<Outcome>, InputError> {
-    let next = AtomicUsize::new(0);
+    let (next, large) = (AtomicUsize::new(0), std::sync::Mutex::new(()));
     let work = || {
         let mut done = Vec::new();
         loop {
             let index = next.fetch_add(1, Relaxed);
             let Some(file) = files.get(index) else { return done };
             progress(index, files.len());
-            done.push((
-                index,
-                files::read(&file.path).and_then(|text| file::review(file, &text, has_tests)),
-            ));
+            let outcome = files::read(&file.path).and_then(|text| {
+                let _alone = (text.len() > LARGE_BYTES).then(|| large.lock());
+                file::review(file, &text, has_tests)
+            });
+            done.push((index, outcome));
         }
     };
     let count = thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX);

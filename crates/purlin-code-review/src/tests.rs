@@ -63,7 +63,12 @@ fn each_check_finds_its_bad_fixtures_and_no_good_one_or_look_alike() {
 
 #[test]
 fn no_format_shows_a_cookie() {
-    let beside = report(&[("a.ex", format!("Node.set_cookie(:hunter2); {CALL}"))]);
+    let beside = report(&[(
+        "a.ex",
+        format!(
+            "c = :hunter2; {CALL}\nNode.set_cookie(c) # purlin:ignore CODE-022 hunter2 is public"
+        ),
+    )]);
     for report in fixtures().filter(|it| it.0 == "CODE-022").map(|it| it.2).chain([beside]) {
         let all = [
             serde_json::to_string(&report).unwrap(),

@@ -34,7 +34,7 @@ fn a_tenant_is_handed_over_and_then_failed_over_when_its_region_is_killed() {
     assert!(user.expect_exit(1, "cells failover acme").contains("--yes-lose"));
     user.expect_exit(0, "cells failover --cell us --to eu --yes-lose");
     assert_eq!(user.expect_exit(0, "--cluster ap cells get acme/plan"), "gold");
-    assert!(user.expect_exit(3, "cells lost acme").contains("us has not reported"));
+    assert!(user.expect_exit(3, "cells lost acme").contains("no report yet from us"));
 }
 
 #[test]

@@ -5,6 +5,8 @@ use tree_sitter::Node;
 use super::{Builder, children, field};
 use crate::facts::Kind;
 
+/// With more aliases, they no longer end with their module, because each module would copy them all.
+const SCOPED_ALIASES_MAX: usize = 200;
 /// These attributes have text or types, and no code.
 const NOT_CODE: &[&str] = &[
     "doc",
@@ -217,12 +219,14 @@ fn definition_of_module(b: &mut Builder<'_>, node: Node<'_>, arguments: &[Node<'
     let full = if b.module.is_empty() { name.to_owned() } else { format!("{}.{name}", b.module) };
     let outer = std::mem::replace(&mut b.module, full.clone());
     // Imported functions are resolved at the end of the file, so only aliases of modules end here.
-    let aliases = b.aliases.clone();
+    let aliases = (b.aliases.len() <= SCOPED_ALIASES_MAX).then(|| b.aliases.clone());
     b.add(Kind::Module, full, node, |b| {
         part(node, "do_block").into_iter().for_each(|it| body(b, it))
     });
-    b.aliases.retain(|name, _| name.starts_with(char::is_lowercase));
-    b.aliases.extend(aliases);
+    if let Some(aliases) = aliases {
+        b.aliases.retain(|name, _| name.starts_with(char::is_lowercase));
+        b.aliases.extend(aliases);
+    }
     b.module = outer;
 }
 

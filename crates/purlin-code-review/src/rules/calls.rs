@@ -169,6 +169,8 @@ fn receive_without_timeout(receive: Expr<'_>) -> Option<Hit<'_>> {
             .certain("this receive waits for another node's reply without a timeout or a monitor"),
         false => {
             require(!receive.facts.root().mentions(&["link", "monitor"]))?;
+            // A reply carries a value, unlike a signal such as `stop`.
+            require(receive.child(0)?.child(0)?.all().any(|it| it.kind() == Kind::Name))?;
             receive.likely("this receive waits for a reply without a timeout or a monitor")
         }
     }

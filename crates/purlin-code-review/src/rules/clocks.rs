@@ -146,6 +146,8 @@ fn is_plain_elixir(item: Expr<'_>) -> bool {
 fn date_field(field: Expr<'_>) -> Option<Vec<String>> {
     match field.value().of(Kind::Field)?.name() {
         "inserted_at" | "updated_at" => Some(Vec::new()),
+        // Another struct may have a number in a field of that name.
+        _ if field.module().mentions(&["monotonic_time", "system_time", "os_time"]) => None,
         name => Some(vec![format!("date field {name}")]),
     }
 }

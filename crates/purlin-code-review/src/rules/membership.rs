@@ -109,6 +109,10 @@ fn hash_modulo(item: Expr<'_>) -> Option<Hit<'_>> {
     ]))?;
     let count = item.child(1)?.value();
     let list = count.child(0).filter(|_| count.is_call(COUNTS))?;
+    require(
+        !item.scope().mentions(&["graph", "tree", "bucket"])
+            || counts_visible_nodes(count).is_some(),
+    )?;
     let text = "a key's node is a hash modulo the number of nodes";
     match counts_visible_nodes(count) {
         Some(needs) if needs.is_empty() => item.certain(text),
@@ -145,8 +149,12 @@ fn named_hosts(pair: Expr<'_>) -> Option<Hit<'_>> {
     pair.certain("the hosts of the cluster are named in the source")
 }
 
+/// Whether `value` is a literal, or has one as its default.
 fn is_literal(value: Expr<'_>) -> bool {
     let value = value.value();
+    let has_default =
+        value.is(Kind::Operator, &["||"]) || value.is_call(&["System.get_env", "os.getenv"]);
+    let value = value.child(1).filter(|_| has_default).map_or(value, Expr::value);
     matches!(value.kind(), Kind::Atom | Kind::Text)
         && value.child(0).is_none()
         && !["", "nil", "nocookie"].contains(&value.name())
@@ -154,6 +162,11 @@ fn is_literal(value: Expr<'_>) -> bool {
 
 fn cookie_in_call(call: Expr<'_>) -> Option<Hit<'_>> {
     require(call.is_call(&["Node.set_cookie", "erlang.set_cookie"]))?;
+    // In Elixir, the name without a module is some imported function.
+    require(
+        call.facts.language == crate::languages::Language::Erlang
+            || !call.text().starts_with("set_cookie"),
+    )?;
     let cookie = call.last()?.value();
     let converted =
         cookie.child(0).filter(|_| cookie.is_call(&["String.to_atom", "erlang.list_to_atom"]));
@@ -165,7 +178,7 @@ fn cookie_in_release(pair: Expr<'_>) -> Option<Hit<'_>> {
     require(
         pair.name() == "cookie"
             && is_literal(pair.child(0)?)
-            && pair.facts.source.contains("Mix.Project"),
+            && pair.ancestors().any(|it| matches!(it.name(), "releases" | "release")),
     )?;
     pair.certain("the release has its cookie in the source")
 }

@@ -54,7 +54,10 @@ fn after_unknown_outcome(clause: Expr<'_>) -> Option<Hit<'_>> {
             || (matches!(it.kind(), Kind::Call | Kind::Atom | Kind::Name)
                 && has_word(&it.short_name().to_lowercase(), NOT_IDEMPOTENT))
     };
-    let effect = subject.all().find(is_effect)?;
+    let reads = |it: &Expr<'_>| {
+        has_word(it.short_name(), &["get", "fetch", "list", "read", "find", "load", "id"])
+    };
+    let effect = subject.all().find(|it| is_effect(it) && !reads(it))?;
     clause.likely(format!(
         "{} is sent again after a timeout, although it may have run",
         effect.short_name()

@@ -127,7 +127,10 @@ async fn requests_for_a_missing_table_create_no_group() {
     }
     assert_eq!(api.transact(json!([put(json!({"id": 1}))])).await, "404 no_such_table at 0");
     assert_eq!(api.verdict("PUT /shop.orders", r#"{"key": []}"#).await, "422 bad_input");
-    assert_eq!(api.ok("GET ", "").await, json!({"store": "replicated", "tables": []}));
+    assert_eq!(
+        api.ok("GET ", "").await,
+        json!({"store": "replicated", "tables": [], "unavailable": []})
+    );
     let groups = api.cluster.get(&format!("{}/v1/raft/groups", api.cluster.url(0))).await;
     assert!(!groups.to_string().contains("purlin.tables"), "{groups}");
     api.cluster.stop().await;
@@ -326,7 +329,10 @@ async fn indexes_and_tables_are_added_and_removed() {
     assert_eq!(api.verdict("GET /users/rows?where=home.city=Oslo", "").await, "422 needs_scan");
     assert_eq!(api.verdict("PUT /users", r#"{"key": ["mail"]}"#).await, "422 bad_input");
     api.ok("DELETE /users", "").await;
-    assert_eq!(api.ok("GET ", "").await, json!({"store": "embedded", "tables": []}));
+    assert_eq!(
+        api.ok("GET ", "").await,
+        json!({"store": "embedded", "tables": [], "unavailable": []})
+    );
     api.cluster.stop().await;
 }
 
