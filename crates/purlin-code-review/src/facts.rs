@@ -6,7 +6,7 @@
 
 use std::{borrow::Cow, collections::BTreeMap, ops::Range};
 
-use crate::languages::Language;
+use crate::{languages::Language, types::Types};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -66,6 +66,7 @@ pub(crate) struct Facts<'s> {
     pub(crate) definitions: BTreeMap<Cow<'s, str>, Vec<usize>>,
     /// The calls of the file's own functions, by name.
     pub(crate) calls: BTreeMap<String, Vec<usize>>,
+    pub(crate) types: Types,
 }
 
 /// One item of the facts.
@@ -191,6 +192,17 @@ impl<'a> Expr<'a> {
         self.enclosing(Kind::Module).unwrap_or_else(|| self.facts.root())
     }
 
+    /// The first byte of the statement that contains this item.
+    pub(crate) fn statement_start(self) -> usize {
+        let is_inner = |it: &Self| {
+            use Kind::{After, Block, Clause, Closure, Function, Module};
+            it.at > 0 && !matches!(it.kind(), After | Block | Clause | Closure | Function | Module)
+        };
+        let statement = self.ancestors().take_while(is_inner).last().unwrap_or(self);
+        // The first argument of a piped call begins before the call.
+        statement.all().map(|it| it.bytes().start).min().unwrap_or_default()
+    }
+
     /// The statements after the one that contains this item.
     pub(crate) fn later_statements(self) -> impl Iterator<Item = Self> {
         self.enclosing(Kind::Block)
@@ -213,10 +225,16 @@ pub(crate) fn mentions(text: &str, words: &[&str]) -> bool {
 
 /// Whether one of the lower-case `words` is a whole part of `name`, which is in snake case or camel case.
 pub(crate) fn has_word(name: &str, words: &[&str]) -> bool {
+    words_of(name).iter().any(|part| words.contains(&&**part))
+}
+
+/// The parts of a name in snake case or camel case, in lower case.
+pub(crate) fn words_of(name: &str) -> Vec<String> {
     let mut spaced = String::new();
     for letter in name.chars() {
         spaced.extend(letter.is_uppercase().then_some(' '));
         spaced.push(letter.to_ascii_lowercase());
     }
-    spaced.split(|it: char| !it.is_alphanumeric()).any(|part| words.contains(&part))
+    let parts = spaced.split(|it: char| !it.is_alphanumeric());
+    parts.filter(|part| !part.is_empty()).map(str::to_owned).collect()
 }

@@ -65,7 +65,11 @@ pub(crate) fn review(
         }
         FileKind::Deployment(format) => {
             for (id, bytes, text) in deployment::review(format, source)? {
-                reviewer.add((id, Confidence::High, text), (bytes, ""), Vec::new());
+                reviewer.add(
+                    (id, Confidence::High, text),
+                    (bytes.clone(), bytes.start, ""),
+                    Vec::new(),
+                );
             }
             reviewer.suppress(&|_| true);
         }
@@ -110,7 +114,7 @@ impl Reviewer<'_> {
                 if let Some(hit) = rule(item) {
                     self.add(
                         (id, hit.confidence, hit.text),
-                        (hit.at.bytes(), hit.at.scope().name()),
+                        (hit.at.bytes(), hit.at.statement_start(), hit.at.scope().name()),
                         hit.needs,
                     );
                 }
@@ -144,7 +148,7 @@ impl Reviewer<'_> {
     fn add(
         &mut self,
         (id, confidence, text): (&str, Confidence, String),
-        (bytes, function): (Range<usize>, &str),
+        (bytes, statement, function): (Range<usize>, usize, &str),
         needs: Vec<String>,
     ) {
         let (place, check) = (self.place(bytes), check(id));
@@ -167,11 +171,14 @@ impl Reviewer<'_> {
             fingerprint: format!("{:016x}", Fnv1a::hash(format!("{identity} {count}").as_bytes())),
             accepted: None,
             repository_path: self.file.name.clone(),
+            uri: self.file.uri.clone(),
+            statement_line: self.position(statement).0,
         };
         self.result.findings.push((finding, needs));
     }
 
     /// A comment suppresses findings on its own line. If it stands alone, it applies to the next line of code.
+    /// If that line has no such finding, the comment applies to the statement that begins there.
     fn suppress(&mut self, is_comment: &dyn Fn(usize) -> bool) {
         let is_mark = |letter: char| matches!(letter, '#' | '%' | '/');
         for (at, _) in self.source.match_indices(MARKER).take(FINDINGS_MAX) {
@@ -208,8 +215,10 @@ impl Reviewer<'_> {
         let mut result = Err(format!(
             "the suppression of {id} matches no finding on line {line}: remove or move it"
         ));
-        for (finding, _) in
-            self.result.findings.iter_mut().filter(|(it, _)| it.id == id && it.place.line == line)
+        let findings = &mut self.result.findings;
+        let is_on_line = findings.iter().any(|(it, _)| it.id == id && it.place.line == line);
+        let line_of = |it: &Finding| if is_on_line { it.place.line } else { it.statement_line };
+        for (finding, _) in findings.iter_mut().filter(|(it, _)| it.id == id && line_of(it) == line)
         {
             (finding.accepted, result) = (Some(one_line(reason)), Ok(()));
         }

@@ -9,12 +9,15 @@ use std::{
 };
 
 use ignore::{DirEntry, WalkBuilder};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 use crate::{InputError, Unread, deployment::Format, facts::has_word, languages::Language};
 
 /// Parsing needs up to 250 times a file's size, and larger files are generated.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 const FILES_MAX: usize = 200_000;
+const NOT_IN_A_PATH: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'_').remove(b'-');
 const NOT_OWN_CODE: &[&str] = &["deps", "_build", "target", "node_modules"];
 const TEST_FOLDERS: &[&str] = &["examples", "fuzz", "e2e", "eunit"];
 /// A folder with one of these words in its name has test code.
@@ -44,6 +47,8 @@ pub(crate) struct SourceFile {
     pub(crate) path: PathBuf,
     /// The path from the root of its repository, with `/`. Without one, it is the path as given.
     pub(crate) name: String,
+    /// The same path with its exact bytes, percent-encoded. `name` has spaces for control characters.
+    pub(crate) uri: String,
     pub(crate) kind: FileKind,
     pub(crate) is_test: bool,
 }
@@ -54,6 +59,8 @@ pub(crate) struct Listing {
     pub(crate) skipped: Vec<Unread>,
     /// The folders of dependencies and build output.
     pub(crate) excluded: Vec<String>,
+    /// Each given path: its name, formed like that of a file, and its absolute path.
+    pub(crate) roots: Vec<(String, PathBuf)>,
 }
 
 impl FileKind {
@@ -75,6 +82,11 @@ impl FileKind {
 
 pub(crate) fn shown(path: &Path) -> String {
     purlin_review::one_line(&path.strip_prefix(".").unwrap_or(path).to_string_lossy())
+}
+
+fn uri(path: &Path) -> String {
+    let bytes = path.strip_prefix(".").unwrap_or(path).as_os_str().as_encoded_bytes();
+    percent_encode(bytes, NOT_IN_A_PATH).to_string()
 }
 
 /// Returns the root of the repository that has the absolute `path`.
@@ -102,6 +114,8 @@ pub(crate) fn list(roots: &[PathBuf]) -> Result<Listing, InputError> {
         let absolute = root
             .canonicalize()
             .map_err(|error| InputError(format!("cannot read {}: {error}", shown(root))))?;
+        let within = repository(&absolute).and_then(|it| absolute.strip_prefix(it).ok());
+        listing.roots.push((shown(within.unwrap_or(root)), absolute.clone()));
         let noted = Arc::clone(&excluded);
         let mut walk = WalkBuilder::new(root);
         walk.require_git(false).git_global(false).sort_by_file_name(Ord::cmp).filter_entry(
@@ -132,6 +146,25 @@ pub(crate) fn list(roots: &[PathBuf]) -> Result<Listing, InputError> {
 }
 
 impl Listing {
+    /// Adds a notice for each of the `changed` files that the search of `roots` has passed over.
+    pub(crate) fn note_ignored(&mut self, roots: &[PathBuf], changed: &BTreeSet<PathBuf>) {
+        let mut known: BTreeSet<_> =
+            self.files.iter().filter_map(|it| it.path.canonicalize().ok()).collect();
+        for (root, (_, absolute)) in roots.iter().zip(&self.roots) {
+            for file in changed {
+                let Ok(inner) = file.strip_prefix(absolute) else { continue };
+                let path = root.join(inner);
+                let is_excluded =
+                    || self.excluded.iter().any(|it| Path::new(&shown(&path)).starts_with(it));
+                if known.insert(file.clone()) && !is_excluded() && is_reviewable(file) {
+                    let reason =
+                        "it has changed, but it is hidden or ignored: name it to review it";
+                    self.skipped.push(Unread::new(&path, reason));
+                }
+            }
+        }
+    }
+
     fn add(&mut self, entry: &DirEntry, root: &Path, inner: &Path) {
         let (path, kind) = (entry.path(), FileKind::of(entry.path()));
         let is_link = entry.depth() > 0 && entry.path_is_symlink();
@@ -166,7 +199,14 @@ impl Listing {
                     .skip(1)
                     .any(|it| TEST_FOLDERS.contains(&it) || has_word(it, TEST_WORDS))
                     || TEST_ENDINGS.iter().any(|it| own.ends_with(it));
-                return self.files.push(SourceFile { path: path.to_owned(), name, kind, is_test });
+                let uri = uri(within.unwrap_or(path));
+                return self.files.push(SourceFile {
+                    path: path.to_owned(),
+                    name,
+                    uri,
+                    kind,
+                    is_test,
+                });
             }
             Some(_) => "it is not a regular file",
             None if entry.depth() == 0 => {
@@ -175,6 +215,17 @@ impl Listing {
             None => return,
         };
         self.skipped.push(Unread::new(path, reason));
+    }
+}
+
+fn is_reviewable(path: &Path) -> bool {
+    let is_file = || path.symlink_metadata().is_ok_and(|it| it.is_file());
+    match FileKind::of(path).filter(|_| is_file()) {
+        // Most hidden YAML files configure CI.
+        Some(FileKind::Deployment(Format::Kubernetes)) => {
+            read(path).is_ok_and(|text| text.contains("apiVersion:"))
+        }
+        kind => kind.is_some(),
     }
 }
 

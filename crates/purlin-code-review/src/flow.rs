@@ -53,6 +53,24 @@ impl<'a> Expr<'a> {
         found.into_iter().map(|(it, _)| it).collect()
     }
 
+    /// Returns the collection whose elements this variable takes, in a comprehension or an iteration.
+    pub(crate) fn collection(self) -> Option<Self> {
+        let name = self.of(Kind::Name)?.name();
+        if let Some((origin, _)) = self.origin() {
+            return origin.parent()?.is(Kind::Bind, &["each"]).then_some(origin);
+        }
+        let takes_element = |closure: &Self| {
+            let first = closure.child(0).and_then(|parameters| parameters.child(0));
+            closure.kind() == Kind::Closure
+                && first.map_or(name == "&1", |it| it.all().any(|it| it.is(Kind::Name, &[name])))
+        };
+        match self.ancestors().find(takes_element)?.parent()? {
+            call if call.is_call_in(&["Enum.", "Stream.", "Task.async_stream"]) => call.child(0),
+            call if call.is_call_in(&["lists."]) => call.last(),
+            _ => None,
+        }
+    }
+
     /// The last statement of a function.
     pub(crate) fn result(self) -> Option<Self> {
         self.last().map(|body| body.of(Kind::Block).and_then(Self::last).unwrap_or(body))
@@ -95,7 +113,7 @@ impl<'a> Expr<'a> {
     }
 
     /// Returns what a name is bound to, and whether the name has all of that value.
-    fn origin(self) -> Option<(Self, bool)> {
+    pub(crate) fn origin(self) -> Option<(Self, bool)> {
         let (name, scope) = (self.name(), self.scope());
         let names = |pattern: Self| pattern.all().any(|it| it.is(Kind::Name, &[name]));
         for earlier in (scope.at..self.at).rev().take(BINDING_WITHIN).map(|at| self.other(at)) {

@@ -1,13 +1,9 @@
 //! Writes a report as Markdown, SARIF or JUnit XML, with the writers of the review of a cluster.
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use purlin_review::formats::{self, TestCase, markdown};
 use serde_json::{Value, json};
 
 use crate::{Finding, Place, Report, checks};
-
-const NOT_IN_A_PATH: &AsciiSet =
-    &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'_').remove(b'-');
 
 impl Report {
     /// Writes the report as GitHub-flavoured Markdown.
@@ -116,7 +112,7 @@ impl Finding {
         let mut result =
             formats::sarif_result(self.id, self.outcome(), self.severity, &self.details());
         result["locations"] = json!([{"physicalLocation": {
-            "artifactLocation": {"uri": utf8_percent_encode(&self.repository_path, NOT_IN_A_PATH).to_string()},
+            "artifactLocation": {"uri": self.uri},
             "region": {"startLine": line, "startColumn": column, "endLine": end_line, "endColumn": end_column},
         }}]);
         result["partialFingerprints"] = json!({"finding/v1": self.fingerprint});

@@ -13,7 +13,10 @@ use std::{
 
 use tree_sitter::{Node, ParseOptions, ParseState, Parser, Tree};
 
-use crate::facts::{Facts, Item, Kind};
+use crate::{
+    facts::{Facts, Item, Kind},
+    types::Types,
+};
 
 /// Deeper syntax is left out, because each level needs stack.
 const DEPTH_MAX: usize = 400;
@@ -49,6 +52,7 @@ struct Builder<'s> {
     /// The modules whose functions are all imported.
     imports: Vec<String>,
     module: String,
+    types: Types,
     lower: fn(&mut Self, Node<'_>),
 }
 
@@ -90,6 +94,7 @@ pub(crate) fn parse(
         aliases: BTreeMap::new(),
         imports: Vec::new(),
         module: String::new(),
+        types: Types::default(),
         lower,
     };
     builder.add(Kind::Other, "", tree.root_node(), |it| it.visit(tree.root_node()));
@@ -173,6 +178,17 @@ impl<'s> Builder<'s> {
         });
     }
 
+    /// Adds a reference to a function, such as `&Node.ping/1`, as a closure that calls it.
+    fn capture(&mut self, name: String, arity: Option<Node<'_>>, node: Node<'_>) {
+        let arity: u8 = self.text(arity).trim_matches(['/', ' ']).parse().unwrap_or_default();
+        self.add(Kind::Closure, "", node, |it| {
+            it.leaf(Kind::Parameters, "", node);
+            it.add(Kind::Call, name, node, |it| {
+                (1..=arity).for_each(|index| it.leaf(Kind::Name, format!("&{index}"), node));
+            });
+        });
+    }
+
     fn visit(&mut self, node: Node<'_>) {
         self.is_too_deep |= self.depth == DEPTH_MAX;
         if self.depth < DEPTH_MAX {
@@ -194,7 +210,7 @@ impl<'s> Builder<'s> {
 
     /// Gives each call without a module its whole name, now that all functions are known.
     fn finish(self, language: Language) -> Facts<'s> {
-        let Self { source, mut items, aliases, imports, .. } = self;
+        let Self { source, mut items, aliases, imports, types, .. } = self;
         let mut definitions = BTreeMap::<_, Vec<_>>::new();
         for (at, item) in items.iter().enumerate() {
             if matches!(item.kind, Kind::Function | Kind::Constant) {
@@ -214,7 +230,8 @@ impl<'s> Builder<'s> {
                 (None, None) => format!("erlang.{name}").into(),
             };
         }
-        let mut facts = Facts { language, source, items, definitions, calls: BTreeMap::new() };
+        let mut facts =
+            Facts { language, source, items, definitions, calls: BTreeMap::new(), types };
         let mut calls = BTreeMap::<String, Vec<_>>::new();
         for call in facts.root().all() {
             if let Some(name) = call.own_name().filter(|name| facts.definitions.contains_key(*name))

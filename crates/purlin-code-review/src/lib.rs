@@ -1,11 +1,12 @@
 //! Finds distributed faults in Elixir, Erlang and Rust source code, without compiling it.
 //!
-//! This is the core of `purlin review code`. It reads syntax, and knows no types. `purlin review` checks a
+//! This is the core of `purlin review code`. It reads syntax, and infers no types. `purlin review` checks a
 //! running cluster instead.
 //!
 //! In reading order:
 //! - `files`: finds and decodes the files; `changes`: asks Git which have changed
 //! - `languages`: turns each language into the same `facts`; `flow`: follows values through them
+//! - `types`: the types that a Rust file declares
 //! - `rules`, `deployment`: the checks of `checks.txt`; `map`: what the code uses
 //! - `file`: the review of one file; `review`: that of a project; `baseline`: known findings
 //! - `report`: the [`Report`]; `formats`: Markdown, SARIF and JUnit XML
@@ -25,6 +26,7 @@ mod review;
 mod rules;
 #[cfg(test)]
 mod tests;
+mod types;
 
 use std::sync::LazyLock;
 

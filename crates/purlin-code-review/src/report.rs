@@ -5,6 +5,8 @@ use std::{fmt, path::Path};
 use purlin_review::{Outcome, Severity, one_line};
 use serde::Serialize;
 
+use crate::baseline::Coverage;
+
 /// The map, the findings and the questions, and what was not read.
 #[derive(Debug, Clone, Default, Serialize)]
 #[non_exhaustive]
@@ -31,6 +33,8 @@ pub struct Report {
     pub excluded: Vec<String>,
     /// Remarks on suppressions that have no effect.
     pub warnings: Vec<String>,
+    #[serde(skip)]
+    pub(crate) coverage: Coverage,
 }
 
 /// The parts of a distributed system that the code uses.
@@ -87,6 +91,11 @@ pub struct Finding {
     pub accepted: Option<String>,
     #[serde(skip)]
     pub(crate) repository_path: String,
+    #[serde(skip)]
+    pub(crate) uri: String,
+    /// The first line of the statement that has the finding.
+    #[serde(skip)]
+    pub(crate) statement_line: usize,
 }
 
 /// How certain a finding is.

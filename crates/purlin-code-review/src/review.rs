@@ -9,7 +9,9 @@ use std::{
 };
 
 use crate::{
-    InputError, Place, Question, Report, Unread, changes, check,
+    InputError, Place, Question, Report, Unread,
+    baseline::Coverage,
+    changes, check,
     file::{self, Reviewed},
     files::{self, SourceFile},
     map::{self, PLACES_MAX},
@@ -42,8 +44,9 @@ pub fn review(
     options: &Options,
     progress: &(dyn Fn(usize, usize) + Sync),
 ) -> Result<Report, InputError> {
-    let listing = files::list(paths)?;
+    let mut listing = files::list(paths)?;
     let changed = options.changed_since.as_ref().map(|it| changes::since(it, paths)).transpose()?;
+    changed.iter().for_each(|changed| listing.note_ignored(paths, changed));
     let (files, tests): (Vec<_>, Vec<_>) =
         listing.files.into_iter().partition(|it| options.has_tests || !it.is_test);
     let outcomes = review_all(&files, options.has_tests, progress)?;
@@ -57,6 +60,7 @@ pub fn review(
         changed_files: changed.as_ref().map(|_| files.iter().filter(|it| is_wanted(it)).count()),
         skipped: listing.skipped,
         excluded: listing.excluded,
+        coverage: Coverage { roots: listing.roots, ..Coverage::default() },
         ..Report::default()
     };
     Ok(combine(report, files.iter().zip(outcomes).collect(), &is_wanted))
@@ -112,6 +116,9 @@ pub(crate) fn combine(
             }
         };
         (report.files, report.lines) = (report.files + 1, report.lines + reviewed.lines);
+        if reviewed.problem.is_none() && is_wanted(file) {
+            report.coverage.files.insert(file.name.clone());
+        }
         report.partly_read.extend(reviewed.problem.map(|why| Unread::new(&file.path, &why)));
         for (part, (count, place)) in reviewed.parts {
             note(parts.entry(part).or_default(), count, place);
@@ -122,8 +129,9 @@ pub(crate) fn combine(
         report.warnings.extend(reviewed.warnings);
         let holds =
             |needs: &[String]| needs.is_empty() || needs.iter().any(|it| traits.contains(it));
-        for (finding, _) in reviewed.findings.into_iter().filter(|(_, needs)| holds(needs)) {
+        for (finding, needs) in reviewed.findings {
             match (check(finding.id).is_asked(), &finding.accepted) {
+                _ if !holds(&needs) => drop(report.coverage.undecided.insert(finding.fingerprint)),
                 (true, None) => note(questions.entry(finding.id).or_default(), 1, finding.place),
                 (true, Some(_)) => {}
                 (false, _) => report.findings.push(finding),

@@ -7,6 +7,14 @@ use serde_json::Value;
 use crate::{Baseline, Options, Report, checks, review, rules::RULES};
 
 const CALL: &str = ":rpc.call(n, M, :f, [])";
+const COMMIT: &str = "-c user.name=a -c user.email=a@b commit -qm first";
+
+fn git(folder: &Path, lines: &[&str]) {
+    for line in lines {
+        let status = Command::new("git").args(line.split(' ')).current_dir(folder).status();
+        assert!(status.unwrap().success(), "{line}");
+    }
+}
 
 fn review_with(folder: &Path, options: &Options) -> Report {
     review(&[folder.to_owned()], options, &|_, _| {}).unwrap()
@@ -131,6 +139,13 @@ fn only_a_comment_with_a_reason_suppresses_a_finding() {
     for (text, problems, warnings) in [
         (format!("# purlin:ignore code-1 has a deadline\n# More.\n{CALL}"), 0, 0),
         (format!("{CALL} # purlin:ignore CODE-001: has a deadline\n{CALL}"), 1, 0),
+        (
+            format!("# purlin:ignore CODE-001 above a pipe\nn\n|> :rpc.call(M, :f, [])\n{CALL}"),
+            1,
+            0,
+        ),
+        (format!("# purlin:ignore CODE-001 above a binding\nreply =\n  {CALL}"), 0, 0),
+        (format!("# purlin:ignore CODE-001 above a module\ndefmodule A do\n{CALL}\nend"), 1, 1),
         (format!("# purlin:ignore CODE-001\n{CALL}"), 1, 1),
         (format!("# purlin:ignore CODE-002 another check\n{CALL}"), 1, 1),
         (format!("f(\"# purlin:ignore CODE-001 text\", {CALL})"), 1, 0),
@@ -147,9 +162,10 @@ fn only_a_comment_with_a_reason_suppresses_a_finding() {
 #[test]
 fn a_baseline_accepts_a_finding_that_has_moved_but_not_its_copy() {
     let folder = project(&[("a.ex", CALL)]);
-    let baseline =
-        Baseline::parse(&Baseline::text_of(&review_with(folder.path(), &Options::default())))
-            .unwrap();
+    let baseline = Baseline::parse(
+        &Baseline::default().updated_text(&review_with(folder.path(), &Options::default())),
+    )
+    .unwrap();
     fs::write(folder.path().join("a.ex"), format!("\n\n  {CALL}\n{CALL}")).unwrap();
     let mut report = review_with(folder.path(), &Options::default());
     baseline.apply(&mut report);
@@ -168,16 +184,7 @@ fn a_baseline_of_format_1_still_matches() {
 #[test]
 fn only_changed_and_new_files_get_findings_after_a_revision() {
     let folder = project(&[("old.ex", CALL), ("changed.ex", "")]);
-    for line in ["init -q", "add .", "-c user.name=a -c user.email=a@b commit -qm first"] {
-        assert!(
-            Command::new("git")
-                .args(line.split(' '))
-                .current_dir(&folder)
-                .status()
-                .unwrap()
-                .success()
-        );
-    }
+    git(folder.path(), &["init -q", "add .", COMMIT]);
     ["changed.ex", "new.ex"]
         .iter()
         .for_each(|name| fs::write(folder.path().join(name), CALL).unwrap());
@@ -188,6 +195,45 @@ fn only_changed_and_new_files_get_findings_after_a_revision() {
         "2 findings in 2 changed files"
     );
     assert!(review(&[folder.path().to_owned()], &since("--output=x"), &|_, _| {}).is_err());
+}
+
+#[test]
+fn a_changed_file_that_is_ignored_gets_a_notice() {
+    let files = [(".gitignore", "gen/"), ("a.ex", ""), ("gen/b.ex", CALL), (".ci.yml", "on: push")];
+    let folder = project(&files);
+    git(folder.path(), &["init -q", "add .gitignore a.ex", COMMIT, "add -f gen/b.ex"]);
+    let options = Options { changed_since: Some("HEAD".to_owned()), has_tests: false };
+    let notices = review_with(folder.path(), &options).notices();
+    assert!(
+        matches!(&notices[..], [(_, text)] if text.contains("gen/b.ex: it has changed")),
+        "{notices:?}"
+    );
+}
+
+#[test]
+fn a_new_baseline_drops_only_the_entries_of_reviewed_and_deleted_files() {
+    let names =
+        ["lib/deleted.ex", "lib/fixed.ex", "lib/same.ex", "lib/unreadable.ex", "other/a b.ex"];
+    let folder =
+        project(&Vec::from_iter(names.map(|it| (it, CALL)).into_iter().chain([(".git/HEAD", "")])));
+    let first = Baseline::default().updated_text(&review_with(folder.path(), &Options::default()));
+    let lib = folder.path().join("lib");
+    fs::remove_file(lib.join("deleted.ex")).unwrap();
+    fs::write(lib.join("fixed.ex"), "").unwrap();
+    fs::write(lib.join("unreadable.ex"), "\0").unwrap();
+    let update = |path: &Path| {
+        Baseline::parse(&first).unwrap().updated_text(&review_with(path, &Options::default()))
+    };
+    let text = update(&lib);
+    let paths = text.lines().skip(1).filter_map(|it| it.splitn(3, ' ').last());
+    assert_eq!(Vec::from_iter(paths), names[2..]);
+    assert_eq!(update(&lib.join("same.ex")), first);
+}
+
+#[test]
+fn a_uri_has_the_exact_bytes_of_the_name() {
+    let sarif = report(&[(".git/HEAD", ""), ("a\n\u{1b}é.ex", CALL)]).to_sarif();
+    assert!(sarif.contains("\"a%0A%1B%C3%A9.ex\""), "{sarif}");
 }
 
 #[test]

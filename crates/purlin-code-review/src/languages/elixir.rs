@@ -115,12 +115,37 @@ fn unary(b: &mut Builder<'_>, node: Node<'_>) {
             }
         }
         ("@", _) | ("&", "integer") => b.leaf(Kind::Name, b.text(node), node),
+        ("&", _) if let Some(name) = captured_name(b, operand) => {
+            b.capture(name, field(operand, "right"), node);
+        }
         ("&", _) => b.add(Kind::Closure, "", node, |b| {
             b.leaf(Kind::Parameters, "", node);
-            // `&Module.function/2` calls nothing here.
-            b.visit_all(Some(operand).filter(|it| b.text(field(*it, "operator")) != "/"));
+            b.visit(operand);
         }),
         (operator, _) => b.fields(Kind::Operator, operator, node, &["operand"]),
+    }
+}
+
+/// The name of the function in `Module.function/2` or `function/2`.
+fn captured_name(b: &Builder<'_>, operand: Node<'_>) -> Option<String> {
+    let function = field(operand, "left").filter(|_| b.text(field(operand, "operator")) == "/")?;
+    match field(function, "target") {
+        Some(target) => part(function, "arguments").is_none().then(|| called_name(b, target)),
+        None => (function.kind() == "identifier").then(|| b.text(function).to_owned()),
+    }
+}
+
+/// The name of the function in the target of a call. It begins with `?.` if the module is computed.
+fn called_name(b: &Builder<'_>, target: Node<'_>) -> String {
+    if target.kind() != "dot" {
+        return b.text(target).to_owned();
+    }
+    let function = b.text(field(target, "right"));
+    match field(target, "left").and_then(|it| module(b, it)) {
+        Some(module) if module == b.module => function.to_owned(),
+        Some(module) if module == "Kernel" => format!("erlang.{function}"),
+        Some(module) => format!("{module}.{function}"),
+        None => format!("?.{function}"),
     }
 }
 
@@ -153,21 +178,10 @@ fn call(b: &mut Builder<'_>, node: Node<'_>, piped: Option<Node<'_>>) {
     let arguments: Vec<_> =
         piped.into_iter().chain(written.into_iter().flat_map(children)).collect();
     let block = part(node, "do_block");
-    let name = match target.kind() {
-        "dot" => {
-            let (left, function) = (field(target, "left"), b.text(field(target, "right")));
-            match left.and_then(|it| module(b, it)) {
-                Some(module) if module == b.module => function.to_owned(),
-                Some(module) if module == "Kernel" => format!("erlang.{function}"),
-                Some(module) => format!("{module}.{function}"),
-                None if written.is_none() => {
-                    return b.fields(Kind::Field, function, target, &["left"]);
-                }
-                None => format!("?.{function}"),
-            }
-        }
-        _ => b.text(target).to_owned(),
-    };
+    let name = called_name(b, target);
+    if written.is_none() && name.starts_with("?.") {
+        return b.fields(Kind::Field, b.text(field(target, "right")), target, &["left"]);
+    }
     match &*name {
         "defmodule" => definition_of_module(b, node, &arguments),
         "def" | "defp" | "defmacro" | "defmacrop" => function(b, node, &arguments),
@@ -182,9 +196,14 @@ fn call(b: &mut Builder<'_>, node: Node<'_>, piped: Option<Node<'_>>) {
             b.visit_all(branches);
             block.into_iter().for_each(|block| branches_of(b, block));
         }),
-        "receive" => {
-            b.add(Kind::Receive, "", node, |b| block.into_iter().for_each(|it| branches_of(b, it)))
-        }
+        "receive" => b.add(Kind::Receive, "", node, |b| {
+            block.into_iter().for_each(|it| branches_of(b, it));
+            b.visit_all(option(b, node, "do").into_iter().flat_map(children));
+            if let Some(after) = option(b, node, "after") {
+                let timeout = children(after).into_iter().flat_map(children);
+                b.add(Kind::After, "", after, |b| b.visit_all(timeout));
+            }
+        }),
         "try" => block.into_iter().for_each(|block| body(b, block)),
         _ => b.add(if name == "for" { Kind::Loop } else { Kind::Call }, name, node, |b| {
             b.visit_all(arguments);

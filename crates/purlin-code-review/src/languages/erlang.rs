@@ -36,6 +36,10 @@ pub(super) fn lower(b: &mut Builder<'_>, node: Node<'_>) {
             b.fields(Kind::Function, b.text(field(node, "name")), node, &["args", "guard", "body"])
         }
         "fun_clause" => b.fields(Kind::Closure, "", node, &["args", "guard", "body"]),
+        "external_fun" | "internal_fun" => {
+            let name = called_name(b, Some(node), field(node, "fun"));
+            b.capture(name, field(node, "arity"), node);
+        }
         "expr_args" => b.group(Kind::Parameters, "", node),
         "call" => {
             let target = field(node, "expr");
@@ -132,13 +136,17 @@ fn call(
     function: Option<Node<'_>>,
     arguments: Option<Node<'_>>,
 ) {
+    let name = called_name(b, remote, function);
+    b.add(Kind::Call, name, node, |b| b.visit_all(arguments.into_iter().flat_map(children)));
+}
+
+fn called_name(b: &Builder<'_>, remote: Option<Node<'_>>, function: Option<Node<'_>>) -> String {
     let module = b.text(remote.and_then(|it| field(it, "module"))).trim_end_matches(':').trim();
     let function = b.text(function.filter(|it| it.kind() == "atom"));
-    let name = match module {
+    match module {
         _ if function.is_empty() => "?.".to_owned(),
         "" | "?MODULE" => function.to_owned(),
         _ if module == b.module => function.to_owned(),
         _ => format!("{}.{function}", b.resolve(module.trim_matches('\''))),
-    };
-    b.add(Kind::Call, name, node, |b| b.visit_all(arguments.into_iter().flat_map(children)));
+    }
 }

@@ -3,7 +3,9 @@
 use tree_sitter::Node;
 
 use super::{Builder, children, field};
-use crate::facts::Kind;
+use crate::{facts::Kind, types::Paths};
+
+const TYPE_PATHS_MAX: usize = 16;
 
 pub(super) fn lower(b: &mut Builder<'_>, node: Node<'_>) {
     let (text, name) = (b.text(node), |b: &Builder<'_>, of| b.text(field(node, of)).to_owned());
@@ -12,11 +14,24 @@ pub(super) fn lower(b: &mut Builder<'_>, node: Node<'_>) {
         "function_item" => b.fields(Kind::Function, name(b, "name"), node, &["parameters", "body"]),
         "closure_expression" => b.fields(Kind::Closure, "", node, &["parameters", "body"]),
         "parameters" | "closure_parameters" => b.group(Kind::Parameters, "", node),
-        "parameter" => b.visit_all(field(node, "pattern")),
-        "const_item" | "static_item" => b.fields(Kind::Constant, name(b, "name"), node, &["value"]),
-        "let_declaration" | "let_condition" => {
-            b.fields(Kind::Bind, "", node, &["pattern", "value", "alternative"])
+        "parameter" => {
+            let first = b.items.len();
+            b.visit_all(field(node, "pattern"));
+            declare(b, first, node);
         }
+        "struct_item" => structure(b, node),
+        "impl_item" => {
+            let own = (node.byte_range(), type_paths(b, node));
+            b.types.variables.entry("self".to_owned()).or_default().push(own);
+            b.group(Kind::Other, "", node);
+        }
+        "const_item" | "static_item" => b.fields(Kind::Constant, name(b, "name"), node, &["value"]),
+        "let_declaration" | "let_condition" => b.add(Kind::Bind, "", node, |b| {
+            let first = b.items.len();
+            b.visit_all(field(node, "pattern"));
+            declare(b, first, node);
+            b.visit_all(["value", "alternative"].into_iter().filter_map(|it| field(node, it)));
+        }),
         "assignment_expression" => b.fields(Kind::Bind, "", node, &["left", "right"]),
         "call_expression" => call(b, node),
         "macro_invocation" => {
@@ -61,7 +76,6 @@ pub(super) fn lower(b: &mut Builder<'_>, node: Node<'_>) {
         | "async_block" => b.visit_all(children(node)),
         "attribute_item"
         | "inner_attribute_item"
-        | "struct_item"
         | "enum_item"
         | "type_item"
         | "macro_definition"
@@ -72,6 +86,37 @@ pub(super) fn lower(b: &mut Builder<'_>, node: Node<'_>) {
         | "mutable_specifier" => {}
         _ => b.group(Kind::Other, "", node),
     }
+}
+
+/// The paths in the `type` of a declaration.
+fn type_paths(b: &Builder<'_>, declaration: Node<'_>) -> Paths {
+    paths_in(b, b.text(field(declaration, "type")))
+}
+
+fn paths_in(b: &Builder<'_>, text: &str) -> Paths {
+    let paths = text.split(|it: char| !it.is_alphanumeric() && !matches!(it, '_' | ':'));
+    let paths = paths.filter(|it| !it.is_empty()).take(TYPE_PATHS_MAX);
+    paths.map(|it| b.resolve(&it.trim_start_matches(':').replace("::", "."))).collect()
+}
+
+/// Gives the type of `declaration` to the names of its pattern, whose items begin at `first`.
+fn declare(b: &mut Builder<'_>, first: usize, declaration: Node<'_>) {
+    let paths = type_paths(b, declaration);
+    for name in b.items[first..].iter().filter(|it| it.kind == Kind::Name && !paths.is_empty()) {
+        let declarations = b.types.variables.entry(name.name.to_string()).or_default();
+        declarations.push((declaration.byte_range(), paths.clone()));
+    }
+}
+
+fn structure(b: &mut Builder<'_>, node: Node<'_>) {
+    let parts = field(node, "body").into_iter().flat_map(children);
+    let parts = parts.filter(|it| !matches!(it.kind(), "attribute_item" | "visibility_modifier"));
+    let fields = parts.enumerate().map(|(index, part)| match part.kind() {
+        "field_declaration" => (b.text(field(part, "name")).to_owned(), type_paths(b, part)),
+        _ => (index.to_string(), paths_in(b, b.text(part))),
+    });
+    let (name, fields) = (b.text(field(node, "name")).to_owned(), fields.collect());
+    b.types.structs.insert(name, fields);
 }
 
 fn block(b: &mut Builder<'_>, node: Node<'_>) {

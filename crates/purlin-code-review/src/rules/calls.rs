@@ -1,7 +1,7 @@
 //! Calls to other nodes, and their timeouts.
 
 use super::{Hit, Rule, require};
-use crate::facts::{Expr, Kind};
+use crate::facts::{Expr, Kind, mentions};
 
 pub(super) const RULES: &[Rule] = &[
     ("CODE-001", Kind::Call, without_timeout),
@@ -168,7 +168,10 @@ fn receive_without_timeout(receive: Expr<'_>) -> Option<Hit<'_>> {
         true => receive
             .certain("this receive waits for another node's reply without a timeout or a monitor"),
         false => {
-            require(!receive.facts.root().mentions(&["link", "monitor"]))?;
+            // Almost every server has a `start_link`, so that counts only if it started the receiver.
+            let file = receive.facts.source.replace("start_link", "");
+            require(!mentions(&file, &["link", "monitor"]))?;
+            require(!request.child(0)?.sources().iter().any(|it| it.short_name() == "start_link"))?;
             // A reply carries a value, unlike a signal such as `stop`.
             require(receive.child(0)?.child(0)?.all().any(|it| it.kind() == Kind::Name))?;
             receive.likely("this receive waits for a reply without a timeout or a monitor")

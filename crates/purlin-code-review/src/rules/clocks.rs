@@ -115,10 +115,19 @@ fn winner(item: Expr<'_>) -> Option<Hit<'_>> {
             && ["updated_at", "modified_at", "last_modified", "written_at", "wall_time"]
                 .contains(&left.name()),
     )?;
-    require(has_word(
-        item.scope().name(),
-        &["conflict", "conflicts", "resolve", "merge", "winner", "lww", "reconcile"],
-    ))?;
+    let name = item.scope().name().replace("merge_request", "");
+    // These verbs have other meanings too, so the function must also use one of the two values.
+    let is_compared = |it: Expr<'_>| {
+        it.kind() == Kind::Name
+            && [left, right]
+                .iter()
+                .any(|side| side.all().any(|part| part.is(Kind::Name, &[it.name()])))
+    };
+    let merges = has_word(&name, &["resolve", "merge", "reconcile"])
+        && !name.ends_with('?')
+        && !name.starts_with("is_")
+        && item.scope().all().any(|it| it.at > item.at && !item.contains(it) && is_compared(it));
+    require(merges || has_word(&name, &["conflict", "conflicts", "winner", "wins", "lww"]))?;
     item.likely(format!("the later {} wins a conflict", left.name()))
 }
 

@@ -31,6 +31,18 @@ const BROADCASTS: &[&str] =
     &["Phoenix.PubSub.broadcast", "rpc.abcast", "gen_server.abcast", "GenServer.abcast"];
 const MUST_ARRIVE: &[&str] =
     &["charge", "debit", "refund", "withdraw", "deposit", "replicate", "persist"];
+const CONNECTIONS: &[&str] = &[
+    "TcpStream",
+    "TcpListener",
+    "UdpSocket",
+    "UnixStream",
+    "UnixListener",
+    "OwnedReadHalf",
+    "TlsStream",
+    "WebSocket",
+    "WebSocketStream",
+    "StreamConsumer",
+];
 const UNBOUNDED: &[&str] = &[
     "tokio.sync.mpsc.unbounded_channel",
     "futures.channel.mpsc.unbounded",
@@ -109,6 +121,15 @@ pub(super) fn is_unbounded(call: Expr<'_>) -> bool {
     call.is_call(UNBOUNDED)
 }
 
+/// Whether `value` has the type of a connection, or is made from one.
+fn is_connection(value: Expr<'_>) -> bool {
+    let is_named = |path: &str| path.split('.').any(|part| CONNECTIONS.contains(&part));
+    value
+        .sources()
+        .into_iter()
+        .any(|it| it.type_paths().any(is_named) || (it.kind() == Kind::Call && is_named(it.name())))
+}
+
 /// A loop reads from the network and sends to the channel. The text is searched, because `select!` has no facts.
 fn unbounded_channel(call: Expr<'_>) -> Option<Hit<'_>> {
     require(is_unbounded(call))?;
@@ -119,10 +140,16 @@ fn unbounded_channel(call: Expr<'_>) -> Option<Hit<'_>> {
     let reads =
         [".read", ".recv_from(", ".accept(", ".next()", ".next_line(", ".recv(", ".message()"];
     let is_read = |line: &str| mentions(line, &network) && mentions(line, &reads);
+    let reads_connection = |it: Expr<'_>| {
+        let rest = it.facts.source.get(it.bytes().end..).unwrap_or_default().trim_start();
+        matches!(it.kind(), Kind::Name | Kind::Field)
+            && reads.iter().any(|read| rest.starts_with(read))
+            && is_connection(it)
+    };
     let feeds = |it: &Expr<'_>| {
         it.kind() == Kind::Loop
             && sends.iter().any(|send| it.text().contains(send))
-            && it.text().lines().any(is_read)
+            && (it.text().lines().any(is_read) || it.all().any(reads_connection))
     };
     call.scope().all().find(feeds)?;
     call.likely(format!(

@@ -28,6 +28,7 @@ const VISIBLE_NODES: &[&str] = &[
     ".alive",
 ];
 const COUNTS: &[&str] = &["erlang.length", "Enum.count", ".len", ".count"];
+const MAXIMA: &[&str] = &["erlang.max", ".max", "std.cmp.max", "usize.max"];
 const COMPARISONS: &[&str] = &[">", ">=", "<", "<="];
 const TAKE_A_NODE: &[&str] = &[
     "rpc.",
@@ -41,11 +42,33 @@ const TAKE_A_NODE: &[&str] = &[
 
 /// A function whose result is computed from the visible nodes.
 pub(super) fn trait_of(function: Expr<'_>) -> Option<String> {
-    require(
-        function.has_call(VISIBLE_NODES)
-            && function.result()?.sources().iter().any(|it| it.is_call(VISIBLE_NODES)),
-    )?;
+    require(function.has_call(VISIBLE_NODES))?;
+    let result = function.result()?;
+    require(uses_visible_nodes(result) && !has_lower_bound(result))?;
     Some(format!("visible nodes {}.{}", function.module().name(), function.name()))
+}
+
+fn uses_visible_nodes(value: Expr<'_>) -> bool {
+    value.sources().iter().any(|it| it.is_call(VISIBLE_NODES))
+}
+
+/// Whether `value` is at least some fixed size, or includes some fixed nodes. A partition cannot shrink those.
+fn has_lower_bound(value: Expr<'_>) -> bool {
+    let only_this_node = |it: Expr<'_>| {
+        let it = it.value();
+        it.is(Kind::Number, &["0", "1"]) || (it.kind() == Kind::List && it.child(1).is_none())
+    };
+    value.sources().into_iter().any(|it| {
+        let operands = match it.child(0) {
+            Some(list) if it.is_call(&["Enum.max", "lists.max"]) => list.of(Kind::List),
+            _ => (it.is_call(MAXIMA) || it.is(Kind::Operator, &["++"])).then_some(it),
+        };
+        operands.is_some_and(|all| {
+            all.child(1).is_some()
+                && !all.children().any(only_this_node)
+                && !all.children().all(uses_visible_nodes)
+        })
+    })
 }
 
 /// Returns the traits of which one makes `value` a count of the visible nodes. None is needed if the file shows it.
@@ -82,6 +105,7 @@ fn quorum(item: Expr<'_>) -> Option<Hit<'_>> {
             .find(|it| *it != item)?
     };
     let needs = counts_visible_nodes(total)?;
+    require(!has_lower_bound(total))?;
     Some(Hit {
         needs,
         ..item.certain("the majority is computed from the nodes that this node can reach")?
@@ -137,6 +161,7 @@ fn is_named_node(node: Expr<'_>) -> bool {
 fn named_node(call: Expr<'_>) -> Option<Hit<'_>> {
     require(call.is_call_in(TAKE_A_NODE))?;
     let target = call.child(0)?.value();
+    let target = target.collection().map_or(target, Expr::value);
     require(is_named_node(target) || target.of(Kind::List)?.children().any(is_named_node))?;
     call.certain(format!("{} has the name of a node in the source", call.callee()))
 }

@@ -5,10 +5,11 @@ use super::{
     calls::{CLUSTER_LOOKUPS, is_remote},
     require,
 };
-use crate::facts::{Expr, Kind, has_word, mentions};
+use crate::facts::{Expr, Kind, has_word, mentions, words_of};
 
 pub(super) const RULES: &[Rule] = &[
     ("CODE-009", Kind::Case, lookup_then_start),
+    ("CODE-009", Kind::Operator, lookup_or_start),
     ("CODE-010", Kind::Call, global_in_request),
     ("CODE-011", Kind::Function, work_in_singleton),
     ("CODE-012", Kind::Module, local_registry),
@@ -22,11 +23,11 @@ const LOOKUPS: &[&str] = &[
     "global.whereis_name",
     "Horde.Registry.lookup",
     "Horde.Registry.whereis",
-    "Registry.lookup",
     "syn.lookup",
     "Swarm.whereis_name",
-    "GenServer.whereis",
 ];
+pub(super) const LOCAL_LOOKUPS: &[&str] =
+    &["Registry.lookup", "GenServer.whereis", "Process.whereis", "erlang.whereis"];
 const REGISTRATIONS: &[&str] = &["global.register_name", "syn.register", "Horde.Registry.register"];
 const GLOBAL_LOCKS: &[&str] =
     &["global.trans", "global.set_lock", "global.register_name", "global.re_register_name"];
@@ -35,10 +36,45 @@ const REQUEST_CALLBACKS: &[&str] =
     &["handle_in", "handle_event", "handle_message", "websocket_handle", "mount", "join"];
 const ONE_COPY: &[&str] =
     &["singleton", "leader", "billing", "payment", "payments", "ledger", "sequencer", "lock"];
+/// A name that ends with one of these words names the process that does the work, unlike `PaymentCache`.
+const WORKERS: &[&str] = &[
+    "actor",
+    "agent",
+    "consumer",
+    "coordinator",
+    "dispatcher",
+    "election",
+    "elector",
+    "engine",
+    "executor",
+    "gateway",
+    "handler",
+    "holder",
+    "job",
+    "manager",
+    "process",
+    "processor",
+    "runner",
+    "scheduler",
+    "server",
+    "service",
+    "supervisor",
+    "task",
+    "worker",
+    "writer",
+];
+/// A second copy of a worker with one of these words does no harm.
+const READ_ONLY: &[&str] = &["cache", "metrics", "page", "preview", "stats", "view"];
+
+fn lookup_or_start(operator: Expr<'_>) -> Option<Hit<'_>> {
+    require(operator.is(Kind::Operator, &["||", "&&", "or", "and", "orelse", "andalso"]))?;
+    lookup_then_start(operator)
+}
 
 fn lookup_then_start(case: Expr<'_>) -> Option<Hit<'_>> {
     let subject = case.child(0)?;
-    let lookup = subject.with_callees().chain([subject.value()]).find(|it| it.is_call(LOOKUPS))?;
+    let is_lookup = |it: &Expr<'_>| it.is_call(LOOKUPS) || it.is_call(LOCAL_LOOKUPS);
+    let lookup = subject.with_callees().chain([subject.value()]).find(is_lookup)?;
     let starts = |it: &Expr<'_>| {
         it.is_call(REGISTRATIONS)
             || (it.kind() == Kind::Call
@@ -54,18 +90,44 @@ fn lookup_then_start(case: Expr<'_>) -> Option<Hit<'_>> {
     // A lock or one server process orders the callers.
     require(!case.module().has_call(&["global.trans", "global.set_lock"]))?;
     let is_callback = |it: Expr<'_>| it.name().starts_with("handle_") || it.name() == "init";
-    let is_local = lookup.is_call(&["Registry.lookup", "GenServer.whereis"]);
+    let is_local = lookup.is_call(LOCAL_LOOKUPS);
     require(
         !is_local
             || !(is_callback(case.scope())
                 || case.scope().callers().any(|it| is_callback(it.scope()))),
     )?;
     require(!start.is_call_in(&["Task."]) && (!start.is_call(REGISTRATIONS) || is_ignored(start)))?;
+    if lookup.is_call(&["Process.whereis", "erlang.whereis"]) {
+        // The branch must depend on whether the process exists, and a failed start must matter.
+        let tests = ["erlang.is_pid", "erlang.is_nil"];
+        let user = lookup.parent()?;
+        require(!subject.has_call(&["erlang.self"]))?;
+        require(user.kind() != Kind::Call || user.is_call(&tests))?;
+        require(!is_discarded(start, true))?;
+    }
     case.likely(format!(
         "another caller can start the process between {} and {}",
         lookup.callee(),
         start.callee()
     ))
+}
+
+/// Whether nothing reads the result of `call`. With `may_leave`, that includes the file's callers of its function.
+fn is_discarded(call: Expr<'_>, may_leave: bool) -> bool {
+    let mut value = call;
+    for parent in call.ancestors() {
+        match parent.kind() {
+            Kind::Block if parent.last() != Some(value) => return true,
+            Kind::Bind => return parent.child(0).is_some_and(|it| it.is(Kind::Name, &["_"])),
+            Kind::Case if parent.child(0) == Some(value) => return false,
+            Kind::Block | Kind::Case | Kind::Clause | Kind::Operator => value = parent,
+            Kind::Function if may_leave && parent.callers().next().is_some() => {
+                return parent.callers().all(|it| is_discarded(it, false));
+            }
+            _ => return false,
+        }
+    }
+    false
 }
 
 fn is_ignored(call: Expr<'_>) -> bool {
@@ -160,18 +222,25 @@ fn local_registry(module: Expr<'_>) -> Option<Hit<'_>> {
     first.likely("the module is described as distributed, but a Registry knows only the processes of its own node")
 }
 
-fn local_check_of_remote_process(call: Expr<'_>) -> Option<Hit<'_>> {
+/// Lists the sources of the process, if `call` needs a local one and nothing ensures or handles that.
+pub(super) fn unchecked_process(call: Expr<'_>) -> Option<Vec<Expr<'_>>> {
     require(call.is_call(&[
         "Process.alive?",
         "erlang.is_process_alive",
         "Process.info",
         "erlang.process_info",
     ]))?;
-    let lookup = call.child(0)?.sources().into_iter().find(|it| it.is_call(CLUSTER_LOOKUPS))?;
     require(
         !call.scope().has_call(&["erlang.node"])
             && !call.ancestors().any(|it| it.name() == "try" || it.is_call_in(&["rpc.", "erpc."])),
     )?;
+    let mut sources = call.child(0)?.sources();
+    sources.extend(call.child(0)?.value().collection().into_iter().flat_map(Expr::sources));
+    Some(sources)
+}
+
+fn local_check_of_remote_process(call: Expr<'_>) -> Option<Hit<'_>> {
+    let lookup = unchecked_process(call)?.into_iter().find(|it| it.is_call(CLUSTER_LOOKUPS))?;
     call.certain(format!(
         "{} raises for a process on another node, which {} can return",
         call.callee(),
@@ -183,8 +252,17 @@ fn horde_for_one_copy(call: Expr<'_>) -> Option<Hit<'_>> {
     require(call.is_call(&["Horde.DynamicSupervisor.start_child"]))?;
     let sources = call.last()?.sources();
     let child =
-        sources.iter().find(|it| it.kind() == Kind::Atom && has_word(it.short_name(), ONE_COPY))?;
+        sources.iter().find(|it| it.kind() == Kind::Atom && needs_one_copy(it.short_name()))?;
     call.likely(format!("Horde runs {} on each side of a partition", child.name()))
+}
+
+fn needs_one_copy(name: &str) -> bool {
+    let words = words_of(name);
+    let subject = words.iter().rfind(|word| !WORKERS.contains(&word.as_str()));
+    let is_worker = words.last() != subject;
+    subject.is_some_and(|word| ONE_COPY.contains(&word.as_str()))
+        || has_word(name, &["singleton"])
+        || (is_worker && has_word(name, ONE_COPY) && !has_word(name, READ_ONLY))
 }
 
 /// Whether `call` changes something outside the cluster.

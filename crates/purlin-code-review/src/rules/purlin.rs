@@ -12,16 +12,28 @@ pub(super) const RULES: &[Rule] = &[
 /// These pass on the guard of a lock.
 const UNWRAPS: &[&str] = &[".unwrap", ".expect", ".map_err", ".context"];
 
-/// Whether `call` is one of `methods` of the service that `accessor` returns.
-fn is_of(call: Expr<'_>, accessor: &str, methods: &[&str]) -> bool {
-    let is_service = |it: Expr<'_>| it.value().has_call(&[accessor]);
+/// A service: the method of a node that returns it, and its type.
+type Service = (&'static str, &'static str);
+
+const KV: Service = (".kv", "Kv");
+const LOCKS: Service = (".locks", "Locks");
+
+/// Whether `call` is one of `methods` of the service.
+fn is_of(call: Expr<'_>, (accessor, type_name): Service, methods: &[&str]) -> bool {
+    let is_type = |path: &str| match path.rsplit_once('.') {
+        Some((module, name)) => module.starts_with("purlin") && name == type_name,
+        // The type comes from an import with `*`, unless the file defines it.
+        None => path == type_name && !call.facts.types.structs.contains_key(path),
+    };
+    let is_service =
+        |it: Expr<'_>| it.value().has_call(&[accessor]) || it.type_paths().any(is_type);
     call.is_call(methods)
         && call.child(0).is_some_and(is_service)
         && call.facts.source.contains("purlin")
 }
 
 fn is_lock(call: Expr<'_>) -> bool {
-    is_of(call, ".locks", &[".lock", ".lock_shared"])
+    is_of(call, LOCKS, &[".lock", ".lock_shared"])
 }
 
 fn dropped_guard(call: Expr<'_>) -> Option<Hit<'_>> {
@@ -40,16 +52,16 @@ fn unused_token(bind: Expr<'_>) -> Option<Hit<'_>> {
         it.is(Kind::Name, &[guard])
             && !it.parent().is_some_and(|it| it.is_call(&["drop", ".release"]))
     }))?;
-    let is_write = |it: &Expr<'_>| is_external_write(*it) || is_of(*it, ".kv", &[".put"]);
+    let is_write = |it: &Expr<'_>| is_external_write(*it) || is_of(*it, KV, &[".put"]);
     let write = later().find(is_write)?;
     lock.likely(format!("{} does not carry the lock's fencing token", write.callee()))
 }
 
 fn lost_update(put: Expr<'_>) -> Option<Hit<'_>> {
-    require(is_of(put, ".kv", &[".put"]) && !put.scope().all().any(is_lock))?;
+    require(is_of(put, KV, &[".put"]) && !put.scope().all().any(is_lock))?;
     let key = put.child(1)?.text();
     let reads_key = |it: &Expr<'_>| {
-        is_of(*it, ".kv", &[".get", ".get_stale"]) && it.child(1).is_some_and(|it| it.text() == key)
+        is_of(*it, KV, &[".get", ".get_stale"]) && it.child(1).is_some_and(|it| it.text() == key)
     };
     put.child(2)?.sources().iter().find(|it| reads_key(it))?;
     put.certain(

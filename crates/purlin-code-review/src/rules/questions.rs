@@ -1,7 +1,13 @@
 //! The places at which syntax cannot decide, so that the report asks.
 
-use super::{Hit, Rule, delivery::is_unbounded, ownership::is_external_write, require};
-use crate::facts::{Expr, Kind};
+use super::{
+    Hit, Rule,
+    calls::CLUSTER_LOOKUPS,
+    delivery::is_unbounded,
+    ownership::{LOCAL_LOOKUPS, is_external_write, unchecked_process},
+    require,
+};
+use crate::facts::{Expr, Kind, has_word};
 
 pub(super) const RULES: &[Rule] = &[
     ("CODE-101", Kind::Call, second_copy),
@@ -11,6 +17,22 @@ pub(super) const RULES: &[Rule] = &[
     ("CODE-104", Kind::Call, mnesia),
     ("CODE-105", Kind::Call, unbounded),
     ("CODE-106", Kind::Call, crdt),
+    ("CODE-107", Kind::Call, process_of_unknown_node),
+];
+
+/// The starts of the names of calls that show that a file works with other nodes.
+const OTHER_NODES: &[&str] = &[
+    "rpc.",
+    "erpc.",
+    "Node.connect",
+    "Node.list",
+    "Node.spawn",
+    "erlang.nodes",
+    "slave.",
+    "peer.start",
+    "LocalCluster.",
+    "Horde.",
+    "global.",
 ];
 
 fn ask(item: Expr<'_>, applies: bool) -> Option<Hit<'_>> {
@@ -75,4 +97,29 @@ fn crdt(call: Expr<'_>) -> Option<Hit<'_>> {
         call.is_call(&["DeltaCrdt.put", "DeltaCrdt.mutate"])
             || (call.is_call(&[".add"]) && call.child(0)?.is_call(&[".crdt"])),
     )
+}
+
+/// The process comes from a lookup that the file does not define, or from a remote call.
+fn process_of_unknown_node(call: Expr<'_>) -> Option<Hit<'_>> {
+    let sources = unchecked_process(call)?;
+    // CODE-013 reports these.
+    require(!sources.iter().any(|it| it.is_call(CLUSTER_LOOKUPS)))?;
+    let is_unknown = |it: &Expr<'_>| {
+        it.is_call(&["rpc.call", "erpc.call"])
+            || (it.kind() == Kind::Call
+                && has_word(it.short_name(), &["lookup", "whereis", "find", "locate"])
+                && it.own_name().is_none()
+                && !it.is_call(LOCAL_LOOKUPS)
+                && !it.is_call_in(&[
+                    "Registry.",
+                    "Enum.",
+                    "ets.",
+                    "maps.",
+                    "dict.",
+                    "gb_trees.",
+                    "proplists.",
+                ]))
+    };
+    require(sources.iter().any(is_unknown))?;
+    ask(call, call.facts.root().all().any(|it| it.is_call_in(OTHER_NODES)))
 }

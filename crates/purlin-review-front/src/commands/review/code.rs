@@ -20,9 +20,9 @@ Examples:
   purlin review code --write-baseline review.baseline
   purlin review code --baseline review.baseline   only the new findings
 
-Reads Elixir, Erlang and Rust, vm.args, purlin.toml and Kubernetes manifests. It compiles nothing and
-needs no cluster. --output also takes markdown, sarif and junit. The exit code is 1 if a finding
-reaches --fail-on, and 2 if no file could be read.
+Reads Elixir, Erlang and Rust, vm.args, purlin.toml and Kubernetes manifests. It compiles nothing
+and needs no cluster. --output also takes markdown, sarif and junit. The exit code is 1 if a finding
+reaches --fail-on, and 2 if no file could be read or the report could not be written.
 
 A comment on the line of a finding, or above it, accepts the finding:
   # purlin:ignore CODE-001 the caller has its own deadline")]
@@ -37,7 +37,7 @@ pub(crate) struct CodeArgs {
     /// Accept the findings in this file
     #[arg(long, value_name = "FILE")]
     baseline: Option<PathBuf>,
-    /// Write all findings to this file, and accept them
+    /// Write all findings to this file, and accept them; entries of files that are not reviewed stay
     #[arg(long, value_name = "FILE", conflicts_with_all = ["baseline", "changed_since"])]
     write_baseline: Option<PathBuf>,
     /// Report only on the files that have changed since this branch left a Git revision
@@ -78,7 +78,11 @@ pub(super) fn review(global: &Global, args: &CodeArgs, output: &mut Output) -> C
         OutputForm::Sarif => output.json_text(&report.to_sarif()),
         OutputForm::Junit => output.line(&report.to_junit(&is_failure)),
     };
-    conclude(printed, report.problems().any(is_failure), output)
+    conclude(printed, report.problems().any(is_failure), output).map_err(|failure| match failure {
+        // The report could not be written. Exit code 1 would mean a finding.
+        Failure::NotDone(why) => Failure::Usage(why),
+        other => other,
+    })
 }
 
 fn read_baseline(path: &Path) -> Result<Baseline, Failure> {
@@ -88,13 +92,13 @@ fn read_baseline(path: &Path) -> Result<Baseline, Failure> {
 
 /// Replaces only another baseline, so that a mistyped path destroys no source file.
 fn write_baseline(path: &Path, report: &Report) -> Result<Baseline, Failure> {
-    let text = Baseline::text_of(report);
-    if path.exists() && read_baseline(path).is_err() {
+    let Ok(old) = path.exists().then(|| read_baseline(path)).transpose() else {
         return Err(Failure::Usage(format!(
             "{} exists and is no baseline: choose another file",
             path.display()
         )));
-    }
+    };
+    let text = old.unwrap_or_default().updated_text(report);
     std::fs::write(path, &text)
         .map_err(|error| Failure::Usage(format!("cannot write {}: {error}", path.display())))?;
     Baseline::parse(&text).map_err(Failure::not_done)
