@@ -43,7 +43,7 @@ pub fn project(
         ("purlin.toml", plan.config()),
         ("answers.toml", answers.to_toml()),
         ("rustfmt.toml", "use_small_heuristics = \"Max\"\n".to_owned()),
-        (".gitignore", "/target\n/data\n/token\n*.key\n".to_owned()),
+        (".gitignore", "/target\n/data\n/dev-data\n/token\n*.key\n".to_owned()),
     ];
     Ok(fixed
         .into_iter()

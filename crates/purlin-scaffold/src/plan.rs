@@ -22,8 +22,10 @@ pub(crate) struct Plan {
 
 #[derive(Debug)]
 pub(crate) struct DataSet {
-    /// Its name as a Rust identifier, which also names its module, route and store.
+    /// Its name as a Rust identifier, which also names its module and its store.
     pub(crate) name: String,
+    /// The first part of its paths. Unlike `name`, it may be a keyword, begin with a digit or have hyphens.
+    pub(crate) route: String,
     pub(crate) rule: &'static str,
     pub(crate) example: &'static Example,
 }
@@ -49,12 +51,18 @@ impl Plan {
                 && seen.insert(data)
             {
                 let name = identifier(data, &plan.data_sets);
-                plan.data_sets.push(DataSet { name, rule: advice.rule, example });
+                let route = route(data, &name, &plan.data_sets);
+                plan.data_sets.push(DataSet { name, route, rule: advice.rule, example });
             }
         }
         if plan.data_sets.is_empty() {
             let example = EXAMPLES.iter().find(|it| it.rules.contains(&"LADDER-022"));
-            let notes = |example| DataSet { name: "notes".to_owned(), rule: "LADDER-022", example };
+            let notes = |example| DataSet {
+                name: "notes".to_owned(),
+                route: "notes".to_owned(),
+                rule: "LADDER-022",
+                example,
+            };
             plan.data_sets.extend(example.map(notes));
         }
         plan.data_sets.sort_by(|one, other| one.name.cmp(&other.name));
@@ -87,12 +95,27 @@ impl Plan {
         }
     }
 
+    /// The variable with the address of the server that stores `data` in production.
+    pub(crate) fn server(&self, data: &DataSet) -> Option<&'static str> {
+        match data.example.partition {
+            Partition::Outside { variable, .. } => Some(variable),
+            _ => matches!(data.rule, "LADDER-014" | "EVENT-005").then_some("DATABASE_URL"),
+        }
+    }
+
+    pub(crate) fn cluster_name(&self) -> String {
+        self.package.replace('_', "-")
+    }
+
     /// Returns `purlin.toml`.
     pub(crate) fn config(&self) -> String {
-        match self.is_cluster() {
-            true => self.advice.config.clone(),
-            false => "[node]\nname = \"n1\"  # per node\ndata_dir = \"data\"\n[http]\ntoken_file = \"token\"\n".to_owned(),
-        }
+        let config = match self.is_cluster() {
+            true => &self.advice.config,
+            false => {
+                "[node]\nname = \"n1\"  # per node\ndata_dir = \"data\"\n[cluster]\n[http]\ntoken_file = \"token\"\n"
+            }
+        };
+        config.replace("[cluster]\n", &format!("[cluster]\nname = \"{}\"\n", self.cluster_name()))
     }
 
     pub(crate) fn section(
@@ -115,10 +138,21 @@ fn identifier(name: &str, others: &[DataSet]) -> String {
         true => format!("{plain:.28}"),
         false => format!("data_{plain:.23}"),
     };
-    let base = base.trim_end_matches('_');
+    unique(base.trim_end_matches('_'), |name| others.iter().any(|other| other.name == name))
+}
+
+/// Returns the given `name` if a path can have it unescaped, and otherwise `identifier`.
+fn route(name: &str, identifier: &str, others: &[DataSet]) -> String {
+    let lower = name.to_lowercase();
+    let is_plain = lower.chars().all(|it| it.is_ascii_alphanumeric() || "-_".contains(it));
+    // The console is at `/purlin`.
+    let base = if is_plain && !["", "purlin"].contains(&&*lower) { &lower } else { identifier };
+    unique(base, |route| others.iter().any(|other| other.route == route))
+}
+
+/// Appends a number to `base` if it is taken.
+fn unique(base: &str, is_taken: impl Fn(&str) -> bool) -> String {
     let mut candidates =
         [base.to_owned()].into_iter().chain((2..).map(|number| format!("{base}_{number}")));
-    candidates
-        .find(|name| others.iter().all(|other| other.name != *name))
-        .expect("the candidates never end")
+    candidates.find(|name| !is_taken(name)).expect("the candidates never end")
 }

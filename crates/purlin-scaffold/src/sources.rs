@@ -9,6 +9,7 @@ use crate::{
 
 const FENCED_LEADER: &[&str] = &["LEADER-002", "LEADER-009"];
 const OTHER_LEADER: &[&str] = &["LEADER-003", "LEADER-007"];
+const NAME: &str = "    const NAME: &str = \"__NAME__\";\n";
 
 pub(crate) fn sources(plan: &Plan) -> Vec<(String, String)> {
     let each =
@@ -50,11 +51,28 @@ pub(crate) fn sources(plan: &Plan) -> Vec<(String, String)> {
             _ => "local",
         };
         let text = fill(plan, data.example.template)
+            .replace(NAME, &constants(plan, data))
             .replace("__NAME__", &data.name)
             .replace("__CACHE__", cache);
         (format!("src/data/{}.rs", data.name), text)
     });
     fixed.chain(examples).collect()
+}
+
+/// The line of `DataSet::NAME`, and those of the constants that differ from their defaults.
+fn constants(plan: &Plan, data: &DataSet) -> String {
+    let mut lines = NAME.to_owned();
+    if data.route != data.name {
+        lines += &format!("    const ROUTE: &str = {:?};\n", data.route);
+    }
+    if let Some(variable) = plan.server(data) {
+        lines += &format!("    const SERVER: Option<&str> = Some({variable:?});\n");
+    }
+    lines
+}
+
+fn refuses_second_write(data: &DataSet) -> bool {
+    data.example.template.contains("Error::Conflict")
 }
 
 /// The function of `templates/partition.rs` that tests `data`.
@@ -81,17 +99,23 @@ pub(crate) fn example_value(data: &DataSet) -> &'static str {
 }
 
 fn service_tests(data: &DataSet) -> String {
-    let (name, value) = (&data.name, example_value(data));
+    let (name, route, value) = (&data.name, &data.route, example_value(data));
     let reads = format!(
-        "fn {name}_reads_what_was_written() {{\n    reads_what_was_written({name:?}, {value:?});\n}}\n"
+        "fn {name}_reads_what_was_written() {{\n    reads_what_was_written({route:?}, {value:?});\n}}\n"
     );
+    if refuses_second_write(data) {
+        return format!(
+            "\n#[test]\n{reads}\n#[test]\nfn {name}_accepts_one_of_concurrent_writes() {{\n    \
+             accepts_one_of_concurrent_writes({route:?});\n}}\n"
+        );
+    }
     let Partition::Outside { variable, scheme } = data.example.partition else {
         return format!("\n#[test]\n{reads}");
     };
     format!(
         "\n#[test]\n#[ignore = \"needs a server: set {variable}, and pass --include-ignored\"]\n{reads}\n#[test]\n\
          fn {name}_fails_while_its_server_is_silent() {{\n    \
-         fails_while_its_server_is_silent({name:?}, {variable:?}, {scheme:?});\n}}\n"
+         fails_while_its_server_is_silent({route:?}, {variable:?}, {scheme:?});\n}}\n"
     )
 }
 
@@ -103,6 +127,7 @@ fn holds(plan: &Plan, condition: &str) -> bool {
         "database" => plan.has_feature("postgres"),
         "fenced" => plan.has_rule(FENCED_LEADER),
         "leader" => plan.has_rule(FENCED_LEADER) || plan.has_rule(OTHER_LEADER),
+        "keys" => plan.data_sets.iter().any(refuses_second_write),
         "outside" => plan.data_sets.iter().any(|it| simulation(plan, it).is_none()),
         test => plan.data_sets.iter().any(|it| simulation(plan, it) == Some(test)),
     }
@@ -121,7 +146,7 @@ fn fill(plan: &Plan, template: &str) -> String {
     let events = if plan.has_feature("events") { ".events_url(url)" } else { "" };
     text.replace("__PACKAGE__", &plan.package)
         .replace("__CRATE__", &plan.package.replace('-', "_"))
-        .replace("__CLUSTER__", &plan.package.replace('_', "-"))
+        .replace("__CLUSTER__", &plan.cluster_name())
         .replace(".__VOTERS__()", if plan.has_raft() { ".raft_voters(NODES)" } else { "" })
         .replace(".__DATABASE__()", &format!(".postgres_url(url){events}"))
 }

@@ -42,3 +42,49 @@ fn a_name_that_cargo_would_refuse_is_refused() {
         assert!(paths(name, &[]).unwrap_err().contains("--name"), "{name}");
     }
 }
+
+/// Returns one file of the project `my_shop` with these answers.
+fn file(answers: &str, path: &str) -> String {
+    let (answers, origin) = (Answers::from_toml(answers).unwrap(), Origin::Git(String::new()));
+    let files = project("my_shop", &answers, &origin).unwrap();
+    files.into_iter().find(|(name, _)| name == path).unwrap().1
+}
+
+const SEATS: &str = "survive = \"node\"\n[data.seats]\nconsistency = \"linearizable\"";
+
+#[test]
+fn a_route_has_the_given_name_unless_the_console_has_it() {
+    let readme = file("[data.type]\n[data.2fa]\n[data.a-b]\n[data.purlin]", "README.md");
+    for route in ["`/type/KEY`", "`/2fa/KEY`", "`/a-b/KEY`", "`/data_purlin/KEY`"] {
+        assert!(readme.contains(route), "{route}: {readme}");
+    }
+    assert!(file("[data.type]", "src/data/data_type.rs").contains("ROUTE: &str = \"type\";"));
+}
+
+#[test]
+fn the_cluster_has_the_name_of_the_project() {
+    for answers in [SEATS, "[data.notes]"] {
+        let config: toml::Table = file(answers, "purlin.toml").parse().unwrap();
+        assert_eq!(config["cluster"]["name"].as_str(), Some("my-shop"));
+    }
+}
+
+#[test]
+fn the_steps_to_production_cover_every_node() {
+    let readme = file(SEATS, "README.md");
+    for step in ["for node in n1 n2 n3;", "gossip.key token $node/", "all voters: n1, n2, n3."] {
+        assert!(readme.contains(step), "{step}: {readme}");
+    }
+}
+
+#[test]
+fn a_project_with_keys_tests_concurrent_writes() {
+    let tests = file(SEATS, "tests/service.rs");
+    assert_eq!(tests.matches("accepts_one_of_concurrent_writes(").count(), 3);
+}
+
+#[test]
+fn the_errors_of_a_data_set_in_a_database_name_its_variable() {
+    let answers = format!("infrastructure = \"postgres\"\n{SEATS}");
+    assert!(file(&answers, "src/data/seats.rs").contains("Some(\"DATABASE_URL\")"));
+}

@@ -12,6 +12,8 @@ use purlin::core::Outcome;
 pub enum Error {
     /// The request is wrong, and had no effect.
     Invalid(String),
+    /// Another request came first, so this one had no effect.
+    Conflict(String),
     /// The request had no effect. It is safe to repeat.
     NotDone(String),
     /// The request may have had its effect. Repeat it only if that is harmless.
@@ -39,12 +41,21 @@ impl Error {
     pub fn unknown(why: impl fmt::Display) -> Self {
         Self::Unknown(why.to_string())
     }
+
+    /// Adds the variable that has the address of the server, if the server may be the cause.
+    pub fn with_server(mut self, variable: Option<&str>) -> Self {
+        if let (Self::NotDone(why) | Self::Unknown(why), Some(variable)) = (&mut self, variable) {
+            *why = format!("{why}; check {variable} and its server");
+        }
+        self
+    }
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Invalid(why) => write!(f, "invalid request: {why}"),
+            Self::Conflict(why) => write!(f, "conflict: {why}"),
             Self::NotDone(why) => write!(f, "not done: {why}"),
             Self::Unknown(why) => write!(f, "outcome unknown: {why}"),
         }
@@ -57,6 +68,7 @@ impl IntoResponse for Error {
     fn into_response(self) -> Response {
         let status = match self {
             Self::Invalid(_) => StatusCode::BAD_REQUEST,
+            Self::Conflict(_) => StatusCode::CONFLICT,
             Self::NotDone(_) => StatusCode::SERVICE_UNAVAILABLE,
             Self::Unknown(_) => StatusCode::GATEWAY_TIMEOUT,
         };

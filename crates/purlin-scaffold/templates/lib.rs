@@ -23,8 +23,12 @@ const KEY_BYTES_MAX: usize = 128;
 
 /// What each example does. Replace these methods with the operations of your service.
 pub trait DataSet: Sized + Send + Sync + 'static {
-    /// The name in routes and in the store.
+    /// The name in the store.
     const NAME: &str;
+    /// The first part of its paths.
+    const ROUTE: &str = Self::NAME;
+    /// The variable with the address of its server, if it needs one.
+    const SERVER: Option<&str> = None;
     /// A value that `write` accepts.
     const EXAMPLE: &str = "5";
 
@@ -44,9 +48,10 @@ pub async fn routes(node: &Node) -> Result<Router> {
 }
 
 async fn routes_of<D: DataSet>(node: &Node) -> Result<Router> {
-    let path = format!("/{}/{{key}}", D::NAME);
+    let path = format!("/{}/{{key}}", D::ROUTE);
     let routes = Router::new().route(&path, get(read::<D>).post(write::<D>));
-    Ok(routes.with_state(Arc::new(D::open(node).await?)))
+    let data = D::open(node).await.map_err(|it| it.with_server(D::SERVER))?;
+    Ok(routes.with_state(Arc::new(data)))
 }
 
 async fn write<D: DataSet>(
@@ -54,15 +59,15 @@ async fn write<D: DataSet>(
     Path(key): Path<String>,
     value: String,
 ) -> Result<String> {
-    let key = data.write(checked(key)?, value).await?;
-    Ok(format!("/{}/{key}\n", D::NAME))
+    let key = data.write(checked(key)?, value).await.map_err(|it| it.with_server(D::SERVER))?;
+    Ok(format!("/{}/{key}\n", D::ROUTE))
 }
 
 async fn read<D: DataSet>(
     State(data): State<Arc<D>>,
     Path(key): Path<String>,
 ) -> Result<(StatusCode, String)> {
-    Ok(match data.read(checked(key)?).await? {
+    Ok(match data.read(checked(key)?).await.map_err(|it| it.with_server(D::SERVER))? {
         Some(value) => (StatusCode::OK, value),
         None => (StatusCode::NOT_FOUND, "no value\n".to_owned()),
     })

@@ -6,7 +6,7 @@ use purlin::{DevAuthority, Node, NodeBuilder, Sources};
 use purlin_server::{Api, HttpConfig, Token};
 
 const USAGE: &str = "\
-usage: __PACKAGE__ [dev [NUMBER]]    a node for development, with its data in ./data
+usage: __PACKAGE__ [dev [NUMBER]]    a node for development, with its data in ./dev-data
        __PACKAGE__ run FILE          a node with the configuration in FILE
 LISTEN sets the address of the routes, and LOG the level of the log.";
 
@@ -55,8 +55,8 @@ async fn serve() -> Result<()> {
 }
 
 fn for_development(number: u16) -> Result<NodeBuilder> {
-    let (name, authority) = (format!("n{number}"), DevAuthority::in_dir("data/keys")?);
-    let builder = Node::builder().name(&name).dev(&authority).data_dir(format!("data/{name}"));
+    let (name, authority) = (format!("n{number}"), DevAuthority::in_dir("dev-data/keys")?);
+    let builder = Node::builder().name(&name).dev(&authority).data_dir(format!("dev-data/{name}"));
     // if cluster
     let first: SocketAddr = __CRATE__::setting("CLUSTER", "127.0.0.1:7500").parse()?;
     let builder =

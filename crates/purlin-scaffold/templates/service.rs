@@ -81,6 +81,26 @@ fn fails_while_its_server_is_silent(name: &str, variable: &str, scheme: &str) {
     let (status, body) =
         Service::start(&[(variable, &url)]).request("POST", &format!("/{name}/a"), "5");
     assert!(matches!(status, 503 | 504), "{status} {body}");
+    assert!(body.contains(variable), "{body}");
+}
+// end
+// if keys
+
+fn accepts_one_of_concurrent_writes(name: &str) {
+    let (service, key) = (Service::start(&[]), format!("/{name}/taken"));
+    // A new node refuses writes until its store has a leader.
+    let is_ready = (0..300).any(|_| {
+        std::thread::sleep(Duration::from_millis(100));
+        service.request("POST", &format!("/{name}/first"), "5").0 != 503
+    });
+    assert!(is_ready);
+    let mut statuses = std::thread::scope(|scope| {
+        let (service, key) = (&service, &key);
+        let post = |value: &'static str| scope.spawn(move || service.request("POST", key, value).0);
+        ["a", "b", "c", "d"].map(post).map(|it| it.join().unwrap())
+    });
+    statuses.sort_unstable();
+    assert_eq!(statuses, [200, 409, 409, 409]);
 }
 // end
 __TESTS__!();

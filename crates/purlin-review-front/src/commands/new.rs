@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Write as _},
+    io::{self, IsTerminal as _, Write as _},
     path::{Path, PathBuf},
 };
 
@@ -13,12 +13,18 @@ use serde_json::json;
 
 use super::advise::{self, args::AnswerFlags};
 
+const NO_INPUT: &str = "\
+no answers were given, and there is no terminal for the questions. Pass one of these:
+  flags     purlin new shop --load 10k --survive node --data orders:size=5GB
+  a file    purlin new shop --answers answers.toml    ('-' reads standard input)
+`purlin new --help` lists the questions";
+
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   purlin new shop                          answer the questions in a terminal
   purlin new shop --answers shop.toml      the answers that `purlin advise --save` wrote
-  purlin new shop --survive node --data seats:consistency=linearizable --data carts:kind=set,partition=write
+  purlin new shop --survive node --data carts:kind=set,partition=write
 
 The project has only the cargo features that it needs, an example for each data set, the console,
 tests with partitions, and a README with its failure modes. No existing file is replaced.")]
@@ -50,6 +56,11 @@ pub(crate) fn new(args: &NewArgs, output: &mut Output) -> CommandResult {
     // Refuse before the questions, so that no answer is typed in vain.
     project(&purlin_advise::Answers::default())?;
     check_free(&args.dir, ["Cargo.toml"])?;
+    let has_flags = !args.flags.service.is_empty() || !args.flags.data.is_empty();
+    let can_ask = io::stdin().is_terminal() && io::stderr().is_terminal();
+    if args.answers.is_none() && !has_flags && !can_ask {
+        return Err(Failure::Usage(NO_INPUT.to_owned()));
+    }
     let answers = advise::answers(args.answers.as_deref(), &args.flags, None, output)?;
     let mut files = project(&answers)?;
     files.extend(lock.map(|text| ("Cargo.lock".to_owned(), text)));
@@ -87,8 +98,10 @@ fn origin(given: Option<&str>) -> Result<(Origin, Option<String>), Failure> {
     match given {
         Some(url) if url.contains("://") => Ok((Origin::Git(url.to_owned()), None)),
         Some(path) => checkout(Path::new(path)).ok_or_else(|| {
+            let hint = ssh_url(path).map(|url| format!("; for SSH, write {url:?}"));
             Failure::Usage(format!(
-                "--purlin: {path:?} is neither a checkout of Purlin nor a URL with ://"
+                "--purlin: {path:?} is neither a checkout of Purlin nor a URL with ://{}",
+                hint.unwrap_or_default()
             ))
         }),
         None => Ok(checkout(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."))
@@ -96,7 +109,23 @@ fn origin(given: Option<&str>) -> Result<(Origin, Option<String>), Failure> {
     }
 }
 
+/// Converts Git's short form `user@host:path`, which Cargo refuses.
+fn ssh_url(short: &str) -> Option<String> {
+    let (host, path) = short.split_once(':').filter(|(host, _)| !host.contains('/'))?;
+    Some(format!("ssh://{host}/{}", path.trim_start_matches('/')))
+}
+
 fn check_free<'a>(dir: &Path, paths: impl IntoIterator<Item = &'a str>) -> CommandResult {
+    let paths = Vec::from_iter(paths);
+    for path in paths.iter().map(|path| dir.join(path)) {
+        let is_no_folder = |it: &&Path| it.symlink_metadata().is_ok() && !it.is_dir();
+        if let Some(file) = path.ancestors().skip(1).find(is_no_folder) {
+            return Err(Failure::NotDone(format!(
+                "{} is not a folder, so nothing was written: move it, or choose another folder",
+                file.display()
+            )));
+        }
+    }
     let taken: Vec<_> =
         paths.into_iter().filter(|path| dir.join(path).symlink_metadata().is_ok()).collect();
     match taken.join(", ") {
@@ -125,4 +154,25 @@ fn write_all(dir: &Path, files: &[(String, String)]) -> CommandResult {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_short_form_of_an_ssh_address_gets_its_url_as_a_hint() {
+        let Err(Failure::Usage(text)) = origin(Some("git@example.com:a/b.git")) else { panic!() };
+        assert!(text.contains("ssh://git@example.com/a/b.git"), "{text}");
+    }
+
+    #[test]
+    fn a_file_in_the_place_of_a_folder_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("src"), "").unwrap();
+        let Err(Failure::NotDone(text)) = check_free(dir.path(), ["src/data/a.rs"]) else {
+            panic!()
+        };
+        assert!(text.contains("src is not a folder"), "{text}");
+    }
 }

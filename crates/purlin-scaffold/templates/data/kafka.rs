@@ -1,4 +1,5 @@
 //! Messages in Kafka, at KAFKA_BROKERS. A write produces one, and a read returns the last that this node consumed.
+//! A read searches only the last 1,000 messages that this node has received.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 

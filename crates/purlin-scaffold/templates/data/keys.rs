@@ -1,6 +1,10 @@
 //! Keys in the Raft group. They are linearizable, and only the majority side of a partition has them.
+//! The first write takes a key, and each later one gets status 409. After status 504, read the key to learn who has it.
 
-use purlin::{Node, coordination::client::Kv};
+use purlin::{
+    Node,
+    coordination::client::{Kv, KvError},
+};
 
 use crate::{DataSet, Error, Result};
 
@@ -15,11 +19,12 @@ impl DataSet for Store {
 
     async fn write(&self, key: String, value: String) -> Result<String> {
         let name = format!("{}/{key}", Self::NAME);
-        // Compute the new value from this entry. The write fails if another node has changed it since.
-        let entry = self.0.get(&name).await.map_err(Error::not_done)?.entry;
-        let version = entry.map_or(0, |it| it.version);
-        self.0.put_if(&name, value, version).await.map_err(|it| Error::new(it.outcome(), it))?;
-        Ok(key)
+        // Version 0 requires that the key is absent. To change a value, pass the version that the client has read.
+        match self.0.put_if(&name, value, 0).await {
+            Ok(_) => Ok(key),
+            Err(KvError::Conflict { .. }) => Err(Error::Conflict(format!("{key} is taken"))),
+            Err(error) => Err(Error::new(error.outcome(), error)),
+        }
     }
 
     async fn read(&self, key: String) -> Result<Option<String>> {

@@ -29,7 +29,7 @@ impl Store {
         };
         timeout(WITHIN, self.0.get_or_try_init(connect))
             .await
-            .map_err(|_| Error::not_done("NATS at NATS_URL does not reply"))?
+            .map_err(|_| Error::not_done("NATS does not reply"))?
     }
 }
 

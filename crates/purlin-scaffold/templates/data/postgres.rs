@@ -9,7 +9,7 @@ use tokio::{sync::OnceCell, time::timeout};
 use crate::{DataSet, Error, Result};
 
 const WITHIN: Duration = Duration::from_secs(5);
-const SILENT: &str = "the database at DATABASE_URL does not reply";
+const SILENT: &str = "the database does not reply";
 const CREATE: &str =
     "CREATE TABLE IF NOT EXISTS example___NAME__ (key text PRIMARY KEY, value text NOT NULL)";
 const UPSERT: &str =

@@ -26,7 +26,7 @@ impl Store {
             .set_connection_timeout(Some(WITHIN))
             .set_response_timeout(Some(WITHIN));
         let connected = self.client.get_multiplexed_async_connection_with_config(&config).await;
-        let connection = connected.map_err(|why| Error::not_done(format!("REDIS_URL: {why}")))?;
+        let connection = connected.map_err(Error::not_done)?;
         Ok(self.connection.lock().await.insert(connection).clone())
     }
 

@@ -1,4 +1,5 @@
 //! Broadcasts. Each subscriber gets a message at most once, and a partition loses those for the other side.
+//! A read searches only the last 1,000 messages that this node has received.
 
 use std::{collections::VecDeque, sync::Arc};
 
