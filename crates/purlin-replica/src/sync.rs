@@ -210,6 +210,8 @@ struct Peer {
     last_caught_up: Option<Instant>,
     /// The number of the last completed comparison with the peer, or 0.
     completed: u64,
+    /// Set while the peer may have values that it has not streamed to this replica.
+    fetch_first: Option<forward::FetchFirst>,
     /// Whether the overlay knows that a comparison with the peer would change nothing.
     is_settled: bool,
     handshake: Handshake,
@@ -590,6 +592,7 @@ impl Sync {
             compare: true,
             last_caught_up: None,
             completed: 0,
+            fetch_first: Some(forward::FetchFirst::after(self.counters.compared)),
             is_settled: false,
             handshake: Handshake::Pending,
             theirs: None,
@@ -702,11 +705,13 @@ impl Sync {
             Message::Unreadable { speaks, .. } => self.set_incompatible(from, speaks, out),
             Message::Updates { upto, update, by, whole } => {
                 let header = stream::BatchHeader { upto, by, whole };
-                self.handle_updates(now, wall, from, header, update, out);
+                if let Some(update) = self.hold_back(from, header, update) {
+                    self.handle_updates(now, wall, from, header, update, out);
+                }
             }
             Message::Confirm { upto } => self.handle_confirm(now, from, upto, out),
             Message::Refuse { reason, .. } => self.handle_refuse(from, reason, out),
-            Message::Behind => self.compare(now, from, out),
+            Message::Behind => self.handle_behind(now, from, out),
             Message::Compare { session, terms, root, seen, ended } => {
                 let request = compare::CompareRequest { session, terms, root };
                 self.handle_compare(now, from, &request, &seen, &ended, out);
@@ -728,6 +733,7 @@ impl Sync {
                 self.handle_pieces(now, wall, from, response, pieces, out);
             }
         }
+        self.join_held_back(now, wall, from, out);
     }
 
     fn after_change(&mut self, from: &NodeId, changed: Vec<Changed>, out: &mut Vec<Output>) {

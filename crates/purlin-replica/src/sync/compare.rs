@@ -419,6 +419,7 @@ impl Sync {
         let number = pull.number;
         let Some(peer) = self.peers.get_mut(from) else { return };
         peer.pull = None;
+        peer.fetch_first.iter_mut().for_each(|first| first.comparison_ended(number));
         if is_partial {
             // The replica has not caught up. The next comparison requests the skipped entries
             // again.

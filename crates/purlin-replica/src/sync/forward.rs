@@ -5,11 +5,15 @@
 //!
 //! A receiver treats a dot in a delta's context as removed unless the delta also has its value. So
 //! a forwarded context has only the dots of its own values and dots that are known to be removed.
+//!
+//! A forwarded delta may remove a value without carrying the newer value that replaced it, because
+//! the sender has forwarded that one earlier. A new neighbour has missed those earlier deltas, and
+//! the key would vanish there for a moment. So it joins no delta before it has compared states.
 
 use purlin_core::{Instant, NodeId, WallTime, hlc::NodeTag};
 use purlin_crdt::{CausalContext, Dots};
 
-use super::{Output, Sync, weight};
+use super::{Output, Sync, stream::BatchHeader, weight};
 use crate::{
     cell::Cell,
     context::ScopedContext,
@@ -23,7 +27,67 @@ use crate::{
 /// each dot, so neighbours get more than these by a comparison of their own.
 const ABSORBED_DOTS_MAX: usize = 65_536;
 
+/// The comparison that must end before a neighbour's deltas are joined.
+#[derive(Debug)]
+pub(super) struct FetchFirst {
+    /// The count of comparisons that began too early.
+    compared: u64,
+    /// The neighbour's batch in flight.
+    batch: Option<(BatchHeader, Update)>,
+    is_over: bool,
+}
+
+impl FetchFirst {
+    pub(super) fn after(compared: u64) -> Self {
+        Self { compared, batch: None, is_over: false }
+    }
+
+    pub(super) fn comparison_ended(&mut self, number: u64) {
+        self.is_over |= number > self.compared;
+    }
+}
+
 impl Sync {
+    /// Returns `update` if it can be joined now. Otherwise keeps it for [`Sync::join_held_back`].
+    pub(super) fn hold_back(
+        &mut self,
+        from: &NodeId,
+        header: BatchHeader,
+        update: Update,
+    ) -> Option<Update> {
+        let must_wait = self.forwards() && header.by == self.number;
+        let peer = self.peers.get_mut(from).filter(|peer| peer.compare || peer.pull.is_some());
+        let Some(first) = peer.and_then(|peer| peer.fetch_first.as_mut()).filter(|_| must_wait)
+        else {
+            return Some(update);
+        };
+        first.batch = Some((header, update));
+        None
+    }
+
+    /// Joins the batch of `from` that has waited for a comparison, once that has ended.
+    pub(super) fn join_held_back(
+        &mut self,
+        now: Instant,
+        wall: WallTime,
+        from: &NodeId,
+        out: &mut Vec<Output>,
+    ) {
+        let Some(peer) = self.peers.get_mut(from) else { return };
+        let ended = peer.fetch_first.take_if(|first| first.is_over);
+        if let Some((header, update)) = ended.and_then(|first| first.batch) {
+            self.handle_updates(now, wall, from, header, update, out);
+        }
+    }
+
+    /// Fetches the values that `from` has and will not stream.
+    pub(super) fn handle_behind(&mut self, now: Instant, from: &NodeId, out: &mut Vec<Output>) {
+        let Some(peer) = self.peers.get_mut(from) else { return };
+        let batch = peer.fetch_first.take().and_then(|first| first.batch);
+        peer.fetch_first = Some(FetchFirst { batch, ..FetchFirst::after(self.counters.compared) });
+        self.compare(now, from, out);
+    }
+
     pub(super) fn forwards(&self) -> bool {
         self.config.forward || self.is_linked
     }

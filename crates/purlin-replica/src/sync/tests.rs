@@ -344,6 +344,40 @@ fn a_stale_neighbour_cannot_restore_a_removed_key() {
 }
 
 #[test]
+fn an_overwritten_key_never_vanishes_at_a_new_neighbour_of_a_forwarding_replica() {
+    let config = SyncConfig { forward: true, ..SyncConfig::default() };
+    let mut cluster = TestCluster::with(["a", "b"], config);
+    let (a, b, writer) = (id("a"), id("b"), id("writer"));
+    let at = Hlc::new(&writer).now(WALL).unwrap();
+    let version = |counter: u64| {
+        let dot = |counter| purlin_core::Dot { node: NodeTag::of(&writer), counter };
+        let cell = Cell::one(dot(counter), StampedValue { at, expires: None, value: "v".into() });
+        let context = (counter.max(2) - 1..=counter).map(dot).collect();
+        Update::new(Entries::one(slot("k"), cell), context)
+    };
+    let receive = |cluster: &mut TestCluster, n: usize, counter| {
+        let (sync, mut out) = (&mut cluster.nodes[n].sync, Vec::new());
+        let mut joined = sync.join_streamed(&version(counter), true).unwrap();
+        sync.forward(&writer, &mut joined);
+        sync.flush(cluster.now, &mut out);
+        cluster.apply_outputs(n, out);
+    };
+    receive(&mut cluster, 1, 1);
+    receive(&mut cluster, 0, 1);
+    receive(&mut cluster, 0, 3);
+    cluster.input(0, Input::Up(b));
+    cluster.input(1, Input::Up(a));
+    // The second version arrives late. It only removes the first, so `a` forwards no value.
+    receive(&mut cluster, 0, 2);
+    while let Some((from, to, bytes)) = cluster.wire.pop_front() {
+        let n = usize::from(to == id("b"));
+        cluster.input(n, Input::Heard(from, Message::decode(&bytes).unwrap()));
+        assert!(cluster.has(1, "k"));
+    }
+    cluster.assert_equal();
+}
+
+#[test]
 fn replicas_agree_on_their_highest_common_version() {
     let versions = |oldest, newest| Versions { oldest, newest };
     for (ours, theirs, common) in [
