@@ -117,7 +117,9 @@ impl LinkState {
         if now < self.offer_at {
             return false;
         }
-        self.offers = self.offers.saturating_add(self.has_received.into());
+        // Only an older release sends datagrams and ignores offers. A member whose datagrams are
+        // lost needs frequent offers, because they are its only evidence of the loss.
+        self.offers = self.offers.saturating_add(std::mem::take(&mut self.has_received).into());
         let is_early = self.offers < OFFERS_EARLY;
         self.offer_at = now + if is_early { OFFER_INTERVAL_SHORT } else { OFFER_INTERVAL_LONG };
         true

@@ -196,6 +196,17 @@ fn an_older_release_gets_a_few_offers_and_no_attachment() {
 }
 
 #[test]
+fn a_member_whose_datagrams_stop_before_its_first_offer_gets_frequent_offers() {
+    let mut world = World::new(2);
+    let (member, wall) = (world.view.members[1].id.clone(), world.wall(0));
+    let monitor = &mut world.monitors[0];
+    monitor.incoming(world.now, wall, &member, &Attachment::None);
+    for now in (0..10).map(|n| world.now + SECOND * n) {
+        assert_eq!(monitor.outgoing(now, wall, &member, 1_000), Attachment::Offer);
+    }
+}
+
+#[test]
 fn damaged_attachments_cause_no_panic() {
     let (mut world, mut rng) = (settled(3), Rng::from_seed(2));
     let (from, wall) = (world.view.members[1].id.clone(), world.wall(0));
