@@ -11,6 +11,7 @@
 //! baselines. `docs/benchmarks.md` explains each row and how the comparison is kept fair.
 
 mod adder;
+mod beam;
 mod broadcast;
 mod case;
 mod cells;
@@ -134,6 +135,7 @@ fn cases() -> Vec<Case> {
         broadcast::cases(),
         shards::cases(),
         cells::cases(),
+        beam::cases(),
         mesh::cases(),
         detectors::cases(),
         simulator::cases(),

@@ -17,8 +17,8 @@ use crate::{
 /// The highest layer that runs in a simulated node.
 const TOP: u64 = 12;
 
-/// The crate whose only job is I/O with other systems and with users' files. No simulated node runs it.
-const CONNECTORS: &str = "purlin-connectors";
+/// The crates whose only job is I/O with other systems and with users' files. No simulated node runs them.
+const CONNECTORS: [&str; 2] = ["purlin-connectors", "purlin-beam"];
 
 /// Only the tests of connectors use it.
 const CONFORMANCE_PROXY: &str = "purlin-pipeline-engine/src/conformance/proxy.rs";
@@ -114,7 +114,7 @@ fn leaks(checkout: &Checkout) -> Result<Vec<String>, Failure> {
     let mut used = BTreeSet::new();
     for package in checkout.metadata.workspace_packages() {
         let is_low = matches!(position(package), Ok(Position::Layer(layer)) if layer <= TOP);
-        if !is_low || package.name.as_str() == CONNECTORS {
+        if !is_low || CONNECTORS.contains(&package.name.as_str()) {
             continue;
         }
         let folder = package.manifest_path.with_file_name("src");

@@ -19,6 +19,11 @@ pub(crate) struct Options {
 /// Runs the fuzzing tests for the given time.
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure> {
     println!("fuzzing the decoders for {} min", options.minutes);
+    // The terms and the handshake of BEAM nodes get a number of cases instead of a time.
+    let beam = ["test", "--release", "--package", "purlin-beam", "--lib", "fuzz_"];
+    execute(
+        checkout.cargo().args(beam).env("PROPTEST_CASES", (options.minutes * 20_000).to_string()),
+    )?;
     execute(
         checkout
             .cargo()

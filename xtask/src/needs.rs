@@ -83,6 +83,11 @@ const NEEDS: &[Need] = &[
         )
     },
     need(
+        "tests with real Elixir nodes",
+        "PURLIN_ELIXIR_REQUIRED",
+        &[Package { program: "elixir", package: "elixir" }],
+    ),
+    need(
         "the Prometheus rules",
         "PURLIN_PROMTOOL_REQUIRED",
         &[Package { program: "promtool", package: "prometheus" }],
@@ -104,6 +109,10 @@ const NEEDS: &[Need] = &[
         )
     },
 ];
+
+/// The releases of Erlang that are tested beside Debian's. They stay off the `PATH`.
+const OTP_RELEASES: [&str; 3] =
+    ["erlang=27.3.4 elixir=1.18.4", "erlang=28.5 elixir=1.19.5", "erlang=29.0.1 elixir=1.19.5"];
 
 /// The result of [`install`].
 #[derive(Debug, Default)]
@@ -133,6 +142,18 @@ pub(crate) fn install(checkout: &Checkout) -> Installed {
             Err(Failure(why)) => {
                 installed.skipped.push((need.name(), format!("{}: {why}", need.checks)))
             }
+        }
+    }
+    match OTP_RELEASES
+        .iter()
+        .map(|it| tools::from_conda(checkout, it))
+        .collect::<Result<Vec<_>, _>>()
+    {
+        Ok(folders) => installed
+            .environment
+            .extend(env::join_paths(folders).map(|it| ("PURLIN_OTP_RELEASES", it))),
+        Err(Failure(why)) => {
+            installed.skipped.push(("otp-releases".to_owned(), format!("OTP 27 to 29: {why}")))
         }
     }
     installed.environment.extend(env::join_paths(path).map(|path| ("PATH", path)));

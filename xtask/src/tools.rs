@@ -35,10 +35,10 @@ pub(crate) fn cargo_deny(checkout: &Checkout) -> Result<PathBuf, Failure> {
     Ok(binary)
 }
 
-/// Installs `package`, written `NAME=VERSION`, from conda-forge unless that was done before. Returns
+/// Installs `package`, written as one or more `NAME=VERSION`, from conda-forge unless that was done before. Returns
 /// the folder of its programs.
 pub(crate) fn from_conda(checkout: &Checkout, package: &str) -> Result<PathBuf, Failure> {
-    let prefix = checkout.target().join("tools").join(package.replace('=', "-"));
+    let prefix = checkout.target().join("tools").join(package.replace(['=', ' '], "-"));
     // An interrupted installation leaves the folder, but not this file.
     let complete = prefix.join("complete");
     if !complete.exists() {
@@ -49,7 +49,7 @@ pub(crate) fn from_conda(checkout: &Checkout, package: &str) -> Result<PathBuf, 
         drop(std::fs::remove_dir_all(&prefix));
         let mut install = Command::new("micromamba");
         install.args(["create", "--quiet", "--yes", "--channel", "conda-forge", "--prefix"]);
-        download(install.arg(&prefix).arg(package))
+        download(install.arg(&prefix).args(package.split(' ')))
             .map_err(|Failure(why)| Failure(format!("cannot install {package}: {why}")))?;
         std::fs::write(complete, "").map_err(Failure::new)?;
     }

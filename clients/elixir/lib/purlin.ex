@@ -113,7 +113,8 @@ defmodule Purlin do
   end
 
   defp try_next?(method, %Error{outcome: outcome, status: status, problem: problem}) do
-    node_failed? = status == nil or status >= 500 or problem["advice"] == "retry_elsewhere"
+    # Each node has a token of its own, so a 401 is a failure of that node.
+    node_failed? = status in [nil, 401] or status >= 500 or problem["advice"] == "retry_elsewhere"
     node_failed? and (outcome == :not_done or method in ["GET", "HEAD"])
   end
 end

@@ -23,6 +23,10 @@ class Client(BaseClient):
         return Backup(self)
 
     @property
+    def beam(self) -> Beam:
+        return Beam(self)
+
+    @property
     def caches(self) -> Caches:
         return Caches(self)
 
@@ -223,6 +227,16 @@ class Backup(Group):
         :param replace: `all`: each set and map of the batch loses the entries that the batch does not have. `all_but_first`: the same, for a batch that begins in the middle of a set or map. Default: entries are only added
         """
         request = Request("POST", "/v1/restore/records", query={"sequence_gap": sequence_gap, "replace": replace}, data=body)
+        return self._client.send(request).json()
+
+
+class Beam(Group):
+    def nodes(self) -> models.BeamNodeList:
+        """Lists the BEAM nodes that this node is connected to, or dials.
+
+        GET /v1/beam/nodes
+        """
+        request = Request("GET", "/v1/beam/nodes")
         return self._client.send(request).json()
 
 

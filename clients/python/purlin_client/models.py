@@ -223,6 +223,28 @@ class BatchFailure(TypedDict):
     temporary: NotRequired[bool]
 
 
+class BeamNodeList(TypedDict):
+    """The BEAM nodes of one Purlin node."""
+    #: This node's name in the Erlang cluster. It is null if `beam.name` is not set.
+    name: NotRequired[str | None]
+    #: The BEAM nodes, in order of name.
+    nodes: List[BeamNodeReport]
+    #: Whether this node carries the topics and groups for its cluster.
+    relay: bool
+
+
+class BeamNodeReport(TypedDict):
+    """One BEAM node."""
+    #: Whether there is a connection.
+    connected: bool
+    #: Why the last attempt to connect has failed.
+    error: NotRequired[str | None]
+    #: Its name, such as `app@10.0.0.5`.
+    name: str
+    #: Its release of OTP, such as `28`.
+    release: NotRequired[str | None]
+
+
 #: What keeps an available job from starting.
 Blocker: TypeAlias = 'Literal["paused", "no_runner", "global_limit", "queue_rate", "tenant_limit", "tenant_rate", "kind_limit", "kind_rate", "local_limit"]'
 

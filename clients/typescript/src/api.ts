@@ -7,6 +7,7 @@ import { BaseClient, Group, type Stream, type Value, segment } from "./runtime.j
 export class Client extends BaseClient {
   readonly access = new Access(this);
   readonly backup = new Backup(this);
+  readonly beam = new Beam(this);
   readonly caches = new Caches(this);
   readonly cells = new Cells(this);
   readonly cluster = new Cluster(this);
@@ -122,6 +123,17 @@ export class Backup extends Group {
     replace?: string;
   } = {}): Promise<models.RestoreReport> {
     return (await this.client.send({ method: "POST", path: `/v1/restore/records`, query: { sequence_gap: options.sequence_gap, replace: options.replace }, data: body })).json();
+  }
+}
+
+export class Beam extends Group {
+  /**
+   * Lists the BEAM nodes that this node is connected to, or dials.
+   *
+   * `GET /v1/beam/nodes`
+   */
+  async nodes(): Promise<models.BeamNodeList> {
+    return (await this.client.send({ method: "GET", path: `/v1/beam/nodes` })).json();
   }
 }
 

@@ -230,6 +230,28 @@ export interface BatchFailure {
   temporary?: boolean;
 }
 
+/** The BEAM nodes of one Purlin node. */
+export interface BeamNodeList {
+  /** This node's name in the Erlang cluster. It is null if `beam.name` is not set. */
+  name?: string | null;
+  /** The BEAM nodes, in order of name. */
+  nodes: Array<BeamNodeReport>;
+  /** Whether this node carries the topics and groups for its cluster. */
+  relay: boolean;
+}
+
+/** One BEAM node. */
+export interface BeamNodeReport {
+  /** Whether there is a connection. */
+  connected: boolean;
+  /** Why the last attempt to connect has failed. */
+  error?: string | null;
+  /** Its name, such as `app@10.0.0.5`. */
+  name: string;
+  /** Its release of OTP, such as `28`. */
+  release?: string | null;
+}
+
 /** What keeps an available job from starting. */
 export type Blocker = "paused" | "no_runner" | "global_limit" | "queue_rate" | "tenant_limit" | "tenant_rate" | "kind_limit" | "kind_rate" | "local_limit";
 

@@ -14,6 +14,7 @@
 //! - `cache`, `coordination`, `names`, `supervisor`, `programs`: the same for the types of that capability
 
 pub mod access;
+pub mod beam;
 pub mod caches;
 pub mod cells;
 pub mod chaos;

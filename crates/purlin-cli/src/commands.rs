@@ -22,6 +22,7 @@ pub(crate) fn built_in(extensions: Extensions) -> Commands {
         .merge(purlin_pubsub_front::commands())
         .merge(purlin_coordination_front::commands())
         .merge(purlin_cells_front::commands())
+        .merge(purlin_beam_front::commands())
         .merge(purlin_data_front::commands())
         .merge(purlin_cache_front::commands())
         .merge(purlin_flags_front::commands())

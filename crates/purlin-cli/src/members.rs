@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use purlin::config::HTTP_URL_LABEL;
-use purlin_api::cluster::ListMembers;
+use purlin_api::{beam::ListNodes, cluster::ListMembers};
 use purlin_command::{
     Client, CommandResult, Failure, Output, Tone,
+    beam::print_nodes,
     members::{Members, summary},
     output::human_micros,
     table,
@@ -31,7 +32,14 @@ pub(crate) async fn members(
         return output.json(&members);
     }
     let members = Members::of(client).await?;
-    print(&members, output)
+    print(&members, output)?;
+    // An earlier release lacks the route.
+    match client.call(ListNodes::new(), ()).await {
+        Ok(beam) if !beam.nodes.is_empty() => {
+            output.line("").and_then(|()| print_nodes(&beam, output))
+        }
+        _ => Ok(()),
+    }
 }
 
 async fn watch(client: &Client, output: &mut Output) -> CommandResult {

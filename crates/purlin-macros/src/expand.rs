@@ -2,7 +2,7 @@
 
 use proc_macro2::{Ident, Literal, TokenStream};
 use quote::{format_ident, quote};
-use syn::{Path, PathArguments, Type};
+use syn::{Path, PathArguments, Type, ext::IdentExt as _};
 
 use crate::{
     call_options::CallOptions,
@@ -313,8 +313,28 @@ fn remote(server: &Server) -> Option<TokenStream> {
             <#name as #krate::Message>::KIND => __inbound.decode::<Self, #name>(__payload),
         }
     });
+    let (names, selections): (Vec<_>, Vec<_>) = (server.messages())
+        .map(|method| {
+            let (cfgs, message) = (&method.cfgs, message_name(server, method));
+            let name = method.name.unraw().to_string();
+            let selected = quote!(::core::result::Result::Ok(__visitor.visit::<#message>()));
+            (quote!(#(#cfgs)* #name), quote!(#(#cfgs)* #name => #selected,))
+        })
+        .unzip();
     Some(quote! {
         impl #krate::RemoteServer for #ty {
+            const METHODS: &'static [&'static str] = &[#(#names),*];
+
+            fn select<__V: #krate::__private::MessageVisitor<Self>>(
+                __method: &str,
+                __visitor: __V,
+            ) -> ::core::result::Result<__V::Output, __V> {
+                match __method {
+                    #(#selections)*
+                    _ => ::core::result::Result::Err(__visitor),
+                }
+            }
+
             fn receive(
                 __kind: #krate::MessageKind,
                 __payload: &[u8],

@@ -131,7 +131,10 @@ pub use crate::deprecated::Answer;
 pub mod __private {
     pub use serde;
 
-    pub use crate::guarded::{CloneField, Field, UncloneableField, call_guarded};
+    pub use crate::{
+        guarded::{CloneField, Field, UncloneableField, call_guarded},
+        remote::MessageVisitor,
+    };
 
     /// Estimates the heap bytes of a message field from its type, using autoref specialization.
     /// Method lookup on `&&Heap` selects the trait: it tries the receiver as is, then with one more

@@ -18,6 +18,8 @@ pub use inbound::{
     Undelivered,
 };
 pub use reference::{Outbound, RemoteRef, RemoteTarget, ReplySlot};
+#[doc(hidden)]
+pub use server::MessageVisitor;
 pub use server::{RemoteMessage, RemoteServer};
 pub use trace::{current_trace, with_trace};
 

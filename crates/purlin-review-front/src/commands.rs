@@ -14,6 +14,7 @@ pub fn commands() -> Commands {
     Commands::without_client(Group::Advice, run)
         .except("review", Exception::ReportFormats)
         .except("review code", Exception::ReportFormats)
+        .except("review beam", Exception::ReportFormats)
 }
 
 #[derive(Debug, Subcommand)]

@@ -38,6 +38,15 @@ impl Check {
         &ALL
     }
 
+    /// Returns the checks of an Erlang cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_beam() -> &'static [Self] {
+        static ALL: LazyLock<Vec<Check>> =
+            LazyLock::new(|| Check::parse_all(include_str!("../beam-checks.txt")));
+        &ALL
+    }
+
     /// Parses a catalogue. For Purlin's own crates.
     #[doc(hidden)]
     #[must_use]

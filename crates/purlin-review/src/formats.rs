@@ -75,10 +75,8 @@ impl Report {
     /// missing members are notifications, because GitHub ignores the suppression of a result.
     #[must_use]
     pub fn to_sarif(&self) -> String {
-        let rules = self
-            .findings
-            .iter()
-            .map(|it| sarif_rule(&it.id, &it.question, Check::find(&it.id).ok()));
+        let check = |id| Check::all().iter().chain(Check::of_beam()).find(|it| it.id == id);
+        let rules = self.findings.iter().map(|it| sarif_rule(&it.id, &it.question, check(&*it.id)));
         let mut notes: Vec<_> =
             self.notices().iter().map(|line| sarif_note("warning", line)).collect();
         let mut results = Vec::new();

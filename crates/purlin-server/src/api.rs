@@ -193,6 +193,8 @@ impl ApiBuilder {
         }
         let router = routes::router(&app, self.modules.0);
         tasks.spawn(crate::relay::register_rpc(&app, router.clone()));
+        #[cfg(feature = "beam")]
+        tasks.spawn(crate::beam::serve(&app, router.clone()));
         (router, app)
     }
 }

@@ -31,6 +31,8 @@ mod alarms;
 mod api;
 mod app;
 pub mod backup;
+#[cfg(feature = "beam")]
+mod beam;
 mod config;
 mod console;
 mod edge;

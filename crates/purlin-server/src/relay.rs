@@ -189,7 +189,7 @@ fn piece_bytes_max(app: &App) -> usize {
     app.host.pubsub().limits().message_bytes_max.get() / 2
 }
 
-fn is_passed_on(name: &HeaderName) -> bool {
+pub(crate) fn is_passed_on(name: &HeaderName) -> bool {
     HEADERS.contains(&name.as_str()) || name.as_str().starts_with("purlin-")
 }
 

@@ -42,6 +42,8 @@ pub(crate) const FRONTS: &[fn() -> Module] = &[
     purlin_coordination_front::module,
     #[cfg(feature = "cells")]
     purlin_cells_front::module,
+    #[cfg(feature = "beam")]
+    purlin_beam_front::module,
     purlin_data_front::module,
     #[cfg(feature = "tables")]
     purlin_tables_front::module,

@@ -19,6 +19,7 @@ mod brokers;
 mod clock;
 #[cfg(feature = "node")]
 mod cluster;
+mod erlang;
 mod kubernetes;
 mod leases;
 mod member;
@@ -32,6 +33,7 @@ mod wait;
 pub use clock::JumpingClock;
 #[cfg(feature = "node")]
 pub use cluster::{ClusterBuilder, TestCluster, node_builder};
+pub use erlang::{TestBeam, TestErlang};
 pub use kubernetes::{KubeApi, PodEndpoint};
 pub use leases::FlakyLeases;
 pub use member::TestMember;

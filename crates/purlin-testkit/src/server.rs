@@ -17,7 +17,7 @@ use tokio::{
 use crate::wait::{POLL_INTERVAL, TIMEOUT};
 
 /// Runs its arguments until stdin is closed, so that a killed test leaves no server behind.
-const UNTIL_STDIN_CLOSES: &str = r#""$@" >>log 2>&1 & read _; kill -KILL $!; wait"#;
+pub(crate) const UNTIL_STDIN_CLOSES: &str = r#""$@" >>log 2>&1 & read _; kill -KILL $!; wait"#;
 
 /// A server process on loopback. Dropping it removes it and its data.
 #[derive(Debug)]

@@ -52,6 +52,8 @@ pub(crate) const BUILT_IN: &[BuiltIn] = &[
     any_node::<purlin_pipeline::PipelinesCapability>(),
     #[cfg(feature = "cells")]
     cluster_node::<purlin_cells::CellsCapability>(),
+    #[cfg(feature = "beam")]
+    cluster_node::<purlin_beam::BeamCapability>(),
 ];
 
 pub(crate) struct BuiltIn {

@@ -36,7 +36,7 @@
 //! | 5 | [`Node::cells`] | only exports cross between cells; a tenant has one home, and global keys survive a region |
 //!
 //! # Cargo features
-//! The features from `cluster` to `cells` are on by default. Without default features,
+//! The features from `cluster` to `beam` are on by default. Without default features,
 //! the crate provides [`LocalNode`], [`process`] and [`guard`]. Purlin runs on Unix only.
 //!
 //! | feature | adds | also enables |
@@ -62,6 +62,7 @@
 //! | `events` | [`events`], [`event`], [`aggregate`], [`projection`]; with `work`, [`ProcessManager`] | `shards` |
 //! | `pipelines` | [`pipelines`], [`pipeline`]; connectors for files, HTTP, topics, events, tables and jobs | `events`, `work` |
 //! | `cells` | [`cells`]: gateways between clusters, exports, tenants and global keys | `events`, `flags` |
+//! | `beam` | [`beam`]: calls, groups and topics with an Erlang or Elixir cluster | `dns`, `names`, `pubsub` |
 //! | `pipelines-testing` | the test kit for pipelines, and the conformance kit for connectors | `pipelines` |
 //! | `kafka`, `nats`, `rabbitmq` | the connectors of that broker; `kafka` needs a C compiler and make | `pipelines` |
 //! | `kafka-tls` | TLS and SCRAM for Kafka; compiles OpenSSL | `kafka` |
@@ -170,6 +171,9 @@ pub use purlin_host::{DataDir, DataDirError, resident_bytes};
 #[doc(inline)]
 pub use purlin_reviewer::{DrillKind, RecordError, Review};
 
+#[cfg(feature = "beam")]
+#[doc(inline)]
+pub use purlin_beam as beam;
 #[cfg(feature = "cache")]
 #[doc(inline)]
 pub use purlin_cache as cache;

@@ -16,6 +16,8 @@ mod signals;
 
 #[cfg(feature = "data")]
 mod access;
+#[cfg(feature = "beam")]
+mod beam;
 #[cfg(feature = "cache")]
 mod cache;
 #[cfg(feature = "cells")]

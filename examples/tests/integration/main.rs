@@ -6,6 +6,7 @@ mod bank;
 #[cfg(feature = "rabbitmq")]
 mod billing;
 mod chat_web;
+mod elixir_service;
 mod examples;
 mod guide;
 mod order_saga;

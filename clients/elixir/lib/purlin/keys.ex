@@ -50,7 +50,7 @@ defmodule Purlin.Keys do
   @spec put(String.t(), binary, keyword) :: Purlin.result(pos_integer)
   def put(key, value, opts \\ []) when is_binary(value) do
     {transport, query} = Purlin.split(opts)
-    Keyword.validate!(query, [:if_version, :fence, :ttl_ms])
+    validate!(query, [:if_version, :fence, :ttl_ms])
 
     result =
       if Keyword.has_key?(query, :fence) do
@@ -67,7 +67,7 @@ defmodule Purlin.Keys do
   @spec delete(String.t(), keyword) :: Purlin.result(boolean)
   def delete(key, opts \\ []) do
     {transport, query} = Purlin.split(opts)
-    Keyword.validate!(query, [:if_version, :fence])
+    validate!(query, [:if_version, :fence])
 
     result =
       if Keyword.has_key?(query, :fence),
@@ -75,6 +75,13 @@ defmodule Purlin.Keys do
         else: Purlin.json("DELETE", ["kv", key], [query: query] ++ transport)
 
     with {:ok, report} <- result, do: {:ok, report["removed"]}
+  end
+
+  defp validate!(query, allowed) do
+    Keyword.validate!(query, allowed)
+
+    if Keyword.get(query, :if_version, 0) == nil,
+      do: raise(ArgumentError, "if_version is nil: pass 0 for a key that must be absent")
   end
 
   defp fenced(key, operation, query, transport) do

@@ -10,6 +10,7 @@ mod access;
 mod advise;
 mod agreement;
 mod backup;
+mod beam;
 mod cells;
 mod chart;
 mod client_reference;

@@ -114,6 +114,12 @@ fn the_checks_of_source_code_are_current() {
     check("code-checks.md", &format!("{head}{checks}"));
 }
 
+#[test]
+fn the_checks_of_an_erlang_cluster_are_current() {
+    let head = "# Checks of an Erlang cluster\n\n[`purlin review beam`](../guide/beam.md#commands) runs these checks.\n\n## Catalogue\n";
+    check("beam-checks.md", &format!("{head}{}", catalogue(Check::of_beam(), "")));
+}
+
 fn catalogue(checks: &[Check], asked: &str) -> String {
     let mut page = String::new();
     for it @ Check { id, severity, question, why, impact, .. } in checks {

@@ -64,6 +64,29 @@ pub trait RemoteServer: Server {
         payload: &[u8],
         inbound: Inbound,
     ) -> Result<Envelope<Self>, Undelivered>;
+
+    /// The names of the methods, for callers in another language.
+    #[doc(hidden)]
+    const METHODS: &'static [&'static str] = &[];
+
+    /// Calls `visitor` with the message type of `method`, or returns it if there is no such method.
+    #[doc(hidden)]
+    fn select<V: MessageVisitor<Self>>(method: &str, visitor: V) -> Result<V::Output, V> {
+        let _ = method;
+        Err(visitor)
+    }
+}
+
+/// A function over the message types of the server `S`.
+#[doc(hidden)]
+pub trait MessageVisitor<S: Server> {
+    /// The result.
+    type Output;
+
+    /// Runs the function for `M`.
+    fn visit<M: RemoteMessage>(self) -> Self::Output
+    where
+        S: Handle<M>;
 }
 
 impl Inbound {

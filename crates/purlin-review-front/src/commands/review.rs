@@ -1,6 +1,7 @@
 //! `purlin review`: whether the cluster is safe to run, with evidence and fixes.
 
 pub(super) mod args;
+mod beam;
 mod code;
 mod print;
 #[cfg(test)]
@@ -58,10 +59,23 @@ async fn report(global: &Global, args: &ReviewArgs, output: &mut Output) -> Comm
         report.compare(&history(&client).await?, since);
     }
     risks.unwrap_or_default().apply(&mut report);
-    let is_failure =
-        |it: &Finding| args.fail_on.unwrap_or(FailOn::Fail).is_reached_by(it.outcome, it.severity);
+    let members = report.topology.members.len();
+    deliver(global, &report, args.fail_on.unwrap_or(FailOn::Fail), output, |output| {
+        print::report(&report, members, args.all, output)
+    })
+}
+
+/// Prints the report in the chosen form, and returns the exit code.
+fn deliver(
+    global: &Global,
+    report: &Report,
+    fail_on: FailOn,
+    output: &mut Output,
+    as_text: impl FnOnce(&mut Output) -> CommandResult,
+) -> CommandResult {
+    let is_failure = |it: &Finding| fail_on.is_reached_by(it.outcome, it.severity);
     let printed = match global.output {
-        OutputForm::Text => print::report(&report, args.all, output),
+        OutputForm::Text => as_text(output),
         OutputForm::Json => output.json_text(&report.to_json()),
         OutputForm::Markdown => output.line(&report.to_markdown()),
         OutputForm::Sarif => output.json_text(&report.to_sarif()),
@@ -93,6 +107,7 @@ async fn subcommand(
             );
         }
         ReviewCommand::Code(args) => return code::review(global, args, output),
+        ReviewCommand::Beam(args) => return Box::pin(beam::review(global, args, output)).await,
         ReviewCommand::History { since } => {
             let since = since.as_deref().map(|text| parse_since(text, now())).transpose()?;
             let history = history(&Client::new(global)?).await?;

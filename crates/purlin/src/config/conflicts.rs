@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Origin, Problem, Settings, value::Value};
 
 /// Key prefixes, the cargo feature that they need, and whether that feature is compiled.
-const FEATURES: [(&str, &str, bool); 22] = [
+const FEATURES: [(&str, &str, bool); 23] = [
     ("discovery.etcd_", "etcd", cfg!(feature = "etcd")),
     ("discovery.postgres_", "postgres", cfg!(feature = "postgres")),
     ("discovery.redis_", "redis", cfg!(feature = "redis")),
@@ -17,6 +17,7 @@ const FEATURES: [(&str, &str, bool); 22] = [
     ("raft.", "coordination", cfg!(feature = "coordination")),
     ("shards.", "shards", cfg!(feature = "shards")),
     ("cells.", "cells", cfg!(feature = "cells")),
+    ("beam.", "beam", cfg!(feature = "beam")),
     ("exec.", "programs", cfg!(feature = "programs")),
     ("work.file", "work-external", cfg!(feature = "work-external")),
     ("work.publish_endings", "work-external", cfg!(feature = "work-external")),

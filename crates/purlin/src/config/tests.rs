@@ -144,9 +144,13 @@ fn every_key_can_come_from_its_variable() {
         let value = match key.path().as_str() {
             "node.name" => "other",
             "http.url" => "https://n1.example",
-            // These are valid only together: see the tests of `https` and of cells.
+            // These are valid only together: see the tests of `https`, of cells and of BEAM.
             "http.tls_cert" | "http.tls_key" => continue,
             "cells.name" | "cells.gateways" | "cells.bind" | "cells.voters" => continue,
+            "beam.name" | "beam.cookie_file" | "beam.nodes" | "beam.dns" | "beam.scopes" => {
+                continue;
+            }
+            "beam.pubsub" | "beam.token_file" => continue,
             "cells.advertise" => "10.0.0.1:7500",
             "cells.seeds" => "a:1,b:2",
             "cluster.advertise" => "10.0.0.1:7400",

@@ -12,6 +12,7 @@ Examples:
   purlin review --accept risks.toml --fail-on high --output junit > review.xml
   purlin review explain QUORUM-001
   purlin review code .                           source code instead of a cluster
+  purlin review beam app@10.0.0.5                an Erlang or Elixir cluster
 
 Asks all members and needs no majority. --output also takes markdown, sarif and junit.
 The exit code is 1 if a finding reaches --fail-on and its risk is not accepted.
@@ -54,6 +55,8 @@ pub(crate) enum FailOn {
 pub(crate) enum ReviewCommand {
     /// Find distributed faults in Elixir, Erlang and Rust source code; needs no cluster
     Code(super::code::CodeArgs),
+    /// Check a live Erlang or Elixir cluster; changes nothing, and needs no Purlin cluster
+    Beam(super::beam::BeamArgs),
     /// Describe one check, or list all; needs no cluster
     #[command(after_help = "Examples:\n  purlin review explain\n  purlin review explain ZONE-001")]
     Explain {

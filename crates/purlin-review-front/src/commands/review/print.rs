@@ -6,8 +6,12 @@ use purlin_command::{CommandResult, Output, Tone, output::date_time, table};
 use serde_json::json;
 
 /// Prints the missing members, then the problems from worst to least, then a line for each remark.
-pub(super) fn report(report: &Report, all: bool, output: &mut Output) -> CommandResult {
-    let members = report.topology.members.len();
+pub(super) fn report(
+    report: &Report,
+    members: usize,
+    all: bool,
+    output: &mut Output,
+) -> CommandResult {
     let heading = format!(
         "{}: {} of {members} members answered {} at {}",
         report.cluster,
@@ -98,9 +102,9 @@ pub(super) fn history(history: &[Snapshot], since: WallTime, output: &mut Output
     table(&["TIME", "FAIL", "ISSUES", "CHANGES"], &rows, output)
 }
 
-/// The checks of a cluster, and then those of source code.
+/// The checks of a cluster, of source code, and of an Erlang cluster.
 pub(super) fn all_checks() -> Vec<Check> {
-    [Check::all(), purlin_code_review::checks()].concat()
+    [Check::all(), purlin_code_review::checks(), Check::of_beam()].concat()
 }
 
 fn is_of_code(check: &Check) -> bool {
@@ -109,8 +113,9 @@ fn is_of_code(check: &Check) -> bool {
 
 pub(super) fn catalogue(output: &mut Output) -> CommandResult {
     if output.is_json() {
+        let (code, beam) = (purlin_code_review::checks(), Check::of_beam());
         return output
-            .json(&json!({"checks": Check::all(), "code_checks": purlin_code_review::checks()}));
+            .json(&json!({"checks": Check::all(), "code_checks": code, "beam_checks": beam}));
     }
     let row = |check: &Check| {
         vec![

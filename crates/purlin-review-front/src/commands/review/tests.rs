@@ -13,7 +13,7 @@ fn report_with_a_down_member() -> Report {
 #[test]
 fn the_text_report_starts_with_missing_members_and_failures() {
     let (mut output, written) = memory::output(OutputForm::Text, false);
-    print::report(&report_with_a_down_member(), false, &mut output).unwrap();
+    print::report(&report_with_a_down_member(), 2, false, &mut output).unwrap();
     output.flush().unwrap();
     let text = written.out();
     let labels: Vec<_> = text.lines().filter_map(|line| line.split_whitespace().next()).collect();
