@@ -85,7 +85,7 @@ impl<'a> Handshake<'a> {
     /// Makes this side the one that dials `wanted`.
     pub(crate) fn dial(&mut self, wanted: Arc<str>, out: &mut Vec<Vec<u8>>) {
         self.awaiting = Awaiting::Status { wanted };
-        out.push(self.introduction(None));
+        out.push(self.introduction(None, 0));
     }
 
     /// Applies one packet. Returns the peer when it has proved itself. Send `out` also after an error.
@@ -155,18 +155,21 @@ impl<'a> Handshake<'a> {
             return Err(HandshakeError::Simultaneous);
         }
         let mut status = b"sok".to_vec();
-        if body.first_chunk().is_some_and(|flags| u64::from_be_bytes(*flags) & NAME_ME != 0) {
+        let asked = body.first_chunk().map_or(0, |flags| u64::from_be_bytes(*flags) & NAME_ME);
+        if asked != 0 {
             status = b"snamed:".to_vec();
             status.put_uint(peer.name.len() as u64, 2);
             status.extend(peer.name.bytes().chain(peer.creation.to_be_bytes()));
         }
-        out.extend([status, self.introduction(Some(self.challenge))]);
+        out.extend([status, self.introduction(Some(self.challenge), asked)]);
         Ok(peer)
     }
 
-    fn introduction(&self, challenge: Option<u32>) -> Vec<u8> {
+    fn introduction(&self, challenge: Option<u32>, flags: u64) -> Vec<u8> {
         let mut packet = vec![b'N'];
-        packet.put_u64(REQUIRED | FORMATS_DIGEST | SMALL_ATOMS | u64::from(self.me.is_visible));
+        packet.put_u64(
+            flags | REQUIRED | FORMATS_DIGEST | SMALL_ATOMS | u64::from(self.me.is_visible),
+        );
         challenge.into_iter().chain([self.me.creation]).for_each(|word| packet.put_u32(word));
         packet.put_uint(self.me.name.len() as u64, 2);
         packet.extend_from_slice(self.me.name.as_bytes());
