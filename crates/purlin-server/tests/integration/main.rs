@@ -7,6 +7,7 @@ mod backup;
 mod caches;
 mod cluster;
 mod console;
+mod console_beam;
 mod console_cells;
 mod console_charts;
 mod console_events;

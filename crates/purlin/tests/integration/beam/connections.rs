@@ -119,3 +119,17 @@ async fn a_node_without_a_name_gets_one() {
     assert!(printed.stdout.starts_with(b"0 guest-"), "{printed:?}");
     node.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_dns_lists_is_dialled_and_asked_for_presences() {
+    let Some(erlang) = TestErlang::start() else { return };
+    let mut a = elixir(&erlang, "a", "");
+    let tracker =
+        "defmodule Phoenix.Tracker do def list(Shop.Presence, topic), do: [{topic, 1}] end; :ok";
+    a.check(tracker, ":ok");
+    let node = start(&erlang, &[("beam.dns", "a@localhost")]).await;
+    until_connected(&node, 1).await;
+    let listed = node.beam().within(TIMEOUT).presences("Shop.Presence", "room:1").await;
+    assert_eq!(listed, Ok(vec![("room:1".to_owned(), 1)]));
+    node.shutdown().await;
+}
