@@ -47,8 +47,9 @@ pub struct BeamNode {
     pub error: Option<String>,
 }
 
-type Answer =
-    Box<dyn Fn(Term) -> BoxFuture<'static, Result<Term, (Outcome, String)>> + Send + Sync>;
+type Answer = Box<
+    dyn Fn(SocketAddr, Term) -> BoxFuture<'static, Result<Term, (Outcome, String)>> + Send + Sync,
+>;
 
 struct Service(Answer);
 
@@ -246,7 +247,7 @@ impl Beam {
         Ok(())
     }
 
-    /// Answers the calls to `name` with a function of the request. For `purlin-server`.
+    /// Answers the calls to `name` with a function of the caller's address and the request. For `purlin-server`.
     #[doc(hidden)]
     pub fn serve(&self, name: &str, answer: Answer) -> Result<impl FnOnce() + use<>, BeamError> {
         let (node, pid) = (Arc::clone(self.node()?), self.node()?.new_pid());
@@ -340,7 +341,7 @@ fn none_connected() -> BeamError {
 impl Endpoint for Service {
     fn receive(&self, arrival: &Arrival<'_>, message: Term) -> Work {
         let Ok((caller, request)) = arrival.call(message) else { return Work::Done };
-        let answer = self.0(request);
+        let answer = self.0(arrival.peer.address, request);
         // In a task of its own, a request ends even if the connection closes, as over HTTP.
         let running = tokio::spawn(answer);
         Work::Beside(Box::pin(async move {

@@ -33,7 +33,7 @@ pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 
-pub(crate) type Established = (Identity, Box<dyn Socket>);
+pub(crate) type Established = (Identity, SocketAddr, Box<dyn Socket>);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SetupError {
@@ -120,12 +120,13 @@ async fn greet(
     wanted: Option<&Arc<str>>,
 ) -> Result<Established, SetupError> {
     stream.set_nodelay(true)?;
+    let address = stream.peer_addr()?;
     let tls_failed = |why| SetupError::Other(format!("TLS has failed: {why}"));
     let mut socket: Box<dyn Socket> = match (&node.credentials.tls, wanted) {
         (None, _) => Box::new(stream),
         (Some(tls), None) => Box::new(tls.acceptor.accept(stream).await.map_err(tls_failed)?),
         (Some(tls), Some(_)) => {
-            let server = ServerName::from(stream.peer_addr()?.ip());
+            let server = ServerName::from(address.ip());
             Box::new(tls.connector.connect(server, stream).await.map_err(tls_failed)?)
         }
     };
@@ -142,7 +143,7 @@ async fn greet(
         }
         socket.flush().await?;
         if let Some(peer) = stepped? {
-            return Ok((peer, socket));
+            return Ok((peer, address, socket));
         }
         let packet = match read_packet(&mut socket, unused).await {
             Ok(packet) => packet.ok_or(HandshakeError::Protocol)?,

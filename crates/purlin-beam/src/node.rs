@@ -212,7 +212,10 @@ impl Node {
     }
 
     /// Runs a connection. It replaces an earlier one to the same node.
-    pub(crate) fn install(self: &Arc<Self>, (identity, socket): Established) -> Option<Arc<Peer>> {
+    pub(crate) fn install(
+        self: &Arc<Self>,
+        (identity, address, socket): Established,
+    ) -> Option<Arc<Peer>> {
         self.peer(&identity.name).iter().for_each(|earlier| self.disconnect(earlier));
         if self.peers.lock().len() >= PEERS_MAX {
             self.dropped(
@@ -221,7 +224,7 @@ impl Node {
             );
             return None;
         }
-        let peer = Arc::new(Peer::new(identity.name, self.stopping.child_token()));
+        let peer = Arc::new(Peer::new(identity.name, address, self.stopping.child_token()));
         let rival = self.peers.lock().insert(Arc::clone(&peer.name), Arc::clone(&peer));
         rival.iter().for_each(|it| self.disconnect(it));
         tracing::info!(node = %peer.name, "connected to a BEAM node");

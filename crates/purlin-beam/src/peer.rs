@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -26,6 +27,7 @@ pub(crate) const RELATIONS_MAX: usize = 1 << 20;
 
 pub(crate) struct Peer {
     pub(crate) name: Arc<str>,
+    pub(crate) address: SocketAddr,
     /// The release of OTP, once it is known.
     pub(crate) release: OnceLock<String>,
     pub(crate) closing: CancellationToken,
@@ -72,9 +74,10 @@ pub(crate) struct Awaited {
 }
 
 impl Peer {
-    pub(crate) fn new(name: Arc<str>, closing: CancellationToken) -> Self {
+    pub(crate) fn new(name: Arc<str>, address: SocketAddr, closing: CancellationToken) -> Self {
         Self {
             name,
+            address,
             closing,
             release: OnceLock::new(),
             relations: Mutex::new(Some(Relations::default())),

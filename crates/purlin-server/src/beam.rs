@@ -3,10 +3,7 @@
 //! A cookie grants nothing here. Each request passes the same checks as one over HTTP, with the token in
 //! `beam.token_file`.
 
-use std::{
-    net::{Ipv4Addr, SocketAddr},
-    sync::Arc,
-};
+use std::{net::SocketAddr, sync::Arc};
 
 use axum::{
     Router,
@@ -34,7 +31,9 @@ pub(crate) fn serve(app: &Arc<App>, router: Router) -> impl Future<Output = ()> 
         // The file is read for each request, so that a new token needs no restart.
         let token = move || host.upgrade()?.settings().secret("beam.token_file").ok()?;
         let beam = node.beam().clone();
-        let answer = move |call| Box::pin(answer(router.clone(), beam.clone(), token(), call)) as _;
+        let answer = move |from, call| {
+            Box::pin(answer(router.clone(), beam.clone(), token(), from, call)) as _
+        };
         let served = node.beam().serve("purlin", Box::new(answer));
         served.inspect_err(|error| tracing::warn!(%error, "cannot serve the Elixir client")).ok()
     });
@@ -50,6 +49,7 @@ async fn answer(
     router: Router,
     beam: Beam,
     token: Option<String>,
+    from: SocketAddr,
     call: Term,
 ) -> Result<Term, (Outcome, String)> {
     let mut request =
@@ -63,7 +63,7 @@ async fn answer(
     };
     bearer.set_sensitive(true);
     request.headers_mut().insert(header::AUTHORIZATION, bearer);
-    request.extensions_mut().insert(PeerAddr(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))));
+    request.extensions_mut().insert(PeerAddr(from));
     let outcome = if request.method().is_safe() { Outcome::NotDone } else { Outcome::Unknown };
     let response = edge::handle(router, request).await;
     if response.status().is_success() || response.status() == StatusCode::UNAUTHORIZED {

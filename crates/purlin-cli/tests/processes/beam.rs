@@ -126,4 +126,8 @@ fn a_cookie_grants_no_access_to_the_api() {
     fs::copy(user.path("token"), user.path("beam-token")).unwrap();
     a.check(&format!("elem({call}, 0)"), "200");
     assert!(!status().contains("beam.token_file"));
+
+    a.eval(&call.replace(r#""GET", "/v1/kv/ready""#, r#""DELETE", "/v1/cells/gone""#));
+    let audit = user.json("--cluster prod audit ls").to_string();
+    assert!(audit.contains("gone") && !audit.contains("0.0.0.0"), "{audit}");
 }
