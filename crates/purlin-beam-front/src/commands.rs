@@ -41,7 +41,7 @@ Examples:
     },
     /// Call a GenServer or a function on a BEAM node; needs no cluster
     Call(CallArgs),
-    /// List the BEAM nodes of a Purlin node, or those that NODE leads to
+    /// List the BEAM nodes of a Purlin node, or those of the Erlang cluster of NODE
     #[command(after_help = "\
 Examples:
   purlin beam nodes

@@ -66,7 +66,7 @@ pub fn failure(error: BeamError) -> Failure {
     }
 }
 
-/// Returns `first` and the nodes that it leads to, in order of name, each with its `Node.list()`.
+/// Follows `Node.list()` from the node `first`. Returns the nodes in order of name, each with its list.
 ///
 /// # Errors
 /// `first` does not answer.

@@ -32,7 +32,7 @@ impl Term {
                 elements.iter().map(Self::to_json).collect()
             }
             Self::Map(pairs) => {
-                // In `%{:a => 1, "a" => 2}`, both keys have one text. All keys then keep their syntax.
+                // In `%{:a => 1, "a" => 2}`, both keys would be equal. All keys then use Elixir's syntax.
                 let keys: BTreeSet<_> = pairs.iter().map(|(key, _)| key.to_key()).collect();
                 let text = |key: &Self| {
                     if keys.len() == pairs.len() { key.to_key() } else { key.to_string() }
@@ -43,9 +43,7 @@ impl Term {
         }
     }
 
-    /// Converts JSON into a term. Texts and keys become binaries, never atoms.
-    #[must_use]
-    pub fn from_json(json: &Value) -> Self {
+    fn from_json(json: &Value) -> Self {
         match json {
             Value::Null => Self::atom("nil"),
             Value::Bool(value) => Self::atom(if *value { "true" } else { "false" }),
@@ -60,10 +58,10 @@ impl Term {
         }
     }
 
-    /// As [`Term::from_json`], but from text, so that an integer beyond 64 bits stays exact.
+    /// Converts JSON text into a term. Integers stay exact. Texts and keys become binaries, never atoms.
     ///
     /// # Errors
-    /// The text is no JSON.
+    /// The text is not valid JSON.
     pub fn parse_json(text: &[u8]) -> Result<Self, TermError> {
         let has_long_number =
             text.split(|it| !it.is_ascii_digit()).any(|digits| digits.len() >= 19);

@@ -29,7 +29,7 @@ Examples:
   purlin review beam app@10.0.0.5 --cookie-file releases/COOKIE
   purlin review beam app@10.0.0.5 --fail-on issues --output junit
 
-Connects as a hidden node to NODE and to the nodes that it leads to, and calls only functions of OTP
+Connects as a hidden node to NODE and to the other nodes of its cluster, and calls only functions of OTP
 that read. --output also takes markdown, sarif and junit. The exit code is 1 if a finding reaches
 --fail-on, and 4 if NODE is unreachable.")]
 pub(crate) struct BeamArgs {

@@ -7,7 +7,7 @@ use purlin_testkit::{TestBeam, TestCluster, TestErlang, until};
 
 use super::{Counter, CounterHandle, elixir, joining, term, until_connected};
 
-/// 300 joins, of which 100 end in a crash and 50 in a leave.
+/// Adds 300 processes to groups. It kills 100 of them and removes 50, so 150 members remain.
 const CHURN: &str = r#"
 for n <- 1..300 do
   pid = spawn(fn -> Process.sleep(:infinity) end)

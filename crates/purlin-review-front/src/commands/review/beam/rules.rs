@@ -64,7 +64,7 @@ impl Verdict {
         self.0.iter().any(|(outcome, _)| *outcome == Outcome::Fail)
     }
 
-    /// Keeps a failure only if the earlier reading had one too, with the same start.
+    /// Keeps a failure only if the earlier reading had it too. The length of a mailbox may differ.
     pub(super) fn confirmed(mut self, earlier: &Self) -> Self {
         let subject = |line: &'_ str| line.split(" has ").next().map(str::to_owned);
         let seen: BTreeSet<_> = earlier.0.iter().map(|(_, line)| subject(line)).collect();
