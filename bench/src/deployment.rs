@@ -141,9 +141,13 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Starts the process and waits for its `ready` line.
-    pub(crate) fn start(label: impl Into<String>, mut command: Command) -> Result<Self, Failure> {
-        let label = label.into();
+    /// Starts the process of a baseline and waits for its `ready` line.
+    pub(crate) fn start(label: impl Into<String>, command: Command) -> Result<Self, Failure> {
+        Self::spawn(label.into(), command).map_err(Failure::at_start)
+    }
+
+    /// As [`Process::start`], for a process that may be Purlin's. Its failure causes no new attempt.
+    pub(crate) fn spawn(label: String, mut command: Command) -> Result<Self, Failure> {
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

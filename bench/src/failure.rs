@@ -18,6 +18,19 @@ pub(crate) enum Failure {
         /// The Debian package that has it.
         package: &'static str,
     },
+    /// The command that installs or builds a baseline failed.
+    #[error("{name}: not installed ({cause}): {remedy}")]
+    NotInstalled {
+        /// The name of the baseline.
+        name: String,
+        /// The command and its error.
+        cause: String,
+        /// What the user can do.
+        remedy: String,
+    },
+    /// A baseline failed while it started or warmed up. Another attempt may succeed.
+    #[error(transparent)]
+    NotStarted(Box<Self>),
     /// The `purlin` binary has not been built.
     #[error("{path} is missing: build it first (cargo build --release -p purlin-cli)")]
     NotBuilt {
@@ -56,6 +69,19 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
+    /// Marks a failure during the start of a baseline as [`Failure::NotStarted`], unless another
+    /// attempt cannot help or would hide lost work.
+    pub(crate) fn at_start(self) -> Self {
+        match self {
+            Self::Os { .. } | Self::Process { .. } | Self::Role(_) => Self::NotStarted(self.into()),
+            Self::Missing { .. }
+            | Self::NotInstalled { .. }
+            | Self::NotStarted(_)
+            | Self::NotBuilt { .. }
+            | Self::Lost { .. } => self,
+        }
+    }
+
     /// Returns a function that wraps an I/O error with the action `what`.
     pub(crate) fn os(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> Self {
         let what = what.into();

@@ -59,7 +59,7 @@ impl Harness {
     pub(crate) fn role(&self, role: &str, arguments: &[&str]) -> Result<Process, Failure> {
         let mut command = Command::new(&self.exe);
         command.arg("--role").arg(role).args(arguments);
-        Process::start(role, command)
+        Process::spawn(role.to_owned(), command)
     }
 
     /// Returns the Erlang environment. The first call compiles the modules and starts `epmd`.
@@ -94,8 +94,8 @@ pub(crate) fn install(name: &str, mut command: Command, remedy: &str) -> Result<
         Ok(status) => status.to_string(),
         Err(error) => error.to_string(),
     };
-    let what = format!("not installed ({}: {cause}): {remedy}", command.get_program().display());
-    Err(Failure::Process { label: name.to_owned(), what })
+    let cause = format!("{}: {cause}", command.get_program().display());
+    Err(Failure::NotInstalled { name: name.to_owned(), cause, remedy: remedy.to_owned() })
 }
 
 /// A loopback port that was free a moment ago.
@@ -106,7 +106,7 @@ pub(crate) fn free_port() -> Result<u16, Failure> {
         .map_err(Failure::os("looking for a free port"))
 }
 
-/// Waits until something listens at `address`.
+/// Waits until the server of a baseline listens at `address`.
 pub(crate) fn wait_for_listener(label: &str, address: SocketAddr) -> Result<(), Failure> {
     let until = Instant::now() + Duration::from_secs(10);
     loop {
@@ -114,7 +114,8 @@ pub(crate) fn wait_for_listener(label: &str, address: SocketAddr) -> Result<(), 
             Ok(_) => return Ok(()),
             Err(_) if Instant::now() < until => std::thread::sleep(Duration::from_millis(5)),
             Err(error) => {
-                return Err(Failure::os(format!("waiting for {label} at {address}"))(error));
+                let failure = Failure::os(format!("waiting for {label} at {address}"))(error);
+                return Err(failure.at_start());
             }
         }
     }

@@ -76,7 +76,7 @@ use crate::worker::{Arguments, Role, run_role};
 /// Benchmarks purlin against comparable systems and prints a table of ratios.
 ///
 /// Exit code: 0 if every measured row meets its target (the bar column), 1 if a row misses it, 2 if
-/// a case could not be measured.
+/// a row could not be measured.
 #[derive(Debug, Parser)]
 #[command(name = "bench", version)]
 struct Cli {
@@ -205,23 +205,27 @@ fn bench(cli: &Cli, progress: &Progress) -> Result<ExitCode, Failure> {
     let effort = effort(cli);
     let machine = Machine::sample();
     let harness = Harness::open(Duration::from_secs(cli.cut_seconds), cli.kills)?;
-    let (mut rows, mut unmeasured) = (Vec::new(), 0_usize);
+    let (mut rows, mut unmeasured) = (Vec::<Row>::new(), Vec::new());
     for case in &cases {
         let wanted = wanted_rows(case, &cli.only);
         match run(case, &wanted, &harness, effort, progress) {
             Ok(measured) => rows.extend(measured),
             Err(failure) => {
-                unmeasured += 1;
                 progress.note(&format!("{} could not be measured: {failure}", case.name()));
             }
         }
+        unmeasured
+            .extend(wanted.into_iter().filter(|&name| rows.iter().all(|row| row.name != name)));
     }
     progress.note("");
     show(&rows, &machine, effort)?;
+    if !unmeasured.is_empty() {
+        print(&format!("not measured: {}\n", unmeasured.join(", ")))?;
+    }
     if let Some(file) = &cli.json {
         write_json(file, &rows)?;
     }
-    Ok(match (unmeasured, rows.iter().all(|row| row.holds)) {
+    Ok(match (unmeasured.len(), rows.iter().all(|row| row.holds)) {
         (0, true) => ExitCode::SUCCESS,
         (0, false) => ExitCode::from(1),
         _ => ExitCode::from(2),

@@ -10,6 +10,9 @@ use crate::progress::Progress;
 use crate::report::Row;
 use crate::stats::Median;
 
+/// How often a baseline is started before its rows are left out.
+const START_ATTEMPTS: usize = 3;
+
 /// The number and length of rounds.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Effort {
@@ -22,6 +25,8 @@ pub(crate) struct Effort {
 }
 
 /// Measures the `wanted` rows of one case. Starts only the baselines that those rows need.
+///
+/// If a baseline of a comparison fails, the result lacks only the rows that name it.
 pub(crate) fn run(
     case: &Case,
     wanted: &[&str],
@@ -51,45 +56,59 @@ fn run_comparison(
     let (ours, peers) = comparison.contenders.split_first().expect("a comparison has ours first");
     let peers =
         peers.iter().filter(|peer| specs.iter().any(|spec| spec.peers.contains(&peer.name)));
-    let contenders: Vec<&Contender> = std::iter::once(ours).chain(peers).collect();
-    for software in contenders.iter().flat_map(|contender| contender.needs) {
-        software.find()?;
-    }
-    let mut entries = Vec::new();
-    for contender in contenders {
-        progress.status(&format!("{}: starting {}", comparison.name, contender.name));
-        let mut deployment = (contender.start)(harness)?;
-        let operations = calibrate(|operations| deployment.round(operations), effort.round)?;
-        progress.status(&format!(
-            "{}: {} runs {operations} operations per round",
-            comparison.name, contender.name
-        ));
-        let warmed_up = deployment.processor_seconds()?;
-        let (times, quantiles) = (Vec::new(), Vec::new());
-        entries.push(Entry { contender, deployment, operations, warmed_up, times, quantiles });
-    }
     let times_each =
         specs.iter().any(|spec| matches!(spec.unit, Unit::P50Micros | Unit::P99Micros));
-    // Purlin is first in the list. Rotate, so that the baselines run before it in each round.
-    entries.rotate_left(1);
+    let report = |peer: &Contender, failure: &Failure| {
+        progress.note(&format!("{}: {} is left out: {failure}", comparison.name, peer.name));
+    };
+    let start = |contender: &'static Contender| {
+        progress.status(&format!("{}: starting {}", comparison.name, contender.name));
+        Entry::start(contender, harness, effort)
+    };
+    // Purlin gets one attempt, because another could hide a fault of the product.
+    let mut ours = start(ours)?;
+    let mut peers: Vec<Entry<'_>> = peers
+        .filter_map(|peer| {
+            let attempt = || start(peer).map_err(Failure::at_start);
+            let started = retry_start(comparison.name, progress, attempt);
+            started.inspect_err(|failure| report(peer, failure)).ok()
+        })
+        .collect();
     for round in 1..=effort.rounds {
-        for entry in &mut entries {
+        let measure = |entry: &mut Entry<'_>| {
             progress.status(&format!(
-                "{}: round {round} of {}, {}",
-                comparison.name, effort.rounds, entry.contender.name
+                "{}: round {round} of {}, {} operations of {}",
+                comparison.name, effort.rounds, entry.operations, entry.contender.name
             ));
-            let elapsed = entry.deployment.round(entry.operations)?;
-            entry.times.push(elapsed);
-            if times_each {
-                entry.quantiles.push(entry.deployment.quantiles()?);
-            }
-        }
+            entry.measure_round(times_each)
+        };
+        peers.retain_mut(|peer| {
+            measure(peer).inspect_err(|failure| report(peer.contender, failure)).is_ok()
+        });
+        measure(&mut ours)?;
     }
-    entries.rotate_right(1);
-    for entry in &entries {
+    for entry in std::iter::once(&ours).chain(&peers) {
         progress.note(&format!("{}: {}", comparison.name, entry.summary()?));
     }
-    Ok(rows_of(&specs, &entries))
+    Ok(specs.iter().filter_map(|spec| row_of(spec, &ours, &peers)).collect())
+}
+
+/// Repeats `attempt` while a baseline fails to start, at most [`START_ATTEMPTS`] times in all.
+fn retry_start<T>(
+    case: &str,
+    progress: &Progress,
+    mut attempt: impl FnMut() -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    for next in 2..=START_ATTEMPTS {
+        match attempt() {
+            Err(Failure::NotStarted(cause)) => {
+                progress
+                    .note(&format!("{case}: {cause}; attempt {next} of {START_ATTEMPTS} follows"));
+            }
+            result => return result,
+        }
+    }
+    attempt()
 }
 
 /// A running contender and its measurements so far.
@@ -104,7 +123,27 @@ struct Entry<'a> {
     quantiles: Vec<[Duration; 2]>,
 }
 
-impl Entry<'_> {
+impl<'a> Entry<'a> {
+    /// Starts the contender's processes and warms them up.
+    fn start(contender: &'a Contender, harness: &Harness, effort: Effort) -> Result<Self, Failure> {
+        for software in contender.needs {
+            software.find()?;
+        }
+        let mut deployment = (contender.start)(harness)?;
+        let operations = calibrate(|operations| deployment.round(operations), effort.round)?;
+        let warmed_up = deployment.processor_seconds()?;
+        let (times, quantiles) = (Vec::new(), Vec::new());
+        Ok(Self { contender, deployment, operations, warmed_up, times, quantiles })
+    }
+
+    fn measure_round(&mut self, times_each: bool) -> Result<(), Failure> {
+        self.times.push(self.deployment.round(self.operations)?);
+        if times_each {
+            self.quantiles.push(self.deployment.quantiles()?);
+        }
+        Ok(())
+    }
+
     fn readings(&self, unit: Unit) -> Vec<f64> {
         let one = |index: usize| {
             self.quantiles.iter().map(|times| unit.express(1, times[index])).collect()
@@ -133,32 +172,20 @@ impl Entry<'_> {
     }
 }
 
-fn rows_of(specs: &[&RowSpec], entries: &[Entry<'_>]) -> Vec<Row> {
-    let read = |entry: &Entry<'_>, unit: Unit| Median::of(&entry.readings(unit));
-    let (ours, peers) = entries.split_first().expect("a comparison has ours first");
-    specs
-        .iter()
-        .map(|spec| {
-            let ours_median = read(ours, spec.unit);
-            let (peer, peer_median) = peers
-                .iter()
-                .filter(|entry| spec.peers.contains(&entry.contender.name))
-                .map(|entry| (entry.contender.name.to_owned(), read(entry, spec.unit)))
-                .reduce(
-                    |best, next| {
-                        if spec.unit.is_better(next.1.value, best.1.value) { next } else { best }
-                    },
-                )
-                .expect("a row names a peer of its comparison: checked by a test over all cases");
-            let row = Row::new(spec.name, spec.unit.to_string(), ours_median, (peer, peer_median));
-            Row {
-                bar: spec.bar.to_string(),
-                holds: spec.bar.holds(row.ratio),
-                rounds: ours.times.len(),
-                ..row
-            }
-        })
-        .collect()
+/// Compares Purlin with the best baseline of the row. Returns `None` if one of them was left out,
+/// because it may have been the best.
+fn row_of(spec: &RowSpec, ours: &Entry<'_>, peers: &[Entry<'_>]) -> Option<Row> {
+    let read = |entry: &Entry<'_>| Median::of(&entry.readings(spec.unit));
+    let named = spec.peers.iter().map(|&name| {
+        let entry = peers.iter().find(|entry| entry.contender.name == name)?;
+        Some((name.to_owned(), read(entry)))
+    });
+    let best = named.collect::<Option<Vec<_>>>()?.into_iter().reduce(|best, next| {
+        if spec.unit.is_better(next.1.value, best.1.value) { next } else { best }
+    })?;
+    let row = Row::new(spec.name, spec.unit.to_string(), read(ours), best);
+    let (bar, holds) = (spec.bar.to_string(), spec.bar.holds(row.ratio));
+    Some(Row { bar, holds, rounds: ours.times.len(), ..row })
 }
 
 /// Finds how many operations fill one round, warming up on the way.
@@ -192,7 +219,8 @@ fn run_measurement(
     progress: &Progress,
 ) -> Result<Vec<Row>, Failure> {
     progress.status(&format!("{}: {}", measurement.name, measurement.about));
-    let readings = (measurement.read)(harness, effort.quick)?;
+    let read = || (measurement.read)(harness, effort.quick);
+    let readings = retry_start(measurement.name, progress, read)?;
     Ok(measurement
         .rows
         .iter()
@@ -217,8 +245,101 @@ fn run_measurement(
 
 #[cfg(test)]
 mod tests {
-    use super::calibrate;
+    use std::process::Command;
+    use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Duration;
+
+    use super::{Effort, START_ATTEMPTS, calibrate, retry_start, run};
+    use crate::case::{Case, Comparison, Contender, RowSpec, Unit, contender, rate};
+    use crate::deployment::{Deployment, Process};
+    use crate::failure::Failure;
+    use crate::harness::Harness;
+    use crate::progress::Progress;
+
+    const WORKS: &str = "echo ready; while read w n; do echo done $n; done";
+
+    fn shell(script: &str) -> Result<Deployment, Failure> {
+        let mut command = Command::new("sh");
+        command.args(["-c", script]);
+        Process::start("shell", command).map(Deployment::with_driver)
+    }
+
+    /// Measures a comparison with one row for the peer `a`, one for `b` and one for both.
+    fn measured_rows(contenders: &'static [Contender]) -> Result<Vec<&'static str>, Failure> {
+        const ROWS: &[RowSpec] = &[
+            rate("a", Unit::Nanos, &["a"], 1.0),
+            rate("b", Unit::Nanos, &["b"], 1.0),
+            rate("both", Unit::Nanos, &["a", "b"], 1.0),
+        ];
+        let case = Case::Comparison(Comparison { name: "case", about: "", contenders, rows: ROWS });
+        let effort = Effort { rounds: 2, round: Duration::ZERO, quick: true };
+        let harness = Harness::open(Duration::ZERO, 1)?;
+        let rows = run(&case, &["a", "b", "both"], &harness, effort, &Progress::new())?;
+        Ok(rows.iter().map(|row| row.name).collect())
+    }
+
+    fn attempts(failure: fn() -> Failure) -> usize {
+        let mut attempts = 0;
+        let attempt = || {
+            attempts += 1;
+            Err::<(), _>(failure().at_start())
+        };
+        retry_start("case", &Progress::new(), attempt).unwrap_err();
+        attempts
+    }
+
+    #[test]
+    fn a_peer_is_started_again_after_a_failed_start_or_warm_up() {
+        static STARTS: AtomicUsize = AtomicUsize::new(0);
+        const CONTENDERS: &[Contender] = &[
+            contender("ours", |_| shell(WORKS)),
+            contender("a", |_| {
+                shell(["exit", "echo ready", WORKS][STARTS.fetch_add(1, Ordering::Relaxed)])
+            }),
+            contender("b", |_| shell(WORKS)),
+        ];
+        assert_eq!(measured_rows(CONTENDERS).unwrap(), ["a", "b", "both"]);
+    }
+
+    #[test]
+    fn a_peer_that_never_starts_costs_only_its_rows() {
+        const CONTENDERS: &[Contender] = &[
+            contender("ours", |_| shell(WORKS)),
+            contender("a", |_| shell("exit")),
+            contender("b", |_| shell(WORKS)),
+        ];
+        assert_eq!(measured_rows(CONTENDERS).unwrap(), ["b"]);
+    }
+
+    #[test]
+    fn a_peer_that_fails_in_a_round_costs_only_its_rows() {
+        const CONTENDERS: &[Contender] = &[
+            contender("ours", |_| shell(WORKS)),
+            contender("a", |_| shell(WORKS)),
+            contender("b", |_| shell("echo ready; read w n; echo done $n")),
+        ];
+        assert_eq!(measured_rows(CONTENDERS).unwrap(), ["a"]);
+    }
+
+    #[test]
+    fn purlin_is_not_started_again() {
+        static STARTS: AtomicUsize = AtomicUsize::new(0);
+        const CONTENDERS: &[Contender] = &[contender("ours", |_| {
+            shell(["exit", WORKS][STARTS.fetch_add(1, Ordering::Relaxed)])
+        })];
+        measured_rows(CONTENDERS).unwrap_err();
+    }
+
+    #[test]
+    fn the_attempts_to_start_are_bounded() {
+        assert_eq!(attempts(|| Failure::Role("port in use".to_owned())), START_ATTEMPTS);
+    }
+
+    #[test]
+    fn a_missing_program_or_lost_work_gets_no_second_attempt() {
+        assert_eq!(attempts(|| Failure::Missing { program: "etcd", package: "etcd-server" }), 1);
+        assert_eq!(attempts(|| Failure::Lost { label: String::new(), got: 1, expected: 2 }), 1);
+    }
 
     #[test]
     fn calibration_ends_near_the_wanted_time() {
