@@ -16,6 +16,7 @@ mod broadcast;
 mod case;
 mod cells;
 mod children;
+mod compare;
 mod deployment;
 mod detectors;
 mod events;
@@ -76,7 +77,7 @@ use crate::worker::{Arguments, Role, run_role};
 /// Benchmarks purlin against comparable systems and prints a table of ratios.
 ///
 /// Exit code: 0 if every measured row meets its target (the bar column), 1 if a row misses it, 2 if
-/// a row could not be measured.
+/// a row could not be measured. With --compare, 1 means that a row became slower.
 #[derive(Debug, Parser)]
 #[command(name = "bench", version)]
 struct Cli {
@@ -101,6 +102,12 @@ struct Cli {
     /// Runs of the case job-kill; each kills one of three nodes and takes about seven seconds
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     kills: u16,
+    /// Name the rows that are slower than at the git revision REV; needs `cargo xtask bench`, which builds REV
+    #[arg(long, value_name = "REV", conflicts_with_all = ["json", "list"])]
+    compare: Option<String>,
+    /// Internal: the bench program of the revision that --compare names
+    #[arg(long, hide = true, requires = "compare")]
+    compare_program: Option<PathBuf>,
     /// Internal: the role and arguments of a contender's subprocess
     #[arg(long, hide = true, num_args = 1.., allow_hyphen_values = true)]
     role: Vec<String>,
@@ -202,6 +209,9 @@ fn bench(cli: &Cli, progress: &Progress) -> Result<ExitCode, Failure> {
     if cli.list {
         return list(&cases).map(|()| ExitCode::SUCCESS);
     }
+    if let Some(revision) = &cli.compare {
+        return compare(cli, revision, progress);
+    }
     let effort = effort(cli);
     let machine = Machine::sample();
     let harness = Harness::open(Duration::from_secs(cli.cut_seconds), cli.kills)?;
@@ -232,6 +242,28 @@ fn bench(cli: &Cli, progress: &Progress) -> Result<ExitCode, Failure> {
     })
 }
 
+fn compare(cli: &Cli, revision: &str, progress: &Progress) -> Result<ExitCode, Failure> {
+    let Some(program) = &cli.compare_program else {
+        let advice =
+            format!("{revision} is not built: run `cargo xtask bench --compare {revision}`");
+        return Err(Failure::Role(advice));
+    };
+    // Every revision since ffbcdfe has these options.
+    let mut options = vec![
+        format!("--rounds={}", effort(cli).rounds),
+        format!("--cut-seconds={}", cli.cut_seconds),
+        format!("--kills={}", cli.kills),
+    ];
+    options.extend(cli.quick.then(|| "--quick".to_owned()));
+    let machine = Machine::sample();
+    let is_wanted = |case: &str, row: &str| is_selected(&cli.only, case, row);
+    let changes = compare::run(revision, program, &options, is_wanted, progress)?;
+    progress.note("");
+    let (table, summary) = (changes.table(revision), changes.summary(revision));
+    print(&format!("{table}\n{}\n{summary}\n", machine.line()))?;
+    Ok(ExitCode::from(changes.exit_code()))
+}
+
 fn effort(cli: &Cli) -> Effort {
     let (rounds, round) =
         if cli.quick { (3, Duration::from_millis(150)) } else { (7, Duration::from_millis(600)) };
@@ -240,10 +272,12 @@ fn effort(cli: &Cli) -> Effort {
 
 /// Returns the rows of `case` that `only` selects, by row name or case name.
 fn wanted_rows(case: &Case, only: &[String]) -> Vec<&'static str> {
-    let selected = |row: &str| {
-        only.is_empty() || only.iter().any(|name| case.name().contains(name) || row.contains(name))
-    };
-    case.rows().into_iter().map(|(row, _)| row).filter(|row| selected(row)).collect()
+    let rows = case.rows().into_iter().map(|(row, _)| row);
+    rows.filter(|row| is_selected(only, case.name(), row)).collect()
+}
+
+fn is_selected(only: &[String], case: &str, row: &str) -> bool {
+    only.is_empty() || only.iter().any(|name| case.contains(name) || row.contains(name))
 }
 
 fn list(cases: &[Case]) -> Result<(), Failure> {

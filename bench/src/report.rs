@@ -54,7 +54,12 @@ impl Row {
     }
 }
 
-/// Lays rows out in columns.
+/// Is more of `unit` better? Traffic, in `B/s a node`, is a cost like all times and sizes.
+pub(crate) fn is_rate(unit: &str) -> bool {
+    unit.ends_with("/s") || unit == "a second"
+}
+
+/// Returns the table of `rows`.
 pub(crate) fn table(rows: &[Row]) -> String {
     let head = ["name", "unit", "ours", "±%", "peer", "peer's", "±%", "ratio", "bar", "holds"]
         .map(str::to_owned);
@@ -73,15 +78,19 @@ pub(crate) fn table(rows: &[Row]) -> String {
             if row.holds { "yes" } else { "NO" }.to_owned(),
         ]
     }));
-    let widths: Vec<usize> = (0..lines[0].len())
+    columns(&lines, &[0, 1, 4, 9])
+}
+
+/// Lays `lines` out in columns. The columns in `texts` are aligned left, and the others right.
+pub(crate) fn columns<const N: usize>(lines: &[[String; N]], texts: &[usize]) -> String {
+    let widths: Vec<usize> = (0..N)
         .map(|column| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0))
         .collect();
     let mut text = String::new();
-    for line in &lines {
+    for line in lines {
         for (column, cell) in line.iter().enumerate() {
             let pad = widths[column] - cell.chars().count();
-            // Align text left and numbers right.
-            let (before, after) = if matches!(column, 0 | 1 | 4 | 9) { (0, pad) } else { (pad, 0) };
+            let (before, after) = if texts.contains(&column) { (0, pad) } else { (pad, 0) };
             write!(text, "{}{cell}{}  ", " ".repeat(before), " ".repeat(after))
                 .expect("writing to a String succeeds");
         }
@@ -93,7 +102,7 @@ pub(crate) fn table(rows: &[Row]) -> String {
 
 /// Formats a value with two decimals below 100, and otherwise as an integer with thousands
 /// separators.
-fn figure(value: f64) -> String {
+pub(crate) fn figure(value: f64) -> String {
     if value < 100.0 {
         return format!("{value:.2}");
     }

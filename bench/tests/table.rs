@@ -1,5 +1,6 @@
 //! End-to-end tests of the `bench` binary.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Output};
 
 fn bench(arguments: &[&str]) -> Output {
@@ -55,4 +56,32 @@ fn killing_the_leader_loses_no_job_and_commits_none_twice() {
     for name in ["job-kill-lost", "job-kill-committed-twice"] {
         assert!(rows.iter().any(|row| row["name"] == name && row["ours"] == 0.0), "{output:?}");
     }
+}
+
+#[test]
+fn a_comparison_names_slower_rows_and_rows_of_one_side() {
+    // The earlier revision is a script with an unreachable figure for one row.
+    let script = r#"#!/bin/sh
+        [ "$1" = --list ] && exec printf 'ring: x\n  ring-lookup-100 x\n  ring-old x\n'
+        for file; do :; done
+        echo '[{"name":"ring-lookup-100","unit":"ns","ours":0,"ours_range":[0,0],"rounds":7}]' >"$file"
+    "#;
+    let folder = tempfile::tempdir().unwrap();
+    let program = folder.path().join("bench");
+    std::fs::write(&program, script).unwrap();
+    std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let program = format!("--compare-program={}", program.display());
+    let output = bench(&["--quick", "--only", "ring-", "--compare", "v1", &program]);
+    let table = String::from_utf8(output.stdout).unwrap();
+    for (row, verdict) in [
+        ("ring-lookup-100 ", "SLOWER"),
+        ("ring-lookup-1000 ", "only in this checkout"),
+        ("ring-old ", "only at v1"),
+    ] {
+        assert!(
+            table.lines().any(|line| line.starts_with(row) && line.ends_with(verdict)),
+            "{table}"
+        );
+    }
+    assert_eq!(output.status.code(), Some(1));
 }
