@@ -11,6 +11,7 @@
 //! baselines. `docs/benchmarks.md` explains each row and how the comparison is kept fair.
 
 mod adder;
+mod arrivals;
 mod beam;
 mod broadcast;
 mod case;
@@ -28,6 +29,7 @@ mod harness;
 mod idle;
 mod job_failover;
 mod job_history;
+mod load;
 mod local;
 mod log;
 mod machine;
@@ -51,6 +53,7 @@ mod simulator;
 mod stats;
 mod streams;
 mod tables;
+mod tail;
 mod telemetry;
 mod work;
 mod worker;
@@ -138,6 +141,7 @@ fn cases() -> Vec<Case> {
         events::cases(),
         tables::cases(),
         pipelines::cases(),
+        tail::cases(),
         membership::cases(),
         broadcast::cases(),
         shards::cases(),
@@ -172,6 +176,7 @@ fn role(name: &str) -> Option<Role> {
         events::ROLES,
         tables::ROLES,
         pipelines::ROLES,
+        load::ROLES,
     ]
     .into_iter()
     .flatten()
