@@ -23,6 +23,8 @@ pub(crate) struct Harness {
     pub(crate) cut: Duration,
     /// The number of runs of `job-kill`.
     pub(crate) kills: u16,
+    /// The length of the soak.
+    pub(crate) soak_minutes: u16,
 }
 
 impl Harness {
@@ -33,7 +35,7 @@ impl Harness {
             .map_err(Failure::os("making a scratch directory"))?;
         let exe =
             std::env::current_exe().map_err(Failure::os("finding this program's own path"))?;
-        Ok(Self { scratch, exe, erlang: OnceLock::new(), cut, kills })
+        Ok(Self { scratch, exe, erlang: OnceLock::new(), cut, kills, soak_minutes: 0 })
     }
 
     /// Returns a temporary directory that is deleted at the end of the run.

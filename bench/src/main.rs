@@ -50,6 +50,7 @@ mod report;
 mod run;
 mod shards;
 mod simulator;
+mod soak;
 mod stats;
 mod streams;
 mod tables;
@@ -105,6 +106,9 @@ struct Cli {
     /// Runs of the case job-kill; each kills one of three nodes and takes about seven seconds
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     kills: u16,
+    /// Run only the soak, a steady load on all capabilities; its limits are meant for 60
+    #[arg(long, value_name = "MINUTES", conflicts_with_all = ["only", "compare"], value_parser = clap::value_parser!(u16).range(1..=1_440))]
+    soak: Option<u16>,
     /// Name the rows that are slower than at the git revision REV; needs `cargo xtask bench`, which builds REV
     #[arg(long, value_name = "REV", conflicts_with_all = ["json", "list"])]
     compare: Option<String>,
@@ -150,6 +154,7 @@ fn cases() -> Vec<Case> {
         mesh::cases(),
         detectors::cases(),
         simulator::cases(),
+        soak::cases(),
     ]
     .into_iter()
     .flatten()
@@ -204,6 +209,7 @@ fn main() -> ExitCode {
 
 fn bench(cli: &Cli, progress: &Progress) -> Result<ExitCode, Failure> {
     let mut cases = cases();
+    cases.retain(|case| (case.name() == "soak") == cli.soak.is_some());
     cases.retain(|case| !wanted_rows(case, &cli.only).is_empty());
     if cases.is_empty() {
         return Err(Failure::Role(format!(
@@ -219,7 +225,8 @@ fn bench(cli: &Cli, progress: &Progress) -> Result<ExitCode, Failure> {
     }
     let effort = effort(cli);
     let machine = Machine::sample();
-    let harness = Harness::open(Duration::from_secs(cli.cut_seconds), cli.kills)?;
+    let mut harness = Harness::open(Duration::from_secs(cli.cut_seconds), cli.kills)?;
+    harness.soak_minutes = cli.soak.unwrap_or(0);
     let (mut rows, mut unmeasured) = (Vec::<Row>::new(), Vec::new());
     for case in &cases {
         let wanted = wanted_rows(case, &cli.only);
