@@ -16,6 +16,7 @@ mod beam;
 mod broadcast;
 mod case;
 mod cells;
+mod chart;
 mod children;
 mod compare;
 mod deployment;
@@ -91,6 +92,9 @@ struct Cli {
     /// Write the rows as a JSON array to FILE
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
+    /// Draw the headline rows as an SVG chart in FILE
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["compare", "soak"])]
+    chart: Option<PathBuf>,
     /// List the cases and rows without measuring
     #[arg(long)]
     list: bool,
@@ -223,6 +227,10 @@ fn bench(cli: &Cli, progress: &Progress) -> Result<ExitCode, Failure> {
     if let Some(revision) = &cli.compare {
         return compare(cli, revision, progress);
     }
+    let mut wanted = cases.iter().flat_map(|case| wanted_rows(case, &cli.only));
+    if cli.chart.is_some() && !wanted.any(chart::is_headline) {
+        return Err(Failure::Role("--only selects no headline row for --chart".to_owned()));
+    }
     let effort = effort(cli);
     let machine = Machine::sample();
     let mut harness = Harness::open(Duration::from_secs(cli.cut_seconds), cli.kills)?;
@@ -245,7 +253,11 @@ fn bench(cli: &Cli, progress: &Progress) -> Result<ExitCode, Failure> {
         print(&format!("not measured: {}\n", unmeasured.join(", ")))?;
     }
     if let Some(file) = &cli.json {
-        write_json(file, &rows)?;
+        let json = serde_json::to_string_pretty(&rows).map_err(Failure::role("writing JSON"))?;
+        write(file, &(json + "\n"))?;
+    }
+    if let Some(file) = &cli.chart {
+        write(file, &chart::svg(&rows))?;
     }
     Ok(match (unmeasured.len(), rows.iter().all(|row| row.holds)) {
         (0, true) => ExitCode::SUCCESS,
@@ -324,9 +336,8 @@ fn print(text: &str) -> Result<(), Failure> {
     std::io::stdout().lock().write_all(text.as_bytes()).map_err(Failure::os("printing"))
 }
 
-fn write_json(file: &std::path::Path, rows: &[Row]) -> Result<(), Failure> {
-    let json = serde_json::to_string_pretty(rows).map_err(Failure::role("writing JSON"))?;
-    fs::write(file, json + "\n").map_err(Failure::os(format!("writing {}", file.display())))
+fn write(file: &std::path::Path, text: &str) -> Result<(), Failure> {
+    fs::write(file, text).map_err(Failure::os(format!("writing {}", file.display())))
 }
 
 #[cfg(test)]
