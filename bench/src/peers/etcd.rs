@@ -25,6 +25,15 @@ const VALUE: [u8; 256] = [7; 256];
 
 /// Starts three servers, and `clients` clients that run `work`: `write` or `read`.
 pub(crate) fn start(harness: &Harness, work: &str, clients: u64) -> Result<Deployment, Failure> {
+    let (deployment, addresses) = start_servers(harness)?;
+    let mut arguments = vec![work.to_owned(), clients.to_string()];
+    arguments.extend(addresses.iter().map(SocketAddr::to_string));
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    Ok(deployment.driver(harness.role("etcd-client", &arguments)?, 1))
+}
+
+/// Starts three servers, and returns them with their addresses for gRPC and HTTP clients.
+pub(crate) fn start_servers(harness: &Harness) -> Result<(Deployment, Vec<SocketAddr>), Failure> {
     let mut members = Vec::new();
     for number in 1..=3 {
         let address = || free_port().map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
@@ -49,13 +58,10 @@ pub(crate) fn start(harness: &Harness, work: &str, clients: u64) -> Result<Deplo
         }
         deployment = deployment.daemon(Daemon::start("etcd", command)?);
     }
-    let mut arguments = vec![work.to_owned(), clients.to_string()];
     for (_, clients, _) in &members {
         wait_for_listener("etcd", *clients)?;
-        arguments.push(clients.to_string());
     }
-    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    Ok(deployment.driver(harness.role("etcd-client", &arguments)?, 1))
+    Ok((deployment, members.iter().map(|(_, clients, _)| *clients).collect()))
 }
 
 /// Runs rounds of writes or reads against the leader.
