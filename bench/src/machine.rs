@@ -27,6 +27,8 @@ pub(crate) const RABBITMQ: Software =
     Software { program: "rabbitmq-server", package: "rabbitmq-server" };
 /// Python, which runs the Temporal worker and the UmaDB server.
 pub(crate) const PYTHON: Software = Software { program: "python3", package: "python3-pip" };
+/// The Redis server.
+pub(crate) const REDIS: Software = Software { program: "redis-server", package: "redis-server" };
 
 impl Software {
     /// Finds the program, or names the package to install.
