@@ -18,7 +18,7 @@ use crate::harness::Harness;
 use crate::idle::resident_megabytes;
 use crate::log;
 use crate::machine::PYTHON;
-use crate::peers::{duroxide, postgres, temporal};
+use crate::peers::{apalis, duroxide, graphile, postgres, restate, temporal};
 use crate::run::calibrate;
 use crate::stats::Median;
 use crate::worker::Role;
@@ -36,7 +36,7 @@ const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
 const JOBS: Unit = Unit::PerSecond("jobs", 1);
 const STEPS: Unit = Unit::PerSecond("steps", 3);
 
-const COMPARISONS: [Comparison; 6] = [
+const COMPARISONS: [Comparison; 8] = [
     Comparison {
         name: "jobs-single",
         about: "64 clients enqueue one job at a time, and each job is claimed, run and completed; PostgreSQL uses the better of 16 and 64 connections",
@@ -103,6 +103,71 @@ const COMPARISONS: [Comparison; 6] = [
         ],
         rows: &[rate("workflow-duroxide", STEPS, &["duroxide"], 10.0)],
     },
+    Comparison {
+        name: "workflow-restate-1",
+        about: "one client starts a workflow of three steps and waits for its result; Restate uses the better of a workflow and a service",
+        contenders: &[
+            contender("ours", |harness| embedded(harness, "one-workflow")),
+            contender("restate workflow", |harness| restate::start(harness, "workflow", 1)),
+            contender("restate service", |harness| restate::start(harness, "service", 1)),
+        ],
+        rows: &[rate("workflow-restate-1", STEPS, &["restate workflow", "restate service"], 1.0)],
+    },
+    Comparison {
+        name: "workflow-restate-64",
+        about: "64 clients each start a workflow of three steps and wait for its result; Restate uses the better of a workflow and a service",
+        contenders: &[
+            contender("ours", |harness| embedded(harness, "workflows")),
+            contender("restate workflow", |harness| restate::start(harness, "workflow", CLIENTS)),
+            contender("restate service", |harness| restate::start(harness, "service", CLIENTS)),
+        ],
+        rows: &[rate("workflow-restate-64", STEPS, &["restate workflow", "restate service"], 1.0)],
+    },
+];
+
+/// Compares one of Purlin's stores with the job libraries, under the load `single` or `batched`.
+macro_rules! beside_libraries {
+    ($store:literal, $start:ident, "single") => {
+        beside_libraries!($store, $start, "single", CLIENTS, 1)
+    };
+    ($store:literal, $start:ident, "batched") => {
+        beside_libraries!($store, $start, "batched", BATCH_CLIENTS, BATCH)
+    };
+    ($store:literal, $start:ident, $load:literal, $clients:expr, $batch:expr) => {
+        Comparison {
+            name: concat!("jobs-", $store, "-", $load),
+            about: concat!(
+                "jobs-",
+                $load,
+                " with the ",
+                $store,
+                " store, beside job libraries on PostgreSQL"
+            ),
+            contenders: &[
+                contender("ours", |harness| $start(harness, $load)),
+                contender("graphile-worker", |harness| graphile::start(harness, $clients, $batch)),
+                contender("apalis", |harness| apalis::start(harness, $clients, $batch)),
+            ],
+            rows: &[
+                rate(
+                    concat!("jobs-", $store, "-", $load, "-graphile"),
+                    JOBS,
+                    &["graphile-worker"],
+                    1.0,
+                ),
+                rate(concat!("jobs-", $store, "-", $load, "-apalis"), JOBS, &["apalis"], 1.0),
+            ],
+        }
+    };
+}
+
+const BESIDE_LIBRARIES: [Comparison; 6] = [
+    beside_libraries!("embedded", embedded, "single"),
+    beside_libraries!("embedded", embedded, "batched"),
+    beside_libraries!("replicated", replicated, "single"),
+    beside_libraries!("replicated", replicated, "batched"),
+    beside_libraries!("postgres", on_postgres, "single"),
+    beside_libraries!("postgres", on_postgres, "batched"),
 ];
 
 const MEASUREMENTS: [Measurement; 4] = [
@@ -130,18 +195,18 @@ const MEASUREMENTS: [Measurement; 4] = [
         name: "jobs-store-replicated",
         about: "jobs-batched with the replicated store on three nodes, which all run jobs",
         rows: &[LimitRow { name: "jobs-store-replicated", unit: "jobs/s", limit: f64::INFINITY }],
-        read: |harness, quick| median_rate(replicated(harness)?, quick),
+        read: |harness, quick| median_rate(replicated(harness, "batched")?, quick),
     },
     Measurement {
         name: "jobs-store-postgres",
         about: "jobs-batched with the PostgreSQL store on one node",
         rows: &[LimitRow { name: "jobs-store-postgres", unit: "jobs/s", limit: f64::INFINITY }],
-        read: |harness, quick| median_rate(on_postgres(harness)?, quick),
+        read: |harness, quick| median_rate(on_postgres(harness, "batched")?, quick),
     },
 ];
 
 pub(crate) fn cases() -> Vec<Case> {
-    let comparisons = COMPARISONS.into_iter().map(Case::Comparison);
+    let comparisons = COMPARISONS.into_iter().chain(BESIDE_LIBRARIES).map(Case::Comparison);
     comparisons.chain(MEASUREMENTS.map(Case::Measurement)).collect()
 }
 
@@ -161,11 +226,11 @@ fn embedded(harness: &Harness, load: &str) -> Result<Deployment, Failure> {
     start_node(harness, &harness.new_folder("work")?, "embedded", load).map(Deployment::with_driver)
 }
 
-fn replicated(harness: &Harness) -> Result<Deployment, Failure> {
+fn replicated(harness: &Harness, load: &str) -> Result<Deployment, Failure> {
     let folder = harness.new_folder("work")?;
     let mut nodes: Vec<Process> = Vec::new();
     for name in VOTERS {
-        let mut arguments = vec![folder.as_str(), name, "replicated", "batched"];
+        let mut arguments = vec![folder.as_str(), name, "replicated", load];
         arguments.extend(nodes.iter().map(|node| node.ready.as_str()));
         nodes.push(harness.role("work-node", &arguments)?);
     }
@@ -176,10 +241,10 @@ fn replicated(harness: &Harness) -> Result<Deployment, Failure> {
     Ok(nodes.into_iter().fold(driver, Deployment::passive))
 }
 
-fn on_postgres(harness: &Harness) -> Result<Deployment, Failure> {
+fn on_postgres(harness: &Harness, load: &str) -> Result<Deployment, Failure> {
     let (server, folder) = (postgres::start_server(harness)?, harness.new_folder("work")?);
     std::fs::write(format!("{folder}/url"), &server.ready).map_err(Failure::os("saving a URL"))?;
-    let node = start_node(harness, &folder, "postgres", "batched")?;
+    let node = start_node(harness, &folder, "postgres", load)?;
     Ok(Deployment::with_driver(node).passive(server))
 }
 

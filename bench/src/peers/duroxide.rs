@@ -2,11 +2,10 @@
 //!
 //! Its SQLite provider does not flush each commit and has no option to do so, which favours it.
 
-use std::process::Command;
-
+use super::package;
 use crate::deployment::{Deployment, Process};
 use crate::failure::Failure;
-use crate::harness::{Harness, install};
+use crate::harness::Harness;
 
 /// The number of dispatchers for workflows, and again for steps. This default was as fast as 8.
 const DISPATCHERS: &str = "2";
@@ -15,14 +14,8 @@ const POLL_MS: &str = "100";
 
 /// Starts a runtime with `clients` clients that each run one workflow at a time.
 pub(crate) fn start(harness: &Harness, clients: u64) -> Result<Deployment, Failure> {
-    let target = harness.peer_folder("duroxide");
-    let mut build = Command::new("cargo");
-    build
-        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/duroxide"))
-        .args(["build", "--release", "--locked", "--target-dir"])
-        .arg(&target);
-    install("duroxide", build, "it needs the Debian packages `libssl-dev` and `pkg-config`")?;
-    let mut command = Command::new(target.join("release/bench-duroxide"));
+    let remedy = "it needs the Debian packages `libssl-dev` and `pkg-config`";
+    let mut command = package::cargo_with_remedy(harness, "duroxide", remedy)?;
     // duroxide logs to standard output, which carries the line protocol.
     command.env("RUST_LOG", "off");
     command.args([&harness.new_folder("duroxide")?, &clients.to_string(), DISPATCHERS, POLL_MS]);

@@ -3,24 +3,16 @@
 //! Its nodes get as many neighbours as Purlin's, instead of the default of five, and five minutes to
 //! fill their passive views. Its connections and dials time out as quickly as Purlin's.
 
-use std::process::Command;
-
+use super::package;
 use crate::broadcast::scenario::Figures;
 use crate::failure::Failure;
-use crate::harness::{Harness, install};
+use crate::harness::Harness;
 
 const ACTIVE_VIEW: &str = "8";
 
 /// Returns the figures of each seed.
 pub(crate) fn run(harness: &Harness, seeds: u64) -> Result<Vec<Figures>, Failure> {
-    let target = harness.peer_folder("gossip");
-    let mut build = Command::new("cargo");
-    build
-        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/gossip"))
-        .args(["build", "--release", "--locked", "--target-dir"])
-        .arg(&target);
-    install("iroh-gossip", build, "see the messages of cargo above")?;
-    let output = Command::new(target.join("release/bench-gossip"))
+    let output = package::cargo(harness, "gossip")?
         .args([&seeds.to_string(), ACTIVE_VIEW])
         .output()
         .map_err(Failure::os("running iroh-gossip"))?;

@@ -7,7 +7,7 @@
 
 use futures_util::future::try_join_all;
 use purlin_testkit::TestPostgres;
-use sqlx::{Connection as _, PgConnection};
+use sqlx::{Connection as _, PgConnection, postgres::PgConnectOptions};
 
 use crate::deployment::{Deployment, Process};
 use crate::failure::Failure;
@@ -25,9 +25,12 @@ const SCHEMA: &str = "
 
 /// The table is nearly empty when the statements are planned. Without these settings, the plans
 /// would read all dead rows.
-const SETTINGS: &str = "
-    SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off;
-    SET plan_cache_mode = force_generic_plan";
+const SETTINGS: [&str; 4] = [
+    "enable_seqscan=off",
+    "enable_bitmapscan=off",
+    "jit=off",
+    "plan_cache_mode=force_generic_plan",
+];
 
 const INSERT: &str = "INSERT INTO jobs (args) SELECT unnest($1::text[])";
 const CLAIM: &str = "
@@ -51,6 +54,11 @@ pub(crate) fn start_server(harness: &Harness) -> Result<Process, Failure> {
         return Err(Failure::Missing { program: "initdb", package: "postgresql" });
     }
     harness.role("postgres-server", &[])
+}
+
+/// Returns the planner settings of this baseline as a value of `PGOPTIONS`, for job libraries.
+pub(crate) fn planner_options() -> String {
+    SETTINGS.map(|setting| format!("-c {setting}")).join(" ")
 }
 
 pub(crate) fn server(worker: &mut Worker, _: &Arguments) -> Result<(), Failure> {
@@ -81,11 +89,11 @@ pub(crate) fn client(worker: &mut Worker, arguments: &Arguments) -> Result<(), F
 }
 
 async fn connect(url: &str, clients: u64) -> sqlx::Result<Vec<PgConnection>> {
+    let settings = SETTINGS.iter().filter_map(|setting| setting.split_once('='));
+    let options = url.parse::<PgConnectOptions>()?.options(settings);
     let mut connections = Vec::new();
     for _ in 0..clients {
-        let mut connection = PgConnection::connect(url).await?;
-        sqlx::raw_sql(SETTINGS).execute(&mut connection).await?;
-        connections.push(connection);
+        connections.push(PgConnection::connect_with(&options).await?);
     }
     sqlx::raw_sql(SCHEMA).execute(&mut connections[0]).await?;
     Ok(connections)
