@@ -23,11 +23,12 @@ pub(crate) async fn poll_writers(inner: Weak<Registry>) {
     loop {
         let Some(registry) = inner.upgrade() else { return };
         let Some(lease) = registry.node.invalidator.shortest_lease() else {
-            // Wait at most a second, so that the task exits soon after the last handle is dropped.
+            // Wait about a second, so that the task exits soon after the last handle is dropped.
             let node = Arc::clone(&registry.node);
             drop(registry);
             let opened = node.invalidator.opened.notified();
-            drop(tokio::time::timeout(Duration::from_secs(1), opened).await);
+            let pause = node.clock.now().until_tick(Duration::from_secs(1));
+            drop(tokio::time::timeout(pause, opened).await);
             continue;
         };
         let next = tokio::time::Instant::now() + lease / POLLS_PER_LEASE;

@@ -25,7 +25,7 @@ pub(crate) async fn rebalance_on_change(inner: Weak<Registry>) {
         if epoch == done {
             drop(
                 tokio::time::timeout(
-                    Duration::from_secs(1),
+                    registry.node.clock.now().until_tick(Duration::from_secs(1)),
                     registry.node.hosts_changed.notified(),
                 )
                 .await,

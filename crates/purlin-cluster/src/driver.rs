@@ -481,7 +481,7 @@ impl Driver {
         }
         if now >= self.refresh_at {
             let periods = (members / BATCH_ABOVE).clamp(1, REFRESH_PERIODS_MAX);
-            self.refresh_at = now + REFRESH * u32::try_from(periods).unwrap_or(1);
+            self.refresh_at = now + now.until_tick(REFRESH * u32::try_from(periods).unwrap_or(1));
             self.report();
         }
     }

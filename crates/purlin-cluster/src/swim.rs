@@ -519,7 +519,7 @@ impl Swim {
         self.announcement_due(now, out);
         self.gossip_due(now, out);
         if self.due.forget <= now {
-            self.due.forget = now + FORGET_INTERVAL;
+            self.due.forget = now + now.until_tick(FORGET_INTERVAL);
             self.forget_departed(now, out);
         }
     }

@@ -26,6 +26,7 @@ pub mod event_log;
 pub mod fnv;
 pub mod hlc;
 pub mod ids;
+mod repoll;
 pub mod rng;
 #[doc(hidden)]
 pub mod sabotage;
@@ -42,6 +43,8 @@ pub use event_log::EventLog;
 pub use fnv::Fnv1a;
 pub use hlc::{Hlc, HlcError, HlcTimestamp, LocalHlc};
 pub use ids::{ClusterName, Epoch, Incarnation, NameError, NodeId, NodeName};
+#[doc(hidden)]
+pub use repoll::repolled;
 pub use rng::Rng;
 pub use time::{Clock, Deadline, Instant, SystemClock, WallTime};
 pub use trace::{TraceContext, TraceState};

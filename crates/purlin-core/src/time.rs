@@ -48,10 +48,22 @@ impl Instant {
     pub fn saturating_since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
+
+    /// Returns the time until the multiple of `period` that is nearest to one `period` from now.
+    ///
+    /// Waking a thread costs more than most periodic checks. Tasks that sleep this long wake
+    /// together if their periods have a common divisor.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn until_tick(self, period: Duration) -> Duration {
+        let step = (Self::ZERO + period).0.max(1);
+        Self((self + period / 2).0.saturating_add(1).div_ceil(step).saturating_mul(step)) - self
+    }
 }
 
 impl Add<Duration> for Instant {
     type Output = Self;
+    #[inline]
     fn add(self, by: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(by.as_nanos()).unwrap_or(u64::MAX)))
     }
@@ -234,6 +246,13 @@ impl Deadline {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ticks_of_a_period_coincide() {
+        let ms = Duration::from_millis;
+        let tick = |now| (Instant::from_start(ms(now)).until_tick(ms(100)) + ms(now)).as_millis();
+        assert_eq!([0, 1, 49, 50, 99, 100].map(tick), [100, 100, 100, 200, 200, 200]);
+    }
 
     #[test]
     fn a_deadline_is_past_exactly_when_nothing_remains() {

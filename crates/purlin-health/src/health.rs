@@ -133,7 +133,8 @@ async fn run(weak: Weak<Shared>, cluster: Cluster) {
     drop(cluster);
     publish_gauges(&[]);
     for tick in 0.. {
-        tokio::time::sleep(TICK).await;
+        let Some(now) = weak.upgrade().map(|shared| shared.rpc.clock().now()) else { return };
+        tokio::time::sleep(now.until_tick(TICK)).await;
         match weak.upgrade() {
             Some(shared) if !shared.rpc.cluster().has_left() => shared.tick(tick, &mut elections),
             _ => return,

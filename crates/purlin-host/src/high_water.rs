@@ -27,7 +27,7 @@ const TIMESTAMP_MARGIN: Duration = Duration::from_millis(500);
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 /// How often to check whether a remote timestamp has come close to the mark. Local writes may be
 /// refused for this long before the mark is raised.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(125);
 
 /// Creates the hybrid logical clock of node `id`. It is durable if there is a data dir.
 ///
@@ -63,7 +63,7 @@ fn raise(hlc: &Hlc, data: &DataDir, wall: WallTime) -> Result<(), DataDirError> 
 async fn keep_raising(hlc: Weak<Hlc>, data: Weak<DataDir>, clock: Arc<dyn Clock>) {
     let mut due = clock.now() + RAISE_INTERVAL;
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tokio::time::sleep(clock.now().until_tick(CHECK_INTERVAL)).await;
         let (Some(hlc), Some(data)) = (hlc.upgrade(), data.upgrade()) else { return };
         if data.is_closed() {
             // New timestamps no longer leave this process. Lift the ceiling so that local caches

@@ -461,7 +461,8 @@ async fn accept_loop(inner: Weak<TransportState>, mut streams: Box<dyn Accept>) 
 /// second. Also applies changed revocation lists and policies to the connections.
 async fn tick_loop(inner: Weak<TransportState>, env: Arc<Environment>, keep_alive: KeepAlive) {
     let every = (keep_alive.interval / 2).clamp(Duration::from_millis(5), Duration::from_secs(1));
-    let mut ticks = tokio::time::interval(every);
+    let start = tokio::time::Instant::now() + env.clock.now().until_tick(every);
+    let mut ticks = tokio::time::interval_at(start, every);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut published_at = Instant::ZERO;
     let mut warnings = ExpiryWarnings::default();

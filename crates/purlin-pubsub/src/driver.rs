@@ -45,7 +45,7 @@ pub(crate) async fn maintain(hub: Weak<Hub>) {
     let mut seen = 0;
     let Some(mut sampled_at) = hub.upgrade().map(|hub| hub.clock().now()) else { return };
     loop {
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(sampled_at.until_tick(TICK)).await;
         let Some(hub) = hub.upgrade().filter(|hub| !hub.is_shut_down()) else { return };
         hub.flush_interest();
         hub.renew_allowances();

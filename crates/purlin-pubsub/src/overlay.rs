@@ -58,7 +58,8 @@ impl PubSub {
 /// the neighbours change without a new view.
 async fn follow(mut watch: Watch, peers: Arc<Peers>, hub: Weak<Hub>) {
     loop {
-        let has_changed = tokio::time::timeout(driver::TICK, watch.changed()).await.is_ok();
+        let pause = peers.clock.now().until_tick(driver::TICK);
+        let has_changed = tokio::time::timeout(pause, watch.changed()).await.is_ok();
         match hub.upgrade().filter(|hub| !hub.is_shut_down()) {
             Some(hub) => apply(&hub, &peers, &watch.overlay()),
             None => return,

@@ -180,7 +180,7 @@ impl FollowerTask {
         // A deadline that is added during this computation must wake the task.
         self.signals.sleeps_until.store(u64::MAX, Ordering::SeqCst);
         let now = self.set.clock().now();
-        let longest = if follower.has_retries() { RETRY_EVERY } else { SLEEP_MAX };
+        let longest = if follower.has_retries() { RETRY_EVERY } else { now.until_tick(SLEEP_MAX) };
         let sleep = follower.next_deadline().map_or(longest, |deadline| {
             deadline.saturating_since(now).clamp(Duration::from_millis(1), longest)
         });

@@ -499,12 +499,12 @@ async fn run_timer(inner: Weak<Inner>) {
             // Hold the lock, so that the deadline cannot advance between computing and storing it.
             let sync = strong.sync.lock();
             let now = strong.clock.now();
-            // Wake no more often than the timer resolution, and at least once a second to check
+            // Wake no more often than the timer resolution, and about once a second to check
             // whether any handle remains.
             let due = sync.wake_at(now, strong.clock.wall());
             let due = strong.overlay.lock().wake_at().map_or(due, |at| at.min(due));
             let due = due.max(last + WAKE_EVERY);
-            let due = due.min(now + Duration::from_secs(1));
+            let due = due.min(now + now.until_tick(Duration::from_secs(1)));
             strong.sleeps_until.store(nanos(due), Ordering::Relaxed);
             due.saturating_since(now)
         };

@@ -40,18 +40,19 @@ pub(super) fn start(inner: &Arc<Inner>) -> Result<(), ServeError> {
     rpc.serve_raw(OFFER_QUIET.name(), Arc::new(OfferHandler(Arc::downgrade(inner))))?;
     rpc.serve_raw(WAKE.name(), Arc::new(WakeHandler(Arc::downgrade(inner))))?;
     let heartbeat = inner.config.timing.heartbeat;
-    // Send three node heartbeats per timeout.
-    let beat = inner.config.timing.election_max / 3;
+    // Three node heartbeats fit into a timeout. By default this is an eighth of a second, so that
+    // the node's other periodic tasks share the wake-up.
+    let beat = inner.config.timing.election_max * 5 / 16;
     tokio::spawn(every(beat, Arc::downgrade(inner), async |inner| inner.send_heartbeats()));
-    let idle_check = heartbeat * HEARTBEATS;
+    let idle_check = beat.mul_f64((heartbeat * HEARTBEATS).div_duration_f64(beat).ceil());
     tokio::spawn(every(idle_check, Arc::downgrade(inner), async |inner| inner.offer_quiet().await));
     Ok(())
 }
 
 /// Runs `what` periodically until the node's Raft instance is dropped.
 async fn every(pause: Duration, owner: Weak<Inner>, what: impl AsyncFn(&Inner)) {
-    loop {
-        tokio::time::sleep(pause).await;
+    while let Some(now) = owner.upgrade().map(|inner| inner.clock.now()) {
+        tokio::time::sleep(now.until_tick(pause)).await;
         let Some(inner) = owner.upgrade() else { return };
         what(&inner).await;
     }

@@ -162,7 +162,8 @@ pub(super) async fn track_appends(
 pub(super) async fn run_compactions(inner: Weak<Inner>) {
     loop {
         let Some(strong) = inner.upgrade() else { return };
-        let grown = tokio::time::timeout(Duration::from_secs(1), strong.compact.notified()).await;
+        let pause = strong.clock.now().until_tick(Duration::from_secs(1));
+        let grown = tokio::time::timeout(pause, strong.compact.notified()).await;
         if grown.is_err() && !strong.needs_repair() {
             continue;
         }

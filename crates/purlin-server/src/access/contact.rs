@@ -87,7 +87,7 @@ pub(super) async fn follow(
         let alarm = reason.filter(|_| has_tokens).map(|it| (it.to_owned(), it != WITHHELD));
         node.access_alarm().send_replace(alarm);
         let pause = if contact == Contact::Withheld { CHECK_WITHHELD_EVERY } else { CHECK_EVERY };
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(node.clock().now().until_tick(pause)).await;
     }
 }
 

@@ -69,7 +69,7 @@ pub(super) async fn drive(workflow: Arc<Workflow>, job: Job) -> Result<String, J
         job: job.clone(),
         is_encrypted,
     };
-    let ending = driver.run_claim().await;
+    let ending = purlin_core::repolled(std::pin::pin!(driver.run_claim())).await;
     if let Some(difference) = driver.run.flow.0.lock().differences.first() {
         tracing::warn!(workflow = job.id(), difference, "the code differs from the journal");
     }
