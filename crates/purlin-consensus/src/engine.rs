@@ -15,6 +15,7 @@
 //! - manual recovery of a group that lost its majority, which excludes the lost logs
 //!   ([`recovery`]);
 //! - a leader that receives no replies stops sending heartbeats and entries ([`gate`]);
+//! - a leader that is down is replaced before openraft's lease has expired ([`failover`]);
 //! - an idle group causes no messages and no wake-ups ([`quiet`]);
 //! - heartbeats are answered while earlier entries are still being flushed, and a member with a
 //!   hung state machine still votes ([`appends`]);
@@ -44,6 +45,7 @@ mod appends;
 mod codec;
 mod compaction;
 pub(crate) mod confirm;
+mod failover;
 mod gate;
 pub(crate) mod identity;
 mod inbox;
@@ -105,6 +107,7 @@ use crate::{
 use self::{
     appends::Appends,
     confirm::{Rounds, VoteAndLogBounds},
+    failover::Promise,
     gate::LeaderGate,
     log::Log,
     logs::{DropWithoutLogs, without_logs},
@@ -242,6 +245,7 @@ struct Inner {
     /// Keeps the shared log open. `None` after the group is stopped on this node.
     log: Mutex<Option<GroupLog>>,
     rounds: Rounds,
+    promise: Promise,
     quiet: Quiet,
     /// Notified whenever this member requests votes.
     pre_vote_sent: Arc<Notify>,
@@ -316,7 +320,6 @@ impl Engine {
         // stopped. It must also ask the others whether its log is complete before it votes.
         let abstains = is_excluded || !bounds.is_empty();
         let abstain_until = abstains.then(|| Instant::now() + config.election_max);
-        let phase = config.election_max * 3;
         let engine = Config {
             cluster_name: format!("group {group}"),
             heartbeat_interval: millis(config.heartbeat),
@@ -349,7 +352,7 @@ impl Engine {
             ..Config::default()
         };
         let engine = Arc::new(engine.validate().map_err(io::Error::other)?);
-        let gate = Arc::new(LeaderGate::new(Arc::clone(&clock), config.election_max, phase));
+        let gate = Arc::new(LeaderGate::new(Arc::clone(&clock), &config));
         if is_excluded {
             gate.close();
         }
@@ -395,6 +398,7 @@ impl Engine {
             recovery_state,
             log: Mutex::new(Some(shared)),
             rounds: Rounds::default(),
+            promise: Promise::default(),
             quiet: Quiet::new(watch),
             pre_vote_sent,
             stale_candidate: Notify::new(),

@@ -236,18 +236,22 @@ impl Task {
     async fn campaign_if_leader_down(&self) {
         let mut views = self.dependencies.cluster.watch();
         loop {
-            let view = views.view();
-            let leader = self.engine.leader().filter(|leader| leader != self.engine.me());
-            let is_unreachable = leader.is_some_and(|leader| {
-                view.get(&leader).is_some_and(|member| !member.is_reachable())
-            });
-            if is_unreachable {
+            if self.engine.is_leader_down() {
+                tokio::time::sleep(self.engine.campaign_delay(self.rank())).await;
+            }
+            while self.engine.is_leader_down() {
                 self.engine.campaign().await;
                 tokio::time::sleep(Duration::from_millis(20)).await;
-                continue;
             }
             views.changed().await;
         }
+    }
+
+    /// Counts the reachable voters that precede this member in an order that differs by group.
+    fn rank(&self) -> u32 {
+        let order = |name| preference::tie_breaker(self.group_state.id, name);
+        let (voters, own) = (self.reachable_voters(), order(self.engine.me()));
+        voters.iter().map(|name| u32::from(order(name) < own)).sum()
     }
 
     /// Runs the leader's background work until the future is dropped.

@@ -227,6 +227,7 @@ async fn dial_as(
         Err(Refusal { code: RefusalCode::Duplicate, .. }) => return Ok(DialResult::Lost),
         Err(refusal) => return Err(Cause::Handshake(refusal)),
     };
+    peer.set_capabilities(welcome.capabilities);
     let theirs = Window {
         frame_bytes_max: ours.frame_bytes_max.min(welcome.window.frame_bytes_max),
         ..welcome.window
@@ -614,6 +615,7 @@ async fn reply_to_hello<'a>(
             return handshake.send_last(&HelloReply::Refused(refusal).encode(versions)).await;
         }
     };
+    peer.set_capabilities(hello.capabilities);
     let Some(slot) = peer.link(channel, index) else { return };
     slot.wait_while_retiring().await;
     let (action, decision) =

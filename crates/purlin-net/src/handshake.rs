@@ -48,11 +48,14 @@ pub struct Capabilities(pub u64);
 
 impl Capabilities {
     /// The capabilities of this build.
-    pub const OURS: Self = Self(Self::FRAGMENTS);
+    pub const OURS: Self = Self(Self::FRAGMENTS | Self::SHORT_LEASES);
     /// Support for messages larger than a frame.
     pub const FRAGMENTS: u64 = 1;
     /// Set only in a hello with [`Purpose::Contact`], to ask for a relay to [`Hello::expects`].
     pub(crate) const RELAY: u64 = 2;
+    /// Support for Raft messages that ask for a short leader lease.
+    #[doc(hidden)]
+    pub const SHORT_LEASES: u64 = 4;
 
     /// The capabilities that both sides have.
     #[must_use]

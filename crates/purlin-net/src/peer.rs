@@ -91,6 +91,7 @@ pub(crate) struct PeerInner {
     is_released: AtomicBool,
     removed: watch::Sender<bool>,
     round_trip_nanos: AtomicU64,
+    capabilities: AtomicU64,
 }
 
 impl fmt::Debug for PeerInner {
@@ -197,6 +198,13 @@ impl Peer {
     pub fn rtt(&self) -> Option<Duration> {
         let nanos = self.0.round_trip_nanos.load(Ordering::Relaxed);
         (nanos > 0).then(|| Duration::from_nanos(nanos))
+    }
+
+    /// Whether the peer announced the bit `capability`. `false` before the first handshake.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn supports(&self, capability: u64) -> bool {
+        self.0.capabilities.load(Ordering::Relaxed) & capability != 0
     }
 
     /// Statistics for each open connection to the peer.
@@ -390,6 +398,7 @@ impl Peer {
             is_released: AtomicBool::new(false),
             removed: watch::Sender::new(false),
             round_trip_nanos: AtomicU64::new(0),
+            capabilities: AtomicU64::new(0),
         }))
     }
 
@@ -518,6 +527,10 @@ impl Peer {
             }
         }
         all
+    }
+
+    pub(crate) fn set_capabilities(&self, capabilities: crate::Capabilities) {
+        self.0.capabilities.store(capabilities.0, Ordering::Relaxed);
     }
 
     pub(crate) fn on_round_trip(&self, sample: Duration) {

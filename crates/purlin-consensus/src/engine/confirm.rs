@@ -11,11 +11,15 @@
 //! both. That member confirmed after the read began, and had not voted in a later term by then. No
 //! newer leader can therefore have been elected before the read began.
 //!
+//! A round first asks only the majority that confirmed the last one. With three voters, that halves
+//! the messages.
+//!
 //! # Source
 //! Ongaro 2014 §6.4 (read index).
 
 use std::{
     collections::BTreeSet,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -28,12 +32,17 @@ use futures_util::{
     future::{BoxFuture, Shared},
     stream::FuturesUnordered,
 };
-use openraft::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use purlin_core::NodeName;
 use purlin_net::{ChannelId, PartitionKey, rpc::CallOptions};
+use tokio::time::Instant;
 
-use super::{Engine, ProposeError, ReadError, wire};
+use super::{Engine, ProposeError, ReadError, members::Voters, wire};
+
+/// How long a round waits for the fastest voters before it also asks the others.
+const ASK_OTHERS_AFTER: Duration = Duration::from_millis(5);
+/// How often a round asks all voters at once, to find the fastest.
+const COMPARE_EVERY: Duration = Duration::from_millis(50);
 
 /// The highest term in which this member has voted, and the furthest its log has reached.
 #[derive(Debug, Default)]
@@ -73,7 +82,18 @@ type Outcome = Shared<BoxFuture<'static, Result<(), ReadError>>>;
 
 /// Batches confirmations. All reads that arrive before a round starts share that round.
 #[derive(Default)]
-pub(super) struct Rounds(Mutex<Option<Round>>);
+pub(super) struct Rounds {
+    latest: Mutex<Option<Round>>,
+    fastest: Mutex<Fastest>,
+}
+
+/// The majority that confirmed the last round.
+#[derive(Default)]
+struct Fastest {
+    voters: BTreeSet<u64>,
+    /// When a round last asked all voters.
+    compared_at: Option<Instant>,
+}
 
 #[derive(Clone)]
 struct Round {
@@ -87,8 +107,17 @@ impl Rounds {
     /// Drops the last round. An abandoned round and the engine would otherwise keep each other
     /// alive.
     pub(super) fn end(&self) {
-        let last = self.0.lock().take();
+        let last = self.latest.lock().take();
         drop(last);
+    }
+
+    /// Returns the voters that a round asks first. None means that it asks all at once.
+    fn fastest(&self) -> BTreeSet<u64> {
+        let (mut fastest, now) = (self.fastest.lock(), Instant::now());
+        if fastest.compared_at.is_none_or(|at| at + COMPARE_EVERY <= now) {
+            *fastest = Fastest { voters: BTreeSet::new(), compared_at: Some(now) };
+        }
+        fastest.voters.clone()
     }
 }
 
@@ -96,7 +125,7 @@ impl Engine {
     /// Confirms with a majority that no leader after `term` had been elected when this was called.
     pub(super) async fn confirm(&self, term: u64) -> Result<(), ReadError> {
         let outcome = {
-            let mut latest = self.0.rounds.0.lock();
+            let mut latest = self.0.rounds.latest.lock();
             match latest.as_ref() {
                 Some(round) if round.term == term && !round.has_begun.load(Ordering::SeqCst) => {
                     round.outcome.clone()
@@ -109,7 +138,7 @@ impl Engine {
                 }
             }
         };
-        outcome.await
+        purlin_core::repolled(outcome).await
     }
 
     /// On the leader, asks the voter `name` whether it is running and has seen no later term.
@@ -139,35 +168,33 @@ impl Engine {
 
     async fn confirm_with_voters(&self, term: u64) -> Result<(), ReadError> {
         let inner = &self.0;
-        let (configs, others): (Vec<BTreeSet<u64>>, Vec<(u64, NodeName)>) = {
-            let metrics = inner.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            let members = metrics.membership_config.membership();
-            let others = members
-                .voter_ids()
-                .filter(|id| *id != inner.id)
-                .filter_map(|id| Some((id, members.get_node(&id)?.0.clone())))
-                .collect();
-            (members.get_joint_config().clone(), others)
-        };
+        let mut voters = Voters::of(self);
         let mut confirmed = BTreeSet::new();
         if inner.bounds.follows(term) {
             confirmed.insert(inner.id);
         }
-        let mut calls: FuturesUnordered<_> = others
-            .into_iter()
-            .filter_map(|(id, name)| {
-                let answer = self.confirm_with(id, &name, term)?;
-                Some(answer.map(move |follows| (id, follows)))
-            })
-            .collect();
-        while !is_majority(&configs, &confirmed) {
-            match calls.next().await {
-                Some((id, true)) => drop(confirmed.insert(id)),
-                Some((_, false)) => {}
-                None => return Err(self.no_lease()),
+        let others = std::mem::take(&mut voters.others);
+        let ask = |(log, name): (u64, NodeName)| {
+            Some(self.confirm_with(log, &name, term)?.map(move |follows| (log, follows)))
+        };
+        let fastest = inner.rounds.fastest();
+        let (first, mut rest): (Vec<_>, _) =
+            others.into_iter().partition(|(log, _)| fastest.contains(log));
+        let mut calls: FuturesUnordered<_> = first.into_iter().filter_map(ask).collect();
+        let mut overdue = pin!(tokio::time::sleep(ASK_OTHERS_AFTER));
+        while !voters.is_majority(&confirmed) {
+            let reply = tokio::select! {
+                biased;
+                reply = calls.next() => reply,
+                () = &mut overdue, if !rest.is_empty() => None,
+            };
+            match reply {
+                Some((log, true)) => drop(confirmed.insert(log)),
+                None if rest.is_empty() => return Err(self.no_lease()),
+                Some((_, false)) | None => calls.extend(rest.drain(..).filter_map(ask)),
             }
         }
+        inner.rounds.fastest.lock().voters = confirmed;
         // If leadership was transferred or lost during the round, the local state may be stale.
         match inner.gate.leader_status() {
             Some(status) if status.term == term => Ok(()),
@@ -201,7 +228,7 @@ impl Engine {
 }
 
 /// Whether `confirmed` holds a majority of each set of voters.
-fn is_majority(configs: &[BTreeSet<u64>], confirmed: &BTreeSet<u64>) -> bool {
+pub(super) fn is_majority(configs: &[BTreeSet<u64>], confirmed: &BTreeSet<u64>) -> bool {
     !configs.is_empty()
         && configs.iter().all(|voters| voters.intersection(confirmed).count() * 2 > voters.len())
 }

@@ -13,7 +13,7 @@ use openraft::{RaftMetrics, ServerState, async_runtime::watch::WatchReceiver as 
 use parking_lot::Mutex;
 use purlin_core::{Clock, Deadline, Instant};
 
-use super::{runtime::ValueReceiver, types::Types};
+use super::{EngineConfig, failover::Lease, runtime::ValueReceiver, types::Types};
 
 /// The usable fraction of the time during which followers refuse to vote for another candidate. The
 /// remaining tenth allows for clock drift.
@@ -36,6 +36,9 @@ const LEASE_PARTS: (u32, u32) = (9, 10);
 pub(crate) struct LeaderGate {
     clock: Arc<dyn Clock>,
     lease: Duration,
+    short_lease: Duration,
+    /// The last term in which this node served a lease read.
+    long_lease_term: AtomicU64,
     /// The length of each alternating phase of not sending and retrying.
     phase: Duration,
     metrics: OnceLock<ValueReceiver<RaftMetrics<Types>>>,
@@ -50,27 +53,38 @@ pub(crate) struct LeaderGate {
     woke_at: Mutex<Option<Instant>>,
 }
 
-/// For one term, the send time of the latest acknowledged request, by log number.
+/// The requests that the members have acknowledged in one term.
 #[derive(Debug, Default)]
 struct Acks {
     term: u64,
-    sent_at: BTreeMap<u64, Instant>,
+    sent_at: Times,
+    /// Until when the leader may rely on each member's promise not to vote.
+    promised_until: Times,
 }
 
-impl Acks {
-    /// Returns the latest send time acknowledged by a majority of each of `configs`, counting `me`.
-    fn confirmed(&self, me: u64, configs: &[BTreeSet<u64>]) -> Option<Instant> {
+/// One time for each member, by log number.
+#[derive(Debug, Default)]
+struct Times(BTreeMap<u64, Instant>);
+
+impl Times {
+    fn raise(&mut self, log: u64, to: Instant) {
+        let latest = self.0.entry(log).or_insert(to);
+        *latest = to.max(*latest);
+    }
+
+    /// Returns the latest time that a majority of each of `configs` has reached, counting `me`.
+    fn of_majority(&self, me: u64, configs: &[BTreeSet<u64>]) -> Option<Instant> {
         let of_one = |voters: &BTreeSet<u64>| {
             let others = (voters.len() / 2 + 1).checked_sub(usize::from(voters.contains(&me)))?;
-            let sent_at = || {
+            let times = || {
                 let others = voters.iter().filter(|voter| **voter != me);
-                others.map(|voter| self.sent_at.get(voter).copied())
+                others.map(|voter| self.0.get(voter).copied())
             };
             // Quadratic but allocation-free: there are few voters, and this runs for every command.
             let is_by_enough =
-                |at: &Option<Instant>| sent_at().filter(|other| other >= at).count() >= others;
+                |at: &Option<Instant>| times().filter(|other| other >= at).count() >= others;
             // `None` if this node alone is a majority.
-            if others == 0 { None } else { sent_at().filter(is_by_enough).max() }
+            if others == 0 { None } else { times().filter(is_by_enough).max() }
         };
         configs.iter().filter_map(of_one).min().flatten()
     }
@@ -87,12 +101,13 @@ pub(crate) struct LeaderStatus {
 }
 
 impl LeaderGate {
-    /// `lease` is how long a follower refuses other candidates after a message from its leader.
-    pub(super) fn new(clock: Arc<dyn Clock>, lease: Duration, phase: Duration) -> Self {
+    pub(super) fn new(clock: Arc<dyn Clock>, config: &EngineConfig) -> Self {
         Self {
             clock,
-            lease,
-            phase,
+            lease: Lease::Long.length(config),
+            short_lease: Lease::Short.length(config),
+            long_lease_term: AtomicU64::new(0),
+            phase: config.election_max * 3,
             metrics: OnceLock::new(),
             released_term: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
@@ -114,6 +129,11 @@ impl LeaderGate {
 
     /// Returns the leader status, or `None` if this node is not the leader.
     pub(crate) fn leader_status(&self) -> Option<LeaderStatus> {
+        self.status_by(|acks| &acks.sent_at)
+    }
+
+    /// As [`Self::leader_status`], but `confirmed` is taken from `times`.
+    fn status_by(&self, times: impl Fn(&Acks) -> &Times) -> Option<LeaderStatus> {
         let metrics = self.metrics.get()?.borrow_watched();
         let is_closed = self.is_closed.load(Ordering::SeqCst);
         if is_closed || metrics.state != ServerState::Leader || metrics.running_state.is_err() {
@@ -124,31 +144,41 @@ impl LeaderGate {
         let is_sole_voter = voters.iter().flatten().all(|voter| *voter == metrics.id);
         let acks = self.acks.lock();
         let confirmed = (acks.term == metrics.current_term)
-            .then(|| acks.confirmed(metrics.id, voters))
+            .then(|| times(&acks).of_majority(metrics.id, voters))
             .flatten();
         Some(LeaderStatus { term: metrics.current_term, confirmed, is_sole_voter })
     }
 
+    /// Returns the lease that the requests of `term` ask for.
+    pub(super) fn lease_for(&self, term: u64) -> Lease {
+        let is_read = self.long_lease_term.load(Ordering::Relaxed) >= term;
+        if is_read { Lease::Long } else { Lease::Short }
+    }
+
     /// Records that the member with log `log` acknowledged a request of `term` sent at `sent_at`.
-    pub(super) fn record_ack(&self, term: u64, log: u64, sent_at: Instant) {
+    pub(super) fn record_ack(&self, term: u64, log: u64, sent_at: Instant, lease: Lease) {
         let mut acks = self.acks.lock();
         if acks.term < term {
-            *acks = Acks { term, sent_at: BTreeMap::new() };
+            *acks = Acks { term, ..Acks::default() };
         }
         if acks.term == term {
-            let latest = acks.sent_at.entry(log).or_insert(sent_at);
-            *latest = sent_at.max(*latest);
+            let length = if lease == Lease::Short { self.short_lease } else { self.lease };
+            acks.sent_at.raise(log, sent_at);
+            acks.promised_until.raise(log, sent_at + length * LEASE_PARTS.0 / LEASE_PARTS.1);
         }
     }
 
     /// Returns the current term if this node holds a valid leader lease.
     pub(crate) fn leased(&self) -> Option<u64> {
-        let LeaderStatus { term, confirmed, is_sole_voter } = self.leader_status()?;
+        let LeaderStatus { term, confirmed: ends_at, is_sole_voter } =
+            self.status_by(|acks| &acks.promised_until)?;
+        if self.lease_for(term) == Lease::Short {
+            self.long_lease_term.fetch_max(term, Ordering::Relaxed);
+        }
         if self.released_term.load(Ordering::SeqCst) >= term {
             return None;
         }
-        let lease = self.lease * LEASE_PARTS.0 / LEASE_PARTS.1;
-        let is_held = is_sole_voter || confirmed.is_some_and(|at| self.now() < at + lease);
+        let is_held = is_sole_voter || ends_at.is_some_and(|at| self.now() < at);
         is_held.then_some(term)
     }
 
@@ -215,15 +245,15 @@ mod tests {
     #[test]
     fn the_lease_counts_from_the_oldest_ack_of_a_majority() {
         let at = |secs| Instant::from_start(Duration::from_secs(secs));
-        let mut acks = Acks { term: 1, sent_at: [(2, at(2)), (3, at(3))].into() };
+        let mut acks = Times([(2, at(2)), (3, at(3))].into());
         let three = BTreeSet::from([1, 2, 3]);
-        assert_eq!(acks.confirmed(1, std::slice::from_ref(&three)), Some(at(3)));
+        assert_eq!(acks.of_majority(1, std::slice::from_ref(&three)), Some(at(3)));
         let five = BTreeSet::from([1, 2, 3, 4, 5]);
-        assert_eq!(acks.confirmed(1, &[three.clone(), five.clone()]), Some(at(2)));
+        assert_eq!(acks.of_majority(1, &[three.clone(), five.clone()]), Some(at(2)));
         // A leader that is not a voter does not count towards the majority.
-        assert_eq!(acks.confirmed(9, std::slice::from_ref(&three)), Some(at(2)));
-        assert_eq!(acks.confirmed(1, &[BTreeSet::from([1]), three.clone()]), Some(at(3)));
-        acks.sent_at.remove(&2);
-        assert_eq!(acks.confirmed(1, &[three, five]), None);
+        assert_eq!(acks.of_majority(9, std::slice::from_ref(&three)), Some(at(2)));
+        assert_eq!(acks.of_majority(1, &[BTreeSet::from([1]), three.clone()]), Some(at(3)));
+        acks.0.remove(&2);
+        assert_eq!(acks.of_majority(1, &[three, five]), None);
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use openraft::{
     errors::Fatal,
-    raft::{SnapshotResponse, VoteResponse},
+    raft::{SnapshotResponse, VoteRequest, VoteResponse},
 };
 use purlin_net::{
     PayloadBuf, Peer,
@@ -129,7 +129,11 @@ impl Engine {
         }
         match kind {
             wire::Kind::Append => {
-                let append = take!(wire::take_append(body));
+                let (append, lease) = take!(wire::take_append(body));
+                if !self.0.promise.extend(Instant::now(), lease.length(&self.0.config)) {
+                    responder.reject(&Rejection::here("this member is voting"));
+                    return Ok(());
+                }
                 self.0.is_removed.store(false, Ordering::Relaxed);
                 let should_wake = self.should_wake(&append);
                 poll_then_spawn(async move {
@@ -147,29 +151,12 @@ impl Engine {
             }
             wire::Kind::Vote => {
                 let (vote_request, is_pre_vote) = take!(wire::take_vote_request(body));
-                let candidate = vote_request.vote.leader_id.voted_for;
-                let refuses =
-                    self.abstains() || self.vote_decision(candidate) == VoteDecision::Refused;
-                if refuses && (self.is_excluded() || !vote_request.leadership_transfer) {
-                    let vote = self.vote();
-                    let response = VoteResponse::<Types>::new(vote, None, false);
-                    reply(responder, |into| wire::put_vote_response(into, &response));
-                    return Ok(());
-                }
-                let is_behind = vote_request.last_log_id < self.last_log();
                 poll_then_spawn(async move {
-                    let response = match is_pre_vote {
-                        true => super::without_logs(engine.0.raft.pre_vote(vote_request)).await,
-                        false => super::without_logs(engine.0.raft.vote(vote_request)).await,
-                    };
-                    match response {
-                        Ok(response) => {
-                            if is_behind && !response.vote_granted {
-                                engine.0.stale_candidate.notify_waiters();
-                            }
+                    match engine.answer_vote(vote_request, is_pre_vote).await {
+                        Some(response) => {
                             reply(responder, |into| wire::put_vote_response(into, &response));
                         }
-                        Err(_) => stopped(responder),
+                        None => stopped(responder),
                     }
                 });
             }
@@ -219,6 +206,33 @@ impl Engine {
             }
         }
         Ok(())
+    }
+
+    /// Returns `None` if the group has stopped.
+    async fn answer_vote(
+        &self,
+        request: VoteRequest<Types>,
+        is_pre_vote: bool,
+    ) -> Option<VoteResponse<Types>> {
+        let is_behind = request.last_log_id < self.last_log();
+        let response = match self.vote_early(&request, is_pre_vote).await {
+            Some(response) => response,
+            None if self.refuses_vote(&request) => {
+                return Some(VoteResponse::new(self.vote(), None, false));
+            }
+            None if is_pre_vote => super::without_logs(self.0.raft.pre_vote(request)).await.ok()?,
+            None => super::without_logs(self.0.raft.vote(request)).await.ok()?,
+        };
+        if is_behind && !response.vote_granted {
+            self.0.stale_candidate.notify_waiters();
+        }
+        Some(response)
+    }
+
+    fn refuses_vote(&self, request: &VoteRequest<Types>) -> bool {
+        let candidate = request.vote.leader_id.voted_for;
+        let refuses = self.abstains() || self.vote_decision(candidate) == VoteDecision::Refused;
+        refuses && (self.is_excluded() || !request.leadership_transfer)
     }
 
     /// Handles a notification that the group was recovered manually.

@@ -123,6 +123,9 @@ impl Engine {
             return;
         }
         self.wake();
+        if self.is_early() {
+            return self.campaign_early().await;
+        }
         // Fails only if the group has stopped.
         drop(self.0.raft.trigger().elect(true).await);
     }

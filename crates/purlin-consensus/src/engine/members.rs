@@ -37,6 +37,32 @@ pub(crate) enum ChangeError {
     Propose(ProposeError),
 }
 
+/// The voters of a group, as one member knows them.
+pub(super) struct Voters {
+    /// One set of log numbers, or two while the members change.
+    configs: Vec<BTreeSet<u64>>,
+    /// The log number and the node of each voter except this member.
+    pub(super) others: Vec<(u64, NodeName)>,
+}
+
+impl Voters {
+    pub(super) fn of(engine: &Engine) -> Self {
+        let metrics = engine.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let members = metrics.membership_config.membership();
+        let others = members
+            .voter_ids()
+            .filter(|id| *id != engine.0.id)
+            .filter_map(|id| Some((id, members.get_node(&id)?.0.clone())))
+            .collect();
+        Self { configs: members.get_joint_config().clone(), others }
+    }
+
+    pub(super) fn is_majority(&self, logs: &BTreeSet<u64>) -> bool {
+        super::confirm::is_majority(&self.configs, logs)
+    }
+}
+
 impl Engine {
     /// Checks that the member policy allows `name` to do `action`.
     pub(crate) fn authorize(&self, name: &NodeName, action: Action<'_>) -> Result<(), Denial> {

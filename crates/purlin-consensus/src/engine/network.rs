@@ -35,13 +35,14 @@ use parking_lot::Mutex;
 use purlin_cluster::{MemberCallError, MembersRpc, State};
 use purlin_core::{NodeName, backoff::Backoff};
 use purlin_net::{
-    ChannelId, PartitionKey, PayloadBuf,
+    Capabilities, ChannelId, PartitionKey, PayloadBuf, Peer,
     rpc::{CallOptions, Method, PendingCall},
 };
 use tokio::sync::Notify;
 
 use super::{
     codec::encode_meta,
+    failover::Lease,
     gate::LeaderGate,
     machine::{AppliedState, Snapshot},
     recovery::RecoveryState,
@@ -152,17 +153,31 @@ impl Link {
             && !self.gate.leader_status().is_some_and(|status| status.is_sole_voter)
     }
 
+    /// Returns the member's node, if this node may call `method` there.
+    fn peer(&self, method: Method<(), ()>) -> Result<Peer, MemberCallError> {
+        if method.id() != TRANSFER.id() && self.must_not_lead() {
+            let node = self.rpc.cluster().node().clone();
+            return Err(MemberCallError::Gone { node, state: State::Left });
+        }
+        self.rpc.peer(&self.to)
+    }
+
     fn call(
         &self,
         method: Method<(), ()>,
         within: Duration,
         write: impl FnOnce(&mut PayloadBuf<'_>),
     ) -> Result<PendingCall, MemberCallError> {
-        if method.id() != TRANSFER.id() && self.must_not_lead() {
-            let node = self.rpc.cluster().node().clone();
-            return Err(MemberCallError::Gone { node, state: State::Left });
-        }
-        let peer = self.rpc.peer(&self.to)?;
+        self.call_peer(&self.peer(method)?, method, within, write)
+    }
+
+    fn call_peer(
+        &self,
+        peer: &Peer,
+        method: Method<(), ()>,
+        within: Duration,
+        write: impl FnOnce(&mut PayloadBuf<'_>),
+    ) -> Result<PendingCall, MemberCallError> {
         let options = CallOptions {
             within,
             trace: None,
@@ -170,7 +185,7 @@ impl Link {
             key: PartitionKey(self.group),
             channel: self.channel,
         };
-        Ok(self.rpc.rpc().call_raw(&peer, method.id(), options, write)?)
+        Ok(self.rpc.rpc().call_raw(peer, method.id(), options, write)?)
     }
 
     fn append(
@@ -190,11 +205,20 @@ impl Link {
         }
         let (term, log, gate) = (request.vote.leader_id.term, self.log, Arc::clone(&self.gate));
         let sent_at = gate.now();
-        match self.call(APPEND, within, |into| put_append(into, self.address(), &request)) {
+        let mut lease = Lease::Long;
+        let call = self.peer(APPEND).and_then(|peer| {
+            if peer.supports(Capabilities::SHORT_LEASES) {
+                lease = gate.lease_for(term);
+            }
+            let write =
+                |into: &mut PayloadBuf<'_>| put_append(into, self.address(), &request, lease);
+            self.call_peer(&peer, APPEND, within, write)
+        });
+        match call {
             Ok(call) => Either::Right(call.map(move |reply| {
                 let answer = decode_append_reply(reply, prev, last);
                 if let Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) = answer {
-                    gate.record_ack(term, log, sent_at);
+                    gate.record_ack(term, log, sent_at, lease);
                 }
                 answer
             })),

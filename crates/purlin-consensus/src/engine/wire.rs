@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     codec::{log_id, term_of},
+    failover::Lease,
     recovery::Epoch,
     types::{Entry, LeaderId, LogId, MemberNode, Membership, Payload, Proposal, Types, Vote},
 };
@@ -48,6 +49,9 @@ pub(crate) const EPOCH: Method<(), ()> = Method::new("raft.epoch");
 pub(crate) const ENDED: Method<(), ()> = Method::new("raft.ended");
 /// Reports the known committed index of each member's log.
 pub(crate) const WATERMARKS: Method<(), ()> = Method::new("raft.account");
+
+/// Follows the entries of a request for a [`Lease::Short`]. Earlier releases refuse it.
+const SHORT_LEASE: u8 = 1;
 
 /// The type of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -184,6 +188,7 @@ pub(super) fn put_append(
     into: &mut PayloadBuf<'_>,
     to: Address,
     request: &AppendEntriesRequest<Types>,
+    lease: Lease,
 ) {
     to.put(into);
     into.encode(&WireAppend {
@@ -217,6 +222,9 @@ pub(super) fn put_append(
             }
         }
     }
+    if lease == Lease::Short {
+        into.put_u8(SHORT_LEASE);
+    }
 }
 
 /// Decodes the header and returns it with the remaining bytes.
@@ -225,7 +233,9 @@ pub(crate) fn take_header(bytes: &[u8]) -> Result<(Header, &[u8]), DecodeError> 
 }
 
 /// Decodes what [`put_append`] wrote after the address.
-pub(super) fn take_append(bytes: &[u8]) -> Result<AppendEntriesRequest<Types>, DecodeError> {
+pub(super) fn take_append(
+    bytes: &[u8],
+) -> Result<(AppendEntriesRequest<Types>, Lease), DecodeError> {
     let (head, mut rest): (WireAppend, _) = postcard::take_from_bytes(bytes)?;
     let mut entries = Vec::new();
     for _ in 0..head.entries {
@@ -255,13 +265,17 @@ pub(super) fn take_append(bytes: &[u8]) -> Result<AppendEntriesRequest<Types>, D
         };
         entries.push(Entry { log_id: entry.id.into(), payload });
     }
-    all_taken(rest)?;
-    Ok(AppendEntriesRequest {
+    let lease = match rest {
+        [SHORT_LEASE] => Lease::Short,
+        _ => all_taken(rest).map(|()| Lease::Long)?,
+    };
+    let request = AppendEntriesRequest {
         vote: head.vote.into(),
         prev_log_id: head.prev.map(LogId::from),
         entries,
         leader_commit: head.commit.map(LogId::from),
-    })
+    };
+    Ok((request, lease))
 }
 
 fn all_taken(rest: &[u8]) -> Result<(), DecodeError> {

@@ -154,12 +154,15 @@ impl GroupState {
         if Instant::now() + backoff.delay() >= deadline {
             return false;
         }
-        self.pause(backoff.advance()).await;
+        if self.pause(backoff.advance()).await {
+            // A new leader may refuse the first attempt, until a majority has answered it.
+            backoff.reset();
+        }
         true
     }
 
-    /// Waits for `most`, or until the leader or the membership changes.
-    pub(crate) async fn pause(&self, most: Duration) {
+    /// Waits for `most`, or until the leader or the membership changes. Returns whether it did.
+    pub(crate) async fn pause(&self, most: Duration) -> bool {
         let changed = async {
             match self.engine() {
                 Some(engine) => {
@@ -175,8 +178,8 @@ impl GroupState {
         };
         tokio::select! {
             biased;
-            () = changed => {}
-            () = tokio::time::sleep(most) => {}
+            () = changed => true,
+            () = tokio::time::sleep(most) => false,
         }
     }
 

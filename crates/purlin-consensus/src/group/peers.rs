@@ -73,7 +73,7 @@ impl GroupState {
         let answer = tokio::select! {
             biased;
             answer = self.call(READ_INDEX, &other, deadline, &[]) => answer,
-            () = self.pause(PROBE_TIMEOUT) => return,
+            _ = self.pause(PROBE_TIMEOUT) => return,
         };
         match answer.ok().and_then(|answer| self.decode_index_reply(&answer)) {
             Some(ReadIndexReply::At(_) | ReadIndexReply::NoQuorum) => {

@@ -16,7 +16,8 @@ pub struct Timing {
     /// The leader's heartbeat interval. Recommended: several round trips to the farthest voter.
     pub heartbeat: Duration,
     /// The minimum election timeout, at least twice `heartbeat`. A follower draws its timeout
-    /// uniformly up to `election_max`, and counts it from the end of the leader lease.
+    /// uniformly up to `election_max`, and counts it from the end of the leader lease. Also the
+    /// length of that lease for a leader that is down and has served no lease read in its term.
     pub election_min: Duration,
     /// The maximum election timeout. Also the leader lease: how long a follower refuses other
     /// candidates after a message from its leader.
@@ -55,7 +56,8 @@ impl Timing {
 }
 
 impl Default for Timing {
-    /// A failed leader is replaced within 600 ms.
+    /// A failed leader is replaced within 600 ms. If its process has ended and it has served no
+    /// lease read, that takes about 200 ms.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(75),

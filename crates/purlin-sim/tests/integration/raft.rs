@@ -52,6 +52,54 @@ fn put(world: &mut World, name: &str, key: &'static str, value: String) -> Resul
     put.map_err(|error| world.failure(error.to_string()))
 }
 
+#[test]
+fn a_killed_leader_is_replaced_before_a_long_lease_would_end() -> Result<(), Failure> {
+    for seed in 1..=4 {
+        let mut world = three_nodes(seed)?;
+        let (old, _) = leader(&world).expect("there is a leader");
+        let writer = NAMES.into_iter().find(|name| *name != old).expect("there are followers");
+        put(&mut world, writer, "key", "before".into())?;
+        let killed_at = world.crash(old).now();
+        put(&mut world, writer, "key", "after".into())?;
+        let outage = world.now() - killed_at;
+        assert!(outage < ms(300), "seed {seed}: {outage:?}");
+    }
+    Ok(())
+}
+
+/// With these timeouts, membership reports an isolated leader as down while its lease lasts.
+#[test]
+fn a_leader_that_is_wrongly_down_has_no_lease_once_it_is_replaced() -> Result<(), Failure> {
+    for (seed, reads_before) in [(1, true), (2, true), (3, false), (4, false)] {
+        let mut world = World::new(seed);
+        for name in NAMES {
+            world.start_with(name, |node| node.raft_voters(NAMES).set("raft.timing", "wan"))?;
+        }
+        world.until(("a leader to be elected", led), secs(30))?;
+        put(&mut world, "a", "key", String::new())?;
+        let (old, _) = leader(&world).expect("there is a leader");
+        let has_lease = |world: &World| {
+            let read = |node: &purlin::Node| {
+                node.coordinator().expect("voters are configured").group().leased(|_| ()).is_ok()
+            };
+            world.at(old, read) == Some(true)
+        };
+        assert!(!reads_before || has_lease(&world), "seed {seed}");
+        put(&mut world, old, "key", String::new())?;
+        let isolated_at = world.isolate(old).now();
+        let leads =
+            |world: &World, name| status(world, name).is_some_and(|it| it.role == Role::Leader);
+        while !NAMES.into_iter().any(|name| name != old && leads(&world, name)) {
+            assert!(world.now() < isolated_at + secs(30), "seed {seed}: no leader was elected");
+            world.run_for(ms(5))?;
+        }
+        assert!(!has_lease(&world), "seed {seed}");
+        let was_early = world.now() - isolated_at < secs(3);
+        assert_eq!(was_early, !reads_before, "seed {seed}: {:?}", world.now() - isolated_at);
+    }
+    Ok(())
+}
+
 /// The successor may store the removal without the old leader learning of it, and then sends the
 /// old leader nothing.
 #[test]
