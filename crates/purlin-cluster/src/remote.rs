@@ -416,9 +416,15 @@ struct Receiver(Weak<Inner>);
 
 impl Service for Receiver {
     fn on_frame(&self, frame: Incoming<'_>) {
-        if let Some(inner) = self.0.upgrade() {
+        if !inbound::continue_run(&self.0, &frame)
+            && let Some(inner) = self.0.upgrade()
+        {
             inner.receive(frame);
         }
+    }
+
+    fn on_batch_end(&self, _peer: &purlin_net::Peer) {
+        inbound::end_run();
     }
 
     fn on_refused(&self, path: &ReturnPath, report: ErrorReport<'_>) {

@@ -168,6 +168,7 @@ impl Outbox {
         Ok(self.after_append(urgency))
     }
 
+    #[inline]
     fn check_capacity(&mut self) -> Result<(), AppendError> {
         if let Some(cause) = &self.closed {
             return Err(AppendError::Closed(cause.clone()));
@@ -428,6 +429,7 @@ struct Rollback<'a> {
 }
 
 impl Drop for Rollback<'_> {
+    #[inline]
     fn drop(&mut self) {
         if self.armed {
             self.buffer.truncate(self.start);

@@ -16,6 +16,7 @@ pub struct PayloadBuf<'a> {
 }
 
 impl<'a> PayloadBuf<'a> {
+    #[inline]
     pub(crate) fn new(buffer: &'a mut Vec<u8>) -> Self {
         let start = buffer.len();
         Self { buffer, start, failed: None }
@@ -69,6 +70,7 @@ impl<'a> PayloadBuf<'a> {
         }
     }
 
+    #[inline]
     pub(crate) fn take_failure(&mut self) -> Option<String> {
         self.failed.take()
     }

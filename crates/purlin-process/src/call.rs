@@ -264,7 +264,7 @@ impl<'a, S: Handle<M>, M: Message> Call<'a, S, M> {
         match process.push(envelope, Some(self.within)) {
             Ok(()) => {
                 let timer = precise.then(|| Box::pin(tokio::time::sleep(self.within)));
-                self.stage = Stage::Waiting(Waiting(cell), timer);
+                self.stage = Stage::Waiting(Waiting::new(cell), timer);
                 Ok(())
             }
             Err(PushError::Closed(_)) => Err(CallError::NoProcess(Callee::Id(self.to.id()))),
@@ -304,18 +304,19 @@ impl<S: Handle<M>, M: Message> Future for Call<'_, S, M> {
                     }
                 }
                 Stage::Queueing(queueing) => match ready!(queueing.as_mut().poll(cx)) {
-                    Ok(cell) => this.stage = Stage::Waiting(Waiting(cell), None),
+                    Ok(cell) => this.stage = Stage::Waiting(Waiting::new(cell), None),
                     Err(error) => {
                         this.stage = Stage::Done(std::marker::PhantomData);
                         return Poll::Ready(Err(error));
                     }
                 },
-                Stage::Waiting(Waiting(cell), timer) => {
+                Stage::Waiting(Waiting { cell, is_finished }, timer) => {
                     let progress = ready!(coop::poll_proceed(cx));
                     let mut slot = cell.slot.lock();
                     match std::mem::replace(&mut slot.state, State::Finished) {
                         State::Completed(result) => {
                             progress.made_progress();
+                            *is_finished = true;
                             drop(slot);
                             this.stage = Stage::Done(std::marker::PhantomData);
                             return Poll::Ready(result);
@@ -340,10 +341,22 @@ impl<S: Handle<M>, M: Message> Future for Call<'_, S, M> {
 }
 
 /// The caller's reference to the cell. Dropping it abandons the call.
-struct Waiting<M: Message>(Arc<CallCell<M>>);
+struct Waiting<M: Message> {
+    cell: Arc<CallCell<M>>,
+    /// Whether the caller has taken the result, so that nothing is left to abandon.
+    is_finished: bool,
+}
+
+impl<M: Message> Waiting<M> {
+    fn new(cell: Arc<CallCell<M>>) -> Self {
+        Self { cell, is_finished: false }
+    }
+}
 
 impl<M: Message> Drop for Waiting<M> {
     fn drop(&mut self) {
-        self.0.abandon();
+        if !self.is_finished {
+            self.cell.abandon();
+        }
     }
 }

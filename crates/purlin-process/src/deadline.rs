@@ -76,6 +76,7 @@ impl Deadlines {
     /// Returns the deadline `within` from now. Reads the clock if `fresh` is set or the timeout is
     /// short. Otherwise uses the sweeper's last reading and adds one tick to compensate for its
     /// age.
+    #[inline]
     pub(crate) fn deadline(&self, within: Duration, fresh: bool) -> Instant {
         if fresh || within < COARSE_FROM {
             let now = self.clock.now();

@@ -370,6 +370,7 @@ impl Processes {
     ///
     /// # Errors
     /// As [`Processes::deliver`], but never [`CallError::Stale`].
+    #[inline]
     pub fn deliver_to(
         &self,
         process: &AnyProcess,
@@ -414,6 +415,7 @@ impl Processes {
         }
     }
 
+    #[inline]
     fn count_inbound(&self, outcome: &Result<(), CallError>) {
         let counters = &self.0.inbound;
         let (counter, what) = match outcome {

@@ -189,6 +189,8 @@ struct Envelope {
     topic: Topic,
     payload: Bytes,
     headers: Headers,
+    /// The size of the payload and the headers.
+    bytes: usize,
     publisher: NodeId,
     published_at: HlcTimestamp,
 }
@@ -201,7 +203,8 @@ impl Message {
         publisher: NodeId,
         published_at: HlcTimestamp,
     ) -> Self {
-        Self(Arc::new(Envelope { topic, payload, headers, publisher, published_at }))
+        let bytes = payload.len() + headers.bytes();
+        Self(Arc::new(Envelope { topic, payload, headers, bytes, publisher, published_at }))
     }
 
     /// The topic it was published under.
@@ -251,7 +254,7 @@ impl Message {
     /// limit.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.0.payload.len() + self.0.headers.bytes()
+        self.0.bytes
     }
 }
 

@@ -100,9 +100,15 @@ pub(crate) struct Dequeued {
 #[derive(Debug)]
 struct Entry<H> {
     message: Message,
+    /// A copy of the message's size. Other subscribers write to the message's cache line.
+    bytes: u32,
     /// How many messages this one replaced, or are missing directly before it.
     replaced: u32,
     hold: Option<H>,
+}
+
+fn size_of_entry(message: &Message) -> u32 {
+    u32::try_from(message.bytes()).expect("a message fits through a channel")
 }
 
 /// A subscriber's bounded queue. `H` is the sender's credit for a message, or a counter in tests.
@@ -210,7 +216,8 @@ impl<H> Queue<H> {
             let at = usize::try_from(position - self.front)
                 .expect("a waiting entry is within the queue");
             let entry = &mut self.entries[at];
-            self.bytes = self.bytes - entry.message.bytes() + message.bytes();
+            self.bytes = self.bytes - entry.bytes as usize + message.bytes();
+            entry.bytes = size_of_entry(message);
             entry.message = message.clone();
             entry.replaced = entry.replaced.saturating_add(1);
             self.lagged += 1;
@@ -232,6 +239,7 @@ impl<H> Queue<H> {
 
     /// Takes the oldest message, with the number lost directly before it. Freed credit is pushed to
     /// `released`.
+    #[inline]
     pub(crate) fn take(&mut self, released: &mut Vec<H>) -> Option<Dequeued> {
         let entry = self.pop_front()?;
         self.takes += 1;
@@ -246,7 +254,7 @@ impl<H> Queue<H> {
     fn release(&mut self, released: &mut Vec<H>) {
         while self.above > 0 {
             let at = self.entries.len() - self.above;
-            let bytes = self.entries[at].message.bytes();
+            let bytes = self.entries[at].bytes as usize;
             let within_bytes = self.bytes - self.above_bytes;
             if at > 0 && (at >= self.messages_max || within_bytes + bytes > self.bytes_max) {
                 return;
@@ -323,11 +331,17 @@ impl<H> Queue<H> {
             && (self.entries.len() >= self.messages_max || self.bytes + bytes > self.bytes_max)
     }
 
+    #[inline]
     fn append(&mut self, message: &Message, hold: Option<H>) {
         self.bytes += message.bytes();
         let skipped = std::mem::take(&mut self.skipped);
         let replaced = u32::try_from(skipped).unwrap_or(u32::MAX);
-        self.entries.push_back(Entry { message: message.clone(), replaced, hold });
+        self.entries.push_back(Entry {
+            message: message.clone(),
+            bytes: size_of_entry(message),
+            replaced,
+            hold,
+        });
     }
 
     fn evict_for(&mut self, bytes: usize) -> u64 {
@@ -353,9 +367,10 @@ impl<H> Queue<H> {
         1
     }
 
+    #[inline]
     fn pop_front(&mut self) -> Option<Entry<H>> {
         let entry = self.entries.pop_front()?;
-        self.bytes -= entry.message.bytes();
+        self.bytes -= entry.bytes as usize;
         self.front += 1;
         if matches!(self.overflow, Overflow::ConflateByKey) {
             self.positions.remove(entry.message.conflation_key());

@@ -18,7 +18,7 @@ use crate::{
     driver,
     hub::{
         Hub,
-        receive::{BatchCredit, InboundMessage},
+        receive::{BatchCredit, Source},
     },
     inbox::CreditGuard,
     limits::Limits,
@@ -198,6 +198,8 @@ struct Batch {
     owner: Option<Arc<Hub>>,
     messages: Vec<Message>,
     runs: Vec<Run>,
+    /// The source of the last message.
+    source: Option<Source>,
     /// The sender's credit for messages that go to push-back subscribers. The batch shares one
     /// token, because a token per message would cost more than the delivery.
     credit: Option<Credit>,
@@ -218,15 +220,16 @@ impl Batch {
             && self.owner.as_ref().is_none_or(|owner| Arc::ptr_eq(owner, hub))
     }
 
-    fn push(&mut self, hub: &Arc<Hub>, slot: Arc<TopicSlot>, message: Message, bytes: u64) {
+    fn push(&mut self, hub: &Arc<Hub>, source: Source, message: Message, bytes: u64) {
         self.owner.get_or_insert_with(|| Arc::clone(hub));
         self.messages.push(message);
         let end = self.messages.len();
         let last = self.runs.last_mut();
-        match last.filter(|run| Arc::ptr_eq(&run.slot, &slot) && run.bytes < RUN_BYTES_MAX) {
+        match last.filter(|run| Arc::ptr_eq(&run.slot, &source.slot) && run.bytes < RUN_BYTES_MAX) {
             Some(run) => (run.end, run.bytes) = (end, run.bytes + bytes),
-            None => self.runs.push(Run { slot, end, bytes }),
+            None => self.runs.push(Run { slot: Arc::clone(&source.slot), end, bytes }),
         }
+        self.source = Some(source);
     }
 
     /// Merges `credit` into the batch, or returns it if it belongs to another connection.
@@ -242,6 +245,7 @@ impl Batch {
 
     fn deliver(&mut self) {
         let Some(hub) = self.owner.take() else { return };
+        self.source = None;
         let credit: Option<CreditGuard> =
             self.credit.take().map(|credit| Arc::new(credit) as CreditGuard);
         let push_back_from = self.messages.first().filter(|_| credit.is_some());
@@ -304,23 +308,21 @@ impl Service for FrameService {
             deliver_batch();
             return self.hub.on_mark(peer.node(), mark);
         }
-        let Some(InboundMessage { slot, message, pushes_back }) =
-            self.hub.accept(peer.node(), payload)
-        else {
-            return;
-        };
         if !BATCH.with_borrow(|batch| batch.has_capacity_for(&self.hub)) {
             deliver_batch();
         }
+        let mut source = BATCH.with_borrow_mut(|batch| batch.source.take());
+        let message = self.hub.accept_next(peer.node(), payload, &mut source);
+        let Some((message, source)) = message.zip(source) else { return };
         // A message that waits for a relayed one keeps its credit too.
-        if (pushes_back || self.hub.relay.is_active())
+        if (source.pushes_back || self.hub.relay.is_active())
             && let Err(credit) = BATCH.with_borrow_mut(|batch| batch.absorb(frame.take_credit()))
         {
             // The pending batch came from another connection, which closed in the middle of a read.
             deliver_batch();
             BATCH.with_borrow_mut(|batch| batch.credit = Some(credit));
         }
-        BATCH.with_borrow_mut(|batch| batch.push(&self.hub, slot, message, bytes));
+        BATCH.with_borrow_mut(|batch| batch.push(&self.hub, source, message, bytes));
     }
 
     fn on_batch_end(&self, _peer: &Peer) {

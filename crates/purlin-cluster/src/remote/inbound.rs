@@ -1,9 +1,10 @@
 //! The receive path: delivers messages from a connection's reader to mailboxes and sends replies.
 
 use std::{
+    cell::Cell,
     collections::BTreeMap,
     sync::{
-        Arc, OnceLock,
+        Arc, OnceLock, Weak,
         atomic::{AtomicU32, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -35,7 +36,7 @@ use super::{
 /// The state of one incoming connection: its return path and the processes it sends to.
 pub(crate) struct Route {
     path: ReturnPath,
-    remote: std::sync::Weak<Inner>,
+    remote: Weak<Inner>,
     recipients: Mutex<RecipientCache>,
     unanswered: Arc<AtomicUsize>,
     /// The spans of unanswered calls. Created with the first span, so untraced calls take no lock.
@@ -50,9 +51,49 @@ struct RecipientCache {
     evict_at: usize,
 }
 
+#[derive(Clone)]
 struct Recipient {
     process: AnyProcess,
     window: Arc<WindowReturn>,
+}
+
+thread_local! {
+    /// The recipient of the last cast in the network read that this thread is dispatching.
+    static RUN: Cell<Option<Box<Run>>> = const { Cell::new(None) };
+}
+
+/// Consecutive casts of one read to one process. They share the lookups, which cost more than
+/// decoding and queuing a small message.
+struct Run {
+    remote: Arc<Inner>,
+    route: Arc<Route>,
+    recipient: Recipient,
+}
+
+/// Delivers `frame` if it is a cast that continues this thread's run. Returns whether it did.
+pub(crate) fn continue_run(remote: &Weak<Inner>, frame: &Incoming<'_>) -> bool {
+    let Some(run) = RUN.take() else { return false };
+    let Run { remote: inner, route, recipient } = &*run;
+    let is_same_sender = std::ptr::eq(Arc::as_ptr(inner), remote.as_ptr())
+        && route.path.connection() == frame.path().connection();
+    match Message::read(frame.payload()) {
+        Some(Message::Cast { process, kind, trace, body })
+            if is_same_sender && process == recipient.window.process =>
+        {
+            let inbound = Inbound { trace, ..Inbound::default() };
+            if let Err(error) = inner.deliver_to(route, recipient, kind, body, inbound) {
+                inner.cast_refused(route, process, &error);
+            }
+            RUN.set(Some(run));
+            true
+        }
+        _ => false,
+    }
+}
+
+/// Ends this thread's run. Call it after each read.
+pub(crate) fn end_run() {
+    drop(RUN.take());
 }
 
 /// Reports to a sender how many of its casts one process has consumed.
@@ -160,7 +201,7 @@ impl Route {
 
 impl Inner {
     /// Handles one frame, on the connection's reader task.
-    pub(crate) fn receive(&self, frame: Incoming<'_>) {
+    pub(crate) fn receive(self: &Arc<Self>, frame: Incoming<'_>) {
         let Some(message) = Message::read(frame.payload()) else {
             count(&self.counts.malformed);
             tracing::debug!(peer = %frame.peer().node(), bytes = frame.payload().len(), "malformed process message");
@@ -192,13 +233,12 @@ impl Inner {
             Message::Cast { process, kind, trace, body } => {
                 let route = self.route(frame.path());
                 let inbound = Inbound { trace, ..Inbound::default() };
-                let delivered = self.deliver(&route, process, kind, body, inbound);
-                if let Err(error) = delivered {
-                    count(&self.counts.casts_refused);
-                    if matches!(error, CallError::NoProcess(_)) {
-                        route.send_no_process(process);
-                    }
-                    tracing::debug!(peer = %frame.peer().node(), %process, %error, "a cast was refused");
+                if let Err(error) = self.deliver(&route, process, kind, body, inbound) {
+                    self.cast_refused(&route, process, &error);
+                } else if let Some(recipient) =
+                    route.with_recipient(self, process, Recipient::clone)
+                {
+                    RUN.set(Some(Box::new(Run { remote: Arc::clone(self), route, recipient })));
                 }
             }
             Message::Reply { request, body } => {
@@ -209,14 +249,14 @@ impl Inner {
             }
             Message::Consumed { process, count } => {
                 let pid = Pid { node: frame.peer().node().clone(), process };
-                let target = self.targets.lock().get(&pid).and_then(std::sync::Weak::upgrade);
+                let target = self.targets.lock().get(&pid).and_then(Weak::upgrade);
                 if let Some(target) = target {
                     target.consumed(frame.path().connection(), count);
                 }
             }
             Message::Gone { process } => {
                 let pid = Pid { node: frame.peer().node().clone(), process };
-                let target = self.targets.lock().get(&pid).and_then(std::sync::Weak::upgrade);
+                let target = self.targets.lock().get(&pid).and_then(Weak::upgrade);
                 if let Some(target) = target {
                     target.gone();
                 }
@@ -244,26 +284,45 @@ impl Inner {
         let mut inbound = Some(inbound);
         let mut take = || inbound.take().expect("a message is delivered once");
         let delivered = route.with_recipient(self, process, |recipient| {
-            let mut inbound = take();
-            if inbound.reply.is_none() {
-                let window = Arc::clone(&recipient.window) as Arc<dyn ConsumeRoute>;
-                inbound.consumed = Some(Consumed::new(window, 1));
-            }
-            let authorizer = self.transport.authorizer();
-            if authorizer.has_policy() {
-                let (name, kind) = (recipient.process.name(), recipient.process.kind());
-                let sender = &route.path.node().name;
-                if let Err(denial) = authorizer.check(sender, Action::Process { name, kind }) {
-                    return Err(inbound.refuse(CallError::Denied(denial.to_string())));
-                }
-            }
-            self.processes.deliver_to(&recipient.process, kind, body, inbound)
+            self.deliver_to(route, recipient, kind, body, take())
         });
         delivered.unwrap_or_else(|| {
             // No such process: let `Processes::deliver` refuse and count the message.
             let incarnation = self.processes.node().incarnation;
             self.processes.deliver(incarnation, Target::Id(process), kind, body, take())
         })
+    }
+
+    #[inline]
+    fn deliver_to(
+        &self,
+        route: &Route,
+        recipient: &Recipient,
+        kind: MessageKind,
+        body: &[u8],
+        mut inbound: Inbound,
+    ) -> Result<(), CallError> {
+        if inbound.reply.is_none() {
+            let window = Arc::clone(&recipient.window) as Arc<dyn ConsumeRoute>;
+            inbound.consumed = Some(Consumed::new(window, 1));
+        }
+        let authorizer = self.transport.authorizer();
+        if authorizer.has_policy() {
+            let (name, kind) = (recipient.process.name(), recipient.process.kind());
+            let sender = &route.path.node().name;
+            if let Err(denial) = authorizer.check(sender, Action::Process { name, kind }) {
+                return Err(inbound.refuse(CallError::Denied(denial.to_string())));
+            }
+        }
+        self.processes.deliver_to(&recipient.process, kind, body, inbound)
+    }
+
+    fn cast_refused(&self, route: &Route, process: ProcessId, error: &CallError) {
+        count(&self.counts.casts_refused);
+        if matches!(error, CallError::NoProcess(_)) {
+            route.send_no_process(process);
+        }
+        tracing::debug!(peer = %route.path.node(), %process, %error, "a cast was refused");
     }
 
     fn route(&self, path: &ReturnPath) -> Arc<Route> {
@@ -281,7 +340,7 @@ impl Inner {
         }
         let route = Arc::new(Route {
             path: path.clone(),
-            remote: std::sync::Weak::clone(&self.me),
+            remote: Weak::clone(&self.me),
             recipients: Mutex::new(RecipientCache { evict_at: 64, ..RecipientCache::default() }),
             unanswered: Arc::clone(&self.unanswered),
             spans: OnceLock::new(),

@@ -199,6 +199,7 @@ impl<'a> Message<'a> {
     }
 
     /// Writes the message in pieces; `body` may be left empty and written afterwards instead.
+    #[inline]
     pub fn write(&self, mut put: impl FnMut(&[u8])) {
         match *self {
             Self::Call { request, process, kind, remaining, trace, body } => {
@@ -212,9 +213,11 @@ impl<'a> Message<'a> {
                 put(body);
             }
             Self::Cast { process, kind, trace, body } => {
-                put(&[CAST, flags(trace.as_ref())]);
-                put(&process.0.to_le_bytes());
-                put(&kind.0.to_le_bytes());
+                let mut head = [0; 18];
+                head[..2].copy_from_slice(&[CAST, flags(trace.as_ref())]);
+                head[2..10].copy_from_slice(&process.0.to_le_bytes());
+                head[10..].copy_from_slice(&kind.0.to_le_bytes());
+                put(&head);
                 put_trace(&mut put, trace.as_ref());
                 put(body);
             }

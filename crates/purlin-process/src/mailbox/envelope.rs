@@ -94,6 +94,7 @@ impl<S: Server> Envelope<S> {
 }
 
 /// An instant in the far future, which stands for "no deadline".
+#[inline]
 pub(crate) fn no_deadline() -> Instant {
     Instant::ZERO + Duration::MAX
 }

@@ -21,11 +21,13 @@ struct AppendToVec<'a>(&'a mut Vec<u8>);
 impl postcard::ser_flavors::Flavor for AppendToVec<'_> {
     type Output = ();
 
+    #[inline]
     fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
         self.0.extend_from_slice(data);
         Ok(())
     }
 
+    #[inline]
     fn try_push(&mut self, data: u8) -> postcard::Result<()> {
         self.0.push(data);
         Ok(())

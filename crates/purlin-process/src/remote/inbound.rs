@@ -155,6 +155,7 @@ impl Consumed {
 }
 
 impl Drop for Consumed {
+    #[inline]
     fn drop(&mut self) {
         self.route.consumed(self.amount);
     }

@@ -27,6 +27,16 @@ pub(crate) struct InboundMessage {
     pub(crate) pushes_back: bool,
 }
 
+/// What the consecutive messages of one peer and one topic have in common.
+#[derive(Debug)]
+pub(crate) struct Source {
+    pub(crate) slot: Arc<TopicSlot>,
+    /// A subscriber may have to keep the sender's credit.
+    pub(crate) pushes_back: bool,
+    from: NodeId,
+    tag: NodeTag,
+}
+
 /// The flow control state for a batch of messages from one peer.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct BatchCredit<'a> {
@@ -55,6 +65,20 @@ impl Hub {
     /// Decodes a message frame from `from`. Returns `None` if it is malformed or has no local
     /// subscriber.
     pub(crate) fn accept(&self, from: &NodeId, frame: &[u8]) -> Option<InboundMessage> {
+        let mut source = None;
+        let message = self.accept_next(from, frame, &mut source)?;
+        let Source { slot, pushes_back, .. } = source?;
+        Some(InboundMessage { slot, message, pushes_back })
+    }
+
+    /// As [`Hub::accept`], for the frames of one read. Sets `last` to the message's source, and
+    /// saves the lookups if it already is.
+    pub(crate) fn accept_next(
+        &self,
+        from: &NodeId,
+        frame: &[u8],
+        last: &mut Option<Source>,
+    ) -> Option<Message> {
         self.totals.received.fetch_add(1, Ordering::Relaxed);
         let decoded = match wire::decode(frame) {
             Ok(decoded) => decoded,
@@ -63,9 +87,21 @@ impl Hub {
                 return None;
             }
         };
-        let slot = match self.registry.get(decoded.topic) {
+        let is_same = |it: &Source| it.slot.topic.as_str() == decoded.topic && it.from == *from;
+        if !last.as_ref().is_some_and(is_same) {
+            *last = self.source(from, decoded.topic);
+        }
+        let Source { slot, tag, .. } = last.as_ref()?;
+        let payload = Bytes::copy_from_slice(&frame[decoded.payload_at..]);
+        slot.counts.bytes.fetch_add(payload.len() as u64, Ordering::Relaxed);
+        let published_at = decoded.published_at(*tag);
+        Some(Message::new(slot.topic.clone(), payload, decoded.headers, from.clone(), published_at))
+    }
+
+    fn source(&self, from: &NodeId, topic: &str) -> Option<Source> {
+        let slot = match self.registry.get(topic) {
             Some(slot) => slot,
-            None => match Topic::parse(decoded.topic) {
+            None => match Topic::parse(topic) {
                 Ok(topic) => self.slot(&topic),
                 Err(error) => {
                     self.malformed(from, &error);
@@ -81,12 +117,7 @@ impl Hub {
         }
         let pushes_back = slot.subscribers.pushes_back()
             || route.patterns.iter().any(|subscribers| subscribers.pushes_back());
-        let payload = Bytes::copy_from_slice(&frame[decoded.payload_at..]);
-        slot.counts.bytes.fetch_add(payload.len() as u64, Ordering::Relaxed);
-        let published_at = decoded.published_at(NodeTag::of(from));
-        let message =
-            Message::new(slot.topic.clone(), payload, decoded.headers, from.clone(), published_at);
-        Some(InboundMessage { slot, message, pushes_back })
+        Some(Source { slot, pushes_back, from: from.clone(), tag: NodeTag::of(from) })
     }
 
     /// Returns the per-topic accounting for `from`, if that node supports windows.
