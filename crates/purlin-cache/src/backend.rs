@@ -51,7 +51,7 @@ pub(crate) trait Backend: Any + Send + Sync {
     fn get_local(&self, key: &[u8]) -> Option<Arc<Entry>>;
 
     /// Like [`Backend::get_local`], but may read from other nodes.
-    fn get<'a>(&'a self, key: &'a Bytes) -> Operation<'a, Option<Arc<Entry>>> {
+    fn get<'a>(&'a self, key: &'a [u8]) -> Operation<'a, Option<Arc<Entry>>> {
         done(Ok(self.get_local(key)))
     }
 

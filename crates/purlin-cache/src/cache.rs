@@ -98,10 +98,14 @@ impl RawCache {
     }
 
     fn key(key: &[u8]) -> Result<Bytes, CacheError> {
+        Self::check_key(key).map(Bytes::copy_from_slice)
+    }
+
+    fn check_key(key: &[u8]) -> Result<&[u8], CacheError> {
         if key.is_empty() || key.len() > KEY_BYTES_MAX {
             return Err(CacheError::Key(key.len()));
         }
-        Ok(Bytes::copy_from_slice(key))
+        Ok(key)
     }
 
     fn lifetime(&self, ttl: Ttl) -> Lifetime {
@@ -169,23 +173,24 @@ impl RawCache {
     /// # Cancel safety
     /// Safe.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, CacheError> {
-        let key = Self::key(key.as_ref())?;
-        let entry = self.lookup(&key).await?;
+        let key = Self::check_key(key.as_ref())?;
+        // An entry that is fresh is also live, so this saves the clock reading of `lookup`.
+        let entry = self.backend.get(key).await?;
         let value = match self.classify(entry.as_deref()) {
             Lookup::Fresh(value) => value,
             Lookup::Stale(_) | Lookup::Miss => None,
         };
-        self.record_read(&key, value.is_some());
+        self.record_read(key, value.is_some());
         Ok(value)
     }
 
     /// Counts a hit or miss and emits its event.
-    fn record_read(&self, key: &Bytes, is_hit: bool) {
+    fn record_read(&self, key: &[u8], is_hit: bool) {
         let counts = &self.state().counts;
         let counter = if is_hit { &counts.hits } else { &counts.misses };
         counts.hot_keys.record(counter.fetch_add(1, Ordering::Relaxed), key);
         counts.events.emit(|| {
-            let key = key.clone();
+            let key = Bytes::copy_from_slice(key);
             if is_hit { CacheEvent::Hit(key) } else { CacheEvent::Miss(key) }
         });
     }

@@ -395,6 +395,14 @@ impl<K: Ord, S> DotMap<K, S> {
         self.0.get(key)
     }
 
+    /// Returns the first entry whose key is not less than `key`.
+    pub(crate) fn first_from<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&(K, S)>
+    where
+        K: Borrow<Q>,
+    {
+        self.0.first_from(key)
+    }
+
     /// Iterates over the keys and their stores, in key order.
     #[must_use]
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &S)> {

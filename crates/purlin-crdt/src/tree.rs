@@ -20,7 +20,7 @@ use purlin_core::HlcTimestamp;
 
 /// The maximum number of items in a leaf, or children in an inner node. A larger value makes every
 /// change copy more, and a smaller one makes the tree deeper.
-const WIDTH: usize = 16;
+const WIDTH: usize = 8;
 
 /// Aggregate values over a range of items.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -605,6 +605,14 @@ impl<K: Ord, V> TreeMap<K, V> {
     {
         let (held, value) = self.0.get(&mut seek_key::<K, V, Q>(key))?;
         key.cmp(held.borrow()).is_eq().then_some(value)
+    }
+
+    /// Returns the first entry whose key is not less than `key`.
+    pub(crate) fn first_from<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&(K, V)>
+    where
+        K: std::borrow::Borrow<Q>,
+    {
+        self.0.get(&mut seek_key::<K, V, Q>(key))
     }
 
     pub(crate) fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool

@@ -17,6 +17,8 @@ use bytes::Bytes;
 use purlin_net::{CallOptions, ChannelId};
 
 use self::{copies::Copies, write::OnNewerVersion};
+use purlin_core::repolled;
+
 use super::{Backend, CacheState, LoadStart, Operation, boxed, done};
 use crate::{
     config::CacheConfig,
@@ -85,15 +87,20 @@ impl Backend for Partitioned {
         self.store.get(key, self.state.node.now())
     }
 
-    fn get<'a>(&'a self, key: &'a Bytes) -> Operation<'a, Option<Arc<Entry>>> {
+    fn get<'a>(&'a self, key: &'a [u8]) -> Operation<'a, Option<Arc<Entry>>> {
         match self.get_local(key) {
-            None => boxed(self.get_remote(key)),
+            None => {
+                let read = async { self.get_remote(&Bytes::copy_from_slice(key)).await };
+                boxed(repolled(boxed(read)))
+            }
             found => done(Ok(found)),
         }
     }
 
     fn put(&self, key: Bytes, entry: Entry) -> Operation<'_, ()> {
-        boxed(async move { self.write_to_owners(&key, entry, OnNewerVersion::Overwrite).await })
+        let write =
+            async move { self.write_to_owners(&key, entry, OnNewerVersion::Overwrite).await };
+        boxed(repolled(boxed(write)))
     }
 
     fn change<'a>(&'a self, key: &'a Bytes, change: Change) -> Operation<'a, ChangeResult> {

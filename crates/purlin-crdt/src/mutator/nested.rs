@@ -24,7 +24,9 @@ pub fn put<R: Replica, K: Ord + Clone, V: Clone>(
     for (other, _) in displaced.iter() {
         map.remove(other);
     }
-    let (register, mut replaced) = assign(map.entry(path.clone()), dot, value);
+    let mut values = map.get(&path).cloned().unwrap_or_default();
+    let (register, mut replaced) = assign(&mut values, dot, value);
+    map.set(path.clone(), values);
     replaced.join(&dots_of(&displaced));
     let mut written = displaced.emptied();
     written.set(path, register);
@@ -54,6 +56,9 @@ fn descendants<K: Ord + Clone, S: Clone>(
     from: Bound<&[K]>,
     path: &[K],
 ) -> impl Iterator<Item = (Vec<K>, S)> {
-    let below = map.range(from, Bound::Unbounded).take_while(move |(at, _)| at.starts_with(path));
+    // Most paths have nothing below them, and one lookup costs less than a range.
+    let has_any = map.first_from(path).is_some_and(|(at, _)| at.starts_with(path));
+    let range = has_any.then(|| map.range(from, Bound::Unbounded)).into_iter().flatten();
+    let below = range.take_while(move |(at, _)| at.starts_with(path));
     below.map(|(at, values)| (at.clone(), values.clone()))
 }
