@@ -163,6 +163,8 @@ pub(crate) enum Bar {
     AtMost(f64),
     /// For rates.
     AtLeast(f64),
+    /// The row is only reported.
+    None,
 }
 
 impl Bar {
@@ -170,6 +172,7 @@ impl Bar {
         match self {
             Self::AtMost(limit) => ratio <= limit,
             Self::AtLeast(limit) => ratio >= limit,
+            Self::None => true,
         }
     }
 }
@@ -179,6 +182,7 @@ impl fmt::Display for Bar {
         match self {
             Self::AtMost(limit) => write!(f, "<= {limit}"),
             Self::AtLeast(limit) => write!(f, ">= {limit}"),
+            Self::None => f.write_str("none"),
         }
     }
 }

@@ -18,7 +18,15 @@ const HEADLINES: &[(&str, &str)] = &[
     ("raft-write-64-ra", "Raft write, 64 clients"),
     ("raft-write-64-etcd", "Raft write, 64 clients"),
     ("raft-read-1-ra", "linearizable read, 1 client"),
+    ("http-put-64-etcd", "HTTP put, 64 clients"),
+    ("http-put-64-consul", "HTTP put, 64 clients"),
+    ("http-get-64-etcd", "HTTP get, 64 clients"),
+    ("http-get-64-consul", "HTTP get, 64 clients"),
     ("jobs-batched", "batched jobs"),
+    ("jobs-postgres-batched-graphile", "batched jobs on PostgreSQL"),
+    ("jobs-postgres-batched-apalis", "batched jobs on PostgreSQL"),
+    ("workflow-restate-64", "workflows, 64 clients"),
+    ("cache-get-64-redis", "remote cache read, 64 clients"),
 ];
 
 const TITLE: &str = "How many times faster Purlin is than each peer";

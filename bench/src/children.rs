@@ -17,7 +17,7 @@ use purlin_core::{Incarnation, NodeId, NodeName};
 use tokio::runtime::Runtime;
 
 use crate::adder::Adder;
-use crate::case::{Case, LimitRow, Measurement, Readings};
+use crate::case::{Case, LimitRow, Measurement, Readings, Unit, readings, reported};
 use crate::deployment::Process;
 use crate::failure::Failure;
 use crate::harness::Harness;
@@ -33,6 +33,8 @@ pub(crate) const ROLES: &[(&str, Role)] = &[("children-node", node)];
 const TIMEOUT: Duration = Duration::from_secs(50);
 /// The number of children in the failover case. A third of them run on the killed node.
 const CHILDREN: usize = 1_000;
+/// The remote calls in a round with which a start is compared.
+const CALLS: u64 = 8_000;
 /// The number of children in the join case.
 const MANY: usize = 100_000;
 /// The load imbalance tolerated before rebalancing, in percent. Equals the supervisor's default.
@@ -44,8 +46,9 @@ pub(crate) fn cases() -> Vec<Case> {
             name: "supervisor-start",
             about: "children started on three nodes by one caller, sequentially and with 64 concurrent starts",
             rows: &[
+                const { reported("supervisor-start", "us") },
+                LimitRow { name: "supervisor-start-calls", unit: "x a remote call", limit: 1.5 },
                 // 10 times Horde's 2,200 starts per second.
-                LimitRow { name: "supervisor-start", unit: "us", limit: 45.4 },
                 LimitRow { name: "supervisor-start-64", unit: "us", limit: 45.4 },
             ],
             read: starts,
@@ -244,15 +247,18 @@ fn request_all(nodes: &mut [Process], what: &str) -> Result<Vec<String>, Failure
 fn starts(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
     let (rounds, children) = if quick { (3, 1_000) } else { (7, 4_000) };
     let mut all = three(harness)?;
-    let (mut one_by_one, mut at_once) = (Vec::new(), Vec::new());
+    let mut remote = crate::remote::calls(harness, 1)?;
+    let (mut one_by_one, mut at_once, mut calls) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..rounds {
+        calls.push(Unit::Micros.express(CALLS, remote.round(CALLS)?));
         let reply = all[0].request(&format!("start one{round} {children}"))?;
         one_by_one.push(reply.parse().map_err(Failure::role("reading a time"))?);
         let reply = all[0].request(&format!("start many{round} {children} 64"))?;
         at_once.push(reply.parse().map_err(Failure::role("reading a time"))?);
         request_all(&mut all, &format!("know {} 3", 2 * children * (round + 1)))?;
     }
-    Ok([one_by_one, at_once].map(|readings: Vec<f64>| vec![Median::of(&readings).value]).into())
+    let [start, at_once, call] = [one_by_one, at_once, calls].map(|it| Median::of(&it).value);
+    Ok(readings([start, start / call, at_once]))
 }
 
 fn failover(harness: &Harness, quick: bool) -> Result<Readings, Failure> {

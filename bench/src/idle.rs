@@ -26,7 +26,7 @@ pub(crate) fn cases() -> Vec<Case> {
         about: "the worst node of an idle three-node cluster: memory after 10 s, processor over 20 s",
         rows: &[
             LimitRow { name: "idle-node-memory", unit: "MB RSS", limit: 25.0 },
-            LimitRow { name: "idle-node-processor", unit: "% of a core", limit: 0.5 },
+            LimitRow { name: "idle-node-processor", unit: "% of a core", limit: 0.2 },
         ],
         read,
     })]

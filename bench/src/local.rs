@@ -57,7 +57,7 @@ pub(crate) fn cases() -> Vec<Case> {
                     name: "local-call-floor",
                     unit: Unit::Nanos,
                     peers: &["mpsc+oneshot"],
-                    bar: Bar::AtMost(1.5),
+                    bar: Bar::AtMost(1.05),
                 },
                 RowSpec {
                     name: "local-call-actors",

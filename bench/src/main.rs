@@ -14,6 +14,7 @@ mod adder;
 mod arrivals;
 mod beam;
 mod broadcast;
+mod caches;
 mod case;
 mod cells;
 mod chart;
@@ -21,12 +22,14 @@ mod children;
 mod compare;
 mod deployment;
 mod detectors;
+mod documents;
 mod events;
 mod failure;
 mod growth;
 mod guard;
 mod handshake;
 mod harness;
+mod http_keys;
 mod idle;
 mod job_failover;
 mod job_history;
@@ -138,11 +141,14 @@ fn cases() -> Vec<Case> {
         guard::cases(),
         handshake::cases(),
         replica::cases(),
+        documents::cases(),
+        caches::cases(),
         presence::cases(),
         registry::cases(),
         children::cases(),
         log::cases(),
         raft::cases(),
+        http_keys::cases(),
         work::cases(),
         job_failover::cases(),
         job_history::cases(),
@@ -186,6 +192,9 @@ fn role(name: &str) -> Option<Role> {
         tables::ROLES,
         pipelines::ROLES,
         load::ROLES,
+        caches::ROLES,
+        documents::ROLES,
+        http_keys::ROLES,
     ]
     .into_iter()
     .flatten()

@@ -89,7 +89,8 @@ fn beside_bare_client(
     messages: u32,
 ) -> Result<Readings, Failure> {
     let (messages, folder) = (messages / if quick { 5 } else { 1 }, harness.new_folder(broker)?);
-    let mut node = harness.role("pipeline-broker", &[&folder, broker])?;
+    let mut node =
+        harness.role("pipeline-broker", &[&folder, broker]).map_err(Failure::at_start)?;
     let [[bare_write, bare_read], [write, read]] =
         medians(&mut node, ["bare", "purlin"], messages)?;
     // The role must have ended its broker before it is killed.

@@ -47,7 +47,7 @@ pub(crate) fn cases() -> Vec<Case> {
                 name: "pubsub-16-nats",
                 unit: Unit::PerSecond("deliveries", 16),
                 peers: &[NATS_SHARED, NATS_OWN],
-                bar: Bar::AtLeast(1.0),
+                bar: Bar::AtLeast(5.0),
             }],
         }),
         Case::Comparison(Comparison {
@@ -70,7 +70,7 @@ pub(crate) fn cases() -> Vec<Case> {
                 name: "pubsub-64-nats",
                 unit: Unit::PerSecond("deliveries", 64),
                 peers: &[NATS_SHARED, NATS_OWN],
-                bar: Bar::AtLeast(1.0),
+                bar: Bar::AtLeast(8.0),
             }],
         }),
         Case::Comparison(Comparison {

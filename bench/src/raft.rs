@@ -114,8 +114,8 @@ fn comparisons() -> Vec<Case> {
             "write",
             64,
             &[
-                rate("raft-write-64-ra", &[RA], 3.0),
-                rate("raft-write-64-etcd", &[ETCD_3], 5.0),
+                rate("raft-write-64-ra", &[RA], 5.0),
+                rate("raft-write-64-etcd", &[ETCD_3], 7.0),
                 time("raft-write-64-p50", Unit::P50Micros),
                 time("raft-write-64-p99", Unit::P99Micros),
             ]
@@ -138,7 +138,7 @@ fn comparisons() -> Vec<Case> {
             "read",
             1,
             &[
-                rate("raft-read-1-ra", &[RA], 1.0),
+                rate("raft-read-1-ra", &[RA], 2.0),
                 rate("raft-read-1-etcd", &[ETCD_3], 1.0),
                 time("raft-read-1-p99", Unit::P99Micros),
             ]
@@ -169,7 +169,7 @@ fn measurements() -> Vec<Case> {
         Case::Measurement(Measurement {
             name: "raft-failover",
             about: "time from SIGKILL of the leader until another node's write succeeds, with default timeouts; median of nine",
-            rows: &[LimitRow { name: "raft-failover", unit: "ms", limit: 600.0 }],
+            rows: &[LimitRow { name: "raft-failover", unit: "ms", limit: 300.0 }],
             read: failover,
         }),
         Case::Measurement(Measurement {

@@ -18,8 +18,7 @@ pub(crate) fn cases() -> Vec<Case> {
         Case::Measurement(Measurement {
             name: "simulator-traffic",
             about: "real time for a virtual second of 5 full nodes that each write 20 replicated values and publish 20 messages to all a second",
-            // 100 virtual seconds per real second.
-            rows: &[LimitRow { name: "simulator-5", unit: "ms a virtual s", limit: 10.0 }],
+            rows: &[LimitRow { name: "simulator-5", unit: "ms a virtual s", limit: 4.0 }],
             read: traffic,
         }),
         Case::Measurement(Measurement {

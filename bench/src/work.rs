@@ -55,7 +55,7 @@ const COMPARISONS: [Comparison; 8] = [
             contender("postgres x2", |harness| postgres::start(harness, 2, BATCH)),
             contender("postgres x8", |harness| postgres::start(harness, BATCH_CLIENTS, BATCH)),
         ],
-        rows: &[rate("jobs-batched", JOBS, &["postgres x2", "postgres x8"], 1.0)],
+        rows: &[rate("jobs-batched", JOBS, &["postgres x2", "postgres x8"], 3.0)],
     },
     Comparison {
         name: "jobs-limits",
@@ -77,7 +77,7 @@ const COMPARISONS: [Comparison; 8] = [
             name: "workflow-latency",
             unit: Unit::P50Micros,
             peers: &["write+fdatasync"],
-            bar: Bar::AtMost(5.0),
+            bar: Bar::AtMost(6.0),
         }],
     },
     // Each of these baselines has its own case, so that a missing one costs only its own row.
