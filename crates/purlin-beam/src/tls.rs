@@ -2,12 +2,11 @@
 
 use std::{path::Path, sync::Arc};
 
+use purlin_net::tls::AuthorityOnly;
 use rustls::{
-    ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::{self, WebPkiSupportedAlgorithms},
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _},
-    server::{ParsedCertificate, WebPkiClientVerifier},
+    ClientConfig, RootCertStore, ServerConfig, crypto,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+    server::WebPkiClientVerifier,
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -38,7 +37,10 @@ impl Tls {
             .with_client_cert_verifier(clients.build().map_err(|why| invalid(ca, &why))?)
             .with_single_cert(chain.clone(), secret.clone_key())
             .map_err(|why| invalid(key, &why))?;
-        let servers = FromAuthority(roots, provider.signature_verification_algorithms);
+        // Nodes often share one certificate and have changing addresses, and a BEAM node may act for
+        // any other anyway.
+        let servers =
+            AuthorityOnly { roots, algorithms: provider.signature_verification_algorithms };
         let client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("ring supports TLS 1.2 and 1.3")
@@ -59,48 +61,4 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
 
 fn invalid(path: &Path, why: &dyn std::fmt::Display) -> String {
     format!("cannot use {}: {why}", path.display())
-}
-
-/// Accepts any server that the authority has signed. Nodes often share one certificate and have
-/// changing addresses, and a BEAM node may act for any other anyway.
-#[derive(Debug)]
-struct FromAuthority(Arc<RootCertStore>, WebPkiSupportedAlgorithms);
-
-impl ServerCertVerifier for FromAuthority {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        chain: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let parsed = ParsedCertificate::try_from(certificate)?;
-        rustls::client::verify_server_cert_signed_by_trust_anchor(
-            &parsed, &self.0, chain, now, self.1.all,
-        )?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls12_signature(message, certificate, signature, &self.1)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls13_signature(message, certificate, signature, &self.1)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.1.supported_schemes()
-    }
 }

@@ -419,10 +419,11 @@ fn issuer_of<'a>(
 /// Verifies that the authority issued the certificate. The name is checked afterwards against the
 /// handshake's claim ([`Session::is_for`]), because a node that knows only an address cannot know
 /// the name before.
+#[doc(hidden)]
 #[derive(Debug)]
-struct AuthorityOnly {
-    roots: Arc<RootCertStore>,
-    algorithms: WebPkiSupportedAlgorithms,
+pub struct AuthorityOnly {
+    pub roots: Arc<RootCertStore>,
+    pub algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ServerCertVerifier for AuthorityOnly {
@@ -447,11 +448,12 @@ impl ServerCertVerifier for AuthorityOnly {
 
     fn verify_tls12_signature(
         &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("only TLS 1.3 is supported".to_owned()))
+        // Only BEAM nodes use TLS 1.2. The transport does not offer it.
+        rustls::crypto::verify_tls12_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
