@@ -341,6 +341,9 @@ impl<'a> Session<'a> {
     async fn close(mut self) -> Result<(), Failure> {
         self.inbox.1.unsubscribe().await.map_err(unavailable)?;
         let unread: Vec<_> = self.inbox.1.filter_map(async |it| it.reply).collect().await;
+        // This request makes the server drop our open pull requests. Otherwise NATS 2.9 tries to
+        // deliver a returned message to one, and then moves the consumer back by one position.
+        self.consumer.info().await?;
         for reply in self.held.into_values().map(|(reply, _)| reply).chain(unread) {
             self.consumer.client.publish(reply, "-NAK".into()).await.map_err(unavailable)?;
         }

@@ -404,17 +404,8 @@ impl SourceSystem for Nats {
     }
 
     async fn unacknowledged(&self, target: &str) -> Option<u64> {
-        let stream = self.stream(target).await;
-        let info = stream.consumer_info("test").await.expect("it exists");
-        // `num_pending` is a cached count. It can stay too high until the consumer reaches the end.
-        let mut undelivered = 0;
-        for position in
-            info.delivered.stream_sequence + 1..=stream.cached_info().state.last_sequence
-        {
-            let stored = stream.get_raw_message(position).await;
-            undelivered += u64::from(stored.is_ok_and(|it| it.subject.ends_with(".wanted")));
-        }
-        Some(undelivered + info.num_ack_pending as u64)
+        let info = self.stream(target).await.consumer_info("test").await.expect("it exists");
+        Some(info.num_pending + info.num_ack_pending as u64)
     }
 
     async fn delete(&self, target: &str) {
