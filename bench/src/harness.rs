@@ -100,6 +100,16 @@ pub(crate) fn install(name: &str, mut command: Command, remedy: &str) -> Result<
     Err(Failure::NotInstalled { name: name.to_owned(), cause, remedy: remedy.to_owned() })
 }
 
+/// Returns the first HTTP port and the first cluster port for `purlin up` with three nodes, which
+/// takes consecutive ports. All were free a moment ago.
+pub(crate) fn free_ports_of_three() -> Result<[u16; 2], Failure> {
+    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
+    // Outgoing connections take their ports from above this range.
+    let mut firsts = (20_000..30_000).step_by(6);
+    let first = firsts.find(|&first| (first..first + 6).all(is_free));
+    first.map(|first| [first, first + 3]).ok_or_else(|| Failure::Role("no ports are free".into()))
+}
+
 /// A loopback port that was free a moment ago.
 pub(crate) fn free_port() -> Result<u16, Failure> {
     TcpListener::bind(("127.0.0.1", 0))

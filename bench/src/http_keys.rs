@@ -19,7 +19,7 @@ use serde_json::Value;
 use crate::case::{Case, Comparison, Contender, Unit, contender, rate};
 use crate::deployment::{Daemon, Deployment};
 use crate::failure::{Failure, Fallible};
-use crate::harness::{Harness, free_port};
+use crate::harness::{Harness, free_ports_of_three};
 use crate::machine::ETCD;
 use crate::nodes::retry;
 use crate::peers::http::Connection;
@@ -69,10 +69,10 @@ pub(crate) fn cases() -> Vec<Case> {
 }
 
 fn start_ours(harness: &Harness, load: [&str; 2]) -> Result<Deployment, Failure> {
-    let (folder, port) = (harness.new_folder("http-keys")?, free_port()?);
+    let (folder, [port, cluster_port]) = (harness.new_folder("http-keys")?, free_ports_of_three()?);
     let mut command = Command::new(harness.purlin()?);
     command.args(["up", "--nodes", "3", "--data", &format!("{folder}/cluster")]);
-    command.args(["--http-port", &port.to_string(), "--cluster-port", &free_port()?.to_string()]);
+    command.args(["--http-port", &port.to_string(), "--cluster-port", &cluster_port.to_string()]);
     // The state directory keeps this cluster out of the user's contexts.
     command.env("PURLIN_HTTP__TLS", "true").env("XDG_STATE_HOME", &folder);
     let cluster = Deployment::default().daemon(Daemon::start("purlin up", command)?);

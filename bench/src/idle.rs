@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use crate::case::{Case, LimitRow, Measurement, Readings};
 use crate::deployment::Daemon;
 use crate::failure::Failure;
-use crate::harness::{Harness, free_port};
+use crate::harness::{Harness, free_ports_of_three};
 use crate::machine::{proc_file, processor_seconds};
 
 const MEMORY_INTERVAL: Duration = Duration::from_millis(20);
@@ -35,12 +35,13 @@ pub(crate) fn cases() -> Vec<Case> {
 fn read(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
     let (settle, watch) = if quick { (3, 5) } else { (10, 20) };
     let data = harness.scratch().join("idle");
+    let [http_port, cluster_port] = free_ports_of_three()?.map(|port| port.to_string());
     let mut command = Command::new(harness.purlin()?);
     command.args(["up", "--nodes", &NODES.to_string(), "--data"]).arg(&data).args([
         "--http-port",
-        &free_port()?.to_string(),
+        &http_port,
         "--cluster-port",
-        &free_port()?.to_string(),
+        &cluster_port,
     ]);
     let _cluster = Daemon::start("purlin up", command)?;
     let nodes = pids(&data, NODES)?;
