@@ -78,7 +78,7 @@ pub(crate) fn cases() -> Vec<Case> {
 }
 
 /// Children that do nothing until they are called.
-struct Adders;
+pub(crate) struct Adders;
 
 impl Kind for Adders {
     const NAME: &'static str = "adder";

@@ -110,7 +110,7 @@ mod tests {
     use super::{check_out, compared_revision, find_commit, git};
     use crate::checkout::capture;
 
-    /// Returns a repository with two commits, of which only the second has benchmarks.
+    /// Returns a repository with two commits. Only the second has benchmarks.
     fn repository() -> TempDir {
         let root = tempfile::tempdir().unwrap();
         let run = |words: &str| capture(git(root.path()).args(words.split(' '))).unwrap();

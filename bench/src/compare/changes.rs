@@ -56,7 +56,7 @@ impl Change {
         Self { row, verdict, figures: None }
     }
 
-    /// Compares `row` in the runs of both revisions, of which each has at least one. Returns `None`
+    /// Compares `row` between the revisions. Each revision must have at least one run. Returns `None`
     /// if the row looks slower, but needs more runs.
     pub(super) fn judge(row: &str, before: &[Run], now: &[Run]) -> Option<Self> {
         let (Some(before), Some(now)) = (figures_of(row, before), figures_of(row, now)) else {

@@ -15,7 +15,7 @@ use purlin::events::{Expected, NewEvent, Scope};
 use purlin::pipelines::{EventSource, Message, Pipeline, TableSink};
 use purlin::replica::flag::{EvaluationContext, Flag, Rollout};
 use purlin::replica::flags::Reason;
-use purlin::supervisor::{self, ChildOptions, KindError, StartContext};
+use purlin::supervisor::ChildOptions;
 use purlin::tables::TableError;
 use purlin::work::workflow::{Flow, FlowError, Step, StepOptions, Workflow};
 use purlin::work::{self, Job, JobError};
@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use super::VOTERS;
 use crate::adder::{Adder, Echo, Payload};
 use crate::arrivals::Operation;
+use crate::children::Adders;
 use crate::failure::Fallible;
 use crate::nodes::{RETRY_DELAY, TIMEOUT, retry};
 
@@ -216,19 +217,6 @@ async fn names(node: &Node) -> Fallible<Operation> {
         }
         Ok(())
     }))
-}
-
-struct Adders;
-
-impl supervisor::Kind for Adders {
-    const NAME: &'static str = "adder";
-    type Server = Adder;
-    type Args = ();
-    type State = ();
-
-    fn args(&self, (): (), _: StartContext<()>) -> Result<(), KindError> {
-        Ok(())
-    }
 }
 
 async fn children(node: &Node) -> Fallible<Operation> {

@@ -174,7 +174,7 @@ impl RawCache {
     /// Safe.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, CacheError> {
         let key = Self::check_key(key.as_ref())?;
-        // An entry that is fresh is also live, so this saves the clock reading of `lookup`.
+        // `classify` rejects expired entries too, so skipping `lookup` saves one clock reading.
         let entry = self.backend.get(key).await?;
         let value = match self.classify(entry.as_deref()) {
             Lookup::Fresh(value) => value,

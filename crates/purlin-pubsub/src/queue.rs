@@ -100,7 +100,7 @@ pub(crate) struct Dequeued {
 #[derive(Debug)]
 struct Entry<H> {
     message: Message,
-    /// A copy of the message's size. Other subscribers write to the message's cache line.
+    /// A copy of the message's size. Reading the shared message would miss the processor's cache.
     bytes: u32,
     /// How many messages this one replaced, or are missing directly before it.
     replaced: u32,

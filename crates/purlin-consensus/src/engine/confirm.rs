@@ -111,7 +111,7 @@ impl Rounds {
         drop(last);
     }
 
-    /// Returns the voters that a round asks first. None means that it asks all at once.
+    /// Returns the voters that a round asks first. With an empty set, it asks all at once.
     fn fastest(&self) -> BTreeSet<u64> {
         let (mut fastest, now) = (self.fastest.lock(), Instant::now());
         if fastest.compared_at.is_none_or(|at| at + COMPARE_EVERY <= now) {

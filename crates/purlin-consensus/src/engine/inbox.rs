@@ -208,7 +208,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Returns `None` if the group has stopped.
+    /// Answers a vote or pre-vote request. Returns `None` if the group has stopped.
     async fn answer_vote(
         &self,
         request: VoteRequest<Types>,

@@ -161,7 +161,8 @@ impl GroupState {
         true
     }
 
-    /// Waits for `most`, or until the leader or the membership changes. Returns whether it did.
+    /// Waits for `most`, or until the leader or the membership changes. Returns `true` after
+    /// such a change.
     pub(crate) async fn pause(&self, most: Duration) -> bool {
         let changed = async {
             match self.engine() {

@@ -40,10 +40,11 @@ pub(super) fn start(inner: &Arc<Inner>) -> Result<(), ServeError> {
     rpc.serve_raw(OFFER_QUIET.name(), Arc::new(OfferHandler(Arc::downgrade(inner))))?;
     rpc.serve_raw(WAKE.name(), Arc::new(WakeHandler(Arc::downgrade(inner))))?;
     let heartbeat = inner.config.timing.heartbeat;
-    // Three node heartbeats fit into a timeout. By default this is an eighth of a second, so that
+    // Three node heartbeats fit into a timeout. The default interval is 125 ms, so that
     // the node's other periodic tasks share the wake-up.
     let beat = inner.config.timing.election_max * 5 / 16;
     tokio::spawn(every(beat, Arc::downgrade(inner), async |inner| inner.send_heartbeats()));
+    // Rounded up to whole node heartbeats, so that the check needs no wake-up of its own.
     let idle_check = beat.mul_f64((heartbeat * HEARTBEATS).div_duration_f64(beat).ceil());
     tokio::spawn(every(idle_check, Arc::downgrade(inner), async |inner| inner.offer_quiet().await));
     Ok(())

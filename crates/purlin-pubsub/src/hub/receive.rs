@@ -71,8 +71,8 @@ impl Hub {
         Some(InboundMessage { slot, message, pushes_back })
     }
 
-    /// As [`Hub::accept`], for the frames of one read. Sets `last` to the message's source, and
-    /// saves the lookups if it already is.
+    /// As [`Hub::accept`], for the frames of one read. `last` holds the source of the previous
+    /// frame, which is reused if the peer and the topic are the same.
     pub(crate) fn accept_next(
         &self,
         from: &NodeId,

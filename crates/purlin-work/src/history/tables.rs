@@ -98,7 +98,7 @@ impl TableRows {
             while let Some(job) = jobs.next_if(|_| bytes < TRANSACTION_BYTES) {
                 let left_ms = job.expires_at.unwrap_or(u64::MAX).saturating_sub(now_ms);
                 let row = row(job)?;
-                // A page takes milliseconds, in which this thread would claim and finish no jobs.
+                // Encoding a page of jobs takes milliseconds, so let other tasks run meanwhile.
                 tokio::task::coop::consume_budget().await;
                 bytes += row.as_str().len();
                 rows.push((row, Duration::from_millis(left_ms.max(1)).min(TTL_MAX)));
