@@ -18,6 +18,9 @@ use super::{EngineConfig, failover::Lease, runtime::ValueReceiver, types::Types}
 /// The usable fraction of the time during which followers refuse to vote for another candidate. The
 /// remaining tenth allows for clock drift.
 const LEASE_PARTS: (u32, u32) = (9, 10);
+/// For how many long leases after a lease read the leader keeps asking for them. The number is a
+/// guess: a reader that is rarer than this gains little from the longer lease.
+const LONG_LEASES_AFTER_A_READ: u32 = 5;
 
 /// Decides whether a group's leader may serve lease reads and whether it may send.
 ///
@@ -37,8 +40,8 @@ pub(crate) struct LeaderGate {
     clock: Arc<dyn Clock>,
     lease: Duration,
     short_lease: Duration,
-    /// The last term in which this node served a lease read.
-    long_lease_term: AtomicU64,
+    /// When this node, as the leader, last received a lease read.
+    read_at: Mutex<Option<Instant>>,
     /// The length of each alternating phase of not sending and retrying.
     phase: Duration,
     metrics: OnceLock<ValueReceiver<RaftMetrics<Types>>>,
@@ -106,7 +109,7 @@ impl LeaderGate {
             clock,
             lease: Lease::Long.length(config),
             short_lease: Lease::Short.length(config),
-            long_lease_term: AtomicU64::new(0),
+            read_at: Mutex::new(None),
             phase: config.election_max * 3,
             metrics: OnceLock::new(),
             released_term: AtomicU64::new(0),
@@ -149,9 +152,11 @@ impl LeaderGate {
         Some(LeaderStatus { term: metrics.current_term, confirmed, is_sole_voter })
     }
 
-    /// Returns the lease that the requests of `term` ask for.
-    pub(super) fn lease_for(&self, term: u64) -> Lease {
-        let is_read = self.long_lease_term.load(Ordering::Relaxed) >= term;
+    /// Returns the lease that a request sent at `now` asks for. Either is safe at any time, because
+    /// each reply is recorded with the lease of its request.
+    pub(super) fn lease_at(&self, now: Instant) -> Lease {
+        let kept_for = self.lease * LONG_LEASES_AFTER_A_READ;
+        let is_read = self.read_at.lock().is_some_and(|at| now < at + kept_for);
         if is_read { Lease::Long } else { Lease::Short }
     }
 
@@ -172,13 +177,12 @@ impl LeaderGate {
     pub(crate) fn leased(&self) -> Option<u64> {
         let LeaderStatus { term, confirmed: ends_at, is_sole_voter } =
             self.status_by(|acks| &acks.promised_until)?;
-        if self.lease_for(term) == Lease::Short {
-            self.long_lease_term.fetch_max(term, Ordering::Relaxed);
-        }
+        let now = self.now();
+        *self.read_at.lock() = Some(now);
         if self.released_term.load(Ordering::SeqCst) >= term {
             return None;
         }
-        let is_held = is_sole_voter || ends_at.is_some_and(|at| self.now() < at);
+        let is_held = is_sole_voter || ends_at.is_some_and(|at| now < at);
         is_held.then_some(term)
     }
 

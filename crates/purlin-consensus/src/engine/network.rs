@@ -208,7 +208,7 @@ impl Link {
         let mut lease = Lease::Long;
         let call = self.peer(APPEND).and_then(|peer| {
             if peer.supports(Capabilities::SHORT_LEASES) {
-                lease = gate.lease_for(term);
+                lease = gate.lease_at(sent_at);
             }
             let write =
                 |into: &mut PayloadBuf<'_>| put_append(into, self.address(), &request, lease);

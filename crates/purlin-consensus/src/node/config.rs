@@ -17,7 +17,8 @@ pub struct Timing {
     pub heartbeat: Duration,
     /// The minimum election timeout, at least twice `heartbeat`. A follower draws its timeout
     /// uniformly up to `election_max`, and counts it from the end of the leader lease. Also the
-    /// length of that lease for a leader that is down and has served no lease read in its term.
+    /// length of that lease for a leader that is down and has served no lease read for five times
+    /// `election_max`.
     pub election_min: Duration,
     /// The maximum election timeout. Also the leader lease: how long a follower refuses other
     /// candidates after a message from its leader.
@@ -57,7 +58,7 @@ impl Timing {
 
 impl Default for Timing {
     /// A failed leader is replaced within 600 ms. If its process has ended and it has served no
-    /// lease read, that takes about 200 ms.
+    /// lease read for 2 s, that takes about 200 ms.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(75),

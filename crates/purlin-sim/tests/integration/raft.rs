@@ -1,6 +1,6 @@
 //! Tests Raft groups against failures known from other consensus systems.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use purlin::{
@@ -55,14 +55,57 @@ fn put(world: &mut World, name: &str, key: &'static str, value: String) -> Resul
 #[test]
 fn a_killed_leader_is_replaced_before_a_long_lease_would_end() -> Result<(), Failure> {
     for seed in 1..=4 {
-        let mut world = three_nodes(seed)?;
-        let (old, _) = leader(&world).expect("there is a leader");
-        let writer = NAMES.into_iter().find(|name| *name != old).expect("there are followers");
-        put(&mut world, writer, "key", "before".into())?;
-        let killed_at = world.crash(old).now();
-        put(&mut world, writer, "key", "after".into())?;
-        let outage = world.now() - killed_at;
+        let outage = kill_leader(&mut three_nodes(seed)?)?;
         assert!(outage < ms(300), "seed {seed}: {outage:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn an_old_lease_read_does_not_delay_a_failover() -> Result<(), Failure> {
+    for seed in 1..=4 {
+        let mut world = three_nodes(seed)?;
+        put(&mut world, "a", "key", String::new())?;
+        let (old, _) = leader(&world).expect("there is a leader");
+        assert!(has_lease(&world, old), "seed {seed}");
+        world.run_for(secs(3))?;
+        let outage = kill_leader(&mut world)?;
+        assert!(outage < ms(300), "seed {seed}: {outage:?}");
+    }
+    Ok(())
+}
+
+/// Kills the leader after a write, and returns the time until the next write is done.
+fn kill_leader(world: &mut World) -> Result<Duration, Failure> {
+    let (old, _) = leader(world).expect("there is a leader");
+    let writer = NAMES.into_iter().find(|name| *name != old).expect("there are followers");
+    put(world, writer, "key", "before".into())?;
+    let killed_at = world.crash(old).now();
+    put(world, writer, "key", "after".into())?;
+    Ok(world.now() - killed_at)
+}
+
+fn has_lease(world: &World, name: &str) -> bool {
+    let read = |node: &purlin::Node| {
+        node.coordinator().expect("voters are configured").group().leased(|_| ()).is_ok()
+    };
+    world.at(name, read) == Some(true)
+}
+
+/// A read first asks only the follower that confirmed the previous read. One of the two runs pauses
+/// that follower.
+#[test]
+fn a_read_does_not_wait_for_a_paused_follower() -> Result<(), Failure> {
+    for nth in 0..2 {
+        let mut world = three_nodes(1)?;
+        put(&mut world, "a", "key", "value".into())?;
+        let (leader, _) = leader(&world).expect("there is a leader");
+        let follower = NAMES.into_iter().filter(|name| *name != leader).nth(nth);
+        get(&mut world, leader, "key")?;
+        let paused_at = world.pause(follower.expect("there are two followers"), secs(1)).now();
+        assert_eq!(get(&mut world, leader, "key")?, Some(b"value".to_vec()));
+        let time = world.now() - paused_at;
+        assert!(time < ms(50), "follower {nth}: {time:?}");
     }
     Ok(())
 }
@@ -78,13 +121,7 @@ fn a_leader_that_is_wrongly_down_has_no_lease_once_it_is_replaced() -> Result<()
         world.until(("a leader to be elected", led), secs(30))?;
         put(&mut world, "a", "key", String::new())?;
         let (old, _) = leader(&world).expect("there is a leader");
-        let has_lease = |world: &World| {
-            let read = |node: &purlin::Node| {
-                node.coordinator().expect("voters are configured").group().leased(|_| ()).is_ok()
-            };
-            world.at(old, read) == Some(true)
-        };
-        assert!(!reads_before || has_lease(&world), "seed {seed}");
+        assert!(!reads_before || has_lease(&world, old), "seed {seed}");
         put(&mut world, old, "key", String::new())?;
         let isolated_at = world.isolate(old).now();
         let leads =
@@ -93,7 +130,7 @@ fn a_leader_that_is_wrongly_down_has_no_lease_once_it_is_replaced() -> Result<()
             assert!(world.now() < isolated_at + secs(30), "seed {seed}: no leader was elected");
             world.run_for(ms(5))?;
         }
-        assert!(!has_lease(&world), "seed {seed}");
+        assert!(!has_lease(&world, old), "seed {seed}");
         let was_early = world.now() - isolated_at < secs(3);
         assert_eq!(was_early, !reads_before, "seed {seed}: {:?}", world.now() - isolated_at);
     }
