@@ -470,6 +470,24 @@ async fn a_full_window_blocks_only_its_own_target() {
     assert_eq!(with_timeout(to_slow.within(TIMEOUT).in_order()).await.unwrap(), (5_000, true));
 }
 
+/// On one thread, the receiver reads many casts at once, and consecutive ones share their lookups.
+#[tokio::test]
+async fn interleaved_casts_reach_their_own_processes() {
+    let (one, two) = pair().await;
+    let _running = (ledger(&two, "first").await, ledger(&two, "second").await);
+    let ledgers = [find(&one, &two, "first").await, find(&one, &two, "second").await];
+    let mut sent = [Vec::new(), Vec::new()];
+    for entry in 0..200 {
+        let to = usize::from(entry % 5 < 2);
+        with_timeout(ledgers[to].note(entry)).await.unwrap();
+        sent[to].push(entry);
+    }
+    for (ledger, mut expected) in ledgers.iter().zip(sent) {
+        expected.push(200);
+        assert_eq!(with_timeout(ledger.add(200)).await.unwrap(), expected);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn casts_are_refused_once_the_process_is_reported_missing() {
     let limits = RemoteLimits { window: 128, ..RemoteLimits::default() };

@@ -100,6 +100,26 @@ pub(crate) async fn expect_numbers(subscription: &mut Subscription, count: usize
     }
 }
 
+/// On one thread, the receiver reads many messages at once, and consecutive ones share their lookups.
+#[tokio::test]
+async fn interleaved_messages_reach_their_own_topics() {
+    let [n1, n2] = cluster().await;
+    let topics = ["first", "second"];
+    let mut subscriptions = Vec::new();
+    for topic in topics {
+        subscriptions.push(subscribe(&n2, topic, push_back()).await);
+    }
+    let mut sent = [0, 0];
+    for number in 0..200 {
+        let to = usize::from(number % 5 < 2);
+        n1.pubsub.publish(topics[to], sent[to].to_string()).unwrap();
+        sent[to] += 1;
+    }
+    for (subscription, count) in subscriptions.iter_mut().zip(sent) {
+        expect_numbers(subscription, count).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_subscribers_receives_nothing() {
     let [n1, n2, n3] = cluster().await;
