@@ -14,7 +14,7 @@ use crate::guarantees;
 
 const NODE: &str = "purlin";
 /// These take seconds.
-const STEPS_ALWAYS: &[&str] = &["fmt", "layers", "unused", "repeats", "docs-check"];
+const STEPS_ALWAYS: &[&str] = &["fmt", "layers", "unused", "repeats", "docs-check", "scripts"];
 const STEPS_FOR_CODE: &[&str] = &["tests", "doc-tests", "clippy", "rustdoc"];
 const STEPS_FOR_MANIFESTS: &[&str] = &["deny", "package", "features"];
 
@@ -107,7 +107,7 @@ fn select(checkout: &Checkout, files: &[&str]) -> Result<Option<Selection>, Fail
         }
     }
     if changed.contains("bench") {
-        selection.steps.insert("bench-tests");
+        selection.steps.extend(["baselines", "bench-tests"]);
     }
     let affected = affected(&packages, &changed);
     let is_whole_sim = selection.steps.contains("sim") || affected.contains("purlin-sim");

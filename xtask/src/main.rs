@@ -2,8 +2,9 @@
 //!
 //! Read in this order: [`checkout`] locates the workspace and runs commands. [`suite`] implements
 //! `cargo xtask test`. The other modules are its steps ([`needs`], [`layers`], [`unused`],
-//! [`docs`], [`features`], [`crates`], [`test_binaries`], [`tools`]), its rules ([`changed`],
-//! [`flaky`], [`timeout`]) and the long-running tasks ([`bench`], [`dist`], [`fuzz`], [`sim`]).
+//! [`docs`], [`features`], [`crates`], [`linters`], [`test_binaries`], [`tools`]), its rules
+//! ([`changed`], [`flaky`], [`timeout`]) and the long-running tasks ([`bench`], [`dist`], [`fuzz`],
+//! [`sim`]).
 #![expect(clippy::print_stdout, reason = "tasks print their results")]
 
 mod bench;
@@ -22,6 +23,7 @@ mod guarantees;
 #[cfg(test)]
 mod independence;
 mod layers;
+mod linters;
 mod markdown;
 mod namespaces;
 mod needs;

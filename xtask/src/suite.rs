@@ -16,7 +16,9 @@ use clap::Args;
 use crate::changed::{self, Selection};
 use crate::checkout::{Checkout, Failure, capture, run as execute};
 use crate::flaky::Policy;
-use crate::{crates, docs, features, layers, needs, packages, sim, test_binaries, tools, unused};
+use crate::{
+    crates, docs, features, layers, linters, needs, packages, sim, test_binaries, tools, unused,
+};
 
 /// The steps to run.
 #[derive(Debug, Args)]
@@ -79,6 +81,7 @@ const STAGES: &[Stage] = &[
         background: &[
             Step { name: "packages", does: "the programs that the tests run", run: packages },
             Step { name: "deny", does: "licences, bans, sources, advisories", run: deny },
+            Step { name: "scripts", does: "lints of JavaScript and Python", run: scripts },
         ],
     },
     Stage {
@@ -111,6 +114,11 @@ const STAGES: &[Stage] = &[
                 name: "package",
                 does: "the crates and the example capability compile from the packages",
                 run: |it, _| crates::compile(it),
+            },
+            Step {
+                name: "baselines",
+                does: "format and lints of the stand-alone packages in bench",
+                run: |it, _| linters::baselines(it),
             },
         ],
     },
@@ -297,6 +305,16 @@ fn clippy(checkout: &Checkout, _: &Suite<'_>) -> Result<(), Failure> {
         "-D",
         "warnings",
     ]))
+}
+
+fn scripts(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
+    match tools::from_conda(checkout, linters::SCRIPT_LINTERS) {
+        Ok(programs) => linters::scripts(checkout, &programs),
+        Err(Failure(why)) => {
+            suite.skip("scripts", &why);
+            Ok(())
+        }
+    }
 }
 
 fn rustdoc(checkout: &Checkout, _: &Suite<'_>) -> Result<(), Failure> {

@@ -2,7 +2,17 @@
 
 from . import models
 from .api import Client
-from .runtime import Event, Gap, NotDone, OutcomeUnknown, PurlinError, Request, Stream, Value, segment
+from .runtime import (
+    Event,
+    Gap,
+    NotDone,
+    OutcomeUnknown,
+    PurlinError,
+    Request,
+    Stream,
+    Value,
+    segment,
+)
 
 __all__ = [
     "Client",

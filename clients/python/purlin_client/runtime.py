@@ -10,8 +10,9 @@ import socket
 import ssl
 import threading
 import time
+from collections.abc import Iterable, Iterator, Mapping
 from http.client import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead
-from typing import Any, Generic, Iterable, Iterator, Literal, Mapping, Self, TypeVar
+from typing import Any, Generic, Literal, Self, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
 
 T = TypeVar("T")

@@ -16,6 +16,7 @@ const hueOf = (node) => { if (!hues.has(node)) hues.set(node, hues.size % HUES);
 // The topic list.
 
 const topics = new Map();
+// biome-ignore lint/correctness/noUnusedVariables: `??=` reads the timer.
 let counting = null, topicsTimer = null, countsComplete = false;
 
 function drawTopics() {
@@ -62,6 +63,7 @@ function countTopics() {
 
 // A copy of the selected topic, built from pages and diffs.
 
+// biome-ignore lint/correctness/noUnusedVariables: `??=` reads the timer.
 let chosen = null, syncing = null, rows = new Map(), byKey = new Map(), names = null, complete = false, presencesTimer = null;
 const fresh = new Set(), timeline = byId("presence-events");
 

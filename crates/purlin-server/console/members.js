@@ -28,7 +28,7 @@ export const urlOf = (member) => {
 export function showMembers(view, own) {
   const members = [...view.members].sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }) || b.incarnation - a.incarnation);
   reconcile(body, members, (m) => m.id ?? m.name,
-    (m) => h("tr", {},
+    () => h("tr", {},
       h("td", { class: "node-cell" }, h("strong"), h("span", { class: "here" }), h("small")),
       h("td", { class: "state-cell" }, h("span", { class: "tag" }), h("span", { class: "drain-note" })),
       h("td", { class: "zone-cell" }, h("span"), h("small")), h("td", { class: "num", "data-label": "RTT" }),

@@ -136,6 +136,7 @@ function describeChange({ name, why, before, now }) {
   return [`${name} was removed${before ? ` from ${shortPid(before)}` : ""}`, reasons[why] ?? why];
 }
 
+// biome-ignore lint/correctness/noUnusedVariables: `??=` reads the timer.
 let watching = null, pending = null;
 const timeline = byId("changes");
 

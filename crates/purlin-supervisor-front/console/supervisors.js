@@ -8,6 +8,7 @@ const EVERY_MS = 2000, LIMIT = 200, MOVES = 500, RECENT = 200, KEPT = 120;
 const count = (n) => n.toLocaleString("en");
 const path = (rest) => `/v1/supervisors/${encodeURIComponent(chosen)}/${rest}`;
 const prefixBox = byId("children-prefix"), childBody = byId("children").querySelector("tbody"), moveBody = byId("moves").querySelector("tbody");
+// biome-ignore lint/correctness/noUnusedVariables: `??=` reads the timer.
 let all = [], chosen = null, released = null, watching = null, timer = null, pending = null, children = [], next = null, reading = false, stale = false;
 
 /** One card per supervisor; the chosen one is marked. */
