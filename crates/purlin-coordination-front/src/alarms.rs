@@ -64,7 +64,8 @@ pub async fn group_alarms(node: &Node) -> Vec<AlarmReport> {
     if !unconfirmed.is_empty() {
         let text = format!(
             "no majority acknowledges a leader, so {}: a voter that never started, lost its disk \
-             or cannot reach the others does not count",
+             or cannot reach the others does not count; if only this node reports that, it cannot \
+             reach the leader",
             refused_writes(&unconfirmed, coordinates(&unconfirmed))
         );
         alarms.push(cluster_alarm("no_majority", Severity::Error, text));

@@ -278,15 +278,20 @@ impl GroupState {
     }
 
     async fn request_turn(&self, attempt: usize, deadline: Instant) -> Result<(), AttemptError> {
-        let target = self.target(attempt, deadline).await;
-        let Some(target) = target else { return Err(AttemptError::Retryable(self.no_leader())) };
+        let Some((target, followed)) = self.find(attempt, deadline).await else {
+            return Err(AttemptError::Retryable(self.no_leader()));
+        };
         match self.engine() {
             Some(engine) if target == self.me => {
                 let turn = tokio::time::timeout_at(deadline, engine.wait_for_turn()).await;
                 let turn = turn.map_err(|_late| AttemptError::Retryable(self.no_quorum()))?;
                 turn.map_err(|error| self.refused(error, &target))
             }
-            _ => self.forward(TURN, &target, &[], deadline).await.map(drop),
+            _ => tokio::select! {
+                biased;
+                turn = self.forward(TURN, &target, &[], deadline) => turn.map(drop),
+                () = self.leader_replaced(&target, followed) => Err(AttemptError::Unknown),
+            },
         }
     }
 

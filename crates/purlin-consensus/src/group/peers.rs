@@ -36,13 +36,14 @@ impl GroupState {
     ///
     /// A member alternates between its own leader and the leader that other nodes report. A removed
     /// member receives no updates and may not know of its removal. It may even consider itself the
-    /// leader.
+    /// leader. Just after a change of leader, it asks no other node, because that might be the old
+    /// leader, which may never reply.
     pub(crate) async fn target(&self, attempt: usize, deadline: Instant) -> Option<NodeName> {
         let hint = || self.leader_hint();
         let Some(engine) = self.engine() else {
             return hint().or_else(|| self.next_contact(&self.contacts.lock()));
         };
-        if attempt.is_multiple_of(2) {
+        if attempt.is_multiple_of(2) || self.has_new_leader(PROBE_TIMEOUT) {
             return engine.leader().or_else(hint);
         }
         if hint().is_none() {

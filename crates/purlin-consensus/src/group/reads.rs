@@ -269,9 +269,9 @@ impl GroupState {
         // A member answers a long poll from its own state, so it needs no leader. If its file is closed,
         // as on a full disk, another member answers.
         let readable = self.member().ok().filter(|engine| engine.rows_fault().is_none());
-        let target = match mode {
-            QueryMode::LongPoll(_) if readable.is_some() => self.me.clone(),
-            _ => self.target(attempt, deadline).await.ok_or_else(no_leader)?,
+        let (target, followed) = match mode {
+            QueryMode::LongPoll(_) if readable.is_some() => (self.me.clone(), None),
+            _ => self.find(attempt, deadline).await.ok_or_else(no_leader)?,
         };
         let here = match mode {
             QueryMode::Linearizable => self.engine().filter(|_| target == self.me),
@@ -285,7 +285,11 @@ impl GroupState {
             None => {
                 let mut body = postcard::to_stdvec(&mode).expect("encoding to memory");
                 body.extend_from_slice(query);
-                let answer = self.call(QUERY, &target, ends, &body).await;
+                let answer = tokio::select! {
+                    biased;
+                    answer = self.call(QUERY, &target, ends, &body) => answer,
+                    () = self.leader_replaced(&target, followed) => return Err(no_leader()),
+                };
                 let answer = answer.ok().and_then(|answer| postcard::from_bytes(&answer).ok());
                 answer.ok_or_else(|| {
                     self.hint.lock().take();

@@ -124,11 +124,17 @@ impl GroupState {
     /// Records a leader change.
     pub(crate) fn leader_changed(&self) {
         self.leader_changes.fetch_add(1, Ordering::Relaxed);
+        self.set_leader_hint(None);
         let mut recent = self.recent.lock();
         recent.push_back(Instant::now());
         if recent.len() > RECENT_MAX {
             recent.pop_front();
         }
+    }
+
+    /// Whether the leader has changed during the last `period`.
+    pub(super) fn has_new_leader(&self, period: Duration) -> bool {
+        self.recent.lock().back().is_some_and(|at| at.elapsed() < period)
     }
 
     /// Returns the group's status, if this node is a member.

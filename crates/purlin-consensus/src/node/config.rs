@@ -26,8 +26,8 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// For one site: a failed leader is replaced within 300 ms. Nodes must never be starved of CPU
-    /// for that long.
+    /// For one site: a leader that stops responding is replaced after about 300 ms. Nodes must never
+    /// be starved of CPU for that long.
     #[must_use]
     pub const fn lan() -> Self {
         Self {
@@ -57,8 +57,8 @@ impl Timing {
 }
 
 impl Default for Timing {
-    /// A failed leader is replaced within 600 ms. If its process has ended and it has served no
-    /// lease read for 2 s, that takes about 200 ms.
+    /// A leader that stops responding is replaced after 600 to 800 ms. If its process has ended and
+    /// it has served no lease read for 2 s, that takes about 200 ms.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(75),

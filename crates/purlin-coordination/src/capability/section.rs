@@ -82,8 +82,8 @@ pub(super) const KEYS: &[KeySpec] = &[
         "raft",
         "timing",
         Kind::Choice(&["default", "lan", "wan"]),
-        "time to replace a failed leader: default 600 ms, lan 300 ms (sensitive to pauses), \
-         wan 5 s; must be the same on all nodes",
+        "time to replace a leader that stops responding: default 700 ms, lan 300 ms \
+         (sensitive to pauses), wan 5 s; must be the same on all nodes",
     )
     .default("default"),
     KeySpec::new(

@@ -75,6 +75,30 @@ fn an_old_lease_read_does_not_delay_a_failover() -> Result<(), Failure> {
     Ok(())
 }
 
+/// A paused leader keeps its connections open, and membership reports it as down only later. The
+/// election ends after at most 800 ms.
+#[test]
+fn a_request_to_a_paused_leader_goes_to_its_successor_at_once() -> Result<(), Failure> {
+    let mut world = three_nodes(1)?;
+    for round in 0..8 {
+        put(&mut world, "a", "key", "before".into())?;
+        let (old, _) = leader(&world).expect("there is a leader");
+        let client = NAMES.into_iter().filter(|name| *name != old).nth(round % 2);
+        let client = client.expect("there are two followers");
+        put(&mut world, client, "key", "before".into())?;
+        let paused_at = world.pause(old, secs(2)).now();
+        if round < 4 {
+            put(&mut world, client, "key", "after".into())?;
+        } else {
+            get(&mut world, client, "key")?;
+        }
+        let outage = world.now() - paused_at;
+        assert!(outage < ms(850), "round {round}: {outage:?}");
+        world.run_for(secs(2))?.until(members(NAMES), secs(10))?;
+    }
+    Ok(())
+}
+
 /// Kills the leader after a write, and returns the time until the next write is done.
 fn kill_leader(world: &mut World) -> Result<Duration, Failure> {
     let (old, _) = leader(world).expect("there is a leader");
