@@ -313,6 +313,18 @@ impl Machine {
 }
 
 impl AppliedState {
+    /// Encodes the state of a machine in memory.
+    fn take_snapshot(&self) -> (SnapshotMeta, io::Result<Bytes>) {
+        let (state, has_ended, mut bytes) = (self.read(), *self.ended.borrow(), Vec::new());
+        let taken = match has_ended {
+            // A snapshot would hide the end of the group from a restarted member.
+            true => Err(io::Error::other("the group has ended")),
+            // Writing to memory fails only for an oversized record. `build_snapshot` logs that.
+            false => state.machine.snapshot(&mut bytes).map(|()| Bytes::from(bytes)),
+        };
+        (state.snapshot_meta(), taken)
+    }
+
     /// Applies `batch` and replies to its proposers.
     fn apply_batch(&self, batch: Vec<EntryResponder<Types>>) -> Result<(), ApplyError> {
         let entries = batch.len() as u64;
@@ -436,16 +448,13 @@ impl RaftStateMachine<Types> for Machine {
             let meta = newest.map(|snapshot| snapshot.meta).unwrap_or_default();
             return Builder { group, meta, taken: Ok(Bytes::new()), snapshots: None };
         }
-        let state = self.applied.read();
         // Reset even if the snapshot fails, so that it is not retried immediately.
         self.applied.bytes_since_snapshot.store(0, Ordering::Relaxed);
-        let meta = state.snapshot_meta();
-        let mut bytes = Vec::new();
-        let taken = match *self.applied.ended.borrow() {
-            // A snapshot would hide the end of the group from a restarted member.
-            true => Err(io::Error::other("the group has ended")),
-            // Writing to memory fails only for an oversized record. `build_snapshot` logs that.
-            false => state.machine.snapshot(&mut bytes).map(|()| Bytes::from(bytes)),
+        // Encoding a large state would stall the other tasks of the runtime's thread.
+        let applied = Arc::clone(&self.applied);
+        let (meta, taken) = match self.snapshots.offload(move || applied.take_snapshot()).await {
+            Ok(snapshot) => snapshot,
+            Err(error) => (SnapshotMeta::default(), Err(error)),
         };
         Builder { group, meta, taken, snapshots: Some(self.snapshots.clone()) }
     }

@@ -210,6 +210,17 @@ async fn a_leader_with_a_hung_machine_transfers_leadership() {
     assert_eq!(world.sum(leader).await, sum + 2);
 }
 
+/// This runtime has one thread, which also runs the test.
+#[tokio::test]
+async fn a_snapshot_does_not_block_the_runtime() {
+    let world = TestCluster::of(1, 1).await;
+    world.add(0, 1).await;
+    world.nodes[0].raft.snapshot("main").await.unwrap();
+    let thread = || *world.groups[0].stale(|adder| adder.snapshot_thread.get().copied()).unwrap();
+    until("the snapshot is encoded", || thread().is_some()).await;
+    assert_ne!(thread(), Some(std::thread::current().id()));
+}
+
 /// If a follower were ahead, a client that reads it and then the leader would go back in time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn no_member_is_ahead_of_its_leader() {

@@ -7,9 +7,10 @@ use std::{
     path::{Path, PathBuf},
     pin::Pin,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
+    thread::ThreadId,
     time::Duration,
 };
 
@@ -45,13 +46,16 @@ pub(crate) struct Adder {
     pub(crate) seen: Vec<u64>,
     /// Lets a test detect when the machine is dropped.
     pub(crate) alive: Arc<()>,
+    /// The thread that encoded the first snapshot.
+    pub(crate) snapshot_thread: OnceLock<ThreadId>,
 }
 
 impl Default for Adder {
     fn default() -> Self {
         static LAST: AtomicU64 = AtomicU64::new(0);
         let instance = LAST.fetch_add(1, Ordering::SeqCst) + 1;
-        Self { instance, sums: BTreeMap::new(), seen: Vec::new(), alive: Arc::default() }
+        let (alive, snapshot_thread) = Default::default();
+        Self { instance, sums: BTreeMap::new(), seen: Vec::new(), alive, snapshot_thread }
     }
 }
 
@@ -85,6 +89,7 @@ impl Machine for Adder {
     }
 
     fn snapshot(&self, into: &mut SnapshotWriter<'_>) -> io::Result<()> {
+        self.snapshot_thread.get_or_init(|| std::thread::current().id());
         into.many(self.sums.iter().map(|(name, sum)| (name.clone(), *sum)))?;
         into.many(self.seen.iter().copied())
     }
