@@ -24,25 +24,25 @@ const WINDOW: Duration = Duration::from_secs(5);
 const WINDOWS_A_MINUTE: usize = 12;
 
 /// The operations a second that each node starts. At these rates, the histories of keys and tables
-/// are full after about 12 minutes.
+/// are full after about 20 minutes, and two cores are not saturated.
 const RATES: [(Load, f64); 17] = [
-    (Load::Calls, 200.0),
-    (Load::Topics, 100.0),
-    (Load::Presence, 20.0),
-    (Load::Data, 50.0),
-    (Load::Flags, 2.0),
-    (Load::Cache, 100.0),
-    (Load::Names, 20.0),
-    (Load::Children, 10.0),
-    (Load::Keys, 50.0),
-    (Load::Locks, 10.0),
-    (Load::Shards, 20.0),
-    (Load::Jobs, 30.0),
-    (Load::Workflows, 5.0),
-    (Load::Events, 30.0),
-    (Load::Truncations, 5.0),
-    (Load::Tables, 20.0),
-    (Load::Pipelines, 10.0),
+    (Load::Calls, 100.0),
+    (Load::Topics, 50.0),
+    (Load::Presence, 5.0),
+    (Load::Data, 10.0),
+    (Load::Flags, 1.0),
+    (Load::Cache, 30.0),
+    (Load::Names, 5.0),
+    (Load::Children, 3.0),
+    (Load::Keys, 30.0),
+    (Load::Locks, 3.0),
+    (Load::Shards, 6.0),
+    (Load::Jobs, 10.0),
+    (Load::Workflows, 2.0),
+    (Load::Events, 10.0),
+    (Load::Truncations, 2.0),
+    (Load::Tables, 6.0),
+    (Load::Pipelines, 3.0),
 ];
 
 /// With the defaults, jobs stay for a day, and some logs are compacted less often than once in a
@@ -50,7 +50,7 @@ const RATES: [(Load, f64); 17] = [
 const SETTINGS: &[&str] = &[
     "work.retention=2m",
     // Some ended jobs move to the history on disk before they expire.
-    "work.ended_in_memory=5000",
+    "work.ended_in_memory=2000",
     "raft.snapshot_every=2000",
     "raft.keep_behind=500",
     "raft.checkpoint_bytes=1MiB",
@@ -160,10 +160,14 @@ fn failed(samples: &[Sample]) -> u64 {
 fn describe(samples: &[Sample]) -> String {
     let [memory, disk, descriptors] = [0, 1, 2].map(|at| Median::of(&peaks(samples, at)).most);
     let latency = Median::of(&RATES.map(|(load, _)| p99_ms(samples, load))).value;
+    let all = samples.iter().flat_map(|sample| &sample.summaries);
+    let mut errors = all.filter_map(|(load, it)| Some((load, it.first_error.as_ref()?)));
+    let first = errors.next().map(|(load, error)| format!(" ({load:?}: {error})"));
     format!(
         "up to {memory:.1} MB of memory, {disk:.1} MB on disk and {descriptors} descriptors; \
-         median p99 {latency:.2} ms; {} operations failed",
-        failed(samples)
+         median p99 {latency:.2} ms; {} operations failed{}",
+        failed(samples),
+        first.unwrap_or_default()
     )
 }
 

@@ -251,7 +251,7 @@ async fn shards(node: &Node) -> Fallible<Operation> {
     let store = retry(async || node.shards().create("load", 2).await).await?;
     retry(async || store.scan("", None, 1).await).await?;
     Ok(operation(node, store, async |store, turn| {
-        store.put(&turn.key(), padding(2)).await?;
+        store.put(&turn.key(), padding(6)).await?;
         Ok(())
     }))
 }
@@ -318,7 +318,7 @@ async fn tables(node: &Node) -> Fallible<Operation> {
         let (table, key) = (&state.1, turn.key());
         let increment = state.0.transact(async |tx| {
             let count = tx.get(table, &key).await?.map_or(0, |row| row.count) + 1;
-            tx.put(table, &Counter { key: key.clone(), count, padding: padding(2) })?;
+            tx.put(table, &Counter { key: key.clone(), count, padding: padding(6) })?;
             Ok::<_, TableError>(())
         });
         Ok(increment.await?)
@@ -333,7 +333,7 @@ async fn pipelines(node: &Node) -> Fallible<Operation> {
     let pipeline = node.pipelines().start(pipeline.to(TableSink::new(node.tables(), "copies")))?;
     Ok(operation(node, (scope, table, pipeline), async |state, turn| {
         let (scope, table, _) = &*state;
-        let row = Counter { key: turn.key(), count: turn.number, padding: padding(2) };
+        let row = Counter { key: turn.key(), count: turn.number, padding: padding(6) };
         append(scope, &row.key, serde_json::to_vec(&row)?, true).await?;
         while table.get_local(&row.key)?.is_none_or(|copy| copy.count < row.count) {
             tokio::time::sleep(RETRY_DELAY).await;
