@@ -103,6 +103,9 @@ struct Inner {
     cluster: Cluster,
     #[cfg(feature = "data")]
     access: access::Records,
+    /// A copy of the host's service. Searching the host for it would slow down each lookup of a name.
+    #[cfg(feature = "names")]
+    dist: OnceLock<purlin_names::Dist>,
     /// The tasks that store the history and the members. They end when the node is dropped.
     _recorders: tokio::task::JoinSet<()>,
     /// The runtime for tasks that an accessor starts.

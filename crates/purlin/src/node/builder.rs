@@ -344,6 +344,8 @@ impl NodeBuilder {
         let inner = Inner {
             #[cfg(feature = "data")]
             access: super::access::Records::default(),
+            #[cfg(feature = "names")]
+            dist: OnceLock::new(),
             _recorders: recorders,
             runtime: tokio::runtime::Handle::current(),
             started: clock.now(),

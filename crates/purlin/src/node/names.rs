@@ -30,6 +30,10 @@ impl Node {
     /// Level 2: the service underlying names, groups and presence, with its statistics.
     #[must_use]
     pub fn dist(&self) -> &Dist {
-        self.built_in::<NamesCapability>()
+        // The first use starts the service, which must not happen while the cell is locked.
+        self.inner.dist.get().unwrap_or_else(|| {
+            let dist = self.built_in::<NamesCapability>();
+            self.inner.dist.get_or_init(|| dist.clone())
+        })
     }
 }
