@@ -2,9 +2,11 @@
 //!
 //! Every statement is a whole transaction in one round trip, so a paused node keeps no lock.
 
+mod fields;
 mod mirror;
 
 use std::{
+    borrow::Cow,
     fmt::Display,
     sync::atomic::{AtomicBool, Ordering},
 };
@@ -16,6 +18,7 @@ use serde_json::{Value, json};
 use sqlx::{Row as _, postgres::PgRow};
 use tokio::sync::Mutex;
 
+use self::fields::{FIELDS, Fields};
 use super::{Field, History, Moved, Rows};
 use crate::{
     Work,
@@ -32,8 +35,6 @@ const FORMAT: u8 = 1;
 const IS_MOVED: &str = "page IS NOT NULL AND expires_at > now()";
 /// The size after which a page takes no further row.
 const PAGE_BYTES: usize = 4 << 20;
-/// The end of the year 9999. Later times are stored as this time.
-const TIME_MS_MAX: u64 = 253_402_300_799_000;
 
 /// The columns after `id`.
 const COLUMNS: [&str; 23] = [
@@ -62,18 +63,12 @@ const COLUMNS: [&str; 23] = [
     "page",
 ];
 
-/// Converts the fields of [`row`] to `id` and the [`COLUMNS`].
+/// Converts the [`FIELDS`] to `id` and the [`COLUMNS`].
 const VALUES: &str = "id, kind, queue, state, workflow, purlin_jobs_json(args),
     purlin_jobs_json(result), error, attempt, tries, priority, tenant, unique_key, tags,
     purlin_jobs_json(metadata), parent, node, to_timestamp(created_at), to_timestamp(run_at),
     to_timestamp(started_at), to_timestamp(ended_at), to_timestamp(expires_at), fingerprint,
     decode(page, 'base64')";
-
-const FIELDS: &str = "id bigint, kind text, queue text, state text, workflow bool, args text,
-    result text, error text, attempt bigint, tries bigint, priority smallint, tenant text,
-    unique_key text, tags text[], metadata text, parent bigint, node text, created_at float8,
-    run_at float8, started_at float8, ended_at float8, expires_at float8, fingerprint bigint,
-    page text";
 
 struct PostgresRows {
     database: Database,
@@ -223,7 +218,8 @@ impl Rows for PostgresRows {
 /// does so, and returns a row, only if the statement `lock` returns one. It replaces only the rows
 /// that meet the condition `replaces`.
 fn write(lock: &str, jobs: &[JobRecord], replaces: &str, missing: &[JobId]) -> String {
-    let rows = literal(&Value::from_iter(jobs.iter().map(row)).to_string());
+    let rows = serde_json::to_string(&Vec::from_iter(jobs.iter().map(Fields::of)));
+    let rows = literal(&rows.expect("all keys are strings"));
     let (columns, missing) = (COLUMNS.join(", "), id_array(missing));
     let new = COLUMNS.map(|column| format!("excluded.{column}")).join(", ");
     format!(
@@ -240,28 +236,9 @@ fn write(lock: &str, jobs: &[JobRecord], replaces: &str, missing: &[JobId]) -> S
     )
 }
 
-fn row(record: &JobRecord) -> Value {
-    let job = &record.detail.job;
-    let seconds = |ms: u64| ms.min(TIME_MS_MAX) as f64 / 1e3;
-    json!({
-        "id": job.id, "kind": text(&job.kind), "queue": text(&job.queue), "state": job.state,
-        "workflow": job.workflow, "args": text(&job.args), "result": job.result.as_deref().map(text),
-        "error": job.error.as_deref().map(text), "attempt": job.attempt, "tries": job.tries,
-        "priority": job.priority, "tenant": job.tenant.as_deref().map(text),
-        "unique_key": job.unique_key.as_deref().map(text),
-        "tags": Vec::from_iter(job.tags.iter().map(|tag| text(tag))),
-        "metadata": job.metadata.as_deref().map(text), "parent": job.parent,
-        "node": job.node.as_deref().map(text), "created_at": seconds(job.created_at),
-        "run_at": seconds(job.run_at), "started_at": job.started_at.map(seconds),
-        "ended_at": job.ended_at.map(seconds), "expires_at": record.expires_at.map(seconds),
-        "fingerprint": record.fingerprint.cast_signed(),
-        "page": record.page.as_ref().map(|page| STANDARD.encode(page.as_slice())),
-    })
-}
-
 /// Replaces NUL, which PostgreSQL refuses in text.
-fn text(value: &str) -> String {
-    value.replace('\0', "\u{fffd}")
+fn text(value: &str) -> Cow<'_, str> {
+    if value.contains('\0') { value.replace('\0', "\u{fffd}").into() } else { value.into() }
 }
 
 /// Returns an SQL expression with the value `text`.
