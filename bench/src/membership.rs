@@ -44,8 +44,11 @@ pub(crate) fn cases() -> Vec<Case> {
         Case::Measurement(Measurement {
             name: "membership-1000",
             about: "time until membership converges when 1,000 simulated nodes join through one seed",
-            rows: &[LimitRow { name: "membership-join-1000", unit: "s", limit: 30.0 }],
-            read: at_1000,
+            rows: &[
+                LimitRow { name: "membership-join-1000", unit: "s", limit: 30.0 },
+                LimitRow { name: "membership-overlay-1000", unit: "s", limit: 30.0 },
+            ],
+            read: |_, _| Ok(vec![vec![join_time(false)?], vec![join_time(true)?]]),
         }),
     ]
 }
@@ -83,10 +86,10 @@ fn detection_time(world: &mut World) -> Duration {
     })
 }
 
-fn at_1000(_: &Harness, _: bool) -> Result<Readings, Failure> {
+/// With `is_sparse`, members learn of each other by gossip and not by a connection, as on the overlay.
+fn join_time(is_sparse: bool) -> Result<f64, Failure> {
     let mut world = World::new(1, MANY, lan());
-    // As on the overlay, members learn of each other by gossip and not by a connection.
-    world.is_sparse = true;
+    world.is_sparse = is_sparse;
     for node in 1..MANY {
         world.meet(node, 0);
     }
@@ -98,5 +101,5 @@ fn at_1000(_: &Harness, _: bool) -> Result<Readings, Failure> {
         }
         world.run_for(Duration::from_millis(100));
     }
-    Ok(vec![vec![(world.now - started).as_secs_f64()]])
+    Ok((world.now - started).as_secs_f64())
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::case::{
     Bar, Case, Comparison, Contender, LimitRow, Measurement, Readings, RowSpec, Unit, contender,
-    rate,
+    rate, reported,
 };
 use crate::deployment::{Deployment, Process};
 use crate::failure::Failure;
@@ -170,7 +170,7 @@ const BESIDE_LIBRARIES: [Comparison; 6] = [
     beside_libraries!("postgres", on_postgres, "batched"),
 ];
 
-const MEASUREMENTS: [Measurement; 4] = [
+const MEASUREMENTS: [Measurement; 5] = [
     Measurement {
         name: "jobs-start",
         about: "time from the call of enqueue until the handler starts, on an idle queue",
@@ -202,6 +202,18 @@ const MEASUREMENTS: [Measurement; 4] = [
         about: "jobs-batched with the PostgreSQL store on one node",
         rows: &[LimitRow { name: "jobs-store-postgres", unit: "jobs/s", limit: f64::INFINITY }],
         read: |harness, quick| median_rate(on_postgres(harness, "batched")?, quick),
+    },
+    Measurement {
+        name: "jobs-no-history",
+        about: "jobs-batched with work.history = false, on the embedded and the PostgreSQL store",
+        rows: &[
+            reported("jobs-no-history-embedded", "jobs/s"),
+            reported("jobs-no-history-postgres", "jobs/s"),
+        ],
+        read: |harness, quick| {
+            let embedded = median_rate(embedded(harness, "no-history")?, quick)?;
+            Ok([embedded, median_rate(on_postgres(harness, "no-history")?, quick)?].concat())
+        },
     },
 ];
 

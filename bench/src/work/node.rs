@@ -71,6 +71,8 @@ async fn start(arguments: &Arguments) -> Fallible<Node> {
         .join(arguments.rest(4))
         .data_dir(format!("{folder}/{name}"))
         .set("work.store", store);
+    let has_history = arguments.text(3)? != "no-history";
+    let builder = if has_history { builder } else { builder.set("work.history", "false") };
     let builder = match store {
         "replicated" => builder.raft_voters(VOTERS),
         "postgres" => builder.set("work.postgres_url_file", format!("{folder}/url")),
@@ -94,7 +96,7 @@ impl Client {
     /// Registers the handlers, with as many slots as the clients have jobs in flight.
     async fn register(work: Work, load: &str) -> Fallible<Self> {
         let (clients, batch) = match load {
-            "batched" => (BATCH_CLIENTS, BATCH),
+            "batched" | "no-history" => (BATCH_CLIENTS, BATCH),
             "start" | "one-workflow" => (1, 1),
             _ => (CLIENTS, 1),
         };
