@@ -2,7 +2,7 @@
 //!
 //! A follower that acknowledges a request promises not to vote for some time, and the leader's lease
 //! rests on that promise. openraft always waits for `election_max`. But only lease reads need the
-//! lease, so a leader asks for a [`Lease::Short`] unless it has recently served one.
+//! lease, so a leader asks for a [`Lease::Short`] unless it has recently served a lease read.
 //!
 //! If the promise has ended and membership reports the leader as down, a member votes *early*: it
 //! skips openraft's wait. Membership can be wrong, so it only decides when an early vote is useful.

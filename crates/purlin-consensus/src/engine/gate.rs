@@ -18,8 +18,8 @@ use super::{EngineConfig, failover::Lease, runtime::ValueReceiver, types::Types}
 /// The usable fraction of the time during which followers refuse to vote for another candidate. The
 /// remaining tenth allows for clock drift.
 const LEASE_PARTS: (u32, u32) = (9, 10);
-/// For how many long leases after a lease read the leader keeps asking for them. The number is a
-/// guess: a reader that is rarer than this gains little from the longer lease.
+/// After a lease read, the leader asks for long leases for this many times their length. The number
+/// is a guess: less frequent reads gain little from a long lease.
 const LONG_LEASES_AFTER_A_READ: u32 = 5;
 
 /// Decides whether a group's leader may serve lease reads and whether it may send.
