@@ -1,6 +1,7 @@
 //! Sends commands to the leader, and retries them only when that is safe.
 
-use std::{pin::pin, time::Duration};
+use std::pin::{Pin, pin};
+use std::time::Duration;
 
 use bytes::Bytes;
 use purlin_cluster::MemberCallError;
@@ -211,19 +212,33 @@ impl GroupState {
                 _ => self.forward(PROPOSE, &target, request, ends).await,
             }
         });
+        if !is_repeatable {
+            return answered.await;
+        }
+        // If the leader is replaced, a retry determines the outcome.
+        let answer = self.unless_replaced(&target, followed, answered).await;
+        answer.unwrap_or(Err(AttemptError::Unknown))
+    }
+
+    /// Waits for the `reply` of `target`. Returns `None` once another node leads, because a deposed
+    /// leader may be partitioned and never reply.
+    pub(super) async fn unless_replaced<T>(
+        &self,
+        target: &NodeName,
+        followed: Option<NodeName>,
+        reply: Pin<&mut impl Future<Output = T>>,
+    ) -> Option<T> {
         tokio::select! {
             biased;
-            result = answered => result,
-            // The target is no longer the leader, and may be partitioned and never reply. A retry
-            // determines the outcome.
-            () = self.leader_replaced(&target, followed), if is_repeatable => Err(AttemptError::Unknown),
+            reply = reply => Some(reply),
+            () = self.leader_replaced(target, followed) => None,
         }
     }
 
     /// Waits until this member follows a leader other than `target` and `followed`, its leader when
     /// the request was sent. The two differ if `followed` was stale and another node named
     /// `target`.
-    pub(super) async fn leader_replaced(&self, target: &NodeName, followed: Option<NodeName>) {
+    async fn leader_replaced(&self, target: &NodeName, followed: Option<NodeName>) {
         let Some(engine) = self.engine() else { return std::future::pending().await };
         let mut changes = engine.watch_leadership();
         loop {
@@ -287,11 +302,11 @@ impl GroupState {
                 let turn = turn.map_err(|_late| AttemptError::Retryable(self.no_quorum()))?;
                 turn.map_err(|error| self.refused(error, &target))
             }
-            _ => tokio::select! {
-                biased;
-                turn = self.forward(TURN, &target, &[], deadline) => turn.map(drop),
-                () = self.leader_replaced(&target, followed) => Err(AttemptError::Unknown),
-            },
+            _ => {
+                let turn = pin!(self.forward(TURN, &target, &[], deadline));
+                let turn = self.unless_replaced(&target, followed, turn).await;
+                turn.ok_or(AttemptError::Unknown)?.map(drop)
+            }
         }
     }
 

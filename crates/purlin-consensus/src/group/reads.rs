@@ -1,5 +1,6 @@
 //! Reads and remote queries: obtains the read index and finds a member to answer.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use purlin_cluster::Phase;
@@ -172,13 +173,8 @@ impl GroupState {
                 },
             }
         };
-        let indexed = tokio::select! {
-            biased;
-            indexed = requested => indexed?,
-            // A deposed leader may be partitioned and never reply.
-            () = self.leader_replaced(&target, followed) => return Err(no_leader()),
-        };
-        match indexed {
+        let indexed = self.unless_replaced(&target, followed, pin!(requested)).await;
+        match indexed.ok_or_else(no_leader)?? {
             ReadIndexReply::At(index) => Ok(index),
             ReadIndexReply::NotLeader(leader) => {
                 self.set_leader_hint(leader);
@@ -285,12 +281,10 @@ impl GroupState {
             None => {
                 let mut body = postcard::to_stdvec(&mode).expect("encoding to memory");
                 body.extend_from_slice(query);
-                let answer = tokio::select! {
-                    biased;
-                    answer = self.call(QUERY, &target, ends, &body) => answer,
-                    () = self.leader_replaced(&target, followed) => return Err(no_leader()),
-                };
-                let answer = answer.ok().and_then(|answer| postcard::from_bytes(&answer).ok());
+                let answer = pin!(self.call(QUERY, &target, ends, &body));
+                let answer = self.unless_replaced(&target, followed, answer).await;
+                let answer = answer.ok_or_else(no_leader)?.ok();
+                let answer = answer.and_then(|answer| postcard::from_bytes(&answer).ok());
                 answer.ok_or_else(|| {
                     self.hint.lock().take();
                     no_leader()
