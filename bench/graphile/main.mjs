@@ -28,7 +28,7 @@ await run({
   logger,
   noHandleSignals: true,
   crontab: "",
-  taskList: { nothing: () => void (handled += 1) },
+  taskList: { nothing: () => { handled += 1; } },
   preset: {
     worker: {
       concurrentJobs: 24,

@@ -22,8 +22,7 @@ pub(crate) fn scripts(checkout: &Checkout, programs: &Path) -> Result<(), Failur
         }
         execute(&mut command)
     };
-    let biome = "lint --config-path xtask/biome.jsonc --error-on-warnings";
-    lint("biome", biome, &["js", "mjs", "ts"])?;
+    lint("biome", "lint --error-on-warnings", &["js", "mjs", "ts"])?;
     lint("ruff", "check --config xtask/ruff.toml --no-cache", &["py"])
 }
 

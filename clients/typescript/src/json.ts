@@ -4,6 +4,7 @@
 const ESCAPE_QUOTE_OR_NUMBER = /\\.|"|-?\d[\d.eE+-]*/g;
 
 /** Parses JSON. An integer that a `number` cannot hold exactly becomes a `bigint`. */
+// biome-ignore lint/suspicious/noExplicitAny: like `JSON.parse`, the caller states the type.
 export function parse(text: string): any {
   if (!/\d{16}/.test(text)) return JSON.parse(text);
   const marker = newMarker();

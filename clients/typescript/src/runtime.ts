@@ -353,6 +353,7 @@ class ResumingStream<T> implements Stream<T> {
 }
 
 /** Yields the complete events of one connection, until it ends, breaks or stays idle. */
+// biome-ignore lint/suspicious/noExplicitAny: the generated methods state the type.
 async function* parseEvents(response: http.IncomingMessage, idleMs: number): AsyncGenerator<Event<any>> {
   const [chunks, decoder] = [response[Symbol.asyncIterator](), new TextDecoder()];
   let [rest, fields] = ["", new Map<string, string>()];
@@ -418,6 +419,7 @@ async function readBody(response: http.IncomingMessage): Promise<Uint8Array> {
   return Buffer.concat(chunks);
 }
 
+// biome-ignore lint/suspicious/noExplicitAny: the generated methods state the type.
 function decode(text: string, isRead: boolean): any {
   try {
     return parse(text);

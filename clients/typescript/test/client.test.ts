@@ -27,6 +27,7 @@ function response(status: string, body: string): string {
 /** Starts a server that sends each response to one connection, and records the heads of the requests. */
 async function mock(...responses: string[]) {
   const heads: string[] = [];
+  // biome-ignore lint/suspicious/noExplicitAny: only two methods of the socket are used.
   const server = createServer((socket: any) =>
     socket.once("data", (head: unknown) => socket.end(responses[heads.push(String(head)) - 1] ?? "")),
   );
@@ -37,7 +38,7 @@ async function mock(...responses: string[]) {
 test("odd names and bytes arrive unchanged", async () => {
   for (const name of ODD_NAMES) {
     await client.maps.putField("ts", name, new Uint8Array([255, 0, 10]));
-    assert.deepEqual([...(await client.maps.field("ts", name))!.data], [255, 0, 10]);
+    assert.deepEqual([...((await client.maps.field("ts", name))?.data ?? [])], [255, 0, 10]);
     assert.deepEqual((await client.maps.get("ts")).entries.map((entry) => entry.key), [name]);
     await client.maps.removeField("ts", name);
     assert.equal(await client.maps.field("ts", name), null);

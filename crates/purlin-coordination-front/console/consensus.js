@@ -42,7 +42,7 @@ function startGroupSummary() {
       (row, one) => {
         const worst = [...(one.leaderReport?.followers ?? [])].sort((a, b) => b.lag - a.lag)[0];
         const lag = !one.leader ? "–" : worst?.lag ? `${count(worst.lag)} (${worst.node})` : "0";
-        [one.name, one.leader ?? "no leader", one.best.voters.join(", ") || "not initialised", lag].forEach((text, n) => setText(row.children[n], printable(text)));
+        [one.name, one.leader ?? "no leader", one.best.voters.join(", ") || "not initialised", lag].forEach((text, n) => { setText(row.children[n], printable(text)); });
       });
   };
   whenShown("overview", poller({ page: "overview", note: byId("summary-note"), load: () => request("/v1/raft/groups?everywhere=true"), draw }));

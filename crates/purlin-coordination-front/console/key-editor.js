@@ -14,6 +14,7 @@ const showFailure = (text) => showNote(byId("edit-error"), mayBeSaved ? `${text}
 
 /** A key that is deleted and created again repeats its versions, so the revision of its last write is compared too. */
 const unchanged = (key, entry) => [{ key, version: entry?.version ?? 0 }, { key, modified: entry?.modified ?? 0 }];
+// biome-ignore lint/suspicious/noThenProperty: the API names this field.
 const transaction = (key, entry, operation) => JSON.stringify({ if: unchanged(key, entry), then: [operation], else: [{ get: key }] });
 
 /** Returns the bytes in the form. Throws if they are not valid in `encoding`. */

@@ -106,7 +106,7 @@ const pollers = [
   poller({ page: "subscriptions", note: byId("subscriptions-note"), load: () => request(`${scopePath(view.scope)}/subscriptions`), draw }),
   poller({ page: "subscriptions", note: byId("dead-letters-note"), load: loadLetters, draw: drawLetters }),
 ];
-const refresh = () => pollers.forEach((poll) => poll());
+const refresh = () => { for (const poll of pollers) poll(); };
 
 function show() {
   const previous = view;

@@ -56,7 +56,8 @@ async function readFlags() {
 
 /** Builds the rollout editor: off, on, or a percentage with a linked slider and number field. */
 function rolloutBox(then, changed, label) {
-  const name = `rollout-${rollouts += 1}`;
+  rollouts += 1;
+  const name = `rollout-${rollouts}`;
   const radio = (value, text) => h("label", {}, h("input", { type: "radio", name, value, checked: kind(then) === value, onchange: notify }), text);
   const slider = h("input", { type: "range", min: "0", max: "100", step: "1", value: String(percentOf(then)), "aria-label": `${label}: percent`, oninput: () => move(slider.value, number) });
   const number = h("input", { type: "number", min: "0", max: "100", step: "0.01", value: String(percentOf(then)), "aria-label": `${label}: percent, exactly`, oninput: () => move(number.value, slider) });
@@ -91,6 +92,7 @@ function drawRules() {
     text("with attributes", attributeText(rule.attributes), "country=de|at, plan=pro", (value) => { rule.attributes = attributesOf(value); }, "text", "wide"),
     text("from", localTime(rule.from), "", (value) => { rule.from = value ? new Date(value).getTime() : null; }, "datetime-local"),
     text("until", localTime(rule.until), "", (value) => { rule.until = value ? new Date(value).getTime() : null; }, "datetime-local"),
+    // biome-ignore lint/suspicious/noThenProperty: the API names this field.
     h("div", { class: "wide" }, rolloutBox(rule.then, (then) => { rule.then = then; edited(); }, `Rule ${at + 1} rollout`)))));
 }
 
@@ -283,6 +285,7 @@ function startFlags() {
   byId("flag-description").addEventListener("input", edited);
   byId("flag-name").addEventListener("input", edited);
   byId("rule-add").addEventListener("click", () => {
+    // biome-ignore lint/suspicious/noThenProperty: the API names this field.
     draft.rules.push({ actors: [], groups: [], attributes: {}, from: null, until: null, then: "on" });
     edited(); drawRules();
     byId("flag-rules").lastElementChild.querySelector("input").focus();

@@ -102,7 +102,8 @@ function reveal(id) {
 }
 
 async function runReview() {
-  const run = latestRun += 1;
+  latestRun += 1;
+  const run = latestRun;
   setText(byId("review-note"), "collecting facts from all members");
   try {
     checks ??= new Map((await request("/v1/review/checks")).checks.map((check) => [check.id, check]));

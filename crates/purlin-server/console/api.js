@@ -122,7 +122,8 @@ async function run() {
 }
 
 async function connect(opened) {
-  const mine = controller = new AbortController();
+  const mine = new AbortController();
+  controller = mine;
   const open = opened.map(({ path, lastId }) => `open=${encodeURIComponent(lastId ? `${path}#${lastId}` : path)}`).join("&");
   let idleTimer = null;
   const received = () => {
@@ -147,8 +148,7 @@ async function connect(opened) {
       if (done) return;
       received();
       rest += value;
-      let at;
-      while ((at = rest.indexOf("\n\n")) >= 0) {
+      for (let at = rest.indexOf("\n\n"); at >= 0; at = rest.indexOf("\n\n")) {
         dispatch(opened, rest.slice(0, at));
         rest = rest.slice(at + 2);
       }

@@ -76,7 +76,7 @@ function drawChart(panel, chart, nodes) {
   const top = axisTop(Math.max(0, ...lines.flatMap(({ line }) => line.map(([, value]) => value))), chart.base);
   const start = state.end - state.windowMs, time = start + (state.pointer ?? 1) * state.windowMs;
   const position = ([at, value]) => `${((at - start) / state.windowMs * WIDTH).toFixed(1)} ${(HEIGHT - value / top * HEIGHT).toFixed(1)}`;
-  const label = (selector, texts) => texts.forEach((text, index) => setText(panel.querySelector(selector).children[index], text));
+  const label = (selector, texts) => texts.forEach((text, index) => { setText(panel.querySelector(selector).children[index], text); });
   label(".y-axis", [top, top / 2, 0].map((value) => (value ? chart.format(value).replace(".0", "") : "0")));
   label(".x-axis", [start, start + state.windowMs / 2, state.end].map(clock));
   // `h0` makes a single point visible.

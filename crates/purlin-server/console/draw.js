@@ -30,6 +30,7 @@ export function showNote(node, text) {
 export const tag = (state, text) => h("span", { class: "tag", "data-state": state }, text);
 
 /** Escapes invisible characters and those that change the text direction. */
+// biome-ignore lint/suspicious/noControlCharactersInRegex: they are what it escapes.
 export const printable = (text) => text.replace(/[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u200b-\u200f\u202a-\u202e\u2060-\u2069\ufeff]/g, (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`);
 
 /** Orders names so that n2 comes before n10. */

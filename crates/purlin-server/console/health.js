@@ -71,8 +71,9 @@ function drawBreakers({ nodes, missing }) {
       const [, states, ...totals] = row.children, byState = Map.groupBy(group, (guard) => guard.breaker);
       states.replaceChildren(...Object.entries(BREAKER_TONES).filter(([state]) => byState.has(state)).map(([state, tone]) =>
         h("p", {}, tag(tone, state.replace("_", "-")), ` on ${nameList(byState.get(state).map((guard) => guard.node))}`)));
-      ["successes", "failures", "late", "refusals", "breaker_opened"].forEach((field, index) =>
-        setText(totals[index], count(group.reduce((sum, guard) => sum + guard[field], 0))));
+      ["successes", "failures", "late", "refusals", "breaker_opened"].forEach((field, index) => {
+        setText(totals[index], count(group.reduce((sum, guard) => sum + guard[field], 0)));
+      });
     });
 }
 
@@ -84,6 +85,6 @@ export function startHealth() {
     ["/v1/chaos", drawFaults, byId("faults-note")],
     ["/v1/guards", drawBreakers, byId("breakers-note")],
   ].map(([path, draw, note]) => poller({ page: "health", note, load: () => request(path), draw, intervalMs }));
-  whenShown("health", () => pollers.forEach((refresh) => refresh()));
+  whenShown("health", () => { for (const refresh of pollers) refresh(); });
   startMatrix();
 }

@@ -20,7 +20,7 @@ const listeners = new Map();
 /** Calls `show(data)` for each event called `name` of the stream `/v1/live`. */
 export function whenLive(name, show) { listeners.set(name, [...listeners.get(name) ?? [], show]); }
 
-export const showLive = (name, data) => listeners.get(name)?.forEach((show) => show(data));
+export function showLive(name, data) { for (const show of listeners.get(name) ?? []) show(data); }
 
 /** Whether the server has the page called `name`. That depends on its features. */
 export const hasPage = (name) => Boolean(byId(`nav-${name}`));
@@ -38,5 +38,5 @@ export function showPage() {
   byId(`nav-${LINK_OF[name] ?? name}`).setAttribute("aria-current", "page");
   if (current !== name) hidden.get(current)?.();
   current = name;
-  shown.get(name)?.forEach((start) => start());
+  for (const start of shown.get(name) ?? []) start();
 }

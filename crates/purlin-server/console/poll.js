@@ -23,7 +23,10 @@ export function poller({ page, note, load, draw, intervalMs = () => 2000 }) {
     } catch (error) {
       if (call !== latest) return;
       // The node was compiled without this panel's capability.
-      if (error.problem?.code === "no_such_route") return void (note.closest("section").hidden = true);
+      if (error.problem?.code === "no_such_route") {
+        note.closest("section").hidden = true;
+        return;
+      }
       note.className = "bad";
       setText(note, printable(`${loadedFor === location.hash ? `not updated since ${clock(loadedAt)}` : "not loaded"}: ${error.message}`));
     }

@@ -57,8 +57,7 @@ export function drawTopology(members, links, own) {
   const scale = shown.length > 8 ? 0.56 : shown.length > 5 ? 0.68 : shown.length > 3 ? 0.78 : 1;
   const at = new Map(shown.map((m, i) => [m.name, spots[i]]));
 
-  const pairs = [];
-  shown.forEach((a, i) => shown.slice(i + 1).forEach((b) => hasLink(links, a.name, b.name) && pairs.push([a, b])));
+  const pairs = shown.flatMap((a, i) => shown.slice(i + 1).filter((b) => hasLink(links, a.name, b.name)).map((b) => [a, b]));
   reconcile(layers.links, pairs, ([a, b]) => `${a.name} ${b.name}`,
     () => s("g", { class: "link-pair" }, ...[0, 1].map(() => s("g", { class: "link-half" }, s("line", { class: "link-edge" }), s("line", { class: "link" })))),
     (node, [a, b]) => {

@@ -33,7 +33,10 @@ export const compact = (json) => json.match(TOKEN).join("");
 
 export function indent(json) {
   let depth = 0;
-  const line = (change) => `\n${"  ".repeat(Math.min(depth += change, INDENTS_MAX))}`;
+  const line = (change) => {
+    depth += change;
+    return `\n${"  ".repeat(Math.min(depth, INDENTS_MAX))}`;
+  };
   return json.match(TOKEN).map((token, at, all) => {
     if (opens(token)) return closes(all[at + 1]) ? token : token + line(1);
     if (closes(token)) return opens(all[at - 1]) ? token : line(-1) + token;

@@ -100,7 +100,7 @@ function draw(report) {
   takeSample();
   const points = series(queues), total = (state) => sum(queues, (queue) => queue.counts[state]), figures = byId("queues-figures");
   const values = [recentRate(points, 0), recentRate(points, 1), ...["running", "available", "parked"].map((state) => count(total(state)))];
-  figures.querySelectorAll(".number").forEach((number, index) => setText(number, values[index]));
+  figures.querySelectorAll(".number").forEach((number, index) => { setText(number, values[index]); });
   figures.hidden = byId("throughput-panel").hidden = !queues.length;
   byId("queues-empty").hidden = queues.length > 0;
   setText(byId("throughput-note"), `the last minute while this page is open; peak ${rate(peak(points))}/s`);
