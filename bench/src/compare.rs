@@ -36,7 +36,12 @@ pub(crate) fn run(
     for case in &now.cases {
         let (shared, added): (Vec<_>, _) =
             wanted(case).into_iter().partition(|row| before.has(row));
-        changes.extend(measure(&case.0, shared, [&before, &now], progress)?);
+        let measured = Changes(measure(&case.0, shared, [&before, &now], progress)?);
+        if !measured.0.is_empty() {
+            // A comparison takes long, so an interrupted one must not lose its verdicts.
+            progress.note(&measured.table(revision));
+        }
+        changes.extend(measured.0);
         changes.extend(added.into_iter().map(|row| Change::new(row, Verdict::Added)));
     }
     let removed = before.cases.iter().flat_map(wanted).filter(|row| !now.has(row));
