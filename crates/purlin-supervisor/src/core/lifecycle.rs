@@ -55,12 +55,14 @@ impl Core {
         }
         let placement = child.placement.as_ref().map(|(_, placement)| placement);
         let placement = placement.filter(|placement| placement.spec == request.version);
-        let is_move = match &request.cause {
-            Cause::Drained(from) | Cause::Rebalanced(from) => placement.is_some_and(|placement| {
-                placement.node == *from && placement.fence < request.fence
-            }),
-            _ => false,
+        // The node that hands off a later run than the one that this node's placement describes.
+        let handed_off_by = match &request.cause {
+            Cause::Drained(from) | Cause::Rebalanced(from) => {
+                placement.filter(|placement| placement.fence < request.fence).map(|_| from)
+            }
+            _ => None,
         };
+        let is_move = placement.is_some_and(|placement| handed_off_by == Some(&placement.node));
         let result = match (&child.local, placement) {
             (Some(local), placement) if local.spec == request.version => {
                 match (&local.stage, placement) {
@@ -70,11 +72,12 @@ impl Core {
                 }
             }
             (Some(_), _) => StartResponse::Refused(Refusal::Busy),
+            (None, Some(placement)) if placement.state == PlacementState::Interrupted => {
+                StartResponse::At(placement.clone())
+            }
+            // A handoff can arrive before the record of the release that ended the quarantine.
             (None, Some(placement))
-                if matches!(
-                    placement.state,
-                    PlacementState::Quarantined | PlacementState::Interrupted
-                ) =>
+                if placement.state == PlacementState::Quarantined && handed_off_by.is_none() =>
             {
                 StartResponse::At(placement.clone())
             }

@@ -339,6 +339,31 @@ fn a_running_copy_does_not_lose_to_a_quarantined_copy() {
     assert_eq!(mine.node, placement.node);
 }
 
+/// Returns n1's response to a handoff by n2, while its replica shows a quarantine with token 5.
+fn hand_off_to_a_quarantine(fence: FencingToken) -> StartResponse {
+    let (mut core, id, version, (at, placement)) = started();
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    members(&mut core, [("n1", MemberStatus::Present), ("n2", MemberStatus::Present)]);
+    let placement =
+        Placement { fence: FencingToken(5), state: PlacementState::Quarantined, ..placement };
+    core.placement_changed(now, &id, Some((at, placement)), &mut out);
+    let (spec, cause) = (Arc::clone(core.child("job").unwrap().0), Cause::Rebalanced(node("n2")));
+    let request = StartRequest { version, spec, fence, restarts: 0, state: None, cause };
+    core.start_here(now, &id, request, Some(&node("n2")), &mut out)
+}
+
+#[test]
+fn a_released_child_moves_to_a_node_that_still_sees_its_quarantine() {
+    let response = hand_off_to_a_quarantine(FencingToken(7));
+    assert!(matches!(response, StartResponse::Starting), "{response:?}");
+}
+
+#[test]
+fn a_handoff_from_before_a_quarantine_does_not_start_the_child() {
+    let response = hand_off_to_a_quarantine(FencingToken(5));
+    assert!(matches!(response, StartResponse::At(_)), "{response:?}");
+}
+
 #[test]
 fn a_child_does_not_start_before_its_placement_is_written() {
     let (mut core, id, _, placement) = started();
