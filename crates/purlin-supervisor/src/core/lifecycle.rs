@@ -55,7 +55,7 @@ impl Core {
         }
         let placement = child.placement.as_ref().map(|(_, placement)| placement);
         let placement = placement.filter(|placement| placement.spec == request.version);
-        // The node that hands off a later run than the one that this node's placement describes.
+        // The sender of a handoff, if its fencing token shows that `placement` is older.
         let handed_off_by = match &request.cause {
             Cause::Drained(from) | Cause::Rebalanced(from) => {
                 placement.filter(|placement| placement.fence < request.fence).map(|_| from)
@@ -75,7 +75,7 @@ impl Core {
             (None, Some(placement)) if placement.state == PlacementState::Interrupted => {
                 StartResponse::At(placement.clone())
             }
-            // A handoff can arrive before the record of the release that ended the quarantine.
+            // A newer handoff shows that the child was released, so the quarantine is stale.
             (None, Some(placement))
                 if placement.state == PlacementState::Quarantined && handed_off_by.is_none() =>
             {
