@@ -272,9 +272,11 @@ impl Write for Writer<'_> {
 
     #[inline]
     fn write_vectored(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
-        match self {
-            Self::Tcp(stream) => stream.try_write_vectored(pieces),
-            Self::Other(socket) => socket.try_write_vectored(pieces),
+        match (self, pieces) {
+            // `send` is cheaper than `writev`, which passes through the file layer.
+            (Self::Tcp(stream), [only]) => stream.try_write(only),
+            (Self::Tcp(stream), _) => stream.try_write_vectored(pieces),
+            (Self::Other(socket), _) => socket.try_write_vectored(pieces),
         }
     }
 
