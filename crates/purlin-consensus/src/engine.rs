@@ -163,6 +163,13 @@ impl EngineConfig {
         self.keep_behind.saturating_mul(2).max(1024)
     }
 
+    /// The entries between two snapshots of the log with the random number `id`.
+    ///
+    /// It is up to a quarter less than `snapshot_every`, so that the members rarely pause together.
+    fn snapshot_interval(&self, id: u64) -> u64 {
+        self.snapshot_every - id % (self.snapshot_every / 4 + 1)
+    }
+
     /// How many commands may wait for the state machine.
     ///
     /// While this queue is full, openraft blocks: it handles no votes and cannot be stopped. The
@@ -331,7 +338,7 @@ impl Engine {
             snapshot_policy: match applied.rows {
                 // Each checkpoint triggers a snapshot.
                 Some(_) => SnapshotPolicy::Never,
-                None => SnapshotPolicy::LogsSinceLast(config.snapshot_every),
+                None => SnapshotPolicy::LogsSinceLast(config.snapshot_interval(id)),
             },
             // Disables openraft's own purging. See `compaction`.
             max_in_snapshot_log_to_keep: u64::MAX,
