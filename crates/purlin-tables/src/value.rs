@@ -28,8 +28,10 @@ struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
 
 impl<'a> Object<'a> {
     pub(crate) fn parse(json: &'a [u8]) -> Result<Self, String> {
-        serde_json::from_slice(json)
-            .map_err(|why| format!("a row must be a JSON object: {why:.200}"))
+        let invalid = |why: &dyn fmt::Display| format!("a row must be a JSON object: {why:.200}");
+        // One check of all bytes is faster than one for each name and value.
+        let json = str::from_utf8(json).map_err(|why| invalid(&why))?;
+        serde_json::from_str(json).map_err(|why| invalid(&why))
     }
 
     /// Returns the JSON of a field. A path such as `address.city` also finds a field of a nested object.

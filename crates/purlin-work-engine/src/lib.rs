@@ -12,6 +12,8 @@
 //! Fields named `*_at` are Unix times in milliseconds. [`limits`] lists the fixed bounds, and
 //! [`Capacity`] and [`Retention`] hold the configurable bounds.
 
+#[doc(hidden)]
+pub mod cbor;
 pub mod cron;
 mod deprecated;
 mod engine;

@@ -2,10 +2,10 @@
 //!
 //! One batch is in flight at a time, so the store receives the commands in order.
 
-use std::{collections::VecDeque, convert::Infallible, time::Duration};
+use std::{collections::VecDeque, time::Duration};
 
 use purlin_core::{Instant, Outcome};
-use purlin_work_engine::Command;
+use purlin_work_engine::{Command, cbor};
 
 use crate::{Backoff, WorkError, store::StoreError};
 
@@ -89,6 +89,7 @@ impl<C> Batcher<C> {
 
     /// Appends the next batch to `batch`. Follow it with [`Self::stored`] or [`Self::failed`].
     pub(crate) fn take(&mut self, batch: &mut Vec<Command>) {
+        batch.reserve(self.queued.len().min(BATCH_COMMANDS_MAX));
         let mut bytes = 0;
         while self.in_flight.len() < BATCH_COMMANDS_MAX
             && let Some((command, request)) = self
@@ -177,20 +178,9 @@ impl<C> Batcher<C> {
 }
 
 pub(crate) fn encoded_len(value: &impl minicbor::Encode<()>) -> usize {
-    let mut counter = ByteCounter(0);
-    minicbor::encode(value, &mut counter).expect("counting bytes cannot fail");
-    counter.0
-}
-
-struct ByteCounter(usize);
-
-impl minicbor::encode::Write for ByteCounter {
-    type Error = Infallible;
-
-    fn write_all(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
-        self.0 += bytes.len();
-        Ok(())
-    }
+    let mut len = 0;
+    cbor::encode_with(value, |bytes| len += bytes.len());
+    len
 }
 
 #[cfg(test)]

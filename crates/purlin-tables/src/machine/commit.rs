@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use purlin_rows::Rows;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
     Claim, Conflict, Header, Machine, PREFIX_BYTES, Reply, Schema, Select,
@@ -57,11 +57,17 @@ pub(crate) struct RangeCheck {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Put<B> {
+    #[serde(serialize_with = "as_bytes", bound(serialize = "B: AsRef<[u8]>"))]
     pub(crate) json: B,
     pub(crate) version: u32,
     /// Whether the writer has not stated the version, which only a table with one version allows.
     pub(crate) is_version_assumed: bool,
     pub(crate) ttl: Ttl,
+}
+
+/// Copies a slice at once. In postcard, the result equals that of a sequence of bytes.
+fn as_bytes<S: Serializer>(bytes: &impl AsRef<[u8]>, output: S) -> Result<S::Ok, S::Error> {
+    output.serialize_bytes(bytes.as_ref())
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,13 +10,13 @@ use super::{
     enqueue::Outbox,
     listing::fits_page,
     record::Job,
-    snapshot::encode,
     validate,
 };
 use crate::{
     Command, JobId, JobState, JobView, KindSpec, QueryResult, QueueSettings, Refusal,
     RefusalKind::{Conflict, Invalid},
     Reply,
+    cbor::encode,
     limits::TABLE_MAX,
 };
 
@@ -85,7 +85,8 @@ impl Command {
 
 impl Page {
     fn encoded(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
+        // Most pages of a single job fit.
+        let mut bytes = Vec::with_capacity(512);
         encode(&FORMAT, &mut bytes);
         encode(self, &mut bytes);
         bytes

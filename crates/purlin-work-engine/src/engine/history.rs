@@ -14,9 +14,10 @@ use std::collections::{BTreeSet, VecDeque};
 use minicbor::{Decode, Encode};
 use purlin_core::Fnv1a;
 
-use super::{Engine, Result, record::Job, retention::Bounds, snapshot::encode, validate};
+use super::{Engine, Result, record::Job, retention::Bounds, validate};
 use crate::{
     Command, JobId, JobRecord, QueryResult, References, Refusal, Reply,
+    cbor::encode_with,
     limits::{JOBS_PER_COMMAND_MAX, MOVED_BYTES_MAX, PAGE_MAX},
 };
 
@@ -154,10 +155,12 @@ impl Engine {
         let run = job.run.as_ref().map(|run| {
             (run.attempt, run.token, run.ended_at, run.cancel_requested, &run.errors, &run.progress)
         });
-        let mut bytes = Vec::new();
-        encode(&(queue, state, priority, created_at, run_at, args, keys, links, flow), &mut bytes);
-        encode(&(run, self.expiry_of(job)), &mut bytes);
-        Fnv1a::hash(&bytes)
+        let mut hash = Fnv1a::new();
+        let mut add = |bytes: &[u8]| hash = hash.update(bytes);
+        let fields = (queue, state, priority, created_at, run_at, args, keys, links, flow);
+        encode_with(&fields, &mut add);
+        encode_with(&(run, self.expiry_of(job)), add);
+        hash.finish()
     }
 }
 

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use purlin_core::Fnv1a;
 
-use super::{Engine, Result, snapshot::encode};
+use super::{Engine, Result};
+use crate::cbor::encode;
 use crate::{Command, RefusalKind::Invalid, Reply, Selection, limits::REQUEST_BYTES_MAX};
 
 /// The estimated memory of an entry without its reply.

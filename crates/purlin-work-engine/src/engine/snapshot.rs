@@ -11,6 +11,7 @@ use minicbor::{
 };
 
 use super::{Engine, index::Update, record::Job};
+use crate::cbor::encode;
 
 const FORMAT: u32 = 1;
 /// A record ends after the item that reaches this size.
@@ -80,10 +81,6 @@ impl Writer<'_> {
         }
         Ok(())
     }
-}
-
-pub(super) fn encode(value: &impl Encode<()>, into: &mut Vec<u8>) {
-    minicbor::encode(value, into).expect("derived encoders cannot fail on a Vec");
 }
 
 /// Rebuilds an [`Engine`] from the records of [`Engine::snapshot`].

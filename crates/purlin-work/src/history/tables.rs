@@ -257,14 +257,16 @@ fn moved(row: &Json) -> Result<Moved> {
 fn add_arguments(prefix: &str, json: &str, fields: &mut BTreeMap<String, String>) {
     let object: BTreeMap<String, &RawValue> = serde_json::from_str(json).unwrap_or_default();
     for (field, value) in object {
-        let (path, value) = (format!("{prefix}{field}"), value.get());
+        let (path, value) = ([prefix, &field].concat(), value.get());
         if fields.len() >= ARGUMENTS_MAX || !super::is_indexable(&path) {
             continue;
         } else if value.starts_with('{') {
             add_arguments(&format!("{path}."), value, fields);
         } else if !value.starts_with('[') {
-            let text = serde_json::from_str(value).unwrap_or_else(|_| value.to_owned());
-            fields.insert(name(Field::Argument(&path)), shortened(&text));
+            // A failed parse builds an error message, so try only strings.
+            let text = value.starts_with('"').then(|| serde_json::from_str::<String>(value).ok());
+            let text = shortened(text.flatten().as_deref().unwrap_or(value));
+            fields.insert(name(Field::Argument(&path)), text);
         }
     }
 }

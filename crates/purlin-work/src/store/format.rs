@@ -11,7 +11,7 @@
 use std::borrow::Borrow;
 
 use minicbor::{Decode, Decoder, Encode, Encoder, encode::Write};
-use purlin_work_engine::{Command, VERSION};
+use purlin_work_engine::{Command, VERSION, cbor};
 
 use super::{BATCH_BYTES_MAX, StoreError};
 
@@ -58,7 +58,7 @@ pub(super) fn check_version(name: &str, found: u32, known: u32) -> Result<(), St
 pub(super) fn encode(commands: &[impl Borrow<Command>]) -> Result<Vec<u8>, StoreError> {
     let mut batch = header_of(version_of(commands));
     let stored: Vec<_> = commands.iter().map(|command| Stored(command.borrow())).collect();
-    minicbor::encode(stored, &mut batch).expect("encoding to memory cannot fail");
+    cbor::encode(&stored, &mut batch);
     if batch.len() > BATCH_BYTES_MAX { Err(StoreError::TooLarge(batch.len())) } else { Ok(batch) }
 }
 
