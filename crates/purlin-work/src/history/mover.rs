@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use futures_util::future::join;
-use purlin_work_engine::{Command, JobRecord, Query, QueryResult, Reply, Retention};
+use purlin_work_engine::{Capacity, Command, JobRecord, Query, QueryResult, Reply, Retention};
 use tokio::time::sleep;
 
 use super::{ALARM, History};
-use crate::{Work, WorkError, store::StoreError};
+use crate::{
+    Work, WorkError,
+    store::{Store, StoreError},
+};
 
 const POLL_WITHIN: Duration = Duration::from_secs(5);
 /// How often a node checks whether it has become the mover, and the pause after a failure.
@@ -17,6 +20,9 @@ const MOVE_INTERVAL: Duration = Duration::from_millis(100);
 const FULL_PAGE: usize = 100;
 /// The pause while the job store has members of an older release.
 const UPGRADE_INTERVAL: Duration = Duration::from_secs(10);
+/// The changes of state within one [`MOVE_INTERVAL`] that make a burst. A job has three, so this is
+/// 10,000 jobs a second.
+const BURST_EVENTS: u64 = 3_000;
 
 pub(crate) async fn run(work: Work) {
     let Some(history) = &work.inner.history else { return };
@@ -40,6 +46,31 @@ pub(crate) async fn run(work: Work) {
         }
     };
     join(history.rows.mirror(&work), moves).await;
+}
+
+/// Leaves the processor to a burst of jobs, because moving a job costs more than running an empty
+/// one. Returns `None` if the store cannot be read.
+///
+/// The wait ends far below the bounds at which the engine deletes ended jobs.
+async fn wait_for_end_of_burst(store: &dyn Store, keep: u64) -> Option<()> {
+    let read = async |query| store.poll(&query, Duration::ZERO).await.ok();
+    let latest_event = async || match read(Query::Events { after: None, limit: 1 }).await? {
+        QueryResult::Events(events) => Some(events.latest),
+        _ => None,
+    };
+    loop {
+        let QueryResult::Status(status) = read(Query::Status).await? else { return None };
+        let Capacity { jobs_max, bytes_max } = status.capacity;
+        let overdue = Query::Surplus { keep: keep + jobs_max / 20 };
+        if status.bytes >= bytes_max / 16 || read(overdue).await?.is_news() {
+            return Some(());
+        }
+        let before = latest_event().await?;
+        sleep(MOVE_INTERVAL).await;
+        if latest_event().await? < before + BURST_EVENTS {
+            return Some(());
+        }
+    }
 }
 
 impl History {
@@ -66,6 +97,9 @@ impl History {
             Ok(_) if !is_used => return self.start_using(work).await,
             Ok(_) => {}
             Err(_) => return Ok(CHECK_INTERVAL),
+        }
+        if wait_for_end_of_burst(store, self.keep).await.is_none() {
+            return Ok(CHECK_INTERVAL);
         }
         // A poll may be stale, and a stale job would replace its newer row.
         while let Ok(QueryResult::Records { jobs, .. }) = store.query(&surplus).await {
@@ -118,5 +152,59 @@ impl History {
         };
         metrics::counter!("purlin_work_moved_total").increment(count);
         Ok(usize::try_from(count).unwrap_or(usize::MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use purlin_work_engine::{Action, NewJob, Selection};
+
+    use super::*;
+    use crate::{store::EmbeddedStore, testing::TestClock};
+
+    /// Ends `thousands` of jobs in each of up to ten intervals, and returns the number of intervals
+    /// that began before the wait ended.
+    async fn intervals_waited(capacity: Capacity, thousands: u64) -> u64 {
+        let store = EmbeddedStore::in_memory(Arc::new(TestClock::new()));
+        let execute = async |command| store.execute(&[command]).await.unwrap().remove(0);
+        execute(Command::Configure { capacity: Some(capacity), retention: None }).await;
+        let mut intervals = 0;
+        let load = async {
+            sleep(MOVE_INTERVAL / 2).await;
+            while intervals < 10 {
+                intervals += 1;
+                for _ in 0..thousands {
+                    let jobs = vec![NewJob::new("kind", "null"); 1_000];
+                    let reply = execute(Command::Enqueue { request: String::new(), jobs }).await;
+                    let Reply::Enqueued(jobs) = reply else { panic!("{reply:?}") };
+                    let jobs = Selection::Ids(jobs.iter().map(|job| job.id).collect());
+                    let (request, action) = (String::new(), Action::Cancel);
+                    execute(Command::Act { request, action, jobs }).await.into_result().unwrap();
+                }
+                sleep(MOVE_INTERVAL).await;
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            ended = wait_for_end_of_burst(&store, 10) => ended.unwrap(),
+            () = load => {}
+        }
+        intervals
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_burst_delays_moves() {
+        assert_eq!(intervals_waited(Capacity::default(), 1).await, 1);
+        assert_eq!(intervals_waited(Capacity::default(), 2).await, 10);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_delays_moves_only_while_little_of_the_capacity_is_used() {
+        let few_jobs = Capacity { jobs_max: 100_000, ..Capacity::default() };
+        assert_eq!(intervals_waited(few_jobs, 2).await, 3);
+        let few_bytes = Capacity { bytes_max: 16 << 20, ..Capacity::default() };
+        assert_eq!(intervals_waited(few_bytes, 2).await, 2);
     }
 }
