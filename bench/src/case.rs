@@ -179,9 +179,10 @@ impl Bar {
 
 impl fmt::Display for Bar {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rounded = |limit: &f64| (limit * 1e3).round() / 1e3;
         match self {
-            Self::AtMost(limit) => write!(f, "<= {limit}"),
-            Self::AtLeast(limit) => write!(f, ">= {limit}"),
+            Self::AtMost(limit) => write!(f, "<= {}", rounded(limit)),
+            Self::AtLeast(limit) => write!(f, ">= {}", rounded(limit)),
             Self::None => f.write_str("none"),
         }
     }
@@ -230,7 +231,7 @@ pub(crate) fn readings<const ROWS: usize>(values: [f64; ROWS]) -> Readings {
 impl LimitRow {
     fn describe_limit(&self) -> String {
         if self.limit.is_finite() {
-            format!("<= {} {}", self.limit, self.unit)
+            format!("{} {}", Bar::AtMost(self.limit), self.unit)
         } else {
             format!("reported, {}", self.unit)
         }

@@ -60,7 +60,8 @@ fn measure(
     let (mut open, mut changes) = (rows.clone(), Vec::new());
     while !open.is_empty() {
         for side in order {
-            progress.note(&format!("{case}: measuring {}", programs[side].name));
+            let (name, run) = (programs[side].name, runs[side].len() + 1);
+            progress.note(&format!("{case}: measuring {name}, run {run}"));
             runs[side].push(programs[side].measure(&open)?);
         }
         // A drift of the machine must not always favour the same program.

@@ -43,6 +43,8 @@ use crate::machine::tree_processor_seconds;
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long one round may take before the contender counts as stuck.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a deployment must use less than a tenth of a core to count as idle.
+const QUIET_FOR: Duration = Duration::from_millis(300);
 
 /// The processes of one contender, in the order they were started.
 #[derive(Debug, Default)]
@@ -53,6 +55,7 @@ pub(crate) struct Deployment {
     /// Servers that are only kept running: they take no part in rounds or do not use the protocol.
     passive: Vec<Process>,
     daemons: Vec<Daemon>,
+    has_background_work: bool,
 }
 
 impl Deployment {
@@ -85,6 +88,27 @@ impl Deployment {
     pub(crate) fn daemon(mut self, daemon: Daemon) -> Self {
         self.daemons.push(daemon);
         self
+    }
+
+    /// States that the deployment keeps working after a round. See [`Deployment::settle`].
+    pub(crate) fn with_background_work(self) -> Self {
+        Self { has_background_work: true, ..self }
+    }
+
+    /// Waits until the background work has ended, so that it does not slow another contender.
+    pub(crate) fn settle(&self) -> Result<(), Failure> {
+        let deadline = Instant::now() + ROUND_TIMEOUT;
+        while self.has_background_work {
+            let before = self.processor_seconds()?;
+            std::thread::sleep(QUIET_FOR);
+            if self.processor_seconds()? - before < QUIET_FOR.as_secs_f64() / 10.0 {
+                break;
+            } else if Instant::now() > deadline {
+                let text = format!("the processes were still busy {ROUND_TIMEOUT:?} after a round");
+                return Err(Failure::Role(text));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the total CPU time of the deployment's processes, in seconds.
@@ -210,12 +234,13 @@ impl Process {
     /// Waits for a line that starts with `word`; returns the rest of it.
     pub(crate) fn expect(&mut self, word: &str, within: Duration) -> Result<String, Failure> {
         let line = self.lines.recv_timeout(within).map_err(|error| {
-            self.failed(match error {
+            let what = match error {
                 RecvTimeoutError::Timeout => {
                     format!("sent no output for {within:?} (`{word}` was expected)")
                 }
                 RecvTimeoutError::Disconnected => format!("ended ({}) before `{word}`", self.end()),
-            })
+            };
+            self.failed(what)
         })?;
         match line.strip_prefix(word) {
             Some(rest) => Ok(rest.trim().to_owned()),
@@ -250,8 +275,10 @@ impl Process {
         Failure::Process { label: self.label.clone(), what }
     }
 
-    fn end(&self) -> String {
-        format!("process {}; see its standard error above", self.child.id())
+    fn end(&mut self) -> String {
+        end_within(&mut self.child, Duration::from_secs(2));
+        let status = self.child.wait().map_or_else(|it| it.to_string(), |it| it.to_string());
+        format!("process {}, {status}", self.child.id())
     }
 }
 

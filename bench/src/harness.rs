@@ -2,8 +2,9 @@
 //! nodes.
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -17,6 +18,7 @@ use crate::peers::erlang::Erlang;
 #[derive(Debug)]
 pub(crate) struct Harness {
     scratch: TempDir,
+    _remover: Child,
     exe: PathBuf,
     erlang: OnceLock<Erlang>,
     /// The duration of the one-way partition in `raft-one-way-cut`.
@@ -35,7 +37,8 @@ impl Harness {
             .map_err(Failure::os("making a scratch directory"))?;
         let exe =
             std::env::current_exe().map_err(Failure::os("finding this program's own path"))?;
-        Ok(Self { scratch, exe, erlang: OnceLock::new(), cut, kills, soak_minutes: 0 })
+        let _remover = remove_at_exit(scratch.path())?;
+        Ok(Self { scratch, _remover, exe, erlang: OnceLock::new(), cut, kills, soak_minutes: 0 })
     }
 
     /// Returns a temporary directory that is deleted at the end of the run.
@@ -89,6 +92,16 @@ impl Harness {
     }
 }
 
+/// Starts a process that removes `folder` once its standard input closes. That also happens when a
+/// signal ends this program, and no destructor runs.
+fn remove_at_exit(folder: &Path) -> Result<Child, Failure> {
+    let mut command = Command::new("sh");
+    // The pause lets the contenders end.
+    command.args(["-c", r#"read -r _; sleep 1; rm -rf -- "$0""#]).arg(folder).process_group(0);
+    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+    command.spawn().map_err(Failure::os("starting sh"))
+}
+
 /// Runs a command that installs or builds the baseline `name`. Its output goes to standard error.
 pub(crate) fn install(name: &str, mut command: Command, remedy: &str) -> Result<(), Failure> {
     let cause = match command.stdout(std::io::stderr()).status() {
@@ -130,5 +143,19 @@ pub(crate) fn wait_for_listener(label: &str, address: SocketAddr) -> Result<(), 
                 return Err(failure.at_start());
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::remove_at_exit;
+
+    #[test]
+    fn a_folder_is_removed_without_its_destructor() {
+        let folder = tempfile::tempdir().unwrap().keep();
+        std::fs::write(folder.join("data"), "").unwrap();
+        // Waiting closes the standard input, as the end of this program would.
+        assert!(remove_at_exit(&folder).unwrap().wait().unwrap().success());
+        assert!(!folder.exists());
     }
 }

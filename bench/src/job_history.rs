@@ -8,7 +8,7 @@ use purlin::work::{Job, JobError, JobFilter, Kind, Work};
 use purlin::{DevAuthority, Node};
 use serde::{Deserialize, Serialize};
 
-use crate::case::{Case, LimitRow, Measurement, Readings};
+use crate::case::{Case, LimitRow, Measurement, Readings, reported};
 use crate::failure::Failure;
 use crate::harness::Harness;
 use crate::idle::watch_memory;
@@ -31,8 +31,9 @@ type Fallible<T> = Result<T, Box<dyn std::error::Error>>;
 pub(crate) fn cases() -> Vec<Case> {
     vec![Case::Measurement(Measurement {
         name: "job-history",
-        about: "a million jobs (100,000 with --quick) end on one node and move to disk: the slowest of 50 searches by an indexed argument, over all pages, and the peak private memory",
+        about: "a million jobs (100,000 with --quick) end on one node and move to disk: their rate, the slowest of 50 searches by an indexed argument, over all pages, and the peak private memory",
         rows: &[
+            const { reported("job-history-rate", "jobs/s") },
             LimitRow { name: "job-history-search", unit: "ms", limit: 100.0 },
             LimitRow { name: "job-history-memory", unit: "MB", limit: 150.0 },
         ],
@@ -58,6 +59,7 @@ fn measure(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
             ));
         }
     }
+    let rate = f64::from(jobs) / started.elapsed().as_secs_f64();
     let mut slowest = 0.0_f64;
     for number in (0..jobs).step_by((jobs / SEARCHES) as usize) {
         slowest = slowest.max(ask(&format!("search {number}"))?);
@@ -65,7 +67,7 @@ fn measure(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
     let memory = ask("memory 0")?;
     drop(node);
     std::fs::remove_dir_all(&folder).map_err(Failure::os("removing the node's data"))?;
-    Ok(vec![vec![slowest], vec![memory]])
+    Ok(vec![vec![rate], vec![slowest], vec![memory]])
 }
 
 #[derive(Serialize, Deserialize)]

@@ -65,8 +65,9 @@ mod worker;
 
 use std::fs;
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::slice;
 use std::time::Duration;
 
 use clap::Parser;
@@ -113,7 +114,7 @@ struct Cli {
     /// Runs of the case job-kill; each kills one of three nodes and takes about seven seconds
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     kills: u16,
-    /// Run only the soak, a steady load on all capabilities; its limits are meant for 60
+    /// Run only the soak, a steady load on all capabilities, for 1 to 1440 whole minutes; its limits are meant for 60
     #[arg(long, value_name = "MINUTES", conflicts_with_all = ["only", "compare"], value_parser = clap::value_parser!(u16).range(1..=1_440))]
     soak: Option<u16>,
     /// Name the rows that are slower than at the git revision REV; needs `cargo xtask bench`, which builds REV
@@ -223,13 +224,8 @@ fn main() -> ExitCode {
 fn bench(cli: &Cli, progress: &Progress) -> Result<ExitCode, Failure> {
     let mut cases = cases();
     cases.retain(|case| (case.name() == "soak") == cli.soak.is_some());
+    check_names(&cases, &cli.only)?;
     cases.retain(|case| !wanted_rows(case, &cli.only).is_empty());
-    if cases.is_empty() {
-        return Err(Failure::Role(format!(
-            "no case or row is called {}; --list names them",
-            cli.only.join(" or ")
-        )));
-    }
     if cli.list {
         return list(&cases).map(|()| ExitCode::SUCCESS);
     }
@@ -240,6 +236,7 @@ fn bench(cli: &Cli, progress: &Progress) -> Result<ExitCode, Failure> {
     if cli.chart.is_some() && !wanted.any(chart::is_headline) {
         return Err(Failure::Role("--only selects no headline row for --chart".to_owned()));
     }
+    cli.json.iter().chain(&cli.chart).try_for_each(|file| check_writable(file))?;
     let effort = effort(cli);
     let machine = Machine::sample();
     let mut harness = Harness::open(Duration::from_secs(cli.cut_seconds), cli.kills)?;
@@ -257,7 +254,8 @@ fn bench(cli: &Cli, progress: &Progress) -> Result<ExitCode, Failure> {
             .extend(wanted.into_iter().filter(|&name| rows.iter().all(|row| row.name != name)));
     }
     progress.note("");
-    show(&rows, &machine, effort)?;
+    let has_rounds = cases.iter().any(|case| matches!(case, Case::Comparison(_)));
+    show(&rows, &machine, has_rounds.then_some(effort))?;
     if !unmeasured.is_empty() {
         print(&format!("not measured: {}\n", unmeasured.join(", ")))?;
     }
@@ -273,6 +271,26 @@ fn bench(cli: &Cli, progress: &Progress) -> Result<ExitCode, Failure> {
         (0, false) => ExitCode::from(1),
         _ => ExitCode::from(2),
     })
+}
+
+/// Refuses a name in `only` that selects no row, because a check with that name would always pass.
+fn check_names(cases: &[Case], only: &[String]) -> Result<(), Failure> {
+    let selects = |name| cases.iter().any(|it| !wanted_rows(it, slice::from_ref(name)).is_empty());
+    match only.iter().find(|name| !selects(name)) {
+        None => Ok(()),
+        Some(name) if name.starts_with("soak") => {
+            Err(Failure::Role("the soak runs only with --soak MINUTES".to_owned()))
+        }
+        Some(name) => {
+            Err(Failure::Role(format!("no case or row is called {name}; --list names them")))
+        }
+    }
+}
+
+/// Fails before a long run if its result could not be written. Keeps the file's content.
+fn check_writable(file: &Path) -> Result<(), Failure> {
+    let opened = fs::OpenOptions::new().create(true).append(true).open(file);
+    opened.map(drop).map_err(Failure::os(format!("writing {}", file.display())))
 }
 
 fn compare(cli: &Cli, revision: &str, progress: &Progress) -> Result<ExitCode, Failure> {
@@ -324,20 +342,25 @@ fn list(cases: &[Case]) -> Result<(), Failure> {
     print(&text)
 }
 
-fn show(rows: &[Row], machine: &Machine, effort: Effort) -> Result<(), Failure> {
+fn show(rows: &[Row], machine: &Machine, rounds: Option<Effort>) -> Result<(), Failure> {
+    let bars = rows.iter().filter(|row| row.has_bar()).count();
     let missed: Vec<&str> = rows.iter().filter(|row| !row.holds).map(|row| row.name).collect();
     let verdict = if rows.is_empty() {
         "nothing was measured".to_owned()
+    } else if bars == 0 {
+        "no row has a bar".to_owned()
     } else if missed.is_empty() {
-        format!("all {} bars hold", rows.len())
+        format!("all {bars} bars hold")
     } else {
-        format!("{} of {} bars missed: {}", missed.len(), rows.len(), missed.join(", "))
+        format!("{} of {bars} bars missed: {}", missed.len(), missed.join(", "))
     };
-    let how = format!(
-        "medians of {} interleaved rounds of about {} ms; ±% is half the range of the rounds",
-        effort.rounds,
-        effort.round.as_millis()
-    );
+    let how = match rounds {
+        Some(Effort { rounds, round, .. }) => format!(
+            "medians of {rounds} interleaved rounds of about {} ms; ±% is half the range of the rounds",
+            round.as_millis()
+        ),
+        None => "the worst reading of each row; ±% is half the range of its readings".to_owned(),
+    };
     print(&format!("{}\n{how}\n{}\n{verdict}\n", report::table(rows), machine.line()))
 }
 
@@ -345,13 +368,13 @@ fn print(text: &str) -> Result<(), Failure> {
     std::io::stdout().lock().write_all(text.as_bytes()).map_err(Failure::os("printing"))
 }
 
-fn write(file: &std::path::Path, text: &str) -> Result<(), Failure> {
+fn write(file: &Path, text: &str) -> Result<(), Failure> {
     fs::write(file, text).map_err(Failure::os(format!("writing {}", file.display())))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Case, Cli, cases, wanted_rows};
+    use super::{Case, Cli, cases, check_names, wanted_rows};
     use clap::CommandFactory as _;
     use std::collections::BTreeSet;
 
@@ -367,6 +390,12 @@ mod tests {
         assert_eq!(wanted_rows(case, &["local-call-floor".into()]), ["local-call-floor"]);
         assert_eq!(wanted_rows(case, &["local".into()]).len(), case.rows().len());
         assert!(wanted_rows(case, &["pubsub".into()]).is_empty());
+    }
+
+    #[test]
+    fn a_name_without_a_row_is_refused_beside_a_valid_one() {
+        let error = check_names(&cases(), &["jump".into(), "nosuch".into()]).unwrap_err();
+        assert!(error.to_string().contains("nosuch"), "{error}");
     }
 
     #[test]

@@ -4,7 +4,11 @@ use std::fmt::Write as _;
 
 use serde::Serialize;
 
+use crate::case::Bar;
 use crate::stats::Median;
+
+/// The peer of a row that has neither a baseline nor a limit.
+pub(crate) const NO_LIMIT: &str = "no limit";
 
 /// One measured row. The first eight fields are what other programs read.
 #[derive(Debug, Serialize)]
@@ -52,6 +56,10 @@ impl Row {
             peer_spread: peer.spread_percent(),
         }
     }
+
+    pub(crate) fn has_bar(&self) -> bool {
+        self.bar != Bar::None.to_string()
+    }
 }
 
 /// Is more of `unit` better? Traffic, in `B/s a node`, is a cost like all times and sizes.
@@ -65,7 +73,7 @@ pub(crate) fn table(rows: &[Row]) -> String {
         .map(str::to_owned);
     let mut lines = vec![head];
     lines.extend(rows.iter().map(|row| {
-        [
+        let mut cells = [
             row.name.to_owned(),
             row.unit.clone(),
             figure(row.ours),
@@ -76,7 +84,11 @@ pub(crate) fn table(rows: &[Row]) -> String {
             format!("{:.2}", row.ratio),
             row.bar.clone(),
             if row.holds { "yes" } else { "NO" }.to_owned(),
-        ]
+        ];
+        if row.peer_name == NO_LIMIT {
+            cells[4..].fill(String::new());
+        }
+        cells
     }));
     columns(&lines, &[0, 1, 4, 9])
 }

@@ -7,7 +7,7 @@ use crate::deployment::Deployment;
 use crate::failure::Failure;
 use crate::harness::Harness;
 use crate::progress::Progress;
-use crate::report::Row;
+use crate::report::{NO_LIMIT, Row};
 use crate::stats::Median;
 
 /// How often a baseline is started before its rows are left out.
@@ -131,6 +131,7 @@ impl<'a> Entry<'a> {
         }
         let mut deployment = (contender.start)(harness)?;
         let operations = calibrate(|operations| deployment.round(operations), effort.round)?;
+        deployment.settle()?;
         let warmed_up = deployment.processor_seconds()?;
         let (times, quantiles) = (Vec::new(), Vec::new());
         Ok(Self { contender, deployment, operations, warmed_up, times, quantiles })
@@ -141,7 +142,7 @@ impl<'a> Entry<'a> {
         if times_each {
             self.quantiles.push(self.deployment.quantiles()?);
         }
-        Ok(())
+        self.deployment.settle()
     }
 
     fn readings(&self, unit: Unit) -> Vec<f64> {
@@ -232,7 +233,7 @@ fn run_measurement(
             let worst = Median { value: median.most, ..median };
             let (peer, limit) = match spec.limit.is_finite() {
                 true => ("limit".to_owned(), spec.limit),
-                false => ("no limit".to_owned(), worst.value),
+                false => (NO_LIMIT.to_owned(), worst.value),
             };
             let peer = (peer, Median::of(&[limit]));
             let row = Row::new(spec.name, spec.unit.to_owned(), worst, peer);

@@ -22,6 +22,8 @@ use crate::stats::Median;
 const WINDOW: Duration = Duration::from_secs(5);
 /// A multiple of four, so that every run has equal quarters.
 const WINDOWS_A_MINUTE: usize = 12;
+/// The shortest soak whose second half begins with full buffers.
+const MINUTES_MIN: u16 = 40;
 
 /// The operations a second that each node starts. At these rates, the histories of keys and tables
 /// are full after about 20 minutes, and two cores are not saturated.
@@ -84,10 +86,33 @@ struct Sample {
 }
 
 fn read(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
-    let (progress, share) = (Progress::new(), if quick { 0.2 } else { 1.0 });
+    let (progress, mut samples) = (Progress::new(), Vec::new());
+    let (minutes, folder) = (harness.soak_minutes, harness.scratch().display());
+    progress.note(&format!("soak: runs for {minutes} min, with its data in {folder}"));
+    let result = take_samples(harness, quick, &progress, &mut samples);
+    // Each quarter needs a sample.
+    if samples.len() >= 4 {
+        progress.note(&table_of_loads(&samples));
+    }
+    let seconds = samples.len() as u64 * WINDOW.as_secs();
+    result.map_err(|failure| Failure::Role(format!("after {seconds} s: {failure}")))?;
+    if quick || minutes < MINUTES_MIN {
+        progress.note(&format!(
+            "soak: buffers still fill with --quick or in less than {MINUTES_MIN} minutes, so a missed limit shows no leak"
+        ));
+    }
+    Ok(judge(&samples))
+}
+
+fn take_samples(
+    harness: &Harness,
+    quick: bool,
+    progress: &Progress,
+    samples: &mut Vec<Sample>,
+) -> Result<(), Failure> {
+    let share = if quick { 0.2 } else { 1.0 };
     let rates = RATES.map(|(load, rate)| (load, Rate::Fixed(rate * share)));
     let mut cluster = Cluster::start(harness, SETTINGS, &RATES.map(|(load, _)| load))?;
-    let mut samples = Vec::new();
     for minute in 1..=harness.soak_minutes {
         for _ in 0..WINDOWS_A_MINUTE {
             let summaries = cluster.run_on_all(rates.into(), WINDOW)?;
@@ -97,8 +122,7 @@ fn read(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
         let recent = describe(&samples[samples.len() - WINDOWS_A_MINUTE..]);
         progress.note(&format!("soak: minute {minute} of {}: {recent}", harness.soak_minutes));
     }
-    progress.note(&table_of_loads(&samples));
-    Ok(judge(&samples))
+    Ok(())
 }
 
 fn usage(pid: u32, data: &Path) -> Result<[f64; 3], Failure> {
@@ -172,16 +196,26 @@ fn describe(samples: &[Sample]) -> String {
 }
 
 fn table_of_loads(samples: &[Sample]) -> String {
-    let head = ["load", "done", "failed", "ms p99, third quarter", "last quarter", "first error"];
+    let head =
+        ["load", "done", "failed", "ms p99, third quarter", "last quarter", "ratio", "first error"];
     let mut lines = vec![head.map(str::to_owned)];
     lines.extend(RATES.map(|(load, _)| {
         let total = |count: fn(&Summary) -> u64| summaries(samples, load).map(count).sum::<u64>();
         let [done, failed] = [total(|it| it.done), total(|it| it.failed)].map(|n| n.to_string());
-        let [third, last] = second_half(samples).map(|quarter| figure(p99_ms(quarter, load)));
+        let [third, last] = second_half(samples).map(|quarter| p99_ms(quarter, load));
+        let [third, last, ratio] = [third, last, last / third].map(figure);
         let error = summaries(samples, load).find_map(|summary| summary.first_error.clone());
-        [format!("{load:?}").to_lowercase(), done, failed, third, last, error.unwrap_or_default()]
+        [
+            format!("{load:?}").to_lowercase(),
+            done,
+            failed,
+            third,
+            last,
+            ratio,
+            error.unwrap_or_default(),
+        ]
     }));
-    columns(&lines, &[0, 5])
+    columns(&lines, &[0, 6])
 }
 
 #[cfg(test)]

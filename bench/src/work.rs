@@ -235,7 +235,8 @@ fn start_node(
 }
 
 fn embedded(harness: &Harness, load: &str) -> Result<Deployment, Failure> {
-    start_node(harness, &harness.new_folder("work")?, "embedded", load).map(Deployment::with_driver)
+    let node = start_node(harness, &harness.new_folder("work")?, "embedded", load)?;
+    Ok(Deployment::with_driver(node).with_background_work())
 }
 
 fn replicated(harness: &Harness, load: &str) -> Result<Deployment, Failure> {
@@ -249,7 +250,7 @@ fn replicated(harness: &Harness, load: &str) -> Result<Deployment, Failure> {
     for node in &mut nodes {
         node.answer()?;
     }
-    let driver = Deployment::with_driver(nodes.remove(0));
+    let driver = Deployment::with_driver(nodes.remove(0)).with_background_work();
     Ok(nodes.into_iter().fold(driver, Deployment::passive))
 }
 
@@ -257,7 +258,7 @@ fn on_postgres(harness: &Harness, load: &str) -> Result<Deployment, Failure> {
     let (server, folder) = (postgres::start_server(harness)?, harness.new_folder("work")?);
     std::fs::write(format!("{folder}/url"), &server.ready).map_err(Failure::os("saving a URL"))?;
     let node = start_node(harness, &folder, "postgres", load)?;
-    Ok(Deployment::with_driver(node).passive(server))
+    Ok(Deployment::with_driver(node).passive(server).with_background_work())
 }
 
 fn median_rate(mut deployment: Deployment, quick: bool) -> Result<Readings, Failure> {

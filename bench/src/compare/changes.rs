@@ -31,6 +31,8 @@ pub(super) struct Figure {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     NotSlower,
+    /// The median is worse, but the rounds overlap.
+    WithinNoise,
     Slower,
     /// Only the current revision has the row.
     Added,
@@ -71,11 +73,12 @@ impl Change {
             true => (old.least - new.most, old.value - new.value),
             false => (new.least - old.most, new.value - old.value),
         };
-        let is_slower = gap > 0.0 && loss > TOLERANCE * old.value.abs();
-        if is_slower && !(is_enough(&before) && is_enough(&now)) {
-            return None;
-        }
-        let verdict = if is_slower { Verdict::Slower } else { Verdict::NotSlower };
+        let verdict = match (loss > TOLERANCE * old.value.abs(), gap > 0.0) {
+            (false, _) => Verdict::NotSlower,
+            (true, false) => Verdict::WithinNoise,
+            (true, true) if is_enough(&before) && is_enough(&now) => Verdict::Slower,
+            (true, true) => return None,
+        };
         Some(Self { row: row.to_owned(), verdict, figures: Some((unit.clone(), old, new)) })
     }
 
@@ -94,6 +97,7 @@ impl Change {
         }
         cells[7] = match self.verdict {
             Verdict::NotSlower => "not slower".to_owned(),
+            Verdict::WithinNoise => "within noise".to_owned(),
             Verdict::Slower => "SLOWER".to_owned(),
             Verdict::Added => "only in this checkout".to_owned(),
             Verdict::Removed => format!("only at {revision}"),
@@ -136,8 +140,10 @@ impl Changes {
     pub(crate) fn summary(&self, revision: &str) -> String {
         let (slower, unmeasured) = (self.rows(Verdict::Slower), self.rows(Verdict::NotMeasured));
         let (count, compared) = (slower.len(), self.compared());
-        let mut summary =
-            format!("{count} of {compared} compared rows are slower than at {revision}");
+        let mut summary = match compared {
+            0 => format!("no row was compared with {revision}"),
+            _ => format!("{count} of {compared} compared rows are slower than at {revision}"),
+        };
         for (label, rows) in [(":", slower), ("\nnot measured:", unmeasured)] {
             if !rows.is_empty() {
                 summary += &format!("{label} {}", rows.join(", "));
@@ -202,7 +208,7 @@ mod tests {
     #[test]
     fn ranges_that_overlap_in_any_run_are_noise() {
         let now = [[13.0, 15.0], [11.5, 20.0]];
-        assert_eq!(verdict("us", &[[10.0, 12.0]; 2], &now), Some(Verdict::NotSlower));
+        assert_eq!(verdict("us", &[[10.0, 12.0]; 2], &now), Some(Verdict::WithinNoise));
     }
 
     #[test]
