@@ -97,18 +97,20 @@ impl Deployment {
 
     /// Waits until the background work has ended, so that it does not slow another contender.
     pub(crate) fn settle(&self) -> Result<(), Failure> {
+        if !self.has_background_work {
+            return Ok(());
+        }
         let deadline = Instant::now() + ROUND_TIMEOUT;
-        while self.has_background_work {
+        loop {
             let before = self.processor_seconds()?;
             std::thread::sleep(QUIET_FOR);
             if self.processor_seconds()? - before < QUIET_FOR.as_secs_f64() / 10.0 {
-                break;
+                return Ok(());
             } else if Instant::now() > deadline {
                 let text = format!("the processes were still busy {ROUND_TIMEOUT:?} after a round");
                 return Err(Failure::Role(text));
             }
         }
-        Ok(())
     }
 
     /// Returns the total CPU time of the deployment's processes, in seconds.
