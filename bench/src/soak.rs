@@ -98,7 +98,7 @@ fn read(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
     result.map_err(|failure| Failure::Role(format!("after {seconds} s: {failure}")))?;
     if quick || minutes < MINUTES_MIN {
         progress.note(&format!(
-            "soak: buffers still fill with --quick or in less than {MINUTES_MIN} minutes, so a missed limit shows no leak"
+            "soak: buffers still fill with --quick or in less than {MINUTES_MIN} minutes, so a missed limit does not prove a leak"
         ));
     }
     Ok(judge(&samples))

@@ -163,7 +163,7 @@ impl EngineConfig {
         self.keep_behind.saturating_mul(2).max(1024)
     }
 
-    /// The entries between two snapshots of the log with the random number `id`.
+    /// How many entries lie between two snapshots. `id` is the random number of this member's log.
     ///
     /// It is up to a quarter less than `snapshot_every`, so that the members rarely pause together.
     fn snapshot_interval(&self, id: u64) -> u64 {

@@ -65,7 +65,7 @@ pub(crate) struct Put<B> {
     pub(crate) ttl: Ttl,
 }
 
-/// Copies a slice at once. In postcard, the result equals that of a sequence of bytes.
+/// Serialises `bytes` with one copy instead of byte by byte. Postcard encodes both ways alike.
 fn as_bytes<S: Serializer>(bytes: &impl AsRef<[u8]>, output: S) -> Result<S::Ok, S::Error> {
     output.serialize_bytes(bytes.as_ref())
 }

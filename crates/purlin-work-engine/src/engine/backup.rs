@@ -85,7 +85,7 @@ impl Command {
 
 impl Page {
     fn encoded(&self) -> Vec<u8> {
-        // Most pages of a single job fit.
+        // A page with one small job then needs only one allocation.
         let mut bytes = Vec::with_capacity(512);
         encode(&FORMAT, &mut bytes);
         encode(self, &mut bytes);

@@ -20,8 +20,8 @@ const MOVE_INTERVAL: Duration = Duration::from_millis(100);
 const FULL_PAGE: usize = 100;
 /// The pause while the job store has members of an older release.
 const UPGRADE_INTERVAL: Duration = Duration::from_secs(10);
-/// The changes of state within one [`MOVE_INTERVAL`] that make a burst. A job has three, so this is
-/// 10,000 jobs a second.
+/// The job events within one [`MOVE_INTERVAL`] that count as a burst. A job that succeeds causes
+/// three events, so this is 10,000 jobs a second.
 const BURST_EVENTS: u64 = 3_000;
 
 pub(crate) async fn run(work: Work) {
@@ -48,8 +48,8 @@ pub(crate) async fn run(work: Work) {
     join(history.rows.mirror(&work), moves).await;
 }
 
-/// Leaves the processor to a burst of jobs, because moving a job costs more than running an empty
-/// one. Returns `None` if the store cannot be read.
+/// Delays moves during a burst of jobs, because moving a job costs more than running an empty one.
+/// Returns `None` if the store cannot be read.
 ///
 /// The wait ends far below the bounds at which the engine deletes ended jobs.
 async fn wait_for_end_of_burst(store: &dyn Store, keep: u64) -> Option<()> {
