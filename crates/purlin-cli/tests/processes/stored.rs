@@ -1,13 +1,19 @@
 //! Tests that all data stored by an earlier release is still readable.
 //!
 //! The script `tests/stored/record` wrote the fixtures in `tests/stored`, one folder per storage
-//! format.
+//! format. Release 0.1.2 wrote `format-5` and `cells-1`.
 
-use std::{cell::RefCell, fs, path::Path, process::Command, time::Duration};
+use std::{
+    cell::RefCell,
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
 
 use serde_json::Value;
 
-use crate::support::{Cluster, Sandbox, wait_until_or};
+use crate::support::{Background, Cluster, Sandbox, code_and_output, free_ports, wait_until_or};
 
 /// A command and what it printed when the data was recorded.
 struct Read {
@@ -28,6 +34,17 @@ fn recorded(path: &Path) -> Vec<Read> {
             (None, None) => panic!("{} begins without a command", path.display()),
         }
     }
+    reads
+}
+
+/// Returns the reads of `format` whose command contains one of `words`.
+fn recorded_with(format: &str, words: &[&str]) -> Vec<Read> {
+    let mut reads = recorded(&fixture(format).join("reads.txt"));
+    let has = |read: &Read, word: &&str| read.command.contains(*word);
+    for word in words {
+        assert!(reads.iter().any(|read| has(read, word)), "no read of {format} contains {word:?}");
+    }
+    reads.retain(|read| words.iter().any(|word| has(read, word)));
     reads
 }
 
@@ -60,18 +77,46 @@ fn is_as_recorded(read: &Read, code: Option<i32>, out: &str) -> bool {
     }
 }
 
-fn all_is_read_back(format: &str) {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored").join(format);
+fn fixture(format: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored").join(format)
+}
+
+/// Creates a sandbox whose directory `up` holds the stored data of `format`.
+fn unpack(format: &str) -> Sandbox {
     let sandbox = Sandbox::new();
     let dir = sandbox.path("up");
     fs::create_dir(&dir).unwrap();
     let unpacked = Command::new("tar")
         .args(["--strip-components=1", "-xzf"])
-        .arg(folder.join("data.tar.gz"))
+        .arg(fixture(format).join("data.tar.gz"))
         .arg("-C")
         .arg(&dir)
         .status();
     assert!(unpacked.unwrap().success());
+    sandbox
+}
+
+/// Repeats the command of `read` until it prints what was recorded. A leader must be elected first,
+/// and programs must be placed.
+fn wait_for_read(user: &Sandbox, read: &Read, logs: impl FnOnce() -> String) {
+    let args: Vec<&str> = read.command.split(' ').collect();
+    let last = RefCell::new(None);
+    wait_until_or(
+        &format!("`purlin {}` prints {:?}", read.command, read.printed),
+        Duration::from_secs(60),
+        || {
+            let (code, out, err) = code_and_output(&user.run(&args));
+            let right = is_as_recorded(read, code, &out);
+            *last.borrow_mut() = Some((code, out, err));
+            right.then_some(())
+        },
+        || format!("last answer: {:?}\n{}", last.borrow(), logs()),
+    );
+}
+
+fn all_is_read_back(format: &str) {
+    let sandbox = unpack(format);
+    let dir = sandbox.path("up");
     // Renew the node certificates, which expire after a year. The authority lasts ten years.
     let at = |name: &str| dir.join(name).to_str().unwrap().to_owned();
     for node in ["n1", "n2", "n3"] {
@@ -80,24 +125,30 @@ fn all_is_read_back(format: &str) {
     }
 
     let cluster = Cluster::start_with(sandbox, 3, &[]);
-    for read in recorded(&folder.join("reads.txt")) {
-        let mut args: Vec<&str> = read.command.split(' ').collect();
-        let token = cluster.dir().join("admin.token");
-        args.splice(0..0, ["--token-file", token.to_str().unwrap()]);
-        let last = RefCell::new(None);
-        // A leader must be elected first, and programs must be placed.
-        wait_until_or(
-            &format!("`purlin {}` prints {:?}", read.command, read.printed),
-            Duration::from_secs(60),
-            || {
-                let (code, out, err) = cluster.run_on(1, &args);
-                let right = is_as_recorded(&read, code, &out);
-                *last.borrow_mut() = Some((code, out, err));
-                right.then_some(())
-            },
-            || format!("last answer: {:?}\n{}", last.borrow(), cluster.logs()),
-        );
+    for read in recorded(&fixture(format).join("reads.txt")) {
+        wait_for_read(&cluster.sandbox, &read, || cluster.logs());
     }
+}
+
+/// Restores the backup of `format` into a new cluster. Repeats the reads that contain one of `words`.
+fn restore_and_read(format: &str, words: &[&str]) -> Cluster {
+    let (cluster, backup) = (Cluster::start(1), fixture(format).join("backup.purlin"));
+    cluster.run_ok(1, &["restore", backup.to_str().unwrap(), "--skip-programs"]);
+    for read in recorded_with(format, words) {
+        let args: Vec<&str> = read.command.split(' ').collect();
+        let (code, out, err) = cluster.run_on(1, &args);
+        assert!(is_as_recorded(&read, code, &out), "{}: {out}{err}", read.command);
+    }
+    cluster
+}
+
+/// Starts the cells eu, us and ap in the directory `up`, which also renews their certificates.
+fn start_cells(user: &Sandbox) -> Background {
+    let (http, cluster) = free_ports(6);
+    let options = format!("--cells 3 --nodes 1 --http-port {http} --cluster-port {cluster}");
+    let up = user.spawn(&format!("up {options} --data {}", user.path("up").display()));
+    user.wait_for_output("--cluster ap cells ls", "led by");
+    up
 }
 
 #[test]
@@ -121,15 +172,65 @@ fn data_of_format_4_is_read_back_whole() {
 }
 
 #[test]
+fn data_of_format_5_is_read_back_whole() {
+    all_is_read_back("format-5");
+}
+
+#[test]
 fn the_pipelines_and_the_job_history_of_a_stored_backup_are_restored() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored/format-4");
-    let (cluster, backup) = (Cluster::start(1), folder.join("backup.purlin"));
-    cluster.run_ok(1, &["restore", backup.to_str().unwrap(), "--skip-programs"]);
-    let mut reads = recorded(&folder.join("reads.txt"));
-    reads.retain(|it| it.command.starts_with("pipeline ") || it.command.contains("hello:moved"));
-    for read in reads {
-        let out = cluster.sandbox.expect_exit(0, &read.command);
-        assert!(is_as_recorded(&read, Some(0), &out), "{}: {out}", read.command);
-    }
+    let cluster = restore_and_read("format-4", &["pipeline ", "hello:moved"]);
     assert!(cluster.sandbox.expect_exit(0, "table export _restored").contains("bob"));
+}
+
+#[test]
+fn the_backup_of_format_5_is_restored() {
+    let words = [
+        "kv get ",
+        "counter get ",
+        "flag get ",
+        "eventstore export",
+        "eventstore subscribe ",
+        "table export ",
+        "table query ",
+        "pipeline ",
+        "hello:moved",
+        "late:early",
+        "--store orders -- printenv",
+    ];
+    restore_and_read("format-5", &words);
+}
+
+#[test]
+fn data_of_cells_is_read_back_whole() {
+    let user = unpack("cells-1");
+    let _up = start_cells(&user);
+    for read in recorded(&fixture("cells-1").join("reads.txt")) {
+        wait_for_read(&user, &read, String::new);
+    }
+
+    // The standby and the copy of the events must continue from their stored positions.
+    user.expect_exit(0, "cells put acme/plan platinum");
+    user.wait_for_output("--cluster us cells get acme/plan --copy", "platinum");
+    user.expect_exit(0, "eventstore append order-1 Shipped 3 --expect 2 --scope orders");
+    let copy = "--cluster us eventstore export --scope orders.from-eu";
+    user.wait_for_output(copy, "Shipped");
+    assert_eq!(user.expect_exit(0, copy), user.expect_exit(0, "eventstore export --scope orders"));
+}
+
+#[test]
+fn the_stored_backup_of_a_cell_is_restored_into_a_new_federation() {
+    let user = Sandbox::new();
+    let _up = start_cells(&user);
+    fs::copy(fixture("cells-1").join("backup.purlin"), user.path("eu.purlin")).unwrap();
+    user.expect_exit(0, "restore eu.purlin");
+    assert_eq!(user.expect_exit(0, "--cluster us cells get acme/plan"), "gold");
+    assert_eq!(user.expect_exit(0, "--cluster us cells get user/ada --global"), "acme");
+
+    // The backup has no exports of us, and data crosses only if both cells declare the export.
+    for export in ["crdt:cells/", "flags:shop/", "events:orders"] {
+        user.expect_exit(0, &format!("--cluster us cells export {export}"));
+    }
+    for read in recorded_with("cells-1", &["naïve", "count", "gone", "--cluster us "]) {
+        wait_for_read(&user, &read, String::new);
+    }
 }
