@@ -137,6 +137,13 @@ impl Runner {
         self.ended.cancelled().await;
     }
 
+    /// Stops without a drain, and waits until every step and write has ended or been dropped.
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) async fn crash(self) {
+        self.ask(|shell| shell.is_crashing = true).await;
+        self.ended.cancelled().await;
+    }
+
     async fn ask<T: Send + 'static>(
         &self,
         question: impl FnOnce(&mut Shell) -> T + Send + 'static,

@@ -72,9 +72,12 @@ pub async fn eventually<T, E: fmt::Debug, F: Future<Output = Result<T, E>>>(
     }
 }
 
-/// A pipeline that runs as on one node. Dropping it stops the pipeline as a crash does.
+/// A pipeline that runs as on one node.
 ///
-/// Its methods panic after [`TestRun::drain`], except [`TestRun::store`].
+/// Dropping it stops the pipeline, but does not wait: a write may still finish. If the test continues,
+/// call [`TestRun::crash`].
+///
+/// Its methods panic after [`TestRun::drain`], except [`TestRun::store`] and [`TestRun::crash`].
 #[derive(Debug)]
 pub struct TestRun {
     pub(crate) runner: Runner,
@@ -193,5 +196,13 @@ impl TestRun {
     /// Stops reading, finishes or returns every message within 10 s, and closes the source.
     pub async fn drain(&self) {
         self.runner.drain(Duration::from_secs(10)).await;
+    }
+
+    /// Stops the pipeline as a crash of its node does: nothing is finished, acknowledged or recorded.
+    ///
+    /// Returns when no step or write of this run can continue. Only work that a connector has passed to
+    /// another thread or to its server can still take effect.
+    pub async fn crash(self) {
+        self.runner.crash().await;
     }
 }

@@ -264,7 +264,7 @@ async fn a_file_that_was_copied_and_truncated_is_finished_in_its_copy() {
     let run = files.start_behind().await;
     fs::copy(files.path("in"), files.path("in.1")).unwrap();
     fs::write(files.path("in"), "c\n").unwrap();
-    drop(run);
+    run.crash().await;
     files.sink.faults().clear();
     files.read_and_stop(&format!("a {}c", "b ".repeat(5_000))).await;
 }
@@ -272,7 +272,7 @@ async fn a_file_that_was_copied_and_truncated_is_finished_in_its_copy() {
 #[tokio::test]
 async fn the_unread_rest_of_a_file_that_was_rewritten_while_the_node_was_down_is_a_hole() {
     let files = Files::new("a\n");
-    drop(files.start_behind().await);
+    files.start_behind().await.crash().await;
     // Another copy, such as a sink's, must not be taken for the file.
     fs::copy(files.path("in"), files.path("in.out")).unwrap();
     fs::write(files.path("in"), format!("a\n{}", "c\n".repeat(6_000))).unwrap();

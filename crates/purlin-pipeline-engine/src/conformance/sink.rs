@@ -80,7 +80,7 @@ impl<S: SinkSystem> Check<'_, S> {
             run.until(|status| status.counts.read > PART).await;
             run.drain().await;
         }
-        drop(run);
+        run.crash().await;
         self.store.faults().clear();
         self.push(part(2));
         self.finish(&self.start(), 0).await;

@@ -67,7 +67,7 @@ impl<S: SourceSystem> Check<'_, S> {
             }
             Case::ConnectionCut => system.cut().await,
             _ => {
-                drop(run);
+                run.crash().await;
                 run = self.start();
             }
         }

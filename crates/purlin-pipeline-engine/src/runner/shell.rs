@@ -54,6 +54,8 @@ pub(super) struct Shell {
     pub(super) core: Core,
     pub(super) pipeline: Pipeline,
     pub(super) now: Time,
+    /// Set by a test: stop at once, without a drain and without closing the sessions.
+    pub(super) is_crashing: bool,
     began: Instant,
     link: Arc<Link>,
     tasks: JoinSet<Ended>,
@@ -102,7 +104,11 @@ impl Shell {
         // The sessions share this task. A message that moves between cores costs twice the processor time.
         let mut sessions: FuturesUnordered<_> = parts.into_iter().map(connect).collect();
         let shell = Self::new(pipeline, context, link);
+        let closing = shell.link.closing.clone();
         shell.serve(&mut sessions, requests, noticed, &mut delivered).await;
+        if !closing.is_cancelled() {
+            return;
+        }
         // A source that waits in `deliver` may not see its last acknowledgements until that returns.
         let closed = async {
             while !sessions.is_empty() {
@@ -128,6 +134,7 @@ impl Shell {
             writes: vec![Inline::default(); pipeline.sinks.len()],
             pipeline,
             now: Time::ZERO,
+            is_crashing: false,
             began: Instant::now(),
             link,
             tasks: JoinSet::new(),
@@ -147,7 +154,7 @@ impl Shell {
         shell
     }
 
-    /// Runs until the core is drained, and then tells the sessions to close.
+    /// Runs until the core is drained, and then tells the sessions to close. A crash tells them nothing.
     async fn serve(
         mut self,
         sessions: &mut FuturesUnordered<impl Future<Output = ()>>,
@@ -185,6 +192,9 @@ impl Shell {
                 // After the others, because a source can use up the task's budget at each poll.
                 Some(()) = sessions.next() => {}
                 () = tokio::task::coop::consume_budget(), if is_busy => {}
+            }
+            if self.is_crashing {
+                return self.tasks.shutdown().await;
             }
         }
         self.link.closing.cancel();

@@ -112,10 +112,25 @@ async fn a_crash_repeats_what_the_ledger_lacks_and_counts_it_once() {
     );
     ends.push(0..8);
     sleep(2 * SECOND).await;
-    drop(run);
+    run.crash().await;
     ends.settle(&TestRun::start_on(&store, "second", ends.plain())).await;
     assert_eq!(ends.written(), all(0..8));
     assert_eq!(store.counts(), Counts { read: 11, done: 8, repeated: 3, ..Counts::default() });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_that_hangs_does_not_finish_after_a_crash() {
+    for _ in 0..200 {
+        let ends = Ends::default();
+        ends.sink.faults().always(Fault::Hang);
+        let run = TestRun::start(ends.plain());
+        ends.push(0..1);
+        run.until(|status| status.sinks[0].waiting == 1).await;
+        run.crash().await;
+        ends.sink.faults().clear();
+        tokio::task::yield_now().await;
+        assert_eq!(ends.written(), all(0..0));
+    }
 }
 
 #[tokio::test(start_paused = true)]
