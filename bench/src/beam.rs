@@ -6,7 +6,7 @@ use purlin::{
     prelude::*,
     pubsub::{Overflow, SubscribeOptions},
 };
-use purlin_testkit::{TIMEOUT, TestErlang};
+use purlin_fixtures::{TIMEOUT, TestErlang};
 
 use crate::case::{Case, LimitRow, Measurement, Readings, reported};
 use crate::failure::Failure;
@@ -93,7 +93,9 @@ fn measure(calls: u32) -> Result<Readings, Box<dyn Error>> {
             Some(())
         });
         a.check(&format!("B.broadcast({count}, :binary.copy(<<1>>, 64))"), ":ok");
-        runtime.block_on(purlin_testkit::in_time(received))?.ok_or("the subscription has ended")?;
+        runtime
+            .block_on(purlin_fixtures::in_time(received))?
+            .ok_or("the subscription has ended")?;
         samples[4].push(began.elapsed().as_secs_f64() * 1e9 / f64::from(count));
 
         let began = Instant::now();

@@ -299,7 +299,7 @@ fn compare(cli: &Cli, revision: &str, progress: &Progress) -> Result<ExitCode, F
             format!("{revision} is not built: run `cargo xtask bench --compare {revision}`");
         return Err(Failure::Role(advice));
     };
-    // Every revision since ffbcdfe has these options.
+    // Every revision since release 0.1.1 has these options.
     let mut options = vec![
         format!("--rounds={}", effort(cli).rounds),
         format!("--cut-seconds={}", cli.cut_seconds),

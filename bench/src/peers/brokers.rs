@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use lapin::options::{BasicAckOptions, BasicPublishOptions, QueueDeclareOptions};
-use purlin_testkit::TestServer;
+use purlin_fixtures::TestServer;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::producer::{DefaultProducerContext, FutureProducer, FutureRecord};
 use rdkafka::{ClientConfig, mocking::MockCluster};

@@ -6,7 +6,7 @@
 //! are deleted instead of kept. Both choices favour PostgreSQL.
 
 use futures_util::future::try_join_all;
-use purlin_testkit::TestPostgres;
+use purlin_fixtures::TestPostgres;
 use sqlx::{Connection as _, PgConnection, postgres::PgConnectOptions};
 
 use crate::deployment::{Deployment, Process};

@@ -88,6 +88,7 @@ impl Database {
         Ok(Self { url: Mutex::new(url), name })
     }
 
+    #[purlin_macros::compiled_once]
     pub async fn connect(&self) -> Result<Connection, StoreError> {
         Box::pin(async { self.connect_to(&*self.target().await?).await }).await
     }
@@ -117,6 +118,7 @@ impl Database {
 
     /// Calls `notify` with the number in each notification on `channel`, and with `None` whenever a
     /// notification may have been lost. Reconnects after failures, and never returns.
+    #[purlin_macros::compiled_once]
     pub async fn listen(&self, channel: &str, notify: &(dyn Fn(Option<i64>) + Sync)) {
         loop {
             if let Err(error) = Box::pin(self.listen_or_poll(channel, notify)).await {
@@ -191,12 +193,14 @@ pub struct Connection(Box<PgConnection>);
 
 impl Connection {
     /// Runs statements without parameters.
+    #[purlin_macros::compiled_once]
     pub async fn run(&mut self, script: &'static str) -> sqlx::Result<()> {
         in_time(self.0.fetch_all(script)).await.map(drop)
     }
 
     /// Runs `script` as a whole transaction in one round trip, so that a paused node cannot keep
     /// its locks. Only numbers and base64 may be formatted into it.
+    #[purlin_macros::compiled_once]
     pub async fn transact(&mut self, script: &str) -> sqlx::Result<Vec<PgRow>> {
         let script =
             format!("BEGIN ISOLATION LEVEL {READ_COMMITTED}; {LOCAL_SETTINGS}; {script}; COMMIT");
@@ -211,6 +215,7 @@ impl Connection {
         self.transact_row(question).await?.try_get(0)
     }
 
+    #[purlin_macros::compiled_once]
     pub async fn begin(&mut self, isolation: &'static str) -> sqlx::Result<()> {
         let script = format!("BEGIN ISOLATION LEVEL {isolation}; {LOCAL_SETTINGS}");
         in_time(self.0.fetch_all(AssertSqlSafe(script))).await.map(drop)
@@ -218,16 +223,19 @@ impl Connection {
 
     /// Runs a statement. A transaction must be open, or a pooler could send the statement and its
     /// parameters to different sessions.
+    #[purlin_macros::compiled_once]
     pub async fn rows(&mut self, statement: Statement<'_>) -> sqlx::Result<Vec<PgRow>> {
         in_time(self.0.fetch_all(statement.persistent(false))).await
     }
 
+    #[purlin_macros::compiled_once]
     pub async fn row(&mut self, statement: Statement<'_>) -> sqlx::Result<PgRow> {
         self.rows(statement).await?.pop().ok_or(sqlx::Error::RowNotFound)
     }
 
     /// Begins a transaction that holds the advisory lock of `table`. Returns `false` and begins
     /// nothing if another node holds it.
+    #[purlin_macros::compiled_once]
     pub async fn try_begin(&mut self, table: &str) -> sqlx::Result<bool> {
         const LOCK: &str =
             "SELECT pg_try_advisory_xact_lock(hashtext('purlin'), $1::regclass::oid::int)";
@@ -241,6 +249,7 @@ impl Connection {
 
     /// Runs `schema` unless `table` is installed. Refuses a table whose format is newer than
     /// `format`. Returns the random id of that installation.
+    #[purlin_macros::compiled_once]
     pub async fn install(
         &mut self,
         table: &str,

@@ -124,6 +124,7 @@ impl GroupManager {
     ///
     /// # Errors
     /// The group `main` did not answer.
+    #[purlin_macros::compiled_once]
     pub async fn is_spread(&self, name: &str, proposes: bool) -> Result<bool, StoreError> {
         let key = self.founders_key() + name;
         let unavailable = |error: KvError| StoreError::Unavailable(error.to_string());
@@ -143,6 +144,7 @@ impl GroupManager {
     ///
     /// # Errors
     /// The group `main` did not answer.
+    #[purlin_macros::compiled_once]
     pub async fn instances(&self) -> Result<Vec<String>, StoreError> {
         let prefix = self.founders_key();
         let listing = self.kv.scan(&prefix, None, 1_000).await;
@@ -151,6 +153,7 @@ impl GroupManager {
     }
 
     /// Whether a neighbour or a member of `main` has started the service.
+    #[purlin_macros::compiled_once]
     pub async fn is_used(&self) -> bool {
         self.call_members(false, &[]).await.iter().any(|(_, (is_started, ..))| *is_started)
     }
@@ -204,6 +207,7 @@ impl GroupManager {
     }
 
     /// Uses the key of `Coordinator::founders`, which backups omit.
+    #[purlin_macros::compiled_once]
     async fn agree_on_founders(&self) -> Result<Founders, String> {
         let key = self.founders_key();
         let all_until = Instant::now() + ALL_VOTERS_WITHIN;
@@ -240,6 +244,7 @@ impl GroupManager {
         voters.partition(|voter| states.iter().any(|(id, _)| id.name.as_str() == voter))
     }
 
+    #[purlin_macros::compiled_once]
     async fn start_members(&self) {
         let mut started = Vec::new();
         loop {
@@ -294,6 +299,7 @@ impl GroupManager {
     }
 
     /// Calls the contacts that are not in `except`, and returns the replies.
+    #[purlin_macros::compiled_once]
     async fn call_members(&self, starts: bool, except: &[NodeId]) -> Vec<(NodeId, MemberState)> {
         let mut members = self.contacts();
         members.retain(|id| !except.contains(id));

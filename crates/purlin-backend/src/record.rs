@@ -47,6 +47,7 @@ impl Record {
     ///
     /// # Errors
     /// A record cannot be read or written.
+    #[purlin_macros::compiled_once]
     pub async fn instance(&self, name: &str) -> Result<Self, StoreError> {
         let mut record = self.clone();
         for file in [self.file.clone(), format!("{}_{name}{INSTANCE}", self.file)] {
@@ -79,6 +80,7 @@ impl Record {
     ///
     /// # Errors
     /// The file cannot be written now, or the node is stopping.
+    #[purlin_macros::compiled_once]
     pub async fn write(&mut self, founders: Founders) -> Result<(), StoreError> {
         if let Some(data) = self.data.clone() {
             let (path, line) = (data.path().join(&self.file), format(self.store, &founders));

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use purlin::beam::{Beam, Term};
 use purlin_api::beam::{BeamNodeList, ListNodes};
+use purlin_beam::{Beam, Term};
 use purlin_command::{
-    Client, CommandResult, Commands, Failure, Global, Group, Output,
-    beam::{DialArgs, failure, print_nodes, visit},
-    output::human_micros,
-    parsers,
+    Client, CommandResult, Commands, Failure, Global, Group, Output, output::human_micros, parsers,
 };
 use serde_json::json;
+
+use crate::dial::{DialArgs, failure, print_nodes, visit};
 
 /// Returns the command `beam`.
 pub fn commands() -> Commands {

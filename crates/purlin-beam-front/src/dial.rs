@@ -6,9 +6,8 @@ use clap::Args;
 use futures_util::future::join_all;
 use purlin_api::beam::{BeamNodeList, BeamNodeReport};
 use purlin_beam::{Atom, Beam, BeamError, Charlist};
+use purlin_command::{CommandResult, Failure, Output, Tone, files, table};
 use purlin_core::Outcome;
-
-use crate::{CommandResult, Failure, Output, Tone, files, table};
 
 const NODES_MAX: usize = 1_000;
 

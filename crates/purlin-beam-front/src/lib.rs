@@ -4,25 +4,29 @@
 
 #[cfg(feature = "commands")]
 mod commands;
+#[cfg(feature = "commands")]
+#[doc(hidden)]
+pub mod dial;
 
 use axum::{Json, extract::State};
-use purlin::beam::Beam;
 use purlin_api::beam::{BeamNodeList, BeamNodeReport, ListNodes};
-use purlin_route::{Context, Group, Module, console_files};
+use purlin_beam::{Beam, BeamCapability};
+use purlin_handler::{Context, Group, Module, console_files};
 
 #[cfg(feature = "commands")]
 pub use self::commands::commands;
 
 /// Returns the route and the console page.
-pub fn module() -> Module {
+pub fn module<S: AsRef<Context>>() -> Module<S> {
     Module::new()
         .serve::<ListNodes, _>(nodes)
         .page(Group::Cluster, "beam", "BEAM", "the connected Erlang and Elixir nodes")
         .files(console_files!["beam.html", "beam.js"])
+        .within()
 }
 
 async fn nodes(State(context): State<Context>) -> Json<BeamNodeList> {
-    Json(list(context.node().beam()))
+    Json(list(context.host().service::<BeamCapability>().beam()))
 }
 
 fn list(beam: &Beam) -> BeamNodeList {

@@ -172,6 +172,7 @@ impl Beam {
     ///
     /// # Errors
     /// The cause, such as a wrong cookie.
+    #[purlin_macros::compiled_once]
     pub async fn ping(&self, node: &str) -> Result<Duration, BeamError> {
         let kernel = self.process(node, "net_kernel")?;
         process::ready(&kernel.node, &kernel.on, process::deadline(self.within)).await?;
@@ -289,6 +290,7 @@ impl Beam {
     }
 
     /// Writes what is queued, and closes all connections.
+    #[purlin_macros::compiled_once]
     #[doc(hidden)]
     pub async fn close(&self) {
         let Some(node) = &self.node else { return };

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use purlin_cluster::discovery::{DnsConfig, DnsSeeds};
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Reserved, Service,
+    StopPhase,
     config::{KeySpec, Problem, Settings},
 };
 use purlin_names::NamesCapability;
@@ -54,6 +55,7 @@ impl Capability for BeamCapability {
     ];
     const METHODS: &[(&str, Grant)] = &[];
     const AFTER: &[&str] = &[PubSubCapability::NAME, NamesCapability::NAME];
+    const RESERVED: &[Reserved] = &[];
 
     type Config = Option<BeamSection>;
     type Service = BeamService;

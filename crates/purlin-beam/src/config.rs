@@ -15,32 +15,28 @@ const TLS_FILES: [&str; 3] = ["beam.ca", "beam.cert", "beam.key"];
 const TICK_TIMES: Kind =
     Kind::Duration { min: Duration::from_secs(2), max: Duration::from_secs(3_600) };
 
-const fn key(name: &'static str, kind: Kind, help: &'static str) -> KeySpec {
-    KeySpec::new("beam", name, kind, help)
-}
-
 pub(crate) const KEYS: &[KeySpec] = &[
-    key("name", Kind::Text, "makes this node part of an Erlang cluster, with a name such as purlin@10.0.0.7"),
-    key("cookie_file", Kind::Path, "the file with the cookie of the Erlang cluster"),
-    key("nodes", Kind::List, "some BEAM nodes, each as NAME@HOST or NAME@HOST:PORT; the others are found through them"),
-    key("dns", Kind::List, "each NAME@DOMAIN stands for the node NAME at every address of the domain"),
-    key("bind", Kind::Address, "where BEAM nodes connect").default("127.0.0.1:0"),
-    key("epmd", Kind::Switch, "registers with this host's EPMD, or acts as it; if false, all nodes use the port of beam.bind")
+    KeySpec::per_node("beam", "name", Kind::Text, "makes this node part of an Erlang cluster, with a name such as purlin@10.0.0.7"),
+    KeySpec::per_node("beam", "cookie_file", Kind::Path, "the file with the cookie of the Erlang cluster"),
+    KeySpec::per_node("beam", "nodes", Kind::List, "some BEAM nodes, each as NAME@HOST or NAME@HOST:PORT; the others are found through them"),
+    KeySpec::per_node("beam", "dns", Kind::List, "each NAME@DOMAIN stands for the node NAME at every address of the domain"),
+    KeySpec::per_node("beam", "bind", Kind::Address, "where BEAM nodes connect").default("127.0.0.1:0"),
+    KeySpec::per_node("beam", "epmd", Kind::Switch, "registers with this host's EPMD, or acts as it; if false, all nodes use the port of beam.bind")
         .default("true"),
-    key("epmd_port", Kind::Count { min: 1, max: 65_535 }, "the port of EPMD on all hosts").default("4369"),
-    key("visible", Kind::Switch, "appears in Node.list(), where libraries such as Horde count it as one of theirs")
+    KeySpec::per_node("beam", "epmd_port", Kind::Count { min: 1, max: 65_535 }, "the port of EPMD on all hosts").default("4369"),
+    KeySpec::per_node("beam", "visible", Kind::Switch, "appears in Node.list(), where libraries such as Horde count it as one of theirs")
         .default("false"),
-    key("tick_time", TICK_TIMES, "a BEAM node that sends nothing for this long is down; use its net_ticktime")
+    KeySpec::per_node("beam", "tick_time", TICK_TIMES, "a BEAM node that sends nothing for this long is down; use its net_ticktime")
         .default("60s"),
-    key("ca", Kind::Path, "the authority of TLS distribution"),
-    key("cert", Kind::Path, "this node's certificate from that authority"),
-    key("key", Kind::Path, "the private key of beam.cert"),
-    key("plain_text", Kind::Switch, "allows distribution without TLS to other hosts").default("false"),
-    key("scopes", Kind::List, "the :pg scopes that are mapped to groups; pg maps to the default scope"),
-    key("pubsub", Kind::Text, "the name of a Phoenix.PubSub, such as MyApp.PubSub"),
-    key("topics", Kind::List, "the patterns of the topics that cross to and from beam.pubsub, such as room/**"),
-    key("payload", Kind::Choice(&["json", "term"]), "the encoding of a Phoenix message in a topic").default("json"),
-    key("token_file", Kind::Path, "a token for the Elixir client; BEAM nodes use the HTTP API with its role and grants"),
+    KeySpec::per_node("beam", "ca", Kind::Path, "the authority of TLS distribution"),
+    KeySpec::per_node("beam", "cert", Kind::Path, "this node's certificate from that authority"),
+    KeySpec::per_node("beam", "key", Kind::Path, "the private key of beam.cert"),
+    KeySpec::per_node("beam", "plain_text", Kind::Switch, "allows distribution without TLS to other hosts").default("false"),
+    KeySpec::per_node("beam", "scopes", Kind::List, "the :pg scopes that are mapped to groups; pg maps to the default scope"),
+    KeySpec::per_node("beam", "pubsub", Kind::Text, "the name of a Phoenix.PubSub, such as MyApp.PubSub"),
+    KeySpec::per_node("beam", "topics", Kind::List, "the patterns of the topics that cross to and from beam.pubsub, such as room/**"),
+    KeySpec::per_node("beam", "payload", Kind::Choice(&["json", "term"]), "the encoding of a Phoenix message in a topic").default("json"),
+    KeySpec::per_node("beam", "token_file", Kind::Path, "a token for the Elixir client; BEAM nodes use the HTTP API with its role and grants"),
 ];
 
 /// The checked keys of `[beam]`.

@@ -10,14 +10,15 @@ use axum::{
     response::Response,
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD as STANDARD};
-use purlin::cache::{
-    CacheConfig, CacheError, CacheStats, Kind, RawCache, cache::Ttl, config::VALUE_BYTES_LIMIT,
-};
 use purlin_api::caches::{
     self as api, CacheAnswer, CacheReport, CacheWritten, CachesReport, NodeCachesReport,
 };
+use purlin_cache::{
+    CacheCapability, CacheConfig, CacheError, CacheStats, Kind, RawCache, cache::Ttl,
+    config::VALUE_BYTES_LIMIT,
+};
 use purlin_core::Outcome;
-use purlin_route::{
+use purlin_handler::{
     Context, Module, Params, Problem,
     input::{read_body, refuse_encoded},
 };
@@ -43,7 +44,7 @@ async fn list(
     State(context): State<Context>,
     params: Params,
 ) -> Result<Json<CachesReport>, Problem> {
-    let all = context.node().caches();
+    let all = context.host().service::<CacheCapability>();
     let reports = |stats: Vec<CacheStats>| stats.into_iter().map(CacheReport::from).collect();
     let mut nodes = Vec::new();
     if params.flag("everywhere")?.unwrap_or(false) {
@@ -63,13 +64,21 @@ async fn stats(
     params: Params,
 ) -> Result<Json<CacheReport>, Problem> {
     let name = params.path("cache")?;
-    let cache = context.node().caches().get(&name).ok_or_else(|| absent("cache", &name))?;
+    let cache = context
+        .host()
+        .service::<CacheCapability>()
+        .get(&name)
+        .ok_or_else(|| absent("cache", &name))?;
     Ok(Json(cache.stats().into()))
 }
 
 async fn get(State(context): State<Context>, params: Params) -> Result<Response, Problem> {
     let (name, key) = name_and_key(&params)?;
-    let cache = context.node().caches().look_up(&name).map_err(|error| refused(&error))?;
+    let cache = context
+        .host()
+        .service::<CacheCapability>()
+        .look_up(&name)
+        .map_err(|error| refused(&error))?;
     let value = cache.get(&key).await.map_err(|error| refused(&error))?;
     let value = value.ok_or_else(|| absent("key", &key))?;
     let ttl = cache.ttl(&key).await.map_err(|error| refused(&error))?.flatten();
@@ -172,7 +181,7 @@ fn ttl(params: &Params) -> Result<Ttl, Problem> {
 }
 
 fn open(context: &Context, name: &str, wanted: Option<Kind>) -> Result<RawCache, Problem> {
-    let caches = context.node().caches();
+    let caches = context.host().service::<CacheCapability>();
     match (caches.get(name), wanted) {
         (Some(cache), None) => Ok(cache),
         (Some(cache), Some(kind)) if cache.kind() == kind => Ok(cache),
@@ -188,7 +197,11 @@ async fn remove(
     params: Params,
 ) -> Result<Json<CacheWritten>, Problem> {
     let (name, key) = name_and_key(&params)?;
-    let cache = context.node().caches().look_up(&name).map_err(|error| refused(&error))?;
+    let cache = context
+        .host()
+        .service::<CacheCapability>()
+        .look_up(&name)
+        .map_err(|error| refused(&error))?;
     cache.remove(&key).await.map_err(|error| refused(&error))?;
     Ok(Json(CacheWritten { written: true }))
 }
@@ -198,7 +211,11 @@ async fn clear(
     params: Params,
 ) -> Result<Json<CacheWritten>, Problem> {
     let name = params.path("cache")?;
-    let cache = context.node().caches().look_up(&name).map_err(|error| refused(&error))?;
+    let cache = context
+        .host()
+        .service::<CacheCapability>()
+        .look_up(&name)
+        .map_err(|error| refused(&error))?;
     cache.clear().await.map_err(|error| refused(&error))?;
     Ok(Json(CacheWritten { written: true }))
 }
@@ -256,8 +273,8 @@ fn refused(error: &CacheError) -> Problem {
             "The write did not reach all replicas",
             error.to_string(),
         ),
-        CacheError::State(error @ purlin::replica::StateError::Leaving) => {
-            return purlin_route::replica::refused(error);
+        CacheError::State(error @ purlin_replica::StateError::Leaving) => {
+            return purlin_handler::replica::refused(error);
         }
         CacheError::Unreachable(_) | CacheError::Clock(_) => Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,

@@ -368,7 +368,8 @@ impl RawCache {
     /// As [`RawCache::put`].
     ///
     /// # Guarantees
-    /// Neither a load in progress nor an older copy in flight can restore the value.
+    /// In a replicated or partitioned cache, a load in progress or a healed partition can restore the
+    /// value. Set a TTL.
     ///
     /// # Cancel safety
     /// If the future is dropped, the outcome is unknown.

@@ -147,6 +147,7 @@ impl Caches {
 
     /// Collects cache statistics from all members, including this one, sorted by node. Waits up to
     /// `within` for responses.
+    #[purlin_macros::compiled_once]
     pub async fn stats_everywhere(
         &self,
         within: Duration,

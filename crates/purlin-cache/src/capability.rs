@@ -5,7 +5,8 @@ mod metrics;
 use std::sync::Arc;
 
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Reserved, Service,
+    StopPhase,
     config::{KeySpec, Problem, Settings},
 };
 use purlin_replica::{ReplicaCapability, ReplicaConfig, ReplicaSets, replica};
@@ -32,6 +33,7 @@ impl Capability for CacheCapability {
         ("cache.told", Grant::Data),
     ];
     const AFTER: &[&str] = &[ReplicaCapability::NAME];
+    const RESERVED: &[Reserved] = &[];
 
     type Config = ();
     type Service = Caches;

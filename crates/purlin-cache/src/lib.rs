@@ -31,6 +31,7 @@ mod backend;
 pub mod cache;
 pub mod caches;
 mod capability;
+#[doc(hidden)]
 pub mod coherence;
 pub mod config;
 pub mod decorate;
@@ -38,8 +39,10 @@ mod deprecated;
 pub mod entry;
 pub mod error;
 pub mod events;
+#[doc(hidden)]
 pub mod flight;
 pub mod hot_keys;
+#[doc(hidden)]
 pub mod invalidation;
 mod invalidator;
 mod node;
@@ -50,6 +53,7 @@ mod registry;
 mod service;
 pub mod stats;
 pub mod store;
+#[doc(hidden)]
 pub mod wire;
 
 pub use cache::{Cache, RawCache, Ttl};

@@ -6,14 +6,15 @@
 mod commands;
 mod routes;
 
-use purlin_route::{Group, Module, console_files};
+use purlin_handler::{Context, Group, Module, console_files};
 
 #[cfg(feature = "commands")]
 pub use self::commands::commands;
 
 /// Returns the routes and the console page.
-pub fn module() -> Module {
+pub fn module<S: AsRef<Context>>() -> Module<S> {
     routes::routes()
         .page(Group::Cluster, "cells", "Cells", "a map of the regions, and the lag of each export")
         .files(console_files!["regions.css", "regions.html", "regions.js"])
+        .within()
 }

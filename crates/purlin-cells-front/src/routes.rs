@@ -3,7 +3,6 @@
 mod keys;
 
 use axum::{Json, extract::State, http::StatusCode};
-use purlin::cells::{CellError, Cells, Direction, Export, Loss, LostChange};
 use purlin_api::{
     cells::{
         self as api, CellChanged, CellsReport, FailoverPlan, LossList, LossReport, LostWrite,
@@ -11,7 +10,8 @@ use purlin_api::{
     },
     text_or_base64,
 };
-use purlin_route::{Context, Module, Params, Problem, input::Path};
+use purlin_cells::{CellError, Cells, CellsCapability, Direction, Export, Loss, LostChange};
+use purlin_handler::{Context, Module, Params, Problem, input::Path};
 use serde::{Serialize, de::DeserializeOwned};
 
 type Reply<T> = Result<Json<T>, Problem>;
@@ -75,7 +75,7 @@ fn done(result: Result<(), CellError>) -> Reply<CellChanged> {
 }
 
 fn cells(context: &Context) -> &Cells {
-    context.node().cells()
+    context.host().service::<CellsCapability>().cells()
 }
 
 fn list(text: &str) -> Vec<String> {

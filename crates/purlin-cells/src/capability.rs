@@ -9,7 +9,8 @@ use purlin_cluster::MembersRpc;
 use purlin_coordination::CoordinationCapability;
 use purlin_events::EventsCapability;
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, GroupMembers, Host, Metric, Objection,
+    Reserved, Service, StopPhase,
     config::{KeySpec, Problem, Settings},
 };
 use purlin_net::{GossipKeys, Rejection, ServiceId, TlsIdentity, rpc::ServeError};
@@ -86,6 +87,7 @@ impl Capability for CellsCapability {
     ];
     const AFTER: &[&str] =
         &[CoordinationCapability::NAME, FlagsCapability::NAME, EventsCapability::NAME];
+    const RESERVED: &[Reserved] = &[Reserved::Groups(GROUP, GroupMembers::Operator)];
 
     type Config = Option<CellsSection>;
     type Service = CellsService;

@@ -161,6 +161,7 @@ impl Cells {
     ///
     /// # Errors
     /// [`CellError::Unavailable`] if this cell has no active gateway.
+    #[purlin_macros::compiled_once]
     pub async fn status(&self) -> Result<Status, CellError> {
         let json: String = self.request(Request::Status).await?;
         serde_json::from_str(&json).map_err(|error| CellError::Invalid(error.to_string()))

@@ -12,59 +12,83 @@ const CELL_BYTES_MAX: usize = 20;
 const TENANT_BYTES_MAX: usize = 64;
 const FILES: [&str; 4] = ["cells.ca", "cells.cert", "cells.key", "cells.gossip_key_file"];
 
-const fn key(name: &'static str, kind: Kind, help: &'static str) -> KeySpec {
-    KeySpec::new("cells", name, kind, help)
-}
-
 const fn millis(min: u64, max: u64) -> Kind {
     Kind::Duration { min: Duration::from_millis(min), max: Duration::from_millis(max) }
 }
 
 pub(crate) const KEYS: &[KeySpec] = &[
-    key(
+    KeySpec::inherited(
+        "cells",
         "name",
         Kind::Text,
         "makes this cluster a cell; at most 20 lower-case letters, digits and hyphens",
     ),
-    key(
+    KeySpec::inherited(
+        "cells",
         "gateways",
         Kind::List,
         "the nodes of this cell that connect to other cells; the same on all of its nodes",
     ),
-    key("bind", Kind::Address, "where a gateway listens for other gateways, on TCP and UDP"),
-    key(
+    KeySpec::per_node(
+        "cells",
+        "bind",
+        Kind::Address,
+        "where a gateway listens for other gateways, on TCP and UDP",
+    ),
+    KeySpec::per_node(
+        "cells",
         "advertise",
         Kind::Address,
         "where other gateways reach this one, if that is not cells.bind",
     ),
-    key("seeds", Kind::HostPorts, "the addresses of some gateways, in this cell and in others"),
-    key(
+    KeySpec::per_node(
+        "cells",
+        "seeds",
+        Kind::HostPorts,
+        "the addresses of some gateways, in this cell and in others",
+    ),
+    KeySpec::per_node(
+        "cells",
         "voters",
         Kind::List,
         "the first voters of the global group, each as CELL--NODE; the same on all gateways",
     ),
-    key("ca", Kind::Path, "the authority of the federation; it must not be that of a cell"),
-    key(
+    KeySpec::per_node(
+        "cells",
+        "ca",
+        Kind::Path,
+        "the authority of the federation; it must not be that of a cell",
+    ),
+    KeySpec::per_node(
+        "cells",
         "cert",
         Kind::Path,
         "this gateway's certificate from that authority, for the name CELL--NODE",
     ),
-    key("key", Kind::Path, "the private key of cells.cert"),
-    key("gossip_key_file", Kind::Path, "the key that seals the datagrams between gateways"),
-    key("revocation_file", Kind::Path, "the revocation list of cells.ca"),
-    key(
+    KeySpec::per_node("cells", "key", Kind::Path, "the private key of cells.cert"),
+    KeySpec::per_node(
+        "cells",
+        "gossip_key_file",
+        Kind::Path,
+        "the key that seals the datagrams between gateways",
+    ),
+    KeySpec::per_node("cells", "revocation_file", Kind::Path, "the revocation list of cells.ca"),
+    KeySpec::per_node(
+        "cells",
         "lease",
         millis(1_000, 600_000),
         "the lease of a tenant that is created here; a failover waits this long",
     )
     .default("10s"),
-    key(
+    KeySpec::per_node(
+        "cells",
         "round_trip_max",
         millis(20, 2_000),
         "the longest round trip between voters; an election takes up to ten times as long",
     )
     .default("200ms"),
-    key(
+    KeySpec::per_node(
+        "cells",
         "added_round_trip",
         millis(0, 2_000),
         "delays the traffic to other cells, to try regions on one machine",

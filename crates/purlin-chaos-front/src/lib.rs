@@ -6,12 +6,12 @@
 mod commands;
 mod routes;
 
-use purlin_route::Module;
+use purlin_handler::{Context, Module};
 
 #[cfg(feature = "commands")]
 pub use self::commands::commands;
 
 /// Returns the routes.
-pub fn module() -> Module {
-    routes::routes()
+pub fn module<S: AsRef<Context>>() -> Module<S> {
+    routes::routes().within()
 }

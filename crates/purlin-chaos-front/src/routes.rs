@@ -6,9 +6,9 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse as _, Response},
 };
-use purlin::chaos::{Request, Status, not_allowed};
 use purlin_api::chaos as api;
-use purlin_route::{Context, Module, Problem, input::read_body};
+use purlin_chaos::{ChaosCapability, Request, Status, not_allowed};
+use purlin_handler::{Context, Module, Problem, input::read_body};
 
 /// Enough for the check of 256 steps.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -21,9 +21,9 @@ pub(super) fn routes() -> Module {
 }
 
 async fn status(State(context): State<Context>) -> Result<Response, Problem> {
-    match context.node().chaos() {
+    match context.host().service::<ChaosCapability>().agent.as_ref() {
         Some(_) => forward(&context, Request::status()).await,
-        None => Ok(respond(&Status::of(context.node().cluster()))),
+        None => Ok(respond(&Status::of(context.host().cluster()))),
     }
 }
 
@@ -47,8 +47,8 @@ async fn relay(State(context): State<Context>, body: Body) -> Result<Response, P
 }
 
 async fn forward(context: &Context, request: Request) -> Result<Response, Problem> {
-    let node = context.node();
-    let chaos = node.chaos().ok_or_else(|| {
+    let node = context.host();
+    let chaos = node.service::<ChaosCapability>().agent.as_ref().ok_or_else(|| {
         let detail = not_allowed(node.id().name.as_str());
         Problem::new(StatusCode::CONFLICT, "chaos_not_allowed", "Chaos is not allowed", detail)
     })?;

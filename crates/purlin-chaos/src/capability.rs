@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use purlin_core::Clock;
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Reserved, Service,
+    StopPhase,
     config::{KeySpec, Kind, Problem, Settings},
 };
 use purlin_store::Disk;
@@ -14,7 +15,7 @@ use purlin_store::Disk;
 use self::services::Services;
 use crate::{Chaos, Dependencies, Hooks};
 
-const KEYS: &[KeySpec] = &[KeySpec::new(
+const KEYS: &[KeySpec] = &[KeySpec::per_node(
     "chaos",
     "allow",
     Kind::Switch,
@@ -62,6 +63,7 @@ impl Capability for ChaosCapability {
     const METRICS: &[Metric] = &[];
     const METHODS: &[(&str, Grant)] = &[("purlin.echo", Grant::Member)];
     const AFTER: &[&str] = &["pubsub", "coordination", "review"];
+    const RESERVED: &[Reserved] = &[];
 
     type Config = ChaosSection;
     type Service = ChaosService;

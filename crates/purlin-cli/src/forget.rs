@@ -5,7 +5,6 @@ use std::{
     time::Duration,
 };
 
-use purlin::{events::EventStore, tables::Tables, work::store::ReplicatedStore};
 use purlin_api::cluster::{self, ForgottenReport, RetireReport};
 use purlin_command::{Client, CommandResult, Failure, Output, members::Members};
 use serde_json::json;
@@ -112,15 +111,7 @@ fn print_voters(groups: &VotersByGroup, output: &mut Output) -> CommandResult {
         // The groups of jobs, events and tables follow the members of `main`, which gets its own note.
         // The balancer replaces the voter of a shard.
         // The alarm `gateway` says how to replace a gateway.
-        let is_managed = [ReplicatedStore::GROUP, purlin::cells::Cells::GROUP]
-            .contains(&group.as_str())
-            || [
-                EventStore::GROUP_PREFIX,
-                Tables::GROUP_PREFIX,
-                purlin_api::raft::SHARD_GROUP_PREFIX,
-            ]
-            .iter()
-            .any(|it| group.starts_with(it));
+        let is_managed = purlin::built_in_reserved().any(|it| it.group(group).is_some());
         if voters.len() < 3 && !is_managed {
             output.note(&format!(
                 "group {group} cannot survive the loss of a voter: add nodes, then run `purlin raft members {group} --spread 3`"

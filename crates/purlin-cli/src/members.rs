@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use purlin::config::HTTP_URL_LABEL;
 use purlin_api::{beam::ListNodes, cluster::ListMembers};
+use purlin_beam_front::dial::print_nodes;
 use purlin_command::{
     Client, CommandResult, Failure, Output, Tone,
-    beam::print_nodes,
     members::{Members, summary},
     output::human_micros,
     table,

@@ -26,6 +26,14 @@ use crate::{args::NodeArgs, config, logging};
 /// The released target of this module's log lines. Filters in `log.level` may name it.
 const TARGET: &str = "purlin::node";
 
+/// What a build without full optimisation says at its start.
+pub(crate) const UNOPTIMISED: Option<&str> = match cfg!(debug_assertions) {
+    true => Some(
+        "this build is not optimised: to measure or deploy, run `cargo build --release` and use target/release/purlin",
+    ),
+    false => None,
+};
+
 /// Keeps the HTTP port bound until this process exits. `purlin drain` treats the closed port as the
 /// sign that all ports and the data directory are free.
 static HTTP_PORT: OnceLock<OwnedFd> = OnceLock::new();
@@ -92,6 +100,9 @@ async fn serve(
     #[cfg(feature = "otel")]
     export_metrics(&node);
     tracing::info!(target: TARGET, node = %node.id(), cluster = %config.cluster.name, addr = %node.cluster_addr(), http = %server.local_addr(), "node is up");
+    if let Some(notice) = UNOPTIMISED {
+        tracing::info!(target: TARGET, "{notice}");
+    }
     if args.stop_with_stdin {
         drain_at_end_of_input(node.clone());
     }

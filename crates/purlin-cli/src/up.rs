@@ -70,6 +70,9 @@ pub(crate) async fn up(args: &UpArgs, context: Option<&str>, output: &mut Output
         None => vec![(context, Layout::prepare(&dir, &plan, args, None)?)],
     };
     let mut signals = Signals::new()?;
+    if let Some(notice) = crate::node::UNOPTIMISED {
+        output.note(notice);
+    }
 
     let (exit_sender, mut exits) = mpsc::channel(64);
     let mut cluster = RunningCluster { nodes: Vec::new(), exit_sender };

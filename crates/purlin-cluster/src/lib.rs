@@ -29,6 +29,7 @@ mod forget;
 mod guarded_rpc;
 pub mod members_rpc;
 pub mod overlay;
+#[doc(hidden)]
 pub mod piggyback;
 pub mod remote;
 mod seed_errors;

@@ -33,8 +33,6 @@ mod global;
 mod runtime;
 
 #[doc(hidden)]
-pub mod beam;
-#[doc(hidden)]
 pub mod children;
 #[doc(hidden)]
 pub mod client;

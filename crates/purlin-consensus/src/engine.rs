@@ -8,35 +8,22 @@
 //! - a filter for its logs ([`logs`]);
 //! - members identified by their log instead of their node, which detects a lost disk
 //!   ([`identity`]) or a disk restored from a stale copy ([`watermarks`]);
-//! - a restarted member does not vote until any leader lease it may have acknowledged has expired,
-//!   because openraft forgets that lease on restart;
+//! - a restarted member does not vote until any leader lease it may have acknowledged has expired;
 //! - faster reads: the leader confirms its term directly with the voters ([`confirm`]), in one
 //!   round for all waiting reads and without openraft's task. A lease read takes two shared locks;
 //! - manual recovery of a group that lost its majority, which excludes the lost logs
 //!   ([`recovery`]);
 //! - a leader that receives no replies stops sending heartbeats and entries ([`gate`]);
 //! - a leader that is down is replaced before openraft's lease has expired ([`failover`]);
-//! - an idle group causes no messages and no wake-ups ([`quiet`]);
+//! - an idle group causes no messages and no wake-ups ([`quiet`], [`elections`]);
 //! - heartbeats are answered while earlier entries are still being flushed, and a member with a
 //!   hung state machine still votes ([`appends`]);
 //! - snapshots are installed one at a time ([`inbox`]), and members change only when an entry of
 //!   the leader's own term is applied ([`members`]).
 //!
-//! # Moving to openraft 0.10.2
-//! openraft is pinned to a pre-release. Cargo considers later releases compatible with it, so
-//! `openraft_macros` and `openraft_rt` are pinned to the same version. openraft 0.10.2 covers some
-//! of the list above. After the upgrade, delete each part below if its tests pass without it:
-//! - 0.10.2 preserves a vote's lease across a restart. Delete `abstain_until`, `Engine::abstains`
-//!   and the task in `Engine::open` that re-enables elections.
-//! - It serves reads under a local lease. Delete `LeaderGate::leased` and the acknowledgements that
-//!   [`gate`] tracks. Keep the code that stops a leader without a quorum from sending.
-//! - A purge no longer overtakes a replication task. Delete the check of the first index in
-//!   `Log::limited_get_log_entries`.
-//! - It creates no histograms without its feature `runtime-stats`. Delete `patches/base2histogram`.
-//! - Its idle groups are cheaper. Measure a thousand groups without [`quiet`] before deleting it.
-//! - It answers heartbeats early, installs a queued snapshot before applying entries, and refuses a
-//!   membership change until the leader's first entry is committed. Delete `Engine::append` (except
-//!   its backlog limit), `installing` and `Engine::own_term_applied`.
+//! openraft 0.10.2 has its own versions of some of these: the lease of a vote across a restart, lease
+//! reads, early replies to heartbeats, and the order of snapshots and membership changes. Ours remain,
+//! because they also cover lost disks, recovered groups and quiet groups.
 //!
 //! Voters without a log, often called witnesses, are not supported here or in openraft. Three
 //! voters need three disks.
@@ -45,6 +32,7 @@ mod appends;
 mod codec;
 mod compaction;
 pub(crate) mod confirm;
+mod elections;
 mod failover;
 mod gate;
 pub(crate) mod identity;
@@ -107,6 +95,7 @@ use crate::{
 use self::{
     appends::Appends,
     confirm::{Rounds, VoteAndLogBounds},
+    elections::ElectionTimer,
     failover::Promise,
     gate::LeaderGate,
     log::Log,
@@ -253,6 +242,7 @@ struct Inner {
     log: Mutex<Option<GroupLog>>,
     rounds: Rounds,
     promise: Promise,
+    election_timer: Arc<ElectionTimer>,
     quiet: Quiet,
     /// Notified whenever this member requests votes.
     pre_vote_sent: Arc<Notify>,
@@ -378,13 +368,15 @@ impl Engine {
         let state = Machine::new(Arc::clone(&applied), snapshots.clone());
         let start = Raft::new(id, engine, network, log, state);
         let raft = seeded(seed, without_logs(start)).await.map_err(io::Error::other)?;
+        let election_timer = ElectionTimer::new(raft.clone(), !abstains, config.heartbeat, id);
         let raft = DropWithoutLogs::new(raft);
         gate.watch(raft.metrics());
         if let Some(until) = abstain_until {
-            let (raft, recovery_state) = (raft.clone(), Arc::clone(&recovery_state));
+            let (timer, recovery_state) =
+                (Arc::clone(&election_timer), Arc::clone(&recovery_state));
             tokio::spawn(async move {
                 tokio::time::sleep_until(until).await;
-                raft.runtime_config().elect(!recovery_state.lock().is_excluded);
+                timer.allow(!recovery_state.lock().is_excluded);
             });
         }
         Ok(Self(Arc::new(Inner {
@@ -406,6 +398,7 @@ impl Engine {
             log: Mutex::new(Some(shared)),
             rounds: Rounds::default(),
             promise: Promise::default(),
+            election_timer,
             quiet: Quiet::new(watch),
             pre_vote_sent,
             stale_candidate: Notify::new(),

@@ -32,6 +32,7 @@ pub mod disk;
 mod effect_queues;
 mod election_backoff;
 mod engine;
+#[doc(hidden)]
 pub mod erased;
 pub mod error;
 pub mod group;

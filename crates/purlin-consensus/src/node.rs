@@ -500,6 +500,7 @@ impl Raft {
     ///
     /// # Errors
     /// [`ManageError`].
+    #[purlin_macros::compiled_once]
     pub async fn snapshot(&self, name: &str) -> Result<(), ManageError> {
         match self.engine(name)?.snapshot().await {
             Ok(()) => Ok(()),
@@ -561,6 +562,7 @@ impl Raft {
     }
 
     /// Stops all groups on this node and closes the log. All acknowledged commands are on disk.
+    #[purlin_macros::compiled_once]
     pub async fn stop(&self) {
         // Wait for any group that is being opened, and block further opens.
         let _guard = self.0.opening.lock().await;

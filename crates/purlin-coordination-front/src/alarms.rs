@@ -9,14 +9,14 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use purlin::{
-    Node,
-    cluster::{swim::State, view::View},
-    consensus::{GroupStatus, ManageError, Raft, Role},
-    net::policy::{Action, BuiltIn},
-};
 use purlin_api::cluster::{AlarmReport, Severity};
+use purlin_cluster::{swim::State, view::View};
+use purlin_consensus::{GroupStatus, ManageError, Raft, Role};
+use purlin_coordination::CoordinationCapability;
 use purlin_core::NodeName;
+use purlin_handler::ClusterHost;
+use purlin_host::node::config_of;
+use purlin_net::policy::{Action, BuiltIn};
 
 /// How long a group has to confirm its leader. This covers two elections at the default timing.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -25,12 +25,12 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_millis(1_500);
 const GROUPS_ASKED_MAX: usize = 32;
 
 /// Returns alarms for groups without a majority or a leader, and for voters that are down.
-pub async fn group_alarms(node: &Node) -> Vec<AlarmReport> {
-    let Some(raft) = node.raft() else { return Vec::new() };
+pub async fn group_alarms(node: &ClusterHost) -> Vec<AlarmReport> {
+    let Some(raft) = node.service::<CoordinationCapability>().raft() else { return Vec::new() };
     let (statuses, view) = (raft.statuses(), node.cluster().view());
-    let main = node.coordination().map(|group| group.name().to_owned());
+    let main = node.service::<CoordinationCapability>().main().map(|group| group.name().to_owned());
     let main = main.as_deref();
-    let configured = &node.config().raft.voters;
+    let configured = &config_of::<CoordinationCapability>(&node.settings()).voters;
     let mut lost: BTreeMap<&BTreeSet<NodeName>, Vec<&str>> = BTreeMap::new();
     let mut others = Vec::new();
     for (group, names) in similar_groups(&statuses, main, configured) {
@@ -77,15 +77,15 @@ pub async fn group_alarms(node: &Node) -> Vec<AlarmReport> {
 
 /// Whether a verdict already reports the elections of `group`.
 #[cfg(feature = "health")]
-fn has_repeated_elections(node: &Node, group: &str) -> bool {
-    let verdicts = node.health().verdicts();
+fn has_repeated_elections(node: &ClusterHost, group: &str) -> bool {
+    let verdicts = node.service::<purlin_health::HealthCapability>().verdicts();
     verdicts
         .iter()
-        .any(|it| it.id == purlin::health::Detector::RepeatedElections && it.subject == group)
+        .any(|it| it.id == purlin_health::Detector::RepeatedElections && it.subject == group)
 }
 
 #[cfg(not(feature = "health"))]
-fn has_repeated_elections(_: &Node, _: &str) -> bool {
+fn has_repeated_elections(_: &ClusterHost, _: &str) -> bool {
     false
 }
 
@@ -230,7 +230,7 @@ fn down_voters(groups: &[(Group<'_>, Vec<&str>)], view: &View) -> Vec<AlarmRepor
 
 /// Returns an alarm for the groups that have no leader and no other alarm.
 fn leaderless(
-    node: &Node,
+    node: &ClusterHost,
     statuses: &[GroupStatus],
     reported: &BTreeSet<&str>,
 ) -> Option<AlarmReport> {

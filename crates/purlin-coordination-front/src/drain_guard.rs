@@ -13,11 +13,11 @@ use std::{
 };
 
 use axum::http::StatusCode;
-use purlin::Node;
 use purlin_api::raft::{RaftGroupReport, RaftNodeReport};
 use purlin_cluster::{drain::Phase, swim::State, view::Selector};
+use purlin_coordination::CoordinationCapability;
+use purlin_handler::{ClusterHost, Problem};
 use purlin_net::rpc::Method;
-use purlin_route::Problem;
 
 use crate::{groups, removal::latest_groups};
 
@@ -44,7 +44,7 @@ impl Drop for DrainIntent<'_> {
 
 impl DrainGuard {
     /// Registers the RPC handler that reports this node's intent to other nodes.
-    pub fn register_rpc(&self, node: &Node) {
+    pub fn register_rpc(&self, node: &ClusterHost) {
         let (intents, progress) = (Arc::clone(&self.0), node.cluster().drain_progress());
         let served = node.rpc().serve(WILL_DRAIN, move |_, ()| {
             let will_drain =
@@ -65,11 +65,14 @@ impl DrainGuard {
 
 /// Refuses if a group has a majority with this node and none without it. The last running member
 /// may drain, and so may a node whose drain has already started.
-pub async fn check_majority(node: &Node) -> Result<(), Problem> {
+pub async fn check_majority(node: &ClusterHost) -> Result<(), Problem> {
     let (me, view) = (&node.id().name, node.cluster().view());
     let others = || view.members.iter().filter(|it| it.is_reachable() && it.name() != me);
     let is_serving = node.cluster().drain_progress().borrow().phase == Phase::Serving;
-    if node.raft().is_none() || !is_serving || others().next().is_none() {
+    if node.service::<CoordinationCapability>().raft().is_none()
+        || !is_serving
+        || others().next().is_none()
+    {
         return Ok(());
     }
     let all = Selector::all();

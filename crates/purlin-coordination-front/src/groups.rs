@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use purlin::{Node, consensus::Raft};
 use purlin_api::raft::{RaftGroupReport, RaftGroupsReport, RaftNodeReport};
 use purlin_cluster::view::Selector;
+use purlin_consensus::Raft;
+use purlin_coordination::CoordinationCapability;
+use purlin_handler::ClusterHost;
 use purlin_net::rpc::Method;
 
 /// The timeout for replies from other nodes.
@@ -14,9 +16,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const GROUPS: Method<(), Vec<u8>> = Method::new("purlin.groups");
 
 /// Registers the RPC handler that reports this node's groups to other nodes.
-pub fn register_rpc(node: &Node) {
+pub fn register_rpc(node: &ClusterHost) {
     // The node owns the handler, so capturing the node would create a reference cycle.
-    let raft = node.raft().cloned();
+    let raft = node.service::<CoordinationCapability>().raft().cloned();
     let served = node.rpc().serve(GROUPS, move |_, ()| {
         let groups = serde_json::to_vec(&groups(raft.as_ref()));
         std::future::ready(Ok(groups.expect("groups are plain data")))
@@ -32,19 +34,20 @@ fn groups(raft: Option<&Raft>) -> Vec<RaftGroupReport> {
 }
 
 /// Reports the groups of this node.
-pub(crate) fn here(node: &Node) -> RaftGroupsReport {
+pub(crate) fn here(node: &ClusterHost) -> RaftGroupsReport {
     RaftGroupsReport {
         node: node.id().name.to_string(),
-        enabled: node.raft().is_some(),
-        groups: groups(node.raft()),
+        enabled: node.service::<CoordinationCapability>().raft().is_some(),
+        groups: groups(node.service::<CoordinationCapability>().raft()),
         nodes: Vec::new(),
         members: None,
     }
 }
 
 /// Collects the groups of every member. A member that does not reply is listed with the error.
-pub async fn everywhere(node: &Node) -> Vec<RaftNodeReport> {
-    let (name, own) = (node.id().name.to_string(), groups(node.raft()));
+pub async fn everywhere(node: &ClusterHost) -> Vec<RaftNodeReport> {
+    let (name, own) =
+        (node.id().name.to_string(), groups(node.service::<CoordinationCapability>().raft()));
     let mut nodes = vec![RaftNodeReport { node: name, groups: own, problem: None }];
     let replies = node.rpc().multi_call(&Selector::all(), GROUPS, &(), REPLY_TIMEOUT).await;
     for (id, reply) in replies {
@@ -61,7 +64,7 @@ pub async fn everywhere(node: &Node) -> Vec<RaftNodeReport> {
 }
 
 /// Reports this node's groups and, with `is_everywhere`, those of every member.
-pub(crate) async fn report(node: &Node, is_everywhere: bool) -> RaftGroupsReport {
+pub(crate) async fn report(node: &ClusterHost, is_everywhere: bool) -> RaftGroupsReport {
     let nodes = if is_everywhere { everywhere(node).await } else { Vec::new() };
     RaftGroupsReport { nodes, ..here(node) }
 }

@@ -13,7 +13,7 @@ mod reserved;
 mod routes;
 mod space;
 
-use purlin_route::{Group, Module, console_files};
+use purlin_handler::{Context, Group, Module, console_files};
 
 #[cfg(feature = "commands")]
 pub use self::commands::commands;
@@ -27,7 +27,7 @@ pub use self::{
 };
 
 /// Returns the routes and the console pages.
-pub fn module() -> Module {
+pub fn module<S: AsRef<Context>>() -> Module<S> {
     routes::routes()
         .page(Group::Cluster, "consensus", "Consensus", "Raft groups, locks and elections")
         .page(Group::Cluster, "shards", "Shards", "sharded stores, their leaders and their moves")
@@ -43,4 +43,5 @@ pub fn module() -> Module {
             "shards.html",
             "shards.js"
         ])
+        .within()
 }

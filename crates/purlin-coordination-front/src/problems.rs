@@ -1,18 +1,16 @@
 //! Converts errors of keys, locks and elections to problem documents, and entries to JSON.
 
 use axum::http::StatusCode;
-use purlin::{
-    Node,
-    consensus::{CommandError, LogTime, ReadError, machine::Refused},
-    coordination::{
-        client::{Coordinator, KvError, LockError, RequestError},
-        machine::{Entry, limits},
-    },
-    shards::ShardError,
-};
 use purlin_api::{kv::KvEntry, text_or_base64};
+use purlin_consensus::{CommandError, LogTime, ReadError, machine::Refused};
+use purlin_coordination::{
+    CoordinationCapability,
+    client::{Coordinator, KvError, LockError, RequestError},
+    machine::{Entry, limits},
+};
 use purlin_core::Advice;
-use purlin_route::Problem;
+use purlin_handler::{ClusterHost, Problem};
+use purlin_shards::ShardError;
 
 /// Converts an entry to its JSON form. `now` is the group's log time.
 pub(crate) fn entry(key: &str, entry: &Entry, now: Option<LogTime>) -> KvEntry {
@@ -32,8 +30,8 @@ pub(crate) fn entry(key: &str, entry: &Entry, now: Option<LogTime>) -> KvEntry {
 }
 
 /// Returns the client for keys, locks and elections, or 503 if none is configured.
-pub fn coordinator(node: &Node) -> Result<&Coordinator, Problem> {
-    node.coordinator().ok_or_else(not_enabled)
+pub fn coordinator(node: &ClusterHost) -> Result<&Coordinator, Problem> {
+    node.service::<CoordinationCapability>().coordinator().ok_or_else(not_enabled)
 }
 
 /// 503: this node has no coordination group configured.

@@ -5,16 +5,15 @@ use std::{
     time::Duration,
 };
 
-use purlin::{
-    Node,
-    consensus::{ManageError, Raft, placement},
-};
 use purlin_api::{
     cluster::RetireReport,
     raft::{RaftGroupReport, RaftNodeReport},
 };
 use purlin_cluster::{View, swim::State};
+use purlin_consensus::{ManageError, Raft, placement};
+use purlin_coordination::CoordinationCapability;
 use purlin_core::{NodeName, Outcome};
+use purlin_handler::ClusterHost;
 use tokio::time::{Instant, sleep};
 
 use crate::groups;
@@ -26,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const CHANGE_WITHIN: Duration = Duration::from_secs(60);
 
 /// Returns the most recent status of every group that has the member `name`.
-pub async fn groups_of(node: &Node, name: &NodeName) -> Vec<RaftGroupReport> {
+pub async fn groups_of(node: &ClusterHost, name: &NodeName) -> Vec<RaftGroupReport> {
     latest_groups(groups::everywhere(node).await, name)
 }
 
@@ -44,7 +43,7 @@ pub(crate) fn latest_groups(nodes: Vec<RaftNodeReport>, name: &NodeName) -> Vec<
 /// Removes `name` from every group that this node uses. An error comes with the outcome of the
 /// whole removal, which is unknown if any group may have changed.
 pub(crate) async fn retire(
-    node: &Node,
+    node: &ClusterHost,
     name: &NodeName,
 ) -> Result<RetireReport, (ManageError, Outcome)> {
     let (mut report, mut outcome) = (RetireReport::default(), Outcome::NotDone);
@@ -66,7 +65,11 @@ pub(crate) async fn retire(
                 failure = Some(ManageError::NoQuorum(group.name));
                 continue;
             };
-            let Some(raft) = node.raft().filter(|raft| raft.names().contains(&group.name)) else {
+            let Some(raft) = node
+                .service::<CoordinationCapability>()
+                .raft()
+                .filter(|raft| raft.names().contains(&group.name))
+            else {
                 report.remaining.insert(group.name, leader);
                 continue;
             };
@@ -105,7 +108,7 @@ pub(crate) fn successors_may_have_majority(founders: &BTreeSet<NodeName>, view: 
 }
 
 /// Whether `name` is running but has not reported its groups. It may hold the only copy of a group.
-fn is_report_missing(node: &Node, nodes: &[RaftNodeReport], name: &NodeName) -> bool {
+fn is_report_missing(node: &ClusterHost, nodes: &[RaftNodeReport], name: &NodeName) -> bool {
     let view = node.cluster().view();
     // A node without the HTTP API never reports its groups.
     let can_report =
@@ -114,7 +117,7 @@ fn is_report_missing(node: &Node, nodes: &[RaftNodeReport], name: &NodeName) -> 
 }
 
 /// Waits briefly until no member is suspect, so that a slow node is not passed over as a successor.
-async fn wait_for_suspects(node: &Node) {
+async fn wait_for_suspects(node: &ClusterHost) {
     let (cluster, deadline) = (node.cluster(), Instant::now() + RETRY_FOR);
     let has_suspects = || cluster.view().members.iter().any(|it| it.state == State::Suspect);
     while has_suspects() && Instant::now() < deadline {
@@ -124,7 +127,7 @@ async fn wait_for_suspects(node: &Node) {
 
 /// Removes `name` from one group and returns the new voters.
 async fn remove_from_group(
-    node: &Node,
+    node: &ClusterHost,
     raft: &Raft,
     group: &RaftGroupReport,
     name: &NodeName,

@@ -5,7 +5,7 @@ mod locks;
 mod raft;
 mod shards;
 
-use purlin_route::Module;
+use purlin_handler::Module;
 
 pub(super) fn routes() -> Module {
     kv::routes().merge(locks::routes()).merge(raft::routes()).merge(shards::routes())

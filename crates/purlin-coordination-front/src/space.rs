@@ -1,10 +1,8 @@
 //! Where the keys and locks of a request are: in the group `main`, or in the sharded store that it names.
 
-use purlin::{
-    coordination::Coordinator,
-    shards::{Failure, Store},
-};
-use purlin_route::{Context, Params, Problem};
+use purlin_coordination::Coordinator;
+use purlin_handler::{Context, Params, Problem};
+use purlin_shards::{Failure, ShardsCapability, Store};
 
 use crate::{
     problems::{coordinator, shard_problem},
@@ -19,7 +17,7 @@ pub(crate) enum Space {
 impl Space {
     pub(crate) async fn of(context: &Context, params: &Params) -> Result<Self, Problem> {
         match params.get("store") {
-            None => coordinator(context.node()).cloned().map(Self::Main),
+            None => coordinator(context.host()).cloned().map(Self::Main),
             Some(name) => open(context, name).await.map(Self::Sharded),
         }
     }
@@ -39,12 +37,13 @@ impl Space {
     /// Runs `request` on the group that has granted `lease`, unless a node holds that lease.
     pub(crate) async fn on_lease<T, E: Failure, F: Future<Output = Result<T, E>>>(
         &self,
+        context: &Context,
         lease: u64,
         request: impl Fn(Coordinator) -> F,
     ) -> Result<Result<T, E>, Problem> {
         Ok(match self {
             Self::Main(main) => {
-                reserved::check_lease(main, lease).await?;
+                reserved::check_lease(context.host(), main, lease).await?;
                 request(main.clone()).await
             }
             Self::Sharded(store) => Box::pin(store.on_lease(lease, request)).await,
@@ -53,5 +52,7 @@ impl Space {
 }
 
 pub(crate) async fn open(context: &Context, name: &str) -> Result<Store, Problem> {
-    Box::pin(context.node().shards().open(name)).await.map_err(|error| shard_problem(&error))
+    Box::pin(context.host().service::<ShardsCapability>().shards().open(name))
+        .await
+        .map_err(|error| shard_problem(&error))
 }

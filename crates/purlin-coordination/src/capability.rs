@@ -12,8 +12,8 @@ use std::{fmt, sync::Arc};
 
 use purlin_consensus::{Dependencies, Group, Raft, RaftConfig};
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, DataDir, Facts, Grant, Host, Metric, Objection, Service,
-    StopPhase,
+    Alarm, Backup, BoxError, Capability, DataDir, Facts, Grant, Host, Metric, Objection, Reserved,
+    Service, StopPhase,
     config::{KeySpec, Problem, Settings},
 };
 use purlin_pubsub::PubSubCapability;
@@ -28,9 +28,8 @@ const MAIN: &str = "main";
 
 /// The capability whose service is [`CoordinationService`].
 #[derive(Debug, Default)]
-pub struct CoordinationCapability {
-    lasting: Vec<String>,
-}
+#[non_exhaustive]
+pub struct CoordinationCapability {}
 
 /// A node's Raft service and the group `main`. Each method returns `None` if `raft.voters` is empty.
 pub struct CoordinationService(Option<Running>);
@@ -45,14 +44,7 @@ struct Running {
 }
 
 impl CoordinationCapability {
-    /// Names the groups of other capabilities, which last like `main`: see `RaftConfig::lasting`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_lasting(groups: &[&str]) -> Self {
-        Self { lasting: groups.iter().map(|&name| name.to_owned()).collect() }
-    }
-
-    fn raft_config(self, section: &RaftSection, data: &DataDir) -> RaftConfig {
+    fn raft_config(host: &Host, section: &RaftSection, data: &DataDir) -> RaftConfig {
         let mut config = RaftConfig::new(data.path().join("raft"));
         config.timing = section.timing;
         config.snapshot_every = section.snapshot_every;
@@ -60,7 +52,12 @@ impl CoordinationCapability {
         config.keep_behind = section.keep_behind;
         config.groups_max = section.groups_max;
         config.leader_zones.clone_from(&section.leader_zones);
-        config.lasting = [vec![MAIN.to_owned()], self.lasting].concat();
+        config.lasting.push(MAIN.to_owned());
+        for reserved in host.reserved() {
+            if let Reserved::Groups(name, _) = *reserved {
+                config.lasting.push(name.to_owned());
+            }
+        }
         config.log.segment_bytes = section.segment_bytes;
         config
     }
@@ -96,6 +93,7 @@ impl Capability for CoordinationCapability {
         ("purlin.mail", Grant::Vote),
     ];
     const AFTER: &[&str] = &[PubSubCapability::NAME];
+    const RESERVED: &[Reserved] = &[Reserved::PlacementKeys(crate::client::FOUNDERS_PREFIX)];
 
     type Config = RaftSection;
     type Service = CoordinationService;
@@ -136,7 +134,8 @@ impl Capability for CoordinationCapability {
             remote: host.remote()?.clone(),
             rng: host.fork_rng(),
         };
-        let raft = Raft::start_with(self.raft_config(&section, data), section.rows, dependencies)?;
+        let raft =
+            Raft::start_with(Self::raft_config(host, &section, data), section.rows, dependencies)?;
         let main = raft.group(MAIN, voters).await?;
         let coordinator = Coordinator::new(main.clone());
         let leases = Arc::new(GroupLeases::new(&coordinator, rpc.cluster(), voters));

@@ -46,6 +46,7 @@ mod sequence;
 mod watch;
 mod write_counts;
 
+pub(crate) use self::founders::FOUNDERS_PREFIX;
 pub use barrier::Barrier;
 pub use elections::{Elections, Leadership, Observer};
 pub use founders::FoundersError;
@@ -176,6 +177,7 @@ impl Coordinator {
     ///
     /// # Cancel safety
     /// If the future is dropped, the outcome is unknown. Call again.
+    #[purlin_macros::compiled_once]
     pub async fn advance(&self, token: u64, revision: u64) -> Result<(), RequestError> {
         let steps = [Advance::Token(token), Advance::Revision(revision)];
         steps.into_iter().try_for_each(Advance::check).map_err(CommandError::from)?;
@@ -200,6 +202,7 @@ impl Coordinator {
         self.submit(&control.command()).await.map(drop)
     }
 
+    #[purlin_macros::compiled_once]
     async fn submit(&self, command: &Command) -> Result<Reply, RequestError> {
         match self.group.command(command, self.within).await?.reply {
             Reply::Refused(refused) if shard::is_closed(&refused) => {
@@ -295,6 +298,7 @@ impl Coordinator {
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
+    #[purlin_macros::compiled_once]
     pub async fn query(&self, query: &Query) -> Result<QueryResult, ReadError> {
         let here = |it: &Coordination| it.is_readable().then(|| it.answer(query).0);
         match self.group.linearizable(self.within, here).await {
@@ -309,6 +313,7 @@ impl Coordinator {
 
     /// Waits until the query has something new to report, on a member that has applied entry
     /// `seen`. Advances `seen` to the index of the answer.
+    #[purlin_macros::compiled_once]
     async fn long_poll(&self, query: &Query, seen: &mut u64) -> Result<QueryResult, ReadError> {
         let answer = self.group.long_poll(&encoded(query), *seen).await?;
         *seen = answer.index;

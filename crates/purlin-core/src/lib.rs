@@ -20,9 +20,11 @@
 //!   [`TraceState`]
 
 pub mod backoff;
+mod boxed;
 mod deprecated;
 pub mod error;
 pub mod event_log;
+#[doc(hidden)]
 pub mod fnv;
 pub mod hlc;
 pub mod ids;
@@ -36,6 +38,8 @@ pub mod trace;
 pub mod version;
 pub mod watch;
 
+#[doc(hidden)]
+pub use boxed::Boxed;
 #[doc(hidden)]
 pub use deprecated::story;
 pub use error::{Advice, Outcome};

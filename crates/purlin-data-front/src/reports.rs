@@ -1,6 +1,5 @@
 //! Converts replicated data and the status of its sets to JSON.
 
-use purlin::Node;
 use purlin_api::{
     state::{
         EntryReport, NamedStateReport, ReplicaContext, ReplicaCounters, ReplicaPeerReport,
@@ -9,10 +8,11 @@ use purlin_api::{
     text_or_base64,
 };
 use purlin_core::WallTime;
+use purlin_handler::{ClusterHost, origins::WriterNames, page::cursor};
 use purlin_replica::{
-    Interest, NamedState, ReplicaSet, StampedValue, replica::SetStatus, wire::Versions,
+    DataCapability, Interest, NamedState, ReplicaSet, StampedValue, replica::SetStatus,
+    wire::Versions,
 };
-use purlin_route::{origins::WriterNames, page::cursor};
 
 /// Converts an entry to its JSON form. `key` is the client's key, without any storage prefix.
 pub(crate) fn entry(
@@ -119,23 +119,31 @@ fn prefixes(interest: &Interest) -> Vec<String> {
 
 /// Reports the status of this node's sets.
 #[must_use]
-pub fn state_report(node: &Node) -> StateReport {
+pub fn state_report(node: &ClusterHost) -> StateReport {
     let sets = [
-        node.crdt(),
-        node.ephemeral(),
+        crdt_set(node),
+        ephemeral_set(node),
         #[cfg(feature = "flags")]
-        node.flags().set(),
+        node.service::<purlin_replica::FlagsCapability>().set(),
     ];
     StateReport { sets: sets.into_iter().chain(exported(node)).map(set_report).collect() }
 }
 
+pub(crate) fn crdt_set(node: &ClusterHost) -> &ReplicaSet {
+    &node.service::<DataCapability>().crdt
+}
+
+pub(crate) fn ephemeral_set(node: &ClusterHost) -> &ReplicaSet {
+    &node.service::<DataCapability>().ephemeral
+}
+
 /// Returns the set of the names that begin with `cells/`, if the node is in a cell.
 #[cfg(feature = "cells")]
-pub(crate) fn exported(node: &Node) -> Option<&ReplicaSet> {
-    node.cells().crdt().ok()
+pub(crate) fn exported(node: &ClusterHost) -> Option<&ReplicaSet> {
+    node.service::<purlin_cells::CellsCapability>().cells().crdt().ok()
 }
 
 #[cfg(not(feature = "cells"))]
-pub(crate) fn exported(_: &Node) -> Option<&ReplicaSet> {
+pub(crate) fn exported(_: &ClusterHost) -> Option<&ReplicaSet> {
     None
 }

@@ -17,11 +17,11 @@ use purlin_api::{
     state::{self as api, CatalogueReport, SpliceReport, StateChange, StateReport, ValueReport},
     text_or_base64,
 };
+use purlin_handler::{Context, Module, Params, Problem, page::Page};
 use purlin_replica::{
     Cell, Change, Kind, ReplicaSet, Splice, Wins,
     collection::{entry_of, is_present},
 };
-use purlin_route::{Context, Module, Params, Problem, page::Page};
 
 use self::{
     body::value_response,
@@ -49,7 +49,7 @@ pub(super) fn routes() -> Module {
 }
 
 async fn status(State(context): State<Context>) -> Result<Json<StateReport>, Problem> {
-    Ok(Json(crate::state_report(context.node())))
+    Ok(Json(crate::state_report(context.host())))
 }
 
 async fn catalogue(
@@ -72,9 +72,9 @@ fn set_of<'a>(
 ) -> Result<(&'static str, &'a ReplicaSet), Problem> {
     match params.path("set")?.as_str() {
         "crdt" => {
-            Ok(("crdt", set_of_name(context.node(), params.get("prefix").unwrap_or_default())))
+            Ok(("crdt", set_of_name(context.host(), params.get("prefix").unwrap_or_default())))
         }
-        "ephemeral" => Ok(("ephemeral", context.node().ephemeral())),
+        "ephemeral" => Ok(("ephemeral", crate::ephemeral_set(context.host()))),
         other => {
             let detail = format!("set must be crdt or ephemeral, not {other:?}");
             let title = "Not found";

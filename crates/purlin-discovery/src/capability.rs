@@ -10,7 +10,8 @@ use futures_util::future::{BoxFuture, join_all};
 use purlin_cluster::{Cluster, DrainHook, Stage, timeline::Notice};
 use purlin_core::Deadline;
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Reserved, Service,
+    StopPhase,
     config::{KeySpec, Problem, Settings},
 };
 use tokio::task::JoinSet;
@@ -48,6 +49,7 @@ impl Capability for DiscoveryCapability {
     const METRICS: &[Metric] = metrics::METRICS;
     const METHODS: &[(&str, Grant)] = &[];
     const AFTER: &[&str] = &[];
+    const RESERVED: &[Reserved] = &[];
 
     type Config = ();
     type Service = Registrations;

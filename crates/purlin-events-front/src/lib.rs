@@ -6,13 +6,13 @@
 mod commands;
 mod routes;
 
-use purlin_route::{Group, Module, console_files};
+use purlin_handler::{Context, Group, Module, console_files};
 
 #[cfg(feature = "commands")]
 pub use self::commands::commands;
 
 /// Returns the routes and the console pages.
-pub fn module() -> Module {
+pub fn module<S: AsRef<Context>>() -> Module<S> {
     routes::routes()
         .page(Group::Data, "eventstore", "Events", "streams, events and their causes")
         .page(Group::Data, "subscriptions", "Subscriptions", "projections, lag and dead letters")
@@ -22,4 +22,5 @@ pub fn module() -> Module {
             "events.html",
             "eventstore.js"
         ])
+        .within()
 }

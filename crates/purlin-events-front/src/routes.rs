@@ -12,10 +12,10 @@ mod subscriptions;
 
 use axum::{Json, extract::FromRequestParts, extract::State, http::request::Parts};
 use futures_util::future::{BoxFuture, join_all};
-use purlin::events::{EventError, EventStore, Query, Scope};
 use purlin_api::eventstore::{self as api, EventScope, EventScopes};
 use purlin_endpoint::Service;
-use purlin_route::{Caller, Context, Module, Params, Problem, build};
+use purlin_events::{EventError, EventStore, EventsCapability, Query, Scope};
+use purlin_handler::{Caller, Context, Module, Params, Problem, build};
 
 use self::problem::{not_found, problem};
 
@@ -70,14 +70,27 @@ impl ScopeRequest {
 
     /// Returns the scope, and creates it if it is new.
     fn create(&self) -> Result<Scope, Problem> {
-        self.context.node().event_store().scope(&self.scope).map_err(problem)
+        self.context
+            .host()
+            .service::<EventsCapability>()
+            .store()
+            .scope(&self.scope)
+            .map_err(problem)
     }
 
     /// Returns the scope, or `None` for an unused `default`. The future is boxed, so that it is not
     /// compiled into each handler.
     fn find(&self) -> BoxFuture<'_, Result<Option<Scope>, Problem>> {
         Box::pin(async move {
-            match self.context.node().event_store().existing(&self.scope).await.map_err(problem)? {
+            match self
+                .context
+                .host()
+                .service::<EventsCapability>()
+                .store()
+                .existing(&self.scope)
+                .await
+                .map_err(problem)?
+            {
                 None if self.scope != EventStore::DEFAULT => {
                     Err(not_found(format!("scope {:?}", self.scope)))
                 }
@@ -102,7 +115,7 @@ impl ScopeRequest {
 }
 
 async fn scopes(State(context): State<Context>) -> Result<Json<EventScopes>, Problem> {
-    let store = context.node().event_store();
+    let store = context.host().service::<EventsCapability>().store();
     let mut names = store.scopes().await.map_err(problem)?;
     if let Err(at) = names.binary_search_by(|name| name.as_str().cmp(EventStore::DEFAULT)) {
         names.insert(at, EventStore::DEFAULT.to_owned());

@@ -104,6 +104,7 @@ impl Scope {
     ///
     /// # Errors
     /// [`EventError::NotFound`] if no aggregate for the stream is [registered](Scope::register) here.
+    #[purlin_macros::compiled_once]
     pub async fn inspect(&self, stream: &str, version: u64) -> Result<Loaded<String>, EventError> {
         let owns = |name: &str| stream.strip_prefix(name).is_some_and(|id| id.starts_with('-'));
         let inspectors = self.0.aggregates.inspectors.lock().clone();

@@ -123,6 +123,7 @@ impl Scope {
     ///
     /// # Errors
     /// As [`Append`]. It is safe to repeat if all events have ids.
+    #[purlin_macros::compiled_once]
     pub async fn import(&self, events: Vec<NewEvent>) -> Result<Imported, EventError> {
         let (count, mut append) = (events.len(), self.append(()));
         (append.events, append.command.is_import) = (events, true);
@@ -157,6 +158,7 @@ impl Append {
     }
 
     /// Encodes, encrypts and checks the events.
+    #[purlin_macros::compiled_once]
     pub(crate) async fn prepare(self) -> Result<AppendCommand, EventError> {
         let Self { scope, events, stream, mut command, error } = self;
         error.map_or(Ok(()), Err)?;

@@ -8,7 +8,8 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use purlin_backend::{FirstUse, GroupManager, Record, StoreKind, StoreSpec};
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, GroupMembers, Host, Metric, Objection,
+    Reserved, Service, StopPhase,
     config::{ConfigError, KeySpec, Kind, Problem, Settings},
 };
 use tokio::runtime::Handle;
@@ -48,7 +49,7 @@ pub struct EventService {
 impl Capability for EventsCapability {
     const NAME: &str = "events";
     const KEYS: &[KeySpec] = &[
-        KeySpec::new(
+        KeySpec::inherited(
             "events",
             "store",
             Kind::Choice(&["auto", "replicated", "postgres"]),
@@ -56,20 +57,20 @@ impl Capability for EventsCapability {
              must be the same on all nodes",
         )
         .default("auto"),
-        KeySpec::new(
+        KeySpec::inherited(
             "events",
             "postgres_url_file",
             Kind::Path,
             "file with the URL of the PostgreSQL database that stores events",
         ),
-        KeySpec::new(
+        KeySpec::inherited(
             "events",
             "postgres_connections",
             Kind::Count { min: 1, max: 1_000 },
             "maximum connections of this node to the database that stores events",
         )
         .default("8"),
-        KeySpec::new(
+        KeySpec::inherited(
             "events",
             "placement",
             Kind::Choice(&["voters", "spread"]),
@@ -77,7 +78,7 @@ impl Capability for EventsCapability {
              nodes and zones like a shard",
         )
         .default("voters"),
-        KeySpec::new(
+        KeySpec::inherited(
             "events",
             "scopes_max",
             Kind::Count { min: 1, max: 1_000 },
@@ -107,6 +108,7 @@ impl Capability for EventsCapability {
     ];
     const METHODS: &[(&str, Grant)] = &[(STORE.method, Grant::Coordination)];
     const AFTER: &[&str] = &["coordination", "shards"];
+    const RESERVED: &[Reserved] = &[Reserved::Groups(STORE.group, GroupMembers::Main)];
 
     type Config = ();
     type Service = EventService;

@@ -55,6 +55,7 @@ impl Scope {
     }
 
     /// Waits until events after `position` can be read. All waiters of a node share one request.
+    #[purlin_macros::compiled_once]
     pub(crate) async fn beyond(&self, position: u64) -> Result<(), EventError> {
         self.beyond_mark((self.history(), position)).await
     }
@@ -96,6 +97,7 @@ impl Follow {
     /// # Errors
     /// [`EventError::HistoryChanged`] if the position is beyond the head, as after a restore. The follower
     /// then continues from the head. Otherwise as [`Follow::next`].
+    #[purlin_macros::compiled_once]
     pub async fn check(&mut self) -> Result<(), EventError> {
         self.query.check()?;
         let (head, position) = (self.scope.backend().await?.last_position().await?, self.position);

@@ -131,6 +131,7 @@ impl Scope {
     ///
     /// # Errors
     /// The id is invalid, or the back end did not answer.
+    #[purlin_macros::compiled_once]
     pub async fn find(&self, id: &str) -> Result<Option<Event>, EventError> {
         check_text("the id", id)?;
         let mut found = self.backend().await?.find(id).await?;
@@ -151,6 +152,7 @@ impl Scope {
     ///
     /// # Errors
     /// The name is invalid, or the back end did not answer.
+    #[purlin_macros::compiled_once]
     pub async fn stream(&self, name: &str) -> Result<Option<StreamInfo>, EventError> {
         check_text("the stream", name)?;
         Ok(self.streams(name, "", 1).await?.pop().filter(|stream| stream.name == name))
@@ -160,6 +162,7 @@ impl Scope {
     ///
     /// # Errors
     /// An argument is invalid, or the back end did not answer.
+    #[purlin_macros::compiled_once]
     pub async fn streams(
         &self,
         prefix: &str,
@@ -178,6 +181,7 @@ impl Scope {
     ///
     /// # Errors
     /// [`EventError::NotFound`]. Long streams take several steps, so repeat the call after any other error.
+    #[purlin_macros::compiled_once]
     pub async fn truncate(&self, stream: &str, before: u64) -> Result<u64, EventError> {
         self.cut(Cut { stream: stream.to_owned(), before, deletes: false, version_min: 0 }).await
     }
@@ -187,6 +191,7 @@ impl Scope {
     ///
     /// # Errors
     /// As [`Scope::truncate`].
+    #[purlin_macros::compiled_once]
     pub async fn delete(&self, stream: &str) -> Result<u64, EventError> {
         let cut =
             Cut { stream: stream.to_owned(), before: u64::MAX, deletes: true, version_min: 0 };

@@ -74,6 +74,7 @@ impl Scope {
     }
 
     /// Waits briefly for the back end to open.
+    #[purlin_macros::compiled_once]
     pub(crate) async fn backend(&self) -> Result<&dyn Backend, EventError> {
         match self.0.backend.get() {
             Some(backend) => Ok(backend),

@@ -91,6 +91,7 @@ impl EventStore {
     ///
     /// # Errors
     /// The name is invalid, or the back end did not answer.
+    #[purlin_macros::compiled_once]
     pub async fn existing(&self, name: &str) -> Result<Option<Scope>, EventError> {
         check_name("scope", name)?;
         let is_open = self.0.scopes.lock().contains_key(name);
@@ -102,6 +103,7 @@ impl EventStore {
     ///
     /// # Errors
     /// The back end did not answer.
+    #[purlin_macros::compiled_once]
     pub async fn scopes(&self) -> Result<Vec<String>, EventError> {
         let mut names = match &self.0.source {
             Source::Missing => Vec::new(),

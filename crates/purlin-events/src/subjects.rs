@@ -69,6 +69,7 @@ impl Scope {
     ///
     /// # Errors
     /// The subject is invalid, or the back end did not answer. It is safe to repeat.
+    #[purlin_macros::compiled_once]
     pub async fn forget(&self, subject: &str) -> Result<bool, EventError> {
         check_text("the subject", subject)?;
         let (key, mut commit) = (format!("{PREFIX}{subject}"), Commit::default());

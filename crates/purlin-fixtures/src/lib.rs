@@ -1,12 +1,13 @@
-//! Starts nodes on loopback for Purlin's own tests. Every function panics if it fails.
+//! Starts members and outside servers on loopback for Purlin's own tests. Every function panics if it
+//! fails.
 //!
+//! Tests of the crates below the node use this crate. `purlin-testkit` adds complete nodes.
 //! Use `purlin-sim` instead when a test depends on timing or needs many faults.
 //!
 //! # In reading order
 //! - [`until`], [`in_time`]: wait for a condition, never for a fixed time
 //! - [`transport`]: only the network layer
 //! - [`TestMember`]: membership, calls and processes, for testing one service on top of them
-//! - `TestCluster`, with the feature `node`: complete nodes
 //! - [`TestPostgres`]: a PostgreSQL server that a test can crash
 //! - [`TestServer`], [`KubeApi`]: etcd, Consul, Redis, RabbitMQ, NATS and the Kubernetes API server
 //! - [`FlakyLeases`]: a lease service that a test can make unreachable
@@ -17,8 +18,6 @@
 
 mod brokers;
 mod clock;
-#[cfg(feature = "node")]
-mod cluster;
 mod erlang;
 mod kubernetes;
 mod leases;
@@ -31,8 +30,6 @@ mod subprocess;
 mod wait;
 
 pub use clock::JumpingClock;
-#[cfg(feature = "node")]
-pub use cluster::{ClusterBuilder, TestCluster, node_builder};
 pub use erlang::{TestBeam, TestErlang};
 pub use kubernetes::{KubeApi, PodEndpoint};
 pub use leases::FlakyLeases;

@@ -6,14 +6,15 @@
 mod commands;
 mod routes;
 
-use purlin_route::{Group, Module, console_files};
+use purlin_handler::{Context, Group, Module, console_files};
 
 #[cfg(feature = "commands")]
 pub use self::commands::commands;
 
 /// Returns the routes and the console pages.
-pub fn module() -> Module {
+pub fn module<S: AsRef<Context>>() -> Module<S> {
     routes::routes()
         .page(Group::Data, "flags", "Flags", "feature flags and rollouts")
         .files(console_files!["flags.html", "flags.js"])
+        .within()
 }

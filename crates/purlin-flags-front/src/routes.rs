@@ -17,15 +17,16 @@ use purlin_api::{
     state::RemovedReport,
 };
 use purlin_core::{Advice, HlcTimestamp};
-use purlin_replica::{
-    flag::{EvaluationContext, EvaluationReason, Flag, FlagError, Rollout},
-    flags::{AuditEntry, FlagChange, FlagsError, NamedFlag, Reason},
-};
-use purlin_route::{
+use purlin_handler::{
     Caller, Context, JsonObject, Module, Params, Problem,
     page::Page,
     problem::{absent, no_such_route},
     replica::{persisted, refused, written_response},
+};
+use purlin_replica::{
+    FlagsCapability,
+    flag::{EvaluationContext, EvaluationReason, Flag, FlagError, Rollout},
+    flags::{AuditEntry, FlagChange, FlagsError, NamedFlag, Reason},
 };
 use serde_json::Value;
 
@@ -46,7 +47,7 @@ async fn list(
 ) -> Result<Json<FlagsReport>, Problem> {
     let page = Page::read(&params)?;
     let prefix = params.get("prefix").unwrap_or_default();
-    let flags = context.node().flags();
+    let flags = context.host().service::<FlagsCapability>();
     let mut found = flags.list(prefix, params.get("after"), page.limit + 1);
     let next = page.cut(&mut found, |flag| flag.name.as_bytes(), |flag| flag.name.len());
     let report = |flag: &Arc<NamedFlag>| {
@@ -61,7 +62,7 @@ async fn get(
     params: Params,
 ) -> Result<Json<FlagReport>, Problem> {
     let name = params.path("name")?;
-    let flags = context.node().flags();
+    let flags = context.host().service::<FlagsCapability>();
     let Some(flag) = flags.get(&name) else {
         let last = flags.audit(&name).into_iter().next();
         let Some(last) = last.filter(|_| !caller.credential().is_anonymous()) else {
@@ -101,7 +102,7 @@ async fn put(
     let sets_killed = body.has("killed");
     let mut flag: Flag =
         body.read("a flag's definition: description, killed, otherwise, rules, who, why")?;
-    let flags = context.node().flags();
+    let flags = context.host().service::<FlagsCapability>();
     let present = flags.get(&name);
     if let Some(expected) = params.get("if_version") {
         check_version(expected, present.as_ref().map(|flag| flag.version))?;
@@ -143,7 +144,7 @@ async fn remove(
 ) -> Result<Json<RemovedReport>, Problem> {
     let name = params.path("name")?;
     let reason = reason(&caller, &headers, &mut body.unwrap_or_default())?;
-    let flags = context.node().flags();
+    let flags = context.host().service::<FlagsCapability>();
     // Audit trails are stored in the same set. Validate the name so that they cannot be removed.
     Flag::default().check(&name).map_err(|error| flag_problem(&error.into()))?;
     let removed = flags.remove(&name, &reason).map_err(|error| flag_problem(&error))?;
@@ -162,7 +163,7 @@ async fn kill(
     let name = &name_before_action(&params, &uri)?;
     let reason = reason(&caller, &headers, &mut body)?;
     let request: KillRequest = body.read("{\"killed\": true or false, \"who\", \"why\"}")?;
-    let flags = context.node().flags();
+    let flags = context.host().service::<FlagsCapability>();
     flags.kill(name, request.killed, &reason).map_err(|error| flag_problem(&error))?;
     persisted(flags.set(), &Advice::Retry).await?;
     let flag = flags.get(name).ok_or_else(|| absent("flag", name))?;
@@ -182,7 +183,7 @@ async fn evaluate(
         groups: request.groups.into_iter().collect(),
         attributes: request.attributes,
     };
-    let flags = context.node().flags();
+    let flags = context.host().service::<FlagsCapability>();
     let evaluation = flags.evaluate(name, &asker);
     let flag = flags.get(name);
     Ok(Json(explain(evaluation.on, evaluation.because, flag.as_deref(), &asker)))
@@ -385,7 +386,7 @@ mod tests {
     #[derive(Debug)]
     struct Anonymous;
 
-    impl purlin_route::caller::Credential for Anonymous {
+    impl purlin_handler::caller::Credential for Anonymous {
         fn who(&self) -> String {
             "anonymous".to_owned()
         }

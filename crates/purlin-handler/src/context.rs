@@ -2,22 +2,24 @@
 
 use std::{sync::Arc, time::Duration};
 
-use axum::{extract::FromRef, http::Extensions};
-use purlin::Node;
+use axum::http::Extensions;
 use purlin_core::WallTime;
 use purlin_endpoint::Declaration;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Problem, input::Query, limits::HandlerLimits, origins::WriterNames, sse::EventStream};
+use crate::{
+    ClusterHost, Problem, input::Query, limits::HandlerLimits, origins::WriterNames,
+    sse::EventStream,
+};
 
-/// The state of a module's handlers. A handler that needs only the node extracts `State<Node>`.
+/// The state of the handlers of Purlin's own fronts.
 #[derive(Debug, Clone)]
 pub struct Context(Arc<Shared>);
 
 /// What a server gives to its handlers.
 #[derive(Debug)]
 pub struct Shared {
-    pub node: Node,
+    pub host: ClusterHost,
     pub limits: Arc<HandlerLimits>,
     pub origins: WriterNames,
     /// Cancelled when the server stops.
@@ -25,20 +27,6 @@ pub struct Shared {
     pub message_bytes_max: usize,
     /// Whether the server has an admin token.
     pub has_token: bool,
-}
-
-impl FromRef<Context> for Node {
-    fn from_ref(context: &Context) -> Self {
-        context.node().clone()
-    }
-}
-
-impl Context {
-    /// Returns the node that the server exposes.
-    #[must_use]
-    pub fn node(&self) -> &Node {
-        &self.0.node
-    }
 }
 
 #[doc(hidden)]
@@ -49,8 +37,13 @@ impl Context {
     }
 
     #[must_use]
+    pub fn host(&self) -> &ClusterHost {
+        &self.0.host
+    }
+
+    #[must_use]
     pub fn wall(&self) -> WallTime {
-        self.0.node.clock().wall()
+        self.0.host.clock().wall()
     }
 
     /// The map from the node tags in stored writes to node names.

@@ -9,7 +9,6 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use purlin::config::HttpSection;
 
 use crate::pacer::Pacer;
 
@@ -34,10 +33,8 @@ impl HandlerLimits {
         }
     }
 
-    pub fn apply(&self, http: &HttpSection) {
-        self.streams.set_max(http.streams_max);
-        self.stream_writes.set_rate(http.stream_writes_per_second);
-        *self.body_within.lock() = http.body_timeout;
+    pub fn set_body_within(&self, body_within: Duration) {
+        *self.body_within.lock() = body_within;
     }
 
     /// The timeout for a body that is not streamed line by line.

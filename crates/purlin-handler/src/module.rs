@@ -121,6 +121,14 @@ impl<S: 'static> Module<S> {
     }
 }
 
+impl Module {
+    /// Lets the handlers of a front run in a module whose state contains their context.
+    #[doc(hidden)]
+    pub fn within<S: AsRef<Context>>(self) -> Module<S> {
+        self.adapt(|_, state: S| state.as_ref().clone())
+    }
+}
+
 impl<S: 'static> Default for Module<S> {
     fn default() -> Self {
         Self::new()

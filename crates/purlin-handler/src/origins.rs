@@ -6,6 +6,9 @@ use std::collections::HashMap;
 use parking_lot::RwLock;
 use purlin_cluster::view::View;
 use purlin_core::{NodeId, NodeName, hlc::NodeTag};
+use purlin_replica::DataCapability;
+
+use crate::ClusterHost;
 
 /// The limit on recorded incarnations. Above it, the map is cleared and refilled from the current
 /// members.
@@ -20,11 +23,12 @@ pub struct WriterNames {
 impl WriterNames {
     /// Starts with `node` and the writers that it has stored.
     #[must_use]
-    pub fn of(node: &purlin::Node) -> Self {
+    pub fn of(host: &ClusterHost) -> Self {
         let origins = Self::default();
-        origins.record_tags(node.crdt().earlier_writers().iter().cloned());
-        origins.record_tags(node.data_dir().map(|data| data.writers()).unwrap_or_default());
-        origins.record_node(node.id());
+        origins
+            .record_tags(host.service::<DataCapability>().crdt.earlier_writers().iter().cloned());
+        origins.record_tags(host.data_dir().map(|data| data.writers()).unwrap_or_default());
+        origins.record_node(host.id());
         origins
     }
 

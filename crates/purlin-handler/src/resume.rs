@@ -55,7 +55,7 @@ pub enum ResumeFrom {
 impl ResumeFrom {
     /// Reads the position from the `Last-Event-ID` header.
     pub fn read(context: &Context, headers: &HeaderMap) -> Result<Self, Problem> {
-        let parse = |id: &str| Self::parse(id, context.node().id().incarnation);
+        let parse = |id: &str| Self::parse(id, context.host().id().incarnation);
         Ok(last_event_id(headers, "INCARNATION.SEQ", parse)?.unwrap_or(Self::Start))
     }
 
@@ -159,7 +159,7 @@ impl Resumable<MemberEvents> {
         encode: Encode<timeline::TimelineEntry>,
         frames: &mut Frames,
     ) -> Self {
-        let reader = MemberEvents(context.node().cluster().timeline_after(from.seq().unwrap_or(0)));
+        let reader = MemberEvents(context.host().cluster().timeline_after(from.seq().unwrap_or(0)));
         Self {
             skips_first_gap: from.seq().is_none(),
             ..Self::new(context, from, reader, encode, frames)
@@ -180,7 +180,7 @@ impl<R: EventReader> Resumable<R> {
         }
         Self {
             reader,
-            incarnation: context.node().id().incarnation,
+            incarnation: context.host().id().incarnation,
             encode,
             skips_first_gap: false,
         }

@@ -5,7 +5,8 @@ mod section;
 
 use purlin_core::WallTime;
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Reserved, Service,
+    StopPhase,
     config::{KeySpec, Problem, Settings},
     measure::{ITEMS_MAX, VerdictFacts},
 };
@@ -23,6 +24,7 @@ impl Capability for HealthCapability {
     const METRICS: &[Metric] = metrics::METRICS;
     const METHODS: &[(&str, Grant)] = &[("purlin.health.row", Grant::Member)];
     const AFTER: &[&str] = &[];
+    const RESERVED: &[Reserved] = &[];
 
     type Config = DetectorConfig;
     type Service = Health;

@@ -1,7 +1,7 @@
 //! What a capability declares before it runs.
 
 use crate::{
-    Host, Metric, Service,
+    Host, Metric, Reserved, Service,
     config::{KeySpec, Problem, Settings},
 };
 
@@ -11,7 +11,7 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// A part of a node that is declared in its own crate. The value holds the arguments that have no
 /// configuration key, and [`start`](Self::start) turns it into a [`Service`].
 ///
-/// No declaration has a default, so a forgotten one is a compile error.
+/// Only [`RESERVED`](Self::RESERVED) has a default, so any other forgotten declaration is a compile error.
 pub trait Capability: Sized + Send + 'static {
     /// The name in messages and backups. It must be unique on a node, and must never change.
     const NAME: &'static str;
@@ -25,6 +25,11 @@ pub trait Capability: Sized + Send + 'static {
     /// The names of the capabilities that start earlier and stop later, if the node has them.
     /// Otherwise capabilities start in the order of their registration, after Purlin's own.
     const AFTER: &'static [&'static str];
+    /// The Raft groups, keys and locks that only this capability may change.
+    ///
+    /// The default reserves nothing. It exists so that capabilities for release 0.1.2 compile, and
+    /// Purlin's own capabilities do not compile with it.
+    const RESERVED: &'static [Reserved] = &[Reserved::Undeclared];
 
     /// The checked values of the keys.
     type Config;

@@ -6,6 +6,9 @@ mod error;
 mod key;
 #[doc(hidden)]
 pub mod log_filter;
+#[cfg(feature = "cluster")]
+#[doc(hidden)]
+pub mod revision;
 mod settings;
 #[doc(hidden)]
 pub mod value;

@@ -139,6 +139,7 @@ impl Host {
     }
 
     /// Returns the alarms of this node's services.
+    #[purlin_macros::compiled_once]
     pub async fn alarms(&self) -> Vec<Alarm> {
         let each = self.services().map(|(name, service)| async move {
             timeout(ALARMS_WITHIN, service.alarms(self)).await.unwrap_or_else(|_| {
@@ -151,6 +152,7 @@ impl Host {
 
     /// Returns the objections of this node's services to a drain. Call it before a drain that your
     /// own program begins.
+    #[purlin_macros::compiled_once]
     pub async fn objections(&self) -> Vec<Objection> {
         let each = self.services().map(|(name, service)| async move {
             timeout(OBJECTION_WITHIN, service.may_drain(self)).await.unwrap_or_else(|_| {

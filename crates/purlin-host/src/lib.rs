@@ -31,6 +31,7 @@ mod memory;
 mod metric;
 #[doc(hidden)]
 pub mod node;
+mod reserved;
 mod service;
 
 pub use futures_util::{future::BoxFuture, stream::BoxStream};
@@ -44,5 +45,6 @@ pub use self::{
     host::{Host, Missing, WeakHost},
     memory::resident_bytes,
     metric::Metric,
+    reserved::{GroupMembers, Reserved},
     service::{Objection, Service, StopPhase},
 };

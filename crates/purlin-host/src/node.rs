@@ -20,7 +20,7 @@ use tokio::{runtime::Handle, time::timeout};
 
 use self::registration::Running;
 pub use self::registration::{Declaration, Registration, config_of};
-use crate::{Backup, BackupPart, BoxError, DataDir, Host, StopPhase, config::Settings};
+use crate::{Backup, BackupPart, BoxError, DataDir, Host, Reserved, StopPhase, config::Settings};
 
 /// A scrape must succeed while a store is down. The gauges of its service are then stale.
 const METRICS_WITHIN: Duration = Duration::from_millis(500);
@@ -103,6 +103,7 @@ impl Slot {
         Failure { name: self.registration.declaration.name, source }
     }
 
+    #[purlin_macros::compiled_once]
     async fn start(&self, host: &Host) -> Result<(), Failure> {
         let pending = self.registration.pending.lock().take().expect("a capability starts once");
         let service = pending.start(host).await.map_err(|source| self.fail(source))?;
@@ -173,6 +174,7 @@ impl Host {
 
     /// Starts all capabilities that are not deferred. In a simulation, their order determines the
     /// seed of each.
+    #[purlin_macros::compiled_once]
     pub async fn start(&self) -> Result<(), Failure> {
         self.0.runtime.get_or_init(Handle::current);
         for slot in &self.0.slots {
@@ -237,6 +239,7 @@ impl Host {
 
     /// Stops all processes and services, and closes the network and the data dir. The processes have
     /// `within` to stop.
+    #[purlin_macros::compiled_once]
     pub async fn stop(&self, within: Duration) -> ShutdownReport {
         self.run_phase(StopPhase::Left).await;
         let within = within.saturating_add(*self.0.stop_extension.lock());
@@ -274,6 +277,11 @@ impl Host {
     /// Lists all capabilities in start order, including those that have not started.
     pub fn declarations(&self) -> impl Iterator<Item = &Declaration> {
         self.0.slots.iter().map(|slot| &slot.registration.declaration)
+    }
+
+    /// Lists what the node's capabilities reserve.
+    pub fn reserved(&self) -> impl Iterator<Item = &'static Reserved> {
+        self.declarations().flat_map(|it| it.reserved)
     }
 
     #[must_use]
@@ -349,6 +357,7 @@ impl Host {
     }
 
     /// Adds the facts of all started services to `node`.
+    #[purlin_macros::compiled_once]
     pub async fn facts(
         &self,
         node: Box<crate::measure::NodeFacts>,

@@ -68,6 +68,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Connect`] if the request was not sent, or [`Error::NoResponse`].
+    #[purlin_macros::compiled_once]
     pub async fn send(&self, mut request: Request<Bytes>) -> Result<Response<Body>, Error> {
         // hyper omits the length of an empty body, and some servers answer 411 then.
         if request.body().is_empty()

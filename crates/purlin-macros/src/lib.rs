@@ -18,6 +18,7 @@
 
 mod cached;
 mod call_options;
+mod compiled_once;
 #[expect(unreachable_pub, reason = "the file is a link to a public part of purlin-core")]
 mod duration;
 mod events;
@@ -415,6 +416,18 @@ pub fn row(item: TokenStream) -> TokenStream {
 #[proc_macro_attribute]
 pub fn pipeline(options: TokenStream, block: TokenStream) -> TokenStream {
     pipeline::expand(options.into(), block.into()).into()
+}
+
+/// Compiles the body of an async method only in its own crate, for one allocation in each call.
+///
+/// Each crate that awaits a plain `async fn` compiles its body again, with all that the body awaits. Use
+/// this attribute in Purlin's crates on a method that waits for I/O and that other crates reach. Its crate
+/// must depend on `purlin-core`.
+#[doc(hidden)]
+#[proc_macro_attribute]
+pub fn compiled_once(_options: TokenStream, method: TokenStream) -> TokenStream {
+    let method = syn::parse_macro_input!(method as syn::ImplItemFn);
+    compiled_once::expand(method).unwrap_or_else(syn::Error::into_compile_error).into()
 }
 
 fn decorate(

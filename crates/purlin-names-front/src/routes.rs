@@ -3,21 +3,19 @@
 mod presence;
 
 use axum::{Json, extract::State, http::HeaderMap, response::Response};
-use purlin::{
-    names::{Cursor, DistError, Event, Groups, Registry},
-    process::{Processes, Registration},
-};
 use purlin_api::names::{
     self as api, GroupMember, GroupMembersReport, GroupReport, GroupsReport, NameChange,
     RegistryEntry, RegistryReport, ScopesReport,
 };
-use purlin_route::{
+use purlin_handler::{
     Context, Module, Params, Problem,
     page::{PAGE_MAX, cut, limit},
     problem::absent,
     resume::follow,
     sse::Frames,
 };
+use purlin_names::{Cursor, DistError, Event, Groups, NamesCapability, Registry};
+use purlin_process::{Processes, Registration};
 
 /// The maximum number of past events that a new client may request.
 const RECENT_MAX: u64 = 10_000;
@@ -46,7 +44,7 @@ async fn registry(
             let detail = format!("{other} cannot be combined with local=true");
             return Err(Problem::bad_input(other, "given", "no local=true", detail));
         }
-        return Ok(Json(registry_report(context.node().processes(), prefix)));
+        return Ok(Json(registry_report(context.host().processes(), prefix)));
     }
     let registry = names_of(&context, &params)?;
     let limit = limit(&params)?;
@@ -62,7 +60,7 @@ async fn registry(
         false => last.key.to_string(),
     });
     Ok(Json(RegistryReport {
-        node: context.node().id().name.to_string(),
+        node: context.host().id().name.to_string(),
         scope: Some(registry.scope_name().to_owned()),
         entries: found.iter().map(|entry| RegistryEntry::from(&**entry)).collect(),
         truncated: next.is_some(),
@@ -76,7 +74,11 @@ async fn scopes(
 ) -> Result<Json<ScopesReport>, Problem> {
     let limit = limit(&params)?;
     let prefix = params.get("prefix").unwrap_or_default();
-    let mut found = context.node().dist().registry().scopes(prefix, params.get("after"), limit + 1);
+    let mut found = context.host().service::<NamesCapability>().registry().scopes(
+        prefix,
+        params.get("after"),
+        limit + 1,
+    );
     let next = cut(&mut found, limit).map(ToString::to_string);
     Ok(Json(ScopesReport { scopes: found.iter().map(ToString::to_string).collect(), next }))
 }
@@ -154,13 +156,13 @@ async fn watch_groups(
 }
 
 fn names_of(context: &Context, params: &Params) -> Result<Registry, Problem> {
-    let registry = context.node().dist().registry();
+    let registry = context.host().service::<NamesCapability>().registry();
     let scope = params.get("scope").unwrap_or_else(|| registry.scope_name());
     registry.scope(scope).map_err(|error| refused(scope, &error))
 }
 
 fn groups_of(context: &Context, params: &Params) -> Result<Groups, Problem> {
-    let groups = context.node().dist().groups();
+    let groups = context.host().service::<NamesCapability>().groups();
     let scope = params.get("scope").unwrap_or_else(|| groups.scope_name());
     groups.scope(scope).map_err(|error| refused(scope, &error))
 }
@@ -217,4 +219,4 @@ fn local_entry(registration: &Registration) -> RegistryEntry {
     }
 }
 
-purlin_route::event_reader!(NameEvents(purlin::names::Watch), Event, revision);
+purlin_handler::event_reader!(NameEvents(purlin_names::Watch), Event, revision);

@@ -4,7 +4,8 @@ mod metrics;
 mod section;
 
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Reserved, Service,
+    StopPhase,
     config::{KeySpec, Problem, Settings},
 };
 use purlin_replica::{LateWrites, ReplicaCapability, ReplicaSets};
@@ -22,6 +23,7 @@ impl Capability for NamesCapability {
     const METRICS: &[Metric] = metrics::METRICS;
     const METHODS: &[(&str, Grant)] = &[("dist.seen", Grant::Data)];
     const AFTER: &[&str] = &[ReplicaCapability::NAME];
+    const RESERVED: &[Reserved] = &[Reserved::Locks("lease/name/")];
 
     type Config = DistConfig;
     type Service = Dist;

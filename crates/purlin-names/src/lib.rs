@@ -25,20 +25,24 @@ mod cursor;
 mod deprecated;
 mod diff_stream;
 pub mod diffs;
+#[doc(hidden)]
 pub mod directory;
 pub mod dist;
 pub mod error;
 pub mod feed;
+#[doc(hidden)]
 pub mod fetch;
 pub mod groups;
 pub mod history;
 mod index;
 pub mod leased;
 mod local_process;
+#[doc(hidden)]
 pub mod merge;
 pub mod presence;
 pub mod registry;
 mod reservations;
+#[doc(hidden)]
 pub mod row;
 mod stats;
 mod store;

@@ -73,7 +73,9 @@ pub mod event;
 mod expiry;
 pub mod fault;
 mod fingerprint;
+#[doc(hidden)]
 pub mod frame;
+#[doc(hidden)]
 pub mod handshake;
 mod handshake_io;
 mod history;
@@ -88,6 +90,7 @@ pub mod peer;
 mod peer_owner;
 pub mod policy;
 mod reader;
+#[doc(hidden)]
 pub mod reassembly;
 mod refusal;
 mod relay;

@@ -6,13 +6,13 @@
 mod commands;
 mod routes;
 
-use purlin_route::{Group, Module, console_files};
+use purlin_handler::{Context, Group, Module, console_files};
 
 #[cfg(feature = "commands")]
 pub use self::commands::commands;
 
 /// Returns the routes and the console pages.
-pub fn module() -> Module {
+pub fn module<S: AsRef<Context>>() -> Module<S> {
     let files = console_files![
         "pipeline-audit.js",
         "pipeline-graph.js",
@@ -21,5 +21,5 @@ pub fn module() -> Module {
         "pipelines.js"
     ];
     let summary = "rates, lag, audits and dead letters";
-    routes::routes().page(Group::Work, "pipelines", "Pipelines", summary).files(files)
+    routes::routes().page(Group::Work, "pipelines", "Pipelines", summary).files(files).within()
 }

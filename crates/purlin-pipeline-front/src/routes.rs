@@ -9,9 +9,11 @@ use axum::{
     extract::FromRequestParts,
     http::{StatusCode, request::Parts},
 };
-use purlin::pipelines::{Counts, Description, PipelineError, PipelineHandle, Unanswered};
 use purlin_api::pipelines::{PipelineConnector, PipelineCounts, PipelineUnanswered};
-use purlin_route::{Context, Module, Params, Problem, build};
+use purlin_handler::{Context, Module, Params, Problem, build};
+use purlin_pipeline::{
+    Counts, Description, PipelineError, PipelineHandle, PipelinesCapability, Unanswered,
+};
 use serde::Serialize;
 
 pub(super) fn routes() -> Module {
@@ -29,7 +31,14 @@ impl FromRequestParts<Context> for PipelineRequest {
 
     async fn from_request_parts(parts: &mut Parts, context: &Context) -> Result<Self, Problem> {
         let params = Params::from_request_parts(parts, context).await?;
-        Ok(Self { pipeline: context.node().pipelines().get(&params.path("name")?), params })
+        Ok(Self {
+            pipeline: context
+                .host()
+                .service::<PipelinesCapability>()
+                .pipelines()
+                .get(&params.path("name")?),
+            params,
+        })
     }
 }
 

@@ -110,6 +110,7 @@ impl PipelineHandle {
     ///
     /// # Errors
     /// `since` exceeds `pipelines.audit_retention`, the pipeline does not exist, or a ledger cannot be read.
+    #[purlin_macros::compiled_once]
     pub async fn audit(&self, since: Option<Duration>) -> Result<Audit> {
         let storage = &self.node.storage;
         let (until, retention) = (storage.clock.wall(), storage.config.retention);

@@ -13,7 +13,8 @@ use purlin_cluster::{DrainHook, Stage};
 use purlin_coordination::CoordinationCapability;
 use purlin_core::Deadline;
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Reserved, Service,
+    StopPhase,
     config::{KeySpec, Kind, Problem, Settings},
 };
 use purlin_tables::TablesCapability;
@@ -42,28 +43,28 @@ pub struct PipelinesService(Pipelines);
 impl Capability for PipelinesCapability {
     const NAME: &str = "pipelines";
     const KEYS: &[KeySpec] = &[
-        KeySpec::new(
+        KeySpec::inherited(
             "pipelines",
             "audit_retention",
             Kind::Duration { min: HOUR, max: HOUR.saturating_mul(366 * 24) },
             "the longest interval of an audit, and how long the ledger of a finished partition is kept",
         )
         .default("168h"),
-        KeySpec::new(
+        KeySpec::inherited(
             "pipelines",
             "partitions_max",
             Kind::Count { min: 1, max: 50_000 },
             "maximum partitions of all pipelines, including finished ones; a further one is not read",
         )
         .default("10000"),
-        KeySpec::new(
+        KeySpec::inherited(
             "pipelines",
             "dead_letters_max",
             Kind::Count { min: 1, max: 100_000_000 },
             "dead letters of one pipeline at which a further one blocks it",
         )
         .default("100000"),
-        KeySpec::new(
+        KeySpec::inherited(
             "pipelines",
             "dead_letter_bytes_max",
             Kind::Bytes { min: 1 << 10, max: usize::MAX >> 16 },
@@ -75,6 +76,7 @@ impl Capability for PipelinesCapability {
     // This grant also allows a member to write the tables of pipelines.
     const METHODS: &[(&str, Grant)] = &[(control::METHOD, Grant::Coordination)];
     const AFTER: &[&str] = &["coordination", "events", "pubsub", "tables", "work"];
+    const RESERVED: &[Reserved] = &[];
 
     type Config = ();
     type Service = PipelinesService;

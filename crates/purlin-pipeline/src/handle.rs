@@ -36,6 +36,7 @@ impl PipelineHandle {
     ///
     /// # Errors
     /// No member that answered runs the pipeline, and the store lacks it or did not answer.
+    #[purlin_macros::compiled_once]
     pub async fn status(&self) -> Result<PipelineStatus> {
         let asked = self.node.ask_all::<Status>(&self.name, Command::Status);
         let read = async {
@@ -79,6 +80,7 @@ impl PipelineHandle {
     ///
     /// # Errors
     /// The pipeline runs on no member that answered, or `key` exceeds 64 KiB.
+    #[purlin_macros::compiled_once]
     pub async fn trace(&self, key: &[u8]) -> Result<Trace> {
         if key.len() > KEY_BYTES_MAX {
             let text = format!("a key of {} bytes exceeds limit {KEY_BYTES_MAX}", key.len());
@@ -131,6 +133,7 @@ impl PipelineHandle {
     ///
     /// # Errors
     /// `position` is invalid, or as [`PipelineHandle::pause`].
+    #[purlin_macros::compiled_once]
     pub async fn skip(&self, partition: Option<&str>, position: Option<&str>) -> Result<Applied> {
         let notation = self.stored().await?.1.notation;
         let position = position.map(|text| parse_position(notation, text)).transpose()?;
@@ -143,6 +146,7 @@ impl PipelineHandle {
     /// # Errors
     /// The partition does not exist or is not a log, `position` is invalid or after the end of the source,
     /// or the store did not answer.
+    #[purlin_macros::compiled_once]
     pub async fn rewind(&self, partition: &str, position: &str) -> Result<Applied> {
         let (store, row) = self.stored().await?;
         store.rewind(&self.name, partition, parse_position(row.notation, position)?).await?;
@@ -154,6 +158,7 @@ impl PipelineHandle {
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the drain.
+    #[purlin_macros::compiled_once]
     pub async fn stop(&self, grace: Duration) {
         if let Some(run) = self.node.run(&self.name) {
             run.stop(grace).await;
@@ -165,6 +170,7 @@ impl PipelineHandle {
     ///
     /// # Errors
     /// The pipeline runs or has dead letters, or a member or the store did not answer. It is safe to repeat.
+    #[purlin_macros::compiled_once]
     pub async fn remove(&self) -> Result<()> {
         let ((store, row), name) = (self.stored().await?, self.name());
         let asked = self.node.ask_all::<Option<usize>>(name, Command::Held).await;
@@ -184,6 +190,7 @@ impl PipelineHandle {
     }
 
     /// Reads the pipeline's row. It creates no store.
+    #[purlin_macros::compiled_once]
     pub(crate) async fn stored(&self) -> Result<(&Store, PipelineRow)> {
         let missing = || PipelineError::no_pipeline(&self.name);
         let store = self.node.storage.find().await?.ok_or_else(missing)?;

@@ -96,6 +96,7 @@ impl PipelineHandle {
     ///
     /// # Errors
     /// `limit` is 0, the pipeline does not exist, or the store did not answer.
+    #[purlin_macros::compiled_once]
     pub async fn dead_letters(&self, after: Option<u64>, limit: usize) -> Result<LetterPage> {
         let (store, row) = self.stored().await?;
         let (rows, next) = store.letters(self.name(), after, limit.min(PAGE_MAX)).await?;
@@ -107,6 +108,7 @@ impl PipelineHandle {
     ///
     /// # Errors
     /// The letter does not exist or is still being stored, or the store did not answer.
+    #[purlin_macros::compiled_once]
     pub async fn dead_letter(&self, id: u64) -> Result<LetterContent> {
         let (store, pipeline) = self.stored().await?;
         let (row, message) = store.letter(self.name(), id).await?;
@@ -132,6 +134,7 @@ impl PipelineHandle {
     ///
     /// # Cancel safety
     /// If the future is dropped, the outcome is unknown.
+    #[purlin_macros::compiled_once]
     pub async fn replay(&self, id: u64) -> Result<()> {
         let result = self.replay_letters(vec![id]).await?.pop();
         result.unwrap_or_else(|| Err(PipelineError::unknown("the member's reply is empty")))
@@ -142,6 +145,7 @@ impl PipelineHandle {
     ///
     /// # Errors
     /// As [`PipelineHandle::replay`], for failures that concern all letters.
+    #[purlin_macros::compiled_once]
     pub async fn replay_page(&self, after: Option<u64>) -> Result<Replayed> {
         let LetterPage { letters, next, .. } = self.dead_letters(after, PAGE_MAX).await?;
         let (mut ids, mut bytes) = (Vec::new(), 0);
@@ -172,6 +176,7 @@ impl PipelineHandle {
     ///
     /// # Errors
     /// As [`PipelineHandle::replay_page`]. The letters of earlier pages stay replayed.
+    #[purlin_macros::compiled_once]
     pub async fn replay_all(&self) -> Result<Replayed> {
         let (last, mut all) = (self.stored().await?.1.last_letter, Replayed::default());
         loop {
@@ -193,6 +198,7 @@ impl PipelineHandle {
     ///
     /// # Errors
     /// The letter does not exist, or the store did not answer.
+    #[purlin_macros::compiled_once]
     pub async fn delete_dead_letter(&self, id: u64) -> Result<()> {
         match self.stored().await?.0.delete_letters(self.name(), &[id], false).await? {
             0 => Err(PipelineError::no_letter(id)),
@@ -204,6 +210,7 @@ impl PipelineHandle {
     ///
     /// # Errors
     /// The store did not answer. Some letters may be deleted.
+    #[purlin_macros::compiled_once]
     pub async fn delete_dead_letters(&self) -> Result<u64> {
         let ((store, row), mut deleted) = (self.stored().await?, 0);
         loop {
@@ -244,6 +251,7 @@ fn obstacle(status: &Status) -> Option<&'static str> {
 
 impl Run {
     /// Replays letters on this node, and deletes those that succeed.
+    #[purlin_macros::compiled_once]
     pub(crate) async fn replay(&self, ids: &[u64]) -> Result<Vec<Result<()>>> {
         if let Some(why) = self.runner.status().await.as_ref().and_then(obstacle) {
             return Err(PipelineError::Conflict(why.to_owned()));

@@ -75,6 +75,7 @@ impl Pipelines {
     ///
     /// # Errors
     /// The store did not answer, and no member that answered runs a pipeline.
+    #[purlin_macros::compiled_once]
     pub async fn list(&self) -> Result<Vec<PipelineStatus>> {
         let stored = within(async {
             match self.0.storage.find().await? {

@@ -105,6 +105,7 @@ impl Storage {
     }
 
     /// Opens the store if any member has created it.
+    #[purlin_macros::compiled_once]
     pub(crate) async fn find(&self) -> Result<Option<&Store>> {
         if !self.opened.initialized() {
             match erased(self.tables.table(PipelineRow::TABLE)).await {
@@ -123,6 +124,7 @@ impl Storage {
         }
     }
 
+    #[purlin_macros::compiled_once]
     async fn open(&self) -> Result<Store> {
         Ok(Store {
             clock: Arc::clone(&self.clock),
@@ -151,6 +153,7 @@ impl Store {
     }
 
     /// Stores the source and the sinks of `new`, and returns the whole row.
+    #[purlin_macros::compiled_once]
     pub(crate) async fn register(&self, new: &PipelineRow) -> Result<PipelineRow> {
         let register = |tx: Transaction| async move {
             let stored = tx.get(&self.pipelines, &new.name).await?;

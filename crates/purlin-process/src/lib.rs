@@ -92,6 +92,7 @@ mod small_map;
 pub mod supervisor;
 pub mod system;
 pub mod timer;
+#[doc(hidden)]
 pub mod visit;
 
 pub use address::Address;

@@ -9,15 +9,6 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use futures_util::{StreamExt as _, stream};
-use purlin::{
-    programs::{
-        LogError, Programs, ReadFrom, ReadLog, RunError, RunOutcome, SpecError, check_name,
-    },
-    supervisor::{
-        ChildStatus, StartChildError, SupervisorError,
-        placement::{CONSTRAINT_BYTES_MAX, Constraints},
-    },
-};
 use purlin_api::{
     programs::{
         self as api, LogLineReport, LogSourceReport, ProgramReport, RanReport, RunRequest,
@@ -26,13 +17,21 @@ use purlin_api::{
     streams::End,
 };
 use purlin_core::{Advice, Incarnation, NodeId, NodeName, Outcome};
-use purlin_route::{
+use purlin_handler::{
     Context, JsonObject, Module, Params, Problem,
     input::Path,
     page::{cut, limit},
     problem::absent,
     resume::last_event_id,
     sse::{Frames, Next, Source},
+};
+use purlin_programs::{
+    LogError, Programs, ProgramsCapability, ReadFrom, ReadLog, RunError, RunOutcome, SpecError,
+    check_name,
+};
+use purlin_supervisor::{
+    ChildStatus, StartChildError, SupervisorError,
+    placement::{CONSTRAINT_BYTES_MAX, Constraints},
 };
 
 /// The maximum number of concurrent queries for the fencing tokens of singletons.
@@ -64,7 +63,7 @@ async fn list(
 ) -> Result<Json<SupervisedReport>, Problem> {
     let limit = limit(&params)?;
     let prefix = params.get("prefix").unwrap_or_default();
-    let programs = context.node().programs();
+    let programs = context.host().service::<ProgramsCapability>();
     let mut found = programs.list_with_status(prefix, params.get("after"), limit + 1);
     let next = cut(&mut found, limit).map(|(last, _)| last.child.id.to_string());
     let reports = stream::iter(found).map(async move |(program, status)| {
@@ -78,7 +77,7 @@ async fn get(
     State(context): State<Context>,
     Path(name): Path<String>,
 ) -> Result<Json<ProgramReport>, Problem> {
-    report(context.node().programs(), &name).await.map(Json)
+    report(context.host().service::<ProgramsCapability>(), &name).await.map(Json)
 }
 
 async fn put(
@@ -89,7 +88,7 @@ async fn put(
 ) -> Result<(StatusCode, Json<RanReport>), Problem> {
     check(&name)?;
     let request: RunRequest = body.read("{\"command\": [PROGRAM, ARGUMENT, ...]} and settings")?;
-    let programs = context.node().programs();
+    let programs = context.host().service::<ProgramsCapability>();
     let wish = request.wish();
     check_constraints(&wish)?;
     let spec = request.spec().map_err(|error| out_of_bounds(&error))?;
@@ -109,8 +108,9 @@ async fn remove(
     State(context): State<Context>,
     Path(name): Path<String>,
 ) -> Result<Json<StoppedReport>, Problem> {
-    let before = context.node().programs().which(&name).map(|program| program.child);
-    match context.node().programs().stop(&name).await {
+    let before =
+        context.host().service::<ProgramsCapability>().which(&name).map(|program| program.child);
+    match context.host().service::<ProgramsCapability>().stop(&name).await {
         Ok(stopped) => Ok(Json(StoppedReport::of(before.as_ref(), stopped))),
         Err(SupervisorError::Absent(_)) => Err(no_program(&name)),
         Err(error) => Err(unwritable(&error.to_string())),
@@ -129,7 +129,7 @@ async fn logs(
     let resumed = last_event_id(&headers, "NODE@INCARNATION.SEQ", LineId::parse)?;
     let fixed = params.get("node").map(node_name).transpose()?;
     let mut stream = context.open_stream()?;
-    let programs = context.node().programs().clone();
+    let programs = context.host().service::<ProgramsCapability>().clone();
     let node = match &fixed {
         Some(node) => node.clone(),
         None => programs.find_log(&name).await.map_err(|error| no_log(&name, &error))?,
@@ -205,14 +205,14 @@ struct LogSource {
 }
 
 impl LogSource {
-    async fn read(&self, wait_ms: u32) -> Result<purlin::programs::LogRead, LogError> {
+    async fn read(&self, wait_ms: u32) -> Result<purlin_programs::LogRead, LogError> {
         let (name, from) = (self.name.clone(), self.from);
         let request = ReadLog { name, from, bytes_max: PAGE_BYTES, wait_ms };
         self.programs.read_log(&self.node, &request).await
     }
 
     /// Writes the lines of one read to `frames`. Returns whether there were any.
-    fn write_lines(&mut self, read: purlin::programs::LogRead, frames: &mut Frames) -> bool {
+    fn write_lines(&mut self, read: purlin_programs::LogRead, frames: &mut Frames) -> bool {
         self.is_unreachable = false;
         if self.last_source.as_ref() != Some(&read.node) {
             let (node, incarnation) = (read.node.name.to_string(), read.node.incarnation.0);

@@ -6,7 +6,8 @@ mod section;
 use std::{sync::Arc, time::Duration};
 
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Reserved, Service,
+    StopPhase,
     config::{KeySpec, Problem, Settings},
     measure::add,
 };
@@ -38,6 +39,7 @@ impl Capability for ProgramsCapability {
     const METHODS: &[(&str, Grant)] =
         &[("purlin.exec.log", Grant::Programs), ("purlin.exec.runs", Grant::Programs)];
     const AFTER: &[&str] = &[SupervisorCapability::NAME, "coordination"];
+    const RESERVED: &[Reserved] = &[Reserved::Locks("lease/program/")];
 
     type Config = ExecSection;
     type Service = Programs;

@@ -30,6 +30,7 @@ mod capability;
 mod deprecated;
 mod files;
 pub mod guard;
+#[doc(hidden)]
 pub mod lease;
 mod lines;
 pub mod log;
@@ -38,6 +39,7 @@ pub mod once;
 mod os;
 pub mod programs;
 mod run;
+#[doc(hidden)]
 pub mod server;
 pub mod spec;
 mod wire;

@@ -233,6 +233,7 @@ impl Programs {
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel the start.
+    #[purlin_macros::compiled_once]
     pub async fn run(
         &self,
         name: &str,
@@ -281,6 +282,7 @@ impl Programs {
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel the stop.
+    #[purlin_macros::compiled_once]
     pub async fn stop(&self, name: &str) -> Result<StopOutcome, SupervisorError> {
         let grace = self.which(name).and_then(|program| program.spec).map(|spec| spec.grace);
         let within = grace.unwrap_or_default() + 2 * KILL_WITHIN;
@@ -334,6 +336,7 @@ impl Programs {
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
+    #[purlin_macros::compiled_once]
     pub async fn fence(&self, program: &Program) -> Option<u64> {
         if !program.spec.as_ref().is_some_and(|spec| spec.singleton) {
             return Some(program.child.fence().0);
@@ -362,6 +365,7 @@ impl Programs {
     ///
     /// # Errors
     /// [`LogError::Absent`].
+    #[purlin_macros::compiled_once]
     pub async fn find_log(&self, name: &str) -> Result<NodeName, LogError> {
         if let Some(child) = self.supervisor.which(name)
             && let Some(node) = child.node()
@@ -387,6 +391,7 @@ impl Programs {
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
+    #[purlin_macros::compiled_once]
     pub async fn runs_at(&self, node: &NodeName, name: &str) -> Result<bool, MemberCallError> {
         match *node == self.me.name {
             true => Ok(self.logs.runs(name)),
@@ -401,6 +406,7 @@ impl Programs {
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
+    #[purlin_macros::compiled_once]
     pub async fn read_log(&self, node: &NodeName, request: &ReadLog) -> Result<LogRead, LogError> {
         let read = match *node == self.me.name {
             true => self.logs.read_local(&self.me, request).await,

@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 
 use purlin_core::HlcTimestamp;
+use purlin_handler::sse::Frames;
 use purlin_pubsub::Message;
-use purlin_route::sse::Frames;
 
 /// The number of messages that each thread remembers.
 const MESSAGES_MAX: usize = 256;

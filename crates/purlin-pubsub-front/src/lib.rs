@@ -9,7 +9,7 @@ mod lines;
 mod reports;
 mod routes;
 
-use purlin_route::Module;
+use purlin_handler::{Context, Module};
 
 #[cfg(feature = "commands")]
 pub use self::commands::commands;
@@ -17,6 +17,6 @@ pub use self::commands::commands;
 pub use self::reports::topics_report;
 
 /// Returns the routes.
-pub fn module() -> Module {
-    routes::routes()
+pub fn module<S: AsRef<Context>>() -> Module<S> {
+    routes::routes().within()
 }

@@ -12,7 +12,6 @@ use axum::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
-use purlin::Node;
 use purlin_access::{Role, Service};
 use purlin_api::{
     streams::{End, LagReport},
@@ -20,15 +19,15 @@ use purlin_api::{
     topics::{PublishReport, StreamReport, TopicsReport},
 };
 use purlin_core::{Advice, Outcome};
-use purlin_pubsub::{
-    Closed, Delivery, Overflow, Pattern, Publication, PublishError, Published, SubscribeOptions,
-    Subscription, TopicError, TopicHandle,
-};
-use purlin_route::{
-    Caller, Context, Module, Params, Problem,
+use purlin_handler::{
+    Caller, ClusterHost, Context, Module, Params, Problem,
     input::{incomplete_body, media_type, read_body, refuse_encoded},
     sse::{Frames, Next, Source},
     trace_headers::TraceHeaders,
+};
+use purlin_pubsub::{
+    Closed, Delivery, Overflow, Pattern, PubSubCapability, Publication, PublishError, Published,
+    SubscribeOptions, Subscription, TopicError, TopicHandle,
 };
 use serde::Serialize;
 
@@ -72,7 +71,7 @@ async fn list(
     State(context): State<Context>,
     caller: Caller,
 ) -> Result<Json<TopicsReport>, Problem> {
-    let mut report = crate::topics_report(context.node().pubsub());
+    let mut report = crate::topics_report(context.host().service::<PubSubCapability>());
     if !caller.covers(Service::Jobs) {
         report.topics.retain(|it| !it.topic.starts_with(JOB_ENDINGS));
         report.rate_per_s = report.topics.iter().map(|it| it.rate_per_s).sum();
@@ -88,11 +87,14 @@ async fn publish(
     body: Body,
 ) -> Result<Json<PublishReport>, Problem> {
     let text = params.path("topic")?;
-    let topic =
-        context.node().pubsub().topic(&text).map_err(|error| bad_topic("topic", &text, &error))?;
+    let topic = context
+        .host()
+        .service::<PubSubCapability>()
+        .topic(&text)
+        .map_err(|error| bad_topic("topic", &text, &error))?;
     check_job_topics(&caller, &text)?;
     // Triggers rely on these topics. Release 0.1.0 allowed them, so they are reserved only where jobs are used.
-    if topic.topic().as_str().starts_with(JOB_ENDINGS) && may_use_jobs(context.node()).await {
+    if topic.topic().as_str().starts_with(JOB_ENDINGS) && may_use_jobs(context.host()).await {
         let detail = format!("only nodes publish under {JOB_ENDINGS}: choose another topic");
         return Err(Problem::bad_input("topic", &text, "a topic that is not reserved", detail));
     }
@@ -126,13 +128,13 @@ async fn publish(
 }
 
 #[cfg(feature = "work")]
-async fn may_use_jobs(node: &Node) -> bool {
-    node.jobs_if_used().await.is_some()
+async fn may_use_jobs(node: &ClusterHost) -> bool {
+    node.service::<purlin_work::WorkCapability>().if_used().await.is_some()
 }
 
 #[cfg(not(feature = "work"))]
-fn may_use_jobs(node: &Node) -> std::future::Ready<bool> {
-    std::future::ready(node.host().declarations().any(|it| it.name == "work"))
+fn may_use_jobs(node: &ClusterHost) -> std::future::Ready<bool> {
+    std::future::ready(node.declarations().any(|it| it.name == "work"))
 }
 
 /// Requires the grant `jobs` for a topic or pattern that names the endings of jobs.
@@ -342,15 +344,18 @@ async fn stream(
         .messages_max(usize::try_from(buffer).expect("a buffer is at most 65536"))
         .bytes_max(BUFFER_BYTES_MAX)
         .metadata("http stream");
-    let subscription = context.node().pubsub().subscribe_with(&text, options).map_err(|error| {
-        Problem::new(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "not_subscribed",
-            "This node refused the subscription",
-            error.to_string(),
-        )
-        .with_outcome(error.outcome(), &error.advice())
-    })?;
+    let subscription =
+        context.host().service::<PubSubCapability>().subscribe_with(&text, options).map_err(
+            |error| {
+                Problem::new(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "not_subscribed",
+                    "This node refused the subscription",
+                    error.to_string(),
+                )
+                .with_outcome(error.outcome(), &error.advice())
+            },
+        )?;
     // A client that has the response head expects to receive later messages from any node.
     let everywhere = subscription.propagated(PROPAGATE_WITHIN).await;
     let ready = StreamReport { pattern: text, policy: policy.to_owned(), buffer, everywhere };

@@ -5,7 +5,8 @@ mod metrics;
 use std::{sync::Arc, time::Duration};
 
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Reserved, Service,
+    StopPhase,
     config::{KeySpec, Problem, Settings},
 };
 
@@ -26,6 +27,7 @@ impl Capability for PubSubCapability {
     const METRICS: &[Metric] = metrics::METRICS;
     const METHODS: &[(&str, Grant)] = &[];
     const AFTER: &[&str] = &[];
+    const RESERVED: &[Reserved] = &[];
 
     type Config = Limits;
     type Service = PubSub;

@@ -9,7 +9,8 @@ use std::{fmt, sync::Arc, time::Duration};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Reserved, Service,
+    StopPhase,
     config::{KeySpec, Problem, Settings},
     measure::{ReplicaFacts, keep_worst},
     node::Stage,
@@ -46,6 +47,7 @@ impl Capability for ReplicaCapability {
     const METRICS: &[Metric] = &[];
     const METHODS: &[(&str, Grant)] = &[];
     const AFTER: &[&str] = &[];
+    const RESERVED: &[Reserved] = &[];
 
     type Config = ReplicaSection;
     type Service = ReplicaSets;

@@ -23,14 +23,17 @@ pub mod cell;
 pub mod collection;
 pub mod context;
 mod deprecated;
+#[doc(hidden)]
 pub mod digest;
 mod expiry;
 mod export;
 pub mod flag;
 pub mod flags;
 pub mod follower;
+#[doc(hidden)]
 pub mod index;
 pub mod interest;
+#[doc(hidden)]
 pub mod journal;
 mod kinds;
 mod leaves;
@@ -39,11 +42,14 @@ pub mod log;
 pub mod overlay;
 mod pack;
 pub mod replica;
+#[doc(hidden)]
 pub mod slot;
 pub mod store;
+#[doc(hidden)]
 pub mod sync;
 mod view;
 mod watch_stream;
+#[doc(hidden)]
 pub mod wire;
 
 pub use capability::{

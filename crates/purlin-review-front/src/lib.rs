@@ -6,7 +6,7 @@
 mod commands;
 mod routes;
 
-use purlin_route::{Group, Module, console_files};
+use purlin_handler::{Context, Group, Module, console_files};
 
 #[cfg(feature = "commands")]
 pub use self::commands::commands;
@@ -14,8 +14,9 @@ pub use self::commands::commands;
 pub use self::routes::report_listener;
 
 /// Returns the routes and the console pages.
-pub fn module() -> Module {
+pub fn module<S: AsRef<Context>>() -> Module<S> {
     routes::routes()
         .page(Group::Advice, "review", "Review", "risks, with evidence and fixes")
         .files(console_files!["review.html", "review.js"])
+        .within()
 }

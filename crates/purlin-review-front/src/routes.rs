@@ -8,12 +8,10 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse as _, Response},
 };
-use purlin::{
-    DrillKind, Node, RecordError,
-    review::{Check, Drill, OperatorAnswer},
-};
 use purlin_api::review::{self as api, AnswerRequest, DrillRequest};
-use purlin_route::{Caller, Context, JsonObject, Module, Problem, input::Path};
+use purlin_handler::{Caller, ClusterHost, Context, JsonObject, Module, Problem, input::Path};
+use purlin_review::{Check, Drill, OperatorAnswer};
+use purlin_reviewer::{DrillKind, RecordError, Review, ReviewCapability};
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
@@ -30,8 +28,8 @@ pub(super) fn routes() -> Module {
 }
 
 /// Adds to the node's facts that it serves HTTP at `addr`, until `closing` is cancelled.
-pub fn report_listener(node: &Node, addr: SocketAddr, closing: CancellationToken) {
-    node.review().add_source(move |facts| {
+pub fn report_listener(node: &ClusterHost, addr: SocketAddr, closing: CancellationToken) {
+    reviewer(node).add_source(move |facts| {
         let is_serving = !closing.is_cancelled();
         if is_serving && !addr.ip().to_canonical().is_loopback() {
             facts.is_http_exposed = Some(true);
@@ -41,11 +39,11 @@ pub fn report_listener(node: &Node, addr: SocketAddr, closing: CancellationToken
 }
 
 async fn review(State(context): State<Context>) -> Result<Response, Problem> {
-    Ok(json(context.node().review().report().await.to_json()))
+    Ok(json(reviewer(context.host()).report().await.to_json()))
 }
 
 async fn facts(State(context): State<Context>) -> Result<Response, Problem> {
-    Ok(json(context.node().review().facts().await.to_json()))
+    Ok(json(reviewer(context.host()).facts().await.to_json()))
 }
 
 async fn checks() -> Result<Response, Problem> {
@@ -55,14 +53,14 @@ async fn checks() -> Result<Response, Problem> {
 async fn answers(State(context): State<Context>) -> Result<Response, Problem> {
     Ok(listing(
         "answers",
-        &context.node().review().records().await.map_err(record_problem)?.answers,
+        &reviewer(context.host()).records().await.map_err(record_problem)?.answers,
     ))
 }
 
 async fn history(State(context): State<Context>) -> Result<Response, Problem> {
     Ok(listing(
         "history",
-        &context.node().review().records().await.map_err(record_problem)?.history,
+        &reviewer(context.host()).records().await.map_err(record_problem)?.history,
     ))
 }
 
@@ -85,7 +83,7 @@ async fn put_answer(
     let answer =
         OperatorAnswer::new(find_check(&id)?.id, yes, &note, &author, context.wall(), days)
             .map_err(|error| Problem::bad_input("body", "", FIELDS, error.to_string()))?;
-    context.node().review().answer(answer.clone()).await.map_err(record_problem)?;
+    reviewer(context.host()).answer(answer.clone()).await.map_err(record_problem)?;
     Ok(Json(answer))
 }
 
@@ -98,7 +96,7 @@ async fn withdraw_answer(
         let detail = format!("{} is measured, so it has no answer", check.id);
         return Err(Problem::bad_input("id", &id, "an asked check", detail));
     }
-    context.node().review().withdraw(check).await.map_err(record_problem)?;
+    reviewer(context.host()).withdraw(check).await.map_err(record_problem)?;
     Ok(json(serde_json::json!({ "id": check.id }).to_string()))
 }
 
@@ -114,7 +112,11 @@ async fn put_drill(
     let Some(kind) = DrillKind::ALL.iter().find(|known| known.as_str() == name) else {
         return Err(Problem::bad_input("kind", &kind, KINDS, format!("kind must be {KINDS}")));
     };
-    Ok(Json(context.node().review().record(*kind, passed, &what).await.map_err(record_problem)?))
+    Ok(Json(reviewer(context.host()).record(*kind, passed, &what).await.map_err(record_problem)?))
+}
+
+fn reviewer(host: &ClusterHost) -> Review<'_> {
+    host.service::<ReviewCapability>().on(host)
 }
 
 fn find_check(id: &str) -> Result<&'static Check, Problem> {

@@ -4,8 +4,8 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
-    WeakHost,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Reserved, Service,
+    StopPhase, WeakHost,
     config::{KeySpec, Problem, Settings},
 };
 use tokio::time::Instant;
@@ -46,6 +46,7 @@ impl Capability for ReviewCapability {
     const METHODS: &[(&str, Grant)] =
         &[("purlin.review.facts", Grant::Member), ("purlin.review.records", Grant::Operations)];
     const AFTER: &[&str] = &[];
+    const RESERVED: &[Reserved] = &[];
 
     type Config = ();
     type Service = Reviewer;

@@ -20,7 +20,7 @@ pub(crate) fn manifest(plan: &Plan, origin: &Origin) -> String {
     };
     let (name, server, simulator) =
         (&plan.package, source("crates/purlin-server"), source("crates/purlin-sim"));
-    let (purlin, patch) = (source("crates/purlin"), source("patches/base2histogram"));
+    let purlin = source("crates/purlin");
     // The console needs a node with `cluster`, even if that has no other member.
     let features: BTreeSet<_> = plan.advice.features.iter().copied().chain(["cluster"]).collect();
     let features = Vec::from_iter(features);
@@ -41,11 +41,6 @@ pub(crate) fn manifest(plan: &Plan, origin: &Origin) -> String {
     if plan.data_sets.iter().any(|it| simulation(plan, it).is_some()) {
         text += &format!("purlin-sim = {{ {simulator} }}\n");
     }
-    text += "tempfile = \"3\"\n";
-    if plan.has_raft() {
-        text += &format!(
-            "\n# Saves 26 MB in each node that runs Raft.\n[patch.crates-io]\nbase2histogram = {{ {patch} }}\n"
-        );
-    }
-    text
+    text + "tempfile = \"3\"
+"
 }

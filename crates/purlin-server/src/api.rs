@@ -184,7 +184,7 @@ impl ApiBuilder {
         crate::activity::register_rpc(&app);
         #[cfg(feature = "review")]
         if !self.has_tls {
-            purlin_review_front::report_listener(app.host.node(), local_addr, closing.clone());
+            purlin_review_front::report_listener(app.context.host(), local_addr, closing.clone());
         }
         tasks.spawn(run_background(Arc::clone(&app)));
         crate::settings_audit::record_reloads(&app);

@@ -9,7 +9,11 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use metrics_exporter_prometheus::PrometheusHandle;
 use purlin::{Node, config::Loopback};
 use purlin_core::{Clock, SystemClock};
-use purlin_route::{Context, context::Shared, origins::WriterNames};
+use purlin_route::{
+    ClusterHost, Context,
+    context::{self, Shared},
+    origins::WriterNames,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -71,14 +75,16 @@ impl App {
         let message_limit = config.message_bytes_max.unwrap_or(node_limit).min(node_limit);
         let authenticator = Authenticator::start(host.node(), config.token.clone());
         let limits = Arc::new(Limits::new(&config));
-        let context = Context::new(Shared {
-            node: host.node().clone(),
+        let cluster_host = ClusterHost::of(host.node().host());
+        let shared = context::Context::new(Shared {
             limits: Arc::clone(&limits.handlers),
-            origins: WriterNames::of(host.node()),
+            origins: WriterNames::of(&cluster_host),
             closing: closing.clone(),
             message_bytes_max: message_limit.get(),
             has_token: config.token.is_some(),
+            host: cluster_host,
         });
+        let context = Context::new(host.node().clone(), shared);
         Self {
             context,
             drain_guard: groups::start(host.node()),

@@ -10,17 +10,37 @@ mod present {
         Node,
         consensus::{Raft, Role},
     };
-    pub(crate) use purlin_coordination_front::{
-        DrainGuard, check_majority, everywhere, group_alarms as alarms, groups_of,
+    use purlin_api::{
+        cluster::AlarmReport,
+        raft::{RaftGroupReport, RaftNodeReport},
     };
+    use purlin_coordination_front as front;
+    pub(crate) use purlin_coordination_front::DrainGuard;
     use purlin_core::NodeName;
+    use purlin_route::{ClusterHost, Problem};
 
     /// Lets other members ask for this node's groups, and for its intent to drain.
     pub(crate) fn start(node: &Node) -> DrainGuard {
-        let guard = DrainGuard::default();
-        guard.register_rpc(node);
-        purlin_coordination_front::register_rpc(node);
+        let (guard, host) = (DrainGuard::default(), ClusterHost::of(node.host()));
+        guard.register_rpc(&host);
+        front::register_rpc(&host);
         guard
+    }
+
+    pub(crate) async fn alarms(node: &Node) -> Vec<AlarmReport> {
+        front::group_alarms(&ClusterHost::of(node.host())).await
+    }
+
+    pub(crate) async fn check_majority(node: &Node) -> Result<(), Problem> {
+        front::check_majority(&ClusterHost::of(node.host())).await
+    }
+
+    pub(crate) async fn everywhere(node: &Node) -> Vec<RaftNodeReport> {
+        front::everywhere(&ClusterHost::of(node.host())).await
+    }
+
+    pub(crate) async fn groups_of(node: &Node, name: &NodeName) -> Vec<RaftGroupReport> {
+        front::groups_of(&ClusterHost::of(node.host()), name).await
     }
 
     pub(crate) fn has_main(node: &Node) -> bool {
@@ -41,7 +61,7 @@ mod present {
         }
 
         pub(crate) fn foreign_logs(&self, me: &NodeName) -> Option<String> {
-            purlin_coordination_front::foreign_logs(me, self.0.as_ref()?)
+            front::foreign_logs(me, self.0.as_ref()?)
         }
 
         /// Returns the groups that this node leads, and the sum of the entries that all have applied.

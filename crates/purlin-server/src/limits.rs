@@ -57,7 +57,9 @@ impl Limits {
 
     fn apply(&self, http: &HttpSection) {
         self.set_connections_max(http.connections_max);
-        self.handlers.apply(http);
+        self.handlers.streams.set_max(http.streams_max);
+        self.handlers.stream_writes.set_rate(http.stream_writes_per_second);
+        self.handlers.set_body_within(http.body_timeout);
         *self.head_within.lock() = http.head_timeout;
         let (rate, mut requests) = (http.requests_per_second, self.requests.lock());
         if requests.as_ref().map_or(0, |(rate, _)| *rate) != rate {

@@ -94,7 +94,7 @@ async fn sample(app: Arc<App>) {
             alarms,
             links,
             topics: purlin_pubsub_front::topics_report(app.host.pubsub()),
-            state: purlin_data_front::state_report(app.host.node()),
+            state: purlin_data_front::state_report(app.context.host()),
         };
         app.sampler.samples.send_replace(Some(Arc::new(sample)));
     }

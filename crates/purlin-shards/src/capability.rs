@@ -8,7 +8,8 @@ use parking_lot::Mutex;
 use purlin_coordination::{Coordination, CoordinationCapability, Coordinator};
 use purlin_core::watch;
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, GroupMembers, Host, Metric, Objection,
+    Reserved, Service, StopPhase,
     config::{KeySpec, Kind as KeyKind, Problem, Settings},
 };
 use tokio::{task::AbortHandle, time::timeout};
@@ -42,14 +43,14 @@ pub struct ShardsService {
 impl Capability for ShardsCapability {
     const NAME: &str = "shards";
     const KEYS: &[KeySpec] = &[
-        KeySpec::new(
+        KeySpec::per_node(
             "shards",
             "host",
             KeyKind::Switch,
             "whether this node holds replicas of shards; with false, its replicas move to other nodes",
         )
         .default("true"),
-        KeySpec::new(
+        KeySpec::inherited(
             "shards",
             "moves_max",
             KeyKind::Count { min: 0, max: 64 },
@@ -57,7 +58,7 @@ impl Capability for ShardsCapability {
         )
         .default("2")
         .live(),
-        KeySpec::new(
+        KeySpec::inherited(
             "shards",
             "replace_after",
             KeyKind::Duration { min: Duration::from_secs(1), max: Duration::from_secs(30 * 24 * 3_600) },
@@ -85,6 +86,11 @@ impl Capability for ShardsCapability {
     ];
     const METHODS: &[(&str, Grant)] = &[(METHOD, Grant::Coordination)];
     const AFTER: &[&str] = &[CoordinationCapability::NAME];
+    const RESERVED: &[Reserved] = &[
+        Reserved::Groups(Shards::GROUP_PREFIX, GroupMembers::Balancer),
+        Reserved::PlacementKeys(KEY_PREFIX),
+        Reserved::PlacementKeys(crate::copy::REMOVED_TOKEN_KEY),
+    ];
 
     type Config = ();
     type Service = ShardsService;

@@ -28,7 +28,7 @@ const CATCH_UP_ROUNDS: usize = 20;
 /// The steps of one attempt: 0 begins it, 1 freezes the old shards, 2 opens the new ones, 3 gives it up.
 const STEPS: u64 = 4;
 /// A key of `main`, whose value is a decimal number.
-const REMOVED_TOKEN_KEY: &str = "raft/shard-token";
+pub(crate) const REMOVED_TOKEN_KEY: &str = "raft/shard-token";
 
 /// Reads one shard.
 pub(crate) struct Reader {

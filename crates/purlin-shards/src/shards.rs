@@ -77,6 +77,7 @@ impl Shards {
     ///
     /// # Errors
     /// [`ShardError`]. It is safe to repeat.
+    #[purlin_macros::compiled_once]
     pub async fn create(&self, name: &str, count: u32) -> Result<Store, ShardError> {
         self.create_with(name, count, self.inner()?.default_replicas).await
     }
@@ -116,6 +117,7 @@ impl Shards {
     ///
     /// # Errors
     /// [`ShardError`]. It is safe to repeat.
+    #[purlin_macros::compiled_once]
     pub async fn reshard(&self, name: &str, count: u32) -> Result<(), ShardError> {
         let (inner, id) = (self.inner()?, StoreId::checked(Kind::Keys, name)?);
         let layout = Box::pin(inner.read(&id)).await?.filter(|it| !it.is_removed);
@@ -199,6 +201,7 @@ impl Shards {
 impl Shards {
     /// Starts to move one replica of a shard to the node `to`, and pins the shard. Without `from`, it
     /// replaces a voter in the zone of `to` if there is one. Without `to`, it unpins the shard.
+    #[purlin_macros::compiled_once]
     pub async fn move_shard(
         &self,
         (kind, name, index): (Kind, &str, usize),
@@ -266,6 +269,7 @@ impl Shards {
     }
 
     /// Creates the shards of a store's tables or of an event scope, unless they exist. Returns their number.
+    #[purlin_macros::compiled_once]
     pub async fn ensure(&self, kind: Kind, name: &str) -> Result<u32, ShardError> {
         let (inner, id) = (self.inner()?, StoreId::checked(kind, name)?);
         if let Some((_, count)) = inner.find(&id).await? {
@@ -335,6 +339,7 @@ fn check_replicas(replicas: usize) -> Result<(), ShardError> {
 
 impl Inner {
     /// As [`usable`]. Asks `main` only if this node's copy lacks the store.
+    #[purlin_macros::compiled_once]
     async fn find(&self, id: &StoreId) -> Result<Option<(u64, u32)>, ShardError> {
         if let Some(found) = usable(&self.directory(), id) {
             return Ok(Some(found));
@@ -359,6 +364,7 @@ impl Inner {
     }
 
     /// Returns the table as `main` has it now. A node of a cluster without stores does not start to follow it.
+    #[purlin_macros::compiled_once]
     pub(crate) async fn current_table(&self) -> Result<Table, ShardError> {
         let (kv, mut after, mut newest) = (self.main.kv(), None, 0);
         let mut keys = Vec::new();
@@ -381,6 +387,7 @@ impl Inner {
     }
 
     /// Records a new store, and waits until it is open. Returns its number of shards.
+    #[purlin_macros::compiled_once]
     pub(crate) async fn create(
         self: &Arc<Self>,
         id: &StoreId,

@@ -70,6 +70,7 @@ impl Shards {
     ///
     /// # Errors
     /// The group `main` did not answer, and this node has no copy of the shard table.
+    #[purlin_macros::compiled_once]
     pub async fn list(&self) -> Result<Vec<StoreStatus>, ShardError> {
         let inner = self.inner()?;
         let table = match Box::pin(inner.current_table()).await {

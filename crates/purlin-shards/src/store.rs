@@ -82,6 +82,7 @@ impl Store {
     ///
     /// # Errors
     /// [`KvError::Ask`].
+    #[purlin_macros::compiled_once]
     pub async fn get(&self, key: &str) -> Result<GetResult, KvError> {
         self.on(key, |shard| async move {
             let is_sabotaged = purlin_core::sabotage::is_active("moved-replica-serves-reads");
@@ -126,6 +127,7 @@ impl Store {
     ///
     /// # Errors
     /// [`KvError::Conflict`], [`KvError::Ask`].
+    #[purlin_macros::compiled_once]
     pub async fn put_with(
         &self,
         key: &str,
@@ -145,6 +147,7 @@ impl Store {
     ///
     /// # Errors
     /// [`KvError::Conflict`] if the key's version is not `if_version`, [`KvError::Ask`].
+    #[purlin_macros::compiled_once]
     pub async fn delete(&self, key: &str, if_version: Option<u64>) -> Result<(bool, u64), KvError> {
         self.on(key, |shard| async move { shard.kv().delete(key, if_version).await }).await
     }
@@ -154,6 +157,7 @@ impl Store {
     /// # Errors
     /// [`KvError::Ask`]. The transaction is refused unless all of its keys and locks have the same tag or
     /// name. Names that merely share a shard would be separated by a re-shard.
+    #[purlin_macros::compiled_once]
     pub async fn txn(&self, txn: Txn) -> Result<(bool, Vec<Outcome>, u64), KvError> {
         let txn = &txn;
         let leases =
@@ -170,6 +174,7 @@ impl Store {
     ///
     /// # Errors
     /// [`KvError::Ask`].
+    #[purlin_macros::compiled_once]
     pub async fn lease(&self, name: &str, ttl: Duration, owner: &str) -> Result<KvLease, KvError> {
         self.on(name, |shard| async move { shard.kv().lease(ttl, owner).await }).await
     }
@@ -179,6 +184,7 @@ impl Store {
     ///
     /// # Errors
     /// [`LockError`].
+    #[purlin_macros::compiled_once]
     pub async fn lock(&self, name: &str, options: LockOptions) -> Result<Guard, LockError> {
         let options = &options;
         self.on(name, |shard| async move { shard.locks().lock(name, options.clone()).await }).await
@@ -188,6 +194,7 @@ impl Store {
     ///
     /// # Errors
     /// [`LockError`].
+    #[purlin_macros::compiled_once]
     pub async fn lock_shared(&self, name: &str, options: LockOptions) -> Result<Guard, LockError> {
         let options = &options;
         self.on(name, |shard| async move { shard.locks().lock_shared(name, options.clone()).await })

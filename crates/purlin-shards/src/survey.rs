@@ -102,6 +102,7 @@ impl Inner {
     }
 
     /// Asks the nodes in `table`, which thereby open their shards, and the members that were never asked.
+    #[purlin_macros::compiled_once]
     pub(crate) async fn survey(self: &Arc<Self>, table: &Table) -> Survey {
         let generations = table.layouts.values().flat_map(|layout| layout.generations());
         let holders = generations.flat_map(|it| &it.shards).flat_map(|shard| shard.nodes());

@@ -18,7 +18,9 @@
 mod deprecated;
 pub mod disk;
 pub mod log;
+#[doc(hidden)]
 pub mod record;
+#[doc(hidden)]
 pub mod segment;
 pub mod shared;
 

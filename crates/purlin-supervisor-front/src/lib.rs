@@ -6,13 +6,13 @@
 mod commands;
 mod routes;
 
-use purlin_route::{Group, Module, console_files};
+use purlin_handler::{Context, Group, Module, console_files};
 
 #[cfg(feature = "commands")]
 pub use self::commands::commands;
 
 /// Returns the routes and the console pages.
-pub fn module() -> Module {
+pub fn module<S: AsRef<Context>>() -> Module<S> {
     routes::routes()
         .page(
             Group::Processes,
@@ -21,4 +21,5 @@ pub fn module() -> Module {
             "children, programs and their placement",
         )
         .files(console_files!["supervisors.html", "supervisors.js"])
+        .within()
 }

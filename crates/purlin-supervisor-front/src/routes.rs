@@ -6,10 +6,6 @@ use axum::{
     http::{HeaderMap, StatusCode, request::Parts},
     response::Response,
 };
-use purlin::{
-    process::Restart,
-    supervisor::{Cause, ChildInfo, Supervisor, SupervisorError, core::Gate},
-};
 use purlin_api::{
     programs::StoppedReport,
     supervisors as api,
@@ -19,12 +15,16 @@ use purlin_api::{
     },
 };
 use purlin_core::{Advice, Outcome};
-use purlin_route::{
+use purlin_handler::{
     Context, Module, Params, Problem,
     input::Path,
     page::{cut, limit},
     problem::absent,
     resume::follow,
+};
+use purlin_process::Restart;
+use purlin_supervisor::{
+    Cause, ChildInfo, Supervisor, SupervisorCapability, SupervisorError, core::Gate,
 };
 
 /// The maximum and the default number of moves in a plan.
@@ -48,7 +48,7 @@ pub(super) fn routes() -> Module {
 }
 
 async fn list(State(context): State<Context>) -> Result<Json<SupervisorsReport>, Problem> {
-    let all = context.node().supervisors();
+    let all = context.host().service::<SupervisorCapability>();
     let known = all.names().into_iter().filter_map(|name| all.get(&name).ok());
     Ok(Json(SupervisorsReport { supervisors: known.map(|it| report(&it)).collect() }))
 }
@@ -91,9 +91,9 @@ async fn children(
     Ok(Json(ChildrenReport { count: supervisor.count() as u64, children, next }))
 }
 
-purlin_route::event_reader!(
-    ChildEvents(purlin::supervisor::events::Events),
-    purlin::supervisor::events::RecordedEvent,
+purlin_handler::event_reader!(
+    ChildEvents(purlin_supervisor::events::Events),
+    purlin_supervisor::events::RecordedEvent,
     revision
 );
 
@@ -113,7 +113,7 @@ async fn with_program_token(
     supervisor: &str,
     mut report: ChildReport,
 ) -> ChildReport {
-    let programs = context.node().programs();
+    let programs = context.host().service::<purlin_programs::ProgramsCapability>();
     if supervisor == PROGRAMS
         && let Some(program) = programs.which(&report.id)
         && let Some(token) = programs.fence(&program).await
@@ -143,7 +143,7 @@ async fn stop(
     // A program may need its grace period to exit, which only `Programs::stop` allows for.
     let stopped = match supervisor.name() {
         #[cfg(feature = "programs")]
-        PROGRAMS => context.node().programs().stop(&id).await,
+        PROGRAMS => context.host().service::<purlin_programs::ProgramsCapability>().stop(&id).await,
         _ => supervisor.stop_child(&id).await,
     };
     let stopped = stopped.map_err(|error| match error {
@@ -262,7 +262,7 @@ impl FromRequestParts<Context> for SupervisorPath {
 
 /// Returns the supervisor `name` if it exists. Never creates one.
 fn known(context: &Context, name: &str) -> Result<Supervisor, Problem> {
-    let all = context.node().supervisors();
+    let all = context.host().service::<SupervisorCapability>();
     if !all.names().iter().any(|known| **known == *name) {
         return Err(absent("supervisor", name));
     }

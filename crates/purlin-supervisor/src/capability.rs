@@ -1,7 +1,8 @@
 //! Distributed supervisors as a capability of a node.
 
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Reserved, Service,
+    StopPhase,
     config::{KeySpec, Problem, Settings},
     measure::{ITEMS_MAX, add, shortened},
     resident_bytes,
@@ -45,6 +46,8 @@ impl Capability for SupervisorCapability {
         ("supervisor.move", Grant::Programs),
     ];
     const AFTER: &[&str] = &[ReplicaCapability::NAME];
+    const RESERVED: &[Reserved] =
+        &[Reserved::Locks("lease/singleton/"), Reserved::Locks("lease/split/")];
 
     type Config = ();
     type Service = Supervisors;

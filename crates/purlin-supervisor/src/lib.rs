@@ -32,7 +32,9 @@ pub mod handle;
 pub mod kind;
 mod lease_wait;
 pub mod placement;
+#[doc(hidden)]
 pub mod record;
+#[doc(hidden)]
 pub mod route;
 mod shell;
 pub mod singleton;

@@ -6,13 +6,13 @@
 mod commands;
 mod routes;
 
-use purlin_route::{Group, Module, console_files};
+use purlin_handler::{Context, Group, Module, console_files};
 
 #[cfg(feature = "commands")]
 pub use self::commands::commands;
 
 /// Returns the routes and the console pages.
-pub fn module() -> Module {
+pub fn module<S: AsRef<Context>>() -> Module<S> {
     let files = console_files![
         "table-editor.js",
         "table-json.js",
@@ -20,5 +20,8 @@ pub fn module() -> Module {
         "tables.html",
         "tables.js"
     ];
-    routes::routes().page(Group::Data, "tables", "Tables", "rows, indexes and sizes").files(files)
+    routes::routes()
+        .page(Group::Data, "tables", "Tables", "rows, indexes and sizes")
+        .files(files)
+        .within()
 }

@@ -15,10 +15,10 @@ use axum::{
     http::{StatusCode, request::Parts},
 };
 use futures_util::future::BoxFuture;
-use purlin::tables::{Consistency, Json, Table};
 use purlin_api::tables as api;
 use purlin_endpoint::Role;
-use purlin_route::{Caller, Context, Module, Params, Problem, problem::refused};
+use purlin_handler::{Caller, Context, Module, Params, Problem, problem::refused};
+use purlin_tables::{Consistency, Json, Table, TablesCapability};
 
 use self::problem::problem;
 
@@ -54,7 +54,7 @@ impl TableRequest {
     /// Opens the table. The future is boxed, so that it is not compiled into each handler.
     fn table(&self) -> BoxFuture<'_, Result<Table<Json>, Problem>> {
         Box::pin(async move {
-            let tables = self.context.node().tables();
+            let tables = self.context.host().service::<TablesCapability>().tables();
             tables.table_with(&self.name, self.consistency()?).await.map_err(problem)
         })
     }

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use purlin_backend::{FirstUse, Record, StoreKind, StoreSpec};
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, GroupMembers, Host, Metric, Objection,
+    Reserved, Service, StopPhase,
     config::{ConfigError, KeySpec, Kind, Problem, Settings},
 };
 use tokio::runtime::Handle;
@@ -43,21 +44,21 @@ pub struct TablesService {
 impl Capability for TablesCapability {
     const NAME: &str = "tables";
     const KEYS: &[KeySpec] = &[
-        KeySpec::new(
+        KeySpec::inherited(
             "tables",
             "store",
             Kind::Choice(&["auto", "embedded", "replicated"]),
             "where tables are stored; auto is replicated with raft.voters, else embedded in the data dir",
         )
         .default("auto"),
-        KeySpec::new(
+        KeySpec::inherited(
             "tables",
             "groups_max",
             Kind::Count { min: 1, max: 1_000 },
             "maximum groups of tables, including default; each has a file and a cache",
         )
         .default("16"),
-        KeySpec::new(
+        KeySpec::inherited(
             "tables",
             "index_batch_rows",
             Kind::Count { min: 1, max: 10_000 },
@@ -81,6 +82,7 @@ impl Capability for TablesCapability {
     ];
     const METHODS: &[(&str, Grant)] = &[(STORE.method, Grant::Coordination)];
     const AFTER: &[&str] = &["coordination", "shards"];
+    const RESERVED: &[Reserved] = &[Reserved::Groups(STORE.group, GroupMembers::Main)];
 
     type Config = StoreKind;
     type Service = TablesService;

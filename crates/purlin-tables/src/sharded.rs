@@ -22,6 +22,7 @@ pub(crate) fn register(host: &Host) -> Option<Shards> {
 impl Tables {
     /// Returns the shard of a table with a tag, and `None` for any other table. With `creates`, the first
     /// table of a store creates the shards of its tables.
+    #[purlin_macros::compiled_once]
     pub(crate) async fn shard_of(
         &self,
         table: &str,
@@ -60,6 +61,7 @@ impl Tables {
         Ok(())
     }
 
+    #[purlin_macros::compiled_once]
     pub(crate) async fn shard_names(&self) -> Result<Vec<String>, TableError> {
         let Some(shards) = &self.inner.shards else { return Ok(Vec::new()) };
         let stores = Box::pin(shards.counts(Kind::Tables)).await.map_err(convert)?;

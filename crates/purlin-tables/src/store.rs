@@ -67,6 +67,7 @@ pub(crate) struct Group {
 
 impl Group {
     /// Waits briefly for the store to open.
+    #[purlin_macros::compiled_once]
     pub(crate) async fn opened(&self) -> Result<&Store, StoreError> {
         match self.store.get() {
             Some(store) => Ok(store),
@@ -78,6 +79,7 @@ impl Group {
         self.send(encode(command)).await
     }
 
+    #[purlin_macros::compiled_once]
     pub(crate) async fn send(&self, command: Vec<u8>) -> Result<Reply, TableError> {
         let reply = match self.opened().await? {
             Store::Embedded(store) => store.execute(command).await?,
@@ -89,6 +91,7 @@ impl Group {
         Ok(reply?)
     }
 
+    #[purlin_macros::compiled_once]
     pub(crate) async fn ask(
         &self,
         question: &Question<'_>,

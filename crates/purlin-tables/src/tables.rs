@@ -111,6 +111,7 @@ impl Tables {
     }
 
     /// As [`Tables::create`], also for names that begin with `_`. For Purlin's own crates.
+    #[purlin_macros::compiled_once]
     #[doc(hidden)]
     pub async fn create_reserved(
         &self,
@@ -153,6 +154,7 @@ impl Tables {
     ///
     /// # Errors
     /// As [`Tables::table`].
+    #[purlin_macros::compiled_once]
     pub async fn table_with(
         &self,
         name: &str,
@@ -181,6 +183,7 @@ impl Tables {
     }
 
     /// As [`Tables::list`], but returns the error of each group that did not answer. For Purlin's own crates.
+    #[purlin_macros::compiled_once]
     #[doc(hidden)]
     pub async fn list_available(
         &self,
@@ -206,6 +209,7 @@ impl Tables {
     ///
     /// # Errors
     /// As [`Tables::table`].
+    #[purlin_macros::compiled_once]
     pub async fn remove(&self, name: &str) -> Result<(), TableError> {
         let table = self.table(name).await?;
         table.group.execute(&Command::RemoveTable(table.schema.id)).await.map(drop)
@@ -218,6 +222,7 @@ impl Tables {
     }
 
     /// Rebuilds the sizes and indexes from this node's copy of a group, and lists the differences.
+    #[purlin_macros::compiled_once]
     #[doc(hidden)]
     pub async fn verify(&self, group: &str) -> Result<Vec<String>, TableError> {
         match self.group(group)?.ask(&Question::Verify, Freshness::LATEST).await? {

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Reserved, Service,
+    StopPhase,
     config::{ConfigError, KeySpec, Problem, Settings},
 };
 use purlin_programs::{ExecHost, GuardCommand, LogLimits, Logs};
@@ -32,6 +33,7 @@ impl Capability for ExternalCapability {
     const METRICS: &[Metric] = &[];
     const METHODS: &[(&str, Grant)] = &[];
     const AFTER: &[&str] = &[PubSubCapability::NAME, WorkCapability::NAME, "events", "pipelines"];
+    const RESERVED: &[Reserved] = &[];
 
     type Config = WorkSection;
     type Service = ExternalService;

@@ -1,13 +1,13 @@
 //! Reads the JSON objects of requests for jobs.
 //!
-//! Unlike [`JsonObject`](purlin_route::JsonObject), this keeps each value as text, so that arguments
+//! Unlike [`JsonObject`](purlin_handler::JsonObject), this keeps each value as text, so that arguments
 //! reach their worker with every digit. Field names ignore letter case, `-` and `_`, because job
 //! files are often written by hand.
 
 use std::fmt;
 
-use purlin::work::engine::{JobState, Json, StartRate};
 use purlin_core::text::{Nearness, nearest_by, parse_duration};
+use purlin_work::engine::{JobState, Json, StartRate};
 use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 

@@ -9,7 +9,7 @@ mod nesting;
 mod requests;
 mod routes;
 
-use purlin_route::{Group, Module, console_files};
+use purlin_handler::{Context, Group, Module, console_files};
 
 #[cfg(feature = "commands")]
 pub use self::commands::commands;
@@ -18,7 +18,7 @@ pub use self::requests::prepare_job;
 pub use self::routes::work_problem;
 
 /// Returns the routes and the console pages.
-pub fn module() -> Module {
+pub fn module<S: AsRef<Context>>() -> Module<S> {
     routes::routes()
         .page(Group::Work, "jobs", "Jobs", "find, retry and cancel jobs")
         .page(Group::Work, "workflows", "Workflows", "steps, signals and compensations")
@@ -34,4 +34,5 @@ pub fn module() -> Module {
             "work.html",
             "work.js"
         ])
+        .within()
 }

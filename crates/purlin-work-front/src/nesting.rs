@@ -3,7 +3,7 @@
 //! Listings embed such text, so one very deep value would make a whole listing unreadable for
 //! clients with a recursive parser.
 
-use purlin_route::Problem;
+use purlin_handler::Problem;
 
 /// The bound of serde_json, which applies to all other JSON bodies.
 const DEPTH_MAX: usize = 128;

@@ -1,10 +1,12 @@
 //! The request bodies for jobs and queues, with their conversion to the engine's types.
 
-use purlin::work::engine::{
-    Action, JobFilter, JobState, Json, KindView, NewJob, QueueChange, RunIf, Selection,
-    TenantWeight, UniqueKey, limits,
+use purlin_work::{
+    Enqueue, Kind, Unique, Work, WorkError,
+    engine::{
+        Action, JobFilter, JobState, Json, KindView, NewJob, QueueChange, RunIf, Selection,
+        TenantWeight, UniqueKey, limits,
+    },
 };
-use purlin::work::{Enqueue, Kind, Unique, Work, WorkError};
 use utoipa::ToSchema;
 
 use super::fields::{Fields, Parsed, entries, letters, mismatch, number};
@@ -197,7 +199,7 @@ async fn check_replacement(
     queue: Option<String>,
     tenant: Option<String>,
 ) -> Result<(), WorkError> {
-    use purlin::work::engine::{JobRef, Query, QueryResult};
+    use purlin_work::engine::{JobRef, Query, QueryResult};
     let is_affected = |it: &&UniqueKey| it.replace && (queue.is_some() || tenant.is_some());
     let Some(unique) = job.unique.as_ref().filter(is_affected) else { return Ok(()) };
     let query = Query::Job(JobRef::Key { kind: job.kind.clone(), key: unique.key.clone() });
@@ -313,7 +315,7 @@ pub(crate) fn limit_changes(json: &str) -> Parsed<Vec<QueueChange>> {
 
 #[cfg(test)]
 mod tests {
-    use purlin::work::engine::StartRate;
+    use purlin_work::engine::StartRate;
 
     use super::*;
 

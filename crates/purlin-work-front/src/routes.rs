@@ -13,13 +13,13 @@ use axum::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use futures_util::future::BoxFuture;
-use purlin::work::{Work, WorkError, store::StoreError};
 use purlin_core::Outcome;
-use purlin_route::{
+use purlin_handler::{
     Context, Module, Problem,
     input::read_body,
     json::{BODY_BYTES_MAX, check_media},
 };
+use purlin_work::{Work, WorkCapability, WorkError, store::StoreError};
 use purlin_work_engine::{Engine, JobId, JobRef, Now, Query, QueryResult, RefusalKind};
 use ring::digest;
 
@@ -82,7 +82,7 @@ pub(crate) fn decode(body: &[u8]) -> Result<String, Problem> {
 
 /// Returns the job service, unless no member has ever used it.
 pub(crate) fn service_if_used(context: &Context) -> BoxFuture<'_, Option<&Work>> {
-    context.node().jobs_if_used()
+    context.host().service::<WorkCapability>().if_used()
 }
 
 /// Answers `query`. The future is boxed, so that it is not compiled into each handler.

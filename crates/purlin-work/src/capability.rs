@@ -15,7 +15,8 @@ use futures_util::future::BoxFuture;
 pub use purlin_backend::StoreKind as WorkStore;
 use purlin_backend::{Deferred, FirstUse, Record, StoreSpec};
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, GroupMembers, Host, Metric, Objection,
+    Reserved, Service, StopPhase,
     config::{ConfigError, KeySpec, Problem, Settings},
 };
 use purlin_store::RealDisk;
@@ -86,6 +87,7 @@ impl Capability for WorkCapability {
     const METRICS: &[Metric] = metrics::METRICS;
     const METHODS: &[(&str, Grant)] = &[(STORE.method, Grant::Coordination)];
     const AFTER: &[&str] = &["coordination", "programs", "tables"];
+    const RESERVED: &[Reserved] = &[Reserved::Groups(STORE.group, GroupMembers::Main)];
 
     type Config = WorkSection;
     type Service = JobService;

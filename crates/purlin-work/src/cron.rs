@@ -83,6 +83,7 @@ impl Work {
     ///
     /// # Errors
     /// The schedule is invalid, or the store is unreachable. Safe to repeat.
+    #[purlin_macros::compiled_once]
     pub async fn put_cron(&self, cron: Cron) -> Result<(), WorkError> {
         let schedule = cron.schedule()?;
         let Cron { name, expression, zone, missed, skips_unfinished, job } = cron;
@@ -127,6 +128,7 @@ impl Work {
     /// # Errors
     /// The entry does not exist, its queue is draining, or the store is unreachable. After an
     /// unknown outcome, a second call may enqueue a second job.
+    #[purlin_macros::compiled_once]
     pub async fn run_cron(&self, name: &str) -> Result<JobId, WorkError> {
         for _ in 0..CHANGE_TRIES {
             let entry = self.cron_entry(name).await?;

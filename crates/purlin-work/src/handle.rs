@@ -149,6 +149,7 @@ impl Work {
         self.act(Action::Retry, Selection::Filter { filter: filter.into(), cursor: None }).await
     }
 
+    #[purlin_macros::compiled_once]
     pub(crate) async fn act(&self, action: Action, mut jobs: Selection) -> Result<u64, WorkError> {
         let mut changed = 0;
         loop {

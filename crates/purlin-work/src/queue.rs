@@ -106,6 +106,7 @@ impl Queue {
     ///
     /// # Errors
     /// [`WorkError::Invalid`] if one of the changes does not set a limit or a rate.
+    #[purlin_macros::compiled_once]
     pub async fn declare(&self, limits: &[QueueChange]) -> Result<(), WorkError> {
         let QueueView { settings, declared, .. } = self.status().await?;
         let mut records = declared.unwrap_or_default();

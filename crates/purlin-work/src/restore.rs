@@ -15,6 +15,7 @@ impl Work {
     ///
     /// # Errors
     /// The store is unreachable.
+    #[purlin_macros::compiled_once]
     pub async fn restore_kinds(&self, page: &[u8]) -> Result<(), WorkError> {
         let saved = kinds_in_backup(page).unwrap_or_default().into_iter().flat_map(Kind::from_spec);
         let mut kinds: Vec<Kind> = saved.filter(Kind::changes_new_jobs).collect();
@@ -52,6 +53,7 @@ impl Work {
     ///
     /// # Errors
     /// The store is unreachable.
+    #[purlin_macros::compiled_once]
     pub async fn missing_jobs(&self, page: &[u8]) -> Result<Option<Vec<JobId>>, WorkError> {
         let mut missing = jobs_in_backup(page).unwrap_or_default();
         let (Some(first), Some(last)) = (missing.first(), missing.last()) else { return Ok(None) };

@@ -235,6 +235,7 @@ impl Work {
     ///
     /// # Cancel safety
     /// Dropping the future abandons the reply, not the command.
+    #[purlin_macros::compiled_once]
     pub async fn execute(&self, command: Command) -> Result<Reply, WorkError> {
         #[cfg(feature = "postgres")]
         let repetition = match &command {
@@ -277,6 +278,7 @@ impl Work {
     ///
     /// # Errors
     /// The query was refused, or the store was unreachable until [`Settings::request_timeout`].
+    #[purlin_macros::compiled_once]
     pub async fn query(&self, query: Query) -> Result<QueryResult, WorkError> {
         let answer = Box::pin(self.read(&query, None)).await;
         #[cfg(feature = "postgres")]
@@ -303,6 +305,7 @@ impl Work {
     /// # Limits
     /// Returns at most a quarter of the lease and 2 s after `grace`. If the store is unreachable,
     /// the jobs become available when the lease expires.
+    #[purlin_macros::compiled_once]
     pub async fn drain(&self, grace: Duration) {
         self.send(Message::Input(Input::DrainRequested { grace }));
         if !self.inner.activated.is_completed() {

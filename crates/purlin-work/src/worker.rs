@@ -117,6 +117,7 @@ impl Work {
     /// # Errors
     /// If an option or a schedule is invalid, nothing is registered. If the store is unreachable,
     /// the handlers start when it returns, but the cron entries need another call.
+    #[purlin_macros::compiled_once]
     pub async fn register(&self, mut worker: Worker) -> Result<(), WorkError> {
         self.validate(&worker)?;
         let cron = std::mem::take(&mut worker.cron);

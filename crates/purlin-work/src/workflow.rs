@@ -83,6 +83,7 @@ impl Work {
     ///
     /// # Errors
     /// [`WorkError::Invalid`] if names clash or an undo is missing. Safe to repeat after any error.
+    #[purlin_macros::compiled_once]
     pub async fn serve_workflow(&self, workflow: Workflow) -> Result<Rehearsal, WorkError> {
         workflow.validate().map_err(WorkError::Invalid)?;
         let release = workflow.release().map(str::to_owned);

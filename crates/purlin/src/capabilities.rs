@@ -1,7 +1,9 @@
 //! The one list of Purlin's own capabilities. Each declares everything else in its own crate.
 
+use std::sync::LazyLock;
+
 use purlin_host::{
-    Capability, Metric,
+    Capability, Metric, Reserved,
     node::{Declaration, Registration},
 };
 
@@ -27,10 +29,7 @@ pub(crate) const BUILT_IN: &[BuiltIn] = &[
     #[cfg(feature = "supervisor")]
     cluster_node::<purlin_supervisor::SupervisorCapability>(),
     #[cfg(feature = "coordination")]
-    BuiltIn {
-        create: coordination,
-        ..cluster_node::<purlin_coordination::CoordinationCapability>()
-    },
+    cluster_node::<purlin_coordination::CoordinationCapability>(),
     // It takes no seed. The tables and scopes in its shards need it when they start or are restored.
     #[cfg(feature = "shards")]
     cluster_node::<purlin_shards::ShardsCapability>(),
@@ -64,6 +63,7 @@ pub(crate) struct BuiltIn {
 
 #[allow(dead_code, reason = "the list depends on features")]
 const fn any_node<C: Capability + Default>() -> BuiltIn {
+    assert!(!matches!(C::RESERVED, [Reserved::Undeclared]), "declare Capability::RESERVED");
     let create = || Registration::new(C::default());
     BuiltIn { declaration: Declaration::of::<C>(), create, needs_cluster: false }
 }
@@ -73,23 +73,8 @@ const fn cluster_node<C: Capability + Default>() -> BuiltIn {
     BuiltIn { needs_cluster: true, ..any_node::<C>() }
 }
 
-#[cfg(feature = "coordination")]
-fn coordination() -> Registration {
-    Registration::new(purlin_coordination::CoordinationCapability::with_lasting(&[
-        #[cfg(feature = "work")]
-        purlin_work::store::ReplicatedStore::GROUP,
-        #[cfg(feature = "shards")]
-        purlin_shards::Shards::GROUP_PREFIX,
-        #[cfg(feature = "events")]
-        purlin_events::EventStore::GROUP_PREFIX,
-        #[cfg(feature = "tables")]
-        purlin_tables::Tables::GROUP_PREFIX,
-        #[cfg(feature = "cells")]
-        purlin_cells::Cells::GROUP,
-    ]))
-}
-
 /// Lists the capabilities of one node. A value in `given` replaces an earlier one of its type.
+#[inline(never)]
 pub(crate) fn of_node(has_cluster: bool, given: Vec<Registration>) -> Vec<Registration> {
     let built_in = BUILT_IN.iter().filter(|it| has_cluster || !it.needs_cluster);
     let mut all: Vec<_> = built_in.map(|it| (it.create)()).collect();
@@ -102,12 +87,23 @@ pub(crate) fn of_node(has_cluster: bool, given: Vec<Registration>) -> Vec<Regist
     all
 }
 
-pub(crate) fn declarations() -> impl Iterator<Item = &'static Declaration> {
-    BUILT_IN.iter().map(|it| &it.declaration)
+/// Lists what the compiled capabilities declare.
+// If another crate could inline the list, it would compile the start of each capability again.
+#[inline(never)]
+pub(crate) fn declarations() -> &'static [Declaration] {
+    static ALL: LazyLock<Vec<Declaration>> =
+        LazyLock::new(|| BUILT_IN.iter().map(|it| it.declaration).collect());
+    &ALL
 }
 
 /// Lists the metrics of the compiled capabilities. For `purlin-server` only.
 #[doc(hidden)]
 pub fn built_in_metrics() -> impl Iterator<Item = Metric> {
-    declarations().flat_map(|it| it.metrics).copied()
+    declarations().iter().flat_map(|it| it.metrics).copied()
+}
+
+/// Lists what the compiled capabilities reserve. For commands, which have no node.
+#[doc(hidden)]
+pub fn built_in_reserved() -> impl Iterator<Item = &'static Reserved> {
+    declarations().iter().flat_map(|it| it.reserved)
 }

@@ -314,7 +314,9 @@ impl Config {
     ) -> Self {
         conflicts::check(&settings, problems);
         https::check(&settings, problems);
-        for capability in crate::capabilities::declarations().copied().chain(capabilities.clone()) {
+        for capability in
+            crate::capabilities::declarations().iter().copied().chain(capabilities.clone())
+        {
             (capability.configure)(&settings, problems);
         }
         let rate =

@@ -75,7 +75,7 @@ impl StartError {
             error.downcast::<E>().map(|error| (*error).into())
         }
         let known = typed::<ConfigError>(source);
-        if !capabilities::declarations().any(|it| it.name == name) {
+        if !capabilities::declarations().iter().any(|it| it.name == name) {
             return known.unwrap_or_else(|source| Self::Capability { name, source });
         }
         #[cfg(feature = "cluster")]

@@ -153,7 +153,7 @@ mod process_manager;
 pub mod settings;
 
 #[doc(hidden)]
-pub use capabilities::built_in_metrics;
+pub use capabilities::{built_in_metrics, built_in_reserved};
 #[doc(inline)]
 pub use config::{Config, ConfigError, Sources};
 #[cfg(feature = "cluster")]

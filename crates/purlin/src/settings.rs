@@ -30,7 +30,10 @@ use std::{fmt, sync::Arc};
 use parking_lot::Mutex;
 use purlin_core::Clock;
 
-pub use self::change::{Change, ChangeReport, Difference, Revision, SettingsError};
+#[doc(inline)]
+pub use purlin_host::config::revision::{Difference, Revision};
+
+pub use self::change::{Change, ChangeReport, SettingsError};
 use self::{change::Action, state::State};
 use crate::{
     Config, ConfigError, DataDir,

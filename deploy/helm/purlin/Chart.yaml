@@ -4,5 +4,5 @@ description: A Purlin cluster as a StatefulSet
 type: application
 # The first release that enables unhealthyPodEvictionPolicy.
 kubeVersion: ">=1.27.0-0"
-version: 0.1.0
-appVersion: 0.1.0
+version: 0.1.3
+appVersion: 0.1.3

@@ -66,7 +66,7 @@ impl PutError {
 
 impl Capability for NotesCapability {
     const NAME: &str = "notes";
-    const KEYS: &[KeySpec] = &[KeySpec::new(
+    const KEYS: &[KeySpec] = &[KeySpec::inherited(
         "notes",
         "count_max",
         Kind::Count { min: 1, max: 1_000 },

@@ -1,8 +1,7 @@
-//! A stand-in for `base2histogram` that records nothing.
+//! A stand-in for `base2histogram` that records nothing. Purlin no longer needs it.
 //!
-//! openraft creates histograms even without its feature `runtime-stats`, when they cannot be read.
-//! The first real histogram builds lookup tables for all 16 bucket widths, which take 26 MB. Remove
-//! this patch once `LogScale::get` builds only the requested table.
+//! The manifests that `purlin new` wrote up to release 0.1.2 name this folder in `[patch.crates-io]`,
+//! and cargo fails if a patch is missing. Remove that section from your manifest.
 
 use std::{fmt, marker::PhantomData};
 

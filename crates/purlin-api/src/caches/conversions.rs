@@ -2,16 +2,16 @@
 
 use super::{CacheReport, HotKeyReport};
 
-impl From<purlin::cache::HotKey> for HotKeyReport {
-    fn from(hot: purlin::cache::HotKey) -> Self {
+impl From<purlin_cache::HotKey> for HotKeyReport {
+    fn from(hot: purlin_cache::HotKey) -> Self {
         let (key, key_base64) = crate::text_or_base64(&hot.key);
         Self { key, key_base64, per_mille: hot.per_mille }
     }
 }
 
-impl From<purlin::cache::CacheStats> for CacheReport {
-    fn from(stats: purlin::cache::CacheStats) -> Self {
-        use purlin::cache::Kind;
+impl From<purlin_cache::CacheStats> for CacheReport {
+    fn from(stats: purlin_cache::CacheStats) -> Self {
+        use purlin_cache::Kind;
         let kind = match stats.kind {
             Kind::Local => "local",
             Kind::Near => "near",

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use purlin::names::{Change, ChangeReason, Entry, Event};
+use purlin_names::{Change, ChangeReason, Entry, Event};
 
 use super::{GroupMember, NameChange, RegistryEntry};
 
@@ -10,7 +10,7 @@ impl From<&Entry> for RegistryEntry {
     fn from(entry: &Entry) -> Self {
         Self {
             name: entry.key.to_string(),
-            unique: entry.space == purlin::names::Space::Unique,
+            unique: entry.space == purlin_names::Space::Unique,
             pid: pid_of(entry),
             node: entry.at.owner.name.to_string(),
             kind: entry.kind.to_string(),

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use purlin::names::{Change, ChangeReason, CountBatch, Diff, Entry, Event, Field, Page, Update};
+use purlin_names::{Change, ChangeReason, CountBatch, Diff, Entry, Event, Field, Page, Update};
 
 use super::{
     PresenceChange, PresenceCount, PresenceCounts, PresenceDiff, PresenceEntry, PresenceField,

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use purlin::{
-    programs::{ExecRestart, ExecSpec, Line, Program, SpecError, StopSignal},
-    supervisor::{ChildStatus, placement::Constraints},
-};
+use purlin_programs::{ExecRestart, ExecSpec, Line, Program, SpecError, StopSignal};
+use purlin_supervisor::{ChildStatus, placement::Constraints};
 
 use super::{LogLineReport, ProgramReport, RunRequest};
 use crate::supervisors::conversions::{reason, starts_in_ms};

@@ -2,13 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use purlin::{
-    consensus::{
-        GroupStatus, Recovery,
-        placement::{Members, critical_zones},
-    },
-    core::NodeName,
+use purlin_consensus::{
+    GroupStatus, Recovery,
+    placement::{Members, critical_zones},
 };
+use purlin_core::NodeName;
 
 use super::{RaftFollowerReport, RaftGroupReport, RaftMembersReport, RaftRecoveryReport};
 
@@ -46,7 +44,7 @@ fn critical(voters: &BTreeSet<NodeName>, zones: &BTreeMap<NodeName, String>) -> 
 
 impl From<&GroupStatus> for RaftGroupReport {
     fn from(status: &GroupStatus) -> Self {
-        let follower = |it: &purlin::consensus::group::FollowerStatus| RaftFollowerReport {
+        let follower = |it: &purlin_consensus::group::FollowerStatus| RaftFollowerReport {
             node: it.node.to_string(),
             matched_index: it.matched,
             lag: it.lag,

@@ -1,6 +1,6 @@
 //! Converts between the bodies and the node's own types.
 
-use purlin::settings::{Difference, Revision};
+use purlin_host::config::revision::{Difference, Revision};
 
 use super::{SettingDifference, SettingsRevision};
 

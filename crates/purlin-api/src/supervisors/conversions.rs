@@ -1,6 +1,6 @@
 //! Converts between the bodies and the node's own types.
 
-use purlin::supervisor::{
+use purlin_supervisor::{
     ChildInfo, ChildStatus, StopOutcome, events::RecordedEvent, placement::Move,
 };
 

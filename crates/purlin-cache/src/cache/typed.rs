@@ -182,7 +182,8 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
     /// As [`Cache::put`].
     ///
     /// # Guarantees
-    /// Neither a load in progress nor an older copy in flight can restore the value.
+    /// In a replicated or partitioned cache, a load in progress or a healed partition can restore the
+    /// value. Set a TTL.
     pub async fn remove(&self, key: impl AsRef<[u8]>) -> Result<(), CacheError> {
         self.raw.remove(key).await
     }

@@ -17,9 +17,9 @@ use purlin_cache::{
 };
 use purlin_cluster::{Cluster, Phase, State};
 use purlin_core::{Hlc, Incarnation, NodeId, NodeName, Outcome, Rng, SystemClock};
+use purlin_fixtures::{TIMEOUT, TestMember, until};
 use purlin_net::{FaultRule, Transport};
 use purlin_replica::{ReplicaConfig, ReplicaSet, replica};
-use purlin_testkit::{TIMEOUT, TestMember, until};
 use tokio::{sync::Notify, time::Instant};
 
 struct Node {

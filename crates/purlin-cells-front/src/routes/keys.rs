@@ -1,12 +1,12 @@
 //! Routes that read and write the keys of tenants, and the global keys.
 
 use axum::{Json, body::Body, extract::State, http::HeaderMap};
-use purlin::cells::{Entry, Store};
 use purlin_api::{
     cells::{self as api, CellChanged, CellKey, CellKeyPage, CellKeyWritten},
     text_or_base64,
 };
-use purlin_route::{Context, Module, Params, Problem, input::value, problem::absent};
+use purlin_cells::{Entry, Store};
+use purlin_handler::{Context, Module, Params, Problem, input::value, problem::absent};
 
 use super::{Reply, cells, changed, problem};
 

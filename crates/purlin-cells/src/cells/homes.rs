@@ -60,6 +60,7 @@ impl Cells {
     ///
     /// # Errors
     /// As [`Cells::set_home`].
+    #[purlin_macros::compiled_once]
     pub async fn place(
         &self,
         tenant: &str,
@@ -80,6 +81,7 @@ impl Cells {
     ///
     /// # Errors
     /// [`CellError::Unknown`] if the change continues after the timeout.
+    #[purlin_macros::compiled_once]
     pub async fn settled(&self, tenant: &str) -> Result<Home, CellError> {
         let deadline = Instant::now() + self.within;
         loop {
@@ -98,6 +100,7 @@ impl Cells {
     ///
     /// # Errors
     /// [`CellError::Invalid`] if `to` has no copy, or [`CellError::Unavailable`] if no standby replies.
+    #[purlin_macros::compiled_once]
     pub async fn rehearse(&self, tenant: &str, to: Option<&str>) -> Result<Failover, CellError> {
         let home = self.assignment(tenant).await?;
         let mut cells = to.map_or_else(|| home.standbys.clone(), |to| vec![to.to_owned()]);
@@ -148,6 +151,7 @@ impl Cells {
     ///
     /// # Errors
     /// [`CellError::NotFound`].
+    #[purlin_macros::compiled_once]
     pub async fn lost(&self, tenant: &str) -> Result<Losses, CellError> {
         let (cells, mut all) = (self.all_cells().await?, Losses::default());
         let (home, copies) = (self.assignment(tenant).await, self.copies(tenant, &cells).await);
@@ -169,6 +173,7 @@ impl Cells {
     ///
     /// # Errors
     /// [`CellError::Unavailable`].
+    #[purlin_macros::compiled_once]
     pub async fn discard_lost(&self, tenant: &str) -> Result<(), CellError> {
         let cells = self.all_cells().await?;
         for (cell, copy) in cells.iter().zip(self.copies(tenant, &cells).await) {

@@ -100,10 +100,12 @@ impl Store {
         Ok(self.write(key, None, version).await? != 0)
     }
 
+    #[purlin_macros::compiled_once]
     pub(crate) async fn read(&self, read: Read) -> Result<Batch, CellError> {
         self.cells.request(Request::Read(self.place()?, read)).await
     }
 
+    #[purlin_macros::compiled_once]
     pub(crate) async fn write(
         &self,
         key: &str,

@@ -19,6 +19,7 @@ use crate::{
 type Reply = Result<ByteVec, CellError>;
 
 impl Gateway {
+    #[purlin_macros::compiled_once]
     pub(super) async fn call(
         &self,
         feeds: &Feeds,

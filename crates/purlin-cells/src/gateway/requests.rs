@@ -100,6 +100,7 @@ impl Gateway {
     }
 
     /// Sends `request` to the active gateway of another cell.
+    #[purlin_macros::compiled_once]
     pub(crate) async fn ask(&self, cell: &str, request: &Remote, deadline: Instant) -> Reply {
         let id = self.view.lock().cells.get(cell).map(|record| record.id);
         Box::pin(self.federation()?.ask((cell, id), request, deadline)).await

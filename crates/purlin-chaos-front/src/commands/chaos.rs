@@ -6,7 +6,7 @@
 mod live;
 mod temporary;
 
-use purlin::chaos::{Report, Verdict};
+use purlin_chaos::{Report, Verdict};
 use purlin_command::{CommandResult, Failure, Global, Output, Tone};
 
 use super::args::ChaosArgs;

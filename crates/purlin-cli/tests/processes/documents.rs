@@ -61,6 +61,8 @@ fn commands(text: &str) -> Vec<String> {
                 let arguments = part
                     .strip_prefix("purlin ")
                     .or_else(|| part.strip_prefix("target/release/purlin "))
+                    .or_else(|| part.strip_prefix("target/quick/purlin "))
+                    .or_else(|| part.strip_prefix("cargo run --profile quick -- "))
                     .or_else(|| part.strip_prefix("cargo run --release -- "));
                 // `purlin = …` is a dependency in a manifest.
                 if let Some(arguments) = arguments.filter(|it| !it.starts_with('=')) {

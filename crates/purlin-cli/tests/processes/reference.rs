@@ -18,16 +18,19 @@ fn the_configuration_reference_is_current() {
         "# Configuration\n\nA node reads `purlin.toml`. A variable `PURLIN_SECTION__KEY` overrides \
          the file, and a flag of `purlin node` overrides both. An unknown key is an error. \
          `purlin config show` prints each value with its source. A live key can \
-         [change without a restart](../operations/settings.md).\n",
+         [change without a restart](../operations/settings.md). A node that `purlin join` adds \
+         copies each inherited key that is set on the member that admits it.\n",
     );
     for keys in Key::all().chunk_by(|a, b| a.section == b.section) {
         page += &format!("\n## [{}]\n\n", keys[0].section);
-        page += "| key | value | default | live | meaning |\n|---|---|---|---|---|\n";
+        page +=
+            "| key | value | default | live | inherited | meaning |\n|---|---|---|---|---|---|\n";
         for key @ Key { name, kind, default, doc, .. } in keys {
             let default = default.map_or_else(|| "unset".to_owned(), |it| format!("`{it}`"));
             let live = if key.is_live() { "yes" } else { "" };
+            let inherited = if key.is_inherited { "yes" } else { "" };
             page += &format!(
-                "| `{name}` | {} | {default} | {live} | {} |\n",
+                "| `{name}` | {} | {default} | {live} | {inherited} | {} |\n",
                 accepted(*kind),
                 cell(doc)
             );

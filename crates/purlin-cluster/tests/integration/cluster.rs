@@ -18,11 +18,11 @@ use purlin_cluster::{
     discovery::{Schedule, StaticSeeds},
 };
 use purlin_core::{Advice, Clock, Deadline, Incarnation, NodeName, Outcome, Rng, SystemClock};
+use purlin_fixtures::{TIMEOUT, transport_config, until as eventually};
 use purlin_net::{
     FaultRule, Transport,
     rpc::{CallError, Method, Rpc},
 };
-use purlin_testkit::{TIMEOUT, transport_config, until as eventually};
 
 struct Node {
     transport: Transport,

@@ -5,7 +5,7 @@ use std::{cell::Cell, future::ready, time::Duration};
 use futures_util::StreamExt as _;
 use purlin_cluster::MembersRpc;
 use purlin_core::Outcome;
-use purlin_testkit::{TIMEOUT, TestMember};
+use purlin_fixtures::{TIMEOUT, TestMember};
 
 #[tokio::test]
 async fn a_thousand_calls_have_a_bounded_number_in_flight() {

@@ -1,8 +1,8 @@
 //! The overlay of real members on loopback.
 
 use purlin_cluster::{OverlayConfig, State};
+use purlin_fixtures::{TIMEOUT, TestMember, transport, until};
 use purlin_net::{Method, Peer};
-use purlin_testkit::{TIMEOUT, TestMember, transport, until};
 
 const ECHO: Method<u64, u64> = Method::new("test.echo");
 

@@ -4,6 +4,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use purlin_cluster::{Remote, RemoteLimits, WhereisError};
 use purlin_core::{Advice, NodeName, Outcome, TraceContext};
+use purlin_fixtures::{TIMEOUT, until};
 use purlin_net::{
     CallOptions, ChannelId, FaultRule, Method, PartitionKey, Peer, Rejection, Rpc, ServiceId,
     Transport, Urgency,
@@ -12,7 +13,6 @@ use purlin_process::{
     Address, CallError, CastError, Context, ExitReason, Handle, Info, MailboxLimits, Message,
     Monitored, Overload, Pid, ProcessId, Processes, RemoteRef, Server, SpawnOptions, server,
 };
-use purlin_testkit::{TIMEOUT, until};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
@@ -30,7 +30,7 @@ fn name(text: &str) -> NodeName {
 }
 
 async fn node(text: &str, incarnation: u64, limits: RemoteLimits) -> Node {
-    let transport = purlin_testkit::transport(text, incarnation).await;
+    let transport = purlin_fixtures::transport(text, incarnation).await;
     let processes = Processes::new(transport.node().clone(), Arc::clone(transport.clock()));
     let remote = Remote::with_limits(&transport, &processes, limits);
     Node { transport, processes, remote }
@@ -669,7 +669,7 @@ async fn the_address_of_an_exited_local_process_reports_no_process() {
 #[tokio::test]
 async fn a_call_to_a_node_without_remote_processes_is_not_done() {
     let one = node("n1", 1, RemoteLimits::default()).await;
-    let bare = purlin_testkit::transport("n2", 1).await;
+    let bare = purlin_fixtures::transport("n2", 1).await;
     one.transport.add_peer(bare.node().clone(), bare.local_addr()).unwrap();
     let pid = Pid { node: bare.node().clone(), process: ProcessId(1) };
     let handle: LedgerHandle = one.remote.address(&pid).into();

@@ -4,7 +4,7 @@ use std::{fmt, sync::Once};
 
 use parking_lot::Mutex;
 use purlin_core::TraceContext;
-use purlin_testkit::until;
+use purlin_fixtures::until;
 use tracing::{
     Level,
     field::{Field, Visit},

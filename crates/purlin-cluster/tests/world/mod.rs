@@ -16,7 +16,7 @@ use purlin_cluster::swim::{
     Swim,
 };
 use purlin_core::{Incarnation, Instant, NodeId, NodeName, Rng};
-use purlin_testkit::simulation::{EventLoop, Timeline, replay_seed, seed_count};
+use purlin_fixtures::simulation::{EventLoop, Timeline, replay_seed, seed_count};
 
 /// IPv4 and UDP headers, and what sealing adds: version, key, sender, nonce, tag.
 pub(crate) const DATAGRAM_OVERHEAD: u64 = 28 + 60;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use purlin_connectors::{Bridge, Connection};
 use purlin_core::{Incarnation, NodeId, SystemClock};
+use purlin_fixtures::{TestServer, eventually};
 use purlin_pipeline_engine::{State, testing::TestRun};
 use purlin_pubsub::{Limits, PubSub, Subscription};
-use purlin_testkit::{TestServer, eventually};
 
 use crate::brokers::{assert_refused, connection};
 

@@ -3,11 +3,11 @@
 use std::{fs, ops::Range, path::Path};
 
 use purlin_connectors::Connection;
+use purlin_fixtures::{TestServer, own_address};
 use purlin_pipeline_engine::{
     Batch, Failure, FailureKind, Message, Pipeline, Sink, Source, Status,
     testing::{TestRun, TestSink, TestStore},
 };
-use purlin_testkit::{TestServer, own_address};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tempfile::TempDir;
 

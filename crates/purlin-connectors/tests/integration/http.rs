@@ -10,12 +10,12 @@ use hyper::{Request, Response, body::Incoming, server::conn::http1, service::ser
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use purlin_connectors::{CloudEvents, HttpSink, HttpSource};
+use purlin_fixtures::own_address;
 use purlin_pipeline_engine::{
     Batch, Failure, FailureKind, Message, Pipeline, Sink, State,
     conformance::{Ability, Case, Proxy, SinkSystem, System, check_sink},
     testing::{Fault, TestRun, TestSink, eventually},
 };
-use purlin_testkit::own_address;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
@@ -341,7 +341,7 @@ async fn a_crash_answers_no_request() {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(b"POST / HTTP/1.1\r\ncontent-length: 1\r\n\r\n1").await.unwrap();
     run.until(|status| status.sinks[0].waiting == 1).await;
-    drop(run);
+    run.crash().await;
     assert_eq!(stream.read(&mut [0; 16]).await.unwrap_or(0), 0);
 }
 

@@ -7,13 +7,13 @@ use std::{collections::BTreeSet, fs, time::Duration};
 
 use futures_util::future::{join_all, join4, join5};
 use purlin_connectors::{KafkaConnection, KafkaSasl, KafkaSink, KafkaSource};
+use purlin_fixtures::{TestServer, until, until_async};
 use purlin_pipeline_engine::{
     FailureKind::{Rejected, Unavailable},
     MESSAGE_BYTES_MAX, Message, Pipeline, Route, Status,
     conformance::{Case, SourceSystem as _, System as _, check_sink, check_source},
     testing::{Fault, TestRun, TestSink, TestStore},
 };
-use purlin_testkit::{TestServer, until, until_async};
 use rdkafka::{
     consumer::{CommitMode, Consumer as _},
     producer::FutureRecord,
@@ -217,7 +217,7 @@ async fn a_new_topic_has_a_new_ledger() {
     sink.faults().always(Fault::Hang);
     old.append("t", Some(0), &numbered(3..5)).await;
     run.until(|_| store.partitions()["t/0"].source_end == Some(5)).await;
-    drop(run);
+    run.crash().await;
     let (first, sink) = (sink, TestSink::default());
     let run = start(&store, source("t", new.connection()), &sink);
     run.until(|_| store.counts().done == 8 && store.partitions()["t/0"].is_finished).await;
@@ -313,7 +313,7 @@ async fn no_thread_waits_for_a_broker_that_is_gone() {
     run.until(|status| status.counts.read == 1).await;
     kafka.kill().await;
     until_error(&run, "").await;
-    drop(run);
+    run.crash().await;
     let has_thread = || {
         let threads = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
         let mut names = threads.filter_map(|it| fs::read_to_string(it.path().join("comm")).ok());

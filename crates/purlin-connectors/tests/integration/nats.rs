@@ -10,6 +10,7 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use futures_util::future::join_all;
 use nkeys::KeyPair;
 use purlin_connectors::{Connection, NatsSink, NatsSource};
+use purlin_fixtures::{TestServer, own_address, until};
 use purlin_pipeline_engine::{
     FailureKind::{Rejected, Unavailable},
     Message, Sink, Source,
@@ -18,7 +19,6 @@ use purlin_pipeline_engine::{
     },
     testing::{Fault, TestSink, TestStore},
 };
-use purlin_testkit::{TestServer, own_address, until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::sync::Mutex;

@@ -3,12 +3,12 @@
 use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
 use purlin_connectors::{PostgresSink, PostgresSource};
+use purlin_fixtures::{TestPostgres, until_async};
 use purlin_pipeline_engine::{
     Batch, Failure, FailureKind, Ledger, MESSAGE_BYTES_MAX, Message, Pipeline, Sink, Source,
     conformance::{Ability, Case, SinkSystem, SourceSystem, System, check_sink, check_source},
     testing::{TestRun, TestSink},
 };
-use purlin_testkit::{TestPostgres, until_async};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _};
 use tokio::sync::Mutex;
 

@@ -9,6 +9,7 @@ use lapin::{
     types::{AMQPValue, FieldTable},
 };
 use purlin_connectors::{Connection, RabbitMqQueue, RabbitMqSink, RabbitMqSource};
+use purlin_fixtures::{TestServer, own_address, until};
 use purlin_pipeline_engine::{
     FailureKind::{Rejected, Unavailable},
     Message, Sink, Source,
@@ -17,7 +18,6 @@ use purlin_pipeline_engine::{
     },
     testing::{Fault, TestSink, TestStore},
 };
-use purlin_testkit::{TestServer, own_address, until};
 use tempfile::TempDir;
 use tokio::sync::{Barrier, Mutex};
 

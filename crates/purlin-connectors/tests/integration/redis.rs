@@ -3,6 +3,7 @@
 use std::{ops::Range, time::Duration};
 
 use purlin_connectors::{Connection, RedisSink, RedisSource};
+use purlin_fixtures::{TestServer, eventually, own_address, until_async};
 use purlin_pipeline_engine::{
     FailureKind::Unavailable,
     MESSAGE_BYTES_MAX, Message, Notation, Pipeline, Sink, Source,
@@ -11,7 +12,6 @@ use purlin_pipeline_engine::{
     },
     testing::{Fault, TestRun, TestSink, TestStore},
 };
-use purlin_testkit::{TestServer, eventually, own_address, until_async};
 use redis::{Client, Cmd, FromRedisValue, Value, aio::MultiplexedConnection, cmd};
 use tempfile::TempDir;
 use tokio::sync::Mutex;
@@ -89,7 +89,7 @@ async fn entries_are_claimed_only_from_a_consumer_that_has_stopped() {
     let second = redis.node("b", CLAIM_AFTER, &store, &sink);
     first.until(|status| status.oldest_ms > 2_500).await;
     assert_eq!(second.status().await.counts.read, 0);
-    drop(first);
+    first.crash().await;
     second.until(|_| store.counts().done == 10).await;
     assert_eq!((store.counts().repeated, store.holes()), (10, Vec::new()));
     let consumers = async || redis.run::<Vec<Value>>("XINFO CONSUMERS s g").await.len();

@@ -19,7 +19,7 @@ use std::{
 use futures_util::FutureExt as _;
 use openraft::{
     errors::RaftError,
-    raft::{AppendEntriesRequest, AppendEntriesResponse},
+    raft::{AppendEntriesRequest, AppendResult},
 };
 use parking_lot::Mutex;
 
@@ -30,8 +30,6 @@ use super::{
 
 /// How many commands to apply entries may wait for the state machine of a follower.
 pub(super) const BACKLOG_MAX: u64 = 1_024;
-
-type AppendResult = Result<AppendEntriesResponse<Types>, RaftError<Types>>;
 
 /// Tracks this member's in-flight writes and acknowledged entries.
 #[derive(Debug, Default)]
@@ -80,13 +78,16 @@ impl Appends {
 
 impl Engine {
     /// Passes an append request to openraft, and replies as early as is safe.
-    pub(super) async fn append(&self, mut request: AppendEntriesRequest<Types>) -> AppendResult {
+    pub(super) async fn append(
+        &self,
+        mut request: AppendEntriesRequest<Types>,
+    ) -> Result<AppendResult<Types>, RaftError<Types>> {
         let (raft, appends) = (&self.0.raft, &self.0.appends);
         if self.0.applied.backlog() >= BACKLOG_MAX {
             request.leader_commit = None;
         }
         let vote = request.vote;
-        let last = request.entries.last().map_or(request.prev_log_id, |entry| Some(entry.log_id));
+        let last = super::wire::last_of(&request);
         if request.entries.is_empty() {
             if !appends.is_known(vote, last) {
                 return raft.append_entries(request).await;
@@ -100,12 +101,12 @@ impl Engine {
             return tokio::select! {
                 biased;
                 answer = &mut answer => answer,
-                Ok(true) = follows => Ok(AppendEntriesResponse::Success),
+                Ok(true) = follows => Ok(Ok(last)),
             };
         }
         let _in_flight = appends.begin();
         let answer = raft.append_entries(request).await;
-        if matches!(answer, Ok(AppendEntriesResponse::Success)) {
+        if matches!(answer, Ok(Ok(through)) if through == last) {
             appends.confirm(vote, last);
         }
         answer

@@ -132,7 +132,8 @@ impl Engine {
             return Some(VoteResponse::new(vote, last_log, is_granted));
         }
         // openraft skips its wait for a transfer of leadership.
-        let request = VoteRequest { leadership_transfer: true, ..request.clone() };
+        let request =
+            VoteRequest { leadership_transfer_from: Some(self.vote()), ..request.clone() };
         super::without_logs(self.0.raft.vote(request)).await.ok()
     }
 

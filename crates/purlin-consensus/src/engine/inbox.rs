@@ -135,11 +135,13 @@ impl Engine {
                     return Ok(());
                 }
                 self.0.is_removed.store(false, Ordering::Relaxed);
-                let should_wake = self.should_wake(&append);
+                let (should_wake, last) = (self.should_wake(&append), wire::last_of(&append));
                 poll_then_spawn(async move {
                     match engine.append(append).await {
                         Ok(response) => {
-                            reply(responder, |into| wire::put_append_response(into, &response));
+                            reply(responder, |into| {
+                                wire::put_append_response(into, &response, last)
+                            });
                         }
                         Err(_) => stopped(responder),
                     }
@@ -150,7 +152,7 @@ impl Engine {
                 }
             }
             wire::Kind::Vote => {
-                let (vote_request, is_pre_vote) = take!(wire::take_vote_request(body));
+                let (vote_request, is_pre_vote) = take!(wire::take_vote_request(body, self.vote()));
                 poll_then_spawn(async move {
                     match engine.answer_vote(vote_request, is_pre_vote).await {
                         Some(response) => {
@@ -232,7 +234,7 @@ impl Engine {
     fn refuses_vote(&self, request: &VoteRequest<Types>) -> bool {
         let candidate = request.vote.leader_id.voted_for;
         let refuses = self.abstains() || self.vote_decision(candidate) == VoteDecision::Refused;
-        refuses && (self.is_excluded() || !request.leadership_transfer)
+        refuses && (self.is_excluded() || request.leadership_transfer_from.is_none())
     }
 
     /// Handles a notification that the group was recovered manually.

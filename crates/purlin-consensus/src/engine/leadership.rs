@@ -81,7 +81,7 @@ impl LeadershipWatch {
             is_me: leader.as_ref() == Some(self.engine.me()),
             leader,
             voters: members.voter_ids().filter_map(|number| name(&number)).collect(),
-            learners: members.learner_ids().filter_map(|number| name(&number)).collect(),
+            learners: members.non_write_voter_ids().filter_map(|number| name(&number)).collect(),
             is_settled: metrics.committed_membership_config == metrics.membership_config,
         }
     }
@@ -153,7 +153,7 @@ impl Engine {
     /// Sets whether this member starts an election when its election timeout expires.
     pub(crate) fn enable_elections(&self, may: bool) {
         if !self.abstains() {
-            self.0.raft.runtime_config().elect(may);
+            self.0.election_timer.allow(may);
         }
     }
 

@@ -486,7 +486,7 @@ impl RaftStateMachine<Types> for Machine {
 }
 
 pub(super) type Snapshot =
-    openraft::Snapshot<super::types::CommittedLeaderId, u64, super::types::MemberNode, Bytes>;
+    openraft::Snapshot<super::types::CommittedLeaderId, super::types::Membership, Bytes>;
 
 /// A snapshot that is being written.
 pub(super) struct Builder {

@@ -27,8 +27,8 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption},
     raft::{
-        AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use parking_lot::Mutex;
@@ -51,7 +51,7 @@ use super::{
     types::{LogId, MemberNode, Types, Vote},
     wire::{
         APPEND, Address, Chunk, ChunkReply, DecodeError, ROWS, RowsChunk, RowsReply, SNAPSHOT,
-        TRANSFER, VOTE, put_append, put_chunk, put_rows, put_transfer, put_vote_request,
+        TRANSFER, VOTE, last_of, put_append, put_chunk, put_rows, put_transfer, put_vote_request,
         take_append_response, take_vote_response,
     },
 };
@@ -192,8 +192,7 @@ impl Link {
         &self,
         mut request: AppendEntriesRequest<Types>,
         within: Duration,
-    ) -> impl Future<Output = Result<StreamAppendResult<Types>, RPCError<Types>>> + Send + use<>
-    {
+    ) -> impl Future<Output = Result<AppendResult<Types>, RPCError<Types>>> + Send + use<> {
         // Announce only applied entries as committed. A later request has the rest: see
         // `coalesce_commit_updates`.
         request.leader_commit = request.leader_commit.min(self.applied.last());
@@ -217,7 +216,7 @@ impl Link {
         match call {
             Ok(call) => Either::Right(call.map(move |reply| {
                 let answer = decode_append_reply(reply, prev, last);
-                if let Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) = answer {
+                if let Ok(Ok(_) | Err(AppendError::Conflict { .. })) = answer {
                     gate.record_ack(term, log, sent_at, lease);
                 }
                 answer
@@ -271,19 +270,13 @@ where
     })
 }
 
-/// Returns the last entry that the member has after it accepts `request`.
-fn last_of(request: &AppendEntriesRequest<Types>) -> Option<LogId> {
-    request.entries.last().map_or(request.prev_log_id, |entry| Some(entry.log_id))
-}
-
 fn decode_append_reply(
     reply: Result<Vec<u8>, purlin_net::rpc::CallError>,
     prev: Option<LogId>,
     last: Option<LogId>,
-) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
+) -> Result<AppendResult<Types>, RPCError<Types>> {
     let reply = reply.map_err(|error| failed(&error.into()))?;
-    let response = take_append_response(&reply).map_err(|error| decode_error(&error))?;
-    Ok(response.into_stream_result(prev, last))
+    take_append_response(&reply, prev, last).map_err(|error| decode_error(&error))
 }
 
 /// Converts a call error. openraft retries at once if the outcome is unknown, and otherwise backs
@@ -311,7 +304,7 @@ impl NetStreamAppend<Types> for Link {
         option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
+        Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,

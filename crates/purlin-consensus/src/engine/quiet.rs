@@ -1,6 +1,6 @@
 //! The per-group part of [`crate::quiet`]: an idle group goes *quiet* and sends no heartbeats.
 //!
-//! Going quiet stops openraft's tick, so the leader sends no heartbeats and followers do not time
+//! Going quiet stops openraft's timers, so the leader sends no heartbeats and followers do not time
 //! out. Votes and entries are still handled. A quiet group wakes:
 //! - on the leader, after a proposal, a management request, a lease read or a vote request, or when
 //!   a member's node becomes reachable or unreachable;
@@ -190,6 +190,7 @@ impl Engine {
         *now = state;
         self.0.quiet.is_quiet.store(true, Ordering::SeqCst);
         self.0.raft.runtime_config().tick(false);
+        self.0.election_timer.pause();
     }
 
     /// Wakes the group if it is quiet.
@@ -204,6 +205,7 @@ impl Engine {
         self.0.gate.record_wake();
         quiet.is_quiet.store(false, Ordering::SeqCst);
         self.0.raft.runtime_config().tick(true);
+        self.0.election_timer.resume();
     }
 
     /// Marks the group as used. If it is quiet, wakes it and sends a heartbeat immediately.

@@ -18,10 +18,7 @@
 use std::{collections::BTreeMap, io};
 
 use bytes::Bytes;
-use openraft::{
-    async_runtime::watch::WatchReceiver as _,
-    raft::{AppendEntriesRequest, AppendEntriesResponse},
-};
+use openraft::{async_runtime::watch::WatchReceiver as _, raft::AppendEntriesRequest};
 use purlin_net::{Peer, rpc::CallOptions};
 use purlin_store::shared::GroupLog;
 use serde::{Deserialize, Serialize};
@@ -188,7 +185,7 @@ impl Engine {
         let group = self.0.group;
         tracing::error!(group, "stopping the group: it was recovered without this node's log");
         self.0.gate.close();
-        self.0.raft.runtime_config().elect(false);
+        self.0.election_timer.allow(false);
         if let Some(log) = &*self.0.log.lock() {
             log.put_meta(EXCLUDED, Bytes::from_static(&[1]), move |kept| {
                 if let Err(error) = kept {
@@ -237,10 +234,10 @@ impl Engine {
             leader_commit: None,
         };
         match inner.raft.append_entries(append).await {
-            Ok(AppendEntriesResponse::Success) => {}
+            Ok(Ok(_)) => {}
             // Either a leader appended concurrently or the group stopped. The new epoch is already
             // stored and excludes the other logs, so the outcome is unknown.
-            Ok(_) | Err(_) => return Err(ProposeError::Lost),
+            Ok(Err(_)) | Err(_) => return Err(ProposeError::Lost),
         }
         self.campaign().await;
         Ok(())

@@ -170,6 +170,14 @@ impl async_runtime::Instant for Instant {
     fn now() -> Self {
         Self(tokio::time::Instant::now())
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_add(duration).map(Self)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_sub(duration).map(Self)
+    }
 }
 
 /// Bounded queues of messages.

@@ -91,7 +91,7 @@ impl Engine {
             snapshot: metrics.snapshot.map(|id| id.index),
             purged: metrics.purged.map(|id| id.index),
             voters: members.voter_ids().filter_map(|number| name(&number)).collect(),
-            learners: members.learner_ids().filter_map(|number| name(&number)).collect(),
+            learners: members.non_write_voter_ids().filter_map(|number| name(&number)).collect(),
             is_joint: members.get_joint_config().len() > 1
                 || metrics.committed_membership_config != metrics.membership_config,
             followers,

@@ -5,16 +5,16 @@ use std::{path::Path, pin::pin, sync::mpsc, thread};
 
 use openraft::{
     RaftSnapshotBuilder as _,
-    raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest},
+    raft::{AppendEntriesRequest, AppendError, VoteRequest},
     storage::RaftStateMachine as _,
 };
 use purlin_cluster::Cluster;
+use purlin_fixtures::{TIMEOUT, TestMember, until};
 use purlin_net::Transport;
 use purlin_store::{
     Disk as _, FaultyDisk,
     shared::{GroupId, SharedLog, SharedLogConfig},
 };
-use purlin_testkit::{TIMEOUT, TestMember, until};
 
 use super::{
     codec::log_id,
@@ -129,14 +129,14 @@ impl Member {
     async fn succeeds(&self, request: AppendEntriesRequest<Types>) {
         let answer = tokio::time::timeout(TIMEOUT, self.engine.append(request)).await;
         let answer = answer.expect("the member replies").expect("the engine is running");
-        assert!(matches!(answer, AppendEntriesResponse::Success), "{answer:?}");
+        assert!(answer.is_ok(), "{answer:?}");
     }
 
     /// Whether the member grants `LEADER` a vote in `term`, requested as a leadership transfer.
     async fn votes(&self, term: u64, last: u64) -> bool {
         let vote = Vote { leader_id: LeaderId { term, voted_for: LEADER }, committed: false };
         let mut vote_request = VoteRequest::<Types>::new(vote, Some(log_id(1, last)));
-        vote_request.leadership_transfer = true;
+        vote_request.leadership_transfer_from = Some(self.engine.vote());
         self.engine.0.raft.vote(vote_request).await.expect("the engine is running").vote_granted
     }
 
@@ -247,7 +247,7 @@ async fn a_heartbeat_is_answered_while_earlier_entries_are_being_flushed() {
     let heartbeat = |prev| member.engine.append(append(Some(prev), Vec::new(), None));
     let answered =
         tokio::time::timeout(within, heartbeat(5)).await.expect("the heartbeat gets a reply");
-    assert!(matches!(answered, Ok(AppendEntriesResponse::Success)), "{answered:?}");
+    assert!(matches!(answered, Ok(Ok(_))), "{answered:?}");
     // An entry is not acknowledged until it is on disk.
     assert!(tokio::time::timeout(within / 10, heartbeat(6)).await.is_err());
     assert!(written.as_mut().now_or_never().is_none(), "the disk is slow");
@@ -255,7 +255,7 @@ async fn a_heartbeat_is_answered_while_earlier_entries_are_being_flushed() {
     let mut votes = pin!(member.votes(2, 6));
     assert!(votes.as_mut().now_or_never().is_none());
     let late = heartbeat(5).await.expect("the engine is running");
-    assert!(matches!(late, AppendEntriesResponse::HigherVote(_)), "{late:?}");
+    assert!(matches!(late, Err(AppendError::HigherVote(_))), "{late:?}");
     assert!(votes.await);
     member.stop().await;
 }

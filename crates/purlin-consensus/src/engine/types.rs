@@ -20,7 +20,9 @@ impl RaftTypeConfig for Types {
     // As in the Raft paper: at most one leader per term, which our checker verifies.
     type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<Proposal, u64, MemberNode>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, MemberNode>;
+    type Payload = Payload;
     type Entry = openraft::Entry<CommittedLeaderId, Self::Payload>;
     type AsyncRuntime = Runtime;
     type Responder<T>
@@ -38,11 +40,11 @@ pub(super) type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
 pub(super) type CommittedLeaderId = <LeaderId as openraft::vote::RaftLeaderId>::Committed;
 pub(super) type Vote = openraft::impls::Vote<LeaderId>;
 pub(super) type LogId = openraft::LogId<CommittedLeaderId>;
-pub(super) type Payload = openraft::EntryPayload<Proposal, u64, MemberNode>;
+pub(super) type Payload = openraft::EntryPayload<Proposal, Membership>;
 pub(super) type Entry = openraft::Entry<CommittedLeaderId, Payload>;
 pub(super) type Membership = openraft::Membership<u64, MemberNode>;
-pub(super) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, MemberNode>;
-pub(super) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, MemberNode>;
+pub(super) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Membership>;
+pub(super) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, Membership>;
 
 /// A log entry's payload for the machine, including the leader's timestamp.
 #[derive(Debug, Clone, PartialEq, Eq)]

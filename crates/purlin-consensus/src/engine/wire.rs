@@ -10,7 +10,7 @@ use bytes::Bytes;
 use openraft::{
     EntryPayload,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest,
+        AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
         VoteResponse,
     },
 };
@@ -81,6 +81,8 @@ impl Kind {
 /// Why a message could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DecodeError {
+    #[error("a conflict before the first entry of the log")]
+    ConflictAtStart,
     #[error("{0}")]
     Postcard(#[from] postcard::Error),
     #[error("truncated entry: expected {wanted} bytes, found {left}")]
@@ -293,31 +295,41 @@ enum WireAppendResponse {
     Higher(WireVote),
 }
 
+/// Writes the reply to a request that ends at `last`. The format has no room for openraft's hint at a
+/// conflict, so the leader finds the matching entry by bisection.
 pub(super) fn put_append_response(
     into: &mut PayloadBuf<'_>,
-    response: &AppendEntriesResponse<Types>,
+    response: &AppendResult<Types>,
+    last: Option<LogId>,
 ) {
     into.encode(&match response {
-        AppendEntriesResponse::Success => WireAppendResponse::All,
-        AppendEntriesResponse::PartialSuccess(through) => {
-            WireAppendResponse::Through(through.as_ref().map(WireId::from))
-        }
-        AppendEntriesResponse::Conflict => WireAppendResponse::Conflict,
-        AppendEntriesResponse::HigherVote(vote) => WireAppendResponse::Higher(vote.into()),
+        Ok(through) if *through == last => WireAppendResponse::All,
+        Ok(through) => WireAppendResponse::Through(through.as_ref().map(WireId::from)),
+        Err(AppendError::Conflict { .. }) => WireAppendResponse::Conflict,
+        Err(AppendError::HigherVote(vote)) => WireAppendResponse::Higher(vote.into()),
     });
 }
 
+/// Decodes the reply to a request with the entries after `prev`, up to `last`.
 pub(super) fn take_append_response(
     bytes: &[u8],
-) -> Result<AppendEntriesResponse<Types>, DecodeError> {
+    prev: Option<LogId>,
+    last: Option<LogId>,
+) -> Result<AppendResult<Types>, DecodeError> {
     Ok(match postcard::from_bytes(bytes)? {
-        WireAppendResponse::All => AppendEntriesResponse::Success,
-        WireAppendResponse::Through(through) => {
-            AppendEntriesResponse::PartialSuccess(through.map(LogId::from))
-        }
-        WireAppendResponse::Conflict => AppendEntriesResponse::Conflict,
-        WireAppendResponse::Higher(vote) => AppendEntriesResponse::HigherVote(vote.into()),
+        WireAppendResponse::All => Ok(last),
+        WireAppendResponse::Through(through) => Ok(through.map(LogId::from)),
+        WireAppendResponse::Conflict => Err(AppendError::Conflict {
+            log_id: prev.ok_or(DecodeError::ConflictAtStart)?,
+            hint: None,
+        }),
+        WireAppendResponse::Higher(vote) => Err(AppendError::HigherVote(vote.into())),
     })
+}
+
+/// Returns the last entry that the member has after it accepts `request`.
+pub(super) fn last_of(request: &AppendEntriesRequest<Types>) -> Option<LogId> {
+    request.entries.last().map_or(request.prev_log_id, |entry| Some(entry.log_id))
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -340,17 +352,24 @@ pub(super) fn put_vote_request(
         is_pre_vote,
         vote: (&request.vote).into(),
         last: request.last_log_id.as_ref().map(WireId::from),
-        is_transfer: request.leadership_transfer,
+        is_transfer: request.leadership_transfer_from.is_some(),
     });
 }
 
 /// Decodes a vote request and whether it is a pre-vote.
-pub(super) fn take_vote_request(bytes: &[u8]) -> Result<(VoteRequest<Types>, bool), DecodeError> {
+///
+/// The format does not say which leader has allowed a transfer. It counts as allowed by `own`, the
+/// receiver's vote. A later leader than the real one has the candidate's term or a higher one, so its
+/// followers refuse the candidate anyway.
+pub(super) fn take_vote_request(
+    bytes: &[u8],
+    own: Vote,
+) -> Result<(VoteRequest<Types>, bool), DecodeError> {
     let (vote_request, rest): (WireVoteRequest, _) = postcard::take_from_bytes(bytes)?;
     all_taken(rest)?;
     let mut request =
         VoteRequest::new(vote_request.vote.into(), vote_request.last.map(LogId::from));
-    request.leadership_transfer = vote_request.is_transfer;
+    request.leadership_transfer_from = vote_request.is_transfer.then_some(own);
     Ok((request, vote_request.is_pre_vote))
 }
 

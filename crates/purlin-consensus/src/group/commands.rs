@@ -99,6 +99,7 @@ impl GroupState {
     /// Submits `request` and returns its log index and reply.
     ///
     /// If `is_repeatable` is set, retries when the outcome is unknown.
+    #[purlin_macros::compiled_once]
     pub(crate) async fn submit(
         &self,
         request: &[u8],
@@ -145,6 +146,7 @@ impl GroupState {
     }
 
     /// Resumes the machine after a command halted it.
+    #[purlin_macros::compiled_once]
     pub(crate) async fn resume(&self, deadline: Instant) -> Result<(), CommandError> {
         let (_, answer) = self.submit(&Request::Resume.encode(), deadline, true).await?;
         resumed(answer)
@@ -272,6 +274,7 @@ impl GroupState {
     }
 
     /// Waits until the leader admits a low-priority command.
+    #[purlin_macros::compiled_once]
     pub(super) async fn wait_for_turn(&self, deadline: Instant) -> Result<(), CommandError> {
         let mut backoff = BACKOFF;
         for attempt in 0.. {

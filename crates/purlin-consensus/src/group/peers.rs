@@ -177,6 +177,7 @@ impl GroupState {
     }
 
     /// Returns the nodes that match `among` and could be members now.
+    #[purlin_macros::compiled_once]
     pub(crate) async fn eligible_nodes(&self, among: &Selector) -> Vec<Bucket<NodeName>> {
         let view = self.rpc.cluster().view();
         let fits = |member: &&Member| {

@@ -112,6 +112,7 @@ impl GroupState {
     }
 
     /// As [`GroupState::has_quorum`], but concurrent callers share one check.
+    #[purlin_macros::compiled_once]
     pub(crate) async fn check_majority(&self, within: Duration) -> bool {
         let called_at = Instant::now();
         let deadline = called_at + within;
@@ -130,6 +131,7 @@ impl GroupState {
     }
 
     /// The index that a linearizable read must see, asked of the leader.
+    #[purlin_macros::compiled_once]
     async fn read_index(&self, deadline: Instant) -> Result<u64, ReadError> {
         let mut backoff = BACKOFF;
         for attempt in 0.. {
@@ -190,6 +192,7 @@ impl GroupState {
     }
 
     /// Runs a query on a member. Returns the applied index and the answer.
+    #[purlin_macros::compiled_once]
     pub(super) async fn query(
         &self,
         mode: QueryMode,
@@ -217,6 +220,7 @@ impl GroupState {
     }
 
     /// Runs a linearizable query on this member, or on the leader if this node cannot answer it.
+    #[purlin_macros::compiled_once]
     pub(super) async fn read(
         &self,
         query: &[u8],
@@ -344,6 +348,7 @@ impl GroupState {
 
     /// Waits until this node has left the cluster or is not a member of the group. A removed member
     /// is not notified, so this polls the leader.
+    #[purlin_macros::compiled_once]
     pub(super) async fn membership_ended(&self) -> ReadError {
         let mut views = self.rpc.cluster().watch();
         let leaves = async {

@@ -162,6 +162,7 @@ impl Raft {
     }
 
     /// As [`Raft::end`], also for a lasting group. For the capability that owns the group.
+    #[purlin_macros::compiled_once]
     #[doc(hidden)]
     pub async fn end_lasting(&self, name: &str, within: Duration) -> Result<(), ManageError> {
         let id = group_id(name);

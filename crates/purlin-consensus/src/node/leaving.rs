@@ -38,6 +38,7 @@ impl Raft {
     ///
     /// # Cancel safety
     /// If the future is dropped, the change may be partly done. Call again.
+    #[purlin_macros::compiled_once]
     pub async fn leave(&self, name: &str, within: Duration) -> Result<(), ManageError> {
         let (group_state, id) = (self.group_state(name)?, group_id(name));
         let stopped = || ManageError::Stopped(name.to_owned());

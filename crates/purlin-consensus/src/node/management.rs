@@ -320,6 +320,7 @@ impl Raft {
         self.manage(name, ManageRequest::Transfer { to: to.clone() }, within).await
     }
 
+    #[purlin_macros::compiled_once]
     pub(super) async fn manage(
         &self,
         name: &str,

@@ -55,6 +55,7 @@ impl Raft {
 
     /// Deletes this node's log of group `name` if the leader confirms that this node is no member.
     /// Handles keep working.
+    #[purlin_macros::compiled_once]
     pub async fn drop_if_removed(&self, name: &str, within: Duration) {
         let Ok(group) = self.group_state(name) else { return };
         if Box::pin(group.has_quorum(Instant::now() + within)).await {
@@ -63,6 +64,7 @@ impl Raft {
     }
 
     /// Forgets the group `name` on this node, unless its log has entries.
+    #[purlin_macros::compiled_once]
     pub async fn close_if_blank(&self, name: &str) {
         Box::pin(self.drop_engine(name, Engine::is_blank)).await;
         let _guard = self.0.opening.lock().await;

@@ -146,6 +146,7 @@ impl Raft {
     ///
     /// # Cancel safety
     /// If the future is dropped, the outcome is unknown. Call again.
+    #[purlin_macros::compiled_once]
     pub async fn recover(&self, name: &str, yes_lose: bool) -> Result<Recovery, ManageError> {
         let engine = self.engine(name)?;
         if engine.is_excluded() {

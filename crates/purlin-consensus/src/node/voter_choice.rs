@@ -48,6 +48,7 @@ impl Raft {
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
+    #[purlin_macros::compiled_once]
     pub async fn choose_members(
         &self,
         name: &str,

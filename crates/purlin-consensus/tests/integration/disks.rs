@@ -243,7 +243,7 @@ async fn a_member_installs_a_refused_snapshot_when_disk_space_is_freed() {
         // A leader postpones a purge while it sends those entries to the partitioned member. If it
         // is deposed meanwhile, it purges only after its next snapshot.
         let mut snapshot_term = None;
-        purlin_testkit::until_async("the log is purged", async || {
+        purlin_fixtures::until_async("the log is purged", async || {
             let status = world.status(n);
             if snapshot_term.replace(status.term) != Some(status.term) {
                 assert_eq!(world.sum(n).await, sum);

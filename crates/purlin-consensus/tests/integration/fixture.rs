@@ -26,9 +26,9 @@ use purlin_consensus::{
     snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
 };
 use purlin_core::{NodeName, Rng};
+use purlin_fixtures::{TIMEOUT, TestMember, until, until_async};
 use purlin_net::Transport;
 use purlin_store::{Disk, FaultyDisk, RealDisk};
-use purlin_testkit::{TIMEOUT, TestMember, until, until_async};
 use tempfile::TempDir;
 
 /// The instance ID of the [`Adder`] that hangs.
@@ -172,7 +172,7 @@ impl Node {
         seeds: &[SocketAddr],
         (config, rows): (RaftConfig, RowsConfig),
     ) -> Self {
-        let transport = purlin_testkit::transport(text, incarnation).await;
+        let transport = purlin_fixtures::transport(text, incarnation).await;
         // Each node has its own zone.
         let TestMember { transport, cluster, rpc, remote, clock, .. } =
             TestMember::on(transport, seeds, |meta| meta.zone = Some(text.to_owned()));
@@ -204,7 +204,7 @@ impl Node {
 
     pub(crate) fn partition_from(&self, others: &[&Self]) {
         for other in others {
-            purlin_testkit::partition(&self.transport, &other.transport);
+            purlin_fixtures::partition(&self.transport, &other.transport);
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use purlin_testkit::in_own_process;
+use purlin_fixtures::in_own_process;
 
 use super::*;
 

@@ -27,6 +27,6 @@ use purlin_consensus::{
     snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
 };
 use purlin_core::{NodeName, Outcome};
+use purlin_fixtures::{TIMEOUT, until};
 use purlin_net::{Direction, FaultRule};
 use purlin_store::FaultyDisk;
-use purlin_testkit::{TIMEOUT, until};

@@ -134,7 +134,7 @@ async fn a_group_that_lost_its_majority_restarts_only_through_a_recovery() {
     world.restart(&lost_it).await;
     // A recovery considers only the nodes that reply.
     let reaches_n1 = async || world.nodes[1].raft.recover("main", false).await.err();
-    purlin_testkit::eventually("a dry run on n3 is refused", reaches_n1).await;
+    purlin_fixtures::eventually("a dry run on n3 is refused", reaches_n1).await;
     let refused = world.nodes[1].raft.recover("main", true).await.unwrap_err();
     assert!(refused.to_string().contains("n1 has more of the log"), "{refused}");
     assert!(world.nodes[0].raft.recover("main", true).await.unwrap().is_done);

@@ -355,7 +355,7 @@ async fn a_checkpoint_without_disk_space_refuses_commands_but_not_reads() {
     // Enough for the log, but not for a checkpoint of the next command.
     disk.limit(disk.bytes() + 1_000_000);
     member.append("a", 500_000).await;
-    purlin_testkit::until_async("commands are refused", async || {
+    purlin_fixtures::until_async("commands are refused", async || {
         let result = member.group.command(&("b".to_owned(), 0), Duration::from_millis(200)).await;
         matches!(result, Err(CommandError::NoSpace { .. }))
     })

@@ -11,13 +11,6 @@ use axum::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use purlin::{
-    consensus::LogTime,
-    coordination::{
-        client::{Coordinator, GetResult, Kv, KvError, Watch},
-        machine::{Change, Condition, Kind, Operation, Outcome, Relation, Resource, Txn, limits},
-    },
-};
 use purlin_access::Service;
 use purlin_api::{
     kv::{
@@ -28,7 +21,12 @@ use purlin_api::{
     streams::ReadyReport,
     text_or_base64,
 };
-use purlin_route::{
+use purlin_consensus::LogTime;
+use purlin_coordination::{
+    client::{Coordinator, GetResult, Kv, KvError, Watch},
+    machine::{Change, Condition, Kind, Operation, Outcome, Relation, Resource, Txn, limits},
+};
+use purlin_handler::{
     Caller, Context, JsonObject, Module, Params, Problem,
     input::{Path, value},
     problem::absent,
@@ -113,7 +111,7 @@ async fn put(
     body: Body,
 ) -> Result<Json<KvWritten>, Problem> {
     let key = params.path("key")?;
-    reserved::check_key(&key)?;
+    reserved::check_key(context.host(), &key)?;
     let if_version = params.number("if_version", &(0..=u64::MAX))?;
     let (least, most) = limits::TTL_MS;
     let ttl = params.number("ttl_ms", &(least..=most))?.map(Duration::from_millis);
@@ -136,7 +134,7 @@ async fn remove(
     let if_version = params.number("if_version", &(0..=u64::MAX))?;
     // The operator repairs a group whose first voter is lost by deleting the record of its founders.
     if !caller.credential().is_admin() || if_version.is_none() {
-        reserved::check_key(&key)?;
+        reserved::check_key(context.host(), &key)?;
     }
     let (space, key) = (Space::of(&context, &params).await?, &key);
     let done = space.on(key, |group| async move { group.kv().delete(key, if_version).await }).await;
@@ -148,7 +146,7 @@ async fn list(State(context): State<Context>, params: Params) -> Result<Json<KvP
     let limit = params.number("limit", &(1..=limits::PAGE_MAX))?.unwrap_or(limits::PAGE_MAX);
     let prefix = params.get("prefix").unwrap_or_default();
     let after = params.get("after");
-    let kv = coordinator(context.node())?.kv();
+    let kv = coordinator(context.host())?.kv();
     let page = match consistency(&params)? {
         ReadConsistency::Linearizable | ReadConsistency::Lease => {
             kv.scan(prefix, after, limit).await
@@ -172,8 +170,16 @@ async fn txn(
     check_conditions(&caller, &request.conditions)?;
     let txn = Txn {
         conditions: request.conditions.into_iter().map(condition).collect::<Result<_, _>>()?,
-        then: request.then.into_iter().map(operation).collect::<Result<_, _>>()?,
-        otherwise: request.otherwise.into_iter().map(operation).collect::<Result<_, _>>()?,
+        then: request
+            .then
+            .into_iter()
+            .map(|it| operation(&context, it))
+            .collect::<Result<_, _>>()?,
+        otherwise: request
+            .otherwise
+            .into_iter()
+            .map(|it| operation(&context, it))
+            .collect::<Result<_, _>>()?,
     };
     // Outcomes carry no keys. They are matched by position to the operations of the branch that
     // ran.
@@ -296,17 +302,19 @@ fn lease_number(text: &str) -> Result<u64, Problem> {
     })
 }
 
-fn operation(request: TxnOperation) -> Result<Operation, Problem> {
+fn operation(context: &Context, request: TxnOperation) -> Result<Operation, Problem> {
     let shown = serde_json::to_string(&request).unwrap_or_default();
     match (request.put, request.get, request.delete) {
         (Some(put), None, None) => {
-            reserved::check_key(&put.key)?;
+            reserved::check_key(context.host(), &put.key)?;
             let value = bytes("value_base64", put.value, put.value_base64)?.unwrap_or_default();
             let lease = put.lease.as_deref().map(lease_number).transpose()?;
             Ok(Operation::Put { key: put.key, value, ttl_ms: put.ttl_ms, lease })
         }
         (None, Some(key), None) => Ok(Operation::Get { key }),
-        (None, None, Some(key)) => reserved::check_key(&key).map(|()| Operation::Delete { key }),
+        (None, None, Some(key)) => {
+            reserved::check_key(context.host(), &key).map(|()| Operation::Delete { key })
+        }
         _ => {
             let bound = "exactly one of put, get and delete";
             Err(Problem::bad_input("then", &shown, bound, format!("an operation needs {bound}")))
@@ -341,8 +349,9 @@ async fn renew(
     params: Params,
 ) -> Result<Json<LeaseReport>, Problem> {
     let (space, number) = (Space::of(&context, &params).await?, lease_number(&lease)?);
-    let renewed =
-        space.on_lease(number, |group| async move { group.renew_lease(number).await }).await?;
+    let renewed = space
+        .on_lease(&context, number, |group| async move { group.renew_lease(number).await })
+        .await?;
     match renewed.map_err(|error| request_problem(&error))? {
         Some(ttl) => {
             let expires_in_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
@@ -358,8 +367,9 @@ async fn revoke(
     params: Params,
 ) -> Result<Json<ReleasedReport>, Problem> {
     let (space, number) = (Space::of(&context, &params).await?, lease_number(&lease)?);
-    let revoked =
-        space.on_lease(number, |group| async move { group.revoke_lease(number).await }).await?;
+    let revoked = space
+        .on_lease(&context, number, |group| async move { group.revoke_lease(number).await })
+        .await?;
     Ok(Json(ReleasedReport { released: revoked.map_err(|error| request_problem(&error))? }))
 }
 
@@ -372,7 +382,7 @@ async fn watch(
     let from = params.number("from", &(0..=u64::MAX))?;
     let resumed = last_event_id(&headers, "a revision", |id| id.parse().ok())?;
     let prefix = params.get("prefix").unwrap_or_default().to_owned();
-    let kv = coordinator(context.node())?.kv();
+    let kv = coordinator(context.host())?.kv();
     let mut watch =
         kv.watch(&prefix, resumed.or(from)).await.map_err(|error| kv_problem(&error))?;
     // An id above the current revision comes from another founding of the cluster.

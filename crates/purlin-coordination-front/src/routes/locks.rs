@@ -10,13 +10,6 @@ use axum::{
     response::Response,
 };
 use bytes::Bytes;
-use purlin::{
-    consensus::ReadError,
-    coordination::{
-        client::{Leader, LockOptions, Observer},
-        machine::{Claimant, Claimants, Kind, Mode, Resource, limits},
-    },
-};
 use purlin_api::{
     locks::{
         self as api, ClaimReport, ElectionReport, ElectionsReport, GrantReport, LeaderReport,
@@ -25,8 +18,13 @@ use purlin_api::{
     streams::End,
     text_or_base64,
 };
+use purlin_consensus::ReadError;
+use purlin_coordination::{
+    client::{Leader, LockOptions, Observer},
+    machine::{Claimant, Claimants, Kind, Mode, Resource, limits},
+};
 use purlin_core::{Advice, Outcome};
-use purlin_route::{
+use purlin_handler::{
     Context, Module, Params, Problem,
     input::{Path, value},
     problem::absent,
@@ -65,7 +63,7 @@ async fn acquire(
     Path(name): Path<String>,
     params: Params,
 ) -> Result<Json<GrantReport>, Problem> {
-    reserved::check_lock(&name)?;
+    reserved::check_lock(context.host(), &name)?;
     let space = Space::of(&context, &params).await?;
     let (name, options) = (&name, &options(&params, Bytes::new())?);
     let guard = match params.get("mode") {
@@ -94,7 +92,7 @@ fn options(params: &Params, value: Bytes) -> Result<LockOptions, Problem> {
 }
 
 /// Stops renewing the lease without releasing it. The client renews it from now on.
-fn detach(guard: purlin::coordination::client::Guard) -> GrantReport {
+fn detach(guard: purlin_coordination::client::Guard) -> GrantReport {
     let expires_in_ms = u64::try_from(guard.remaining().as_millis()).unwrap_or(u64::MAX);
     let (token, lease) = (guard.token(), guard.lease().to_string());
     guard.leave();
@@ -106,7 +104,7 @@ async fn renew(
     Path(name): Path<String>,
     params: Params,
 ) -> Result<Json<GrantReport>, Problem> {
-    reserved::check_lock(&name)?;
+    reserved::check_lock(context.host(), &name)?;
     renew_claim(&context, Resource::new(Kind::Lock, &name), &params).await
 }
 
@@ -157,7 +155,7 @@ async fn release(
     Path(name): Path<String>,
     params: Params,
 ) -> Result<Json<ReleasedReport>, Problem> {
-    reserved::check_lock(&name)?;
+    reserved::check_lock(context.host(), &name)?;
     release_claim(&context, Resource::new(Kind::Lock, &name), &params).await
 }
 
@@ -199,7 +197,7 @@ async fn all_claimants(
     kind: Kind,
 ) -> Result<(Vec<Claimants>, Option<String>), Problem> {
     let limit = params.number("limit", &(1..=PAGE_MAX))?.unwrap_or(PAGE_MAX);
-    let page = coordinator(context.node())?.all_claimants(kind, params.get("after"), limit).await;
+    let page = coordinator(context.host())?.all_claimants(kind, params.get("after"), limit).await;
     let (all, has_more) = page.map_err(|error| read_problem(&error))?;
     let next = all.last().filter(|_| has_more).map(|last| last.name.clone());
     Ok((all, next))
@@ -259,7 +257,7 @@ async fn campaign(
     body: Body,
 ) -> Result<Json<GrantReport>, Problem> {
     let value = value(&context, &headers, body).await?;
-    let elections = coordinator(context.node())?.elections();
+    let elections = coordinator(context.host())?.elections();
     let elected = elections.campaign(&name, options(&params, value)?).await;
     Ok(Json(detach(elected.map_err(|error| lock_problem(&error))?.into_guard())))
 }
@@ -285,7 +283,7 @@ async fn observe(
     Path(name): Path<String>,
 ) -> Result<Response, Problem> {
     let stream = context.open_stream()?;
-    let observer = coordinator(context.node())?.elections().observe(&name);
+    let observer = coordinator(context.host())?.elections().observe(&name);
     Ok(stream.respond(LeaderSource { observer }))
 }
 

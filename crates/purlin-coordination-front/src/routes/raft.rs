@@ -7,10 +7,6 @@ use axum::{
     extract::{FromRequest, Request, State},
     http::StatusCode,
 };
-use purlin::consensus::{
-    ManageError, Raft,
-    placement::{self, Members},
-};
 use purlin_api::{
     cluster::RetireReport,
     raft::{
@@ -19,11 +15,17 @@ use purlin_api::{
         RaftTransferRequest,
     },
 };
+use purlin_consensus::{
+    ManageError, Raft,
+    placement::{self, Members},
+};
+use purlin_coordination::CoordinationCapability;
 use purlin_core::{Advice, NodeName, Outcome};
-use purlin_route::{
+use purlin_handler::{
     Context, JsonObject, Module, Params, Problem,
     input::{Path, node_name},
 };
+use purlin_host::GroupMembers;
 use serde::de::DeserializeOwned;
 
 use crate::{groups, removal};
@@ -50,7 +52,7 @@ async fn groups(
     params: Params,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
     let everywhere = params.flag("everywhere")?.unwrap_or(false);
-    Ok(Json(groups::report(context.node(), everywhere).await))
+    Ok(Json(groups::report(context.host(), everywhere).await))
 }
 
 async fn transfer(
@@ -58,7 +60,7 @@ async fn transfer(
 ) -> Result<Json<RaftGroupsReport>, Problem> {
     let to = node_name("to", &request.to)?;
     raft.transfer(&request.group, &to, TRANSFER_WITHIN).await.map_err(manage_problem)?;
-    Ok(Json(groups::here(context.node())))
+    Ok(Json(groups::here(context.host())))
 }
 
 async fn members(
@@ -73,13 +75,16 @@ async fn members(
     };
     let is_empty = named.voters.is_empty() && named.learners.is_empty();
     let group = request.group;
-    let prefixes = [api::EVENT_GROUP_PREFIX, api::TABLE_GROUP_PREFIX];
-    if group == api::JOB_GROUP || prefixes.iter().any(|prefix| group.starts_with(prefix)) {
-        let detail = format!("group {group} follows group main: change the members of main");
-        return Err(Problem::bad_input("group", &group, "a group with its own members", detail));
-    }
-    if group.starts_with(api::SHARD_GROUP_PREFIX) {
-        let detail = format!("the balancer places group {group}: use `purlin shards move`");
+    let managed = match context.host().reserved().find_map(|it| it.group(&group)) {
+        Some(GroupMembers::Main) => {
+            Some(format!("group {group} follows group main: change the members of main"))
+        }
+        Some(GroupMembers::Balancer) => {
+            Some(format!("the balancer places group {group}: use `purlin shards move`"))
+        }
+        _ => None,
+    };
+    if let Some(detail) = managed {
         return Err(Problem::bad_input("group", &group, "a group with its own members", detail));
     }
     let members = match request.spread {
@@ -101,16 +106,16 @@ async fn members(
         raft.set_members(&group, voters, learners, MEMBERS_WITHIN).await.map_err(manage_problem)?;
     }
     let names = members.voters.union(&members.learners);
-    let zones = placement::zones(&context.node().cluster().view(), names);
+    let zones = placement::zones(&context.host().cluster().view(), names);
     let members = Some(RaftMembersReport::new(group, &members, &zones, done));
-    Ok(Json(RaftGroupsReport { members, ..groups::here(context.node()) }))
+    Ok(Json(RaftGroupsReport { members, ..groups::here(context.host()) }))
 }
 
 async fn resume(
     ManageRequest { context, raft, request }: ManageRequest<RaftResumeRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
     raft.resume(&request.group, TRANSFER_WITHIN).await.map_err(manage_problem)?;
-    Ok(Json(groups::here(context.node())))
+    Ok(Json(groups::here(context.host())))
 }
 
 async fn recover(
@@ -124,7 +129,7 @@ async fn leave(
     ManageRequest { context, raft, request }: ManageRequest<RaftLeaveRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
     raft.leave(&request.group, MEMBERS_WITHIN).await.map_err(manage_problem)?;
-    Ok(Json(groups::here(context.node())))
+    Ok(Json(groups::here(context.host())))
 }
 
 async fn end(
@@ -137,14 +142,14 @@ async fn end(
         return Err(manage_problem(ManageError::Refused(why)));
     }
     raft.end(&request.group, TRANSFER_WITHIN).await.map_err(manage_problem)?;
-    Ok(Json(groups::here(context.node())))
+    Ok(Json(groups::here(context.host())))
 }
 
 async fn retire(
     State(context): State<Context>,
     Path(node): Path<String>,
 ) -> Result<Json<RetireReport>, Problem> {
-    let retired = removal::retire(context.node(), &node_name("node", &node)?).await;
+    let retired = removal::retire(context.host(), &node_name("node", &node)?).await;
     retired.map(Json).map_err(|(error, outcome)| {
         let advice = error.advice();
         manage_problem(error).with_outcome(outcome, &advice)
@@ -164,7 +169,7 @@ impl<T: DeserializeOwned> FromRequest<Context> for ManageRequest<T> {
     async fn from_request(http_request: Request, context: &Context) -> Result<Self, Problem> {
         let body = <JsonObject as FromRequest<_>>::from_request(http_request, context).await?;
         let request = body.read("the fields that /openapi.json has for this route")?;
-        let raft = context.node().raft().ok_or_else(|| {
+        let raft = context.host().service::<CoordinationCapability>().raft().ok_or_else(|| {
             let title = "Raft is disabled on this node";
             let detail = "this node runs without Raft: raft.voters is empty";
             Problem::new(StatusCode::CONFLICT, "raft_off", title, detail)

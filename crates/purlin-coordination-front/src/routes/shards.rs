@@ -6,22 +6,22 @@ use axum::{
     http::{HeaderMap, StatusCode},
     response::Response,
 };
-use purlin::{
-    consensus::LogTime,
-    coordination::{client::KvError, machine::limits},
-    shards::{Cursor, Kind, ShardError, ShardStatus, Store, StoreState, StoreStatus, Watch},
-};
 use purlin_api::{
     kv::KvChange,
     shards::{self as api, ShardReport, StoreChange, StoreList, StorePage, StoreReport},
     streams::End,
 };
+use purlin_consensus::LogTime;
+use purlin_coordination::{client::KvError, machine::limits};
 use purlin_core::NodeName;
-use purlin_route::{
+use purlin_handler::{
     Context, Module, Params, Problem,
     input::{Path, node_name},
     resume::last_event_id,
     sse::{Frames, Next, Source},
+};
+use purlin_shards::{
+    Cursor, Kind, ShardError, ShardStatus, ShardsCapability, Store, StoreState, StoreStatus, Watch,
 };
 
 use super::kv::change_report;
@@ -46,7 +46,8 @@ async fn list(State(context): State<Context>) -> Result<Json<StoreList>, Problem
 }
 
 async fn stores(context: &Context, name: Option<&str>) -> Result<Json<StoreList>, ShardError> {
-    let (all, mut list) = (context.node().shards().list().await?, StoreList::default());
+    let (all, mut list) =
+        (context.host().service::<ShardsCapability>().shards().list().await?, StoreList::default());
     list.stores
         .extend(all.into_iter().filter(|it| name.is_none_or(|name| it.name == name)).map(report));
     Ok(Json(list))
@@ -101,7 +102,8 @@ async fn create(
     Path(name): Path<String>,
     params: Params,
 ) -> Result<Json<StoreList>, Problem> {
-    let (shards, count) = (context.node().shards(), required(&params, "count")?);
+    let (shards, count) =
+        (context.host().service::<ShardsCapability>().shards(), required(&params, "count")?);
     let replicas = params.number("replicas", &(0..=usize::MAX))?;
     let created = match replicas {
         Some(replicas) => shards.create_with(&name, count, replicas).await,
@@ -130,7 +132,7 @@ async fn reshard(
     Path(name): Path<String>,
     params: Params,
 ) -> Result<Json<StoreList>, Problem> {
-    let shards = context.node().shards();
+    let shards = context.host().service::<ShardsCapability>().shards();
     let result = match (
         params.number("count", &(0..=u32::MAX))?,
         params.number("replicas", &(0..=usize::MAX))?,
@@ -158,8 +160,12 @@ async fn move_shard(
     if let (Some(from), None) = (&from, &to) {
         return Err(Problem::bad_input("from", from.as_str(), "given with to", "to is missing"));
     }
-    let moved =
-        context.node().shards().move_shard((kind, &name, shard), from.as_ref(), to.as_ref()).await;
+    let moved = context
+        .host()
+        .service::<ShardsCapability>()
+        .shards()
+        .move_shard((kind, &name, shard), from.as_ref(), to.as_ref())
+        .await;
     changed(&context, &name, moved).await
 }
 
@@ -167,7 +173,12 @@ async fn remove(
     State(context): State<Context>,
     Path(name): Path<String>,
 ) -> Result<Json<StoreList>, Problem> {
-    changed(&context, &name, context.node().shards().remove(&name).await).await
+    changed(
+        &context,
+        &name,
+        context.host().service::<ShardsCapability>().shards().remove(&name).await,
+    )
+    .await
 }
 
 async fn keys(
@@ -229,7 +240,7 @@ impl Source for StoreSource {
                 let KvChange { revision, key, version, value, value_base64 } =
                     change_report(&change);
                 let cursor = watch.cursor().to_string();
-                let change = purlin_route::build!(StoreChange {
+                let change = purlin_handler::build!(StoreChange {
                     revision,
                     key,
                     version,

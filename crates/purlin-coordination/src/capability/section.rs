@@ -71,14 +71,14 @@ fn voters(settings: &Settings) -> Result<BTreeSet<NodeName>, Problem> {
 }
 
 pub(super) const KEYS: &[KeySpec] = &[
-    KeySpec::new(
+    KeySpec::inherited(
         "raft",
         "voters",
         Kind::List,
         "initial voters of the group main, usually three or five; must be the same on all \
          nodes; later changes are stored in the Raft log; Raft is disabled if unset",
     ),
-    KeySpec::new(
+    KeySpec::inherited(
         "raft",
         "timing",
         Kind::Choice(&["default", "lan", "wan"]),
@@ -86,7 +86,7 @@ pub(super) const KEYS: &[KeySpec] = &[
          (sensitive to pauses), wan 5 s; must be the same on all nodes",
     )
     .default("default"),
-    KeySpec::new(
+    KeySpec::inherited(
         "raft",
         "snapshot_every",
         Kind::Count { min: 10, max: 10_000_000 },
@@ -94,7 +94,7 @@ pub(super) const KEYS: &[KeySpec] = &[
          writes more (default is an estimate)",
     )
     .default("20000"),
-    KeySpec::new(
+    KeySpec::inherited(
         "raft",
         "snapshot_every_bytes",
         Kind::Bytes { min: 1 << 20, max: 2048 << 20 },
@@ -102,7 +102,7 @@ pub(super) const KEYS: &[KeySpec] = &[
          raft.snapshot_every (default is an estimate)",
     )
     .default("256MiB"),
-    KeySpec::new(
+    KeySpec::inherited(
         "raft",
         "keep_behind",
         Kind::Count { min: 0, max: 10_000_000 },
@@ -110,14 +110,14 @@ pub(super) const KEYS: &[KeySpec] = &[
          snapshot (default is an estimate)",
     )
     .default("5000"),
-    KeySpec::new(
+    KeySpec::inherited(
         "raft",
         "groups_max",
         Kind::Count { min: 1, max: 100_000 },
         "maximum Raft groups on this node (default is an estimate)",
     )
     .default("10000"),
-    KeySpec::new(
+    KeySpec::inherited(
         "raft",
         "leader_zones",
         Kind::List,
@@ -126,7 +126,7 @@ pub(super) const KEYS: &[KeySpec] = &[
     ),
     // A program gets a heartbeat from its node every 500 ms, and stops if its lease may have
     // expired in between.
-    KeySpec::new(
+    KeySpec::inherited(
         "raft",
         "singleton_lease",
         Kind::Duration { min: Duration::from_secs(2), max: Duration::from_secs(3600) },
@@ -136,21 +136,21 @@ pub(super) const KEYS: &[KeySpec] = &[
          singletons",
     )
     .default("3500ms"),
-    KeySpec::new(
+    KeySpec::inherited(
         "raft",
         "segment_bytes",
         Kind::Bytes { min: 16 << 10, max: 1024 << 20 },
         "segment size of the log that all groups share; the log uses at least two segments",
     )
     .default("4MiB"),
-    KeySpec::new(
+    KeySpec::inherited(
         "raft",
         "disk_cache_bytes",
         Kind::Bytes { min: 64 << 10, max: 2048 << 20 },
         "page cache of each group whose state is on disk (default is an estimate)",
     )
     .default("32MiB"),
-    KeySpec::new(
+    KeySpec::inherited(
         "raft",
         "checkpoint_bytes",
         Kind::Bytes { min: 4 << 10, max: 1024 << 20 },
@@ -158,7 +158,7 @@ pub(super) const KEYS: &[KeySpec] = &[
          up to four times as much in memory",
     )
     .default("16MiB"),
-    KeySpec::new(
+    KeySpec::inherited(
         "raft",
         "scrub_every",
         Kind::Duration { min: Duration::from_secs(1), max: Duration::from_secs(365 * 86_400) },

@@ -44,6 +44,7 @@ impl Elections {
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the candidate; at worst after its time to live.
+    #[purlin_macros::compiled_once]
     pub async fn campaign(
         &self,
         name: &str,

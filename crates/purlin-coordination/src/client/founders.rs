@@ -9,7 +9,7 @@ use purlin_core::{NameError, NodeName, Outcome};
 use super::{Coordinator, KvError};
 
 /// Prefix of the keys that store the initial members of groups.
-const PREFIX: &str = "raft/founders/";
+pub(crate) const FOUNDERS_PREFIX: &str = "raft/founders/";
 
 /// Why a group's initial members could not be determined.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -63,13 +63,14 @@ impl Coordinator {
     ///
     /// # Cancel safety
     /// If the future is dropped, the choice may or may not be stored. Call again.
+    #[purlin_macros::compiled_once]
     pub async fn founders(
         &self,
         name: &str,
         count: usize,
         among: &Selector,
     ) -> Result<BTreeSet<NodeName>, FoundersError> {
-        let (kv, key) = (self.kv(), format!("{PREFIX}{name}"));
+        let (kv, key) = (self.kv(), format!("{FOUNDERS_PREFIX}{name}"));
         loop {
             if let Some(entry) = kv.get(&key).await?.entry {
                 let text = String::from_utf8_lossy(&entry.value);

@@ -208,6 +208,7 @@ impl Kv {
     ///
     /// # Errors
     /// [`KvError::Ask`].
+    #[purlin_macros::compiled_once]
     pub async fn watch(&self, prefix: &str, after: Option<u64>) -> Result<Watch, KvError> {
         let after = match after {
             Some(after) => after,
@@ -227,6 +228,7 @@ impl Kv {
     ///
     /// # Cancel safety
     /// Dropping the future may leave a lease behind, which ends after `ttl`.
+    #[purlin_macros::compiled_once]
     pub async fn lease(&self, ttl: Duration, owner: &str) -> Result<KvLease, KvError> {
         let requested_at = self.coordinator.clock().continuous();
         let command = Command::Grant { ttl_ms: millis(ttl), owner: owner.to_owned() };

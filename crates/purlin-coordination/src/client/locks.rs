@@ -98,6 +98,7 @@ impl Semaphore {
     ///
     /// # Cancel safety
     /// As [`Locks::lock`].
+    #[purlin_macros::compiled_once]
     pub async fn acquire(&self, take: u32, options: LockOptions) -> Result<Guard, LockError> {
         let resource = Resource::new(Kind::Semaphore, &self.name);
         claim(&self.coordinator, resource, Mode::Permits { take, of: self.permits }, options).await
@@ -329,6 +330,7 @@ impl Guard {
 
     /// Releases the resource. Waits up to `within` for the reply. If the release fails, the lease
     /// expires after its time to live.
+    #[purlin_macros::compiled_once]
     pub async fn release(self, within: Duration) {
         self.keeper.end(within).await;
     }

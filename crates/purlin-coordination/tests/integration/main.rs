@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use fixture::{TestCluster, names, until_done};
 use futures_util::{FutureExt as _, StreamExt};
 use purlin_coordination::{Coordination, Coordinator, client::LockOptions};
+use purlin_fixtures::{TIMEOUT, until};
 use purlin_services::{Holding as _, KvStore, LockService};
-use purlin_testkit::{TIMEOUT, until};
 
 /// Starts a sole voter and a node outside its group.
 async fn member_and_client() -> (TestCluster, [Coordinator; 2]) {

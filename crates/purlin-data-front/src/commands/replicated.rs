@@ -25,7 +25,7 @@ use super::args::{
 const SHOWN_CHARS: usize = 60;
 
 // The commands refuse a value before they send it, so they must know the limit of the nodes.
-const _: () = assert!(VALUE_BYTES_MAX == purlin::replica::VALUE_BYTES_MAX);
+const _: () = assert!(VALUE_BYTES_MAX == purlin_replica::VALUE_BYTES_MAX);
 
 pub(crate) async fn counter(
     client: &Client,

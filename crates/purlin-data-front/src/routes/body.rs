@@ -5,8 +5,8 @@ use axum::{
     http::{HeaderValue, header},
     response::Response,
 };
+use purlin_handler::Context;
 use purlin_replica::StampedValue;
-use purlin_route::Context;
 
 /// Builds a response with the raw value, and its version, writer and expiry in headers.
 pub(super) fn value_response(context: &Context, written: &StampedValue) -> Response {

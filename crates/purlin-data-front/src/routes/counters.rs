@@ -3,8 +3,8 @@
 use axum::Json;
 use purlin_api::state::{self as api, CounterReport, CounterRequest, RemovedReport};
 use purlin_core::Advice;
+use purlin_handler::{JsonObject, Module, Problem};
 use purlin_replica::Kind;
-use purlin_route::{JsonObject, Module, Problem};
 
 use super::{Family, Target};
 

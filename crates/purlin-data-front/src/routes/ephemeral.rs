@@ -9,14 +9,14 @@ use purlin_api::{
     text_or_base64,
 };
 use purlin_core::HlcTimestamp;
-use purlin_replica::{Change, Kind};
-use purlin_route::{
+use purlin_handler::{
     Context, Module, Params, Problem,
     input::value,
     page::{Page, pair_key},
     problem::absent,
     replica::{refused, written_response},
 };
+use purlin_replica::{Change, Kind};
 
 use super::value_response;
 use crate::reports::entry;
@@ -35,7 +35,7 @@ pub(super) fn routes() -> Module {
 
 async fn get(State(context): State<Context>, params: Params) -> Result<Response, Problem> {
     let key = params.path("key")?;
-    let cell = context.node().ephemeral().get(key.as_bytes());
+    let cell = crate::ephemeral_set(context.host()).get(key.as_bytes());
     let written = cell.as_ref().and_then(|cell| cell.register());
     written.map(|written| value_response(&context, written)).ok_or_else(|| absent("key", &key))
 }
@@ -55,7 +55,7 @@ async fn put(
         return Err(Problem::bad_input("if_absent", "true", "one condition", detail));
     }
     let value = value(&context, &headers, body).await?;
-    let set = context.node().ephemeral();
+    let set = crate::ephemeral_set(context.host());
     let written = match (expected, if_absent) {
         (None, false) => set.put(key, value, ttl),
         (expected, _) => set.put_if(key, value, ttl, expected),
@@ -78,7 +78,7 @@ async fn remove(
     params: Params,
 ) -> Result<Json<RemovedReport>, Problem> {
     let key = params.path("key")?;
-    let set = context.node().ephemeral();
+    let set = crate::ephemeral_set(context.host());
     let done = match version(&params)? {
         Some(expected) => set.remove_if(key, expected),
         None => set.remove_kind(key, Kind::Register),
@@ -92,7 +92,7 @@ async fn list(
 ) -> Result<Json<EphemeralReport>, Problem> {
     let page = Page::read(&params)?;
     let prefix = params.get("prefix").unwrap_or_default().as_bytes();
-    let set = context.node().ephemeral();
+    let set = crate::ephemeral_set(context.host());
     let found = set.scan(prefix, page.after.as_deref(), page.limit + 1);
     let written =
         |(key, cell): (bytes::Bytes, purlin_replica::Cell)| Some((key, cell.register()?.clone()));
@@ -105,7 +105,7 @@ async fn list(
 
 async fn watch(State(context): State<Context>, params: Params) -> Result<Response, Problem> {
     let prefix = params.get("prefix").unwrap_or_default().to_owned();
-    let set = context.node().ephemeral().clone();
+    let set = crate::ephemeral_set(context.host()).clone();
     super::watch::watch(context, &set, prefix, change_report)
 }
 

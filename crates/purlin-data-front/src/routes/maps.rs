@@ -4,14 +4,14 @@ use axum::{Json, body::Body, http::HeaderMap, response::Response};
 use bytes::Bytes;
 use purlin_api::state::{self as api, MapReport, RemovedReport};
 use purlin_core::Advice;
-use purlin_replica::{Kind, Map, StampedValue};
-use purlin_route::{
+use purlin_handler::{
     Module, Problem,
     input::value,
     page::{Page, pair_key},
     problem::absent,
     replica::{refused, written_response},
 };
+use purlin_replica::{Kind, Map, StampedValue};
 
 use super::{
     Family, Target,

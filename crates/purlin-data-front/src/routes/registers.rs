@@ -5,8 +5,8 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use purlin_api::state::{self as api, RemovedReport, ValuesReport, WrittenReport};
 use purlin_core::Advice;
+use purlin_handler::{Module, Problem, input::value, problem::absent, replica::written_response};
 use purlin_replica::Kind;
-use purlin_route::{Module, Problem, input::value, problem::absent, replica::written_response};
 
 use super::{Family, Target, body::value_response};
 

@@ -7,8 +7,8 @@ use purlin_api::{
     text_or_base64,
 };
 use purlin_core::Advice;
+use purlin_handler::{Module, Problem, problem::absent, replica::refused};
 use purlin_replica::{Kind, Set};
-use purlin_route::{Module, Problem, problem::absent, replica::refused};
 
 use super::{Family, Target};
 

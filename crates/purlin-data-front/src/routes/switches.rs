@@ -3,8 +3,8 @@
 use axum::Json;
 use purlin_api::state::{self as api, RemovedReport, SwitchReport, SwitchRequest};
 use purlin_core::Advice;
+use purlin_handler::{JsonObject, Module, Problem};
 use purlin_replica::{Kind, Wins};
-use purlin_route::{JsonObject, Module, Problem};
 
 use super::{Family, Target};
 

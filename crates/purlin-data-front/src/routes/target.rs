@@ -10,13 +10,13 @@ use axum::{Json, extract::FromRequestParts, http::request::Parts};
 use bytes::Bytes;
 use purlin_api::state::RemovedReport;
 use purlin_core::Advice;
-use purlin_replica::{Kind, ReplicaSet, StateError};
-use purlin_route::{
+use purlin_handler::{
     Context, Params, Problem,
     input::decode_path,
     page::Page,
     replica::{persisted, refused},
 };
+use purlin_replica::{Kind, ReplicaSet, StateError};
 
 /// The kinds of state that a group of endpoints serves.
 pub(super) trait Family: Send {
@@ -46,15 +46,15 @@ impl<F: Family> FromRequestParts<Context> for Target<F> {
             .encoded_path("key")
             .or_else(|| params.encoded_path("element"))
             .map(str::to_owned);
-        let kind = kind(F::KINDS, set_of_name(context.node(), &name), &name, params.get("type"))?;
+        let kind = kind(F::KINDS, set_of_name(context.host(), &name), &name, params.get("type"))?;
         Ok(Self { context: context.clone(), name, kind, entry, params, family: PhantomData })
     }
 }
 
 /// Returns the set that stores `name`, or the names that begin with it.
-pub(super) fn set_of_name<'a>(node: &'a purlin::Node, name: &str) -> &'a ReplicaSet {
+pub(super) fn set_of_name<'a>(node: &'a purlin_handler::ClusterHost, name: &str) -> &'a ReplicaSet {
     let exported = crate::reports::exported(node).filter(|_| name.starts_with("cells/"));
-    exported.unwrap_or_else(|| node.crdt())
+    exported.unwrap_or_else(|| crate::crdt_set(node))
 }
 
 fn kind(
@@ -94,7 +94,7 @@ pub(super) fn path_of(raw: &str) -> Result<Vec<Bytes>, Problem> {
 
 impl<F: Family> Target<F> {
     pub(super) fn set(&self) -> &ReplicaSet {
-        set_of_name(self.context.node(), &self.name)
+        set_of_name(self.context.host(), &self.name)
     }
 
     pub(super) fn word(&self) -> String {

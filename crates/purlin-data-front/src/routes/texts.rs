@@ -8,8 +8,8 @@ use axum::{
 };
 use purlin_api::state::{self as api, RemovedReport, SpliceRequest, TextReport};
 use purlin_core::Advice;
+use purlin_handler::{JsonObject, Module, Problem, input::value, problem::absent};
 use purlin_replica::{Kind, StateError, TextError, WriteError};
-use purlin_route::{JsonObject, Module, Problem, input::value, problem::absent};
 
 use super::{Family, Target};
 

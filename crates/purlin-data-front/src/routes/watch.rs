@@ -6,11 +6,11 @@ use purlin_api::{
     state::WatchReport,
     streams::{End, LagReport},
 };
-use purlin_replica::{Change, Origin, ReplicaSet};
-use purlin_route::{
+use purlin_handler::{
     Context, Problem,
     sse::{Frames, Next, Source},
 };
+use purlin_replica::{Change, Origin, ReplicaSet};
 use serde::Serialize;
 use tokio::sync::broadcast::{
     Receiver,

@@ -8,7 +8,7 @@ use purlin_cluster::discovery::{
     conformance::{Harness, check},
 };
 use purlin_discovery::{KubernetesConfig, Source};
-use purlin_testkit::{KubeApi, PodEndpoint, TIMEOUT, pod_ip};
+use purlin_fixtures::{KubeApi, PodEndpoint, TIMEOUT, pod_ip};
 
 use crate::{Addresses, local, next, observe};
 

@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 use purlin_cluster::discovery::{Discovery, DiscoveryError};
 use purlin_core::Rng;
 use purlin_discovery::{Handle, LocalNode, Source};
-use purlin_testkit::{in_time, transport};
+use purlin_fixtures::{in_time, transport};
 
 type Addresses = BTreeSet<SocketAddr>;
 

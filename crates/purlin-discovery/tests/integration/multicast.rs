@@ -4,8 +4,8 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use purlin_core::Rng;
 use purlin_discovery::{LocalNode, Source};
+use purlin_fixtures::{TIMEOUT, in_own_network, in_time, transport};
 use purlin_net::{GossipKeys, Transport};
-use purlin_testkit::{TIMEOUT, in_own_network, in_time, transport};
 use socket2::{Domain, Socket, Type};
 use tokio::net::UdpSocket;
 

@@ -8,7 +8,7 @@ use purlin_cluster::discovery::{
     conformance::{Harness, check},
 };
 use purlin_discovery::{ConsulConfig, Handle, Source};
-use purlin_testkit::{TIMEOUT, TestServer};
+use purlin_fixtures::{TIMEOUT, TestServer};
 use tokio::task::JoinSet;
 
 use crate::{Addresses, TTL, local, next, observe, start, until_listed};
@@ -16,7 +16,7 @@ use crate::{Addresses, TTL, local, next, observe, start, until_listed};
 enum Server {
     Process(TestServer),
     #[cfg(feature = "postgres")]
-    Postgres(purlin_testkit::TestPostgres),
+    Postgres(purlin_fixtures::TestPostgres),
     None,
 }
 
@@ -121,8 +121,8 @@ async fn check_expiry_with_wrong_clocks(source: &dyn Fn() -> Source) {
 
     const HOUR: i64 = 3_600_000;
     let start = async |source: Source, port: u16, jump: i64| {
-        let clock = Arc::new(purlin_testkit::JumpingClock::default());
-        let config = purlin_testkit::transport_config(&format!("n{port}"), 1);
+        let clock = Arc::new(purlin_fixtures::JumpingClock::default());
+        let config = purlin_fixtures::transport_config(&format!("n{port}"), 1);
         let transport = purlin_net::Transport::bind(config, clock.clone(), Rng::from_os()).await;
         let mut node = purlin_discovery::LocalNode::new(transport.unwrap());
         node.address = local(port);
@@ -150,7 +150,7 @@ async fn check_expiry_with_wrong_clocks(source: &dyn Fn() -> Source) {
 
 #[cfg(any(feature = "etcd", feature = "postgres", feature = "redis"))]
 fn cluster() -> String {
-    purlin_testkit::transport_config("n1", 1).cluster.to_string()
+    purlin_fixtures::transport_config("n1", 1).cluster.to_string()
 }
 
 async fn consul() -> Option<(TestServer, impl Fn() -> Source + Send + 'static)> {
@@ -178,7 +178,7 @@ async fn consul_lists_the_instances_that_others_register() {
             "Node": address, "Address": address, "Service": { "Service": "shop", "Port": 9 },
         });
         let url = format!("http://{}/v1/catalog/register", server.address());
-        purlin_testkit::until_async("Consul has a leader", async || {
+        purlin_fixtures::until_async("Consul has a leader", async || {
             let request = purlin_http::http::Request::put(&url);
             let request = request.header("x-consul-token", TestServer::SECRET);
             let response = client.send(request.body(instance.to_string().into()).unwrap()).await;
@@ -235,7 +235,7 @@ mod etcd {
             }
         };
         tokio::select! {
-            () = purlin_testkit::until_async("the key is written", is_written) => {}
+            () = purlin_fixtures::until_async("the key is written", is_written) => {}
             () = read_reports => {}
         }
     }
@@ -243,7 +243,7 @@ mod etcd {
 
 #[cfg(feature = "postgres")]
 mod postgres {
-    use purlin_testkit::TestPostgres;
+    use purlin_fixtures::TestPostgres;
     use sqlx::{ConnectOptions as _, Executor as _, postgres::PgConnectOptions};
 
     use super::*;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use purlin_cluster::discovery::Discovery;
 use purlin_discovery::{ConsulConfig, KubernetesConfig, Source};
-use purlin_testkit::in_time;
+use purlin_fixtures::in_time;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},

@@ -1,8 +1,8 @@
 //! `purlin eventstore append`.
 
-use purlin::core::text;
 use purlin_api::eventstore::{self as api, AppendRequest, EventInput, RawJson};
 use purlin_command::{CommandResult, Failure, Output, input::value_of};
+use purlin_core::text;
 
 use super::{Scope, args::AppendArgs, report};
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use purlin::events::Query;
 use purlin_api::eventstore::{
     self as api, BatchAck, BatchFailure, EventFilter, RawJson, SubscriptionDefinition,
 };
@@ -13,6 +12,7 @@ use purlin_command::{
     signals::Signals,
     watching::{ResumableStream, ResumeScope, StreamItem},
 };
+use purlin_events::Query;
 use serde::Deserialize;
 
 use super::{Scope, args::SubscribeArgs, read::print};

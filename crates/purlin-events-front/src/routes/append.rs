@@ -1,13 +1,13 @@
 //! Appends and imports.
 
 use axum::{Json, http::HeaderMap};
-use purlin::events::{Expected, NewEvent, Query};
 use purlin_api::eventstore::{
     self as api, AppendCondition, AppendReport, AppendRequest, EventImport, EventInput,
     Expectation, ImportedEvents, NESTING_MAX,
 };
 use purlin_core::{TraceContext, WallTime};
-use purlin_route::{Module, Problem, build, trace_headers::TraceHeaders, verbatim::Body};
+use purlin_events::{Expected, NewEvent, Query};
+use purlin_handler::{Module, Problem, build, trace_headers::TraceHeaders, verbatim::Body};
 
 use super::{
     ScopeRequest,

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use axum::Json;
-use purlin::events::{Event, EventError, Query, Scope};
 use purlin_api::eventstore::{EventGraph, StoredEvent};
-use purlin_route::{Problem, build};
+use purlin_events::{Event, EventError, Query, Scope};
+use purlin_handler::{Problem, build};
 
 use super::{
     ScopeRequest,

@@ -1,10 +1,10 @@
 //! Converts the errors of the event store to problem documents.
 
 use axum::http::StatusCode;
-use purlin::events::{Conflict, EventError, StoreError};
 use purlin_core::Outcome;
-use purlin_route::Problem;
-pub(super) use purlin_route::verbatim::invalid;
+use purlin_events::{Conflict, EventError, StoreError};
+use purlin_handler::Problem;
+pub(super) use purlin_handler::verbatim::invalid;
 
 type Kind = (StatusCode, &'static str, &'static str);
 

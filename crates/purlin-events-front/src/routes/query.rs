@@ -1,8 +1,8 @@
 //! Builds queries from parameters and from JSON.
 
-use purlin::events::Query;
 use purlin_api::eventstore::EventFilter;
-use purlin_route::{Problem, build, verbatim::parse};
+use purlin_events::Query;
+use purlin_handler::{Problem, build, verbatim::parse};
 use serde_json::{Map, Value};
 
 use super::{ScopeRequest, problem::invalid};

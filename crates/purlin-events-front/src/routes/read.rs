@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use axum::{Json, http::HeaderMap, response::Response};
-use purlin::events::{Event, EventError, Follow, limits::EVENTS_MAX};
 use purlin_api::{
     eventstore::{self as api, EventPage, RawJson, StoredEvent},
     streams::{End, ReadyReport},
 };
 use purlin_core::Advice;
-use purlin_route::{
+use purlin_events::{Event, EventError, Follow, limits::EVENTS_MAX};
+use purlin_handler::{
     Module, Problem, build,
     resume::last_event_id,
     sse::{Frames, Next, Source},

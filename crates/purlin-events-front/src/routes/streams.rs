@@ -1,11 +1,11 @@
 //! Lists and removes streams, shows the states of aggregates, and forgets subjects.
 
 use axum::Json;
-use purlin::events::{StreamInfo, limits::EVENTS_MAX};
 use purlin_api::eventstore::{
     self as api, AggregateState, EventStream, EventStreams, ForgottenSubject, RemovedEvents,
 };
-use purlin_route::{Module, Problem, build};
+use purlin_events::{StreamInfo, limits::EVENTS_MAX};
+use purlin_handler::{Module, Problem, build};
 
 use super::{ScopeRequest, problem::problem};
 

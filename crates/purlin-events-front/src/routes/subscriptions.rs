@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use axum::{Json, http::StatusCode};
 use futures_util::future::BoxFuture;
-use purlin::events::{
-    Consumer, DeadLetter, HandlerError, LaneStatus, OnFailure, Subscription, SubscriptionStatus,
-};
 use purlin_api::eventstore::{
     self as api, BatchAck, BatchFailure, ClaimedEvents, EventSubscription, EventSubscriptions,
     ParkedEvent, ParkedEvents, SubscriptionChange, SubscriptionDefinition, SubscriptionLane,
 };
-use purlin_route::{Module, Problem, build, verbatim::Body};
+use purlin_events::{
+    Consumer, DeadLetter, HandlerError, LaneStatus, OnFailure, Subscription, SubscriptionStatus,
+};
+use purlin_handler::{Module, Problem, build, verbatim::Body};
 
 use super::{
     ScopeRequest,

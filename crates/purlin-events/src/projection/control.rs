@@ -127,6 +127,7 @@ impl Scope {
     ///
     /// # Errors
     /// [`EventError::NotFound`], or the back end did not answer.
+    #[purlin_macros::compiled_once]
     pub async fn rebuild(&self, name: &str) -> Result<(), EventError> {
         check_name("projection", name)?;
         if !self.control(name, Freshness::Latest).await?.0.exists() {

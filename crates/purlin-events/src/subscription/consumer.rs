@@ -76,6 +76,7 @@ impl Scope {
     ///
     /// # Errors
     /// The definition is invalid, or the back end did not answer. It is safe to repeat.
+    #[purlin_macros::compiled_once]
     pub async fn subscribe(&self, subscription: Subscription) -> Result<Consumer, EventError> {
         check_name("subscription", &subscription.name)?;
         if self.control(&subscription.name, Freshness::Latest).await?.0.exists() {
@@ -91,6 +92,7 @@ impl Scope {
     ///
     /// # Errors
     /// [`EventError::NotFound`], or the back end did not answer.
+    #[purlin_macros::compiled_once]
     pub async fn consumer(&self, name: &str) -> Result<Consumer, EventError> {
         check_name("subscription", name.split('@').next().unwrap_or_default())?;
         let resolved = self.control(name, Freshness::Latest).await?.0.serving(name);
@@ -279,6 +281,7 @@ impl Consumer {
     }
 
     /// Returns the lane's next events, the position that they reach, and whether that is the head.
+    #[purlin_macros::compiled_once]
     pub(super) async fn read_lane(
         &self,
         definition: &Subscription,
@@ -435,10 +438,12 @@ impl Batch {
     }
 
     /// Acknowledges the batch and writes `commit` in one step. Returns `false` if a check of it fails.
+    #[purlin_macros::compiled_once]
     pub(crate) async fn commit(&self, commit: &Commit) -> Result<bool, EventError> {
         Box::pin(self.consumer.settle((self.lane, self.claim.token), Ok(commit))).await
     }
 
+    #[purlin_macros::compiled_once]
     pub(super) async fn fail_with(&self, error: &HandlerError) -> Result<(), EventError> {
         let settled = self.consumer.settle((self.lane, self.claim.token), Err((error, true)));
         Box::pin(settled).await.map(drop)

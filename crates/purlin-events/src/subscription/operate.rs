@@ -76,6 +76,7 @@ impl Scope {
         self.statuses(Freshness::Latest).await
     }
 
+    #[purlin_macros::compiled_once]
     pub(crate) async fn statuses(
         &self,
         age: Freshness,
@@ -101,6 +102,7 @@ impl Consumer {
     ///
     /// # Errors
     /// The back end did not answer.
+    #[purlin_macros::compiled_once]
     pub async fn dead_letters(
         &self,
         after: u64,
@@ -114,6 +116,7 @@ impl Consumer {
     ///
     /// # Errors
     /// [`EventError::NotFound`] if `position` is not parked.
+    #[purlin_macros::compiled_once]
     pub async fn replay(&self, position: Option<u64>) -> Result<u64, EventError> {
         self.unpark(position, true).await
     }
@@ -122,6 +125,7 @@ impl Consumer {
     ///
     /// # Errors
     /// As [`Consumer::replay`].
+    #[purlin_macros::compiled_once]
     pub async fn discard(&self, position: Option<u64>) -> Result<u64, EventError> {
         let mut total = self.unpark(position, false).await?;
         while position.is_none()
@@ -136,6 +140,7 @@ impl Consumer {
     ///
     /// # Errors
     /// [`EventError::NotFound`], or the back end did not answer.
+    #[purlin_macros::compiled_once]
     pub async fn park(&self) -> Result<u64, EventError> {
         loop {
             let (mut state, mut commit, mut count) = (self.state().await?, Commit::default(), 0);
@@ -161,6 +166,7 @@ impl Consumer {
     ///
     /// # Errors
     /// [`EventError::Invalid`] for a projection, or for a position beyond the head.
+    #[purlin_macros::compiled_once]
     pub async fn seek(&self, position: u64) -> Result<(), EventError> {
         self.refuse_projection("moved")?;
         let head = self.scope.info().await?.head;
@@ -188,6 +194,7 @@ impl Consumer {
     ///
     /// # Errors
     /// The back end did not answer. It is safe to repeat.
+    #[purlin_macros::compiled_once]
     pub async fn remove(&self) -> Result<(), EventError> {
         match self.name.split_once('@') {
             Some((name, generation)) => self.scope.retire(name, generation).await,

@@ -18,14 +18,14 @@ pub(super) fn read(settings: &Settings) -> DetectorConfig {
 }
 
 pub(super) const KEYS: &[KeySpec] = &[
-    KeySpec::new(
+    KeySpec::inherited(
         "detectors",
         "enabled",
         Kind::Switch,
         "whether this node detects faults, reports verdicts and avoids slow nodes",
     )
     .default("true"),
-    KeySpec::new(
+    KeySpec::inherited(
         "detectors",
         "slow_factor",
         Kind::Count { min: 2, max: 1_000 },
@@ -33,7 +33,7 @@ pub(super) const KEYS: &[KeySpec] = &[
     )
     .default("10")
     .live(),
-    KeySpec::new(
+    KeySpec::inherited(
         "detectors",
         "slow_floor",
         Kind::Duration { min: Duration::from_millis(5), max: Duration::from_secs(60) },
@@ -41,7 +41,7 @@ pub(super) const KEYS: &[KeySpec] = &[
     )
     .default("100ms")
     .live(),
-    KeySpec::new(
+    KeySpec::inherited(
         "detectors",
         "slow_for",
         Kind::Duration { min: Duration::from_secs(1), max: Duration::from_secs(600) },
@@ -49,7 +49,7 @@ pub(super) const KEYS: &[KeySpec] = &[
     )
     .default("3s")
     .live(),
-    KeySpec::new(
+    KeySpec::inherited(
         "detectors",
         "clock_offset_max",
         Kind::Duration { min: Duration::from_millis(10), max: Duration::from_secs(3600) },

@@ -9,7 +9,7 @@ use purlin_cluster::{
     swim::SMALL_CLUSTER,
 };
 use purlin_core::{Epoch, Instant, NodeId, Rng, WallTime};
-use purlin_testkit::simulation::{EventLoop, Timeline};
+use purlin_fixtures::simulation::{EventLoop, Timeline};
 
 use super::{DetectorConfig, Monitor, TICK};
 

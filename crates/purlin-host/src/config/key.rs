@@ -22,10 +22,38 @@ pub struct KeySpec {
     pub doc: &'static str,
     /// Whether the key can change without a restart.
     pub is_live: bool,
+    /// Whether a node that `purlin join` adds copies the value from the member that admits it.
+    pub is_inherited: bool,
 }
 
 impl KeySpec {
-    /// Declares a key that is unset by default.
+    /// Declares a key whose value is the same on all nodes. A node that `purlin join` adds copies it
+    /// from the member that admits it. A file that the value names is not copied.
+    ///
+    /// The key is unset by default.
+    #[must_use]
+    pub const fn inherited(
+        section: &'static str,
+        name: &'static str,
+        kind: Kind,
+        doc: &'static str,
+    ) -> Self {
+        Self { is_inherited: true, ..Self::per_node(section, name, kind, doc) }
+    }
+
+    /// Declares a key that each node sets for itself. It is unset by default.
+    #[must_use]
+    pub const fn per_node(
+        section: &'static str,
+        name: &'static str,
+        kind: Kind,
+        doc: &'static str,
+    ) -> Self {
+        Self { section, name, kind, default: None, doc, is_live: false, is_inherited: false }
+    }
+
+    /// Declares a key as [`per_node`](Self::per_node) does.
+    #[deprecated(since = "0.1.3", note = "choose `KeySpec::inherited` or `KeySpec::per_node`")]
     #[must_use]
     pub const fn new(
         section: &'static str,
@@ -33,7 +61,7 @@ impl KeySpec {
         kind: Kind,
         doc: &'static str,
     ) -> Self {
-        Self { section, name, kind, default: None, doc, is_live: false }
+        Self::per_node(section, name, kind, doc)
     }
 
     /// Sets the default, written as in an environment variable: `"250ms"`, `"4MiB"`, `"true"`.

@@ -8,8 +8,8 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
-    Alarm, Backup, BoxError, BoxFuture, Capability, Facts, Grant, Host, Metric, Objection, Service,
-    StopPhase,
+    Alarm, Backup, BoxError, BoxFuture, Capability, Facts, Grant, Host, Metric, Objection,
+    Reserved, Service, StopPhase,
     config::{KeySpec, Problem, Settings},
 };
 
@@ -21,6 +21,7 @@ pub struct Declaration {
     pub metrics: &'static [Metric],
     pub methods: &'static [(&'static str, Grant)],
     pub after: &'static [&'static str],
+    pub reserved: &'static [Reserved],
     pub type_id: fn() -> TypeId,
     pub configure: fn(&Settings, &mut Vec<Problem>),
     pub check: fn(&Settings) -> Vec<Problem>,
@@ -35,6 +36,7 @@ impl Declaration {
             metrics: C::METRICS,
             methods: C::METHODS,
             after: C::AFTER,
+            reserved: C::RESERVED,
             type_id: TypeId::of::<C>,
             configure: |settings, problems| drop(C::configure(settings, problems)),
             check: |settings| C::check(settings, &config_of::<C>(settings)),

@@ -8,9 +8,6 @@ use axum::{
     http::{HeaderMap, StatusCode},
     response::Response,
 };
-use purlin::names::{
-    CountFeed, Cursor, DRAIN_LEAVE_DELAY, DistError, Event, Feed, FeedItem, FeedOptions,
-};
 use purlin_api::{
     presence::{
         self as api, PresenceChange, PresenceCounts, PresenceDiff, PresenceEntry, PresencePage,
@@ -19,12 +16,16 @@ use purlin_api::{
     state::RemovedReport,
 };
 use purlin_core::{Advice, Incarnation, Outcome};
-use purlin_route::{
+use purlin_handler::{
     Context, JsonObject, Module, Params, Problem,
     page::{cut, limit},
     problem::absent,
     resume::{ResumeFrom, event_id, follow},
     sse::{Frames, Next, Source},
+};
+use purlin_names::{
+    CountFeed, Cursor, DRAIN_LEAVE_DELAY, DistError, Event, Feed, FeedItem, FeedOptions,
+    NamesCapability,
 };
 
 use super::cursor;
@@ -60,7 +61,7 @@ async fn topics(
 ) -> Result<Json<PresencesReport>, Problem> {
     let limit = limit(&params)?;
     let prefix = params.get("prefix").unwrap_or_default();
-    let presence = context.node().dist().presence();
+    let presence = context.host().service::<NamesCapability>().presence();
     let mut found = presence.topics(prefix, params.get("after"), limit + 1);
     let next = cut(&mut found, limit).map(|(topic, _)| topic.to_string());
     let topics = found
@@ -77,7 +78,7 @@ async fn list(
     let topic = params.path("topic")?;
     let limit = limit(&params)?;
     let after = cursor(params.get("after"))?;
-    let presence = context.node().dist().presence();
+    let presence = context.host().service::<NamesCapability>().presence();
     let mut found = presence.list(&topic, after.as_ref(), limit + 1);
     let next = cut(&mut found, limit).map(|last| Cursor::after(last).to_string());
     let entries = found.iter().map(|entry| PresenceEntry::from(&**entry)).collect();
@@ -90,7 +91,7 @@ async fn get(
     params: Params,
 ) -> Result<Json<PresenceReport>, Problem> {
     let (topic, key) = topic_and_key(&params)?;
-    let presence = context.node().dist().presence();
+    let presence = context.host().service::<NamesCapability>().presence();
     let found = presence.get(&topic, &key);
     if found.is_empty() {
         return Err(absent("key", &key));
@@ -112,7 +113,7 @@ async fn put(
     let (session, lease) =
         (params.get("session").unwrap_or_default(), Duration::from_millis(ttl_ms));
     let metadata = metadata.into_iter().collect();
-    let presence = context.node().dist().presence();
+    let presence = context.host().service::<NamesCapability>().presence();
     let entry =
         presence.lease(&topic, &key, session, metadata, lease).map_err(|it| refused(&it))?;
     Ok(Json(PresenceTracked { entry: PresenceEntry::from(&*entry), expires_in_ms: ttl_ms }))
@@ -124,7 +125,8 @@ async fn remove(
 ) -> Result<Json<RemovedReport>, Problem> {
     let (topic, key) = topic_and_key(&params)?;
     let session = params.get("session").unwrap_or_default();
-    let removed = context.node().dist().presence().release(&topic, &key, session);
+    let removed =
+        context.host().service::<NamesCapability>().presence().release(&topic, &key, session);
     Ok(Json(RemovedReport { removed }))
 }
 
@@ -134,7 +136,7 @@ async fn watch(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let topic = topic_of(&params)?;
-    let presence = context.node().dist().presence();
+    let presence = context.host().service::<NamesCapability>().presence();
     let revision = presence.revision();
     follow(
         &context,
@@ -156,8 +158,8 @@ async fn sync(
     let after = ResumeFrom::read(&context, &headers)?.seq();
     let stream = context.open_stream()?;
     let options = FeedOptions { page: SYNC_PAGE, calm_for };
-    let feed = context.node().dist().presence().feed(topic, after, options);
-    let me = context.node().id().incarnation;
+    let feed = context.host().service::<NamesCapability>().presence().feed(topic, after, options);
+    let me = context.host().id().incarnation;
     Ok(stream.respond(SyncSource { feed, me }))
 }
 
@@ -200,8 +202,9 @@ async fn counts(
     let after = ResumeFrom::read(&context, &headers)?.seq();
     let stream = context.open_stream()?;
     let every = Duration::from_millis(every_ms);
-    let counts = context.node().dist().presence().watch_counts(prefix, after, every);
-    let me = context.node().id().incarnation;
+    let counts =
+        context.host().service::<NamesCapability>().presence().watch_counts(prefix, after, every);
+    let me = context.host().id().incarnation;
     Ok(stream.respond(CountsSource { counts, me }))
 }
 

@@ -18,7 +18,7 @@ pub(super) fn read(settings: &Settings) -> DistConfig {
 }
 
 pub(super) const KEYS: &[KeySpec] = &[
-    KeySpec::new(
+    KeySpec::inherited(
         "dist",
         "entries_max",
         Kind::Count { min: 1, max: 100_000_000 },
@@ -26,7 +26,7 @@ pub(super) const KEYS: &[KeySpec] = &[
          each uses about 1.5 KB on every node",
     )
     .default("1000000"),
-    KeySpec::new(
+    KeySpec::inherited(
         "dist",
         "presences_per_key_max",
         Kind::Count { min: 1, max: 100_000_000 },
@@ -34,21 +34,21 @@ pub(super) const KEYS: &[KeySpec] = &[
          dist.entries_max (default is an estimate)",
     )
     .default("1000"),
-    KeySpec::new(
+    KeySpec::inherited(
         "dist",
         "metadata_bytes_max",
         Kind::Bytes { min: 0, max: METADATA_BYTES_LIMIT },
         "maximum metadata size of one entry (default is an estimate)",
     )
     .default("4KiB"),
-    KeySpec::new(
+    KeySpec::inherited(
         "dist",
         "events_max",
         Kind::Count { min: 1, max: 10_000_000 },
         "number of changes retained for late or slow watchers (default is an estimate)",
     )
     .default("16384"),
-    KeySpec::new(
+    KeySpec::inherited(
         "dist",
         "scopes_max",
         Kind::Count { min: 1, max: 1_000_000 },
@@ -56,7 +56,7 @@ pub(super) const KEYS: &[KeySpec] = &[
          estimate)",
     )
     .default("1024"),
-    KeySpec::new(
+    KeySpec::inherited(
         "dist",
         "unknown_for",
         Kind::Duration { min: Duration::from_secs(1), max: Duration::from_secs(3600) },

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use purlin_core::{Hlc, Incarnation, Rng, WallTime};
+use purlin_fixtures::simulation::{EventLoop, Network, View, replay_seed, seed_count};
 use purlin_process::{Metadata, ProcessId};
 use purlin_replica::{
     Cell, StampedValue,
@@ -16,7 +17,6 @@ use purlin_replica::{
     sync::{self, Sync, SyncConfig},
     wire::Message,
 };
-use purlin_testkit::simulation::{EventLoop, Network, View, replay_seed, seed_count};
 
 use super::*;
 use crate::row;

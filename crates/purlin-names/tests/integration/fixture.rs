@@ -4,6 +4,7 @@ use std::{net::SocketAddr, sync::Arc};
 
 use purlin_cluster::Cluster;
 use purlin_core::{NodeId, Rng};
+use purlin_fixtures::{TIMEOUT, TestMember, until};
 use purlin_names::{Dependencies, Dist, DistConfig, Entry, Watch};
 use purlin_net::Transport;
 use purlin_process::{
@@ -11,7 +12,6 @@ use purlin_process::{
     Processes, RemoteServer, Server, SpawnOptions, Undelivered,
 };
 use purlin_replica::ReplicaSet;
-use purlin_testkit::{TIMEOUT, TestMember, until};
 
 /// A test server that holds an item count.
 pub(crate) struct Cart(u64);

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use purlin_core::NodeId;
+use purlin_fixtures::{TIMEOUT, until};
 use purlin_names::SyncTo;
 use purlin_process::{Metadata, SpawnOptions};
-use purlin_testkit::{TIMEOUT, until};
 
 use crate::fixture::{Add, Cart, Sleeper, cluster_of, none};
 

@@ -9,13 +9,13 @@ use std::{
 };
 
 use purlin_core::{Advice, Clock, Instant, NodeId, Outcome, SystemClock, WallTime};
+use purlin_fixtures::{FlakyLeases, TIMEOUT, until};
 use purlin_names::{
     DistError, LeaseLost, LeaseNameError, LeasedName, LeasedNames, OnConflict, RegisterOptions,
     lease::{Fencing, InMemoryLeases, Leases},
     leased::TOKEN,
 };
 use purlin_process::{AnyProcess, Context, ExitReason, Info, Metadata, Server, SpawnOptions};
-use purlin_testkit::{FlakyLeases, TIMEOUT, until};
 
 use crate::fixture::{cluster_of, none};
 

@@ -10,11 +10,11 @@ use std::{
 };
 
 use purlin_core::{NodeId, Outcome};
+use purlin_fixtures::{TIMEOUT, until};
 use purlin_names::{
     CountBatch, DistConfig, DistError, Entry, Feed, FeedItem, FeedOptions, FetchConfig, RowKey,
 };
 use purlin_process::Metadata;
-use purlin_testkit::{TIMEOUT, until};
 
 use crate::fixture::{Node, cluster_of, next, none};
 

@@ -11,12 +11,12 @@ use std::{
 
 use purlin_cluster::OverlayConfig;
 use purlin_core::{Advice, Outcome, event_log::Missed};
+use purlin_fixtures::{TIMEOUT, TestMember, until};
 use purlin_names::{
     ChangeReason, DistConfig, DistError, NameConflict, OnConflict, RegisterOptions, SyncTo,
 };
 use purlin_net::FaultRule;
 use purlin_process::{Address, ExitReason, Metadata, ProcessRef, Processes, SpawnOptions};
-use purlin_testkit::{TIMEOUT, TestMember, until};
 
 use crate::fixture::{Add, Cart, Node, Sleeper, all_see, cluster_of, next, none};
 
@@ -221,7 +221,7 @@ async fn on_the_overlay_members_that_are_not_neighbours_confirm_a_name() {
     let mut nodes: Vec<Node> = Vec::new();
     for n in 1..=5 {
         let seeds = Vec::from_iter(nodes.first().map(|seed| seed.transport.local_addr()));
-        let transport = purlin_testkit::transport(&format!("n{n}"), 1).await;
+        let transport = purlin_fixtures::transport(&format!("n{n}"), 1).await;
         let member = TestMember::with_overlay(transport, &seeds, OverlayConfig::forced());
         nodes.push(Node::on(member, DistConfig::default()));
     }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _};
+use purlin_fixtures::TIMEOUT;
 use purlin_names::{FeedItem, FeedOptions};
-use purlin_testkit::TIMEOUT;
 
 use crate::fixture::{Node, none};
 

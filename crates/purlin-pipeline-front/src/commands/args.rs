@@ -43,7 +43,7 @@ Examples:
   purlin pipeline ls
   purlin pipeline ls --json | jq '.pipelines[].state'
 
-DONE counts since the pipeline started on each node. The audit has the durable counts.")]
+DONE is the count of the ledger, so it survives a restart.")]
     Ls,
     /// Show the steps, sinks, nodes, partitions and hot keys of a pipeline
     #[command(after_help = "\

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use axum::Json;
-use purlin::pipelines::{MissingRange, PartitionAudit, SinkInfo};
 use purlin_api::pipelines::{
     self as api, PipelineAudit, PipelineHole, PipelinePartitionAudit, PipelineSinkAudit,
 };
 use purlin_core::WallTime;
-use purlin_route::{Module, Problem, build};
+use purlin_handler::{Module, Problem, build};
+use purlin_pipeline::{MissingRange, PartitionAudit, SinkInfo};
 
 use super::{PipelineRequest, connector, counts, problem, word};
 

@@ -1,9 +1,9 @@
 //! Applies an operator's commands to a pipeline.
 
 use axum::{Json, http::StatusCode};
-use purlin::pipelines::{Applied, Overrides, PipelineError, RateLimit};
 use purlin_api::pipelines::{self as api, PipelineApplied};
-use purlin_route::{Module, Problem, build};
+use purlin_handler::{Module, Problem, build};
+use purlin_pipeline::{Applied, Overrides, PipelineError, RateLimit};
 
 use super::{PipelineRequest, problem, unanswered};
 

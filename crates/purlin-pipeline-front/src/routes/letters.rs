@@ -1,7 +1,6 @@
 //! Lists, replays and deletes dead letters.
 
 use axum::{Json, body::Bytes, http::StatusCode};
-use purlin::pipelines::{Letter, LetterContent, Replayed};
 use purlin_api::{
     pipelines::{
         self as api, DeadLetterContent, DeadLetterHeader, DeadLetterPage, DeadLetterReport,
@@ -9,7 +8,8 @@ use purlin_api::{
     },
     text_or_base64,
 };
-use purlin_route::{Module, Problem, build};
+use purlin_handler::{Module, Problem, build};
+use purlin_pipeline::{Letter, LetterContent, Replayed};
 
 use super::{PipelineRequest, problem};
 

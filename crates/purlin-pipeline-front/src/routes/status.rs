@@ -4,16 +4,16 @@ use std::cmp::Reverse;
 
 use axum::{Json, extract::State as Extract};
 use futures_util::future::try_join;
-use purlin::pipelines::{
-    Counts, Halt, HotKey, NodeStatus, Notation, Origin, PartitionStatus, PipelineStatus, RateLimit,
-    SinkInfo, State, Status, TraceEntry,
-};
 use purlin_api::pipelines::{
     self as api, PipelineDelivery, PipelineHalt, PipelineHotKey, PipelineList, PipelineNode,
     PipelinePartition, PipelineReport, PipelineSink, PipelineTrace,
 };
 use purlin_endpoint::{Role, Service};
-use purlin_route::{Caller, Context, Module, Problem, build};
+use purlin_handler::{Caller, Context, Module, Problem, build};
+use purlin_pipeline::{
+    Counts, Halt, HotKey, NodeStatus, Notation, Origin, PartitionStatus, PipelineStatus,
+    PipelinesCapability, RateLimit, SinkInfo, State, Status, TraceEntry,
+};
 
 use super::{PipelineRequest, connector, counts, problem, unanswered, word};
 
@@ -39,7 +39,10 @@ async fn list(
     Extract(context): Extract<Context>,
     caller: Caller,
 ) -> Result<Json<PipelineList>, Problem> {
-    let all = Box::pin(context.node().pipelines().list()).await.map_err(problem)?.into_iter();
+    let all = Box::pin(context.host().service::<PipelinesCapability>().pipelines().list())
+        .await
+        .map_err(problem)?
+        .into_iter();
     let permissions = caller.credential().permissions();
     let covered = all.filter(|pipeline| permissions.covers(Service::Pipelines, &pipeline.name));
     Ok(Json(build!(PipelineList { pipelines: covered.map(|it| report(it, &caller)).collect() })))

@@ -56,7 +56,7 @@ fn split(settings: &Settings) -> Result<SplitConfig, Problem> {
 }
 
 pub(super) const KEYS: &[KeySpec] = &[
-    KeySpec::new(
+    KeySpec::inherited(
         "exec",
         "enabled",
         Kind::Switch,
@@ -64,14 +64,14 @@ pub(super) const KEYS: &[KeySpec] = &[
          as the node's user",
     )
     .default("false"),
-    KeySpec::new(
+    KeySpec::per_node(
         "exec",
         "cgroup",
         Kind::Path,
         "cgroup v2 directory for program limits, delegated to the node's user with its \
          controllers; if unset, memory is limited by address space and CPU is not limited",
     ),
-    KeySpec::new(
+    KeySpec::inherited(
         "exec",
         "split",
         Kind::Text,
@@ -80,13 +80,13 @@ pub(super) const KEYS: &[KeySpec] = &[
          that gets a lease from raft.voters); must be the same on all nodes",
     )
     .default("none"),
-    KeySpec::new(
+    KeySpec::inherited(
         "exec",
         "voters",
         Kind::List,
         "nodes that exec.split counts, reachable or not; the last stable membership if unset",
     ),
-    KeySpec::new(
+    KeySpec::per_node(
         "exec",
         "log_file_bytes_max",
         Kind::Bytes { min: 64 << 10, max: 1024 << 20 },

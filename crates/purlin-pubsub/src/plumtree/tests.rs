@@ -1,7 +1,7 @@
 //! Simulations of the core. `PURLIN_SIM_SEEDS` sets the number of seeds, and `PURLIN_SIM_SEED`
 //! replays one. The world checks at each delivery that nothing is repeated, skipped or reordered.
 
-use purlin_testkit::simulation::{replay_seed, seed_count};
+use purlin_fixtures::simulation::{replay_seed, seed_count};
 
 use super::{
     world::{Conduct, World},

@@ -8,7 +8,7 @@ use std::{
 
 use purlin_cluster::Topology;
 use purlin_core::{Incarnation, Instant, NodeId, NodeName, Rng};
-use purlin_testkit::simulation::Timeline;
+use purlin_fixtures::simulation::Timeline;
 
 use super::{Body, Config, Counts, Entry, Frame, Members, Outputs, Plumtree};
 

@@ -4,11 +4,11 @@
 use std::{sync::Arc, time::Duration};
 
 use purlin_core::{NodeId, Rng, SystemClock};
+use purlin_fixtures::{TIMEOUT, transport_config, until};
 use purlin_net::{ChannelId, Transport};
 use purlin_pubsub::{
     Closed, Limits, Overflow, PubSub, Publication, SubscribeOptions, Subscription,
 };
-use purlin_testkit::{TIMEOUT, transport_config, until};
 
 struct Node {
     transport: Transport,

@@ -5,9 +5,9 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use purlin_cluster::OverlayConfig;
 use purlin_core::{Rng, SystemClock};
+use purlin_fixtures::{TIMEOUT, TestMember, transport_config, until};
 use purlin_net::{ChannelId, FaultRule, Lane, PeerEvent, Transport};
 use purlin_pubsub::{Limits, Overflow, PubSub, SubscribeOptions, Subscription};
-use purlin_testkit::{TIMEOUT, TestMember, transport_config, until};
 
 use crate::cluster::expect_numbers;
 

@@ -1,7 +1,8 @@
 //! Named CRDTs and ephemeral values as a capability of a node.
 
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Reserved, Service,
+    StopPhase,
     config::{KeySpec, Problem, Settings},
 };
 
@@ -29,6 +30,7 @@ impl Capability for DataCapability {
     const METRICS: &[Metric] = &[];
     const METHODS: &[(&str, Grant)] = &[];
     const AFTER: &[&str] = &[ReplicaCapability::NAME];
+    const RESERVED: &[Reserved] = &[];
 
     type Config = ();
     type Service = DataSets;

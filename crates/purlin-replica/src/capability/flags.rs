@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use purlin_host::{
-    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Service, StopPhase,
+    Alarm, Backup, BoxError, Capability, Facts, Grant, Host, Metric, Objection, Reserved, Service,
+    StopPhase,
     config::{KeySpec, Problem, Settings},
 };
 
@@ -21,6 +22,7 @@ impl Capability for FlagsCapability {
     const METRICS: &[Metric] = &[];
     const METHODS: &[(&str, Grant)] = &[];
     const AFTER: &[&str] = &[ReplicaCapability::NAME];
+    const RESERVED: &[Reserved] = &[];
 
     type Config = ();
     type Service = Flags;

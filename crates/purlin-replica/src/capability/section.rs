@@ -33,14 +33,14 @@ pub(super) fn read(settings: &Settings, problems: &mut Vec<Problem>) -> ReplicaS
 }
 
 pub(super) const KEYS: &[KeySpec] = &[
-    KeySpec::new(
+    KeySpec::per_node(
         "replica",
         "interest",
         Kind::List,
         "name prefixes of the CRDTs and ephemeral values that this node replicates; all \
          names if unset",
     ),
-    KeySpec::new(
+    KeySpec::per_node(
         "replica",
         "segment_bytes",
         Kind::Bytes { min: 16 << 10, max: 1024 << 20 },
@@ -48,7 +48,7 @@ pub(super) const KEYS: &[KeySpec] = &[
          journal uses at least one segment",
     )
     .default("4MiB"),
-    KeySpec::new(
+    KeySpec::per_node(
         "replica",
         "compact_after",
         Kind::Bytes { min: 4 << 10, max: 4096 << 20 },

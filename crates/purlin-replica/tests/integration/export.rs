@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use purlin_fixtures::until;
 use purlin_replica::{ExportedEntry, Kind, Wins};
-use purlin_testkit::until;
 
 use crate::nodes::{connect_all, node};
 

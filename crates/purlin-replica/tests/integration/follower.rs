@@ -9,11 +9,11 @@ use purlin_cluster::{
     discovery::{Schedule, StaticSeeds},
 };
 use purlin_core::Rng;
+use purlin_fixtures::until;
 use purlin_replica::{
     ReplicaSet,
     follower::{ChangedKey, Follower, FollowerHandle, FollowerTask, Origins},
 };
-use purlin_testkit::until;
 
 use crate::nodes::node;
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use purlin_cluster::OverlayConfig;
 use purlin_core::{Hlc, Rng, SystemClock};
+use purlin_fixtures::{TestMember, until};
 use purlin_net::{ServiceId, Transport, fault::FaultRule};
 use purlin_replica::{
     Flags, Interest, Kind, Origin, ReplicaConfig, ReplicaSet, StateError, WriteError,
@@ -13,7 +14,6 @@ use purlin_replica::{
     flags::Reason,
     replica::StartError,
 };
-use purlin_testkit::{TestMember, until};
 
 pub(crate) struct Node {
     pub(crate) transport: Transport,
@@ -33,7 +33,7 @@ async fn try_node_in(
     incarnation: u64,
     dir: Option<&std::path::Path>,
 ) -> Result<Node, StartError> {
-    let transport = purlin_testkit::transport(name, incarnation).await;
+    let transport = purlin_fixtures::transport(name, incarnation).await;
     let hlc = Arc::new(Hlc::new(transport.node()));
     let mut config = ReplicaConfig::new(ServiceId(30), "state");
     config.dir = dir.map(std::path::Path::to_owned);
@@ -84,7 +84,7 @@ async fn ring(follows: bool) -> Vec<(TestMember, ReplicaSet)> {
     let mut nodes: Vec<(TestMember, ReplicaSet)> = Vec::new();
     for n in 1..=5 {
         let seeds = Vec::from_iter(nodes.first().map(|(seed, _)| seed.transport.advertise()));
-        let transport = purlin_testkit::transport(&format!("n{n}"), 1).await;
+        let transport = purlin_fixtures::transport(&format!("n{n}"), 1).await;
         let member = TestMember::with_overlay(transport, &seeds, OverlayConfig::forced());
         let (config, hlc) = (ReplicaConfig::new(ServiceId(30), "state"), Arc::clone(&member.hlc));
         let set = ReplicaSet::start(config, &member.transport, hlc, Rng::from_os()).unwrap();

@@ -13,6 +13,7 @@ use std::{
 
 use purlin_check::updates::{self, Concurrent};
 use purlin_core::{Hlc, Incarnation, Instant, NodeId, NodeName, Rng, WallTime};
+use purlin_fixtures::simulation::{EventLoop, Network, replay_seed, seed_count};
 use purlin_replica::{
     Interest,
     cell::StampedValue,
@@ -24,7 +25,6 @@ use purlin_replica::{
     sync::{Counters, Input, Membership, Output, Sync, SyncConfig},
     wire::Message,
 };
-use purlin_testkit::simulation::{EventLoop, Network, replay_seed, seed_count};
 
 struct Node {
     id: NodeId,

@@ -12,10 +12,10 @@ use std::{
     path::Path,
 };
 
-use purlin::review::{ClusterFacts, NodeFacts, Reply};
 use purlin_advise::{Answers, Observation, Rule};
 use purlin_api::review;
 use purlin_command::{Client, CommandResult, Failure, Global, Output, Tone};
+use purlin_review::{ClusterFacts, NodeFacts, Reply};
 use serde_json::json;
 
 use self::{
@@ -123,7 +123,7 @@ fn read(path: &Path) -> Result<Answers, Failure> {
     if length.map_err(|error| invalid(&error))? as u64 > FILE_BYTES_MAX {
         return Err(invalid(&format!("the answers exceed the limit of {FILE_BYTES_MAX} bytes")));
     }
-    let text = purlin::core::text::decode(&bytes).map_err(|error| invalid(&error))?;
+    let text = purlin_core::text::decode(&bytes).map_err(|error| invalid(&error))?;
     if text.is_empty() {
         return Err(invalid(&"no answers found: write lines such as load = \"10k\""));
     }

@@ -9,17 +9,15 @@ mod tests;
 
 use std::path::Path;
 
-use purlin::{
-    core::{Clock as _, SystemClock, WallTime},
-    review::{
-        AcceptedRisks, Check, Finding, InputError, OperatorAnswer, Outcome, Report, Severity,
-        Snapshot, parse_date,
-    },
-};
 use purlin_api::review::{self as api, AnswerRequest, DrillRequest};
 use purlin_client::Request;
 use purlin_command::{
     Client, CommandResult, Failure, Global, Output, OutputForm, files, output::date_time,
+};
+use purlin_core::{Clock as _, SystemClock, WallTime};
+use purlin_review::{
+    AcceptedRisks, Check, Finding, InputError, OperatorAnswer, Outcome, Report, Severity, Snapshot,
+    parse_date,
 };
 use serde::Deserialize;
 use serde_json::Value;
@@ -179,7 +177,7 @@ fn parse_since(text: &str, now: WallTime) -> Result<WallTime, Failure> {
     };
     let age = days('d', 1)
         .or_else(|| days('w', 7))
-        .or_else(|| purlin::config::parse_duration(text)?.as_millis().try_into().ok());
+        .or_else(|| purlin_core::text::parse_duration(text)?.as_millis().try_into().ok());
     let since = age.map(|age| WallTime::from_millis(now.as_millis().saturating_sub(age)));
     since.or_else(|| parse_date(text)).filter(|since| *since <= now).ok_or_else(|| {
         Failure::Usage(format!(

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use axum::http::StatusCode;
 use futures_util::{Stream, StreamExt as _, stream};
-use purlin::Node;
+use purlin::{Node, host::Host};
 use purlin_core::{Advice, NodeId, Outcome};
 use purlin_replica::ReplicaSet;
 use purlin_route::Problem;
@@ -19,9 +19,6 @@ use crate::{
 pub(super) const READ_WITHIN: Duration = Duration::from_secs(10);
 /// The group that stores keys and sequences.
 const MAIN_GROUP: &str = "main";
-/// The names of the groups of cells, shards, events and tables begin with these. Their parts copy their data.
-const COPIED_GROUP_PREFIXES: [&str; 4] =
-    ["purlin.cells", "purlin.shard.", "purlin.events.", "purlin.tables."];
 
 /// A copy of the cluster's data, without the pages of most parts. Values share their memory with the running node.
 #[derive(Debug)]
@@ -48,7 +45,7 @@ impl Snapshot {
         if groups.remove(MAIN_GROUP) && !groups::has_main(&node) {
             return Err(partial_node(&node, "has no raft.voters"));
         }
-        groups.retain(|name| !COPIED_GROUP_PREFIXES.iter().any(|prefix| name.starts_with(prefix)));
+        groups.retain(|name| !is_in_a_part(node.host(), name));
         if !node.crdt().status().keeps.is_all() {
             return Err(partial_node(&node, "replicates only some CRDTs (replica.interest)"));
         }
@@ -70,7 +67,7 @@ impl Snapshot {
         let copy = tokio::task::spawn_blocking(move || {
             let mut snapshot = Self { summary, records: Vec::new(), early };
             #[cfg(feature = "coordination")]
-            snapshot.add_coordination(&machine);
+            snapshot.add_coordination(node.host(), &machine);
             #[cfg(feature = "work")]
             jobs.into_iter().for_each(|record| snapshot.push(record));
             let crdts = node.crdt().export().into_iter().map(Record::Crdt);
@@ -101,6 +98,13 @@ impl Snapshot {
         self.summary.counts.add(&record);
         self.records.push(record);
     }
+}
+
+/// Whether a capability reserves the Raft group `name` and copies its data with a part.
+fn is_in_a_part(host: &Host, name: &str) -> bool {
+    let parts = host.backup_parts();
+    let with_part = host.declarations().filter(|it| parts.iter().any(|(part, _)| *part == it.name));
+    with_part.flat_map(|it| it.reserved).any(|it| it.group(name).is_some())
 }
 
 /// Waits until this node has synchronised its CRDTs and flags with each member at least once.

@@ -13,7 +13,7 @@ use purlin::{
     },
 };
 use purlin_coordination_front::{kv_problem, read_problem, request_problem};
-use purlin_route::Problem;
+use purlin_route::{ClusterHost, Problem};
 
 use super::{
     export::{READ_WITHIN, Snapshot, partial_node},
@@ -33,7 +33,7 @@ pub(super) async fn read(node: &Node) -> Result<Coordination, Problem> {
 }
 
 impl Snapshot {
-    pub(super) fn add_coordination(&mut self, machine: &Coordination) {
+    pub(super) fn add_coordination(&mut self, host: &purlin::host::Host, machine: &Coordination) {
         self.summary.revision = machine.revision();
         self.summary.fencing_token = machine.last_token();
         let mut cursor = None;
@@ -43,7 +43,7 @@ impl Snapshot {
             for (key, entry) in page.entries {
                 if entry.lease.is_some() {
                     self.summary.omitted_leased_keys += 1;
-                } else if !purlin_api::raft::is_placement_key(&key) {
+                } else if host.reserved().all(|it| it.placement_key(&key).is_none()) {
                     let expires_at_ms = entry.until.map(|until| {
                         let ttl_ms = until.as_millis().saturating_sub(page.now.as_millis());
                         self.summary.taken_at_ms + ttl_ms
@@ -122,7 +122,8 @@ fn token_floor(summary: &BackupSummary, now_ms: u64) -> u64 {
 }
 
 fn coordinator(node: &Node) -> Result<Coordinator, Problem> {
-    Ok(purlin_coordination_front::coordinator(node)?.within(COMMAND_WITHIN))
+    Ok(purlin_coordination_front::coordinator(&ClusterHost::of(node.host()))?
+        .within(COMMAND_WITHIN))
 }
 
 /// Runs `puts`, each given with the size of its value, in as few transactions as the limits allow.

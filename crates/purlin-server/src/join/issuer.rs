@@ -15,50 +15,6 @@ use purlin_route::Problem;
 
 use super::exchange::JoinGrant;
 
-/// The configuration sections and keys that a new node copies from the issuing member.
-const INHERITED: &[&str] = &[
-    "cluster.name",
-    "cluster.profile",
-    "cluster.mesh_members_max",
-    "cluster.overlay_rings",
-    "cluster.idle_after",
-    "cluster.dns",
-    "cluster.policy_file",
-    "cluster.seed_file",
-    "discovery",
-    "http.loopback",
-    "http.tls",
-    "limits",
-    "dist",
-    "raft",
-    "cells.name",
-    "cells.gateways",
-    "shards.moves_max",
-    "shards.replace_after",
-    "exec.enabled",
-    "exec.split",
-    "exec.voters",
-    "detectors",
-    "events",
-    "tables",
-    "pipelines",
-    "work.store",
-    "work.postgres_url_file",
-    "work.key_file",
-    "work.lease",
-    "work.retention",
-    "work.publish_endings",
-    "http.tokens_isolated_max",
-    "oidc.issuer",
-    "oidc.audience",
-    "oidc.keys_url",
-    "oidc.ca_file",
-    "oidc.roles_claim",
-    "oidc.read",
-    "oidc.operate",
-    "oidc.administer",
-];
-
 /// The inherited keys whose files are sent too. Those of `[discovery]` and `[work]` are not: they
 /// hold the credentials of other systems, and a node without them does not start.
 const SENT_FILES: [&str; 2] = [POLICY_FILE, "oidc.ca_file"];
@@ -164,10 +120,9 @@ fn inherited_settings(config: &Config) -> BTreeMap<String, String> {
     explicit.retain(|it| it.origin != Origin::Default);
     // A cell is in one region, but another cluster may span several.
     let is_cell = explicit.iter().any(|it| it.key.path() == "cells.name");
-    let is_inherited = |path: &str| INHERITED.contains(&path) || (is_cell && path == "node.region");
     explicit
         .into_iter()
-        .filter(|it| is_inherited(it.key.section) || is_inherited(&it.key.path()))
+        .filter(|it| it.key.is_inherited || (is_cell && it.key.path() == "node.region"))
         .filter_map(|it| Some((it.key.path(), it.value?)))
         .collect()
 }
@@ -212,4 +167,27 @@ fn read_text(path: &Path) -> Result<String, Problem> {
 pub(crate) fn cannot_issue(reason: impl Display) -> Problem {
     let detail = format!("the contacted node cannot issue certificates: {reason}");
     Problem::new(StatusCode::CONFLICT, "cannot_issue", "This node cannot admit nodes", detail)
+}
+
+#[cfg(test)]
+mod tests {
+    use purlin::{Sources, config::Key};
+
+    use super::*;
+
+    #[test]
+    fn a_new_node_copies_the_inherited_keys_that_are_set() {
+        let set = [("node.name", "n1"), ("node.zone", "a"), ("work.history", "false")];
+        let sources =
+            set.into_iter().fold(Sources::new(), |all, (key, value)| all.set(key, value, "a test"));
+        let settings = inherited_settings(&sources.load().unwrap());
+        assert_eq!(Vec::from_iter(settings), [("work.history".to_owned(), "false".to_owned())]);
+    }
+
+    #[test]
+    fn every_key_that_must_be_equal_on_all_nodes_is_inherited() {
+        let must_be_equal = Key::all().iter().filter(|key| key.doc.contains("same on all nodes"));
+        let (inherited, others): (Vec<&Key>, _) = must_be_equal.partition(|key| key.is_inherited);
+        assert!(!inherited.is_empty() && others.is_empty(), "{others:?}");
+    }
 }

@@ -49,7 +49,7 @@ impl Route {
             Ok(query) => query,
             Err(problem) => return std::future::ready(problem.into_response()).boxed(),
         };
-        let (context, endpoint) = (self.app.context.clone(), self.endpoint);
+        let (context, endpoint) = (self.app.context.as_ref().clone(), self.endpoint);
         request.extensions_mut().insert(Admitted { context, endpoint, query });
         (self.handler)(request, Arc::clone(&self.app))
     }

@@ -200,6 +200,15 @@ fn the_api_repeats_the_names_of_built_in_groups_and_the_supervisor_of_programs()
     assert_eq!(purlin_api::supervisors::PROGRAMS, purlin::programs::PROGRAMS);
 }
 
+#[test]
+fn the_api_repeats_the_placement_keys_of_the_built_in_capabilities() {
+    let declared = purlin::built_in_reserved().filter_map(|it| match *it {
+        purlin::host::Reserved::PlacementKeys(prefix) => Some(prefix),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(declared), purlin_api::raft::PLACEMENT_KEY_PREFIXES);
+}
+
 #[tokio::test]
 async fn a_restored_sequence_skips_its_gap_only_once() {
     use crate::backup::{Backup, decode_records, export::Snapshot, import};

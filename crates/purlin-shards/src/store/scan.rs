@@ -42,6 +42,7 @@ impl Store {
     ///
     /// # Errors
     /// [`KvError::Ask`] if any of the shards does not answer.
+    #[purlin_macros::compiled_once]
     pub async fn scan(
         &self,
         prefix: &str,

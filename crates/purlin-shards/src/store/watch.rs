@@ -38,6 +38,7 @@ impl Store {
     /// # Errors
     /// [`KvError::Compacted`] if the store was re-sharded since `from`. [`KvError::Ask`], also if `from`
     /// belongs to a prefix with another tag.
+    #[purlin_macros::compiled_once]
     pub async fn watch(&self, prefix: &str, from: Option<&Cursor>) -> Result<Watch, KvError> {
         let mut cursor = match from {
             Some(cursor) => cursor.clone(),
@@ -84,6 +85,7 @@ impl Watch {
     ///
     /// # Cancel safety
     /// Safe: the next call returns any change that this call did not.
+    #[purlin_macros::compiled_once]
     pub async fn next(&mut self) -> Result<Change, KvError> {
         loop {
             let (shard, changes) = &mut self.pending;

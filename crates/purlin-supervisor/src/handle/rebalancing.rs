@@ -82,6 +82,7 @@ impl Supervisor {
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the move.
+    #[purlin_macros::compiled_once]
     pub async fn move_child(&self, id: &str, to: &NodeId) -> Result<bool, SupervisorError> {
         let info = self.which(id).ok_or_else(|| SupervisorError::Absent(id.to_owned()))?;
         let Some(from) = info.node().cloned() else { return Ok(false) };

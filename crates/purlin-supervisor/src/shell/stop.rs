@@ -23,6 +23,7 @@ pub enum StopOutcome {
 
 impl Shell {
     /// Removes the child and ends its processes on all nodes that may have one.
+    #[purlin_macros::compiled_once]
     pub(crate) async fn stop_everywhere(
         self: &Arc<Self>,
         service: &Arc<Service>,

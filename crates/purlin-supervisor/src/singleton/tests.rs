@@ -2,8 +2,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::Mutex;
 use purlin_core::{Instant, WallTime};
+use purlin_fixtures::FlakyLeases;
 use purlin_services::lease::{InMemoryLeases, Leases as _};
-use purlin_testkit::FlakyLeases;
 use tokio::sync::Notify;
 
 use super::*;

@@ -4,13 +4,13 @@
 use std::future::pending;
 
 use purlin_core::Rng;
+use purlin_fixtures::{TIMEOUT, TestMember, until};
 use purlin_replica::ReplicaSet;
 use purlin_supervisor::{
     Dependencies, Supervisors,
     core::EventKind,
     singleton::{SINGLETONS, Singleton},
 };
-use purlin_testkit::{TIMEOUT, TestMember, until};
 
 async fn dependencies() -> Dependencies {
     let TestMember { transport, cluster, rpc, processes, remote, hlc, .. } =

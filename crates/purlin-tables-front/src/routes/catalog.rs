@@ -1,10 +1,10 @@
 //! Lists, creates and removes tables and indexes.
 
 use axum::{Json, extract::State, http::StatusCode};
-use purlin::tables::{Definition, IndexInfo, IndexState, TableError, TableInfo};
 use purlin_api::tables::{self as api, IndexReport, TableDefinition, TableList, TableReport};
 use purlin_endpoint::Service;
-use purlin_route::{Caller, Context, Module, Params, Problem, build, verbatim::Body};
+use purlin_handler::{Caller, Context, Module, Params, Problem, build, verbatim::Body};
+use purlin_tables::{Definition, IndexInfo, IndexState, TableError, TableInfo, TablesCapability};
 
 use super::{
     TableRequest, is_reserved,
@@ -26,7 +26,8 @@ async fn list(
     caller: Caller,
     params: Params,
 ) -> Result<Json<TableList>, Problem> {
-    let (tables, permissions) = (context.node().tables(), caller.credential().permissions());
+    let (tables, permissions) =
+        (context.host().service::<TablesCapability>().tables(), caller.credential().permissions());
     let is_partial = params.flag("partial")?.unwrap_or(false);
     let (all, mut failures) = tables.list_available().await.map_err(problem)?;
     let unavailable = failures.keys().cloned().collect();
@@ -60,7 +61,14 @@ async fn remove(request: TableRequest) -> Result<StatusCode, Problem> {
             "cannot remove {name:.120}: Purlin needs it to refuse repeated and stale writes"
         ))));
     }
-    request.context.node().tables().remove(&request.name).await.map_err(problem)?;
+    request
+        .context
+        .host()
+        .service::<TablesCapability>()
+        .tables()
+        .remove(&request.name)
+        .await
+        .map_err(problem)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -91,9 +99,16 @@ async fn define(
     request: &TableRequest,
     definition: &Definition,
 ) -> Result<Json<TableReport>, Problem> {
-    let table = request.context.node().tables().create(definition).await.map_err(problem)?;
+    let table = request
+        .context
+        .host()
+        .service::<TablesCapability>()
+        .tables()
+        .create(definition)
+        .await
+        .map_err(problem)?;
     // The table exists now, so a failure to describe it must not say that nothing was done.
-    let unknown = |error| problem(purlin::tables::StoreError::Unknown(format!("{error}")).into());
+    let unknown = |error| problem(purlin_tables::StoreError::Unknown(format!("{error}")).into());
     Ok(Json(report(table.info().await.map_err(unknown)?)))
 }
 

@@ -1,9 +1,9 @@
 //! Converts the errors of tables to problem documents.
 
 use axum::http::StatusCode;
-use purlin::tables::{StoreError, TableError};
 use purlin_core::Outcome;
-use purlin_route::Problem;
+use purlin_handler::Problem;
+use purlin_tables::{StoreError, TableError};
 
 const MISMATCH: Kind = (StatusCode::CONFLICT, "version_mismatch", "The row has another revision");
 /// How the errors begin whose limits belong to a node or a group. A smaller request does not help.

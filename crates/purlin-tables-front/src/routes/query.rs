@@ -1,11 +1,11 @@
 //! Builds a query from parameters, and returns one page.
 
-use purlin::tables::{Comparison, Entry, Json, Query};
 use purlin_api::tables::{RowCondition, RowMetadata, RowPage};
-use purlin_route::{
+use purlin_handler::{
     Problem, build,
     verbatim::{invalid, parse},
 };
+use purlin_tables::{Comparison, Entry, Json, Query};
 
 use super::{TableRequest, fields::UniqueFields, problem::problem};
 

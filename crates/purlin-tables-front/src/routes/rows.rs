@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use purlin::tables::{Comparison, Entry, Json, Table, Write};
 use purlin_api::tables::{
     self as api, RawJson, RowDeleted, RowMetadata, RowOperation, RowWritten, TableRow,
 };
-use purlin_route::{
+use purlin_handler::{
     Module, Problem, build,
     verbatim::{Body, invalid, parse},
 };
+use purlin_tables::{Comparison, Entry, Json, Table, Write};
 
 use super::{
     TableRequest,

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use axum::extract::State;
-use purlin::tables::{Json, Table, TableError, Transaction, limits::WRITES_MAX};
 use purlin_api::tables::{RowOperation, TableCommit, TableFence, TableTransaction};
 use purlin_endpoint::Service;
-use purlin_route::{
+use purlin_handler::{
     Caller, Context, Problem, build,
     verbatim::{Body, invalid},
 };
+use purlin_tables::{Json, Table, TableError, TablesCapability, Transaction, limits::WRITES_MAX};
 
 use super::{
     problem::{mismatch, problem},
@@ -43,7 +43,8 @@ pub(super) async fn transact(
     Body(body): Body<TableTransaction>,
 ) -> Result<axum::Json<TableCommit>, Problem> {
     admit(&caller, &body)?;
-    let (tables, mut opened, mut steps) = (context.node().tables(), BTreeMap::new(), Vec::new());
+    let (tables, mut opened, mut steps) =
+        (context.host().service::<TablesCapability>().tables(), BTreeMap::new(), Vec::new());
     for (index, operation) in body.operations.iter().enumerate() {
         let (name, refuse) = (&operation.table, |problem| at(index, operation, problem));
         if !opened.contains_key(name) {

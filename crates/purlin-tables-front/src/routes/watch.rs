@@ -2,16 +2,16 @@
 
 use axum::{http::HeaderMap, response::Response};
 use futures_util::FutureExt as _;
-use purlin::tables::{Change, ChangeKind, Json, Table, TableError, Watch};
 use purlin_api::{
     streams::{End, ReadyReport},
     tables::RowChange,
 };
-use purlin_route::{
+use purlin_handler::{
     Problem, build,
     resume::last_event_id,
     sse::{Frames, Next, Source},
 };
+use purlin_tables::{Change, ChangeKind, Json, Table, TableError, Watch};
 
 use super::{TableRequest, problem::problem};
 

@@ -3,8 +3,8 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::{Arg, ArgAction, Args, Subcommand};
-use purlin::work::engine::JobState;
 use purlin_command::parsers::{duration, pair};
+use purlin_work::engine::JobState;
 
 pub(super) const FIRST_JOB: &str = r#"A first job, without Rust. Save this as work.toml:
   [jobs.hello]

@@ -11,7 +11,6 @@ mod workflows;
 use std::time::{Duration, Instant};
 
 use futures_util::future::LocalBoxFuture;
-use purlin::work::engine::{JobDetail, JobState, JobView, Json};
 use purlin_api::jobs::{self as api, ChangedJobs};
 use purlin_client::{Request, segment};
 use purlin_command::{
@@ -22,6 +21,7 @@ use purlin_endpoint::{
     Endpoint,
     content::{Empty, Untyped},
 };
+use purlin_work::engine::{JobDetail, JobState, JobView, Json};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{json, value::RawValue};
 
@@ -313,7 +313,7 @@ fn count(jobs: u64) -> String {
 
 /// Reads a JSON value from the command line, or from standard input if `given` is `-`.
 fn json_argument(name: &str, given: &str) -> Result<String, Failure> {
-    let text = purlin::core::text::decode(&value_of(Some(given))?).map_err(Failure::not_done)?;
+    let text = purlin_core::text::decode(&value_of(Some(given))?).map_err(Failure::not_done)?;
     match serde_json::from_str::<Json>(text.trim_end()) {
         Ok(json) => Ok(json.to_string()),
         Err(error) => Err(Failure::Usage(format!(

@@ -3,23 +3,23 @@
 use std::time::Duration;
 
 use axum::{Json, extract::State, http::HeaderMap, response::Response};
-use purlin::work::{
-    Work, WorkError,
+use purlin_api::{
+    jobs::{self as api, ChangedJobs, EnqueueReport, JobLogs},
+    streams::{End, ReadyReport},
+};
+use purlin_handler::{
+    Context, Module, Params, Problem, build,
+    input::Path,
+    resume::last_event_id,
+    sse::{Frames, Next, Source},
+};
+use purlin_work::{
+    Work, WorkCapability, WorkError,
     engine::{
         Action, Command, JobDetail, JobFilter, JobPage, KindView, NewJob, Query, QueryResult,
         Reply, Selection, Why,
     },
     store::StoreError,
-};
-use purlin_api::{
-    jobs::{self as api, ChangedJobs, EnqueueReport, JobLogs},
-    streams::{End, ReadyReport},
-};
-use purlin_route::{
-    Context, Module, Params, Problem, build,
-    input::Path,
-    resume::last_event_id,
-    sse::{Frames, Next, Source},
 };
 
 use super::{WriteBody, invalid, locate, query, service_if_used, unexpected, work_problem};
@@ -55,7 +55,7 @@ async fn enqueue(
     body: WriteBody,
 ) -> Result<Json<EnqueueReport>, Problem> {
     let EnqueueRequest { jobs, callbacks } = EnqueueRequest::parse(&body.text).map_err(invalid)?;
-    let work = context.node().jobs();
+    let work = context.host().service::<WorkCapability>().start();
     let QueryResult::Kinds(kinds) = query(&context, Query::Kinds).await? else {
         return unexpected();
     };

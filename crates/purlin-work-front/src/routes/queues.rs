@@ -1,12 +1,13 @@
 //! Routes for queues, kinds of jobs and cron entries.
 
 use axum::{Json, extract::State};
-use purlin::work::engine::{
-    Command, Query, QueryResult, QueueChange, QueueView, limits::DEFAULT_QUEUE,
-};
 use purlin_api::jobs::{self as api, CronChangeReport, CronReport, KindsReport, QueuesReport};
 use purlin_core::{Advice, Outcome};
-use purlin_route::{Context, Module, Params, Problem, build, input::Path};
+use purlin_handler::{Context, Module, Params, Problem, build, input::Path};
+use purlin_work::{
+    WorkCapability,
+    engine::{Command, Query, QueryResult, QueueChange, QueueView, limits::DEFAULT_QUEUE},
+};
 
 use super::{WriteBody, invalid, not_found, query, unexpected, work_problem};
 use crate::{
@@ -53,8 +54,9 @@ async fn change(
         find(&context, &name).await?;
     }
     context
-        .node()
-        .jobs()
+        .host()
+        .service::<WorkCapability>()
+        .start()
         .submit(Command::ChangeQueue { queue: name.clone(), changes })
         .await
         .map_err(work_problem)?;
@@ -95,7 +97,7 @@ async fn change_cron(
         let hint = suggestion(&name, &names);
         return Err(not_found(format!("cron entry {name:?} does not exist{hint}")));
     };
-    let work = context.node().jobs();
+    let work = context.host().service::<WorkCapability>().start();
     let (next_at, job) = match &*action {
         "run" => (entry.next_at, Some(Box::pin(work.run_cron(&name)).await.map_err(work_problem)?)),
         "pause" => (Box::pin(work.pause_cron(&name)).await.map_err(work_problem)?.next_at, None),

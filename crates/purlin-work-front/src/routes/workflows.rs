@@ -7,14 +7,15 @@ use axum::{
     http::header,
     response::{IntoResponse as _, Response},
 };
-use purlin::work::{
-    engine::{self, Command, Query, QueryResult, Reply},
-    workflow::{Rehearsal, Resolution, rehearse},
-};
 use purlin_api::workflows::{self as api, WorkflowId};
-use purlin_route::{
+use purlin_handler::{
     Context, Module, Params, Problem, build,
     input::{Path, read_body},
+};
+use purlin_work::{
+    WorkCapability,
+    engine::{self, Command, Query, QueryResult, Reply},
+    workflow::{Rehearsal, Resolution, rehearse},
 };
 use serde_json::value::RawValue;
 
@@ -128,7 +129,7 @@ async fn check_export(
 ) -> Result<Json<Rehearsal>, Problem> {
     let within = context.body_within();
     let lines = decode(&read_body("the export", body, EXPORT_BYTES_MAX, within).await?)?;
-    Ok(Json(match context.node().jobs_if_started() {
+    Ok(Json(match context.host().service::<WorkCapability>().if_started() {
         Some(work) => work.check_exported(&lines).await.map_err(work_problem)?,
         None => rehearse(&[], &lines).await.map_err(work_problem)?,
     }))

@@ -21,6 +21,7 @@ const CHECK_WITHIN: Duration = Duration::from_secs(4);
 
 impl JobService {
     /// Lists the unfinished workflows that this node can finish and no other available member can.
+    #[purlin_macros::compiled_once]
     #[doc(hidden)]
     pub async fn workflows_only_here(
         &self,

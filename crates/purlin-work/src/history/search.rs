@@ -25,6 +25,7 @@ impl Work {
     /// # Limits
     /// A page examines a bounded number of jobs, so it may be empty and still have a `next` value.
     /// Name an argument in `work.indexed_args` to find it in the history without a scan.
+    #[purlin_macros::compiled_once]
     pub async fn search(
         &self,
         filter: &JobFilter,
@@ -54,6 +55,7 @@ impl Work {
 
     /// Applies `action` to those jobs of one page of `jobs` that have all `arguments`. Returns
     /// [`Reply::Changed`].
+    #[purlin_macros::compiled_once]
     #[doc(hidden)]
     pub async fn act_on_page(
         &self,
@@ -155,6 +157,7 @@ impl Work {
 
 impl History {
     /// Returns the matching jobs of one page that the engine lacks, and the next cursor.
+    #[purlin_macros::compiled_once]
     async fn search(
         &self,
         work: &Work,

@@ -123,6 +123,7 @@ impl Work {
     ///
     /// # Errors
     /// [`WorkError::Refused`] if the workflow has no such value yet.
+    #[purlin_macros::compiled_once]
     pub async fn query_workflow(&self, id: JobId, name: &str) -> Result<Json, WorkError> {
         let journal = self.workflow_detail(id.into()).await?.journal;
         let done = journal.iter().rev().filter(|entry| entry.state == EntryState::Done);
@@ -146,6 +147,7 @@ impl Work {
     ///
     /// # Errors
     /// [`WorkError::Refused`] if the workflow is not parked, or the decision does not apply.
+    #[purlin_macros::compiled_once]
     pub async fn resolve_workflow(
         &self,
         id: JobId,

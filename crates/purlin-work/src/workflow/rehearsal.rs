@@ -93,6 +93,7 @@ impl Work {
     ///
     /// # Errors
     /// The store cannot be read.
+    #[purlin_macros::compiled_once]
     pub async fn check_workflows(&self, kind: Option<&str>) -> Result<Rehearsal, WorkError> {
         let workflows = self.inner.workflows.0.lock().clone();
         let (mut pages, mut rehearsal) = (Pages::new(kind), Rehearsal::default());
@@ -136,6 +137,7 @@ impl Work {
     ///
     /// # Errors
     /// The store cannot be read, or the export exceeds 256 MiB.
+    #[purlin_macros::compiled_once]
     pub async fn export_workflows(&self, kind: Option<&str>) -> Result<String, WorkError> {
         let (mut pages, mut lines, mut count) = (Pages::new(kind), String::new(), 0);
         while let Some(page) = pages.next(self).await? {

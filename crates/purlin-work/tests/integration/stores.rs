@@ -36,7 +36,7 @@ async fn numbers(store: &dyn Store) -> Vec<u64> {
     let (mut numbers, mut cursor) = (Vec::new(), None);
     loop {
         let query = Query::List { filter: filter.clone(), cursor, limit: 1_000 };
-        let page = purlin_testkit::eventually("the store answers", async || {
+        let page = purlin_fixtures::eventually("the store answers", async || {
             match store.query(&query).await {
                 Ok(QueryResult::List(page)) => Some(page),
                 Err(StoreError::Unavailable(_)) => None,

@@ -67,7 +67,9 @@ impl Config {
         {
             problems.extend_from_slice(error.problems());
         }
-        for capability in capabilities::declarations().copied().chain(self.capabilities.clone()) {
+        for capability in
+            capabilities::declarations().iter().copied().chain(self.capabilities.clone())
+        {
             problems.extend((capability.check)(&self.settings));
         }
         if let Some(path) = &self.http.token_file {

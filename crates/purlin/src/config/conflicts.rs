@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use super::{Origin, Problem, Settings, value::Value};
 
 /// Key prefixes, the cargo feature that they need, and whether that feature is compiled.
-const FEATURES: [(&str, &str, bool); 23] = [
+///
+/// A capability that is not compiled cannot declare its keys. A test compares this list with the keys
+/// of all capabilities.
+const FEATURES: &[(&str, &str, bool)] = &[
     ("discovery.etcd_", "etcd", cfg!(feature = "etcd")),
     ("discovery.postgres_", "postgres", cfg!(feature = "postgres")),
     ("discovery.redis_", "redis", cfg!(feature = "redis")),
@@ -27,6 +30,7 @@ const FEATURES: [(&str, &str, bool); 23] = [
     ("work.", "work", cfg!(feature = "work")),
     ("events.", "events", cfg!(feature = "events")),
     ("tables.", "tables", cfg!(feature = "tables")),
+    ("pipelines.", "pipelines", cfg!(feature = "pipelines")),
     ("detectors.", "health", cfg!(feature = "health")),
     ("chaos.", "chaos", cfg!(feature = "chaos")),
 ];
@@ -75,4 +79,17 @@ pub(super) fn missing_feature(key: &str) -> Option<String> {
         "needs the feature \"{feature}\" of the purlin crate; build the purlin command with \
          `cargo install --locked --path crates/purlin-cli --all-features`"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_key_of_a_capability_names_its_feature() {
+        let keys = crate::capabilities::declarations().iter().flat_map(|it| it.keys);
+        let mut paths: Vec<_> = keys.map(|key| format!("{}.{}", key.section, key.name)).collect();
+        paths.retain(|path| !FEATURES.iter().any(|(prefix, ..)| path.starts_with(prefix)));
+        assert_eq!(paths, [""; 0]);
+    }
 }

@@ -52,6 +52,8 @@ pub struct Key {
     pub kind: Kind,
     /// The default as it would be written in the environment; `None` means unset.
     pub default: Option<&'static str>,
+    /// Whether a node that `purlin join` adds copies the value from the member that admits it.
+    pub is_inherited: bool,
     /// Describes the key's effect, its trade-offs and the source of its default.
     pub doc: &'static str,
 }
@@ -76,14 +78,14 @@ impl Key {
     }
 
     const fn of(spec: &KeySpec) -> Self {
-        let &KeySpec { section, name, kind, default, doc, .. } = spec;
-        Self { section, name, kind, default, doc }
+        let &KeySpec { section, name, kind, default, is_inherited, doc, .. } = spec;
+        Self { section, name, kind, default, is_inherited, doc }
     }
 
     /// Whether a capability declares this key as live.
     pub(super) fn is_declared_live(&self) -> bool {
         let is_this = |spec: &KeySpec| spec.is_live && Self::of(spec) == *self;
-        capabilities::declarations().flat_map(|it| it.keys).any(is_this)
+        capabilities::declarations().iter().flat_map(|it| it.keys).any(is_this)
             || ADDED.lock().iter().any(|(spec, _)| is_this(spec))
     }
 }

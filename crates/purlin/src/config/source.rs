@@ -81,7 +81,9 @@ impl Sources {
 
     pub(crate) fn declare(mut self, added: Declaration) -> Self {
         let is_added = |it: &Declaration| it.is(&added);
-        if !capabilities::declarations().any(is_added) && !self.capabilities.iter().any(is_added) {
+        if !capabilities::declarations().iter().any(is_added)
+            && !self.capabilities.iter().any(is_added)
+        {
             self.capabilities.push(added);
         }
         self

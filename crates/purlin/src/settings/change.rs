@@ -1,8 +1,6 @@
 //! Requests to change settings, and their results.
 
-use std::collections::BTreeMap;
-
-use serde::{Deserialize, Serialize};
+use purlin_host::config::revision::Difference;
 
 use crate::ConfigError;
 
@@ -92,39 +90,6 @@ pub struct ChangeReport {
     pub needs_restart: Vec<Difference>,
     /// After a reload: the changed keys that keep their override.
     pub overridden: Vec<Difference>,
-}
-
-/// The old and the new value of a key.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Difference {
-    /// The key, as `section.name`.
-    pub key: String,
-    /// The old value, if the key was set.
-    pub from: Option<String>,
-    /// The new value, if the key is set.
-    pub to: Option<String>,
-    /// Whether the new value is an override.
-    pub is_override: bool,
-}
-
-/// One change in the history.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Revision {
-    /// Counts this node's changes, from 1.
-    pub number: u64,
-    /// The time of the change, in Unix milliseconds.
-    pub at_ms: u64,
-    /// `set`, `unset`, `reload` or `rollback to N`.
-    pub action: String,
-    /// The author, or an empty string.
-    pub who: String,
-    /// The reason, or an empty string.
-    pub why: String,
-    /// The keys that changed.
-    pub changes: Vec<Difference>,
-    pub(super) overrides_before: BTreeMap<String, String>,
 }
 
 /// Why a [`Change`] was refused. The settings in effect did not change.

@@ -8,8 +8,8 @@ use std::{
 use purlin_core::WallTime;
 
 use super::{
-    HISTORY_MAX,
-    change::{Action, Change, ChangeReport, Difference, Revision, SettingsError, TEXT_BYTES_MAX},
+    Difference, HISTORY_MAX, Revision,
+    change::{Action, Change, ChangeReport, SettingsError, TEXT_BYTES_MAX},
     stored::Record,
 };
 use crate::{Config, ConfigError};
@@ -62,15 +62,11 @@ impl State {
         let changes = self.changes_to(&next);
         if !changes.is_empty() {
             let history = &mut next.record.history;
-            history.push(Revision {
-                number: found + 1,
-                at_ms: now.as_millis(),
-                action,
-                who: change.who.clone(),
-                why: change.why.clone(),
-                changes: changes.clone(),
-                overrides_before: self.record.overrides.clone(),
-            });
+            let mut revision = Revision::new(found + 1, now.as_millis(), action);
+            (revision.who, revision.why) = (change.who.clone(), change.why.clone());
+            revision.changes.clone_from(&changes);
+            revision.overrides_before.clone_from(&self.record.overrides);
+            history.push(revision);
             history.drain(..history.len().saturating_sub(HISTORY_MAX));
         }
         let is_reload = matches!(change.action, Action::Reload);
@@ -155,7 +151,7 @@ impl State {
             let (from, to) = (self.current.text_of(&key), next.current.text_of(&key));
             let is_override = next.has_override(&key);
             let differs = from != to || is_override != self.has_override(&key);
-            differs.then_some(Difference { key, from, to, is_override })
+            differs.then(|| Difference::new(key, from, to, is_override))
         };
         self.loaded.key_paths().into_iter().filter_map(change).collect()
     }
@@ -164,7 +160,7 @@ impl State {
 fn differences(old: &Config, new: &Config, include: impl Fn(&str) -> bool) -> Vec<Difference> {
     let difference = |key: String| {
         let (from, to) = (old.text_of(&key), new.text_of(&key));
-        (from != to && include(&key)).then_some(Difference { key, from, to, is_override: false })
+        (from != to && include(&key)).then(|| Difference::new(key, from, to, false))
     };
     old.key_paths().into_iter().filter_map(difference).collect()
 }

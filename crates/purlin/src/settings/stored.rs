@@ -6,7 +6,7 @@ use purlin_core::text;
 use purlin_store::disk;
 use serde::{Deserialize, Serialize};
 
-use super::{change::Revision, state::State};
+use super::{Revision, state::State};
 use crate::{
     Config, ConfigError, DataDir, DataDirError,
     config::{Origin, Problem},

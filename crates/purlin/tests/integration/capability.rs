@@ -33,7 +33,7 @@ impl<const CASE: u8> Capability for Probe<CASE> {
         _ => "other",
     };
     const KEYS: &'static [KeySpec] = match CASE {
-        TAKEN_KEY => &[KeySpec::new("node", "zone", Kind::Text, "")],
+        TAKEN_KEY => &[KeySpec::per_node("node", "zone", Kind::Text, "")],
         _ => &[],
     };
     const METRICS: &'static [Metric] = &[];

@@ -361,7 +361,8 @@ async fn a_job_completes_only_after_its_message_is_written() {
     second
         .until(|status| status.error.as_ref().is_some_and(|it| it.contains("another handler")))
         .await;
-    drop((second, run));
+    second.crash().await;
+    run.crash().await;
     let is_returned = async || job.status().await.unwrap().state == JobState::Available;
     until_async("the job has returned to its queue", is_returned).await;
     sink.faults().clear();

@@ -2,18 +2,18 @@
 
 use std::{path::Path, time::Duration};
 
-use purlin::{
-    chaos::{self, Driver, Experiment, MemberStatus, Report, RunOptions, Status, Verdict},
-    core::{Clock as _, Rng, SystemClock},
-};
 use purlin_api::{
     chaos as api,
     review::{DrillRequest, PutDrill},
+};
+use purlin_chaos::{
+    self as chaos, Driver, Experiment, MemberStatus, Report, RunOptions, Status, Verdict,
 };
 use purlin_client::Request;
 use purlin_command::{
     Client, CommandResult, Failure, Global, Output, Tone, files, output, signals::Signals,
 };
+use purlin_core::{Clock as _, Rng, SystemClock};
 use serde_json::{Value, json, value::RawValue};
 
 use super::{print_progress, print_report};

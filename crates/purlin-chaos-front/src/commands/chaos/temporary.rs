@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use purlin::chaos::{Report, Verdict, WorkloadReport};
+use purlin_chaos::{Report, Verdict, WorkloadReport};
 use purlin_command::{CommandResult, Failure, Output, files, signals::Signals};
 use purlin_injector::{DURATION_MAX, Injector, Options};
 
@@ -63,7 +63,7 @@ fn options(args: &ChaosArgs) -> Result<Options, Failure> {
         binary,
         history: args.history.clone().unwrap_or_else(|| folder.join("history.jsonl")),
         folder,
-        seed: args.seed.unwrap_or_else(|| purlin::core::Rng::from_os().next_u64() >> 32),
+        seed: args.seed.unwrap_or_else(|| purlin_core::Rng::from_os().next_u64() >> 32),
         duration: args.lasts,
         nodes: args.nodes.into(),
         clients: args.clients.into(),

@@ -3,11 +3,11 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use purlin_connectors::{KafkaConnection, KafkaSink, KafkaSource};
+use purlin_fixtures::TIMEOUT;
 use purlin_pipeline_engine::{
     Message, Sink, Source,
     conformance::{Ability, Proxy, SinkSystem, SourceSystem, System},
 };
-use purlin_testkit::TIMEOUT;
 use rdkafka::{
     ClientConfig, Message as _, Offset, TopicPartitionList,
     admin::{AdminClient, AdminOptions, NewTopic, TopicReplication},

@@ -4,8 +4,8 @@
 
 use std::{io, net::SocketAddr, path::Path, sync::Arc};
 
+use purlin_fixtures::{TestServer, own_address};
 use purlin_pipeline_engine::conformance::Proxy;
-use purlin_testkit::{TestServer, own_address};
 use rustls::{
     RootCertStore, ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},

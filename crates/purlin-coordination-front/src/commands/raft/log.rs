@@ -2,11 +2,11 @@
 
 use std::{io::ErrorKind, path::Path};
 
-use purlin::store::{
+use purlin_command::{CommandResult, Failure, Output, Tone, output::human_bytes, table};
+use purlin_store::{
     Disk as _, DiskLock, LockError, RealDisk,
     shared::{Damage, Verified, VerifyError, repair, verify},
 };
-use purlin_command::{CommandResult, Failure, Output, Tone, output::human_bytes, table};
 use serde_json::json;
 
 use super::args::RaftLogCommand;

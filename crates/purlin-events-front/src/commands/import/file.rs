@@ -6,16 +6,14 @@ use std::{
     path::Path,
 };
 
-use purlin::{
-    core::text::hex,
-    events::limits::{EVENT_BYTES_MAX, TAGS_MAX, TEXT_BYTES_MAX},
-};
 use purlin_api::eventstore::EventInput;
 use purlin_command::{
     CommandResult, Failure, Output,
     progress::progress_bar,
     splitter::{Object, Splitter},
 };
+use purlin_core::text::hex;
+use purlin_events::limits::{EVENT_BYTES_MAX, TAGS_MAX, TEXT_BYTES_MAX};
 use ring::digest::{Context, SHA256};
 
 use super::Uploader;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::FutureExt;
 use purlin_cluster::Topology;
 use purlin_core::{Rng, WallTime};
-use purlin_testkit::simulation::{Timeline, replay_seed, seed_count};
+use purlin_fixtures::simulation::{Timeline, replay_seed, seed_count};
 
 use super::*;
 use crate::{capability::relay_alarms, hub::relay::OverlayPort};

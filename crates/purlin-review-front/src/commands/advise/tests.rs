@@ -1,6 +1,6 @@
 use std::fs;
 
-use purlin::review::{GroupFacts, MemberFacts};
+use purlin_review::{GroupFacts, MemberFacts};
 
 use super::*;
 

@@ -7,14 +7,10 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
-use purlin::{
-    beam::Beam,
-    review::{Check, Report, Topology},
-};
-use purlin_command::{
-    CommandResult, Failure, Global, Output,
-    beam::{DialArgs, visit},
-};
+use purlin_beam::Beam;
+use purlin_beam_front::dial::{DialArgs, visit};
+use purlin_command::{CommandResult, Failure, Global, Output};
+use purlin_review::{Check, Report, Topology};
 use serde_json::json;
 
 use self::{facts::Facts, rules::Verdict};

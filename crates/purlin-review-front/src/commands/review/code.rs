@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use purlin::review::Outcome;
 use purlin_code_review::{Baseline, Finding, Options, Report};
 use purlin_command::{
     CommandResult, Failure, Global, Output, OutputForm, Tone, files, progress::progress_bar,
 };
+use purlin_review::Outcome;
 
 use super::{args::FailOn, conclude, print::labelled};
 

@@ -1,8 +1,8 @@
 //! Prints reports, checks and the history for a terminal.
 
-use purlin::core::WallTime;
-use purlin::review::{Change, Check, Finding, Outcome, Report, Snapshot};
 use purlin_command::{CommandResult, Output, Tone, output::date_time, table};
+use purlin_core::WallTime;
+use purlin_review::{Change, Check, Finding, Outcome, Report, Snapshot};
 use serde_json::json;
 
 /// Prints the missing members, then the problems from worst to least, then a line for each remark.

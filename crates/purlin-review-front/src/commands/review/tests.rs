@@ -1,5 +1,5 @@
-use purlin::review::{ClusterFacts, MemberFacts, Records};
 use purlin_command::output::memory;
+use purlin_review::{ClusterFacts, MemberFacts, Records};
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn report_with_a_down_member() -> Report {
     let (mut facts, mut member) = (ClusterFacts::default(), MemberFacts::default());
     member.name = "n2".to_owned();
     (facts.members, facts.records) = (vec![member], Some(Records::default()));
-    purlin::review::review(&facts)
+    purlin_review::review(&facts)
 }
 
 #[test]

@@ -5,15 +5,12 @@ use std::{
     num::NonZeroU32,
 };
 
-use purlin::{
-    core::NodeName,
-    supervisor::split::{
-        Decision, FailureScenario, MemberAttributes, Policy, Side, SplitConfig, VOTERS_MAX,
-        simulate,
-    },
-};
 use purlin_command::{
     Client, CommandResult, Failure, Global, Output, Tone, members::Members, table,
+};
+use purlin_core::NodeName;
+use purlin_supervisor::split::{
+    Decision, FailureScenario, MemberAttributes, Policy, Side, SplitConfig, VOTERS_MAX, simulate,
 };
 use serde::Serialize;
 

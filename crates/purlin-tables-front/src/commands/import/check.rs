@@ -5,12 +5,12 @@ use std::{
     hash::{BuildHasher as _, RandomState},
 };
 
-use purlin::tables::{
+use purlin_api::tables::TableReport;
+use purlin_command::splitter::Object;
+use purlin_tables::{
     encode_value,
     limits::{INDEXED_BYTES_MAX, KEY_BYTES_MAX, ROW_BYTES_MAX},
 };
-use purlin_api::tables::TableReport;
-use purlin_command::splitter::Object;
 
 use crate::commands::{
     cell::shown,

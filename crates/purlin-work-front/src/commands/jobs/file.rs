@@ -17,7 +17,7 @@ type Visit<'a> = &'a mut dyn FnMut(&str) -> Result<(), String>;
 pub(super) fn read(path: &Path) -> Result<String, Failure> {
     if path == "-" {
         let bytes = read_input(std::io::stdin(), FILE_BYTES_MAX)?;
-        return purlin::core::text::decode(&bytes).map_err(Failure::not_done);
+        return purlin_core::text::decode(&bytes).map_err(Failure::not_done);
     }
     if path.metadata().is_ok_and(|file| file.len() > FILE_BYTES_MAX as u64) {
         return Err(Failure::NotDone(format!("{} exceeds limit 1 GiB: split it", path.display())));

@@ -1,14 +1,14 @@
 //! Prints jobs and journals as text.
 
-use purlin::work::engine::{
-    EntryKind, EntryState, JobDetail, JobState, JobView, JournalEntry, Json,
-};
 use purlin_api::jobs::JobLogs;
 use purlin_command::{
     CommandResult, Output, Tone,
     listing::Row,
     output::{date_time, human_micros},
     table,
+};
+use purlin_work::engine::{
+    EntryKind, EntryState, JobDetail, JobState, JobView, JournalEntry, Json,
 };
 use serde_json::{Value, json};
 

@@ -1,13 +1,13 @@
 //! `purlin jobs queues`, `purlin jobs kinds` and `purlin cron`.
 
-use purlin::work::engine::{
-    CronView, JobCounts, JobState, Json, KindView, QueueSettings, QueueView, StartRate,
-    limits::DEFAULT_QUEUE,
-};
 use purlin_api::jobs::{self as api, CronChangeReport, CronReport, KindsReport, QueuesReport};
 use purlin_client::Request;
 use purlin_command::{Client, CommandResult, Output, Tone, listing::Row, output::date_time, table};
 use purlin_endpoint::{Endpoint, content};
+use purlin_work::engine::{
+    CronView, JobCounts, JobState, Json, KindView, QueueSettings, QueueView, StartRate,
+    limits::DEFAULT_QUEUE,
+};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 

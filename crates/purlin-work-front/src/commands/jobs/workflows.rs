@@ -2,17 +2,15 @@
 
 use std::path::Path;
 
-use purlin::{
-    work::{
-        engine::Json,
-        workflow::{Rehearsal, rehearse},
-    },
-    work_external::WorkFile,
-};
 use purlin_api::workflows::{self as api, WorkflowId};
 use purlin_client::Request;
 use purlin_command::{Client, CommandResult, Failure, Output, progress::progress_bar};
 use purlin_endpoint::{Endpoint, content::Empty};
+use purlin_work::{
+    engine::Json,
+    workflow::{Rehearsal, rehearse},
+};
+use purlin_work_external::WorkFile;
 use serde_json::json;
 
 use super::{

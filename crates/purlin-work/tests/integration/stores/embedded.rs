@@ -74,7 +74,7 @@ async fn a_batch_is_invisible_until_it_is_flushed() {
 #[tokio::test(start_paused = true)]
 async fn torn_writes_lose_no_acknowledged_job() {
     let mut torn = 0;
-    for seed in 0..purlin_testkit::simulation::seed_count(4) {
+    for seed in 0..purlin_fixtures::simulation::seed_count(4) {
         let (disk, mut rng) = (FaultyDisk::new(seed), Rng::from_seed(seed));
         disk.slow_down(Duration::from_millis(2));
         let mut next = 0;

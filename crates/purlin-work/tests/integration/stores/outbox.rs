@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use purlin_core::{Incarnation, NodeId, Rng};
+use purlin_fixtures::{TestPostgres, until, until_async};
 use purlin_store::FaultyDisk;
-use purlin_testkit::{TestPostgres, until, until_async};
 use purlin_work::{
     Enqueue, Kind, Settings, Work, WorkError,
     engine::{Capacity, Command, JobRef, RefusalKind},

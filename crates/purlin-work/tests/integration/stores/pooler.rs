@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use purlin_testkit::{TIMEOUT, TestPostgres, until_async};
+use purlin_fixtures::{TIMEOUT, TestPostgres, until_async};
 use purlin_work::{
     Enqueue, Kind, conformance,
     engine::{Command, Query, QueryResult},

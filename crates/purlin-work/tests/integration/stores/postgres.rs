@@ -7,7 +7,7 @@ use std::{
 
 use futures_util::future::join3;
 use purlin_core::{Incarnation, NodeId, Outcome, Rng};
-use purlin_testkit::{TIMEOUT, TestPostgres, eventually, until, until_async};
+use purlin_fixtures::{TIMEOUT, TestPostgres, eventually, until, until_async};
 use purlin_work::{
     Job, JobError, Keys, Kind, Settings, Work, Worker, conformance,
     engine::{

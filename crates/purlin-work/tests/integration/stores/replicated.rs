@@ -10,8 +10,8 @@ use purlin_consensus::{
     snapshot::SnapshotReader,
 };
 use purlin_core::{Incarnation, NodeId, Rng};
+use purlin_fixtures::{TIMEOUT, TestMember};
 use purlin_store::{FaultyDisk, disk::CrashStyle};
-use purlin_testkit::{TIMEOUT, TestMember};
 use purlin_work::{
     Job, JobError, Kind, Settings, Work, Worker, conformance,
     engine::{Command, KindSpec, Query, QueryResult},

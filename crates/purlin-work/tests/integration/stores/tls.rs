@@ -1,6 +1,6 @@
 //! `sslmode` against a real server that accepts only TLS.
 
-use purlin_testkit::TestPostgres;
+use purlin_fixtures::TestPostgres;
 use purlin_work::store::{PostgresConfig, PostgresStore, Store as _};
 
 /// Returns the error of opening a store with these URL parameters.

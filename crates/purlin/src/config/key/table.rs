@@ -13,6 +13,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "name",
         kind: Kind::NodeName,
         default: None,
+        is_inherited: false,
         doc: "node name, unique in the cluster; required; must match the DNS name in the \
               certificate",
     },
@@ -21,6 +22,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "data_dir",
         kind: Kind::Path,
         default: Some("data"),
+        is_inherited: false,
         doc: "directory for durable state; only one process can use it at a time",
     },
     Key {
@@ -28,6 +30,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "zone",
         kind: Kind::Text,
         default: None,
+        is_inherited: false,
         doc: "failure domain, announced to all members",
     },
     Key {
@@ -35,6 +38,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "region",
         kind: Kind::Text,
         default: None,
+        is_inherited: false,
         doc: "region that contains the zone, announced to all members",
     },
     Key {
@@ -42,6 +46,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "roles",
         kind: Kind::List,
         default: None,
+        is_inherited: false,
         doc: "role names that placement can select on, announced to all members",
     },
     Key {
@@ -49,6 +54,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "labels",
         kind: Kind::Labels,
         default: None,
+        is_inherited: false,
         doc: "key-value labels that selectors can match, announced to all members",
     },
     Key {
@@ -56,6 +62,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "worker_threads",
         kind: Kind::Count { min: 1, max: 256 },
         default: Some("2"),
+        is_inherited: false,
         doc: "threads that run tasks; more help only when cores are idle and one is busy",
     },
     Key {
@@ -63,6 +70,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "drain_deadline",
         kind: Kind::Duration { min: Duration::ZERO, max: Duration::from_secs(3600) },
         default: Some("20s"),
+        is_inherited: false,
         doc: "how long a drain waits for accepted work; the default is below the 30 s that \
               orchestrators usually allow",
     },
@@ -71,6 +79,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "name",
         kind: Kind::ClusterName,
         default: Some("purlin"),
+        is_inherited: true,
         doc: "cluster name; nodes with a different cluster name are refused",
     },
     Key {
@@ -78,6 +87,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "bind",
         kind: Kind::Address,
         default: Some("127.0.0.1:7400"),
+        is_inherited: false,
         doc: "TCP and UDP address on which to listen for other nodes",
     },
     Key {
@@ -85,6 +95,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "advertise",
         kind: Kind::Address,
         default: None,
+        is_inherited: false,
         doc: "address that other nodes dial, if it differs from cluster.bind",
     },
     Key {
@@ -92,6 +103,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "seeds",
         kind: Kind::HostPorts,
         default: None,
+        is_inherited: false,
         doc: "nodes to contact first; unreachable seeds are retried",
     },
     Key {
@@ -99,6 +111,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "seed_file",
         kind: Kind::Path,
         default: None,
+        is_inherited: true,
         doc: "watched file with one HOST:PORT per line",
     },
     Key {
@@ -106,6 +119,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "dns",
         kind: Kind::List,
         default: None,
+        is_inherited: true,
         doc: "names resolved for seeds: HOST:PORT (A, AAAA) or srv:NAME",
     },
     Key {
@@ -113,6 +127,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "policy_file",
         kind: Kind::Path,
         default: None,
+        is_inherited: true,
         doc: "watched TOML file that grants members their rights and denies all others; if unset, \
               every member may do everything",
     },
@@ -121,6 +136,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "profile",
         kind: Kind::Choice(&["lan", "wan"]),
         default: Some("lan"),
+        is_inherited: true,
         doc: "failure detection timing: lan for one site, wan for several regions",
     },
     Key {
@@ -128,6 +144,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "mesh_members_max",
         kind: Kind::Count { min: 0, max: 65_536 },
         default: Some("50"),
+        is_inherited: true,
         doc: "most members that form a full mesh; a larger cluster uses the overlay; the largest \
               value among the members applies",
     },
@@ -136,6 +153,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "overlay_rings",
         kind: Kind::Count { min: 1, max: 8 },
         default: Some("4"),
+        is_inherited: true,
         doc: "hash rings of the overlay, each with two neighbours per node; the largest value \
               among the members applies",
     },
@@ -144,6 +162,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "idle_after",
         kind: Kind::Duration { min: Duration::from_secs(1), max: Duration::from_secs(86_400) },
         default: Some("30s"),
+        is_inherited: true,
         doc: "with the overlay on, how long a connection stays open without a message",
     },
     Key {
@@ -151,6 +170,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "bind",
         kind: Kind::Address,
         default: Some("127.0.0.1:4900"),
+        is_inherited: false,
         doc: "address of the HTTP API and the console",
     },
     Key {
@@ -158,6 +178,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "token_file",
         kind: Kind::Path,
         default: None,
+        is_inherited: false,
         doc: "file whose first line is the admin token, reloaded on change; required unless \
               http.bind is a loopback address",
     },
@@ -166,6 +187,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "loopback",
         kind: Kind::Choice(&["auto", "open", "token"]),
         default: Some("auto"),
+        is_inherited: true,
         doc: "whether loopback clients need the token: open (no), token (yes) or auto (once any \
               member is not on loopback)",
     },
@@ -174,6 +196,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "connections_max",
         kind: Kind::Count { min: 1, max: 1_000_000 },
         default: Some("1024"),
+        is_inherited: false,
         doc: "maximum open HTTP connections; further clients get 503, except for health checks \
               (default is an estimate)",
     },
@@ -182,6 +205,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "streams_max",
         kind: Kind::Count { min: 1, max: 1_000_000 },
         default: Some("256"),
+        is_inherited: false,
         doc: "maximum open event streams; keep it below http.connections_max (default is an \
               estimate)",
     },
@@ -190,6 +214,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "head_timeout",
         kind: Kind::Duration { min: Duration::from_millis(100), max: Duration::from_secs(3600) },
         default: Some("60s"),
+        is_inherited: false,
         doc: "time to send the headers of a request; an idle connection is closed after it",
     },
     Key {
@@ -197,6 +222,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "body_timeout",
         kind: Kind::Duration { min: Duration::from_millis(100), max: Duration::from_secs(3600) },
         default: Some("30s"),
+        is_inherited: false,
         doc: "time to send a request body that is not streamed line by line",
     },
     Key {
@@ -207,6 +233,7 @@ pub(super) const KEYS: &[Key] = &[
             max: Duration::from_secs(365 * 86_400),
         },
         default: Some("30s"),
+        is_inherited: true,
         doc: "time for which a node that cannot receive revocations still accepts issued tokens",
     },
     Key {
@@ -214,6 +241,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "requests_per_second",
         kind: Kind::Count { min: 0, max: 10_000_000 },
         default: Some("0"),
+        is_inherited: false,
         doc: "rate of requests above which clients get 503, except for monitoring and \
               administration; 0 for no limit",
     },
@@ -222,6 +250,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "stream_writes_per_second",
         kind: Kind::Count { min: 100, max: 10_000_000 },
         default: Some("30000"),
+        is_inherited: false,
         doc: "rate of writes to all event streams above which events are sent in batches; a lower \
               rate saves processor time and adds delay",
     },
@@ -230,6 +259,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "tls",
         kind: Kind::Switch,
         default: Some("false"),
+        is_inherited: true,
         doc: "whether the API and console use HTTPS, with HTTP/2; the certificate is tls.cert unless \
               http.tls_cert is set",
     },
@@ -238,6 +268,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "tls_cert",
         kind: Kind::Path,
         default: None,
+        is_inherited: false,
         doc: "PEM certificate for HTTPS, with its intermediate certificates; reloaded when it changes",
     },
     Key {
@@ -245,6 +276,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "tls_key",
         kind: Kind::Path,
         default: None,
+        is_inherited: false,
         doc: "PEM private key of http.tls_cert",
     },
     Key {
@@ -252,6 +284,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "url",
         kind: Kind::Text,
         default: None,
+        is_inherited: false,
         doc: "URL at which clients reach this node, announced to all members; set it to a name in \
               the HTTPS certificate; the IP address and port if unset",
     },
@@ -260,6 +293,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "issuer",
         kind: Kind::Text,
         default: None,
+        is_inherited: true,
         doc: "URL of the OpenID Connect provider whose JWTs the HTTP API accepts; must equal iss",
     },
     Key {
@@ -267,6 +301,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "audience",
         kind: Kind::Text,
         default: None,
+        is_inherited: true,
         doc: "value that the claim aud must have; required with oidc.issuer",
     },
     Key {
@@ -274,6 +309,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "keys_url",
         kind: Kind::Text,
         default: None,
+        is_inherited: true,
         doc: "URL of the provider's key set; by default, jwks_uri of its discovery document",
     },
     Key {
@@ -281,6 +317,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "ca_file",
         kind: Kind::Path,
         default: None,
+        is_inherited: true,
         doc: "PEM certificates that the provider's HTTPS must chain to; by default, the system's",
     },
     Key {
@@ -288,6 +325,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "keys_file",
         kind: Kind::Path,
         default: None,
+        is_inherited: false,
         doc: "file with the provider's key set, for a node that cannot reach the provider",
     },
     Key {
@@ -295,6 +333,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "token_file",
         kind: Kind::Path,
         default: None,
+        is_inherited: false,
         doc: "file with the bearer token that the provider needs for its keys, as Kubernetes does",
     },
     Key {
@@ -302,6 +341,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "roles_claim",
         kind: Kind::Text,
         default: Some("roles"),
+        is_inherited: true,
         doc: "claim that selects the role: a name, or a path such as realm_access.roles",
     },
     Key {
@@ -309,6 +349,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "read",
         kind: Kind::List,
         default: None,
+        is_inherited: true,
         doc: "values of oidc.roles_claim that give the role read",
     },
     Key {
@@ -316,6 +357,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "operate",
         kind: Kind::List,
         default: None,
+        is_inherited: true,
         doc: "values of oidc.roles_claim that give the role operate",
     },
     Key {
@@ -323,6 +365,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "administer",
         kind: Kind::List,
         default: None,
+        is_inherited: true,
         doc: "values of oidc.roles_claim that give the role administer",
     },
     Key {
@@ -330,6 +373,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "ca",
         kind: Kind::Path,
         default: None,
+        is_inherited: false,
         doc: "PEM certificate of the CA that signed all node certificates",
     },
     Key {
@@ -337,6 +381,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "cert",
         kind: Kind::Path,
         default: None,
+        is_inherited: false,
         doc: "PEM certificate of this node",
     },
     Key {
@@ -344,6 +389,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "key",
         kind: Kind::Path,
         default: None,
+        is_inherited: false,
         doc: "PEM private key of this node",
     },
     Key {
@@ -351,6 +397,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "ca_dir",
         kind: Kind::Path,
         default: None,
+        is_inherited: false,
         doc: "directory with ca.pem and ca.key; if set, this node issues certificates to `purlin join`",
     },
     Key {
@@ -358,6 +405,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "crl",
         kind: Kind::Path,
         default: None,
+        is_inherited: false,
         doc: "watched PEM file of revocation lists, which this node passes on to all others; if \
               unset, crl.pem beside tls.ca, which need not exist",
     },
@@ -366,6 +414,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "key_file",
         kind: Kind::Path,
         default: None,
+        is_inherited: false,
         doc: "file with one hexadecimal key per line; the first is used for sending, all are \
               accepted",
     },
@@ -374,6 +423,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "message_bytes_max",
         kind: Kind::Bytes { min: KIB, max: 64 * MIB },
         default: Some("1MiB"),
+        is_inherited: true,
         doc: "maximum size of a published message or a call payload; at most a quarter of \
               limits.backlog_bytes_max (default is an estimate)",
     },
@@ -383,6 +433,7 @@ pub(super) const KEYS: &[Key] = &[
         // The peer handshake requires these bounds.
         kind: Kind::Bytes { min: 16 * KIB, max: 16 * MIB },
         default: Some("256KiB"),
+        is_inherited: true,
         doc: "maximum frame size; larger messages are fragmented so that they do not delay small \
               messages (default is an estimate)",
     },
@@ -391,6 +442,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "backlog_bytes_max",
         kind: Kind::Bytes { min: MIB, max: 1024 * MIB },
         default: Some("16MiB"),
+        is_inherited: true,
         doc: "maximum bytes queued per connection; further sends return Full. A value below the \
               default has no effect: lower limits.credit_bytes instead",
     },
@@ -399,6 +451,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "credit_bytes",
         kind: Kind::Bytes { min: 64 * KIB, max: 1024 * MIB },
         default: Some("8MiB"),
+        is_inherited: true,
         doc: "flow-control window: maximum unconsumed bytes per connection (default is an \
               estimate)",
     },
@@ -407,6 +460,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "peers_max",
         kind: Kind::Count { min: 1, max: 65_536 },
         default: Some("4096"),
+        is_inherited: true,
         doc: "maximum peers, connected or not; further peers are refused",
     },
     Key {
@@ -414,6 +468,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "processes_max",
         kind: Kind::Count { min: 1, max: 100_000_000 },
         default: Some("1000000"),
+        is_inherited: true,
         doc: "maximum live processes; an idle process uses about 2 KB",
     },
     Key {
@@ -421,6 +476,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "level",
         kind: Kind::LogFilter,
         default: Some("info"),
+        is_inherited: false,
         doc: "off, error, warn, info, debug or trace, or a filter with per-module levels: \
               info,purlin_net=debug",
     },
@@ -429,6 +485,7 @@ pub(super) const KEYS: &[Key] = &[
         name: "format",
         kind: Kind::Choice(&["text", "json"]),
         default: Some("text"),
+        is_inherited: false,
         doc: "text for readable lines, json for one object per line",
     },
 ];

@@ -1,8 +1,8 @@
 //! Name servers that give wrong answers.
 
 use purlin_core::ClusterName;
+use purlin_fixtures::{TIMEOUT, transport, transport_config, until_async};
 use purlin_net::Transport;
-use purlin_testkit::{TIMEOUT, transport, transport_config, until_async};
 
 use super::*;
 use crate::{Cluster, ClusterConfig, Meta, discovery::Combined};

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use purlin::beam::{Atom, Beam, BeamError, Charlist, Term};
+use purlin_beam::{Atom, Beam, BeamError, Charlist, Term};
 
 use super::super::now;
 

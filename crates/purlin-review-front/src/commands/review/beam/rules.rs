@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use purlin::review::Outcome;
+use purlin_review::Outcome;
 
 use super::{
     Reading,
