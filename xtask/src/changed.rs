@@ -5,18 +5,19 @@
 //! they run only the tests that the affected crates' guarantees name, and those named after a crate.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::process::Command;
 
 use cargo_metadata::{DependencyKind, Package};
 
 use crate::checkout::{Checkout, Failure, capture};
-use crate::guarantees;
+use crate::{docs, guarantees};
 
 const NODE: &str = "purlin";
 /// These take seconds.
 const STEPS_ALWAYS: &[&str] = &["fmt", "layers", "unused", "repeats", "docs-check", "scripts"];
-const STEPS_FOR_CODE: &[&str] = &["tests", "doc-tests", "clippy", "rustdoc"];
-const STEPS_FOR_MANIFESTS: &[&str] = &["deny", "package", "features"];
+const STEPS_FOR_CODE: &[&str] = &["tests", "doc-tests", "clippy", "signatures"];
+const STEPS_FOR_MANIFESTS: &[&str] = &["deny", "package", "features", "all-features"];
 
 /// What reads the files outside the crates. A change of any other such file selects everything.
 struct Readers {
@@ -52,6 +53,8 @@ pub(crate) struct Selection {
     pub(crate) crates: BTreeSet<String>,
     /// The other crates run the tests whose name contains one of these.
     pub(crate) tests: BTreeSet<String>,
+    /// The crates whose tests are built, because they have a selected test or scenario.
+    pub(crate) built: BTreeSet<String>,
     /// The simulator's scenarios, or `None` for all.
     pub(crate) scenarios: Option<BTreeSet<String>>,
 }
@@ -81,13 +84,8 @@ fn select(checkout: &Checkout, files: &[&str]) -> Result<Option<Selection>, Fail
     let mut changed = BTreeSet::new();
     selection.steps.extend(STEPS_ALWAYS);
     for file in files {
-        let path = checkout.root.join(file);
-        let contains =
-            |it: &&&Package| it.manifest_path.parent().is_some_and(|dir| path.starts_with(dir));
         let reads = |it: &&Readers| it.files.iter().any(|prefix| file.starts_with(prefix));
-        // A crate can lie in the folder of another.
-        let owner =
-            packages.iter().filter(contains).max_by_key(|it| it.manifest_path.as_str().len());
+        let owner = owner(&packages, &checkout.root.join(file));
         // The tasks define every step.
         if let Some(package) = owner.filter(|it| it.name != "xtask") {
             changed.insert(package.name.as_str());
@@ -95,7 +93,7 @@ fn select(checkout: &Checkout, files: &[&str]) -> Result<Option<Selection>, Fail
             if file.ends_with("Cargo.toml") {
                 selection.steps.extend(STEPS_FOR_MANIFESTS);
             } else if package.name == NODE || package.name == "purlin-server" {
-                selection.steps.insert("features");
+                selection.steps.extend(["features", "all-features"]);
             }
         } else if let Some(readers) = READERS.iter().find(reads) {
             selection.steps.extend(readers.steps);
@@ -129,7 +127,40 @@ fn select(checkout: &Checkout, files: &[&str]) -> Result<Option<Selection>, Fail
     // These tests read the source and the generated pages of every crate.
     selection.crates.insert("xtask".to_owned());
     selection.tests.insert("reference::".to_owned());
+    selection.built = with_selected_tests(checkout, &selection)?;
     Ok(Some(selection))
+}
+
+/// Returns the crates that have a selected test or scenario.
+fn with_selected_tests(
+    checkout: &Checkout,
+    selection: &Selection,
+) -> Result<BTreeSet<String>, Failure> {
+    let mut built = selection.crates.clone();
+    built.extend(selection.steps.contains("sim").then(|| "purlin-sim".to_owned()));
+    let packages = checkout.metadata.workspace_packages();
+    for (file, tests) in docs::tests_by_file(&checkout.root)? {
+        let Some(package) = owner(&packages, &checkout.root.join(&file)) else { continue };
+        let path = checkout.root.join(&file).with_extension("");
+        let folder = package.manifest_path.parent().expect("a manifest has a folder");
+        let module =
+            path.strip_prefix(folder).unwrap_or(&path).to_string_lossy().replace('/', "::");
+        let is_selected = |test: &String| {
+            let name = format!("{module}::tests::{test}");
+            selection.tests.iter().any(|part| name.contains(part))
+        };
+        if tests.iter().any(is_selected) {
+            built.insert(package.name.to_string());
+        }
+    }
+    Ok(built)
+}
+
+/// Returns the crate that contains the file at `path`. A crate can lie in the folder of another.
+fn owner<'a>(packages: &[&'a Package], path: &Path) -> Option<&'a Package> {
+    let contains =
+        |it: &&Package| it.manifest_path.parent().is_some_and(|dir| path.starts_with(dir));
+    packages.iter().copied().filter(contains).max_by_key(|it| it.manifest_path.as_str().len())
 }
 
 /// Returns the crates that run all their tests.
@@ -182,6 +213,32 @@ mod tests {
         assert!(selection.tests.iter().any(|test| test.starts_with("a_")));
         assert!(selection.scenarios.unwrap().iter().any(|name| name.starts_with("work")));
         assert!(selection.steps.contains("clippy") && !selection.steps.contains("features"));
+    }
+
+    #[test]
+    fn a_capability_does_not_build_the_tests_of_other_fronts() {
+        let built = selected("crates/purlin-tables/src/lib.rs").unwrap().built;
+        assert!(built.contains("purlin-tables-front") && built.contains("purlin"), "{built:?}");
+        assert!(
+            !built.contains("purlin-flags-front") && !built.contains("purlin-net"),
+            "{built:?}"
+        );
+    }
+
+    /// Lists each crate that these arguments of cargo select for tests, with its features.
+    fn resolved(arguments: impl Iterator<Item = String>) -> BTreeSet<String> {
+        let mut tree = Checkout::find().unwrap().cargo();
+        tree.args(["tree", "--locked", "--all-features", "--prefix=none", "--format={p} {f}"]);
+        let text = capture(tree.args(arguments)).unwrap();
+        text.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+    }
+
+    #[test]
+    fn a_selection_reuses_the_build_of_the_workspace() {
+        let all = resolved(["--workspace", "--exclude=bench"].map(str::to_owned).into_iter());
+        let built = selected("crates/purlin-tables/src/lib.rs").unwrap().built;
+        let others = &resolved(crate::checkout::selecting(&built)) - &all;
+        assert!(others.is_empty(), "enable the missing features in xtask/indirect: {others:#?}");
     }
 
     #[test]

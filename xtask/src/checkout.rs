@@ -1,5 +1,6 @@
 //! The working copy: its location, its cargo metadata, and helpers that run commands.
 
+use std::collections::BTreeSet;
 use std::env;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -113,11 +114,27 @@ impl Checkout {
         command
     }
 
+    /// As [`Checkout::cargo_test`], but only for `packages`.
+    ///
+    /// Cargo also gets the package of the binary, which needs every crate with all its features, and
+    /// the package that enables the remaining features. It can then reuse a build of the workspace.
+    pub(crate) fn cargo_test_of(&self, packages: &BTreeSet<String>) -> Command {
+        let mut command = self.cargo();
+        command.args(["test", "--all-features", "--locked"]).args(selecting(packages));
+        command
+    }
+
     /// Reads a file, given its path relative to the repository's root.
     pub(crate) fn read(&self, path: &str) -> Result<String, Failure> {
         std::fs::read_to_string(self.root.join(path))
             .map_err(|error| Failure(format!("cannot read {path}: {error}")))
     }
+}
+
+/// Returns cargo's arguments that select `packages` with the features of the whole workspace.
+pub(crate) fn selecting(packages: &BTreeSet<String>) -> impl Iterator<Item = String> {
+    let all = packages.iter().map(String::as_str).filter(|name| *name != "bench");
+    all.chain(["purlin-cli", crate::features::INDIRECT]).map(|name| format!("--package={name}"))
 }
 
 /// Runs `command` with inherited standard streams, and fails unless it exits with 0.

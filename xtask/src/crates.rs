@@ -121,7 +121,7 @@ fn without_paths(manifest: &str) -> String {
     first.chain(parts.map(|part| part.split_once("\", ").map_or(part, |(_, rest)| rest))).collect()
 }
 
-fn published(checkout: &Checkout) -> impl Iterator<Item = &Package> {
+pub(crate) fn published(checkout: &Checkout) -> impl Iterator<Item = &Package> {
     let is_published = |it: &&Package| it.publish.as_ref().is_none_or(|to| !to.is_empty());
     checkout.metadata.workspace_packages().into_iter().filter(is_published)
 }

@@ -5,6 +5,7 @@
 
 mod check;
 mod clean_root;
+mod code_bytes;
 mod deb;
 mod notices;
 mod tree;
@@ -68,6 +69,7 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure>
         }
     };
     let release = Release::new(checkout, &binary, 6)?;
+    code_bytes::print(checkout, &binary)?;
     let packages = package(&release, &checkout.target().join("dist"))?;
     let sums = packages.dir.join("SHA256SUMS");
     for file in [&packages.archive].into_iter().chain(&packages.deb).chain([&sums]) {

@@ -112,12 +112,19 @@ fn is_test_name(span: &str) -> bool {
 
 /// Maps the name of each test function to its file, relative to `root`.
 pub(crate) fn tests_in_tree(root: &Path) -> Result<BTreeMap<String, PathBuf>, Failure> {
-    let mut names = BTreeMap::new();
-    for file in sources(root)? {
-        let path = file.strip_prefix(root).unwrap_or(&file);
-        names.extend(tests_in(&read(&file)?).into_iter().map(|name| (name, path.to_owned())));
-    }
-    Ok(names)
+    let files = tests_by_file(root)?.into_iter();
+    Ok(files
+        .flat_map(|(path, names)| names.into_iter().map(move |name| (name, path.clone())))
+        .collect())
+}
+
+/// Lists each Rust file, relative to `root`, with the names of its test functions.
+pub(crate) fn tests_by_file(root: &Path) -> Result<Vec<(PathBuf, Vec<String>)>, Failure> {
+    let with_tests = |file: PathBuf| {
+        let tests = Vec::from_iter(tests_in(&read(&file)?));
+        Ok((file.strip_prefix(root).unwrap_or(&file).to_owned(), tests))
+    };
+    sources(root)?.into_iter().map(with_tests).collect()
 }
 
 /// All Rust files of the workspace.

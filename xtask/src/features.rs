@@ -8,9 +8,6 @@ use crate::checkout::{Checkout, Failure, capture, run as execute};
 /// Feature selections, each with the most crates that it may compile.
 const CRATES_MAX: &[(&str, usize)] = &[("", 60), ("cluster,pubsub", 120)];
 
-/// Selections of `purlin-server`. With the build of all features, they compile each `cfg` both ways.
-const SERVER: &[&str] = &["", "coordination,supervisor"];
-
 /// Features of `purlin` that only add connectors, which share no code. They are linted in one selection.
 const CONNECTORS: &str = "nats,pipelines-testing,rabbitmq";
 /// Features that compile C libraries. Only the build of all features does that, because each other
@@ -21,8 +18,8 @@ const NATIVE: &[&str] = &["kafka", "kafka-tls"];
 /// code.
 pub(crate) const INDIRECT: &str = "indirect";
 
-/// Fails if a selection exceeds its number of crates, or if a feature does not compile alone.
-pub(crate) fn run(checkout: &Checkout) -> Result<(), Failure> {
+/// Fails if one of the smallest selections exceeds its number of crates, or does not compile.
+pub(crate) fn smallest(checkout: &Checkout) -> Result<(), Failure> {
     for &(features, limit) in CRATES_MAX {
         let count = crate_count(checkout, features)?;
         println!("features [{features}] compile {count} crates (limit {limit})");
@@ -30,16 +27,23 @@ pub(crate) fn run(checkout: &Checkout) -> Result<(), Failure> {
             return Err(Failure(format!("features [{features}] exceed {limit} crates")));
         }
     }
+    lint(checkout, "purlin", "")?;
+    lint(checkout, "purlin-server", "")
+}
+
+/// Fails if a feature does not compile alone.
+pub(crate) fn each(checkout: &Checkout) -> Result<(), Failure> {
     let packages = checkout.metadata.workspace_packages();
     let purlin = packages.iter().find(|package| package.name.as_str() == "purlin");
     let features = purlin.expect("the workspace contains purlin").features.keys();
     let is_alone = |name: &&str| {
         *name != "default" && !NATIVE.contains(name) && !CONNECTORS.split(',').any(|it| it == *name)
     };
-    for feature in features.map(String::as_str).filter(is_alone).chain([CONNECTORS, ""]) {
+    for feature in features.map(String::as_str).filter(is_alone).chain([CONNECTORS]) {
         lint(checkout, "purlin", feature)?;
     }
-    SERVER.iter().try_for_each(|features| lint(checkout, "purlin-server", features))
+    // With the smallest server and the build of all features, this compiles each `cfg` both ways.
+    lint(checkout, "purlin-server", "coordination,supervisor")
 }
 
 fn lint(checkout: &Checkout, package: &str, features: &str) -> Result<(), Failure> {

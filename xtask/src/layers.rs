@@ -90,12 +90,13 @@ pub(crate) fn violations(metadata: &Metadata) -> Vec<String> {
         }
     }
     broken.extend(node_in_client(metadata));
+    broken.extend(node_in_lower_tests(metadata));
     broken.sort();
     broken
 }
 
-/// Reports if `purlin-client` compiles the node. Its layer allows that, because it is above
-/// `purlin-api`, whose feature `node` needs the node.
+/// Reports if `purlin-client` compiles a part of the node. Its layer allows that, because it is above
+/// `purlin-api`, whose feature `node` needs the host.
 fn node_in_client(metadata: &Metadata) -> Option<String> {
     let packages = metadata.workspace_packages();
     let mut names = vec!["purlin-client"];
@@ -113,6 +114,28 @@ fn node_in_client(metadata: &Metadata) -> Option<String> {
         }
     }
     None
+}
+
+/// Reports each crate below the node whose tests depend on a test crate that contains the node. A change
+/// of any capability would rebuild them.
+fn node_in_lower_tests(metadata: &Metadata) -> Vec<String> {
+    let packages = metadata.workspace_packages();
+    let find = |name: &str| packages.iter().find(|package| package.name.as_str() == name);
+    let Some(Ok(Position::Layer(node))) = find("purlin").map(|it| position(it)) else {
+        return Vec::new();
+    };
+    let has_node = |name: &str| {
+        find(name).is_some_and(|it| it.dependencies.iter().any(|it| it.name == "purlin"))
+    };
+    let lower = packages
+        .iter()
+        .filter(|it| matches!(position(it), Ok(Position::Layer(layer)) if layer < node));
+    let edges =
+        lower.flat_map(|from| from.dependencies.iter().map(move |to| (&from.name, &to.name)));
+    let broken = edges.filter(|(_, to)| has_node(to));
+    broken
+        .map(|(from, to)| format!("{from} -> {to}: a crate below the node must not compile it"))
+        .collect()
 }
 
 /// Returns the reason if this dependency is forbidden.
@@ -250,6 +273,19 @@ mod tests {
         let broken = violations(&metadata);
         assert_eq!(broken.len(), 1);
         assert!(broken[0].starts_with("stray declares no position"), "{broken:?}");
+    }
+
+    #[test]
+    fn a_test_crate_may_not_bring_the_node_into_a_lower_crate() {
+        let metadata = workspace(&[
+            ("purlin", json!({ "layer": 2 }), &[("testkit", Some("dev"))]),
+            ("testkit", json!({ "role": "tests" }), &[("purlin", None)]),
+            ("net", json!({ "layer": 1 }), &[("testkit", Some("dev"))]),
+        ]);
+        assert_eq!(
+            violations(&metadata),
+            ["net -> testkit: a crate below the node must not compile it"]
+        );
     }
 
     #[test]

@@ -1,6 +1,6 @@
-//! Lints the code outside the cargo workspace: scripts, and the Rust baselines of the benchmarks.
+//! The lints: of the workspace, of scripts, and of the Rust baselines of the benchmarks.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::checkout::{Checkout, Failure, run as execute};
@@ -9,6 +9,46 @@ use crate::docs::files_below;
 /// The packages of conda-forge. A new version may add lints, so update them by hand.
 pub(crate) const SCRIPT_LINTERS: &str = "biome=2.4.10 ruff=0.16.9";
 const SCRIPT_FOLDERS: [&str; 4] = ["bench", "clients", "crates", "examples"];
+
+/// Checks the format of the workspace.
+pub(crate) fn fmt(checkout: &Checkout) -> Result<(), Failure> {
+    execute(checkout.cargo().args(["fmt", "--all", "--check"]))
+}
+
+/// Lints the workspace, with its tests.
+pub(crate) fn clippy(checkout: &Checkout) -> Result<(), Failure> {
+    execute(checkout.cargo().args([
+        "clippy",
+        "--workspace",
+        "--all-features",
+        "--all-targets",
+        "--locked",
+        "--keep-going",
+        "--",
+        "-D",
+        "warnings",
+    ]))
+}
+
+/// Checks the doc comments, and writes the JSON of each crate to `target/doc`.
+pub(crate) fn rustdoc(checkout: &Checkout) -> Result<(), Failure> {
+    let mut command = checkout.cargo();
+    // `--lib`: the binary and the library are both named purlin, so their pages would collide.
+    command.args(["doc", "--workspace", "--all-features", "--no-deps", "--lib"]);
+    // Module docs link to private modules. In the public docs these links become plain text.
+    command.env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links");
+    command.env("RUSTDOC", checkout.root.join("xtask/rustdoc"));
+    // Rustdoc needs every crate checked. Cargo reuses the results of the step `clippy` if the
+    // features and the compiler are the same: `--examples` adds the features of dev-dependencies,
+    // and `cargo clippy` sets these two variables. A mismatch costs only time.
+    let cargo = PathBuf::from(std::env::var_os("CARGO").unwrap_or_default());
+    let clippy = cargo.with_file_name("clippy-driver");
+    if clippy.is_file() {
+        command.env("RUSTC_WORKSPACE_WRAPPER", clippy);
+        command.env("CLIPPY_ARGS", "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__");
+    }
+    execute(command.args(["--examples", "--locked", "--keep-going"]))
+}
 
 /// Lints JavaScript, TypeScript and Python with the linters in the folder `programs`.
 pub(crate) fn scripts(checkout: &Checkout, programs: &Path) -> Result<(), Failure> {

@@ -2,9 +2,9 @@
 //!
 //! Read in this order: [`checkout`] locates the workspace and runs commands. [`suite`] implements
 //! `cargo xtask test`. The other modules are its steps ([`needs`], [`layers`], [`unused`],
-//! [`docs`], [`features`], [`crates`], [`linters`], [`test_binaries`], [`tools`]), its rules
-//! ([`changed`], [`flaky`], [`timeout`]) and the long-running tasks ([`bench`], [`dist`], [`fuzz`],
-//! [`sim`]).
+//! [`docs`], [`features`], [`crates`], [`lints`], [`signatures`], [`test_binaries`], [`tools`]), its
+//! rules ([`changed`], [`passes`], [`flaky`], [`timeout`]) and the long-running tasks ([`bench`],
+//! [`dist`], [`fuzz`], [`sim`]).
 #![expect(clippy::print_stdout, reason = "tasks print their results")]
 
 mod bench;
@@ -23,13 +23,15 @@ mod guarantees;
 #[cfg(test)]
 mod independence;
 mod layers;
-mod linters;
+mod lints;
 mod markdown;
 mod namespaces;
 mod needs;
 mod packages;
+mod passes;
 mod projects;
 mod released;
+mod signatures;
 mod sim;
 mod suite;
 mod test_binaries;
@@ -42,6 +44,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 use checkout::{Checkout, Failure};
+use suite::SlowChecks;
 
 /// Project tasks of Purlin.
 #[derive(Debug, Parser)]
@@ -53,8 +56,14 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Task {
-    /// Installs what the tests need, then runs every check; stops at the first that fails.
+    /// Installs what the tests need, then runs the checks; stops at the first that fails.
+    ///
+    /// A slow check is skipped while its inputs equal those of its pass in xtask/passes.toml.
     Test(suite::Options),
+    /// Runs the checks of `test`, and skips none of the slow ones.
+    ReleaseCheck(suite::Options),
+    /// Adds the present public items to those that later releases must keep. Run it for a release.
+    Freeze(signatures::Options),
     /// Builds purlin and the benchmarks in release mode, and compares the results with targets and
     /// other systems.
     Bench(bench::Options),
@@ -89,7 +98,9 @@ fn main() -> ExitCode {
 fn run(task: Task) -> Result<(), Failure> {
     let checkout = Checkout::find()?;
     match task {
-        Task::Test(options) => suite::run(&checkout, &options),
+        Task::Test(options) => suite::run(&checkout, &options, SlowChecks::IfChanged),
+        Task::ReleaseCheck(options) => suite::run(&checkout, &options, SlowChecks::Always),
+        Task::Freeze(options) => signatures::freeze(&checkout.with_system_openssl(), &options),
         Task::Bench(options) => bench::run(&checkout, &options),
         Task::Dist(options) => dist::run(&checkout, &options),
         Task::Layers => layers::run(&checkout),

@@ -110,6 +110,8 @@ const NEEDS: &[Need] = &[
     },
 ];
 
+/// The name of the check with [`OTP_RELEASES`].
+const OTP: &str = "otp-releases";
 /// The releases of Erlang that are tested beside Debian's. They stay off the `PATH`.
 const OTP_RELEASES: [&str; 3] =
     ["erlang=27.3.4 elixir=1.18.4", "erlang=28.5 elixir=1.19.5", "erlang=29.0.1 elixir=1.19.5"];
@@ -123,14 +125,14 @@ pub(crate) struct Installed {
     pub(crate) skipped: Vec<(String, String)>,
 }
 
-/// Installs what is missing, as far as this machine allows.
-pub(crate) fn install(checkout: &Checkout) -> Installed {
+/// Installs what is missing, as far as this machine allows, except what only the checks `unchanged` need.
+pub(crate) fn install(checkout: &Checkout, unchanged: &[&str]) -> Installed {
     // One call of apt-get is faster than several. If it fails, the loop finds out what is missing.
     let all: Vec<Package> = NEEDS.iter().flat_map(|need| need.debian).copied().collect();
     drop(packages::ensure(&all));
     let mut installed = Installed::default();
     let mut path: Vec<_> = env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect();
-    for need in NEEDS {
+    for need in NEEDS.iter().filter(|need| !unchanged.contains(&need.name().as_str())) {
         let result = packages::ensure(need.debian).and_then(|()| {
             for package in need.conda {
                 path.push(tools::from_conda(checkout, package)?);
@@ -144,16 +146,14 @@ pub(crate) fn install(checkout: &Checkout) -> Installed {
             }
         }
     }
-    match OTP_RELEASES
-        .iter()
-        .map(|it| tools::from_conda(checkout, it))
-        .collect::<Result<Vec<_>, _>>()
-    {
+    let releases = if unchanged.contains(&OTP) { &[][..] } else { &OTP_RELEASES };
+    match releases.iter().map(|it| tools::from_conda(checkout, it)).collect::<Result<Vec<_>, _>>() {
+        Ok(folders) if folders.is_empty() => {}
         Ok(folders) => installed
             .environment
             .extend(env::join_paths(folders).map(|it| ("PURLIN_OTP_RELEASES", it))),
         Err(Failure(why)) => {
-            installed.skipped.push(("otp-releases".to_owned(), format!("OTP 27 to 29: {why}")))
+            installed.skipped.push((OTP.to_owned(), format!("OTP 27 to 29: {why}")))
         }
     }
     installed.environment.extend(env::join_paths(path).map(|path| ("PATH", path)));

@@ -1,11 +1,10 @@
-//! `cargo xtask test`: runs every check.
+//! `cargo xtask test` and `cargo xtask release-check`: run the checks.
 //!
 //! The steps run in three stages. Each stage has a foreground and a background list of steps, which
 //! run at the same time: downloads overlap with the build, and lints use the processor time that
 //! waiting tests leave.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard};
 use std::thread;
@@ -16,8 +15,10 @@ use clap::Args;
 use crate::changed::{self, Selection};
 use crate::checkout::{Checkout, Failure, capture, run as execute};
 use crate::flaky::Policy;
+use crate::passes::{self, Passes};
 use crate::{
-    crates, docs, features, layers, linters, needs, packages, sim, test_binaries, tools, unused,
+    crates, docs, features, layers, lints, needs, packages, signatures, sim, test_binaries, tools,
+    unused,
 };
 
 /// The steps to run.
@@ -44,6 +45,14 @@ pub(crate) struct Options {
     allow_unchecked: Vec<String>,
 }
 
+/// When the checks of [`passes::SLOW`] run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SlowChecks {
+    /// If their inputs differ from those of their recorded pass, or `--only` names them.
+    IfChanged,
+    Always,
+}
+
 /// A step of the suite: its command-line name, description and function.
 struct Step {
     name: &'static str,
@@ -60,7 +69,7 @@ struct Stage {
 const STAGES: &[Stage] = &[
     Stage {
         foreground: &[
-            Step { name: "fmt", does: "formatting", run: fmt },
+            Step { name: "fmt", does: "formatting", run: |it, _| lints::fmt(it) },
             Step { name: "layers", does: "dependencies of crates", run: |it, _| layers::run(it) },
             Step { name: "unused", does: "unused dependencies", run: |it, _| unused::run(it) },
             Step {
@@ -105,11 +114,25 @@ const STAGES: &[Stage] = &[
         background: &[
             Step {
                 name: "features",
-                does: "each feature of purlin alone, and its number of crates",
-                run: |it, _| features::run(it),
+                does: "the smallest selections of features, and their numbers of crates",
+                run: |it, _| features::smallest(it),
             },
-            Step { name: "clippy", does: "lints, warnings are errors", run: clippy },
-            Step { name: "rustdoc", does: "doc comments and their links", run: rustdoc },
+            Step {
+                name: "all-features",
+                does: "each feature of purlin alone",
+                run: |it, _| features::each(it),
+            },
+            Step {
+                name: "clippy",
+                does: "lints, warnings are errors",
+                run: |it, _| lints::clippy(it),
+            },
+            Step {
+                name: "rustdoc",
+                does: "doc comments and their links",
+                run: |it, _| lints::rustdoc(it),
+            },
+            Step { name: "signatures", does: "released public items", run: released_signatures },
             Step {
                 name: "package",
                 does: "the crates and the example capability compile from the packages",
@@ -118,7 +141,7 @@ const STAGES: &[Stage] = &[
             Step {
                 name: "baselines",
                 does: "format and lints of the stand-alone packages in bench",
-                run: |it, _| linters::baselines(it),
+                run: |it, _| lints::baselines(it),
             },
         ],
     },
@@ -137,6 +160,7 @@ const PREREQUISITES: &[(&str, &str)] = &[
     ("sim", "build"),
     ("dist", "build"),
     ("projects", "build"),
+    ("signatures", "rustdoc"),
 ];
 
 /// The state of one run.
@@ -145,6 +169,8 @@ struct Suite<'a> {
     options: &'a Options,
     /// What `--changed` has selected, unless that is everything.
     selection: Option<Selection>,
+    /// The slow checks that are skipped, because they have passed with the present inputs.
+    unchanged: Vec<&'static str>,
     log: Mutex<Log>,
 }
 
@@ -155,6 +181,8 @@ struct Log {
     programs: Vec<test_binaries::Program>,
     /// The variables to set for the tests.
     environment: Vec<(&'static str, OsString)>,
+    /// Whether every program that the tests need is installed.
+    has_all_servers: bool,
     /// Things that were not checked, each with its reason.
     skipped: Vec<String>,
     /// The tests that failed once and passed every repetition.
@@ -163,13 +191,15 @@ struct Log {
     test_times: Vec<(Duration, String)>,
     /// The duration and name of each step that ran.
     step_times: Vec<(Duration, &'static str)>,
+    /// The steps and groups of tests that ran in full and passed.
+    passed: Vec<&'static str>,
     failed_steps: Vec<&'static str>,
     failures: Vec<String>,
 }
 
 impl<'a> Suite<'a> {
     fn new(options: &'a Options, selection: Option<Selection>) -> Self {
-        Self { options, selection, log: Mutex::default() }
+        Self { options, selection, unchanged: Vec::new(), log: Mutex::default() }
     }
 
     fn log(&self) -> MutexGuard<'_, Log> {
@@ -183,6 +213,16 @@ impl<'a> Suite<'a> {
             None if self.options.only.is_empty() => step != ON_REQUEST,
             None => self.options.only.iter().any(|only| selects(only)),
         }
+    }
+
+    /// Leaves out each slow check that `has_passed`, unless `--only` names it.
+    fn leave_out(&mut self, has_passed: impl Fn(&str) -> bool) {
+        let would_run = |check: &&str| match step_names().contains(check) {
+            true => self.includes(check) && self.options.only.is_empty(),
+            false => self.includes("tests"),
+        };
+        let names = passes::SLOW.iter().map(|it| it.name);
+        self.unchanged = names.filter(would_run).filter(|check| has_passed(check)).collect();
     }
 
     /// Whether the failures so far allow `step` to start.
@@ -207,11 +247,17 @@ impl<'a> Suite<'a> {
     /// Runs the chosen steps in order, as far as failures allow.
     fn run_steps(&self, checkout: &Checkout, steps: &[Step]) {
         for step in steps.iter().filter(|it| self.includes(it.name) && self.may_start(it.name)) {
+            if self.unchanged.contains(&step.name) {
+                continue;
+            }
             println!("\n==> {}: {}", step.name, step.does);
-            let started = Instant::now();
+            let (started, unchecked) = (Instant::now(), self.log().skipped.len());
             let outcome = (step.run)(checkout, self);
             let mut log = self.log();
             log.step_times.push((started.elapsed(), step.name));
+            if outcome.is_ok() && log.skipped.len() == unchecked {
+                log.passed.push(step.name);
+            }
             if let Err(Failure(why)) = outcome {
                 println!("\n==> {} FAILED", step.name);
                 log.failed_steps.push(step.name);
@@ -228,9 +274,13 @@ fn step_names() -> Vec<&'static str> {
 
 /// Runs the chosen steps. After a failure, running steps finish, and others start only with
 /// `--keep-going`.
-pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure> {
+pub(crate) fn run(checkout: &Checkout, options: &Options, slow: SlowChecks) -> Result<(), Failure> {
     let selection = options.changed.as_ref().map(|base| changed::since(checkout, base));
-    let suite = Suite::new(options, selection.transpose()?.flatten());
+    let mut suite = Suite::new(options, selection.transpose()?.flatten());
+    let passes = Passes::read(checkout);
+    if slow == SlowChecks::IfChanged {
+        suite.leave_out(|check| passes.has_passed(check));
+    }
     let started = Instant::now();
     if COMPILE_KAFKA.iter().any(|step| suite.includes(step)) {
         packages::install_for_build(&[packages::FOR_KAFKA, packages::OPENSSL].concat());
@@ -246,6 +296,17 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure>
     }
     let mut log = suite.log();
     summarize(&mut log, started.elapsed());
+    for check in &suite.unchanged {
+        println!(
+            "SKIPPED [{check}]: it has passed with these inputs; `cargo xtask release-check` runs it"
+        );
+    }
+    if passes.record(checkout, &log.passed)? {
+        println!(
+            "{} has new passes: commit it, so that other clones skip these checks",
+            passes::RECORD
+        );
+    }
     if log.failures.is_empty() { Ok(()) } else { Err(Failure(log.failures.join("\n"))) }
 }
 
@@ -272,7 +333,8 @@ fn summarize(log: &mut Log, total: Duration) {
 }
 
 fn packages(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
-    let installed = needs::install(checkout);
+    let installed = needs::install(checkout, &suite.unchanged);
+    suite.log().has_all_servers = installed.skipped.is_empty();
     for (name, why) in installed.skipped {
         suite.skip(&name, &why);
     }
@@ -281,35 +343,17 @@ fn packages(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
 }
 
 fn build(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
-    let mut programs = test_binaries::build(checkout)?;
-    if let Some(selection) = &suite.selection {
-        programs.iter_mut().for_each(|program| program.restrict(selection));
-    }
+    let mut programs = test_binaries::build(checkout, suite.selection.as_ref())?;
+    let unchanged = passes::SLOW.iter().filter(|it| suite.unchanged.contains(&it.name));
+    let skipped: Vec<_> = unchanged.flat_map(|it| it.tests).copied().collect();
+    programs.iter_mut().for_each(|program| program.skip(&skipped));
     suite.log().programs = programs;
     Ok(())
 }
 
-fn fmt(checkout: &Checkout, _: &Suite<'_>) -> Result<(), Failure> {
-    execute(checkout.cargo().args(["fmt", "--all", "--check"]))
-}
-
-fn clippy(checkout: &Checkout, _: &Suite<'_>) -> Result<(), Failure> {
-    execute(checkout.cargo().args([
-        "clippy",
-        "--workspace",
-        "--all-features",
-        "--all-targets",
-        "--locked",
-        "--keep-going",
-        "--",
-        "-D",
-        "warnings",
-    ]))
-}
-
 fn scripts(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
-    match tools::from_conda(checkout, linters::SCRIPT_LINTERS) {
-        Ok(programs) => linters::scripts(checkout, &programs),
+    match tools::from_conda(checkout, lints::SCRIPT_LINTERS) {
+        Ok(programs) => lints::scripts(checkout, &programs),
         Err(Failure(why)) => {
             suite.skip("scripts", &why);
             Ok(())
@@ -317,23 +361,12 @@ fn scripts(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
     }
 }
 
-fn rustdoc(checkout: &Checkout, _: &Suite<'_>) -> Result<(), Failure> {
-    let mut command = checkout.cargo();
-    // `--lib`: the binary and the library are both named purlin, so their pages would collide.
-    command.args(["doc", "--workspace", "--all-features", "--no-deps", "--lib"]);
-    // Module docs link to private modules. In the public docs these links become plain text.
-    command.env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links");
-    command.env("RUSTDOC", checkout.root.join("xtask/rustdoc"));
-    // Rustdoc needs every crate checked. Cargo reuses the results of the step `clippy` if the
-    // features and the compiler are the same: `--examples` adds the features of dev-dependencies,
-    // and `cargo clippy` sets these two variables. A mismatch costs only time.
-    let cargo = PathBuf::from(std::env::var_os("CARGO").unwrap_or_default());
-    let clippy = cargo.with_file_name("clippy-driver");
-    if clippy.is_file() {
-        command.env("RUSTC_WORKSPACE_WRAPPER", clippy);
-        command.env("CLIPPY_ARGS", "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__");
+fn released_signatures(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
+    match signatures::unsupported(checkout) {
+        Some(why) => suite.skip("signatures", &why),
+        None => signatures::check(checkout)?,
     }
-    execute(command.args(["--examples", "--locked", "--keep-going"]))
+    Ok(())
 }
 
 fn deny(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
@@ -368,8 +401,14 @@ fn tests(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
     let policy = Policy::read(checkout)?;
     let policy = (!suite.options.strict).then_some(&policy);
     let flaky = test_binaries::run(programs, &environment, &mut times, policy);
-    suite.log().test_times = times;
-    suite.log().flaky = flaky?;
+    let mut log = suite.log();
+    log.test_times = times;
+    log.flaky = flaky?;
+    // A test skips if its server is missing, so only a run with all servers is a pass.
+    if suite.selection.is_none() && log.has_all_servers {
+        let groups = passes::SLOW.iter().map(|it| it.name);
+        log.passed.extend(groups.filter(|name| !step_names().contains(name)));
+    }
     Ok(())
 }
 
@@ -377,8 +416,12 @@ fn dist(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
     crate::dist::check_debug_build(checkout, &mut |name, why| suite.skip(name, &why))
 }
 
-fn doc_tests(checkout: &Checkout, _: &Suite<'_>) -> Result<(), Failure> {
-    test_binaries::run_command("doc tests", checkout.cargo_test().args(["--no-fail-fast", "--doc"]))
+fn doc_tests(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
+    let mut cargo = suite
+        .selection
+        .as_ref()
+        .map_or_else(|| checkout.cargo_test(), |it| checkout.cargo_test_of(&it.built));
+    test_binaries::run_command("doc tests", cargo.args(["--no-fail-fast", "--doc"]))
 }
 
 fn simulate(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
@@ -428,6 +471,25 @@ mod tests {
         let mut steps = step_names();
         steps.retain(|step| !steps_of("xtask test").contains(step));
         assert_eq!(steps, ["bench-tests"]);
+    }
+
+    fn left_out(line: &str) -> Vec<&'static str> {
+        let options = options(line);
+        let mut suite = Suite::new(&options, None);
+        suite.leave_out(|_| true);
+        suite.unchanged
+    }
+
+    #[test]
+    fn tests_simulations_lints_and_signatures_run_whatever_has_passed() {
+        let mut steps = steps_of("xtask test");
+        steps.retain(|step| left_out("xtask test").contains(step));
+        assert_eq!(steps, ["dist", "projects", "all-features", "package", "baselines"]);
+    }
+
+    #[test]
+    fn a_slow_step_runs_if_it_is_named() {
+        assert_eq!(left_out("xtask test --only package"), [""; 0]);
     }
 
     #[test]

@@ -29,6 +29,8 @@ pub(crate) struct Program {
     version: String,
     /// Parts of the names of the tests to run. If empty, all tests run.
     filter: Vec<String>,
+    /// Parts of the names of the tests that do not run.
+    skipped: Vec<&'static str>,
 }
 
 impl Program {
@@ -45,14 +47,21 @@ impl Program {
             package: package.name.to_string(),
             version: package.version.to_string(),
             filter: Vec::new(),
+            skipped: Vec::new(),
         })
     }
 
     /// Leaves out the tests that are not in `selection`.
-    pub(crate) fn restrict(&mut self, selection: &Selection) {
+    fn restrict(&mut self, selection: &Selection) {
         if !selection.crates.contains(&self.package) {
             self.filter = selection.tests.iter().cloned().collect();
         }
+    }
+
+    /// Leaves out the tests whose program and part of a name are in `tests`.
+    pub(crate) fn skip(&mut self, tests: &[(&str, &'static str)]) {
+        let own = tests.iter().filter(|(program, _)| *program == self.title);
+        self.skipped = own.map(|(_, part)| *part).collect();
     }
 
     fn run(&self, environment: &[(&str, OsString)], filter: &[String]) -> std::io::Result<Ended> {
@@ -62,6 +71,7 @@ impl Program {
             // variable unlocks it at run time; compilation stays on stable Rust.
             .args(["-Zunstable-options", "--report-time"])
             .args(filter)
+            .args(self.skipped.iter().flat_map(|part| ["--skip", part]))
             .env("RUSTC_BOOTSTRAP", "1")
             .current_dir(&self.folder)
             .env("CARGO_MANIFEST_DIR", &self.folder)
@@ -162,10 +172,13 @@ pub(crate) fn run_command(title: &str, command: &mut Command) -> Result<(), Fail
     Err(Failure(format!("{title}: {}", timeout.as_deref().unwrap_or("see the failures above"))))
 }
 
-/// Builds the workspace's binaries and tests, and returns the test programs.
-pub(crate) fn build(checkout: &Checkout) -> Result<Vec<Program>, Failure> {
-    let mut cargo = checkout
-        .cargo_test()
+/// Builds the binaries and tests of `selection`, or else of the workspace, and returns the test programs.
+pub(crate) fn build(
+    checkout: &Checkout,
+    selection: Option<&Selection>,
+) -> Result<Vec<Program>, Failure> {
+    let mut cargo = selection
+        .map_or_else(|| checkout.cargo_test(), |it| checkout.cargo_test_of(&it.built))
         .args(["--no-run", "--tests"])
         .arg("--message-format=json-render-diagnostics")
         .stdout(Stdio::piped())
@@ -184,6 +197,9 @@ pub(crate) fn build(checkout: &Checkout) -> Result<Vec<Program>, Failure> {
     }
     if programs.is_empty() {
         return Err(Failure::new("cargo built no test program"));
+    }
+    if let Some(selection) = selection {
+        programs.iter_mut().for_each(|program| program.restrict(selection));
     }
     Ok(programs)
 }
@@ -244,6 +260,7 @@ mod tests {
             package: "a".to_owned(),
             version: String::new(),
             filter: Vec::new(),
+            skipped: Vec::new(),
         };
         let policy = Policy::read(&Checkout::find().unwrap()).unwrap();
         run(vec![program], &[], &mut Vec::new(), (!is_strict).then_some(&policy))
