@@ -126,8 +126,7 @@ impl Passes {
     /// Reads the record and the inputs. Outside a git repository, no check counts as passed.
     pub(crate) fn read(checkout: &Checkout) -> Self {
         let digests = SLOW.iter().map(|it| Some((it.name, it.digest(checkout).ok()?)));
-        let recorded = checkout.read(RECORD).ok().and_then(|text| toml::from_str(&text).ok());
-        Self { present: digests.flatten().collect(), recorded: recorded.unwrap_or_default() }
+        Self { present: digests.flatten().collect(), recorded: recorded(checkout) }
     }
 
     /// Whether `check` has passed with its present inputs.
@@ -137,10 +136,12 @@ impl Passes {
 
     /// Records a pass of each slow check in `checks`. Returns whether the file has changed.
     pub(crate) fn record(&self, checkout: &Checkout, checks: &[&str]) -> Result<bool, Failure> {
-        let mut recorded = self.recorded.clone();
+        // Another run may have recorded passes since this one began.
+        let before = recorded(checkout);
+        let mut recorded = before.clone();
         let passed = self.present.iter().filter(|(name, _)| checks.contains(name));
         recorded.extend(passed.map(|(name, digest)| ((*name).to_owned(), digest.clone())));
-        if recorded == self.recorded {
+        if recorded == before {
             return Ok(false);
         }
         let text = HEADER.to_owned() + &toml::to_string(&recorded).map_err(Failure::new)?;
@@ -148,6 +149,11 @@ impl Passes {
             .map_err(|error| Failure(format!("cannot write {RECORD}: {error}")))?;
         Ok(true)
     }
+}
+
+/// Reads the record. If it is missing or damaged, no check has passed.
+fn recorded(checkout: &Checkout) -> BTreeMap<String, String> {
+    checkout.read(RECORD).ok().and_then(|text| toml::from_str(&text).ok()).unwrap_or_default()
 }
 
 impl Slow {
