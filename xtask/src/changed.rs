@@ -81,7 +81,7 @@ pub(crate) fn since(checkout: &Checkout, base: &str) -> Result<Option<Selection>
 fn select(checkout: &Checkout, files: &[&str]) -> Result<Option<Selection>, Failure> {
     let packages = checkout.metadata.workspace_packages();
     let mut selection = Selection::default();
-    let mut changed = BTreeSet::new();
+    let (mut changed, mut are_all_in_crates) = (BTreeSet::new(), true);
     selection.steps.extend(STEPS_ALWAYS);
     for file in files {
         let reads = |it: &&Readers| it.files.iter().any(|prefix| file.starts_with(prefix));
@@ -96,6 +96,7 @@ fn select(checkout: &Checkout, files: &[&str]) -> Result<Option<Selection>, Fail
                 selection.steps.extend(["features", "all-features"]);
             }
         } else if let Some(readers) = READERS.iter().find(reads) {
+            are_all_in_crates = false;
             selection.steps.extend(readers.steps);
             selection.crates.extend(readers.crates.iter().map(|it| (*it).to_owned()));
             selection.tests.extend(readers.tests.iter().map(|it| (*it).to_owned()));
@@ -103,6 +104,10 @@ fn select(checkout: &Checkout, files: &[&str]) -> Result<Option<Selection>, Fail
             println!("{file} can affect every step");
             return Ok(None);
         }
+    }
+    // The crates from the node up get the fixtures through the test kit.
+    if changed.contains("purlin-fixtures") {
+        changed.insert("purlin-testkit");
     }
     if changed.contains("bench") {
         selection.steps.extend(["baselines", "bench-tests"]);
@@ -128,6 +133,16 @@ fn select(checkout: &Checkout, files: &[&str]) -> Result<Option<Selection>, Fail
     selection.crates.insert("xtask".to_owned());
     selection.tests.insert("reference::".to_owned());
     selection.built = with_selected_tests(checkout, &selection)?;
+    if are_all_in_crates {
+        // The name of a test can match by chance, but a change cannot affect a crate that does not use it.
+        let users = with_dependents(&packages, changed);
+        let is_user =
+            |it: &&&Package| it.dependencies.iter().any(|it| users.contains(it.name.as_str()));
+        let users = BTreeSet::from_iter(packages.iter().filter(is_user).map(|it| it.name.as_str()));
+        selection
+            .built
+            .retain(|name| selection.crates.contains(name) || users.contains(name.as_str()));
+    }
     Ok(Some(selection))
 }
 
@@ -236,14 +251,16 @@ mod tests {
     #[test]
     fn a_selection_reuses_the_build_of_the_workspace() {
         let all = resolved(["--workspace", "--exclude=bench"].map(str::to_owned).into_iter());
-        let built = selected("crates/purlin-tables/src/lib.rs").unwrap().built;
-        let others = &resolved(crate::checkout::selecting(&built)) - &all;
-        assert!(others.is_empty(), "enable the missing features in xtask/indirect: {others:#?}");
+        let others = &resolved(crate::checkout::selecting(&BTreeSet::new())) - &all;
+        assert!(
+            others.is_empty(),
+            "enable the missing features in xtask/indirect, or add to ALWAYS_SELECTED: {others:#?}"
+        );
     }
 
     #[test]
     fn a_fixture_runs_the_tests_that_use_it() {
-        let selection = selected("crates/purlin-testkit/src/lib.rs").unwrap();
+        let selection = selected("crates/purlin-fixtures/src/lib.rs").unwrap();
         assert!(
             selection.crates.contains("purlin-cli") && selection.crates.contains("purlin-names")
         );

@@ -8,6 +8,20 @@ use std::process::{Command, Stdio};
 
 use cargo_metadata::{Metadata, MetadataCommand, Package};
 
+/// Together, these packages enable the same features as the whole workspace. Without one of them, cargo
+/// would compile most crates again.
+const ALWAYS_SELECTED: [&str; 9] = [
+    crate::features::INDIRECT,
+    "purlin",
+    "purlin-cli",
+    "purlin-cluster",
+    "purlin-dist",
+    "purlin-server",
+    "purlin-sim",
+    "purlin-work",
+    "xtask",
+];
+
 /// A task's failure, as a message for the user.
 #[derive(Debug)]
 pub(crate) struct Failure(pub(crate) String);
@@ -114,10 +128,7 @@ impl Checkout {
         command
     }
 
-    /// As [`Checkout::cargo_test`], but only for `packages`.
-    ///
-    /// Cargo also gets the package of the binary, which needs every crate with all its features, and
-    /// the package that enables the remaining features. It can then reuse a build of the workspace.
+    /// As [`Checkout::cargo_test`], but only for `packages` and [`ALWAYS_SELECTED`].
     pub(crate) fn cargo_test_of(&self, packages: &BTreeSet<String>) -> Command {
         let mut command = self.cargo();
         command.args(["test", "--all-features", "--locked"]).args(selecting(packages));
@@ -134,7 +145,7 @@ impl Checkout {
 /// Returns cargo's arguments that select `packages` with the features of the whole workspace.
 pub(crate) fn selecting(packages: &BTreeSet<String>) -> impl Iterator<Item = String> {
     let all = packages.iter().map(String::as_str).filter(|name| *name != "bench");
-    all.chain(["purlin-cli", crate::features::INDIRECT]).map(|name| format!("--package={name}"))
+    all.chain(ALWAYS_SELECTED).map(|name| format!("--package={name}"))
 }
 
 /// Runs `command` with inherited standard streams, and fails unless it exits with 0.

@@ -15,7 +15,10 @@ use crate::{
 };
 
 /// The highest layer that runs in a simulated node.
-const TOP: u64 = 12;
+const TOP: u64 = 14;
+
+/// These crates, and those that depend on them, serve only HTTP or commands, which are outside a node.
+const OUTSIDE: [&str; 2] = ["purlin-api", "purlin-code-review"];
 
 /// The crates whose only job is I/O with other systems and with users' files. No simulated node runs them.
 const CONNECTORS: [&str; 2] = ["purlin-connectors", "purlin-beam"];
@@ -114,7 +117,9 @@ fn leaks(checkout: &Checkout) -> Result<Vec<String>, Failure> {
     let mut used = BTreeSet::new();
     for package in checkout.metadata.workspace_packages() {
         let is_low = matches!(position(package), Ok(Position::Layer(layer)) if layer <= TOP);
-        if !is_low || CONNECTORS.contains(&package.name.as_str()) {
+        let needed = package.dependencies.iter().map(|it| it.name.as_str());
+        let is_outside = needed.chain([package.name.as_str()]).any(|name| OUTSIDE.contains(&name));
+        if !is_low || is_outside || CONNECTORS.contains(&package.name.as_str()) {
             continue;
         }
         let folder = package.manifest_path.with_file_name("src");

@@ -188,7 +188,7 @@ mod tests {
             false,
             &[
                 ("#[non_exhaustive] pub enum E { A }", "#[non_exhaustive] pub enum E { A, B }"),
-                ("pub trait T {}", "pub trait T { fn f() {} }"),
+                ("pub trait T {}", "pub trait T { fn f(&self) {} }"),
                 (
                     "pub struct S; pub fn f(_: S) {}",
                     "mod m { pub struct S; pub fn f(_: S) {} } pub use m::*;",
