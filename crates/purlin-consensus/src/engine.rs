@@ -21,9 +21,14 @@
 //! - snapshots are installed one at a time ([`inbox`]), and members change only when an entry of
 //!   the leader's own term is applied ([`members`]).
 //!
-//! openraft 0.10.2 has its own versions of some of these: the lease of a vote across a restart, lease
-//! reads, early replies to heartbeats, and the order of snapshots and membership changes. Ours remain,
-//! because they also cover lost disks, recovered groups and quiet groups.
+//! # Overlaps with openraft
+//! openraft 0.10.2 covers some of the list above. Each part below can go if its tests pass without it:
+//! - It keeps a vote's lease across a restart: `abstain_until` and `Engine::abstains`.
+//! - It serves reads under a local lease: `LeaderGate::leased` and the acknowledgements in [`gate`].
+//! - A purge does not overtake replication: the check of the first index in `Log::limited_get_log_entries`.
+//! - Its idle groups are cheaper: [`quiet`], but measure a thousand groups first.
+//! - It answers heartbeats early, and orders snapshots and membership changes: `Engine::append` without
+//!   its backlog limit, `installing` and `Engine::own_term_applied`.
 //!
 //! Voters without a log, often called witnesses, are not supported here or in openraft. Three
 //! voters need three disks.
