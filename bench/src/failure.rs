@@ -32,7 +32,7 @@ pub(crate) enum Failure {
     #[error(transparent)]
     NotStarted(Box<Self>),
     /// The `purlin` binary has not been built.
-    #[error("{path} is missing: build it first (cargo build --release -p purlin-cli)")]
+    #[error("{path} is missing: run `cargo xtask bench`, which builds it")]
     NotBuilt {
         /// The expected path of the binary.
         path: String,

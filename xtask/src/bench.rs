@@ -30,15 +30,26 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure>
     if !is_read_only {
         // Results are ratios to other systems, so a missing system is a failure, not a skip.
         packages::ensure(packages::FOR_BENCHES)?;
-        execute(checkout.cargo().args(["build", "--release", "--package", "purlin-cli"]))?;
     }
-    let mut bench = checkout.cargo();
-    bench.args(["run", "--release", "--package", "bench", "--"]).args(arguments);
+    let mut bench = Command::new(build(checkout, &checkout.root, &checkout.target())?);
+    bench.current_dir(&checkout.root).args(arguments);
     if let Some(commit) = commit {
         bench.arg("--compare-program").arg(build_commit(checkout, &commit)?);
     }
     // Replacing this process keeps the exit code, which tells a missed bar from a failure.
-    Err(Failure(format!("cannot start cargo: {}", bench.exec())))
+    Err(Failure(format!("cannot start the bench program: {}", bench.exec())))
+}
+
+/// Builds `purlin` and the bench program of the sources in `root`, and returns the latter's path.
+///
+/// One build of both compiles each crate once. It also gives `purlin` the features of the peers and of
+/// the simulator, so it has its own folder below `target`, where nobody takes it for a release.
+fn build(checkout: &Checkout, root: &Path, target: &Path) -> Result<PathBuf, Failure> {
+    let target = target.join("bench");
+    let mut build = checkout.cargo();
+    build.current_dir(root).args(["build", "--release", "--locked", "--target-dir"]).arg(&target);
+    execute(build.args(["--package=purlin-cli", "--package=bench"]))?;
+    Ok(target.join("release/bench"))
 }
 
 /// Returns the value of `--compare`. The bench program reports a missing value.
@@ -71,14 +82,8 @@ fn build_commit(checkout: &Checkout, commit: &str) -> Result<PathBuf, Failure> {
     check_out(&checkout.root, &tree, commit).map_err(|Failure(why)| {
         Failure(format!("cannot check out {commit}: {why}; delete {} and retry", tree.display()))
     })?;
-    // One build of both packages would give `purlin` the features of the baselines.
-    for package in ["purlin-cli", "bench"] {
-        let mut build = checkout.cargo();
-        build.current_dir(&tree).args(["build", "--release", "--locked", "--target-dir", "target"]);
-        execute(build.args(["--package", package]))
-            .map_err(|Failure(why)| Failure(format!("{commit} does not build: {why}")))?;
-    }
-    Ok(tree.join("target/release/bench"))
+    build(checkout, &tree, &tree.join("target"))
+        .map_err(|Failure(why)| Failure(format!("{commit} does not build: {why}")))
 }
 
 /// Makes `tree` a worktree of the repository in `root`, at `commit`.
