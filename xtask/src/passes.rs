@@ -3,6 +3,8 @@
 //! [`RECORD`] holds a digest of the inputs for each such check, and is committed, so a fresh clone can
 //! skip the check too. `cargo xtask release-check` skips nothing.
 
+mod manifests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{Seek as _, Write as _};
@@ -19,6 +21,8 @@ const HEADER: &str = "# The inputs with which each slow check last passed. `carg
 pub(crate) struct Slow {
     /// The name of a step, or of a group of tests.
     pub(crate) name: &'static str,
+    /// Whether the manifests of the published crates count, and the versions of their dependencies.
+    manifests: bool,
     /// Git pathspecs of the files whose content counts.
     files: &'static [&'static str],
     /// Crates whose files count, with those of the workspace's crates that their tests need.
@@ -31,42 +35,34 @@ pub(crate) struct Slow {
     pub(crate) tests: &'static [(&'static str, &'static str)],
 }
 
-const NONE: Slow = Slow { name: "", files: &[], crates: &[], names: &[], lines: &[], tests: &[] };
+const MANIFESTS: Slow =
+    Slow { name: "", manifests: true, files: &[], crates: &[], names: &[], lines: &[], tests: &[] };
 const CONNECTORS: &str = "crates/purlin-connectors/tests/integration/main.rs";
 const PROCESSES: &str = "crates/purlin-cli/tests/processes/main.rs";
 
 pub(crate) const SLOW: &[Slow] = &[
     Slow {
         name: "all-features",
-        files: &["Cargo.lock", "*Cargo.toml", "xtask/src/features.rs"],
+        files: &["xtask/src/features.rs", "xtask/indirect"],
         lines: &["feature = \""],
-        ..NONE
+        ..MANIFESTS
     },
     Slow {
         name: "package",
-        files: &["Cargo.lock", "*Cargo.toml", "examples/capability", "xtask/src/crates.rs"],
+        files: &["examples/capability", "xtask/src/crates.rs"],
         names: &["crates", ":!*.rs"],
         lines: &["include!", "include_bytes!", "include_str!", "#[path", "CARGO_MANIFEST_DIR"],
-        ..NONE
+        ..MANIFESTS
     },
     Slow {
         name: "projects",
-        files: &[
-            "Cargo.lock",
-            "*Cargo.toml",
-            "crates/purlin-advise",
-            "crates/purlin-scaffold",
-            "xtask/src/projects.rs",
-        ],
-        ..NONE
+        files: &["crates/purlin-advise", "crates/purlin-scaffold", "xtask/src/projects.rs"],
+        ..MANIFESTS
     },
-    Slow {
-        name: "dist",
-        files: &["Cargo.lock", "*Cargo.toml", "deploy", "Dockerfile", "xtask/src/dist*"],
-        ..NONE
-    },
+    Slow { name: "dist", files: &["deploy", "Dockerfile", "xtask/src/dist*"], ..MANIFESTS },
     Slow {
         name: "baselines",
+        manifests: false,
         files: &[
             "bench/*/Cargo.*",
             "bench/*/src/*",
@@ -74,11 +70,10 @@ pub(crate) const SLOW: &[Slow] = &[
             "clippy.toml",
             "rustfmt.toml",
         ],
-        ..NONE
+        ..MANIFESTS
     },
     Slow {
         name: "brokers",
-        files: &["Cargo.lock"],
         crates: &["purlin-connectors"],
         tests: &[
             (CONNECTORS, "kafka::"),
@@ -87,12 +82,11 @@ pub(crate) const SLOW: &[Slow] = &[
             (CONNECTORS, "rabbitmq::"),
             (CONNECTORS, "redis::"),
         ],
-        ..NONE
+        ..MANIFESTS
     },
     Slow {
         name: "kubernetes",
         files: &[
-            "Cargo.lock",
             "deploy/helm",
             "crates/purlin-cli/src",
             "crates/purlin-cli/tests/processes/chart*",
@@ -105,13 +99,13 @@ pub(crate) const SLOW: &[Slow] = &[
             (PROCESSES, "chart::"),
             (PROCESSES, "kubernetes"),
         ],
-        ..NONE
+        ..MANIFESTS
     },
     Slow {
         name: "otp-releases",
-        files: &["Cargo.lock", "crates/purlin/tests/integration/beam*", "xtask/src/needs.rs"],
+        files: &["crates/purlin/tests/integration/beam*", "xtask/src/needs.rs"],
         crates: &["purlin-beam"],
-        ..NONE
+        ..MANIFESTS
     },
 ];
 
@@ -160,6 +154,9 @@ impl Slow {
     fn digest(&self, checkout: &Checkout) -> Result<String, Failure> {
         let mut inputs = capture(Command::new("rustc").arg("--version"))?.into_bytes();
         inputs.extend(format!("{self:?}").bytes());
+        if self.manifests {
+            inputs.extend(manifests::of_published_crates(checkout)?.bytes());
+        }
         let folders = folders_needed_by(checkout, self.crates);
         let mut files = listed(checkout, self.files)?;
         files.extend(listed(checkout, &Vec::from_iter(folders.iter().map(String::as_str)))?);
@@ -223,10 +220,11 @@ mod tests {
         let (root, mut checkout) = (tempfile::tempdir().unwrap(), Checkout::find().unwrap());
         checkout.root = root.path().to_owned();
         capture(Command::new("git").arg("init").current_dir(&root)).unwrap();
-        for folder in ["xtask", "crates/a"] {
+        for folder in ["xtask", "bench", "crates/a", "crates/purlin"] {
             fs::create_dir_all(root.path().join(folder)).unwrap();
         }
-        fs::write(root.path().join("crates/a/Cargo.toml"), "").unwrap();
+        fs::write(root.path().join("Cargo.toml"), "").unwrap();
+        fs::write(root.path().join("Cargo.lock"), "").unwrap();
         fs::write(root.path().join("crates/a/lib.rs"), "#[cfg(feature = \"a\")]\n").unwrap();
         assert!(!Passes::read(&checkout).has_passed("all-features"));
         assert!(Passes::read(&checkout).record(&checkout, &["all-features"]).unwrap());
@@ -239,7 +237,14 @@ mod tests {
             ("crates/a/lib.rs", "fn added() {}\n#[cfg(feature = \"a\")]\n", true),
             ("crates/a/lib.rs", "#[cfg(feature = \"b\")]\n", false),
             ("crates/a/new.rs", "#[cfg(feature = \"a\")]\n", false),
-            ("crates/a/Cargo.toml", "[features]\n", false),
+            ("crates/purlin/Cargo.toml", "[features]\n", false),
+            ("bench/Cargo.toml", "[features]\n", true),
+            ("Cargo.toml", "[profile.release]\nlto = true\n", true),
+            ("Cargo.toml", "[workspace.lints.rust]\nunused = 'deny'\n", false),
+            ("Cargo.toml", "[workspace.dependencies]\npurlin = '2'\n", false),
+            ("Cargo.toml", "[workspace.dependencies]\nkameo = '2'\n", true),
+            ("Cargo.lock", "[[package]]\nname = 'purlin'\nversion = '2'\n", false),
+            ("Cargo.lock", "[[package]]\nname = 'bench'\nversion = '2'\n", true),
         ] {
             let (root, checkout) = passed();
             fs::write(root.path().join(file), text).unwrap();
@@ -274,6 +279,9 @@ mod tests {
 
     #[test]
     fn the_inputs_of_a_crate_include_its_fixtures_but_no_crate_above_it() {
+        if self.manifests {
+            inputs.extend(manifests::of_published_crates(checkout)?.bytes());
+        }
         let folders = folders_needed_by(&Checkout::find().unwrap(), &["purlin-connectors"]);
         assert!(folders.contains("crates/purlin-pipeline-engine/src"));
         assert!(folders.contains("crates/purlin-fixtures/src"));
