@@ -18,9 +18,12 @@ pub(crate) mod cell;
 pub(crate) mod copy;
 pub(crate) mod directory;
 pub(crate) mod duty;
+mod epoch;
 pub(crate) mod keys;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use self::epoch::Epoch;
 
 pub(crate) const CELLS_MAX: usize = 256;
 pub(crate) const TENANTS_MAX: usize = 10_000;

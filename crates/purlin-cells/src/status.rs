@@ -118,7 +118,7 @@ impl Home {
         Self {
             tenant: tenant.to_owned(),
             cell: home.cell,
-            epoch: start.epoch,
+            epoch: start.epoch.0,
             standbys: home.standbys,
             state: state.to_owned(),
             moving_to: home.change.filter(|_| phase != Some(Phase::Removal)).map(|(to, _)| to),

@@ -12,6 +12,7 @@ use std::{
 };
 
 use minicbor::bytes::ByteVec;
+use purlin_core::invariants::Violations;
 pub use purlin_rows::{Fault, KEY_BYTES_MAX, Range, Row, Rows, VALUE_BYTES_MAX};
 
 use crate::{
@@ -119,6 +120,12 @@ pub trait DiskMachine: Send + Sync + 'static {
     fn upgraded(rows: &mut Rows, meta: &Meta, from: u32, to: u32, effects: &mut Effects) {
         let _ = (rows, meta, from, to, effects);
     }
+
+    /// See [`Machine::find_violations`].
+    #[doc(hidden)]
+    fn find_violations(rows: &Rows, found: &mut Violations) {
+        let _ = (rows, found);
+    }
 }
 
 /// The [`Machine`] that runs the [`DiskMachine`] `M`.
@@ -212,6 +219,12 @@ impl<M: DiskMachine> Machine for OnDisk<M> {
             restored.rows.put(&key, &value);
         }
         Ok(restored)
+    }
+
+    fn find_violations(&self, found: &mut Violations) {
+        // After a disk fault the rows are incomplete, and the group stops on this member.
+        let read = self.read(|rows| Violations::of(|found| M::find_violations(rows, found)));
+        found.add_all(read.unwrap_or_default());
     }
 
     fn disk_rows(&self) -> Option<&Rows> {

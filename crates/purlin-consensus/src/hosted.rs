@@ -506,6 +506,14 @@ impl<M: Machine> ErasedMachine for Hosted<M> {
         self.fire_timers(&mut step);
         let is_last = matches!(request, Ok(Request::End));
         let answer = self.execute(&mut step, request).encode();
+        purlin_core::invariants::check(M::NAME, &|found| {
+            self.state.sessions.find_violations(self.state.time, found);
+            self.state.timers.find_violations(found);
+            // A command that panicked may have left the machine half changed.
+            if self.state.halted.is_none() {
+                self.machine.find_violations(found);
+            }
+        });
         Ok(Applied { answer, effects: step.effects, is_last })
     }
 

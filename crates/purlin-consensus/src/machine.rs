@@ -13,6 +13,7 @@
 mod effects;
 
 use minicbor::{Decode, Encode};
+use purlin_core::invariants::Violations;
 use purlin_core::{Incarnation, NodeId, NodeName, WallTime};
 use purlin_process::{ExitReason, Pid, ProcessId};
 use purlin_rows::Rows;
@@ -212,6 +213,12 @@ pub trait Machine: Default + Send + Sync + 'static {
     /// [`SnapshotError`] when the records end early or are not what was expected. The member then
     /// takes an older snapshot, or one from the leader.
     fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, SnapshotError>;
+
+    /// Reports the invariants that the state violates. A simulation calls it after each entry.
+    #[doc(hidden)]
+    fn find_violations(&self, found: &mut Violations) {
+        let _ = found;
+    }
 
     /// Returns the rows of an [`OnDisk`](crate::OnDisk), which the engine keeps in a file.
     #[doc(hidden)]

@@ -12,6 +12,7 @@
 //! - `query`: read-only queries, which nodes outside the group can also send
 //! - `advance`: raises tokens and revisions after a restore
 //! - `numbers`: the counter of lease ids and tokens; `shard`: the machine as one shard of a store
+//! - `invariants`: what holds between these parts after each command
 //! - `refusals`: the refusal texts that are part of the replicated state
 //!
 //! All times are on the group's clock ([`LogTime`]), never a local clock. A lease expires through a
@@ -25,6 +26,7 @@ use purlin_consensus::{
     machine::{Effects, LogTime, Machine, Meta, QueryReply, Refused},
     snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
 };
+use purlin_core::invariants::Violations;
 use purlin_services::validate;
 
 use self::{
@@ -43,6 +45,7 @@ pub(crate) mod advance;
 mod barriers;
 mod command;
 mod history;
+mod invariants;
 mod kv;
 mod leases;
 mod locks;
@@ -522,6 +525,10 @@ impl Machine for Coordination {
     // The former name of `query`, for released callers.
     fn tell(&self, query: &[u8]) -> Option<QueryReply> {
         self.answer_encoded(query)
+    }
+
+    fn find_violations(&self, found: &mut Violations) {
+        invariants::find(self, found);
     }
 
     fn snapshot(&self, into: &mut SnapshotWriter<'_>) -> io::Result<()> {

@@ -28,6 +28,8 @@ pub mod event_log;
 pub mod fnv;
 pub mod hlc;
 pub mod ids;
+#[doc(hidden)]
+pub mod invariants;
 mod repoll;
 pub mod rng;
 #[doc(hidden)]

@@ -10,6 +10,7 @@
 
 mod events;
 mod index;
+mod invariants;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +19,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use bytes::Bytes;
 use minicbor::bytes::ByteVec;
 use purlin_consensus::{DiskMachine, Effects, Meta, Rows, machine::QueryReply};
+use purlin_core::invariants::Violations;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -112,6 +114,10 @@ impl DiskMachine for EventMachine {
 
     fn apply(rows: &mut Rows, meta: &Meta, command: ByteVec, _: &mut Effects) -> ByteVec {
         apply(rows, &command, meta.wall.as_millis(), true).into()
+    }
+
+    fn find_violations(rows: &Rows, found: &mut Violations) {
+        invariants::find(rows, found);
     }
 
     fn query(rows: &Rows, query: &[u8]) -> Option<QueryReply> {

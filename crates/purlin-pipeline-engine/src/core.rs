@@ -7,7 +7,7 @@
 //! - `lanes`: the order of steps; `writes` and `batcher`: the batches of the sinks
 //! - `failures`: retries, dead letters and halts
 //! - `window`: the positions of a partition; `recording`: when the ledger is written; `drain`: the end
-//! - `report`: status and traces, from `history`
+//! - `report`: status and traces, from `history`; `invariants`: what holds between these parts
 
 mod batcher;
 mod drain;
@@ -15,6 +15,7 @@ mod failures;
 mod flight;
 mod history;
 mod intake;
+mod invariants;
 mod lanes;
 mod recording;
 mod report;
@@ -247,6 +248,7 @@ impl Core {
 
     /// Fires the timers that are due. Call it before [`Core::next_batch`].
     pub(crate) fn tick(&mut self, now: Instant) {
+        purlin_core::invariants::check("pipeline", &|found| self.find_violations(found));
         self.drain.iter_mut().for_each(|drain| drain.tick(now));
         while let Some(&(_, ticket)) = self.retries.first().filter(|(at, _)| *at <= now) {
             self.retries.pop_first();

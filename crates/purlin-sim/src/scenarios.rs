@@ -178,7 +178,7 @@ impl Scenario {
         show: impl FnMut(String),
         inspect: impl FnOnce(&World),
     ) -> Result<RunReport, Failure> {
-        let builder = (self.build)(world);
+        let builder = (self.build)(world.check_machines());
         let mut world = if lines > RETAINED_EVENTS { builder.record() } else { builder }.build();
         let ended = (self.run)(&mut world, steps);
         world.with_trace(|trace| {

@@ -38,6 +38,7 @@ pub struct Builder {
     records: bool,
     tolerates_panics: bool,
     forces_overlay: bool,
+    checks_machines: bool,
     replay: Option<String>,
 }
 
@@ -72,6 +73,15 @@ impl Builder {
         self
     }
 
+    /// Checks the invariants of Purlin's state machines after each command. That reads their whole
+    /// state, so use it with little data.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn check_machines(mut self) -> Self {
+        self.checks_machines = true;
+        self
+    }
+
     /// Sets the replay command that failures print. By default they print the seed.
     #[must_use]
     pub fn replay(mut self, command: impl Into<String>) -> Self {
@@ -85,6 +95,7 @@ impl Builder {
         panics::watch();
         // Discard any panic recorded before this world existed.
         drop(panics::take());
+        purlin_core::invariants::switch(self.checks_machines);
         let mut rng = Rng::from_seed(self.seed);
         let net = Net::new(Links::new(self.latency), Trace::new(self.records), rng.fork());
         let replay = self.replay.unwrap_or_else(|| format!("World::new({})", self.seed));
@@ -194,6 +205,7 @@ impl World {
             records: false,
             tolerates_panics: false,
             forces_overlay: false,
+            checks_machines: false,
             replay: None,
         }
     }
@@ -374,6 +386,7 @@ impl World {
 
 impl Drop for World {
     fn drop(&mut self) {
+        purlin_core::invariants::switch(false);
         for host in std::mem::take(&mut self.hosts) {
             self.net.lock().power_off(host.id);
             if let Some(process) = host.process {

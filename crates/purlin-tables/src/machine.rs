@@ -17,7 +17,7 @@ mod reservation;
 mod select;
 #[cfg(test)]
 mod tests;
-mod verify;
+pub(crate) mod verify;
 
 use std::collections::{BTreeMap, btree_map};
 

@@ -129,7 +129,7 @@ impl Cells {
         };
         Ok(Failover {
             tenant: tenant.to_owned(),
-            epoch: home.epoch(),
+            epoch: home.epoch().0,
             to: to.clone(),
             position,
             missing: head.map(|head| head.saturating_sub(position)),
@@ -229,7 +229,7 @@ impl Cells {
                 let LostRange { epoch, after, through, is_complete } = range;
                 return Ok(Loss {
                     cell: cell.to_owned(),
-                    epoch,
+                    epoch: epoch.0,
                     after,
                     writes: through - after,
                     changes,

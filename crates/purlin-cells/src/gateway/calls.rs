@@ -13,6 +13,7 @@ use crate::{
     CellError, Direction, Export, Route,
     feed::Feeds,
     methods::LABEL,
+    state::Epoch,
     wire::{self, INVOKE, Invocation, Remote},
 };
 
@@ -112,7 +113,7 @@ impl Gateway {
         body: ByteVec,
         deadline: Instant,
     ) -> Reply {
-        let tenant = tenant.map(|tenant| self.open_epoch(&tenant).map(|epoch| (tenant, epoch)));
+        let tenant = tenant.map(|tenant| self.open_epoch(&tenant).map(|it| (tenant, it.0)));
         let call = Invocation { method, cell: cell.to_owned(), tenant: tenant.transpose()?, body };
         let (view, me) = (self.local.cluster().view(), self.group.node());
         let serves =
@@ -146,7 +147,7 @@ impl Gateway {
         Err(refusal)
     }
 
-    fn open_epoch(&self, tenant: &str) -> Result<u64, CellError> {
+    fn open_epoch(&self, tenant: &str) -> Result<Epoch, CellError> {
         let epoch = self.lease(tenant)?.epoch;
         self.state(|state| state.open(tenant, epoch).map(|_| epoch))?
     }

@@ -12,6 +12,7 @@ use crate::{
     CellError,
     feed::Feeds,
     state::{
+        Epoch,
         cell::{CellState, Command},
         directory::{self, Change},
         duty::{self, Duty, Situation},
@@ -137,7 +138,7 @@ impl Gateway {
     }
 
     /// Fails `tenant` over to its own home. The standbys then report the writes that the home has lost.
-    pub(crate) async fn restart_epoch(&self, tenant: &str, epoch: u64) -> Result<(), CellError> {
+    pub(crate) async fn restart_epoch(&self, tenant: &str, epoch: Epoch) -> Result<(), CellError> {
         tracing::error!(
             tenant,
             "a standby has writes that this home lacks, so its disks are older"

@@ -15,6 +15,7 @@ use crate::{
     config::{cell_of, parse_gateway},
     feed::Feeds,
     state::{
+        Epoch,
         cell::{CellState, Command},
         directory::{self, Change, Query},
         keys::{Read, Write},
@@ -121,7 +122,8 @@ impl Gateway {
                 }
             }
             Place::Copy(tenant) => self.state(|state| {
-                let copy = state.copies.get(&tenant).filter(|copy| copy.progress.epoch > 0);
+                let copy =
+                    state.copies.get(&tenant).filter(|copy| copy.progress.epoch > Epoch::NONE);
                 let none = || format!("{} has no copy of the tenant {tenant}", self.config.name);
                 copy.map(|copy| encode(&copy.keys.read(&read)))
                     .ok_or_else(|| CellError::NotFound(none()))
@@ -216,7 +218,8 @@ impl Gateway {
             None => state.progress(tenant).is_open(epoch),
         };
         let copies = state.copies.iter().map(|(tenant, copy)| (tenant, copy.progress.epoch));
-        let homed = copies.filter(|(tenant, epoch)| *epoch > 0 && is_home(tenant, *epoch));
+        let homed =
+            copies.filter(|(tenant, epoch)| *epoch > Epoch::NONE && is_home(tenant, *epoch));
         let standbys =
             |tenant| view.homes.get(tenant).map(|it| it.standbys.clone()).unwrap_or_default();
         Inventory {
@@ -254,7 +257,7 @@ impl Gateway {
                 standbys.into_iter().chain(home).map(|it| change(tenant.clone(), it)).collect()
             }
             Manage::Failover(tenant, to, epoch) => {
-                vec![change(tenant, Change::Failover(to, epoch))]
+                vec![change(tenant, Change::Failover(to, Epoch(epoch)))]
             }
             Manage::Remove(tenant) => vec![change(tenant, Change::Remove)],
             Manage::Forget(cell) => vec![self.forget(cell)?],

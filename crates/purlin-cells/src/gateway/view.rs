@@ -13,7 +13,7 @@ use crate::{
     CellError,
     config::cell_of,
     state::{
-        cell,
+        Epoch, cell,
         directory::{Assignment, CellRecord, Changes, Command, Phase, Query, name_taken},
     },
     wire,
@@ -68,7 +68,7 @@ impl View {
 /// This cell's right to serve a tenant.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Lease {
-    pub(super) epoch: u64,
+    pub(super) epoch: Epoch,
     pub(super) until: Instant,
 }
 

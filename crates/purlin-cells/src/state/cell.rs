@@ -7,8 +7,10 @@ use purlin_consensus::{
     Effects, Machine, Meta,
     snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
 };
+use purlin_core::invariants::Violations;
 
 use super::{
+    Epoch,
     copy::{Progress, Step, TenantCopy},
     keys::Write,
 };
@@ -38,7 +40,7 @@ pub(crate) enum Command {
     Pause(#[n(0)] Option<String>, #[n(1)] bool),
     /// A write to a tenant in an epoch.
     #[n(5)]
-    Write(#[n(0)] String, #[n(1)] u64, #[n(2)] Write),
+    Write(#[n(0)] String, #[n(1)] Epoch, #[n(2)] Write),
     /// Steps of tenants, and the version of the directory that demanded them.
     #[n(6)]
     Steps(#[n(0)] u64, #[n(1)] Vec<(String, Step)>),
@@ -77,7 +79,7 @@ impl CellState {
     }
 
     /// Returns the copy of `tenant`, if this cell serves it in `epoch`.
-    pub(crate) fn open(&self, tenant: &str, epoch: u64) -> Result<&TenantCopy, CellError> {
+    pub(crate) fn open(&self, tenant: &str, epoch: Epoch) -> Result<&TenantCopy, CellError> {
         let copy = self.copies.get(tenant).filter(|copy| copy.progress.is_open(epoch));
         copy.ok_or_else(|| {
             CellError::Unavailable(format!("the tenant {tenant} is changing its home"))
@@ -177,6 +179,12 @@ impl Machine for CellState {
 
     fn apply(&mut self, _: &Meta, command: Command, _: &mut Effects) -> Self::Reply {
         self.run(command)
+    }
+
+    fn find_violations(&self, found: &mut Violations) {
+        let bytes = self.copies.values().map(TenantCopy::bytes).sum();
+        found.compare("the size of the copies", self.bytes, bytes);
+        self.copies.values().for_each(|copy| copy.find_violations(found));
     }
 
     fn snapshot(&self, into: &mut SnapshotWriter<'_>) -> io::Result<()> {

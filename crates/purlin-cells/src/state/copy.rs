@@ -4,8 +4,10 @@ use std::{collections::BTreeMap, io};
 
 use minicbor::{Decode, Encode};
 use purlin_consensus::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter};
+use purlin_core::invariants::Violations;
 
 use super::{
+    Epoch,
     directory::Assignment,
     keys::{Batch, Cursor, Keys, Record, page},
 };
@@ -13,28 +15,46 @@ use super::{
 /// The oldest loss is discarded when a copy has more.
 const LOSSES_MAX: usize = 16;
 
-/// The epochs and the head of a copy.
+/// The epochs and the head of a copy. Always `owned <= epoch`, `whole <= epoch` and `whole <= closed`.
+///
+/// For the tenant's current epoch E, a copy is in one of these states:
+///
+/// | state | `epoch` | `owned` | `closed` | `whole` | it leaves the state by |
+/// |---|---|---|---|---|---|
+/// | behind | below E | below E | below E | below E | `Own` in the home, `Receive` in a standby |
+/// | serving | E | E | below E | below E | `Close`, when a change begins |
+/// | following | E | below E | below E | below E | receiving the home's closed copy, or `Close` in a failover |
+/// | closed, whole | E | any | E | E | epoch E + 1, which loses nothing |
+/// | closed, partial | any | below E | E | below E | epoch E + 1, which is forced if this cell is its home |
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Progress {
     /// The keys are a state that the home of this epoch had.
     #[n(0)]
-    pub(crate) epoch: u64,
+    pub(crate) epoch: Epoch,
     /// The last epoch in which this cell was the home.
     #[n(1)]
-    pub(crate) owned: u64,
+    pub(crate) owned: Epoch,
     /// The copy no longer changes or serves in this epoch and earlier ones.
     #[n(2)]
-    pub(crate) closed: u64,
+    pub(crate) closed: Epoch,
     /// The latest epoch whose writes are all in this copy.
     #[n(3)]
-    pub(crate) whole: u64,
+    pub(crate) whole: Epoch,
     #[n(4)]
     pub(crate) head: u64,
 }
 
 impl Progress {
-    pub(crate) fn is_open(self, epoch: u64) -> bool {
+    pub(crate) fn is_open(self, epoch: Epoch) -> bool {
         self.owned == epoch && self.epoch == epoch && self.closed < epoch
+    }
+
+    pub(crate) fn has_owned(self, epoch: Epoch) -> bool {
+        self.owned >= epoch
+    }
+
+    pub(crate) fn has_closed(self, epoch: Epoch) -> bool {
+        self.closed >= epoch
     }
 
     /// Whether the copy has writes that a failover has left behind.
@@ -48,9 +68,9 @@ impl Progress {
 pub(crate) enum Step {
     /// Begins to serve an epoch, which starts at this position.
     #[n(0)]
-    Own(#[n(0)] u64, #[n(1)] u64),
+    Own(#[n(0)] Epoch, #[n(1)] u64),
     #[n(1)]
-    Close(#[n(0)] u64),
+    Close(#[n(0)] Epoch),
     #[n(2)]
     Receive(#[n(0)] Shipment, #[n(1)] Base),
     /// Deletes the keys.
@@ -62,7 +82,7 @@ pub(crate) enum Step {
 #[derive(Debug, Clone, Copy, Encode, Decode)]
 pub(crate) struct Base {
     #[n(0)]
-    pub(crate) epoch: u64,
+    pub(crate) epoch: Epoch,
     #[n(1)]
     pub(crate) shared: u64,
 }
@@ -77,7 +97,7 @@ impl Base {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Want {
     #[n(0)]
-    pub(crate) epoch: u64,
+    pub(crate) epoch: Epoch,
     #[n(1)]
     cursor: Cursor,
     /// Whether the standby needs no shipment unless there is a change.
@@ -88,7 +108,7 @@ pub(crate) struct Want {
 #[derive(Debug, Clone, Encode, Decode)]
 pub(crate) struct Shipment {
     #[n(0)]
-    pub(crate) epoch: u64,
+    pub(crate) epoch: Epoch,
     #[n(1)]
     pub(crate) batch: Batch,
     /// Whether the home has closed the epoch.
@@ -101,7 +121,7 @@ pub(crate) struct Shipment {
 #[derive(Debug, Clone, Copy, Encode, Decode)]
 struct Transfer {
     #[n(0)]
-    epoch: u64,
+    epoch: Epoch,
     #[n(1)]
     is_whole: bool,
     #[n(2)]
@@ -112,7 +132,7 @@ struct Transfer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct LostRange {
     #[n(0)]
-    pub(crate) epoch: u64,
+    pub(crate) epoch: Epoch,
     /// The last position that survived.
     #[n(1)]
     pub(crate) after: u64,
@@ -140,6 +160,23 @@ impl TenantCopy {
         self.keys.bytes + self.extra_bytes
     }
 
+    pub(super) fn find_violations(&self, found: &mut Violations) {
+        let progress @ Progress { epoch, owned, closed, whole, head } = self.progress;
+        found.require(
+            owned <= epoch && whole <= epoch && whole <= closed,
+            format_args!("the epochs of {progress:?} are out of order"),
+        );
+        found.compare("the head of a copy", head, self.keys.head);
+        let losses = self.losses.iter().flat_map(|(_, records)| records);
+        let extra = losses.chain(self.staged.values()).map(Record::bytes).sum();
+        found.compare("the size of staged and lost changes", self.extra_bytes, extra);
+        found.require(
+            self.staged.is_empty() || self.transfer.is_some(),
+            format_args!("changes are staged without a transfer"),
+        );
+        self.keys.find_violations(found);
+    }
+
     /// Whether the copy has anything besides losses.
     pub(crate) fn has_data(&self) -> bool {
         self.progress != Progress::default() || self.transfer.is_some()
@@ -152,7 +189,7 @@ impl TenantCopy {
         let position = if progress.has_diverged(home) { 0 } else { progress.head };
         let cursor = transfer.map_or(Cursor { position, floor: 0 }, |it| it.next);
         let is_current = transfer.is_none() && progress.epoch == epoch;
-        let is_of_removed = (1..home.first_epoch).contains(&progress.epoch);
+        let is_of_removed = home.is_of_removed(progress.epoch);
         (progress.closed < epoch && !is_of_removed).then_some(Want { epoch, cursor, is_current })
     }
 

@@ -9,9 +9,10 @@ use purlin_consensus::{
     machine::QueryReply,
     snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
 };
+use purlin_core::invariants::Violations;
 
 use super::{
-    CELLS_MAX, TENANTS_MAX,
+    CELLS_MAX, Epoch, TENANTS_MAX,
     keys::{Keys, Read, Write},
 };
 use crate::CellError;
@@ -47,7 +48,7 @@ pub(crate) struct Assignment {
     pub(crate) starts: Vec<Start>,
     /// Earlier epochs belong to a removed tenant of this name.
     #[n(5)]
-    pub(crate) first_epoch: u64,
+    pub(crate) first_epoch: Epoch,
     /// The directory's version at the last change.
     #[n(6)]
     pub(crate) version: u64,
@@ -74,7 +75,7 @@ pub(crate) enum Phase {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Start {
     #[n(0)]
-    pub(crate) epoch: u64,
+    pub(crate) epoch: Epoch,
     /// The head of the new home's copy.
     #[n(1)]
     pub(crate) position: u64,
@@ -91,8 +92,13 @@ impl Assignment {
         self.starts.last().copied().unwrap_or_default()
     }
 
-    pub(crate) fn epoch(&self) -> u64 {
+    pub(crate) fn epoch(&self) -> Epoch {
         self.start().epoch
+    }
+
+    /// Whether `epoch` belongs to a removed tenant of this name.
+    pub(crate) fn is_of_removed(&self, epoch: Epoch) -> bool {
+        epoch != Epoch::NONE && epoch < self.first_epoch
     }
 
     pub(crate) fn phase(&self) -> Option<Phase> {
@@ -104,8 +110,8 @@ impl Assignment {
     }
 
     /// The position up to which a copy of `epoch` is valid in the current epoch.
-    pub(crate) fn shared_with(&self, epoch: u64) -> u64 {
-        if self.starts.first().is_some_and(|first| first.epoch > epoch + 1) {
+    pub(crate) fn shared_with(&self, epoch: Epoch) -> u64 {
+        if self.starts.first().is_some_and(|first| first.epoch > epoch.next()) {
             return 0;
         }
         let later = self.starts.iter().filter(|start| start.epoch > epoch);
@@ -146,7 +152,7 @@ pub(crate) enum Change {
     Standbys(#[n(0)] Vec<String>),
     /// The target, and the epoch that the operator saw.
     #[n(2)]
-    Failover(#[n(0)] String, #[n(1)] u64),
+    Failover(#[n(0)] String, #[n(1)] Epoch),
     #[n(3)]
     Remove,
     /// The target has caught up with the assignment of this version.
@@ -196,7 +202,7 @@ pub(crate) struct Directory {
     version: u64,
     removals: u64,
     /// The last epoch of any removed tenant. A new tenant begins above it.
-    epoch_floor: u64,
+    epoch_floor: Epoch,
     cells: BTreeMap<String, CellRecord>,
     voters: Vec<String>,
     pub(super) homes: BTreeMap<String, Assignment>,
@@ -208,7 +214,7 @@ impl Directory {
     /// Returns the version of a written key, or else the directory's.
     pub(super) fn run(&mut self, command: Command) -> Result<u64, CellError> {
         match command {
-            Command::Write(write) => return self.keys.write(write, 0, usize::MAX),
+            Command::Write(write) => return self.keys.write(write, Epoch::NONE, usize::MAX),
             Command::Register(name, record) => self.register(name, record)?,
             Command::Forget(name) => self.forget(&name)?,
             Command::Voters(voters) => self.voters = voters,
@@ -279,7 +285,7 @@ impl Directory {
             },
             (None, Change::Home { cell, standbys, lease_ms }) => {
                 CellError::check_size("the number of tenants", self.homes.len() + 1, TENANTS_MAX)?;
-                let first_epoch = self.epoch_floor + 1;
+                let first_epoch = self.epoch_floor.next();
                 let starts = vec![Start { epoch: first_epoch, ..Start::default() }];
                 Assignment {
                     cell,
@@ -308,7 +314,7 @@ impl Directory {
         if let Some(home) = home {
             self.insert(tenant, Assignment { version: self.version + 1, ..home });
         } else {
-            self.epoch_floor = self.epoch_floor.max(previous.map_or(0, |it| it.epoch()));
+            self.epoch_floor = self.epoch_floor.max(previous.map_or(Epoch::NONE, |it| it.epoch()));
             self.removals += 1;
         }
     }
@@ -383,7 +389,7 @@ fn change_home(
         (
             Change::Complete(cell, start),
             Some(Phase::Handover | Phase::Failover | Phase::Removal),
-        ) if is_target(&cell) && start.epoch == epoch + 1 => {
+        ) if is_target(&cell) && start.epoch == epoch.next() => {
             if phase == Some(Phase::Removal) {
                 return Ok(None);
             }
@@ -418,6 +424,26 @@ impl Machine for Directory {
             Query::Keys(read) => encoded(&self.keys.read(&read)),
         };
         Some(QueryReply { answer, is_news: true })
+    }
+
+    fn find_violations(&self, found: &mut Violations) {
+        for (tenant, home) in &self.homes {
+            let mut require = |holds, violation: &str| {
+                found.require(holds, format_args!("the tenant {tenant} {violation}: {home:?}"));
+            };
+            let is_known = |cell| self.cells.contains_key(cell);
+            require(home.standbys.iter().chain([&home.cell]).all(is_known), "has an unknown cell");
+            require(!home.standbys.contains(&home.cell), "has its home as a standby");
+            let target = home.change.as_ref().map(|(to, _)| to);
+            require(target.is_none_or(|to| home.has_copy_in(to)), "moves to a cell without a copy");
+            let is_next = |one: &Start, next: &Start| next.epoch == one.epoch.next();
+            require(home.starts.is_sorted_by(is_next), "skips or repeats an epoch");
+            require(home.epoch() >= home.first_epoch, "is in an epoch of a removed tenant");
+            require(self.by_version.get(&home.version) == Some(tenant), "is not among the changes");
+            require(home.version <= self.version, "is newer than the directory");
+        }
+        found.compare("the number of changed tenants", self.by_version.len(), self.homes.len());
+        self.keys.find_violations(found);
     }
 
     fn snapshot(&self, into: &mut SnapshotWriter<'_>) -> io::Result<()> {

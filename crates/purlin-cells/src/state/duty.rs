@@ -1,4 +1,18 @@
 //! Decides the next thing that a cell must do for one tenant.
+//!
+//! [`Progress`] defines the states of a copy. The first row that fits applies.
+//!
+//! | the cell | phase | its copy | duty |
+//! |---|---|---|---|
+//! | has no part in the tenant | any | has data | drop it |
+//! | is the home | any | behind | own the epoch |
+//! | is the home | none, catch-up | closed | report an abort, which leads to a new epoch |
+//! | is the target | catch-up | following, with all writes | report that it is ready |
+//! | is the home or the target | catch-up | any | wait |
+//! | is the target | a later one | closed | report the start of the next epoch |
+//! | is the home | handover | closed for a lease | report an abort, because the target has failed |
+//! | is the home | a later one | serving | close it |
+//! | is the target | failover, for a lease | not closed | close it, because the home has stopped |
 
 use std::time::Duration;
 
@@ -35,7 +49,7 @@ pub(crate) struct Situation<'a> {
 pub(crate) fn next(situation: Situation<'_>) -> Option<Duty> {
     let Situation { cell, home, copy, has_data, .. } = situation;
     let last_epoch = copy.epoch.max(copy.closed);
-    let Some(home) = home.filter(|home| !(1..home.first_epoch).contains(&last_epoch)) else {
+    let Some(home) = home.filter(|home| !home.is_of_removed(last_epoch)) else {
         // The tenant was removed, so its writes are no loss.
         let base = Base { epoch: copy.epoch, shared: u64::MAX };
         return has_data.then_some(Duty::Step(Step::Drop(base)));
@@ -44,11 +58,11 @@ pub(crate) fn next(situation: Situation<'_>) -> Option<Duty> {
         return has_data.then(|| Duty::Step(Step::Drop(Base::of(copy, home))));
     }
     let Start { epoch, position, .. } = home.start();
-    if home.cell == cell && copy.owned < epoch {
+    if home.cell == cell && !copy.has_owned(epoch) {
         return Some(Duty::Step(Step::Own(epoch, position)));
     }
     if home.cell == cell
-        && copy.closed >= epoch
+        && copy.has_closed(epoch)
         && matches!(home.phase(), None | Some(Phase::CatchUp))
     {
         return Some(Duty::Report(Change::Abort(home.version)));
@@ -73,12 +87,13 @@ fn of_change(situation: Situation<'_>, home: &Assignment, phase: Phase, is_targe
             Duty::Report(Change::Ready(home.version))
         }
         Phase::CatchUp => Duty::Wait,
-        _ if is_target && copy.closed >= epoch => {
+        _ if is_target && copy.has_closed(epoch) => {
             let (position, shared) = (copy.head, copy.head.min(home.shared_with(copy.epoch)));
-            let start = Start { epoch: epoch + 1, position, shared, is_forced: copy.whole < epoch };
+            let start =
+                Start { epoch: epoch.next(), position, shared, is_forced: copy.whole < epoch };
             Duty::Report(Change::Complete(cell.to_owned(), start))
         }
-        _ if !is_target && copy.closed >= epoch => match phase == Phase::Handover && has_waited {
+        _ if !is_target && copy.has_closed(epoch) => match phase == Phase::Handover && has_waited {
             true => Duty::Report(Change::Abort(home.version)),
             false => Duty::Wait,
         },

@@ -11,7 +11,9 @@ use std::{
 
 use minicbor::{Decode, Encode};
 use purlin_consensus::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter};
+use purlin_core::invariants::Violations;
 
+use super::Epoch;
 use crate::CellError;
 
 const KEY_BYTES_MAX: usize = 1_024;
@@ -34,12 +36,12 @@ pub(crate) struct Record {
     #[n(2)]
     pub(crate) position: u64,
     #[n(3)]
-    pub(crate) epoch: u64,
+    pub(crate) epoch: Epoch,
 }
 
 impl Record {
     pub(crate) fn version(&self) -> u64 {
-        self.epoch << POSITION_BITS | self.position
+        self.epoch.0 << POSITION_BITS | self.position
     }
 
     /// Includes an estimate for the indexes.
@@ -127,7 +129,7 @@ impl Keys {
     pub(super) fn write(
         &mut self,
         write: Write,
-        epoch: u64,
+        epoch: Epoch,
         free: usize,
     ) -> Result<u64, CellError> {
         write.check()?;
@@ -161,6 +163,18 @@ impl Keys {
             self.horizon = self.horizon.max(position);
             self.by_position.get(&position).cloned().iter().for_each(|key| self.remove(key));
         }
+    }
+
+    pub(super) fn find_violations(&self, found: &mut Violations) {
+        let records = || self.records.values();
+        found.compare("the size of the keys", self.bytes, records().map(Record::bytes).sum());
+        let by_position = records().map(|it| (it.position, it.key.clone())).collect();
+        found.compare("the order of the changes", &self.by_position, &by_position);
+        found.compare("the number of positions", self.by_position.len(), self.records.len());
+        let deleted = records().filter(|it| it.value.is_none()).map(|it| it.position).collect();
+        found.compare("the set of deletions", &self.tombstones, &deleted);
+        let last = records().map(|it| it.position).max().unwrap_or(0);
+        found.require(last <= self.head, format_args!("change {last} is beyond {}", self.head));
     }
 
     fn insert(&mut self, record: Record) {

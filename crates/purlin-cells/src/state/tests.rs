@@ -8,6 +8,7 @@ use purlin_consensus::{
 };
 
 use super::{
+    Epoch,
     cell::{CellState, Command},
     copy::{Base, LostRange, Step, TenantCopy},
     directory::{self, Assignment, CellRecord, Change, Directory, Phase},
@@ -131,7 +132,7 @@ fn a_handover_whose_target_fails_returns_to_the_home_in_a_new_epoch() {
     it.set_home("b").unwrap();
     it.work("b", Duration::ZERO);
     it.work("a", LEASE);
-    assert_eq!((it.home().cell, it.home().epoch(), it.home().change), ("a".into(), 2, None));
+    assert_eq!((it.home().cell, it.home().epoch(), it.home().change), ("a".into(), Epoch(2), None));
     it.write("a", "x", Some("1")).unwrap();
 }
 
@@ -163,7 +164,7 @@ fn a_home_that_returns_after_a_failover_reports_exactly_its_lost_writes() {
         let [(range, records)] = &it.cells[cell].copies["t"].losses[..] else {
             panic!("not one loss")
         };
-        assert_eq!(*range, LostRange { epoch: 1, after: 1, through, is_complete: true });
+        assert_eq!(*range, LostRange { epoch: Epoch(1), after: 1, through, is_complete: true });
         assert_eq!(records.iter().map(|it| it.key.as_str()).collect::<Vec<_>>(), keys);
     }
 }
@@ -206,7 +207,7 @@ fn a_tenant_with_the_name_of_a_removed_one_begins_empty_in_a_later_epoch() {
     assert_eq!((it.cells["a"].bytes, it.cells["a"].copies.len()), (0, 0));
     it.set_home("b").unwrap();
     it.work("b", Duration::ZERO);
-    assert_eq!((it.home().epoch(), it.keys("b")), (2, String::new()));
+    assert_eq!((it.home().epoch(), it.keys("b")), (Epoch(2), String::new()));
 }
 
 #[test]

@@ -13,6 +13,8 @@ use std::{
 
 use minicbor::{Decode, Encode};
 
+use purlin_core::invariants::Violations;
+
 use super::{Response, Slot};
 use crate::machine::LogTime;
 
@@ -58,6 +60,21 @@ impl Sessions {
 
     pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (u64, Session)> {
         self.open.iter().map(|(id, session)| (*id, session.clone()))
+    }
+
+    pub(super) fn find_violations(&self, now: LogTime, found: &mut Violations) {
+        let ends = self.open.iter().map(|(id, session)| (session.until, *id)).collect();
+        found.compare("the order of the sessions", &self.ends, &ends);
+        for (id, Session { until, acked, answers, answer_bytes, .. }) in &self.open {
+            found.require(*until > now, format_args!("session {id} has outlived its timeout"));
+            let window = acked + 1..=acked.saturating_add(WINDOW);
+            found.require(
+                answers.keys().all(|seq| window.contains(seq)),
+                format_args!("session {id} has a reply outside {window:?}"),
+            );
+            let bytes = answers.values().flatten().map(bytes_of).sum();
+            found.compare("the size of a session's replies", *answer_bytes, bytes);
+        }
     }
 
     pub(super) fn insert(&mut self, id: u64, session: Session) {

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use purlin_core::invariants::Violations;
+
 use crate::machine::LogTime;
 
 /// Maximum number of timers of a machine.
@@ -16,6 +18,11 @@ pub(super) struct Timers {
 impl Timers {
     pub(super) fn len(&self) -> usize {
         self.at.len()
+    }
+
+    pub(super) fn find_violations(&self, found: &mut Violations) {
+        let due = self.at.iter().map(|(name, at)| (*at, name.clone())).collect();
+        found.compare("the order of the timers", &self.due, &due);
     }
 
     pub(super) fn set(&mut self, name: String, at: LogTime) {

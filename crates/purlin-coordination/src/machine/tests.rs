@@ -76,41 +76,19 @@ impl Group {
         let mut from = bytes.as_slice();
         let restored = Coordination::restore(&mut SnapshotReader::new(&mut from)).unwrap();
         assert_eq!(restored, *machine);
-        for (resource, held) in machine.claims.held.iter() {
-            held.check_invariants(resource);
-            for claim in held.granted.iter().chain(&held.queue) {
-                let lease = machine.lease(claim.lease).expect("a claim lives as long as its lease");
-                assert!(lease.claims.contains(resource));
-            }
-        }
-        let until = machine.leases.next_expiry();
-        let next = [until, machine.kv.next_expiry()].into_iter().flatten().min();
-        let next = next.filter(|_| machine.shard.is_none_or(Shard::is_open));
-        assert_eq!(machine.armed, next, "the timer is set to the next end");
+        assert_eq!(Violations::of(|found| machine.find_violations(found)), [""; 0]);
     }
 }
 
-impl ResourceState {
-    fn check_invariants(&self, resource: &Resource) {
-        let tokens: Vec<u64> = self.granted.iter().map(|claim| claim.token).collect();
-        assert!(tokens.is_sorted_by(|one, next| one < next), "{resource:?} {tokens:?}");
-        assert!(self.queue.iter().all(|claim| claim.token == 0));
-        let exclusive = self.granted.iter().any(|claim| claim.mode == Mode::Exclusive);
-        assert!(!exclusive || self.granted.len() == 1, "{resource:?} {:?}", self.granted);
-        let permits = self.granted.iter().map(|claim| match claim.mode {
-            Mode::Permits { take, of } => (take, of),
-            Mode::Exclusive | Mode::Shared => (0, 0),
-        });
-        let (taken, of) = permits.fold((0, 0), |(taken, _), (take, of)| (taken + take, of));
-        assert!(taken <= of, "{resource:?}: {taken} of {of}");
-        // No claim waits for a resource that is free.
-        assert!(!self.queue.front().is_some_and(|next| {
-            let mut without = self.clone();
-            without.queue.clear();
-            without.fits(next.mode)
-        }));
-        assert!(!self.granted.is_empty(), "{resource:?} is stored without a holder");
-    }
+#[test]
+fn the_invariant_check_finds_a_key_whose_lease_is_gone() {
+    let mut group = Group::default();
+    let lease = Some(grant(&mut group, 10_000));
+    let (key, value) = ("a".to_owned(), Bytes::new());
+    group.run(&Command::Put { key, value, if_version: None, ttl_ms: None, lease });
+    let machine = Coordination { leases: Leases::default(), ..group.machine().clone() };
+    let found = Violations::of(|found| machine.find_violations(found));
+    assert!(found[0].starts_with("key \"a\" would outlive its lease"), "{found:?}");
 }
 
 pub(super) fn grant(group: &mut Group, ttl_ms: u64) -> u64 {

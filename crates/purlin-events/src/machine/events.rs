@@ -38,7 +38,7 @@ fn event_key(position: u64) -> [u8; 9] {
     key
 }
 
-fn body_of(row: &[u8]) -> Option<Body<&[u8]>> {
+pub(super) fn body_of(row: &[u8]) -> Option<Body<&[u8]>> {
     Body::parse(Stamp::split(row)?.1)
 }
 

@@ -107,6 +107,14 @@ impl Window {
         self.numbering == Numbering::Log && position < self.read_before
     }
 
+    /// Whether the source must still keep the delivery with this receipt.
+    pub(super) fn is_unsettled(&self, receipt: u64) -> bool {
+        let at = receipt.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());
+        self.unsettled > 0
+            && (self.numbering != Numbering::Log
+                || at.and_then(|at| self.endings.get(at)) == Some(&None))
+    }
+
     pub(crate) fn settle(&mut self, receipt: u64, settled: Settled) {
         self.unsettled -= 1;
         if self.numbering == Numbering::Log {

@@ -1,5 +1,5 @@
 //! Compares the sizes, indexes and expiries with what the rows imply. It reads everything, so only tests
-//! use it.
+//! and simulations use it.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{IndexState, value::Object};
 
-pub(super) fn differences(rows: &Rows) -> Vec<String> {
+pub(crate) fn differences(rows: &Rows) -> Vec<String> {
     let mut found = Vec::new();
     for schema in Schema::all(rows) {
         let (mut count, mut bytes, mut expiries) = (0, 0, BTreeSet::new());

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use minicbor::bytes::ByteVec;
 use purlin_backend::{GroupClient, Merging, POLL_TIMEOUT, REQUEST_TIMEOUT, StoreError};
 use purlin_consensus::{DiskMachine, Effects, Meta, OnDisk, ReadError, Rows, machine::QueryReply};
+use purlin_core::invariants::Violations;
 
 use super::{Consistency, Freshness, is_news};
 use crate::{
@@ -44,6 +45,10 @@ impl DiskMachine for TableMachine {
 
     fn timeout(rows: &mut Rows, meta: &Meta, _: &str, effects: &mut Effects) {
         run(rows, meta, effects, |machine| machine.work());
+    }
+
+    fn find_violations(rows: &Rows, found: &mut Violations) {
+        found.add_all(crate::machine::verify::differences(rows));
     }
 
     /// The query is whether to wait for news, and the question.

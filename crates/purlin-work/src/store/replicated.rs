@@ -13,6 +13,7 @@ use purlin_consensus::{
     machine::{QueryReply, Refused},
     snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
 };
+use purlin_core::invariants::Violations;
 use purlin_core::{Advice, Outcome};
 use purlin_work_engine::{Command, Engine, Now, Query, QueryResult, Reply, Restore, VERSION};
 use tokio::time::{Instant, timeout};
@@ -213,6 +214,10 @@ impl Machine for WorkMachine {
             self.changed_at = Some(Instant::now());
         }
         Ok(commands.into_iter().map(|command| self.engine.apply(now, command)).collect())
+    }
+
+    fn find_violations(&self, found: &mut Violations) {
+        found.add_all(self.engine.check_invariants());
     }
 
     fn since((version, ..): &Self::Command) -> u32 {
