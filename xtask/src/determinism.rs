@@ -80,7 +80,10 @@ const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
         ],
     ),
     ("block_in_place", &[]),
-    ("TcpStream::connect", &["purlin-net/src/network.rs", CONFORMANCE_PROXY]),
+    (
+        "TcpStream::connect",
+        &["purlin-net/src/network.rs", "purlin-http/src/sockets.rs", CONFORMANCE_PROXY],
+    ),
     ("TcpListener::bind", &["purlin-net/src/network.rs", CONFORMANCE_PROXY]),
     ("UdpSocket::bind", &["purlin-net/src/network.rs"]),
     ("lookup_host", &["purlin-cluster/src/discovery/static_seeds.rs"]),

@@ -4,7 +4,7 @@
 //! `cargo xtask test`. The other modules are its steps ([`needs`], [`layers`], [`unused`],
 //! [`docs`], [`features`], [`crates`], [`lints`], [`signatures`], [`test_binaries`], [`tools`]), its
 //! rules ([`changed`], [`passes`], [`flaky`], [`timeout`]) and the long-running tasks ([`bench`],
-//! [`dist`], [`fuzz`], [`sim`]).
+//! [`dist`], [`drill`], [`fuzz`], [`sim`]).
 #![expect(clippy::print_stdout, reason = "tasks print their results")]
 
 mod bench;
@@ -15,6 +15,7 @@ mod crates;
 mod determinism;
 mod dist;
 mod docs;
+mod drill;
 mod features;
 mod flaky;
 mod fuzz;
@@ -79,6 +80,8 @@ enum Task {
     DocsCheck,
     /// Runs simulation scenarios: replays one seed, or runs many.
     Sim(sim::Options),
+    /// Runs a shop through an operator's actions, and checks invariants across capabilities.
+    Drill(drill::Options),
     /// Fuzzes the frame and datagram decoders.
     Fuzz(fuzz::Options),
     /// Builds and tests the projects that `purlin new` writes.
@@ -107,6 +110,7 @@ fn run(task: Task) -> Result<(), Failure> {
         Task::Docs => generated::write(&checkout.with_system_openssl()),
         Task::DocsCheck => docs::run(&checkout),
         Task::Sim(options) => sim::run(&checkout, &options),
+        Task::Drill(options) => drill::run(&checkout, &options),
         Task::Fuzz(options) => fuzz::run(&checkout, &options),
         Task::Projects(options) => projects::run(&checkout, &options),
     }

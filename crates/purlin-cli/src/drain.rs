@@ -1,16 +1,16 @@
 //! `purlin drain [NODE]`: drains a node and waits until it has left.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use purlin_api::cluster;
-use purlin_client::Request;
+use purlin_client::{Request, sockets};
 use purlin_command::{
     Client, CommandResult, Failure, Output,
     client::millis,
     members::{Member, Members},
 };
 use serde::Serialize;
-use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 use crate::{
     args::DrainArgs,
@@ -170,7 +170,7 @@ async fn drain_member<'a>(
 /// process keeps running: a service that embeds a node may continue after the node has left.
 async fn wait_until_exited(node: &Client, address: &str, incarnation: u64) -> bool {
     let has_ended = async {
-        while TcpStream::connect(address).await.is_ok() {
+        while sockets::is_listening(address).await {
             let request = node.call(cluster::GetNode::new(), ());
             // A timeout means that the port is open but no longer served, so the process is about
             // to exit.

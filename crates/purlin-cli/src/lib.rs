@@ -35,3 +35,5 @@ mod top;
 mod up;
 
 pub use self::program::Program;
+#[doc(hidden)]
+pub use self::program::Shell;

@@ -5,13 +5,16 @@ mod help;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeSet, ffi::OsString};
+use std::{cell::RefCell, collections::BTreeSet, ffi::OsString};
 
 use clap::{
     ArgMatches, CommandFactory as _, FromArgMatches as _, Subcommand as _, error::ErrorKind,
     parser::ValueSource,
 };
-use purlin_command::{Action, Commands, Exception, Global, Group, OutputForm};
+use purlin_command::{
+    Action, CommandResult, Commands, Exception, Failure, Global, Group, OutputForm,
+    output::memory::{self, Written},
+};
 
 pub(crate) use self::groups::Listing;
 use self::help::HelpCommand;
@@ -122,6 +125,25 @@ impl Parser {
         let action = self.action(&matches).map_err(|error| error.format(&mut command))?;
         let global = self.global(&matches).map_err(|error| error.format(&mut command))?;
         Ok(Invocation { global, action })
+    }
+
+    /// Runs a command that calls a node, on the caller's runtime. `root` is [`Parser::command`].
+    pub(crate) async fn call(
+        &self,
+        root: &RefCell<clap::Command>,
+        line: Vec<String>,
+    ) -> (CommandResult, Written) {
+        let parsed = root.borrow_mut().try_get_matches_from_mut(line).and_then(|matches| {
+            let no_task = || clap::Error::raw(ErrorKind::InvalidSubcommand, "it calls no node");
+            Ok((self.commands.task(&matches).ok_or_else(no_task)??, self.global(&matches)?))
+        });
+        let (task, global) = match parsed {
+            Ok(parsed) => parsed,
+            Err(error) => return (Err(Failure::Usage(error.to_string())), Written::default()),
+        };
+        let (mut output, written) = memory::output(global.output, false);
+        let result = task(&global, &mut output).await;
+        (output.flush().and(result), written)
     }
 
     /// Guesses whether a command line that failed to parse requests JSON output.

@@ -1,9 +1,11 @@
 //! Builds and runs the command-line program.
 
-use std::{ffi::OsStr, path::PathBuf, process::ExitCode};
+use std::{cell::RefCell, ffi::OsStr, fmt, path::PathBuf, process::ExitCode};
 
 use purlin::host::Capability;
-use purlin_command::{Commands, Failure, Output, OutputForm};
+use purlin_command::{
+    CommandResult, Commands, Failure, Output, OutputForm, output::memory::Written,
+};
 use purlin_server::module::Module;
 
 use crate::{
@@ -79,6 +81,34 @@ impl Program {
             Ok(invocation) => execute(invocation),
             Err(error) => report_usage(&parser, &error),
         }
+    }
+}
+
+/// Runs Purlin's commands inside the current process and runtime, which may be simulated.
+#[doc(hidden)]
+pub struct Shell {
+    parser: Parser,
+    root: RefCell<clap::Command>,
+}
+
+impl Default for Shell {
+    fn default() -> Self {
+        let parser = Parser::new(commands::built_in(Extensions::default()));
+        Self { root: RefCell::new(parser.command()), parser }
+    }
+}
+
+impl Shell {
+    /// Runs the command with these arguments. Only commands that call a node are supported.
+    pub async fn run(&self, arguments: impl Iterator<Item = String>) -> (CommandResult, Written) {
+        let line = std::iter::once("purlin".to_owned()).chain(arguments);
+        self.parser.call(&self.root, line.collect()).await
+    }
+}
+
+impl fmt::Debug for Shell {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Shell").finish_non_exhaustive()
     }
 }
 

@@ -56,6 +56,8 @@ pub use error::{Error, Problem};
 pub use node::{NodeUrl, UrlError};
 pub use purlin_api as api;
 pub use purlin_core::{Advice, Outcome};
+#[doc(hidden)]
+pub use purlin_http::sockets;
 pub use purlin_http::{
     Tls,
     http::{HeaderMap, Method, StatusCode},

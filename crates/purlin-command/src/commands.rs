@@ -3,6 +3,7 @@
 use std::{fmt, process::ExitCode, rc::Rc};
 
 use clap::{ArgMatches, Subcommand};
+use futures_util::future::LocalBoxFuture;
 use purlin_api::Group;
 
 use crate::{Client, CommandResult, Global, Output, runtime::on_runtime};
@@ -36,6 +37,16 @@ pub enum Exception {
 #[doc(hidden)]
 pub type Action<'a> = Box<dyn FnOnce(&Global, &mut Output) -> CommandResult + 'a>;
 
+/// A parsed command that runs on the caller's runtime.
+#[doc(hidden)]
+pub type Task =
+    Box<dyn for<'a> FnOnce(&'a Global, &'a mut Output) -> LocalBoxFuture<'a, CommandResult>>;
+
+enum Parsed {
+    Task(Task),
+    WithoutRuntime(Action<'static>),
+}
+
 /// The commands of one enum, without its type.
 struct CommandEnum {
     group: Group,
@@ -44,7 +55,7 @@ struct CommandEnum {
     parse: Box<Parse>,
 }
 
-type Parse = dyn Fn(&ArgMatches) -> Result<Action<'static>, clap::Error>;
+type Parse = dyn Fn(&ArgMatches) -> Result<Parsed, clap::Error>;
 
 impl Commands {
     /// Declares commands that call a node.
@@ -55,8 +66,8 @@ impl Commands {
         group: Group,
         run: impl AsyncFn(&Client, &C, &mut Output) -> CommandResult + 'static,
     ) -> Self {
-        Self::without_runtime(group, move |global, command, output| {
-            on_runtime(run(&Client::new(global)?, command, output))
+        Self::without_client(group, async move |global, command, output| {
+            run(&Client::new(global)?, command, output).await
         })
     }
 
@@ -68,8 +79,12 @@ impl Commands {
         group: Group,
         run: impl AsyncFn(&Global, &C, &mut Output) -> CommandResult + 'static,
     ) -> Self {
-        Self::without_runtime(group, move |global, command, output| {
-            on_runtime(run(global, command, output))
+        let run = Rc::new(run);
+        Self::of(group, move |command: C| {
+            let run = Rc::clone(&run);
+            Parsed::Task(Box::new(|global, output| {
+                Box::pin(async move { run(global, &command, output).await })
+            }))
         })
     }
 
@@ -79,10 +94,14 @@ impl Commands {
         run: impl Fn(&Global, &C, &mut Output) -> CommandResult + 'static,
     ) -> Self {
         let run = Rc::new(run);
-        let parse: Box<Parse> = Box::new(move |matches| {
-            let (command, run) = (C::from_arg_matches(matches)?, Rc::clone(&run));
-            Ok(Box::new(move |global, output| run(global, &command, output)))
-        });
+        Self::of(group, move |command: C| {
+            let run = Rc::clone(&run);
+            Parsed::WithoutRuntime(Box::new(move |global, output| run(global, &command, output)))
+        })
+    }
+
+    fn of<C: Subcommand + 'static>(group: Group, prepare: impl Fn(C) -> Parsed + 'static) -> Self {
+        let parse: Box<Parse> = Box::new(move |matches| C::from_arg_matches(matches).map(&prepare));
         let (add_to, has) = (C::augment_subcommands, C::has_subcommand);
         Self { enums: vec![CommandEnum { group, add_to, has, parse }], ..Self::default() }
     }
@@ -135,6 +154,27 @@ impl Commands {
     #[doc(hidden)]
     #[must_use]
     pub fn action(&self, matches: &ArgMatches) -> Option<Result<Action<'static>, clap::Error>> {
+        let action = |parsed| -> Action<'static> {
+            match parsed {
+                Parsed::Task(task) => Box::new(|global, output| on_runtime(task(global, output))),
+                Parsed::WithoutRuntime(action) => action,
+            }
+        };
+        Some(self.parse(matches)?.map(action))
+    }
+
+    /// Like [`Commands::action`], but also `None` for a command of [`Commands::without_runtime`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn task(&self, matches: &ArgMatches) -> Option<Result<Task, clap::Error>> {
+        match self.parse(matches)? {
+            Ok(Parsed::Task(task)) => Some(Ok(task)),
+            Ok(Parsed::WithoutRuntime(_)) => None,
+            Err(error) => Some(Err(error)),
+        }
+    }
+
+    fn parse(&self, matches: &ArgMatches) -> Option<Result<Parsed, clap::Error>> {
         let name = matches.subcommand_name()?;
         self.enums.iter().find(|it| (it.has)(name)).map(|it| (it.parse)(matches))
     }

@@ -77,7 +77,7 @@ pub use self::{
 };
 #[doc(hidden)]
 pub use self::{
-    commands::{Action, Exception},
+    commands::{Action, Exception, Task},
     global::OutputForm,
     runtime::on_runtime,
 };

@@ -1,10 +1,11 @@
 //! Repeats the requests of a long command during an outage.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use purlin_client::{Advice, Error, Outcome, Request, Response};
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
 use crate::{client::Client, exit::Failure};
 

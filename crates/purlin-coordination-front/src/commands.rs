@@ -7,7 +7,7 @@ mod raft;
 mod shards;
 
 use clap::Subcommand;
-use purlin_command::{Client, CommandResult, Commands, Global, Group, Output, on_runtime};
+use purlin_command::{Client, CommandResult, Commands, Global, Group, Output};
 
 use self::{
     args::{ElectArgs, KvArgs, LockArgs},
@@ -20,7 +20,7 @@ pub fn commands() -> Commands {
     Commands::new(Group::Data, run_data)
         // `lock` and `elect` re-execute the binary as the sentinel of their command.
         .before_parsing(holding::run_if_sentinel)
-        .merge(Commands::without_runtime(Group::Cluster, run_cluster))
+        .merge(Commands::without_client(Group::Cluster, run_cluster))
 }
 
 #[derive(Debug, Subcommand)]
@@ -73,15 +73,19 @@ async fn run_data(client: &Client, command: &DataCommand, output: &mut Output) -
     }
 }
 
-fn run_cluster(global: &Global, command: &ClusterCommand, output: &mut Output) -> CommandResult {
+async fn run_cluster(
+    global: &Global,
+    command: &ClusterCommand,
+    output: &mut Output,
+) -> CommandResult {
     match command {
         // This command works on the files of a stopped node, so it needs no client.
         ClusterCommand::Raft(RaftCommand::Log(command)) => raft::log(command, output),
         ClusterCommand::Raft(command) => {
-            on_runtime(raft::raft(&Client::new(global)?, command, output))
+            Box::pin(raft::raft(&Client::new(global)?, command, output)).await
         }
         ClusterCommand::Shards(command) => {
-            on_runtime(shards::shards(&Client::new(global)?, command, output))
+            Box::pin(shards::shards(&Client::new(global)?, command, output)).await
         }
     }
 }

@@ -205,6 +205,13 @@ impl DataDir {
         &self.disk
     }
 
+    /// Whether the directory is on a disk of the operating system, and not on a simulated one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_real(&self) -> bool {
+        self.disk.pace() == Pace::Blocks
+    }
+
     /// Runs `work`, which writes to the directory, without blocking a runtime thread. Returns
     /// `None` if the runtime is shutting down.
     pub async fn without_blocking<T: Send + 'static>(

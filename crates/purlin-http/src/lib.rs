@@ -14,6 +14,8 @@ mod error;
 mod names;
 mod proxy;
 mod retry;
+#[doc(hidden)]
+pub mod sockets;
 mod tls;
 mod upload;
 

@@ -23,7 +23,10 @@ use hyper_util::{
 use tokio::{net::TcpStream, time::timeout};
 use tower_service::Service;
 
-use crate::error::cause;
+use crate::{
+    error::cause,
+    sockets::{self, Socket},
+};
 
 const PROXY: &str = "PURLIN_HTTPS_PROXY";
 const EXCEPTIONS: &str = "PURLIN_NO_PROXY";
@@ -89,16 +92,23 @@ impl Connector {
 }
 
 impl Service<Uri> for Connector {
-    type Response = Stream;
+    type Response = TokioIo<Box<dyn Socket>>;
     type Error = Failure;
-    type Future = Pin<Box<dyn Future<Output = Result<Stream, Failure>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Failure>> + Send>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Failure>> {
         self.tcp.poll_ready(context).map_err(Into::into)
     }
 
     fn call(&mut self, server: Uri) -> Self::Future {
-        Box::pin(self.clone().connect(server))
+        let connector = self.clone();
+        let replaced = sockets::open_replaced(server.authority().map_or("", |it| it.as_str()));
+        Box::pin(async move {
+            Ok(TokioIo::new(match replaced {
+                Some(opening) => timeout(connector.within, opening).await??,
+                None => Box::new(connector.connect(server).await?.into_inner()),
+            }))
+        })
     }
 }
 

@@ -1,10 +1,7 @@
 //! The cluster under test: one process per node, each in its own network namespace if possible.
 
 use std::{
-    fs::{self, File},
-    io::{self, Write as _},
-    net::{TcpListener, UdpSocket},
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::{Child, Command, ExitStatus},
     thread,
 };
@@ -16,17 +13,13 @@ use nix::{
 use purlin_chaos::run::{Action, Fault};
 
 use crate::{
+    disk::Disk,
     injector::Options,
     network::Network,
     seeded::Kind,
-    site::{NodeSetup, make_keys},
+    site::{NodeSetup, make_keys, node_addresses},
 };
 
-/// The size of a node's disk: enough for several log segments and snapshots, but quick to fill.
-const DISK_BYTES: u64 = 96 << 20;
-/// The ports that nodes use when each has its own network namespace.
-const CLUSTER_PORT: u16 = 7400;
-const HTTP_PORT: u16 = 4900;
 /// The maximum number of voters, as in `purlin up`.
 const VOTERS_MAX: usize = 5;
 /// The number of log lines shown for a node that exited unexpectedly.
@@ -208,112 +201,6 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         for node in 1..=self.nodes.len() {
             self.kill(node);
-        }
-    }
-}
-
-/// Returns the cluster address and HTTP address of each node.
-fn node_addresses(
-    count: usize,
-    network: Option<&Network>,
-) -> Result<Vec<(String, String)>, String> {
-    if let Some(network) = network {
-        let addresses = |node| {
-            let host = network.address(node);
-            (format!("{host}:{CLUSTER_PORT}"), format!("{host}:{HTTP_PORT}"))
-        };
-        return Ok((1..=count).map(addresses).collect());
-    }
-    // Keep the sockets bound until all ports are chosen, so that no port is chosen twice.
-    let ports = || -> io::Result<(TcpListener, UdpSocket, TcpListener)> {
-        let cluster = TcpListener::bind("127.0.0.1:0")?;
-        let datagrams = UdpSocket::bind(cluster.local_addr()?)?;
-        Ok((cluster, datagrams, TcpListener::bind("127.0.0.1:0")?))
-    };
-    let refused = |error: io::Error| format!("cannot find free ports: {error}");
-    let held: Vec<_> = (0..count).map(|_| ports()).collect::<io::Result<_>>().map_err(refused)?;
-    let addresses = |(cluster, _, http): &(TcpListener, UdpSocket, TcpListener)| {
-        Ok((cluster.local_addr()?.to_string(), http.local_addr()?.to_string()))
-    };
-    held.iter().map(addresses).collect::<io::Result<_>>().map_err(refused)
-}
-
-/// A small disk in memory. Unmounted when dropped.
-#[derive(Debug)]
-pub(crate) struct Disk {
-    folder: PathBuf,
-}
-
-impl Disk {
-    /// Mounts a tmpfs at `folder`. Requires root.
-    pub(crate) fn mount(folder: &Path, name: &str) -> Result<Self, String> {
-        sweep();
-        let refused = |error: io::Error| format!("cannot create {}: {error}", folder.display());
-        fs::create_dir_all(folder).map_err(refused)?;
-        let label = format!("purlin-{}-{name}", std::process::id());
-        let options = format!("size={DISK_BYTES},mode=0700");
-        let output = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &options, &label])
-            .arg(folder)
-            .output()
-            .map_err(|error| format!("cannot run mount: {error}"))?;
-        if output.status.success() {
-            return Ok(Self { folder: folder.to_owned() });
-        }
-        Err(format!("cannot mount a disk: {}", String::from_utf8_lossy(&output.stderr).trim()))
-    }
-
-    fn ballast(&self) -> PathBuf {
-        self.folder.join("ballast")
-    }
-
-    /// Fills the disk completely.
-    fn fill(&self) -> io::Result<()> {
-        let mut file = File::create(self.ballast())?;
-        let zeros = vec![0; 1 << 20];
-        let mut bytes = zeros.len();
-        while bytes > 0 {
-            match file.write_all(&zeros[..bytes]) {
-                Ok(()) => {}
-                // A smaller write may still fit.
-                Err(error) if error.kind() == io::ErrorKind::StorageFull => bytes /= 2,
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
-    }
-
-    fn free(&self) -> io::Result<()> {
-        match fs::remove_file(self.ballast()) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
-    }
-}
-
-impl Drop for Disk {
-    fn drop(&mut self) {
-        unmount(&self.folder);
-    }
-}
-
-fn unmount(folder: &Path) {
-    // Nothing useful can be done about a failure: `sweep` tries again next time.
-    Command::new("umount").arg("--lazy").arg(folder).output().ok();
-}
-
-/// Unmounts the disks of earlier runs that were killed before they could clean up.
-fn sweep() {
-    let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
-    for line in mounts.lines() {
-        let mut words = line.split(' ');
-        let (label, folder) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-        let owner = label
-            .strip_prefix("purlin-")
-            .and_then(|rest| rest.split('-').next())
-            .and_then(|pid| pid.parse::<u32>().ok());
-        if owner.is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists()) {
-            unmount(Path::new(folder));
         }
     }
 }

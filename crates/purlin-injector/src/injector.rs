@@ -12,7 +12,8 @@ use tokio::{
 
 use crate::{
     clients::Clients,
-    cluster::{Cluster, Disk},
+    cluster::Cluster,
+    disk::Disk,
     history::{self, Recorder},
     network::Network,
     seeded::{self, Kind},

@@ -13,12 +13,14 @@
 //! - `injector`: one run, from the start of the nodes to the report
 //! - `seeded`: draws the schedule (pure)
 //! - `cluster`: node processes and their faults
-//! - [`network`], [`site`]: network namespaces and node files, which tests use too
+//! - [`network`], `disk`, [`site`]: network namespaces, small disks and node files, which tests use too
 //! - `clients`: the workload
 //! - `history`: recording and checking operations
 
 mod clients;
 mod cluster;
+#[doc(hidden)]
+pub mod disk;
 mod history;
 mod injector;
 pub mod network;

@@ -5,10 +5,17 @@
 use std::{
     fs::{self, OpenOptions},
     io,
+    net::{TcpListener, UdpSocket},
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
+
+use crate::network::Network;
+
+/// The ports that nodes use when each has its own network namespace.
+const CLUSTER_PORT: u16 = 7400;
+const HTTP_PORT: u16 = 4900;
 
 /// The location and configuration of a node.
 #[derive(Debug, Clone)]
@@ -75,6 +82,33 @@ impl NodeSetup {
         let all: Vec<&str> = log.lines().collect();
         all[all.len().saturating_sub(lines)..].join("\n")
     }
+}
+
+/// Returns the cluster address and HTTP address of each node.
+#[doc(hidden)]
+pub fn node_addresses(
+    count: usize,
+    network: Option<&Network>,
+) -> Result<Vec<(String, String)>, String> {
+    if let Some(network) = network {
+        let addresses = |node| {
+            let host = network.address(node);
+            (format!("{host}:{CLUSTER_PORT}"), format!("{host}:{HTTP_PORT}"))
+        };
+        return Ok((1..=count).map(addresses).collect());
+    }
+    // Keep the sockets bound until all ports are chosen, so that no port is chosen twice.
+    let ports = || -> io::Result<(TcpListener, UdpSocket, TcpListener)> {
+        let cluster = TcpListener::bind("127.0.0.1:0")?;
+        let datagrams = UdpSocket::bind(cluster.local_addr()?)?;
+        Ok((cluster, datagrams, TcpListener::bind("127.0.0.1:0")?))
+    };
+    let refused = |error: io::Error| format!("cannot find free ports: {error}");
+    let held: Vec<_> = (0..count).map(|_| ports()).collect::<io::Result<_>>().map_err(refused)?;
+    let addresses = |(cluster, _, http): &(TcpListener, UdpSocket, TcpListener)| {
+        Ok((cluster.local_addr()?.to_string(), http.local_addr()?.to_string()))
+    };
+    held.iter().map(addresses).collect::<io::Result<_>>().map_err(refused)
 }
 
 /// Creates a certificate authority, a gossip key and a token file in `folder`, as an operator

@@ -63,8 +63,8 @@ impl NodeAdapter {
     async fn record_writers(&self, origins: &WriterNames) {
         let Some(data) = self.node.data_dir().cloned() else { return };
         let writers = origins.all();
-        let written = tokio::task::spawn_blocking(move || data.record_writers(&writers)).await;
-        if let Ok(Err(error)) = written {
+        let written = data.without_blocking(move |data| data.record_writers(&writers)).await;
+        if let Some(Err(error)) = written {
             tracing::warn!(%error, "cannot persist the names of writers; they will be missing after a restart");
         }
     }
@@ -326,6 +326,18 @@ fn millis(duration: Duration) -> u64 {
 
 fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// Runs `work`, which takes long, without blocking a runtime thread.
+pub(crate) async fn compute<T: Send + 'static>(
+    node: &Node,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    // A second thread would make a simulation irreproducible.
+    if node.data_dir().is_some_and(|data| !data.is_real()) {
+        return work();
+    }
+    tokio::task::spawn_blocking(work).await.expect("the task is never aborted")
 }
 
 #[cfg(test)]

@@ -98,7 +98,7 @@ impl AuditLog {
     pub(crate) fn new(node: &Node, authenticator: &Authenticator) -> Self {
         let writer = Writer {
             node: node.id().name.to_string(),
-            dir: node.data_dir().map(|data| data.path().join("audit")),
+            dir: node.data_dir().filter(|it| it.is_real()).map(|it| it.path().join("audit")),
             clock: Arc::clone(node.clock()),
             admin: authenticator.admin.as_ref().map(AdminToken::subscribe),
             queue: Arc::new(Semaphore::new(QUEUED_MAX)),

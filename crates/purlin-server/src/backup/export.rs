@@ -12,7 +12,7 @@ use purlin_route::Problem;
 use super::format::{self, BackupCounts, BackupSummary, Record};
 use crate::{
     groups,
-    host::{NodeAdapter, flags, has_capability},
+    host::{NodeAdapter, compute, flags, has_capability},
 };
 
 /// The timeout of a linearizable read. It covers an election.
@@ -64,7 +64,7 @@ impl Snapshot {
             parts,
             ..BackupSummary::default()
         };
-        let copy = tokio::task::spawn_blocking(move || {
+        compute(host.node(), move || {
             let mut snapshot = Self { summary, records: Vec::new(), early };
             #[cfg(feature = "coordination")]
             snapshot.add_coordination(node.host(), &machine);
@@ -76,8 +76,8 @@ impl Snapshot {
             #[cfg(feature = "programs")]
             snapshot.add_programs(&node)?;
             Ok(snapshot)
-        });
-        copy.await.expect("the copying task is never aborted")
+        })
+        .await
     }
 
     /// Encodes the whole backup: the snapshot, then the pages of the parts as `node` reads them.

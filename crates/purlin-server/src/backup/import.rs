@@ -14,7 +14,10 @@ use super::{
     export::{Snapshot, partial_node},
     format::{BackupCounts, BackupSummary, Record, RestoreReport, RestoreRequest, name_of},
 };
-use crate::{groups, host::NodeAdapter};
+use crate::{
+    groups,
+    host::{NodeAdapter, compute},
+};
 
 /// The largest revision or token accepted from a backup. It keeps the counters from overflowing.
 const COUNTER_MAX: u64 = 1 << 62;
@@ -142,9 +145,9 @@ pub(crate) async fn write(
     }
     #[cfg(feature = "coordination")]
     super::keys::write(host.node(), puts, sequences).await?;
-    import_entries(host.node().crdt(), crdts, replace, &mut report).await?;
+    import_entries(host, host.node().crdt(), crdts, replace, &mut report).await?;
     #[cfg(feature = "flags")]
-    import_entries(host.node().flags().set(), flags, Replace::None, &mut report).await?;
+    import_entries(host, host.node().flags().set(), flags, Replace::None, &mut report).await?;
     for (name, page) in parts {
         let refusal = super::parts::restore(host.node(), &name, page).await?;
         report.failed.extend(refusal.map(|why| (format!("capability {name}"), why)));
@@ -161,6 +164,7 @@ pub(crate) async fn write(
 
 /// Imports `entries` and waits until they are on disk. Adds those that it skips to `report`.
 async fn import_entries(
+    host: &NodeAdapter,
     set: &ReplicaSet,
     entries: Vec<ExportedEntry>,
     replace: Replace,
@@ -170,12 +174,11 @@ async fn import_entries(
         return Ok(());
     }
     let target = set.clone();
-    let import = tokio::task::spawn_blocking(move || {
+    let import = compute(host.node(), move || {
         remove_other_entries(&target, &entries, replace)?;
         Ok(entries.into_iter().map(|entry| (target.import(&entry), entry.key)).collect())
     });
-    let imported: Result<Vec<_>, StateError> =
-        import.await.expect("the importing task is never aborted");
+    let imported: Result<Vec<_>, StateError> = import.await;
     for (result, key) in imported.map_err(|error| replica::refused(&error))? {
         match result {
             Ok(is_live) => report.expired += u64::from(!is_live),

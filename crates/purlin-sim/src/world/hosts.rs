@@ -119,6 +119,17 @@ impl World {
         self.boot(name)
     }
 
+    /// Like [`World::start_with`], but leaves the host stopped until [`World::restart`].
+    #[doc(hidden)]
+    pub fn add_stopped(
+        &mut self,
+        name: &str,
+        setup: impl Fn(NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
+    ) -> &mut Self {
+        self.add(name, Some(Arc::new(setup)));
+        self
+    }
+
     /// Like [`World::start`], but also spawns `program`, the service under test, at every start.
     ///
     /// # Errors

@@ -1,0 +1,280 @@
+//! One run: the clients work while the schedule is applied, and then the invariants are checked.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    time::Duration,
+};
+
+use futures_util::future::try_join_all;
+use purlin::core::Rng;
+use purlin_cli::Shell;
+use purlin_client::{Client, Timeouts};
+use tokio::{
+    sync::{Mutex, RwLock, watch},
+    time::{Instant, sleep},
+};
+
+use crate::{
+    checks::{self, Finding, Stored, Violation, number_in},
+    clients::Load,
+    coverage::{self, Coverage},
+    record::Record,
+    schedule::{Action, Lane, Schedule, Step},
+    shop::{FOUNDERS, MACHINES, NAME, Release, TOKEN, outside, routes::Report},
+    site::{Name, Site, effects_file},
+};
+
+/// How long a command or the shop may fail while no fault is active.
+pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(60);
+/// How long the work may stand still. A subscription repeats the batch of a lost node after 30 s.
+const STANDSTILL_MAX: Duration = Duration::from_secs(35);
+/// How long the clients work before the first step, and after the last.
+const QUIET_FOR: Duration = Duration::from_secs(2);
+/// The time without an action after which each member has all writes.
+const CALM_AFTER: Duration = Duration::from_secs(3);
+const CHECK_EVERY: Duration = Duration::from_secs(2);
+
+/// What a run has found and covered.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RunReport {
+    /// Empty if all invariants held.
+    pub findings: Vec<Finding>,
+    /// The operations that succeeded during each action.
+    pub coverage: Coverage,
+    /// The actions and commands, each with its time.
+    pub log: Vec<String>,
+    /// The folder with the logs of the nodes, if it was kept.
+    pub kept: Option<std::path::PathBuf>,
+}
+
+/// The state that the clients and the operator share.
+pub(crate) struct Drill {
+    pub(crate) site: Site,
+    pub(crate) shell: Shell,
+    /// A client with the URLs of all machines.
+    pub(crate) client: Client,
+    pub(crate) record: RefCell<Record>,
+    pub(crate) report: RefCell<RunReport>,
+    /// The members of the cluster, each with the release that it is meant to run, or `None` while the
+    /// operator has stopped it.
+    pub(crate) members: RefCell<BTreeMap<Name, Option<Release>>>,
+    /// The names for new machines, with the one that was used longest ago first.
+    pub(crate) spare: RefCell<Vec<Name>>,
+    /// The release that new nodes get.
+    pub(crate) release: Cell<Release>,
+    pub(crate) load: Cell<Load>,
+    /// When the last complete backup began.
+    pub(crate) backed_up_at: Cell<Option<Duration>>,
+    /// A restore has it exclusively, so that no backup is taken of a cluster that is half restored.
+    pub(crate) cluster: RwLock<()>,
+    /// When the last step began.
+    pub(crate) step_began: Cell<Duration>,
+    /// The last time at which each member had all writes.
+    pub(crate) calm_at: Cell<Duration>,
+    /// When the last fault ended. It is in the future while one is active.
+    pub(crate) healed_at: Cell<Duration>,
+    /// The number of steps that run, and when the last one ended.
+    activity: Cell<(usize, Duration)>,
+    began: Instant,
+}
+
+pub(crate) async fn run(site: Site, seed: u64, schedule: Schedule, is_verbose: bool) -> RunReport {
+    let drill = Drill::new(site);
+    // Large events make a backup span several pages, but they are slow to simulate.
+    let has_photos = seed.is_multiple_of(2) && schedule.has(Action::Restore);
+    let ended = tokio::select! {
+        biased;
+        ended = Box::pin(drill.operate(&schedule)) => ended,
+        never = Box::pin(drill.run_clients(Rng::from_seed(!seed), has_photos)) => match never {},
+        () = drill.print_log(), if is_verbose => unreachable!("it never ends"),
+    };
+    let mut report = drill.report.take();
+    report
+        .findings
+        .extend(ended.err().map(|it| Finding { violation: Violation::Outage, evidence: it }));
+    report.findings.extend(checks::of_record(&drill.record.borrow(), &drill.effects()));
+    report
+}
+
+impl Drill {
+    fn new(site: Site) -> Self {
+        fs::write(site.folder.join("token"), TOKEN).expect("the folder is writable");
+        // A stream does not notice a power cut earlier. A node sends a comment every 15 s.
+        let mut timeouts = Timeouts::default();
+        timeouts.idle = Duration::from_secs(20);
+        let urls = MACHINES.map(|name| site.url(name));
+        let client = Client::builder(urls).token(TOKEN).timeouts(timeouts).build();
+        Self {
+            client: client.expect("the URLs are valid"),
+            site,
+            shell: Shell::default(),
+            record: RefCell::default(),
+            report: RefCell::default(),
+            members: RefCell::default(),
+            spare: RefCell::default(),
+            release: Cell::new(Release::One),
+            load: Cell::new(Load::None),
+            backed_up_at: Cell::new(None),
+            cluster: RwLock::new(()),
+            step_began: Cell::default(),
+            calm_at: Cell::default(),
+            healed_at: Cell::default(),
+            activity: Cell::default(),
+            began: Instant::now(),
+        }
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    pub(crate) fn note(&self, text: &str) {
+        self.report.borrow_mut().log.push(format!("{:7.2} {text}", self.now().as_secs_f64()));
+    }
+
+    #[expect(clippy::print_stderr, reason = "the user has asked for the log")]
+    async fn print_log(&self) {
+        let mut printed = 0;
+        loop {
+            sleep(Duration::from_millis(100)).await;
+            let log = &self.report.borrow().log;
+            log[std::mem::replace(&mut printed, log.len())..]
+                .iter()
+                .for_each(|it| eprintln!("{it}"));
+        }
+    }
+
+    fn effects(&self) -> Vec<outside::Effect> {
+        outside::effects(&effects_file(&self.site.folder))
+    }
+
+    /// Fails with the reason if the operator cannot continue.
+    async fn operate(&self, schedule: &Schedule) -> Result<(), String> {
+        self.found_cluster(Release::One).await?;
+        self.until_ok("the shop to open", async || self.read_cluster().await.map(drop)).await?;
+        self.load.set(Load::Full);
+        sleep(QUIET_FOR).await;
+        let (lanes, (begun, _)) = (<[Mutex<()>; 3]>::default(), watch::channel(0));
+        let step = async |(at, step): (usize, &Step)| {
+            drop(begun.subscribe().wait_for(|begun| *begun == at).await);
+            sleep(step.pause).await;
+            let _turn = lanes[step.action.lane() as usize].lock().await;
+            begun.send_replace(at + 1);
+            self.run_step(*step).await
+        };
+        try_join_all(schedule.0.iter().enumerate().map(step)).await?;
+        // Only release 2 can handle the gifts that it has accepted.
+        if schedule.has(Action::Deploy) {
+            self.deploy(Release::Two, &mut Rng::from_seed(0)).await?;
+        }
+        self.wait_until_ready().await?;
+        sleep(QUIET_FOR).await;
+        self.load.set(Load::Readers);
+        self.check_at_rest().await
+    }
+
+    async fn run_step(&self, Step { action, choices, .. }: Step) -> Result<(), String> {
+        let ((running, ended_at), now) = (self.activity.get(), self.now());
+        if running == 0 && now > ended_at + CALM_AFTER {
+            self.calm_at.set(now.saturating_sub(CALM_AFTER / 3));
+        }
+        self.activity.set((running + 1, ended_at));
+        self.step_began.set(now);
+        self.note(&format!("{action} begins"));
+        let count = || coverage::operations(&self.record.borrow(), &self.effects());
+        let (before, mut rng) = (count(), Rng::from_seed(choices));
+        match action.lane() {
+            Lane::Faults => Box::pin(self.inject(action, &mut rng)).await?,
+            Lane::Machines | Lane::Data => Box::pin(self.act(action, &mut rng)).await?,
+        }
+        self.note(&format!("{action} ends"));
+        self.report.borrow_mut().coverage.add(action, before, count());
+        self.activity.set((self.activity.get().0 - 1, self.now()));
+        Ok(())
+    }
+
+    /// Waits until the invariants hold, or until the work stands still. Reports what is violated then.
+    async fn check_at_rest(&self) -> Result<(), String> {
+        let (mut last, mut changed_at) = (Vec::new(), self.now());
+        loop {
+            sleep(CHECK_EVERY).await;
+            let (events, report) =
+                self.until_ok("the shop", async || self.read_cluster().await).await?;
+            let found =
+                checks::of_cluster(&self.record.borrow(), &self.effects(), &events, &report);
+            if found != last {
+                (last, changed_at) = (found, self.now());
+                last.iter().for_each(|it| self.note(&format!("{}: {}", it.violation, it.evidence)));
+            }
+            if last.is_empty() || self.now() > changed_at + STANDSTILL_MAX {
+                self.report.borrow_mut().findings.extend(last);
+                return Ok(());
+            }
+        }
+    }
+
+    /// Reads all stores through the first member, and checks that each member serves the shop.
+    async fn read_cluster(&self) -> Result<(Vec<Stored>, Report), String> {
+        let members = self.running();
+        for name in &members {
+            let refused = |it: crate::shop::routes::Refusal| format!("{name}: {}", it.text);
+            self.call::<Option<String>>(name, "item", &0).await.map_err(refused)?;
+        }
+        let first = members.first().copied().unwrap_or(FOUNDERS[0]);
+        self.call::<u64>(first, "ticket", &()).await.map_err(|it| it.text)?;
+        let events = self.read_events(first).await?;
+        let orders: BTreeSet<_> =
+            events.iter().filter_map(|it| number_in(&it.id, "order")).collect();
+        Ok((events, self.call(first, "report", &orders).await.map_err(|it| it.text)?))
+    }
+
+    pub(crate) async fn read_events(&self, name: Name) -> Result<Vec<Stored>, String> {
+        let (scope, mut events, mut after) = (self.at(name).event_store(NAME), Vec::new(), Some(0));
+        while let Some(position) = after {
+            let page = scope.read(&[], position).await.map_err(|error| error.to_string())?;
+            events.extend(page.events.into_iter().map(|event| Stored {
+                id: event.id,
+                place: event.stream.zip(event.version),
+                is_forgotten: event.forgotten,
+            }));
+            after = page.next;
+        }
+        Ok(events)
+    }
+
+    /// Returns a client for only this machine.
+    pub(crate) fn at(&self, name: Name) -> Client {
+        self.client.at(&self.site.url(name).parse().expect("the URL is valid"))
+    }
+
+    /// Returns the members that the operator has not stopped.
+    pub(crate) fn running(&self) -> Vec<Name> {
+        self.members.borrow().iter().filter(|(_, it)| it.is_some()).map(|(name, _)| *name).collect()
+    }
+
+    /// Repeats `attempt` until it succeeds, or has failed for [`OUTAGE_MAX`] without a fault.
+    pub(crate) async fn until_ok<T>(
+        &self,
+        awaited: &str,
+        mut attempt: impl AsyncFnMut() -> Result<T, String>,
+    ) -> Result<T, String> {
+        let (began, mut last) = (self.now(), String::new());
+        loop {
+            let error = match attempt().await {
+                Ok(done) => return Ok(done),
+                Err(error) => error,
+            };
+            if self.now() > began.max(self.healed_at.get()) + OUTAGE_MAX {
+                return Err(format!("waited {OUTAGE_MAX:?} for {awaited}: {error}"));
+            }
+            if error != last {
+                self.note(&format!("  waiting for {awaited}: {error}"));
+            }
+            last = error;
+            // An impatient script at first. Later attempts would only cost time.
+            sleep(((self.now() - began) / 5).clamp(Duration::from_millis(100), CHECK_EVERY)).await;
+        }
+    }
+}

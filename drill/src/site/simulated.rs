@@ -1,0 +1,217 @@
+//! Runs a drill in the simulator. The real clients and commands reach the nodes over its network.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    net::{Shutdown, SocketAddr},
+    path::Path,
+    pin::{Pin, pin},
+    rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Context, Poll, Wake, Waker, ready},
+};
+
+use parking_lot::Mutex;
+use purlin::{
+    Node,
+    net::{Listening, Network, Stream, StreamSocket},
+};
+use purlin_client::sockets;
+use purlin_sim::{Failure, World, ms, secs};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    runtime::Handle,
+};
+
+use super::{Change, Name, Site, effects_file};
+use crate::shop::{self, MACHINES, Release, outside::Outside};
+
+/// The host of the clients and the operator.
+const CLIENTS: &str = "clients";
+const HTTP_PORT: u16 = 4900;
+
+/// The HTTP address of each machine, and the release that it runs or starts next.
+type Plans = Arc<Mutex<BTreeMap<Name, (SocketAddr, Release)>>>;
+
+/// Runs `script` to its end. Fails if a task of a node panics, as for a violated invariant of a machine.
+pub(crate) fn run<T>(
+    seed: u64,
+    folder: &Path,
+    script: impl AsyncFnOnce(Site) -> T,
+) -> Result<T, String> {
+    // A high latency makes a seed cheap: steps are longer, and batches fewer.
+    let mut world = World::builder(seed).latency(ms(8), ms(12)).check_machines().build();
+    let outside = Outside::open(&effects_file(folder)).map_err(|error| error.to_string())?;
+    let plans = Plans::default();
+    MACHINES.into_iter().for_each(|name| add_machine(&mut world, name, &plans, &outside));
+    let addresses = MACHINES.map(|name| plans.lock()[name].0.to_string());
+    let (site, mut orders) = Site::new(folder.to_owned(), addresses.into_iter());
+    let access = world
+        .start_bare(CLIENTS)
+        .on_bare(CLIENTS, async |environment| (Handle::current(), environment.network));
+    let (runtime, network) = access.map_err(|failure| failure.what().to_owned())?;
+    let _sockets = ReplacedSockets::with(network);
+
+    // The script is not `Send`, so it cannot be a task of its host. It runs between the steps instead.
+    let woken = Arc::new(Woken(AtomicBool::new(true)));
+    let (waker, mut script) = (Waker::from(Arc::clone(&woken)), pin!(Some(script(site))));
+    let result = loop {
+        if woken.0.swap(false, Ordering::Relaxed) {
+            let _inside = runtime.enter();
+            let script = script.as_mut().as_pin_mut().expect("it is dropped after the loop");
+            if let Poll::Ready(done) = script.poll(&mut Context::from_waker(&waker)) {
+                break Ok(done);
+            }
+        }
+        let advanced = match orders.try_recv() {
+            Ok((name, change, reply)) => apply(&mut world, &plans, name, change).map(|it| {
+                // The operator may have been interrupted.
+                drop(reply.send(it));
+            }),
+            Err(_) => world.run_for(ms(1)).map(drop),
+        };
+        if let Err(failure) = advanced {
+            break Err(failure.what().to_owned());
+        }
+    };
+    let _inside = runtime.enter();
+    script.set(None);
+    result
+}
+
+fn add_machine(world: &mut World, name: Name, plans: &Plans, outside: &Outside) {
+    let (for_setup, for_program, outside) = (plans.clone(), plans.clone(), outside.clone());
+    world.add_stopped(name, move |node| shop::configure(node).http_addr(for_setup.lock()[name].0));
+    plans.lock().insert(name, (SocketAddr::new(world.addr(name).ip(), HTTP_PORT), Release::None));
+    world.spawn_on_every_start(name, move |node: Node| {
+        let ((address, release), outside) = (for_program.lock()[name], outside.clone());
+        async move {
+            let listening = node.transport().config().network.listen(address).await;
+            let listener = Listener(listening.expect("only this task uses the port"));
+            shop::serve(node, release, outside, listener).await.expect("the token is valid");
+        }
+    });
+}
+
+fn apply(
+    world: &mut World,
+    plans: &Plans,
+    name: Name,
+    change: Change,
+) -> Result<Result<(), String>, Failure> {
+    let is_running = world.is_running(name);
+    match change {
+        Change::Start(release) if !is_running => {
+            plans.lock().entry(name).and_modify(|plan| plan.1 = release);
+            match world.restart(name) {
+                Err(failure) if failure.what().contains("refuses to start") => {
+                    return Ok(Err(failure.what().to_owned()));
+                }
+                started => started?,
+            }
+        }
+        Change::Kill if is_running => world.crash(name),
+        Change::PowerOff if is_running => world.power_off(name),
+        Change::Start(_) | Change::Kill | Change::PowerOff => world,
+        // The machine keeps its power, so its kernel refuses connections as on a real site.
+        Change::Wipe => world.crash(name).lose_disk(name),
+        Change::Pause => world.pause(name, secs(3_600)),
+        Change::Isolate => world.partition([name], MACHINES.into_iter().filter(|it| *it != name)),
+        Change::FillDisk => world.fill_disk(name),
+        Change::Heal => world.heal(),
+    };
+    Ok(Ok(()))
+}
+
+struct Woken(AtomicBool);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// While it exists, the HTTP clients of this thread connect through a simulated network.
+struct ReplacedSockets;
+
+impl ReplacedSockets {
+    fn with(network: Arc<dyn Network>) -> Self {
+        sockets::replace(Some(Rc::new(move |address| {
+            let (network, address) = (Arc::clone(&network), address.parse::<SocketAddr>());
+            Box::pin(async move {
+                let stream = network.connect(address.map_err(io::Error::other)?).await?;
+                Ok(Box::new(Socket::of(stream)) as Box<dyn sockets::Socket>)
+            })
+        })));
+        Self
+    }
+}
+
+impl Drop for ReplacedSockets {
+    fn drop(&mut self) {
+        sockets::replace(None);
+    }
+}
+
+struct Listener(Listening);
+
+impl axum::serve::Listener for Listener {
+    type Io = Socket;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (Socket, SocketAddr) {
+        let (stream, from) = self.0.streams.accept().await.expect("it fails only after a crash");
+        (Socket::of(stream), from)
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(self.0.addr)
+    }
+}
+
+/// A simulated stream with tokio's traits.
+struct Socket(Box<dyn StreamSocket>);
+
+impl Socket {
+    fn of(stream: Stream) -> Self {
+        match stream {
+            Stream::Other(socket) => Self(socket),
+            Stream::Tcp(_) => unreachable!("a simulated network has no real sockets"),
+        }
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        ready!(self.0.poll_readable(context))?;
+        let read = self.0.try_read(into.initialize_unfilled())?;
+        into.advance(read);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.0.poll_writable(context))?;
+        Poll::Ready(self.0.try_write(bytes))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(self.0.shutdown(Shutdown::Write))
+    }
+}
