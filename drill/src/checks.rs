@@ -49,6 +49,8 @@ pub enum Violation {
     FallingToken,
     /// Personal data is readable after it was forgotten
     Unforgotten,
+    /// All nodes are ready, but the cluster would not survive the loss of one
+    FalseReadiness,
     /// A command or the shop does not work, long after the last fault
     Outage,
     /// A node has panicked, or a state machine has violated its own invariants
@@ -68,6 +70,14 @@ pub struct Finding {
     pub violation: Violation,
     /// The orders, tokens or messages that show it.
     pub evidence: String,
+}
+
+impl Finding {
+    /// Whether it is of `violation`, and its evidence contains `part`.
+    #[must_use]
+    pub fn has(&self, (violation, part): (Violation, &str)) -> bool {
+        self.violation == violation && self.evidence.contains(part)
+    }
 }
 
 /// The part of a stored event that the checks need.

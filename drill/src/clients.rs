@@ -24,7 +24,7 @@ const REPLY_WITHIN: Duration = Duration::from_secs(5);
 /// The clients are this many times as busy during [`BUSY_FOR`] after the beginning of a step.
 const BUSY_FACTOR: u32 = 5;
 const BUSY_FOR: Duration = Duration::from_millis(1_500);
-const VISITORS: usize = 6;
+const VISITORS: usize = 16;
 const PHOTO_BYTES: usize = 400 << 10;
 const PHOTOS_KEPT: u64 = 4;
 
@@ -53,9 +53,9 @@ impl Customer {
     fn pause(self) -> Duration {
         Duration::from_millis(match self {
             Self::Buyer => 1_000,
-            Self::Visitor | Self::Cleaner => 800,
+            Self::Cleaner => 800,
             Self::Browser | Self::Queuer => 1_500,
-            Self::Member | Self::Photographer => 2_000,
+            Self::Visitor | Self::Member | Self::Photographer => 2_000,
         })
     }
 }
@@ -63,7 +63,7 @@ impl Customer {
 impl Drill {
     pub(crate) async fn run_clients(&self, mut rng: Rng, has_photos: bool) -> Infallible {
         use Customer::{Browser, Buyer, Cleaner, Member, Photographer, Queuer, Visitor};
-        let all = [Buyer, Buyer, Browser, Visitor, Cleaner, Cleaner, Member, Queuer];
+        let all = [Buyer, Buyer, Browser, Visitor, Cleaner, Cleaner, Cleaner, Member, Queuer];
         let all = all.into_iter().chain(has_photos.then_some(Photographer));
         let customers = join_all(all.map(|customer| self.run_customer(customer, rng.fork())));
         tokio::join!(biased; customers, self.read_orders()).1

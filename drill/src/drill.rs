@@ -10,7 +10,7 @@ use std::{
 use futures_util::future::try_join_all;
 use purlin::core::Rng;
 use purlin_cli::Shell;
-use purlin_client::{Client, Timeouts};
+use purlin_client::{Client, Request, Timeouts, api::cluster::Drain};
 use tokio::{
     sync::{Mutex, RwLock, watch},
     time::{Instant, sleep},
@@ -75,6 +75,8 @@ pub(crate) struct Drill {
     pub(crate) calm_at: Cell<Duration>,
     /// When the last fault ended. It is in the future while one is active.
     pub(crate) healed_at: Cell<Duration>,
+    /// The machine that the last fault has hit.
+    pub(crate) last_hit: Cell<Option<Name>>,
     /// The number of steps that run, and when the last one ended.
     activity: Cell<(usize, Duration)>,
     began: Instant,
@@ -95,6 +97,8 @@ pub(crate) async fn run(site: Site, seed: u64, schedule: Schedule, is_verbose: b
         .findings
         .extend(ended.err().map(|it| Finding { violation: Violation::Outage, evidence: it }));
     report.findings.extend(checks::of_record(&drill.record.borrow(), &drill.effects()));
+    // A torn stream is found after the restore, and again at the end.
+    report.findings.dedup();
     report
 }
 
@@ -121,6 +125,7 @@ impl Drill {
             step_began: Cell::default(),
             calm_at: Cell::default(),
             healed_at: Cell::default(),
+            last_hit: Cell::default(),
             activity: Cell::default(),
             began: Instant::now(),
         }
@@ -131,6 +136,8 @@ impl Drill {
     }
 
     pub(crate) fn note(&self, text: &str) {
+        // The name of the folder is random, and equal runs must have equal logs.
+        let text = text.replace(&*self.site.folder.to_string_lossy(), "DIR");
         self.report.borrow_mut().log.push(format!("{:7.2} {text}", self.now().as_secs_f64()));
     }
 
@@ -172,7 +179,9 @@ impl Drill {
         self.wait_until_ready().await?;
         sleep(QUIET_FOR).await;
         self.load.set(Load::Readers);
-        self.check_at_rest().await
+        self.check_at_rest().await?;
+        self.check_redundancy().await;
+        Ok(())
     }
 
     async fn run_step(&self, Step { action, choices, .. }: Step) -> Result<(), String> {
@@ -212,6 +221,21 @@ impl Drill {
                 self.report.borrow_mut().findings.extend(last);
                 return Ok(());
             }
+        }
+    }
+
+    /// Checks that each member could stop without taking the majority of a group.
+    async fn check_redundancy(&self) {
+        let check = async || {
+            for name in self.running() {
+                let trial = self.at(name).send(Request::to(Drain::new().dry_run(true), ())).await;
+                trial.map_err(|error| error.to_string())?;
+            }
+            Ok(())
+        };
+        if let Err(evidence) = self.until_ok("all votes", check).await {
+            let finding = Finding { violation: Violation::FalseReadiness, evidence };
+            self.report.borrow_mut().findings.push(finding);
         }
     }
 

@@ -24,6 +24,7 @@ impl Drill {
         rng.shuffle(&mut targets);
         targets.truncate(count);
         self.note(&format!("  {change:?} {} for {lasts:.1?}", targets.join(" ")));
+        self.last_hit.set(targets.first().copied());
         self.healed_at.set(self.now() + lasts);
         for name in &targets {
             self.site.apply(name, change).await?;

@@ -1,7 +1,7 @@
 //! The findings that are open. Each is a row of docs/known-faults.md, and a test expects to find it.
 
 use crate::{
-    checks::Violation,
+    checks::{Finding, Violation},
     schedule::{Action, Schedule},
 };
 
@@ -10,19 +10,93 @@ use crate::{
 pub struct Known {
     /// The first cell of its row in docs/known-faults.md.
     pub fault: &'static str,
-    /// A run without this action does not have the fault.
-    pub action: Action,
-    /// The first is the one that the test expects.
-    pub violations: &'static [Violation],
-    /// A seed and a schedule that show it.
-    pub replay: (u64, &'static str),
+    /// A run needs one of these actions to have the fault.
+    pub actions: &'static [Action],
+    /// Its violations, each with a part of the evidence. The test expects the first.
+    pub signs: &'static [(Violation, &'static str)],
+    /// A schedule that often shows it, and a seed with which it did.
+    pub replay: (&'static str, u64),
 }
+
+impl Known {
+    /// Whether this fault can cause `finding` in a run of `schedule`.
+    #[must_use]
+    pub fn explains(&self, schedule: &Schedule, finding: &Finding) -> bool {
+        self.actions.iter().any(|action| schedule.has(*action))
+            && self.signs.iter().any(|sign| finding.has(*sign))
+    }
+}
+
+const DISKS: &[Action] = &[Action::ReplaceDisk, Action::ReplaceAllDisks];
+const RESTORE: &[Action] = &[Action::Restore];
+const BUSY_BACKUP: (&str, u64) = ("2127:backup:178 153:restore:320 157:backup:580", 2);
 
 /// The change that fixes a fault deletes its entry.
-pub const KNOWN: &[Known] = &[];
-
-/// Returns an open fault that explains `violation` in a run of `schedule`.
-#[must_use]
-pub fn explanation(schedule: &Schedule, violation: Violation) -> Option<&'static Known> {
-    KNOWN.iter().find(|it| schedule.has(it.action) && it.violations.contains(&violation))
-}
+pub const KNOWN: &[Known] = &[
+    Known {
+        fault: "A backup reads the jobs before the positions of event triggers",
+        actions: RESTORE,
+        signs: &[(Violation::EventWithoutJob, "")],
+        replay: BUSY_BACKUP,
+    },
+    Known {
+        fault: "A backup reads the events before the tables and the shards",
+        actions: RESTORE,
+        signs: &[(Violation::EffectWithoutEvent, "")],
+        replay: BUSY_BACKUP,
+    },
+    Known {
+        fault: "A backup misses a truncation that runs at the same time",
+        actions: RESTORE,
+        signs: &[(Violation::TornStream, "")],
+        replay: BUSY_BACKUP,
+    },
+    Known {
+        fault: "New events reuse the positions of those that the backup lacks",
+        actions: RESTORE,
+        signs: &[(Violation::ReaderSkipped, "")],
+        replay: BUSY_BACKUP,
+    },
+    Known {
+        fault: "A pipeline that reads events keeps its partition name after a restore",
+        actions: RESTORE,
+        signs: &[(Violation::SinkSkipped, "")],
+        replay: BUSY_BACKUP,
+    },
+    Known {
+        fault: "A restore brings back the keys of forgotten subjects, also with `--overwrite`",
+        actions: RESTORE,
+        signs: &[(Violation::Unforgotten, "")],
+        replay: ("4000:restore:1", 6),
+    },
+    Known {
+        fault: "A voter with an empty disk reports ready before it votes in all its groups",
+        actions: DISKS,
+        signs: &[(Violation::Outage, "no majority"), (Violation::Outage, "no leader")],
+        replay: ("0:replace-all-disks:744", 1),
+    },
+    Known {
+        fault: "A voter that is not in `raft.voters` never votes again after its disk is replaced",
+        actions: DISKS,
+        signs: &[(Violation::Outage, "without n"), (Violation::FalseReadiness, "group main")],
+        replay: ("0:replace-machine:663 3000:replace-all-disks:996", 1),
+    },
+    Known {
+        fault: "A recovery can grant fencing tokens again",
+        actions: &[Action::LoseMajority],
+        signs: &[(Violation::FallingToken, "")],
+        replay: ("35:partition:853 285:partition:578 223:partition:473 1093:lose-majority:145", 16),
+    },
+    Known {
+        fault: "After a recovery, `purlin status` exits 0 before the groups of jobs, events and tables have their new voters",
+        actions: &[Action::LoseMajority],
+        signs: &[(Violation::Outage, "")],
+        replay: ("2292:lose-majority:560 293:lose-majority:67", 4),
+    },
+    Known {
+        fault: "The node that starts last replaces a subscription's query",
+        actions: &[Action::Deploy],
+        signs: &[(Violation::EventWithoutJob, "")],
+        replay: ("0:deploy:1 1000:roll-back:2 0:deploy:3 1000:roll-back:4", 1),
+    },
+];

@@ -30,7 +30,7 @@ pub use self::{
     checks::{Finding, Violation},
     coverage::{Coverage, WORKLOADS},
     drill::RunReport,
-    known::{KNOWN, Known, explanation},
+    known::{KNOWN, Known},
     schedule::{Action, Schedule},
     shop::Release,
     site::processes::{RELEASE, has_all_faults, run_node},

@@ -13,7 +13,7 @@ use std::{
 };
 
 use clap::{Parser, ValueEnum as _};
-use drill::{Action, Coverage, Finding, Release, RunReport, Runner, Schedule, Violation};
+use drill::{Action, Coverage, Finding, KNOWN, Release, RunReport, Runner, Schedule, Violation};
 use parking_lot::Mutex;
 use tracing_subscriber::EnvFilter;
 
@@ -161,16 +161,16 @@ fn run_seed(
     }
     let began = Instant::now();
     let RunReport { findings, coverage, kept, .. } = runner.run(seed, &schedule)?;
-    let known =
-        |it: &Finding| drill::explanation(&schedule, it.violation).filter(|_| !options.strict);
+    let is_known =
+        |it: &Finding| !options.strict && KNOWN.iter().any(|known| known.explains(&schedule, it));
     let mut text = format!("seed {seed}, {:.0?}: {schedule}", began.elapsed());
     for finding in &findings {
-        let label = if known(finding).is_some() { "known" } else { "NEW" };
+        let label = if is_known(finding) { "known" } else { "NEW" };
         text += &format!("\n  {label} {}: {}", finding.violation, finding.evidence);
     }
     text.extend(kept.map(|it| format!("\n  the logs of the nodes are in {}/n*/log", it.display())));
     println!("{text}");
-    let new = findings.iter().find(|it| known(it).is_none());
+    let new = findings.iter().find(|it| !is_known(it));
     if let Some(finding) = new {
         print_replay(options, seed, schedule.clone(), finding.violation);
     }

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use purlin::core::Rng;
 use purlin_client::Request;
 use serde_json::Value;
@@ -114,7 +115,9 @@ impl Drill {
     /// docs/operations/lost-majority.md.
     async fn lose_majority(&self, rng: &mut Rng) -> Done {
         let (_cluster, mut lost) = (self.cluster.write().await, self.shuffled(rng));
-        let survivor = lost.swap_remove(0);
+        // The worst survivor is a node that has fallen behind.
+        let behind = lost.iter().position(|it| Some(*it) == self.last_hit.get());
+        let survivor = lost.swap_remove(behind.filter(|_| rng.chance(0.7)).unwrap_or(0));
         self.note(&format!("  only {survivor} survives"));
         for name in &lost {
             self.discard(name).await?;
@@ -123,9 +126,13 @@ impl Drill {
         let groups = self.repeat("raft groups --output json", rng).await?;
         let groups: Value = serde_json::from_str(&groups).map_err(|error| error.to_string())?;
         let groups = groups["groups"].as_array().into_iter().flatten();
-        for group in groups.filter_map(|group| group["name"].as_str()) {
-            self.repeat(&format!("raft recover {group} --yes-lose"), rng).await?;
-        }
+        let recover = async |group| {
+            let line = format!("raft recover {group} --yes-lose");
+            let attempt = async || ok_if(self.purlin(survivor, &line).await, "nothing is lost");
+            self.until_ok(&line, attempt).await
+        };
+        // Each recovery takes several seconds.
+        try_join_all(groups.filter_map(|group| group["name"].as_str()).map(recover)).await?;
         for _ in &lost {
             self.add_machine().await?;
         }

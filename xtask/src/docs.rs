@@ -130,7 +130,7 @@ pub(crate) fn tests_by_file(root: &Path) -> Result<Vec<(PathBuf, Vec<String>)>, 
 /// All Rust files of the workspace.
 fn sources(root: &Path) -> Result<Vec<PathBuf>, Failure> {
     let mut found = Vec::new();
-    for folder in ["crates", "examples", "bench", "xtask"] {
+    for folder in ["crates", "examples", "bench", "drill", "xtask"] {
         found.extend(files_below(&root.join(folder), "rs")?);
     }
     Ok(found)
@@ -301,7 +301,7 @@ fn listed_dependencies(text: &str) -> BTreeMap<String, BTreeSet<String>> {
 /// The project's Markdown files, sorted by path.
 fn documents(root: &Path) -> Result<Vec<PathBuf>, Failure> {
     let mut found = Vec::new();
-    for folder in ["docs", "crates", "examples", "bench", "xtask"] {
+    for folder in ["docs", "crates", "examples", "bench", "drill", "xtask"] {
         found.extend(files_below(&root.join(folder), "md")?);
     }
     let top =

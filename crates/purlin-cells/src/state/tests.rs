@@ -6,6 +6,7 @@ use purlin_consensus::{
     Machine,
     snapshot::{SnapshotReader, SnapshotWriter},
 };
+use purlin_core::invariants::Violations;
 
 use super::{
     Epoch,
@@ -39,7 +40,9 @@ impl Federation {
     }
 
     fn change(&mut self, change: Change) -> Result<u64, CellError> {
-        self.directory.run(directory::Command::Tenant("t".into(), change))
+        let result = self.directory.run(directory::Command::Tenant("t".into(), change));
+        assert_eq!(violations(&self.directory), [""; 0]);
+        result
     }
 
     fn set_home(&mut self, cell: &str) -> Result<u64, CellError> {
@@ -52,7 +55,9 @@ impl Federation {
     }
 
     fn run(&mut self, cell: &str, command: Command) -> Result<u64, CellError> {
-        self.cells.get_mut(cell).unwrap().run(command)
+        let result = self.cells.get_mut(cell).unwrap().run(command);
+        assert_eq!(violations(&self.cells[cell]), [""; 0]);
+        result
     }
 
     fn write(&mut self, cell: &str, key: &str, value: Option<&str>) -> Result<u64, CellError> {
@@ -104,6 +109,20 @@ impl Federation {
             .map(|it| format!("{}={}", it.key, String::from_utf8(it.value.unwrap()).unwrap()));
         pairs.collect::<Vec<_>>().join(" ")
     }
+}
+
+fn violations(machine: &impl Machine) -> Vec<String> {
+    Violations::of(|found| machine.find_violations(found))
+}
+
+#[test]
+fn the_invariant_checks_find_epochs_that_are_out_of_order() {
+    let mut it = Federation::new();
+    it.cells.get_mut("a").unwrap().copies.get_mut("t").unwrap().progress.owned = Epoch(2);
+    assert!(violations(&it.cells["a"])[0].ends_with("are out of order"));
+    let starts = &mut it.directory.homes.get_mut("t").unwrap().starts;
+    starts.push(starts[0]);
+    assert!(violations(&it.directory)[0].contains("skips or repeats an epoch"));
 }
 
 #[test]

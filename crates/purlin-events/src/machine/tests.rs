@@ -34,6 +34,25 @@ fn read(
     }
 }
 
+fn violations(rows: &Rows) -> Vec<String> {
+    Violations::of(|found| invariants::find(rows, found))
+}
+
+#[test]
+fn the_invariant_check_finds_what_a_missing_row_breaks() {
+    for (row, violation) in [
+        (&b"e\0\0\0\0\0\0\0\x01"[..], "the index of hkPaid differs from its events"),
+        (b"hscart", "the index lacks hscart"),
+        (b"ia", "the index of ids differs from the events"),
+        (b"p", "event 1 is beyond head 0"),
+    ] {
+        let mut rows = Rows::default();
+        append(&mut rows, &[NewEvent::new("Paid", "{}").stream("cart").id("a")]);
+        rows.delete(row);
+        assert!(violations(&rows).iter().any(|it| it == violation), "{:?}", violations(&rows));
+    }
+}
+
 #[test]
 fn the_index_agrees_with_a_plain_filter_after_appends_and_cuts() {
     let (mut rng, mut rows) = (Rng::from_seed(1), Rows::default());
@@ -48,6 +67,7 @@ fn the_index_agrees_with_a_plain_filter_after_appends_and_cuts() {
             let (stream, before) = (name(&mut rng, 's'), rng.next_u64() % (5 * round));
             events::cut(&mut rows, &Cut { stream, before, deletes: false, version_min: 0 });
         }
+        assert_eq!(violations(&rows), [""; 0]);
         let query = match rng.below(4) {
             0 => Query::stream(name(&mut rng, 's')),
             1 => Query::tag(name(&mut rng, 't')).with_tag(name(&mut rng, 't')),

@@ -137,6 +137,7 @@ async fn simulate(seed: u64) -> Coverage {
 }
 
 fn run(seed: u64) -> Result<Coverage, String> {
+    purlin_core::invariants::switch(true);
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_time().start_paused(true).build().unwrap();
     catch_unwind(AssertUnwindSafe(|| runtime.block_on(simulate(seed))))
