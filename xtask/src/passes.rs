@@ -279,9 +279,6 @@ mod tests {
 
     #[test]
     fn the_inputs_of_a_crate_include_its_fixtures_but_no_crate_above_it() {
-        if self.manifests {
-            inputs.extend(manifests::of_published_crates(checkout)?.bytes());
-        }
         let folders = folders_needed_by(&Checkout::find().unwrap(), &["purlin-connectors"]);
         assert!(folders.contains("crates/purlin-pipeline-engine/src"));
         assert!(folders.contains("crates/purlin-fixtures/src"));

@@ -86,6 +86,7 @@ impl Fulfil {
     }
 
     #[step]
+    #[expect(clippy::unused_async, reason = "a step is an async function")]
     async fn ship(&self, _: &Step, order: u64) -> Result<(), JobError> {
         Ok(self.outside.send(&Effect::Shipped { order })?)
     }

@@ -158,7 +158,7 @@ fn a_handover_whose_target_fails_returns_to_the_home_in_a_new_epoch() {
 #[test]
 fn a_failover_waits_for_the_lease_and_never_becomes_a_handover() {
     let mut it = Federation::new();
-    it.change(Change::Failover("b".into(), 1)).unwrap();
+    it.change(Change::Failover("b".into(), Epoch(1))).unwrap();
     it.work("b", LEASE / 2);
     assert_eq!(it.home().cell, "a");
     assert!(it.set_home("c").is_err());
@@ -233,7 +233,7 @@ fn a_tenant_with_the_name_of_a_removed_one_begins_empty_in_a_later_epoch() {
 fn a_step_from_an_earlier_version_of_the_directory_is_refused() {
     let mut it = Federation::new();
     it.run("b", Command::Steps(9, Vec::new())).unwrap();
-    assert!(it.run("b", Command::Steps(8, vec![("t".into(), Step::Own(1, 0))])).is_err());
+    assert!(it.run("b", Command::Steps(8, vec![("t".into(), Step::Own(Epoch(1), 0))])).is_err());
     assert!(it.cells["b"].copies.is_empty());
 }
 
