@@ -105,9 +105,14 @@ fn main() -> ExitCode {
         }
         _ => sweep(&Options::parse()).map_err(Into::into),
     };
-    passed.inspect_err(|error| eprintln!("drill: {error}")).map_or(ExitCode::from(2), |passed| {
-        if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-    })
+    match passed {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("drill: {error}");
+            ExitCode::from(2)
+        }
+    }
 }
 
 /// Runs all seeds. Returns whether none had a new finding.
@@ -122,7 +127,7 @@ fn sweep(options: &Options) -> io::Result<bool> {
     }
     let runner = Runner { binary, is_verbose: options.verbose };
     let first = options.seed.unwrap_or_else(|| purlin::core::Rng::from_os().next_u64() >> 32);
-    let count = options.seeds.unwrap_or(if options.minutes.is_some() { u64::MAX } else { 1 });
+    let count = options.seeds.or_else(|| options.minutes.map(|_| u64::MAX)).unwrap_or(1);
     let time = options.minutes.map_or(Duration::MAX, |it| Duration::from_secs(u64::from(it) * 60));
     let (began, begun, totals) = (Instant::now(), AtomicU64::new(0), Mutex::default());
     let work = || -> io::Result<()> {

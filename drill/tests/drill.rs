@@ -54,7 +54,6 @@ fn assert_is_found(known: &Known) {
     let (schedule, first) = known.replay;
     // Odd and even seeds have different loads.
     let is_found = (0..TRIES).map(|it| first + 2 * it).any(|seed| {
-        println!("seed {seed} of {schedule}");
         let run = Arc::clone(RUNS.lock().entry((schedule, seed)).or_default());
         run.get_or_init(|| simulate(seed, schedule))
             .findings
