@@ -97,6 +97,9 @@ pub const KNOWN: &[Known] = &[
         fault: "The node that starts last replaces a subscription's query",
         actions: &[Action::Deploy],
         signs: &[(Violation::EventWithoutJob, "")],
-        replay: ("0:deploy:1 1000:roll-back:2 0:deploy:3 1000:roll-back:4", 1),
+        replay: (
+            "3923:roll-back:243 789:crash:243 1711:deploy:677 1872:roll-back:926 480:deploy:280 1416:deploy:880",
+            8,
+        ),
     },
 ];
