@@ -25,7 +25,7 @@ pub enum Violation {
     LostWrite,
     /// A request that was "not done" has had its effect
     RefusedButDone,
-    /// A read has returned a value that nobody wrote, or a ticket was issued twice
+    /// A read has returned a value that was never written, or a ticket was issued twice
     WrongValue,
     /// An order has no saga
     EventWithoutJob,

@@ -28,7 +28,7 @@ const VISITORS: usize = 16;
 const PHOTO_BYTES: usize = 400 << 10;
 const PHOTOS_KEPT: u64 = 4;
 
-/// Which clients work.
+/// The set of clients that may send requests at present.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Load {
     None,

@@ -297,7 +297,7 @@ impl Drill {
                 self.note(&format!("  waiting for {awaited}: {error}"));
             }
             last = error;
-            // An impatient script at first. Later attempts would only cost time.
+            // Retry quickly at first, to catch a node that reports ready too early.
             sleep(((self.now() - began) / 5).clamp(Duration::from_millis(100), CHECK_EVERY)).await;
         }
     }

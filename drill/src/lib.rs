@@ -6,7 +6,7 @@
 //! In reading order:
 //! - `shop`: the application; `site`: its machines, simulated or as processes
 //! - `schedule`: the actions of a run; `drill`: their order, and the checks at the end
-//! - `clients`, `operator`, `faults`: those who act; `record`: what the clients were told
+//! - `clients`, `operator`, `faults`: the load and the actions; `record`: the outcomes of requests
 //! - `checks`: the invariants; `known`: the open findings; `coverage`: what has run together
 //!
 //! # Source

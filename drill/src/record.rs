@@ -1,4 +1,4 @@
-//! What the clients were told. It is kept outside the cluster.
+//! The outcomes of the clients' requests, which are kept outside the cluster.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

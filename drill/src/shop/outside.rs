@@ -11,7 +11,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-/// What a node has told a system outside the cluster.
+/// A message from a node to a system outside the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Effect {
     /// A node is about to request the lock. `request` is unique.
