@@ -50,6 +50,7 @@ mod machine;
 mod members;
 mod network;
 pub(crate) mod progress;
+mod proposals;
 mod quiet;
 mod recovery;
 mod rows;
@@ -73,22 +74,16 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use futures_util::FutureExt as _;
 use openraft::{
-    Config, Raft, SnapshotPolicy, StepDownPolicy,
-    async_runtime::watch::WatchReceiver as _,
-    errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftError},
-    raft::ClientWriteResult,
+    Config, Raft, SnapshotPolicy, StepDownPolicy, async_runtime::watch::WatchReceiver as _,
+    errors::RaftError,
 };
 use parking_lot::Mutex;
 use purlin_cluster::MembersRpc;
 use purlin_core::{Clock, NodeName};
 use purlin_store::shared::GroupLog;
-use tokio::{
-    sync::{Notify, oneshot},
-    time::Instant,
-};
+use tokio::{sync::Notify, time::Instant};
 
 use crate::{
     erased::ErasedMachine,
@@ -105,7 +100,7 @@ use self::{
     gate::LeaderGate,
     log::Log,
     logs::{DropWithoutLogs, without_logs},
-    low_priority::{PendingProposals, WAITERS_MAX},
+    low_priority::PendingProposals,
     machine::{AppliedState, Machine},
     network::Network,
     progress::Progress,
@@ -113,7 +108,7 @@ use self::{
     recovery::RecoveryState,
     rows::RowStore,
     runtime::seeded,
-    types::{CallbackResponder, MemberNode, Proposal, Types, Vote},
+    types::{MemberNode, Types, Vote},
     watermarks::Watermarks,
 };
 pub(crate) use self::{
@@ -125,6 +120,7 @@ use inbox::IncomingSnapshot;
 pub(crate) use leadership::Leadership;
 pub use leadership::Role;
 pub(crate) use members::ChangeError;
+pub(crate) use proposals::Proposed;
 pub(crate) use status::Follower;
 
 /// A group's timeouts and limits. See [`crate::node::Timing`] for the trade-offs.
@@ -338,6 +334,8 @@ impl Engine {
             // Disables openraft's own purging. See `compaction`.
             max_in_snapshot_log_to_keep: u64::MAX,
             api_channel_size: Some(4096),
+            // An upper limit: see `Runtime::mpsc_recv_deadline`.
+            api_batch_linger_ms: Some(1),
             notification_channel_size: Some(4096),
             state_machine_channel_size: Some(config.machine_queue()),
             // Lets followers flush in parallel with the leader.
@@ -481,92 +479,6 @@ impl Engine {
         while self.has_disk_space() {
             self.0.refused_for_disk_full.notified().await;
         }
-    }
-
-    /// Appends `request` to the log. Returns its index and the machine's reply.
-    ///
-    /// # Cancel safety
-    /// Dropping the future abandons the answer, not the proposal.
-    pub(crate) async fn propose(&self, request: &[u8]) -> Result<(u64, Bytes), ProposeError> {
-        let inner = &self.0;
-        let term = self.leader_term().await?;
-        // The remaining space is reserved for votes and purges. If the log refused an entry that
-        // openraft had accepted, the group would stop on this node.
-        if !self.has_disk_space() {
-            inner.refused_for_disk_full.notify_one();
-            return Err(ProposeError::NoSpace);
-        }
-        // The machine is not applying entries, so the proposal would never get a reply.
-        if self.overdue().is_some() {
-            return Err(ProposeError::Stopped);
-        }
-        let checked = match self.rows() {
-            Some(store) => store.checker.check(request),
-            None => inner.applied.read_async().await.machine.check(request),
-        };
-        checked.map_err(ProposeError::Refused)?;
-        let stamp = self.stamp(term);
-        let entry = stamp.entry(request);
-        let waiting = self.reserve(entry.len())?;
-        let (done, answer) = oneshot::channel();
-        let responder = CallbackResponder::new(move |result: ClientWriteResult<Types>| {
-            drop(waiting);
-            // The caller may have stopped waiting.
-            drop(done.send(result));
-        });
-        let sent = inner.raft.client_write_ff(Proposal(entry), Some(responder)).await;
-        if sent.is_err() {
-            return Err(ProposeError::Stopped);
-        }
-        match answer.await {
-            Ok(Ok(written)) => Ok((written.log_id.index, written.data)),
-            Ok(Err(error)) => Err(self.refusal(error)),
-            // openraft stopped after it accepted the proposal.
-            Err(_) => Err(ProposeError::Lost),
-        }
-    }
-
-    /// Waits until a low-priority command may be proposed.
-    ///
-    /// # Cancel safety
-    /// Safe: it changes nothing.
-    pub(crate) async fn wait_for_turn(&self) -> Result<(), ProposeError> {
-        self.leader_term().await?;
-        let max = WAITERS_MAX;
-        self.0.proposed.wait_for_turn().await.map_err(|waiting| ProposeError::Full { waiting, max })
-    }
-
-    fn reserve(&self, bytes: usize) -> Result<Reservation, ProposeError> {
-        let max = self.0.config.proposed_bytes_max;
-        let waiting = self.0.proposed.add(bytes);
-        let reservation = Reservation { of: Arc::clone(&self.0), bytes };
-        // If nothing is pending, a proposal of any size is accepted.
-        match waiting > 0 && waiting.saturating_add(bytes) > max {
-            true => Err(ProposeError::Full { waiting, max }),
-            false => Ok(reservation),
-        }
-    }
-
-    fn refusal(&self, error: ClientWriteError<Types>) -> ProposeError {
-        match error {
-            ClientWriteError::ForwardToLeader(to) => match to.reason {
-                ForwardReason::LeaseExpired => ProposeError::NoQuorum,
-                ForwardReason::NotLeader | ForwardReason::LeadershipTransfer => {
-                    ProposeError::NotLeader(self.other_leader(&to))
-                }
-            },
-            // Membership and precondition errors are handled in `Engine::changed`.
-            ClientWriteError::LogEntryDiscarded(_)
-            | ClientWriteError::ChangeMembershipError(_)
-            | ClientWriteError::PreconditionFailed(_) => ProposeError::Lost,
-        }
-    }
-
-    fn other_leader(&self, to: &ForwardToLeader<Types>) -> Option<NodeName> {
-        to.leader_node
-            .as_ref()
-            .map(|member_node| member_node.0.clone())
-            .filter(|name| *name != self.0.me)
     }
 
     /// Reads under this node's lease.
@@ -734,18 +646,6 @@ impl Engine {
             store.close().await;
         }
         self.0.log.lock().take();
-    }
-}
-
-/// Counts a proposal against the limit on pending bytes until it is dropped.
-struct Reservation {
-    of: Arc<Inner>,
-    bytes: usize,
-}
-
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        self.of.proposed.remove(self.bytes);
     }
 }
 

@@ -108,6 +108,18 @@ impl AsyncRuntime for Runtime {
         tokio::time::timeout_at(deadline.0, future)
     }
 
+    /// openraft calls this to add proposals to a batch. The first proposer wakes openraft's task
+    /// ahead of the others that are ready to run, so this lets them run. It waits for no later ones.
+    async fn mpsc_recv_deadline<T: Send>(
+        receiver: &mut Receiver<T>,
+        deadline: Instant,
+    ) -> Result<T, mpsc::TryRecvError> {
+        if receiver.0.is_empty() && tokio::time::Instant::now() < deadline.0 {
+            tokio::task::yield_now().await;
+        }
+        receiver.try_recv()
+    }
+
     fn is_panic(error: &Self::JoinError) -> bool {
         error.is_panic()
     }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::GroupState;
 use crate::{
-    engine::ProposeError,
+    engine::{ProposeError, Proposed},
     error::CommandError,
     hosted::{ClientSession, Request, Response, Slot, encoded},
     machine::Refused,
@@ -27,6 +27,10 @@ pub(crate) const BACKOFF: Backoff =
 
 /// Timeout of one attempt, for requests that are safe to repeat.
 pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(5);
+
+/// How long the leader waits for its own command before it also watches for another leader. Most
+/// commands are applied sooner, and no election is faster.
+const WATCH_AFTER: Duration = Duration::from_millis(100);
 
 /// How long a command is retried while the leader's disk is full. In that time, leadership moves to
 /// a voter with free space, if there is one.
@@ -99,33 +103,50 @@ impl GroupState {
     /// Submits `request` and returns its log index and reply.
     ///
     /// If `is_repeatable` is set, retries when the outcome is unknown.
-    #[purlin_macros::compiled_once]
     pub(crate) async fn submit(
         &self,
         request: &[u8],
         deadline: Instant,
         is_repeatable: bool,
     ) -> Result<(u64, Response), CommandError> {
-        let mut backoff = BACKOFF;
+        // The future of the retries has several kilobytes, so the leader's own commands avoid it.
+        let mut proposed = self.try_propose(request);
+        if let Some(proposed) = &mut proposed
+            && let Some(applied) =
+                proposed.applied_by(deadline.min(Instant::now() + WATCH_AFTER)).await
+        {
+            return decoded(applied, false);
+        }
+        self.submit_with_retries(request, proposed, deadline, is_repeatable).await
+    }
+
+    fn try_propose(&self, request: &[u8]) -> Option<Proposed> {
+        self.engine().filter(|_| !self.has_ended() && !self.has_left())?.try_propose(request)
+    }
+
+    /// As [`Self::submit`]. `proposed` is the first attempt, if that has begun.
+    #[purlin_macros::compiled_once]
+    async fn submit_with_retries(
+        &self,
+        request: &[u8],
+        proposed: Option<Proposed>,
+        deadline: Instant,
+        is_repeatable: bool,
+    ) -> Result<(u64, Response), CommandError> {
+        let (mut proposed, mut backoff) = (proposed, BACKOFF);
         let mut is_unknown = false;
         let disk_full_deadline = Instant::now() + DISK_FULL_RETRY_WINDOW;
         for attempt in 0.. {
-            if self.has_ended() {
+            if proposed.is_none() && self.has_ended() {
                 let stopped = self.stopped(&self.me);
                 return Err(if is_unknown { CommandError::Unknown } else { stopped });
             }
-            if self.has_left() {
+            if proposed.is_none() && self.has_left() {
                 return Err(if is_unknown { CommandError::Unknown } else { self.left() });
             }
-            let last = match self.attempt(request, attempt, deadline, is_repeatable).await {
-                Ok((index, answer)) => {
-                    return match Response::decode(&answer) {
-                        // The session expired after an attempt that may have been applied.
-                        Ok(Response::NoSession) if is_unknown => Err(CommandError::Unknown),
-                        Ok(answer) => Ok((index, answer)),
-                        Err(why) => Err(CommandError::ReplyLost(why)),
-                    };
-                }
+            let result = self.attempt(request, proposed.take(), attempt, deadline, is_repeatable);
+            let last = match result.await {
+                Ok(applied) => return decoded(applied, is_unknown),
                 Err(AttemptError::Unknown) if is_repeatable => {
                     is_unknown = true;
                     CommandError::Unknown
@@ -190,11 +211,16 @@ impl GroupState {
     async fn attempt(
         &self,
         request: &[u8],
+        proposed: Option<Proposed>,
         attempt: usize,
         deadline: Instant,
         is_repeatable: bool,
     ) -> Result<(u64, Bytes), AttemptError> {
-        let Some((target, followed)) = self.find(attempt, deadline).await else {
+        let found = match proposed {
+            Some(_) => Some((self.me.clone(), Some(self.me.clone()))),
+            None => self.find(attempt, deadline).await,
+        };
+        let Some((target, followed)) = found else {
             return Err(AttemptError::Retryable(self.no_leader()));
         };
         let ends = match is_repeatable {
@@ -203,16 +229,14 @@ impl GroupState {
         };
         // Pinned in place, because these large futures would be copied into their wrappers.
         let answered = pin!(async {
-            match self.engine() {
-                Some(engine) if target == self.me => {
-                    let proposed = pin!(engine.propose(request));
-                    match tokio::time::timeout_at(ends, proposed).await {
-                        Ok(result) => result.map_err(|error| self.refused(error, &target)),
-                        Err(_) => Err(AttemptError::Unknown),
-                    }
+            let result = match (proposed, self.engine()) {
+                (Some(proposed), _) => tokio::time::timeout_at(ends, proposed.answer()).await,
+                (None, Some(engine)) if target == self.me => {
+                    tokio::time::timeout_at(ends, pin!(engine.propose(request))).await
                 }
-                _ => self.forward(PROPOSE, &target, request, ends).await,
-            }
+                _ => return self.forward(PROPOSE, &target, request, ends).await,
+            };
+            result.map_err(|_late| AttemptError::Unknown)?.map_err(|it| self.refused(it, &target))
         });
         if !is_repeatable {
             return answered.await;
@@ -413,6 +437,7 @@ impl GroupState {
         }
     }
 
+    #[purlin_macros::compiled_once]
     async fn open_session(&self, deadline: Instant) -> Result<(), CommandError> {
         // One caller opens the session for all. Its deadline may be later, so bound the wait.
         let alone = tokio::time::timeout_at(deadline, self.session.lock()).await;
@@ -436,6 +461,16 @@ impl GroupState {
             Err(CommandError::Unknown) => Err(self.no_leader()),
             Err(error) => Err(error),
         }
+    }
+}
+
+/// Decodes a machine's reply. `is_retry` is set if an earlier attempt may have been applied.
+fn decoded((index, answer): (u64, Bytes), is_retry: bool) -> Result<(u64, Response), CommandError> {
+    match Response::decode(&answer) {
+        // The session expired after that attempt.
+        Ok(Response::NoSession) if is_retry => Err(CommandError::Unknown),
+        Ok(answer) => Ok((index, answer)),
+        Err(why) => Err(CommandError::ReplyLost(why)),
     }
 }
 
