@@ -19,6 +19,11 @@ use purlin_process::{Processes, ShutdownReport};
 use tokio::{runtime::Handle, time::timeout};
 
 use self::registration::Running;
+/// How long a node that stops waits for its peers to read its last messages. Longer than a round trip
+/// between regions.
+#[cfg(feature = "cluster")]
+const FLUSH_WITHIN: Duration = Duration::from_millis(300);
+
 pub use self::registration::{Declaration, Registration, config_of};
 use crate::{Backup, BackupPart, BoxError, DataDir, Host, Reserved, StopPhase, config::Settings};
 
@@ -249,6 +254,7 @@ impl Host {
         self.run_phase(StopPhase::Services).await;
         #[cfg(feature = "cluster")]
         if let (Ok(cluster), Ok(transport)) = (self.cluster(), self.transport()) {
+            transport.flush(FLUSH_WITHIN).await;
             cluster.stop().await;
             transport.close();
             transport.closed().await;

@@ -37,6 +37,9 @@ use crate::{
 /// The keepalive intervals between two pings on a connection of the overlay that receives frames.
 const ROUND_TRIP_INTERVALS: u32 = 5;
 
+/// The payload of the ping that [`Connection::begin_flush`] sends. Every other ping carries its send time.
+pub(crate) const FLUSH_PING: u64 = u64::MAX;
+
 /// The owner of a connection, which is notified once when the connection closes.
 pub(crate) trait CloseObserver: Send + Sync {
     fn on_closed(self: Arc<Self>, connection: &Arc<Connection>, cause: &Cause);
@@ -63,7 +66,7 @@ pub(crate) struct Connection {
     turn_bytes: usize,
     /// Wakes the flusher.
     flush: Notify,
-    /// Wakes senders that wait for backlog space or credit.
+    /// Wakes senders that wait for backlog space or credit, and [`Self::flushed`].
     capacity: Notify,
     /// The number of senders waiting on `capacity`. The writer skips the notification when it is
     /// zero.
@@ -85,6 +88,8 @@ pub(crate) struct Connection {
     is_delivering: AtomicBool,
     /// Whether the outbox is closed; readable without taking its lock.
     is_closed: AtomicBool,
+    /// Whether the peer has answered [`FLUSH_PING`].
+    is_flushed: AtomicBool,
     /// Whether `delayed` holds messages. Later messages must not overtake them.
     has_delayed: AtomicBool,
     /// Whether a fault rule has dropped a message of this connection.
@@ -162,6 +167,7 @@ impl Connection {
             delayed: Mutex::new(VecDeque::new()),
             is_delivering: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
+            is_flushed: AtomicBool::new(false),
             has_delayed: AtomicBool::new(false),
             has_gap: AtomicBool::new(false),
             idle: Mutex::default(),
@@ -510,6 +516,29 @@ impl Connection {
                 outbox.append_control(Kind::Ping, ServiceId(0), &sent_at, Urgency::Now)
             });
         }
+    }
+
+    /// Sends a ping, which the peer answers after it has read all earlier messages.
+    pub(crate) fn begin_flush(&self) {
+        self.is_flushed.store(false, Ordering::SeqCst);
+        self.send_control(Kind::Ping, ServiceId(0), &FLUSH_PING.to_le_bytes());
+    }
+
+    /// Waits until the peer has answered [`Self::begin_flush`], or the connection has closed.
+    pub(crate) async fn flushed(&self) {
+        loop {
+            let changed = self.capacity.notified();
+            if self.is_flushed.load(Ordering::SeqCst) || self.is_closed() {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Handles the peer's answer to [`FLUSH_PING`].
+    pub(crate) fn on_flushed(&self) {
+        self.is_flushed.store(true, Ordering::SeqCst);
+        self.capacity.notify_waiters();
     }
 
     /// Closes the connection and notifies the services and the `Peer`. Unwritten bytes are dropped

@@ -11,7 +11,7 @@ use std::{
 use arc_swap::ArcSwap;
 
 use crate::{
-    connection::Connection,
+    connection::{Connection, FLUSH_PING},
     environment::nanos,
     error::Cause,
     fault::{Direction, Lane},
@@ -270,6 +270,7 @@ impl Reader {
             // without bound.
             Kind::Ping if self.connection.backlog_and_credit().0 >= CONTROL_BACKLOG_BYTES_MAX => {}
             Kind::Ping => self.connection.send_control(Kind::Pong, ServiceId(0), frame.payload),
+            Kind::Pong if number()? == FLUSH_PING => self.connection.on_flushed(),
             Kind::Pong => {
                 let now = nanos(self.connection.env().clock.now());
                 if let Some(nanos) = now.checked_sub(number()?) {

@@ -414,6 +414,24 @@ impl Transport {
         recent.map(|(name, _)| name.clone()).collect()
     }
 
+    /// Waits up to `within` until the peers have read the messages that were sent so far.
+    /// [`Transport::close`] drops those that are still on their way.
+    ///
+    /// # Cancel safety
+    /// Safe: it only waits.
+    #[doc(hidden)]
+    pub async fn flush(&self, within: Duration) {
+        let peers = self.inner.peers_with_connections();
+        let connections = Vec::from_iter(peers.iter().flat_map(Peer::connections));
+        connections.iter().for_each(|connection| connection.begin_flush());
+        let flushed = async {
+            for connection in &connections {
+                connection.flushed().await;
+            }
+        };
+        drop(tokio::time::timeout(within, flushed).await);
+    }
+
     /// Closes the transport for all its clones and sends a goodbye frame to each peer.
     pub fn close(&self) {
         self.inner.close();

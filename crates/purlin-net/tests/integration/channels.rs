@@ -16,6 +16,19 @@ async fn a_message_arrives() {
     assert_eq!(collector.messages.lock()[0], b"hello");
 }
 
+#[tokio::test]
+async fn a_close_after_a_flush_loses_no_message() {
+    let (one, two, peer) = pair().await;
+    let collector = Collector::on(&two);
+    // The first of them opens the connection.
+    for number in 0..100_u32 {
+        send(&peer, &number.to_le_bytes());
+    }
+    within("the flush", one.flush(Duration::from_secs(3600))).await;
+    one.close();
+    assert_eq!(collector.count(), 100);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lazily_opened_connection_carries_both_directions() {
     let (one, two, peer) = pair().await;
