@@ -12,7 +12,7 @@ use clap::ValueEnum;
 
 use crate::{
     record::{Outcome, Record, item_of, overlaps},
-    shop::{outside::Effect, routes::Report},
+    shop::{lists::List, outside::Effect, routes::Report},
 };
 
 /// The most orders or other numbers that a finding lists.
@@ -27,6 +27,8 @@ pub enum Violation {
     RefusedButDone,
     /// A read has returned a value that was never written, or a ticket was issued twice
     WrongValue,
+    /// The operations on a key have no order that explains their results
+    NotLinearizable,
     /// An order has no saga
     EventWithoutJob,
     /// The saga of an order does not complete
@@ -51,6 +53,8 @@ pub enum Violation {
     Unforgotten,
     /// All nodes are ready, but the cluster would not survive the loss of one
     FalseReadiness,
+    /// The audit of the pipeline disagrees with the accounts
+    FalseAudit,
     /// A command or the shop does not work, long after the last fault
     Outage,
     /// A node has panicked, or a state machine has violated its own invariants
@@ -171,6 +175,36 @@ pub(crate) fn of_cluster(
     of_consumers(record, effects, &orders, report, &mut found);
     of_customers(record, events, &mut found);
     found.0
+}
+
+/// The entries of each list, as each member sees them.
+pub(crate) type Listed = BTreeMap<List, Vec<BTreeSet<u64>>>;
+
+/// Checks that each member has all entries that must exist, and none that was refused.
+pub(crate) fn of_lists(record: &Record, listed: &Listed) -> Vec<Finding> {
+    let mut found = Findings::default();
+    for (list, views) in listed {
+        let (what, none) = (format!("{list:?}").to_lowercase(), BTreeMap::new());
+        let entries = record.lists.get(list).unwrap_or(&none);
+        let required = entries.iter().filter(|(_, entry)| record.must_be_listed(*list, **entry));
+        let lost = required.map(|(id, _)| id).filter(|id| !views.iter().all(|it| it.contains(id)));
+        found.add(Violation::LostWrite, &what, lost);
+        let present = BTreeSet::from_iter(views.iter().flatten()).into_iter();
+        let refused =
+            present.filter(|id| entries.get(id).is_none_or(|it| it.0 == Outcome::NotDone));
+        found.add(Violation::RefusedButDone, &what, refused);
+    }
+    found.0
+}
+
+/// Checks that the audit reports a hole exactly if `found` shows that the accounts lack an order.
+pub(crate) fn of_audit(has_hole: bool, found: &[Finding]) -> Option<Finding> {
+    let evidence = match (has_hole, found.iter().any(|it| it.violation == Violation::SinkSkipped)) {
+        (false, true) => "it says \"no hole\", but the accounts lack orders",
+        (true, false) => "it reports a hole, but the accounts have all orders",
+        _ => return None,
+    };
+    Some(Finding { violation: Violation::FalseAudit, evidence: evidence.to_owned() })
 }
 
 fn of_outcomes(

@@ -15,18 +15,21 @@ use crate::{
     shop::{
         NAME,
         events::ORDER,
+        lists::List,
         routes::{Refusal, Reply},
     },
     site::Name,
 };
 
-const REPLY_WITHIN: Duration = Duration::from_secs(5);
+pub(crate) const REPLY_WITHIN: Duration = Duration::from_secs(5);
 /// The clients are this many times as busy during [`BUSY_FOR`] after the beginning of a step.
 const BUSY_FACTOR: u32 = 5;
 const BUSY_FOR: Duration = Duration::from_millis(1_500);
 const VISITORS: usize = 16;
 const PHOTO_BYTES: usize = 400 << 10;
 const PHOTOS_KEPT: u64 = 4;
+/// Each printer takes two processes.
+const PRINTERS_MAX: usize = 8;
 
 /// The set of clients that may send requests at present.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,6 +49,8 @@ enum Customer {
     Photographer,
     Member,
     Queuer,
+    Clerk,
+    Lister(List),
 }
 
 impl Customer {
@@ -54,6 +59,9 @@ impl Customer {
         Duration::from_millis(match self {
             Self::Buyer => 1_000,
             Self::Cleaner => 800,
+            Self::Clerk => 1_200,
+            Self::Lister(List::Wishes | List::Invoices) => 1_500,
+            Self::Lister(_) => 4_000,
             Self::Browser | Self::Queuer => 1_500,
             Self::Visitor | Self::Member | Self::Photographer => 2_000,
         })
@@ -62,9 +70,12 @@ impl Customer {
 
 impl Drill {
     pub(crate) async fn run_clients(&self, mut rng: Rng, has_photos: bool) -> Infallible {
-        use Customer::{Browser, Buyer, Cleaner, Member, Photographer, Queuer, Visitor};
+        use Customer::{
+            Browser, Buyer, Cleaner, Clerk, Lister, Member, Photographer, Queuer, Visitor,
+        };
         let all = [Buyer, Buyer, Browser, Visitor, Cleaner, Cleaner, Cleaner, Member, Queuer];
-        let all = all.into_iter().chain(has_photos.then_some(Photographer));
+        let all = all.into_iter().chain([Clerk; 3]).chain(has_photos.then_some(Photographer));
+        let all = all.chain(self.lists.iter().copied().map(Lister));
         let customers = join_all(all.map(|customer| self.run_customer(customer, rng.fork())));
         tokio::join!(biased; customers, self.read_orders()).1
     }
@@ -96,6 +107,8 @@ impl Drill {
             Customer::Browser => self.look_up(name, rng).await,
             Customer::Member => self.register_or_leave(name, rng).await,
             Customer::Queuer => self.draw_ticket(name).await,
+            Customer::Clerk => self.use_price(name, rng).await,
+            Customer::Lister(list) => self.add_to(list, name).await,
             Customer::Visitor => {
                 send("visit", serde_json::json!([Vec::from_iter((0..VISITORS).map(visitor)), 8]))
                     .await;
@@ -115,6 +128,20 @@ impl Drill {
         self.record.borrow_mut().orders.insert(order, Outcome::Unknown);
         let reply: Reply<()> = self.call(name, "order", &(order, item_of(order))).await;
         self.record.borrow_mut().orders.insert(order, Outcome::of(&reply, self.now()));
+    }
+
+    async fn add_to(&self, list: List, name: Name) {
+        let count = self.record.borrow().lists.get(&list).map_or(0, |entries| entries.len());
+        if list == List::Printers && count >= PRINTERS_MAX {
+            return;
+        }
+        let number = count as u64;
+        let note = |outcome| {
+            self.record.borrow_mut().lists.entry(list).or_default().insert(number, (outcome, name));
+        };
+        note(Outcome::Unknown);
+        let reply: Reply<()> = self.call(name, "add", &(list, number)).await;
+        note(Outcome::of(&reply, self.now()));
     }
 
     async fn look_up(&self, name: Name, rng: &mut Rng) {

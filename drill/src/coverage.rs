@@ -7,12 +7,25 @@ use clap::ValueEnum as _;
 use crate::{
     record::{Outcome, Record},
     schedule::Action,
-    shop::outside::Effect,
+    shop::{lists::List, outside::Effect},
 };
 
 /// The capabilities that have a workload. `consensus` stands for the shop's own Raft machine.
-pub const WORKLOADS: [&str; 8] =
-    ["events", "work", "coordination", "tables", "shards", "pipelines", "cache", "consensus"];
+pub const WORKLOADS: [&str; 13] = [
+    "events",
+    "work",
+    "coordination",
+    "tables",
+    "shards",
+    "pipelines",
+    "cache",
+    "consensus",
+    "data",
+    "flags",
+    "supervisor",
+    "programs",
+    "cells",
+];
 
 /// A number for each of [`WORKLOADS`].
 type Counts = [usize; WORKLOADS.len()];
@@ -24,15 +37,25 @@ pub struct Coverage(BTreeMap<Action, Counts>);
 /// Counts the operations that have succeeded so far.
 pub(crate) fn operations(record: &Record, effects: &[Effect]) -> Counts {
     let count = |is_counted: fn(&&Effect) -> bool| effects.iter().filter(is_counted).count();
+    let added = |list| {
+        let entries = record.lists.get(&list).into_iter().flat_map(BTreeMap::values);
+        entries.filter(|it| matches!(it, (Outcome::Done(_), _))).count()
+    };
+    let prices = record.history.iter().filter(|it| it["outcome"] == "done").count();
     [
         record.orders.values().filter(|it| matches!(it, Outcome::Done(_))).count(),
         count(|it| matches!(it, Effect::Shipped { .. })),
-        count(|it| matches!(it, Effect::LockGranted { .. })),
+        count(|it| matches!(it, Effect::LockGranted { .. })) + prices,
         count(|it| matches!(it, Effect::Reserved { .. })),
         count(|it| matches!(it, Effect::Indexed { .. })),
         count(|it| matches!(it, Effect::Booked { .. })),
         record.lookups.len(),
         record.tickets.len(),
+        added(List::Wishes),
+        added(List::Promotions),
+        added(List::Tills),
+        added(List::Printers),
+        added(List::Invoices),
     ]
 }
 
@@ -57,15 +80,17 @@ impl Coverage {
 
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:17}  {}", "operations during", WORKLOADS.join("  "))?;
-        for action in Action::value_variants() {
+        write!(f, "{:17} {}", "operations during", WORKLOADS.join(" "))?;
+        for (action, counts) in &self.0 {
             write!(f, "\n{action:17}")?;
-            for (at, workload) in WORKLOADS.iter().enumerate() {
-                let count =
-                    self.of(*action).map_or_else(|| "-".to_owned(), |it| it[at].to_string());
-                write!(f, "  {count:>0$}", workload.len())?;
+            for (count, workload) in counts.iter().zip(WORKLOADS) {
+                write!(f, " {count:>0$}", workload.len())?;
             }
         }
-        Ok(())
+        let missing = Action::value_variants().iter().filter(|it| !self.0.contains_key(it));
+        match Vec::from_iter(missing.map(Action::to_string)).join(" ") {
+            names if names.is_empty() => Ok(()),
+            names => write!(f, "\nnot run to their end: {names}"),
+        }
     }
 }

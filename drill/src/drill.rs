@@ -17,13 +17,14 @@ use tokio::{
 };
 
 use crate::{
-    checks::{self, Finding, Stored, Violation, number_in},
+    Runner,
+    checks::{self, Finding, Listed, Stored, Violation, number_in},
     clients::Load,
     coverage::{self, Coverage},
     record::Record,
     schedule::{Action, Lane, Schedule, Step},
-    shop::{FOUNDERS, MACHINES, NAME, Release, TOKEN, outside, routes::Report},
-    site::{Name, Site, effects_file},
+    shop::{FOUNDERS, MACHINES, NAME, Release, TOKEN, lists::List, outside, routes::Report},
+    site::{Name, Site, hosts},
 };
 
 /// How long a command or the shop may fail while no fault is active.
@@ -43,6 +44,8 @@ pub struct RunReport {
     pub findings: Vec<Finding>,
     /// The operations that succeeded during each action.
     pub coverage: Coverage,
+    /// The checks that gave no verdict, each with the reason.
+    pub unchecked: Vec<String>,
     /// The actions and commands, each with its time.
     pub log: Vec<String>,
     /// The folder with the logs of the nodes, if it was kept.
@@ -65,8 +68,17 @@ pub(crate) struct Drill {
     /// The release that new nodes get.
     pub(crate) release: Cell<Release>,
     pub(crate) load: Cell<Load>,
-    /// When the last complete backup began.
-    pub(crate) backed_up_at: Cell<Option<Duration>>,
+    /// The lists that this run can use.
+    pub(crate) lists: Vec<List>,
+    pub(crate) has_stale_reads: bool,
+    /// Whether each machine has the earlier release of Purlin.
+    pub(crate) earlier: RefCell<BTreeMap<Name, bool>>,
+    /// The gateways of the shop's cell. Empty in a run without cells.
+    pub(crate) gateways: RefCell<Vec<Name>>,
+    /// The index of the cell that should be the tenant's home.
+    pub(crate) home: Cell<usize>,
+    /// When the last complete backup began, and [`Self::unshared_since`] at that time.
+    pub(crate) backed_up_at: Cell<Option<(Duration, Duration)>>,
     /// A restore has it exclusively, so that no backup is taken of a cluster that is half restored.
     pub(crate) cluster: RwLock<()>,
     /// When the last step began.
@@ -75,6 +87,8 @@ pub(crate) struct Drill {
     pub(crate) calm_at: Cell<Duration>,
     /// When the last fault ended. It is in the future while one is active.
     pub(crate) healed_at: Cell<Duration>,
+    /// [`Self::unshared_since`] at the beginning of the last fault.
+    pub(crate) faults_began: Cell<Duration>,
     /// The machine that the last fault has hit.
     pub(crate) last_hit: Cell<Option<Name>>,
     /// The number of steps that run, and when the last one ended.
@@ -82,16 +96,17 @@ pub(crate) struct Drill {
     began: Instant,
 }
 
-pub(crate) async fn run(site: Site, seed: u64, schedule: Schedule, is_verbose: bool) -> RunReport {
-    let drill = Drill::new(site);
+pub(crate) async fn run(site: Site, seed: u64, schedule: Schedule, runner: Runner) -> RunReport {
+    let drill = Drill::new(site, seed, &schedule, &runner);
     // Large events make a backup span several pages, but they are slow to simulate.
     let has_photos = seed.is_multiple_of(2) && schedule.has(Action::Restore);
     let ended = tokio::select! {
         biased;
         ended = Box::pin(drill.operate(&schedule)) => ended,
         never = Box::pin(drill.run_clients(Rng::from_seed(!seed), has_photos)) => match never {},
-        () = drill.print_log(), if is_verbose => unreachable!("it never ends"),
+        () = drill.print_log(), if runner.is_verbose => unreachable!("it never ends"),
     };
+    drill.write_history();
     let mut report = drill.report.take();
     report
         .findings
@@ -103,7 +118,13 @@ pub(crate) async fn run(site: Site, seed: u64, schedule: Schedule, is_verbose: b
 }
 
 impl Drill {
-    fn new(site: Site) -> Self {
+    fn new(site: Site, seed: u64, schedule: &Schedule, runner: &Runner) -> Self {
+        let has_cells = schedule.has(Action::HandOver);
+        let mut lists = vec![List::Wishes, List::Promotions, List::Tills];
+        lists.extend(runner.programs.as_ref().map(|_| List::Printers));
+        lists.extend(has_cells.then_some(List::Invoices));
+        // The cluster begins with the release that its first such step replaces.
+        let first = schedule.actions().find(|it| matches!(it, Action::Upgrade | Action::Downgrade));
         fs::write(site.folder.join("token"), TOKEN).expect("the folder is writable");
         // A stream does not notice a power cut earlier. A node sends a comment every 15 s.
         let mut timeouts = Timeouts::default();
@@ -120,6 +141,12 @@ impl Drill {
             spare: RefCell::default(),
             release: Cell::new(Release::One),
             load: Cell::new(Load::None),
+            lists,
+            has_stale_reads: runner.has_stale_reads,
+            earlier: RefCell::new(hosts().map(|it| (it, first == Some(Action::Upgrade))).collect()),
+            gateways: RefCell::new(if has_cells { FOUNDERS.into() } else { Vec::new() }),
+            home: Cell::new(usize::from(seed % 4 < 2)),
+            faults_began: Cell::default(),
             backed_up_at: Cell::new(None),
             cluster: RwLock::new(()),
             step_began: Cell::default(),
@@ -154,16 +181,17 @@ impl Drill {
     }
 
     fn effects(&self) -> Vec<outside::Effect> {
-        outside::effects(&effects_file(&self.site.folder))
+        outside::effects(&outside::file(&self.site.folder))
     }
 
     /// Fails with the reason if the operator cannot continue.
     async fn operate(&self, schedule: &Schedule) -> Result<(), String> {
         self.found_cluster(Release::One).await?;
+        self.place_tenant(&mut Rng::from_seed(0)).await?;
         self.until_ok("the shop to open", async || self.read_cluster().await.map(drop)).await?;
         self.load.set(Load::Full);
         sleep(QUIET_FOR).await;
-        let (lanes, (begun, _)) = (<[Mutex<()>; 3]>::default(), watch::channel(0));
+        let (lanes, (begun, _)) = (<[Mutex<()>; 4]>::default(), watch::channel(0));
         let step = async |(at, step): (usize, &Step)| {
             drop(begun.subscribe().wait_for(|begun| *begun == at).await);
             sleep(step.pause).await;
@@ -180,6 +208,7 @@ impl Drill {
         sleep(QUIET_FOR).await;
         self.load.set(Load::Readers);
         self.check_at_rest().await?;
+        self.check_audit().await?;
         self.check_redundancy().await;
         Ok(())
     }
@@ -196,7 +225,9 @@ impl Drill {
         let (before, mut rng) = (count(), Rng::from_seed(choices));
         match action.lane() {
             Lane::Faults => Box::pin(self.inject(action, &mut rng)).await?,
-            Lane::Machines | Lane::Data => Box::pin(self.act(action, &mut rng)).await?,
+            Lane::Machines | Lane::Data | Lane::Tenants => {
+                Box::pin(self.act(action, &mut rng)).await?
+            }
         }
         self.note(&format!("{action} ends"));
         self.report.borrow_mut().coverage.add(action, before, count());
@@ -211,8 +242,10 @@ impl Drill {
             sleep(CHECK_EVERY).await;
             let (events, report) =
                 self.until_ok("the shop", async || self.read_cluster().await).await?;
-            let found =
+            let listed = self.until_ok("the lists", async || self.read_lists().await).await?;
+            let mut found =
                 checks::of_cluster(&self.record.borrow(), &self.effects(), &events, &report);
+            found.extend(checks::of_lists(&self.record.borrow(), &listed));
             if found != last {
                 (last, changed_at) = (found, self.now());
                 last.iter().for_each(|it| self.note(&format!("{}: {}", it.violation, it.evidence)));
@@ -222,6 +255,32 @@ impl Drill {
                 return Ok(());
             }
         }
+    }
+
+    /// Checks that the audit of the pipeline agrees with the accounts.
+    async fn check_audit(&self) -> Result<(), String> {
+        let audit =
+            async || match self.purlin(self.running()[0], "pipeline audit accounts --json").await {
+                Ok(_) => Ok(false),
+                Err(text) if text.starts_with("exit code 1") && text.contains("hole") => Ok(true),
+                Err(text) => Err(text),
+            };
+        let has_hole = self.until_ok("the audit", audit).await?;
+        let findings = &mut self.report.borrow_mut().findings;
+        let found = checks::of_audit(has_hole, findings);
+        findings.extend(found);
+        Ok(())
+    }
+
+    async fn read_lists(&self) -> Result<Listed, String> {
+        let mut listed = Listed::new();
+        for list in &self.lists {
+            for name in self.running() {
+                let entries = self.call(name, "list", list).await;
+                listed.entry(*list).or_default().push(entries.map_err(|it| it.text)?);
+            }
+        }
+        Ok(listed)
     }
 
     /// Checks that each member could stop without taking the majority of a group.

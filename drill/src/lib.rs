@@ -7,7 +7,7 @@
 //! - `shop`: the application; `site`: its machines, simulated or as processes
 //! - `schedule`: the actions of a run; `drill`: their order, and the checks at the end
 //! - `clients`, `operator`, `faults`: the load and the actions; `record`: the outcomes of requests
-//! - `checks`: the invariants; `known`: the open findings; `coverage`: what has run together
+//! - `checks`, `prices`: the invariants; `known`: the open findings; `coverage`: what has run together
 //!
 //! # Source
 //! Zhou et al. 2021 (FoundationDB runs a workload, a backup and failures together from one seed).
@@ -19,12 +19,13 @@ mod drill;
 mod faults;
 mod known;
 mod operator;
+mod prices;
 mod record;
 mod schedule;
 mod shop;
 mod site;
 
-use std::path::PathBuf;
+use std::io;
 
 pub use self::{
     checks::{Finding, Violation},
@@ -32,38 +33,64 @@ pub use self::{
     drill::RunReport,
     known::{KNOWN, Known},
     schedule::{Action, Schedule},
-    shop::Release,
-    site::processes::{RELEASE, has_all_faults, run_node},
+    shop::process::run_if_node,
+    site::processes::{Lacks, Programs},
 };
 
 /// Where and how a drill runs.
 #[derive(Debug, Clone, Default)]
 pub struct Runner {
-    /// The `drill` program, to run the nodes as its processes. Without it, they are simulated.
-    pub binary: Option<PathBuf>,
+    /// The programs that run the nodes. Without them, the nodes are simulated.
+    pub programs: Option<Programs>,
+    /// A control: the clerks ask for stale reads, which both checkers must then reject.
+    pub has_stale_reads: bool,
     /// Whether to print each action and command as it happens, and to keep the logs of processes
     /// after a finding.
     pub is_verbose: bool,
 }
 
 impl Runner {
-    /// Runs `schedule`. In the simulator, the same arguments give the same run.
+    /// Returns why `action` cannot run here, on a machine that has these `lacks`.
+    #[must_use]
+    pub fn obstacle(&self, action: Action, lacks: &Lacks) -> Option<String> {
+        let needs = |what: &str| Some(format!("it needs {what}"));
+        match (action, &self.programs) {
+            (Action::Upgrade | Action::Downgrade, None | Some(Programs { earlier: None, .. })) => {
+                needs("--earlier, without --simulate")
+            }
+            (Action::RotateKeys, None) => needs("processes: leave out --simulate"),
+            (Action::SlowDisk | Action::FailedFlush | Action::ClockJump, Some(_)) => {
+                needs("--simulate")
+            }
+            (Action::Partition | Action::OneWay | Action::PacketLoss, Some(_)) => {
+                needs(&format!("root, iproute2 and nftables ({})", lacks.network.as_ref()?))
+            }
+            (Action::PowerCut | Action::FullDisk, Some(_)) => {
+                needs(&format!("root, e2fsprogs and xfsprogs ({})", lacks.disks.as_ref()?))
+            }
+            _ => None,
+        }
+    }
+
+    /// Runs `schedule`, whose actions have no [`Self::obstacle`]. In the simulator, the same arguments give
+    /// the same run.
     ///
     /// # Errors
-    /// The temporary folder cannot be created.
-    pub fn run(&self, seed: u64, schedule: &Schedule) -> std::io::Result<RunReport> {
+    /// The folder or the machines cannot be set up.
+    pub fn run(&self, seed: u64, schedule: &Schedule) -> io::Result<RunReport> {
         let folder = tempfile::Builder::new().prefix("purlin-drill-").tempdir()?;
-        let (schedule, is_verbose) = (schedule.clone(), self.is_verbose);
-        let script = async move |site| drill::run(site, seed, schedule, is_verbose).await;
-        let ended = match &self.binary {
-            Some(binary) => site::processes::run(binary, folder.path(), script),
+        let (schedule, runner) = (schedule.clone(), self.clone());
+        let script = async move |site| drill::run(site, seed, schedule, runner).await;
+        let ended = match &self.programs {
+            Some(programs) => site::processes::run(programs, folder.path(), script)?,
             None => site::simulated::run(seed, folder.path(), script),
         };
-        let report = ended.unwrap_or_else(|evidence| RunReport {
+        let mut report = ended.unwrap_or_else(|evidence| RunReport {
             findings: vec![Finding { violation: Violation::Panic, evidence }],
             ..RunReport::default()
         });
-        let keeps_logs = is_verbose && self.binary.is_some() && !report.findings.is_empty();
+        prices::judge(folder.path(), &mut report);
+        let keeps_logs = self.is_verbose && self.programs.is_some() && !report.findings.is_empty();
         Ok(RunReport { kept: keeps_logs.then(|| folder.keep()), ..report })
     }
 }

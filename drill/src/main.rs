@@ -1,9 +1,9 @@
 //! The program behind `cargo xtask drill`.
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "the program reports its findings")]
+#![expect(clippy::print_stderr, reason = "the program reports its errors")]
 
 use std::{
     collections::BTreeMap,
-    io,
+    io::{self, Write as _},
     num::NonZeroUsize,
     path::PathBuf,
     process::ExitCode,
@@ -13,9 +13,16 @@ use std::{
 };
 
 use clap::{Parser, ValueEnum as _};
-use drill::{Action, Coverage, Finding, KNOWN, Release, RunReport, Runner, Schedule, Violation};
+use drill::{
+    Action, Coverage, Finding, KNOWN, Lacks, Programs, RunReport, Runner, Schedule, Violation,
+};
 use parking_lot::Mutex;
 use tracing_subscriber::EnvFilter;
+
+/// Prints a line. A reader that has left, as `head` does, must not stop a run before it has cleaned up.
+macro_rules! say {
+    ($($text:tt)*) => { drop(writeln!(io::stdout(), $($text)*)) };
+}
 
 /// Runs a shop on Purlin while an operator restarts, replaces, backs up, restores and deploys, and checks
 /// that nothing is lost, skipped or repeated
@@ -27,6 +34,7 @@ Examples:
   cargo xtask drill --minutes 30                   run after run, for 30 minutes
   cargo xtask drill --simulate --seeds 100         100 seeds in the simulator
   cargo xtask drill --simulate --seed 7 --verbose  replay one, with each command
+  cargo xtask drill --earlier c15a5afb             also upgrade from that commit, and go back to it
 
 A finding that docs/known-faults.md explains is only counted. Any other prints a replay command, and the
 exit code is 1. RUST_LOG selects the log lines of the nodes. For many seeds, add --release: its build is slow.")]
@@ -49,6 +57,21 @@ struct Options {
     /// Run these steps instead of drawn ones, each as PAUSE_MS:ACTION:CHOICES
     #[arg(long, value_name = "STEPS", conflicts_with = "actions")]
     schedule: Option<Schedule>,
+    /// Also draw `upgrade` and `downgrade`, between this checkout and a commit, branch or tag. The first
+    /// use builds the shop with that Purlin
+    #[arg(
+        long,
+        value_name = "REVISION",
+        conflicts_with = "simulate",
+        requires = "earlier_program"
+    )]
+    earlier: Option<String>,
+    /// The shop that xtask has built for --earlier
+    #[arg(long, hide = true)]
+    earlier_program: Option<PathBuf>,
+    /// A control: read keys with `read=stale`. A run with a partition should then fail
+    #[arg(long)]
+    stale_reads: bool,
     /// Treat the known faults like new ones
     #[arg(long)]
     strict: bool,
@@ -63,15 +86,11 @@ struct Options {
     verbose: bool,
 }
 
-/// The arguments with which a drill starts a node process.
-#[derive(Debug, Parser)]
-struct NodeOptions {
-    #[arg(long)]
-    config: PathBuf,
-    #[arg(long, env = drill::RELEASE)]
-    release: Release,
-    #[arg(long, required = true)]
-    stop_with_stdin: bool,
+impl Options {
+    /// Whether a known fault explains `finding`, so that it does not fail the run.
+    fn knows(&self, schedule: &Schedule, finding: &Finding) -> bool {
+        !self.strict && KNOWN.iter().any(|known| known.explains(schedule, finding))
+    }
 }
 
 /// The sums of all runs.
@@ -85,27 +104,17 @@ struct Totals {
 }
 
 fn main() -> ExitCode {
-    let command = std::env::args().nth(1);
-    if command.as_deref() == Some("cert") {
+    if let Some(code) = drill::run_if_node() {
+        return code;
+    }
+    if std::env::args_os().nth(1).is_some_and(|command| command == "cert") {
         return purlin_cli::Program::new().run();
     }
-    // A node process has its own log file. Simulated nodes would all write to the terminal.
-    let level = if command.as_deref() == Some("node") { "info" } else { "off" };
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(level));
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_ansi(false)
-        .with_writer(io::stderr)
-        .init();
-    let passed = match command.as_deref() {
-        Some("node") => {
-            let NodeOptions { config, release, .. } =
-                NodeOptions::parse_from(std::env::args().skip(1));
-            drill::run_node(&config, release).map(|()| true)
-        }
-        _ => sweep(&Options::parse()).map_err(Into::into),
-    };
-    match passed {
+    // All simulated nodes write to the terminal, so they are silent by default.
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("off"));
+    let logs = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false);
+    logs.with_writer(io::stderr).init();
+    match sweep(&Options::parse()) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -117,15 +126,16 @@ fn main() -> ExitCode {
 
 /// Runs all seeds. Returns whether none had a new finding.
 fn sweep(options: &Options) -> io::Result<bool> {
-    let binary = (!options.simulate).then(std::env::current_exe).transpose()?;
+    let current = (!options.simulate).then(std::env::current_exe).transpose()?;
+    let programs =
+        current.map(|current| Programs { current, earlier: options.earlier_program.clone() });
+    let runner =
+        Runner { programs, has_stale_reads: options.stale_reads, is_verbose: options.verbose };
+    let actions = choose_actions(options, &runner)?;
     let threads = match options.simulate {
         true => options.threads.map_or_else(thread::available_parallelism, Ok)?.get(),
         false => 1,
     };
-    if !options.simulate && !drill::has_all_faults() {
-        println!("NOT CHECKED: partitions and full disks need root, iproute2 and nftables");
-    }
-    let runner = Runner { binary, is_verbose: options.verbose };
     let first = options.seed.unwrap_or_else(|| purlin::core::Rng::from_os().next_u64() >> 32);
     let count = options.seeds.or_else(|| options.minutes.map(|_| u64::MAX)).unwrap_or(1);
     let time = options.minutes.map_or(Duration::MAX, |it| Duration::from_secs(u64::from(it) * 60));
@@ -136,7 +146,10 @@ fn sweep(options: &Options) -> io::Result<bool> {
             if number >= count || began.elapsed() >= time {
                 return Ok(());
             }
-            run_seed(options, &runner, first.wrapping_add(number), &totals)?;
+            let seed = first.wrapping_add(number);
+            let schedule =
+                options.schedule.clone().unwrap_or_else(|| Schedule::draw(seed, &actions));
+            run_seed(options, &runner, (seed, &schedule), &totals)?;
         }
     };
     thread::scope(|scope| {
@@ -144,40 +157,57 @@ fn sweep(options: &Options) -> io::Result<bool> {
         workers.into_iter().try_for_each(|it| it.join().expect("the drill itself does not panic"))
     })?;
     let Totals { runs, failed, coverage, violations } = totals.into_inner();
-    println!("\n{coverage}\n");
+    say!("\n{coverage}\n");
     for (violation, (count, seed)) in violations {
-        println!("{violation}: in {count} of {runs} runs, first with seed {seed}");
+        say!("{violation}: in {count} of {runs} runs, first with seed {seed}");
     }
-    println!("{} passed, {failed} failed", runs - failed);
+    say!("{} passed, {failed} failed", runs - failed);
     Ok(failed == 0)
+}
+
+/// Returns the actions to draw from. Fails if the user has asked for one that cannot run.
+fn choose_actions(options: &Options, runner: &Runner) -> io::Result<Vec<Action>> {
+    let lacks = if options.simulate { Lacks::default() } else { Lacks::find() };
+    let mut named = options.actions.clone();
+    named.extend(options.schedule.iter().flat_map(Schedule::actions));
+    for action in &named {
+        if let Some(why) = runner.obstacle(*action, &lacks) {
+            return Err(io::Error::other(format!("cannot run {action}: {why}")));
+        }
+    }
+    let mut actions = Action::value_variants().to_vec();
+    actions.retain(|it| named.is_empty() || named.contains(it));
+    actions.retain(|it| runner.obstacle(*it, &Lacks::default()).is_none());
+    actions.retain(|action| {
+        let obstacle = runner.obstacle(*action, &lacks);
+        obstacle.inspect(|why| say!("NOT CHECKED: {action}: {why}")).is_none()
+    });
+    Ok(actions)
 }
 
 fn run_seed(
     options: &Options,
     runner: &Runner,
-    seed: u64,
+    (seed, schedule): (u64, &Schedule),
     totals: &Mutex<Totals>,
 ) -> io::Result<()> {
-    let actions =
-        if options.actions.is_empty() { Action::value_variants() } else { &options.actions };
-    let schedule = options.schedule.clone().unwrap_or_else(|| Schedule::draw(seed, actions));
     if !options.simulate {
-        println!("seed {seed} begins, and takes a minute or more");
+        say!("seed {seed} begins, and takes a minute or more");
     }
     let began = Instant::now();
-    let RunReport { findings, coverage, kept, .. } = runner.run(seed, &schedule)?;
-    let is_known =
-        |it: &Finding| !options.strict && KNOWN.iter().any(|known| known.explains(&schedule, it));
+    let RunReport { findings, coverage, unchecked, kept, .. } = runner.run(seed, schedule)?;
+    let is_known = |it: &Finding| options.knows(schedule, it);
     let mut text = format!("seed {seed}, {:.0?}: {schedule}", began.elapsed());
     for finding in &findings {
         let label = if is_known(finding) { "known" } else { "NEW" };
         text += &format!("\n  {label} {}: {}", finding.violation, finding.evidence);
     }
+    text.extend(unchecked.iter().map(|it| format!("\n  NOT CHECKED: {it}")));
     text.extend(kept.map(|it| format!("\n  the logs of the nodes are in {}/n*/log", it.display())));
-    println!("{text}");
+    say!("{text}");
     let new = findings.iter().find(|it| !is_known(it));
     if let Some(finding) = new {
-        print_replay(options, seed, schedule.clone(), finding.violation);
+        print_replay(options, runner, (seed, schedule.clone()), finding.violation);
     }
     let mut totals = totals.lock();
     (totals.runs, totals.failed) = (totals.runs + 1, totals.failed + u64::from(new.is_some()));
@@ -192,13 +222,33 @@ fn run_seed(
 }
 
 /// Prints the command that repeats a finding. Only a simulated run repeats exactly, so only that is shortened.
-fn print_replay(options: &Options, seed: u64, mut schedule: Schedule, violation: Violation) {
+fn print_replay(
+    options: &Options,
+    runner: &Runner,
+    (seed, mut schedule): (u64, Schedule),
+    violation: Violation,
+) {
     if options.simulate && !options.no_shorten && options.schedule.is_none() {
-        println!("seed {seed}: shortening the schedule");
-        let has_it = |report: RunReport| report.findings.iter().any(|it| it.violation == violation);
-        schedule =
-            schedule.shorten(|shorter| Runner::default().run(seed, shorter).is_ok_and(has_it));
+        say!("seed {seed}: shortening the schedule");
+        let is_new = |shorter: &Schedule, it: &Finding| {
+            it.violation == violation && !options.knows(shorter, it)
+        };
+        let quiet = Runner { is_verbose: false, ..runner.clone() };
+        schedule = schedule.shorten(|shorter| {
+            quiet
+                .run(seed, shorter)
+                .is_ok_and(|run| run.findings.iter().any(|it| is_new(shorter, it)))
+        });
     }
-    let site = if options.simulate { " --simulate" } else { "" };
-    println!("  replay: cargo xtask drill{site} --verbose --seed {seed} --schedule '{schedule}'");
+    let flags = [
+        (" --simulate", options.simulate),
+        (" --stale-reads", options.stale_reads),
+        (" --strict", options.strict),
+    ];
+    let mut flags =
+        String::from_iter(flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| *flag));
+    flags.extend(options.earlier.iter().map(|revision| format!(" --earlier '{revision}'")));
+    say!(
+        "seed {seed}: replay with: cargo xtask drill{flags} --verbose --seed {seed} --schedule '{schedule}'"
+    );
 }

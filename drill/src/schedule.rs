@@ -24,10 +24,18 @@ pub enum Action {
     Deploy,
     /// Restart each node with release 1 of the shop
     RollBack,
+    /// Restart each node with this Purlin; needs --earlier
+    Upgrade,
+    /// Restart each node with the earlier Purlin; needs --earlier
+    Downgrade,
+    /// Replace the authority, all certificates and the gossip key; only on processes
+    RotateKeys,
     /// Take a backup
     Backup,
     /// Change the number of shards
     Reshard,
+    /// Hand the tenant over to the other cell. Only a run with this action has cells
+    HandOver,
     /// Kill a node, and start it again some seconds later
     Crash,
     /// Switch off all machines at once, and start them again
@@ -36,8 +44,20 @@ pub enum Action {
     Pause,
     /// Cut a node off from the others for some seconds
     Partition,
+    /// Let a node receive nothing from the others for some seconds
+    OneWay,
+    /// Let a node lose a share of its packets for some seconds
+    PacketLoss,
     /// Fill the disk of a node for some seconds
     FullDisk,
+    /// Slow the flushes of a node for some seconds; only in the simulator
+    SlowDisk,
+    /// Fail a flush of a node, and restart it some seconds later; only in the simulator
+    FailedFlush,
+    /// Set the wall clock of a node off for some seconds; only in the simulator
+    ClockJump,
+    /// Take all streams of a node without reading them, and write without a pause
+    GreedyClient,
 }
 
 /// The steps of one lane run in turn. Those of different lanes overlap.
@@ -45,6 +65,7 @@ pub enum Action {
 pub(crate) enum Lane {
     Machines,
     Data,
+    Tenants,
     Faults,
 }
 
@@ -58,11 +79,23 @@ impl Action {
             | Self::LoseMajority
             | Self::Restore
             | Self::Deploy
-            | Self::RollBack => Lane::Machines,
+            | Self::RollBack
+            | Self::Upgrade
+            | Self::Downgrade
+            | Self::RotateKeys => Lane::Machines,
             Self::Backup | Self::Reshard => Lane::Data,
-            Self::Crash | Self::PowerCut | Self::Pause | Self::Partition | Self::FullDisk => {
-                Lane::Faults
-            }
+            Self::HandOver => Lane::Tenants,
+            Self::Crash
+            | Self::PowerCut
+            | Self::Pause
+            | Self::Partition
+            | Self::OneWay
+            | Self::PacketLoss
+            | Self::FullDisk
+            | Self::SlowDisk
+            | Self::FailedFlush
+            | Self::ClockJump
+            | Self::GreedyClient => Lane::Faults,
         }
     }
 }
@@ -83,35 +116,50 @@ pub(crate) struct Step {
     pub(crate) choices: u64,
 }
 
+/// A schedule that is drawn from at most this many actions has each of them.
+const FEW: usize = 4;
+
 /// The steps of one run, in the order in which they begin.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Schedule(pub(crate) Vec<Step>);
 
 impl Schedule {
-    /// Draws three to six steps from `actions`, which must not be empty.
+    /// Draws up to seven steps from `actions`, which must not be empty.
     ///
-    /// A run uses only a few kinds of action. Some faults need one action several times, and a known
-    /// fault of one action would hide the others (Groce et al. 2012, swarm testing).
+    /// A run uses at most two kinds of action of each lane. Some faults need one action several times, and
+    /// a known fault of one action would hide the others (Groce et al. 2012, swarm testing).
     #[must_use]
     pub fn draw(seed: u64, actions: &[Action]) -> Self {
-        let (mut rng, mut actions) = (Rng::from_seed(seed), actions.to_vec());
-        rng.shuffle(&mut actions);
-        actions.truncate(2 + rng.below(3));
-        let count = 3 + rng.below(4);
-        let mut step = || {
-            let pause_max_ms = if rng.chance(0.3) { 300 } else { 4_000 };
+        let (mut rng, mut all, mut drawn) = (Rng::from_seed(seed), actions.to_vec(), Vec::new());
+        rng.shuffle(&mut all);
+        for lanes in [&[Lane::Machines][..], &[Lane::Data, Lane::Tenants], &[Lane::Faults]] {
+            let count = if lanes == [Lane::Faults] || lanes == [Lane::Machines] {
+                1 + rng.below(2)
+            } else {
+                rng.below(2)
+            };
+            // A user who names a few actions wants all of them.
+            let count = if all.len() <= FEW { FEW } else { count };
+            drawn.extend(all.iter().filter(|it| lanes.contains(&it.lane())).take(count));
+        }
+        let kinds = if drawn.is_empty() { all } else { drawn.clone() };
+        drawn.extend((0..1 + rng.below(2)).map(|_| kinds[rng.below(kinds.len())]));
+        rng.shuffle(&mut drawn);
+        let step = |action| {
+            let pause_max_ms = if rng.chance(0.4) { 300 } else { 4_000 };
             let pause = Duration::from_millis(rng.below(pause_max_ms) as u64);
-            Step {
-                pause,
-                action: actions[rng.below(actions.len())],
-                choices: rng.next_u64() % 1_000,
-            }
+            Step { pause, action, choices: rng.next_u64() % 1_000 }
         };
-        Self((0..count).map(|_| step()).collect())
+        Self(drawn.into_iter().map(step).collect())
+    }
+
+    /// Lists the action of each step.
+    pub fn actions(&self) -> impl Iterator<Item = Action> {
+        self.0.iter().map(|step| step.action)
     }
 
     pub(crate) fn has(&self, action: Action) -> bool {
-        self.0.iter().any(|step| step.action == action)
+        self.actions().any(|it| it == action)
     }
 
     /// Removes each step without which the schedule still `fails`.
@@ -172,6 +220,15 @@ mod tests {
             let schedule = Schedule::draw(seed, Action::value_variants());
             assert_eq!(schedule.to_string().parse(), Ok(schedule));
         }
+    }
+
+    #[test]
+    fn each_action_is_drawn_and_a_few_are_always_drawn() {
+        let few = [Action::Backup, Action::Restore, Action::Crash];
+        let draw = |actions| (0..100).map(move |seed| Schedule::draw(seed, actions));
+        let all = Vec::from_iter(draw(Action::value_variants()));
+        assert!(Action::value_variants().iter().all(|action| all.iter().any(|it| it.has(*action))));
+        assert!(draw(&few).all(|schedule| few.iter().all(|action| schedule.has(*action))));
     }
 
     #[test]

@@ -1,28 +1,26 @@
 //! A small shop, as a user of Purlin would write it.
 //!
 //! An order is an event. It starts the saga [`fulfil`], is counted by the projection [`sales`], and is
-//! piped to the [`accounts`]. [`tickets`] is a Raft machine of the shop's own, and [`routes`] is its HTTP API.
+//! piped to the [`accounts`]. [`tickets`] is a Raft machine of the shop's own, and [`lists`] uses the
+//! other stores. [`routes`] is the HTTP API, and [`process`] the program.
 //!
 //! Release 2 adds gifts: a new type of event, which the saga and the projection also handle.
 
 mod accounts;
 pub(crate) mod events;
 mod fulfil;
+pub(crate) mod lists;
 pub(crate) mod outside;
+pub(crate) mod process;
 pub(crate) mod routes;
 mod sales;
 mod tickets;
 
-use std::{
-    error::Error,
-    net::SocketAddr,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{error::Error, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::serve::Listener;
 use purlin::{
-    Node, NodeBuilder, ProcessManager,
+    Node, ProcessManager,
     cache::{Cache, CacheConfig},
     events::Scope,
 };
@@ -31,6 +29,7 @@ use purlin_server::{Api, HttpConfig, Token};
 use self::{
     events::{Gifted, Placed},
     fulfil::{Fulfil, FulfilRuns},
+    lists::Lists,
     outside::Outside,
 };
 
@@ -38,6 +37,8 @@ use self::{
 pub(crate) const NAME: &str = "shop";
 /// The name of the shop's own Raft group.
 pub(crate) const TICKETS: &str = "tickets";
+/// The name of the tenant.
+pub(crate) const TENANT: &str = "acme";
 /// The admin token of the cluster.
 pub(crate) const TOKEN: &str = "the-token-of-the-drill-0123456789abcdef";
 /// The names of all machines that may ever be members.
@@ -51,7 +52,7 @@ type Failure = Box<dyn Error + Send + Sync>;
 
 /// The code that a node runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-pub enum Release {
+pub(crate) enum Release {
     /// Only Purlin, as a restore needs it.
     None,
     /// The first release of the shop.
@@ -69,12 +70,6 @@ struct Shop {
     items: Cache<String>,
 }
 
-/// Applies the settings that all nodes share.
-pub(crate) fn configure(node: NodeBuilder) -> NodeBuilder {
-    // A run lasts about a minute, so a lost node must not hold its work for long.
-    node.raft_voters(FOUNDERS).set("work.lease", "3s").set("shards.replace_after", "15s")
-}
-
 /// Serves the shop and Purlin's API on `listener`, until the node has been drained.
 pub(crate) async fn serve(
     node: Node,
@@ -84,8 +79,10 @@ pub(crate) async fn serve(
 ) -> Result<(), Failure> {
     let config = HttpConfig::new(listener.local_addr()?).with_token(Token::new(TOKEN)?);
     let api = Api::builder(config).install_recorder(false).start(node.clone());
-    let opened = Arc::new(routes::Opened { shop: OnceLock::new(), tickets: OnceLock::new() });
+    let opened = Arc::new(routes::Opened::default());
     if release != Release::None {
+        let lists = Lists::open(&node)?;
+        opened.lists.get_or_init(|| lists);
         let (own, shared) = (node.clone(), Arc::clone(&opened));
         tokio::spawn(async move {
             let shop = until_done(|| Box::pin(Shop::open(&own, release, &outside))).await;

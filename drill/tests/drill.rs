@@ -5,7 +5,8 @@ use std::{
     sync::{Arc, LazyLock, OnceLock},
 };
 
-use drill::{Action, KNOWN, Known, RunReport, Runner, WORKLOADS};
+use clap::ValueEnum as _;
+use drill::{Action, KNOWN, Known, Lacks, Programs, RunReport, Runner, Violation, WORKLOADS};
 use parking_lot::Mutex;
 use purlin::{DevAuthority, Node};
 
@@ -17,8 +18,15 @@ fn simulate(seed: u64, schedule: &str) -> RunReport {
     Runner::default().run(seed, &schedule).expect("there is a temporary folder")
 }
 
+fn is_required(variable: &str) -> bool {
+    std::env::var_os(variable).is_some()
+}
+
 fn assert_holds(report: &RunReport) {
     assert_eq!(report.findings, [], "{}", report.log.join("\n"));
+    let needs_go =
+        |it: &String| it.contains("needs Go") && !is_required("PURLIN_PORCUPINE_REQUIRED");
+    assert!(report.unchecked.iter().all(needs_go), "{:?}", report.unchecked);
 }
 
 #[test]
@@ -26,11 +34,31 @@ fn the_shop_survives_each_action_without_a_known_fault() {
     let report = simulate(
         1,
         "0:restart:1 200:backup:2 300:crash:3 500:reshard:4 500:replace-machine:5 100:partition:6 \
-         2000:pause:7 1000:full-disk:8 1000:power-cut:9",
+         2000:pause:7 1000:full-disk:8 1000:power-cut:9 0:hand-over:10",
     );
     assert_holds(&report);
-    let during_a_crash = report.coverage.of(Action::Crash).unwrap();
-    assert!(!during_a_crash.contains(&0), "a workload is idle:\n{}", report.coverage);
+    // Programs run only on processes.
+    let is_used = |at: &usize| {
+        Action::value_variants()
+            .iter()
+            .any(|action| report.coverage.of(*action).is_some_and(|counts| counts[*at] > 0))
+    };
+    let idle = (0..WORKLOADS.len()).filter(|at| !is_used(at)).map(|at| WORKLOADS[at]);
+    assert_eq!(Vec::from_iter(idle), ["programs"], "{}", report.coverage);
+}
+
+#[test]
+fn both_checkers_reject_stale_reads() {
+    let control = Runner { has_stale_reads: true, ..Runner::default() };
+    let report = control.run(1, &"0:partition:1".parse().unwrap()).unwrap();
+    let rejects =
+        |judge| report.findings.iter().any(|it| it.has((Violation::NotLinearizable, judge)));
+    assert!(rejects("Purlin's checker"), "{:?}", report.findings);
+    assert!(
+        rejects("Porcupine") || !is_required("PURLIN_PORCUPINE_REQUIRED"),
+        "{:?}",
+        report.unchecked
+    );
 }
 
 #[test]
@@ -40,11 +68,14 @@ fn a_seed_gives_the_same_run_twice() {
 }
 
 #[test]
-fn the_shop_survives_a_restart_and_a_crash_on_processes() {
-    let runner = Runner { binary: Some(env!("CARGO_BIN_EXE_drill").into()), is_verbose: false };
-    assert_holds(
-        &runner.run(1, &"0:restart:1 200:backup:2 2000:crash:3".parse().unwrap()).unwrap(),
-    );
+fn the_shop_survives_new_keys_and_a_power_cut_on_processes() {
+    let disks = Lacks::find().disks;
+    assert!(disks.is_none() || !is_required("PURLIN_POWER_CUTS_REQUIRED"), "{disks:?}");
+    let programs = Programs { current: env!("CARGO_BIN_EXE_drill").into(), earlier: None };
+    let runner = Runner { programs: Some(programs), ..Runner::default() };
+    let report =
+        runner.run(1, &"0:rotate-keys:1 200:backup:2 4000:power-cut:3".parse().unwrap()).unwrap();
+    assert_holds(&report);
 }
 
 /// Fails unless the drill still finds `known`. Faults with one replay share its runs.
@@ -88,13 +119,20 @@ fn each_known_fault_has_its_row_in_the_manual() {
 
 #[tokio::test]
 async fn each_capability_that_stores_data_has_a_workload() {
-    const STORE_NOTHING: [&str; 8] =
-        ["beam", "chaos", "discovery", "health", "names", "pubsub", "review", "work-external"];
-    // This list must only shrink.
-    const STILL_WITHOUT: [&str; 6] =
-        ["cells", "data", "flags", "programs", "replicas", "supervisor"];
+    // `replicas` carries the sets of other capabilities, and the records of `review` describe one cluster.
+    const STORE_NOTHING: [&str; 9] = [
+        "beam",
+        "chaos",
+        "discovery",
+        "health",
+        "names",
+        "pubsub",
+        "replicas",
+        "review",
+        "work-external",
+    ];
     let node = Node::builder().name("n1").dev(&DevAuthority::new().unwrap()).start().await.unwrap();
-    let decided = BTreeSet::from_iter([&WORKLOADS[..], &STORE_NOTHING, &STILL_WITHOUT].concat());
+    let decided = BTreeSet::from_iter([&WORKLOADS[..], &STORE_NOTHING].concat());
     let names = node.host().declarations().map(|it| it.name);
     let undecided: Vec<_> = names.filter(|name| !decided.contains(name)).collect();
     assert_eq!(undecided, [""; 0], "give each a workload in the shop");

@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::checkout::{Checkout, Failure, run as execute};
+use crate::checkout::{Checkout, Failure, capture, run as execute};
 use crate::docs::files_below;
+use crate::packages;
 
 /// The packages of conda-forge. A new version may add lints, so update them by hand.
 pub(crate) const SCRIPT_LINTERS: &str = "biome=2.4.10 ruff=0.16.9";
@@ -50,7 +51,7 @@ pub(crate) fn rustdoc(checkout: &Checkout) -> Result<(), Failure> {
     execute(command.args(["--examples", "--locked", "--keep-going"]))
 }
 
-/// Lints JavaScript, TypeScript and Python with the linters in the folder `programs`.
+/// Lints JavaScript, TypeScript and Python with the linters in the folder `programs`, and Go with its own.
 pub(crate) fn scripts(checkout: &Checkout, programs: &Path) -> Result<(), Failure> {
     let lint = |program: &str, arguments: &str, extensions: &[&str]| {
         let mut command = Command::new(programs.join(program));
@@ -63,7 +64,14 @@ pub(crate) fn scripts(checkout: &Checkout, programs: &Path) -> Result<(), Failur
         execute(&mut command)
     };
     lint("biome", "lint --error-on-warnings", &["js", "mjs", "ts"])?;
-    lint("ruff", "check --config xtask/ruff.toml --no-cache", &["py"])
+    lint("ruff", "check --config xtask/ruff.toml --no-cache", &["py"])?;
+    packages::ensure(&[packages::GO])?;
+    let folder = checkout.root.join("drill/porcupine");
+    execute(Command::new("go").args(["vet", "."]).current_dir(&folder))?;
+    match capture(Command::new("gofmt").arg("-l").arg(folder))?.trim() {
+        "" => Ok(()),
+        files => Err(Failure(format!("run gofmt -w on {files}"))),
+    }
 }
 
 /// Checks the format and the lints of each stand-alone package in `bench`.

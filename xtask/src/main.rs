@@ -32,6 +32,7 @@ mod packages;
 mod passes;
 mod projects;
 mod released;
+mod revisions;
 mod signatures;
 mod sim;
 mod suite;

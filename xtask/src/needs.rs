@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::process::Command;
 
 use crate::checkout::{Checkout, Failure, capture};
-use crate::packages::{self, ETCD, NATS, POSTGRES, Package, RABBITMQ};
+use crate::packages::{self, ETCD, GO, NATS, POSTGRES, Package, RABBITMQ};
 use crate::{namespaces, tools};
 
 /// The requirements of one group of tests.
@@ -39,14 +39,7 @@ const fn need(checks: &'static str, variable: &'static str, debian: &'static [Pa
 const NEEDS: &[Need] = &[
     Need {
         probe: namespaces::available,
-        ..need(
-            "tests in network namespaces",
-            "PURLIN_NAMESPACES_REQUIRED",
-            &[
-                Package { program: "ip", package: "iproute2" },
-                Package { program: "nft", package: "nftables" },
-            ],
-        )
+        ..need("tests in network namespaces", "PURLIN_NAMESPACES_REQUIRED", &packages::NAMESPACES)
     },
     Need {
         probe: || capture(Command::new("chromium").arg("--version")).map(drop),
@@ -56,6 +49,13 @@ const NEEDS: &[Need] = &[
             &[Package { program: "chromium", package: "chromium" }],
         )
     },
+    Need {
+        probe: || {
+            capture(Command::new("losetup").arg("--find")).and_then(|_| namespaces::available())
+        },
+        ..need("power cuts on a loop device", "PURLIN_POWER_CUTS_REQUIRED", &packages::LOOP_DISKS)
+    },
+    need("histories with Porcupine", "PURLIN_PORCUPINE_REQUIRED", &[GO]),
     need("tests with a real etcd", "PURLIN_ETCD_REQUIRED", &[ETCD]),
     need("tests with a real PostgreSQL", "PURLIN_POSTGRES_REQUIRED", &[POSTGRES]),
     need("pipelines with a real RabbitMQ", "PURLIN_RABBITMQ_REQUIRED", &[RABBITMQ]),

@@ -11,6 +11,17 @@ pub(crate) struct Package {
     pub(crate) package: &'static str,
 }
 
+pub(crate) const GO: Package = Package { program: "go", package: "golang-go" };
+pub(crate) const NAMESPACES: [Package; 2] = [
+    Package { program: "ip", package: "iproute2" },
+    Package { program: "nft", package: "nftables" },
+];
+pub(crate) const LOOP_DISKS: [Package; 2] = [
+    Package { program: "mkfs.ext4", package: "e2fsprogs" },
+    Package { program: "xfs_io", package: "xfsprogs" },
+];
+pub(crate) const FOR_DRILLS: &[Package] =
+    &[GO, NAMESPACES[0], NAMESPACES[1], LOOP_DISKS[0], LOOP_DISKS[1]];
 pub(crate) const ETCD: Package = Package { program: "etcd", package: "etcd-server" };
 pub(crate) const NATS: Package = Package { program: "nats-server", package: "nats-server" };
 pub(crate) const RABBITMQ: Package =

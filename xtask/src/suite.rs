@@ -90,7 +90,7 @@ const STAGES: &[Stage] = &[
         background: &[
             Step { name: "packages", does: "the programs that the tests run", run: packages },
             Step { name: "deny", does: "licences, bans, sources, advisories", run: deny },
-            Step { name: "scripts", does: "lints of JavaScript and Python", run: scripts },
+            Step { name: "scripts", does: "lints of JavaScript, Python and Go", run: scripts },
         ],
     },
     Stage {

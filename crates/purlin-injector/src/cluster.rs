@@ -1,21 +1,14 @@
 //! The cluster under test: one process per node, each in its own network namespace if possible.
 
-use std::{
-    path::PathBuf,
-    process::{Child, Command, ExitStatus},
-    thread,
-};
+use std::{path::PathBuf, thread};
 
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
 use purlin_chaos::run::{Action, Fault};
 
 use crate::{
     disk::Disk,
     injector::Options,
     network::Network,
+    process::NodeProcess,
     seeded::Kind,
     site::{NodeSetup, make_keys, node_addresses},
 };
@@ -29,8 +22,8 @@ const LAST_LINES: usize = 12;
 /// folder.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    setups: Vec<NodeSetup>,
-    nodes: Vec<Option<Child>>,
+    /// First, so that the processes end before their disks are unmounted.
+    nodes: Vec<NodeProcess>,
     /// A small disk per node. Empty if disk faults are disabled.
     disks: Vec<Disk>,
     network: Option<Network>,
@@ -66,23 +59,15 @@ impl Cluster {
                 voters.join(", ")
             ),
         };
-        let setups: Vec<NodeSetup> = names.iter().zip(&node_addresses).map(site).collect();
-        let mut cluster = Self {
-            setups,
-            nodes: Vec::new(),
-            disks: Vec::new(),
-            network,
-            binary,
-            packets_dropped: 0,
-        };
+        let nodes = names.iter().zip(&node_addresses).map(site).map(NodeProcess::new).collect();
+        let mut cluster = Self { nodes, disks: Vec::new(), network, binary, packets_dropped: 0 };
         for node in 1..=count {
-            let site = &cluster.setups[node - 1];
+            let site = &cluster.nodes[node - 1].setup;
             site.prepare(&cluster.binary)?;
             if with_disks {
                 let disk = Disk::mount(&site.folder().join("data"), &site.name);
                 cluster.disks.push(disk?);
             }
-            cluster.nodes.push(None);
             cluster.run(node)?;
         }
         Ok(cluster)
@@ -90,13 +75,13 @@ impl Cluster {
 
     /// The URL of each node.
     pub(crate) fn urls(&self) -> Vec<String> {
-        self.setups.iter().map(|site| format!("http://{}", site.http)).collect()
+        self.nodes.iter().map(|node| format!("http://{}", node.setup.http)).collect()
     }
 
     /// Runs `work` on a thread that reaches all nodes, regardless of partitions between them.
     pub(crate) fn on_clients_host(&self, work: impl FnOnce() + Send + 'static) {
         drop(match &self.network {
-            Some(network) => network.on_host(self.setups.len() + 1, work),
+            Some(network) => network.on_host(self.nodes.len() + 1, work),
             None => thread::spawn(work),
         });
     }
@@ -106,8 +91,8 @@ impl Cluster {
         let peers = self.numbers(&fault.peers);
         for node in self.numbers(&fault.targets) {
             match (Kind::of(fault), &fault.action) {
-                (Kind::Kill, _) => self.kill(node),
-                (Kind::Pause, _) => self.signal(node, Signal::SIGSTOP),
+                (Kind::Kill, _) => self.nodes[node - 1].kill(),
+                (Kind::Pause, _) => self.nodes[node - 1].set_paused(true),
                 (Kind::Cut, _) => self.network().cut(&[node], &peers),
                 (Kind::OneWay, _) => {
                     peers.iter().for_each(|peer| self.network().partition_one_way(node, *peer));
@@ -127,7 +112,9 @@ impl Cluster {
 
     /// Returns the numbers of the named nodes, which start at 1.
     fn numbers(&self, names: &[String]) -> Vec<usize> {
-        (1..=self.setups.len()).filter(|node| names.contains(&self.setups[node - 1].name)).collect()
+        (1..=self.nodes.len())
+            .filter(|node| names.contains(&self.nodes[node - 1].setup.name))
+            .collect()
     }
 
     /// Removes all faults and restarts the nodes that are not running.
@@ -135,72 +122,34 @@ impl Cluster {
         if let Some(network) = &self.network {
             self.packets_dropped += network.heal();
         }
-        for (disk, site) in self.disks.iter().zip(&self.setups) {
+        for (disk, NodeProcess { setup: site, .. }) in self.disks.iter().zip(&self.nodes) {
             disk.free()
                 .map_err(|error| format!("cannot free the disk of {}: {error}", site.name))?;
         }
-        for node in 1..=self.setups.len() {
-            self.signal(node, Signal::SIGCONT);
-            if self.nodes[node - 1].is_none() {
-                self.run(node)?;
-            }
+        for node in 1..=self.nodes.len() {
+            self.nodes[node - 1].set_paused(false);
+            self.run(node)?;
         }
         Ok(())
     }
 
     /// Describes each node that exited unexpectedly, with the tail of its log.
     pub(crate) fn ended(&mut self) -> Vec<String> {
-        let mut ended = Vec::new();
-        for (slot, site) in self.nodes.iter_mut().zip(&self.setups) {
-            let status: Option<ExitStatus> =
-                slot.as_mut().and_then(|node| node.try_wait().ok().flatten());
-            if let Some(status) = status {
-                *slot = None;
-                let words = site.log_tail(LAST_LINES);
-                ended.push(format!("{} exited unexpectedly, {status}:\n{words}", site.name));
-            }
-        }
-        ended
+        let ended = |node: &mut NodeProcess| {
+            let (status, words) = (node.take_exit()?, node.setup.log_tail(LAST_LINES));
+            Some(format!("{} exited unexpectedly, {status}:\n{words}", node.setup.name))
+        };
+        self.nodes.iter_mut().filter_map(ended).collect()
     }
 
     fn network(&self) -> &Network {
         self.network.as_ref().expect("such faults are planned only where there is a network")
     }
 
+    /// Starts a node, unless it runs.
     fn run(&mut self, node: usize) -> Result<(), String> {
-        let site = &self.setups[node - 1];
-        let command = match &self.network {
-            Some(network) => network.command(node, &self.binary.to_string_lossy()),
-            None => Command::new(&self.binary),
-        };
-        let child = site.spawn(command);
-        let child = child.map_err(|error| format!("cannot start {}: {error}", site.name))?;
-        self.nodes[node - 1] = Some(child);
-        Ok(())
-    }
-
-    /// Kills a node with `SIGKILL` and reaps it.
-    fn kill(&mut self, node: usize) {
-        if let Some(mut child) = self.nodes[node - 1].take() {
-            // Ignore errors: the process may have just exited.
-            child.kill().ok();
-            child.wait().ok();
-        }
-    }
-
-    fn signal(&self, node: usize, signal: Signal) {
-        if let Some(child) = &self.nodes[node - 1] {
-            let pid = i32::try_from(child.id()).expect("process ids are positive i32 by POSIX");
-            // Ignore errors: the process may have just exited.
-            kill(Pid::from_raw(pid), signal).ok();
-        }
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for node in 1..=self.nodes.len() {
-            self.kill(node);
-        }
+        let host = self.network.as_ref().map(|network| (network, node));
+        let started = self.nodes[node - 1].start(&self.binary, host, &[]);
+        started.map_err(|error| format!("cannot start n{node}: {error}"))
     }
 }

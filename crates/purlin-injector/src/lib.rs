@@ -13,7 +13,8 @@
 //! - `injector`: one run, from the start of the nodes to the report
 //! - `seeded`: draws the schedule (pure)
 //! - `cluster`: node processes and their faults
-//! - [`network`], `disk`, [`site`]: network namespaces, small disks and node files, which tests use too
+//! - [`network`], `disk`, [`site`], `process`: namespaces, disks, and the files and the process of a node,
+//!   which the drill and tests use too
 //! - `clients`: the workload
 //! - `history`: recording and checking operations
 
@@ -24,6 +25,8 @@ pub mod disk;
 mod history;
 mod injector;
 pub mod network;
+#[doc(hidden)]
+pub mod process;
 mod seeded;
 pub mod site;
 

@@ -121,7 +121,9 @@ pub fn make_keys(binary: &Path, folder: &Path, token: &str) -> Result<(), String
         .map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
-fn cert(binary: &Path, folder: &Path, arguments: &[&str]) -> Result<(), String> {
+/// Runs `purlin cert` in `folder`.
+#[doc(hidden)]
+pub fn cert(binary: &Path, folder: &Path, arguments: &[&str]) -> Result<(), String> {
     let mut command = Command::new(binary);
     let output = command.current_dir(folder).arg("cert").args(arguments).output();
     let output = output.map_err(|error| format!("cannot run {}: {error}", binary.display()))?;

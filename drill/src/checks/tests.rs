@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::record::Ticket;
+use crate::record::{Loss, Ticket};
 
 const AT: Duration = Duration::from_secs(5);
 const AROUND: std::ops::Range<Duration> = Duration::from_secs(4)..Duration::from_secs(6);
@@ -114,4 +114,33 @@ fn a_restore_does_not_excuse_readable_personal_data() {
         it.record.restored.push(AROUND);
     });
     assert_eq!(found, [Violation::Unforgotten]);
+}
+
+#[test]
+fn an_entry_of_a_list_may_be_lost_only_with_the_node_that_alone_had_it() {
+    let found = |list, loss: Option<(&'static str, bool)>, views: [&[u64]; 2]| {
+        let losses = loss.map(|(node, includes_disk)| Loss { node, period: AROUND, includes_disk });
+        let entries = [(1, (Outcome::Done(AT), "n1")), (2, (Outcome::NotDone, "n1"))];
+        let lists = [(list, entries.into())].into();
+        let record = Record { lists, losses: losses.into_iter().collect(), ..Record::default() };
+        let views = views.map(|it| it.iter().copied().collect()).into();
+        Vec::from_iter(of_lists(&record, &[(list, views)].into()).iter().map(|it| it.violation))
+    };
+    let lost = [Violation::LostWrite];
+    assert_eq!(found(List::Wishes, None, [&[1], &[1]]), []);
+    assert_eq!(found(List::Wishes, None, [&[1], &[]]), lost);
+    assert_eq!(found(List::Wishes, None, [&[1], &[1, 2]]), [Violation::RefusedButDone]);
+    assert_eq!(found(List::Wishes, Some(("n1", true)), [&[], &[]]), []);
+    assert_eq!(found(List::Wishes, Some(("n2", true)), [&[], &[]]), lost);
+    assert_eq!(found(List::Wishes, Some(("n1", false)), [&[], &[]]), lost);
+    assert_eq!(found(List::Tills, Some(("n1", false)), [&[], &[]]), []);
+    assert_eq!(found(List::Invoices, Some(("n1", true)), [&[], &[]]), lost);
+}
+
+#[test]
+fn the_audit_must_agree_with_the_accounts() {
+    let skipped = [Finding { violation: Violation::SinkSkipped, evidence: String::new() }];
+    let is_false = |has_hole, found| of_audit(has_hole, found).is_some();
+    assert!(is_false(false, &skipped[..]) && is_false(true, &[]));
+    assert!(!is_false(true, &skipped[..]) && !is_false(false, &[]));
 }

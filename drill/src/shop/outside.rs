@@ -5,7 +5,7 @@
 use std::{
     fs::{self, File},
     io::{self, Write as _},
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -51,6 +51,11 @@ impl Outside {
         // One write for the whole line, so that the lines of two processes do not mix.
         (&*self.0).write_all((serde_json::to_string(effect)? + "\n").as_bytes())
     }
+}
+
+/// Returns the file of the systems outside, in the folder of a drill.
+pub(crate) fn file(folder: &Path) -> PathBuf {
+    folder.join("effects.jsonl")
 }
 
 /// Reads all effects so far, in order.

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Failure, Release, Shop,
     events::{Gifted, ORDER, Placed, Registered, Visited},
+    lists::{List, Lists},
     sales,
     tickets::Tickets,
 };
@@ -42,6 +43,10 @@ impl Refusal {
         Self { text: error.to_string(), is_unknown: outcome != Outcome::NotDone }
     }
 
+    pub(super) fn unknown(error: impl ToString) -> Self {
+        Self::new(Outcome::Unknown, error)
+    }
+
     fn not_done(error: impl ToString) -> Self {
         Self::new(Outcome::NotDone, error)
     }
@@ -61,7 +66,9 @@ pub(crate) struct Report {
 }
 
 /// The parts that have started. They start separately, because each needs a majority of its groups.
+#[derive(Default)]
 pub(super) struct Opened {
+    pub(super) lists: OnceLock<Lists>,
     pub(super) shop: OnceLock<Shop>,
     pub(super) tickets: OnceLock<Group<Tickets>>,
 }
@@ -82,13 +89,19 @@ pub(super) fn router(opened: Arc<Opened>) -> Router {
         .route("/shop/register", route!(register))
         .route("/shop/forget", route!(forget))
         .route("/shop/ticket", route!(ticket))
+        .route("/shop/add", route!(add))
+        .route("/shop/list", route!(list))
         .route("/shop/report", route!(report))
         .with_state(opened)
 }
 
+fn started<T>(part: &OnceLock<T>) -> Reply<&T> {
+    part.get().ok_or_else(|| Refusal::not_done("the shop has not opened"))
+}
+
 impl Opened {
     fn shop(&self) -> Reply<&Shop> {
-        self.shop.get().ok_or_else(|| Refusal::not_done("the shop has not opened"))
+        started(&self.shop)
     }
 
     async fn append(&self, events: Vec<NewEvent>) -> Reply<()> {
@@ -144,10 +157,16 @@ impl Opened {
     }
 
     async fn ticket(&self, (): ()) -> Reply<u64> {
-        let group =
-            self.tickets.get().ok_or_else(|| Refusal::not_done("the queue has not opened"))?;
-        let issued = group.command(&(), TICKET_WITHIN).await;
+        let issued = started(&self.tickets)?.command(&(), TICKET_WITHIN).await;
         issued.map(|it| it.reply).map_err(|error| Refusal::new(error.outcome(), error))
+    }
+
+    async fn add(&self, (list, number): (List, u64)) -> Reply<()> {
+        Box::pin(started(&self.lists)?.add(list, number)).await
+    }
+
+    async fn list(&self, list: List) -> Reply<BTreeSet<u64>> {
+        started(&self.lists)?.read(list).await.map_err(Refusal::not_done)
     }
 
     async fn report(&self, orders: Vec<u64>) -> Reply<Report> {

@@ -1,195 +1,217 @@
 //! Runs a drill on processes of this program, one for each node.
 //!
-//! As root, each machine has its own network namespace and a small disk. Otherwise all use loopback
-//! ports, and partitions and full disks have no effect.
+//! As root, each machine has its own network namespace, and a small disk on a loop device. Otherwise all
+//! use loopback ports and one folder.
 
 use std::{
-    error::Error,
+    collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
-    process::{Child, Command},
     sync::Arc,
 };
 
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
-use purlin::{Config, Node};
 use purlin_injector::{
     disk::Disk,
     network::Network,
-    site::{NodeSetup, make_keys, node_addresses},
+    process::NodeProcess,
+    site::{NodeSetup, cert, make_keys, node_addresses},
 };
-use tokio::net::TcpListener;
 
-use super::{Change, Name, Site, effects_file};
-use crate::shop::{self, MACHINES, Release, TOKEN, outside::Outside};
+use super::{Change, FAR, GATEWAY_PORT, LOSS_PERCENT, Name, Plan, Site, gateway_name, hosts};
+use crate::shop::{MACHINES, TOKEN, process::RELEASE};
 
-/// The variable that tells a node process its release.
-pub const RELEASE: &str = "DRILL_RELEASE";
 /// The number of log lines that are shown for a node that has failed.
 const LAST_LINES: usize = 12;
 
-/// Runs `script` to its end, with `binary` as the program of the nodes. Fails if a node panics.
+/// The programs that run the nodes.
+#[derive(Debug, Clone)]
+pub struct Programs {
+    /// The `drill` program.
+    pub current: PathBuf,
+    /// The shop, built with an earlier release of Purlin.
+    pub earlier: Option<PathBuf>,
+}
+
+/// What this machine cannot do to a node.
+#[derive(Debug, Clone, Default)]
+pub struct Lacks {
+    /// Why there are no network namespaces.
+    pub network: Option<String>,
+    /// Why there are no disks on loop devices.
+    pub disks: Option<String>,
+}
+
+impl Lacks {
+    /// Tries both.
+    #[must_use]
+    pub fn find() -> Self {
+        let disk =
+            |it: tempfile::TempDir| Disk::mount_image(&it.path().join("data"), "probe").map(drop);
+        let disks = tempfile::tempdir().map_err(|error| error.to_string()).and_then(disk).err();
+        Self { network: Network::of(1).err(), disks }
+    }
+}
+
+/// Runs `script` to its end. Fails if the machines cannot be set up, and returns the first panic of a node.
 pub(crate) fn run<T: Send + 'static>(
-    binary: &Path,
+    programs: &Programs,
     folder: &Path,
     script: impl AsyncFnOnce(Site) -> T + Send + 'static,
-) -> Result<T, String> {
-    let network = Network::of(MACHINES.len() + 1).ok().map(Arc::new);
-    let mut machines = Machines::new(binary, folder, network.clone())?;
-    let addresses = machines.all.iter().map(|it| it.setup.http.clone());
-    let (site, mut orders) = Site::new(folder.to_owned(), addresses);
+) -> io::Result<Result<T, String>> {
+    let clients_host = hosts().count() + 1;
+    let network = Network::of(clients_host).ok().map(Arc::new);
+    let mut machines =
+        Machines::new(programs, folder, network.clone()).map_err(io::Error::other)?;
+    let addresses = machines.all.iter().map(|it| it.process.setup.http.clone());
+    let (site, mut orders) =
+        Site::new(folder.to_owned(), Some(programs.current.clone()), addresses);
     let run_script = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map(|runtime| runtime.block_on(script(site)))
     };
     let clients = match &network {
-        Some(network) => network.on_host(MACHINES.len() + 1, run_script),
+        Some(network) => network.on_host(clients_host, run_script),
         None => std::thread::spawn(run_script),
     };
     while let Some((name, change, reply)) = orders.blocking_recv() {
         // The operator may have been interrupted.
-        drop(reply.send(machines.apply(name, change).map_err(|error| error.to_string())));
+        drop(reply.send(machines.apply(name, &change).map_err(|error| error.to_string())));
     }
-    let done = clients.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-    machines.all.iter().try_for_each(Machine::check_log)?;
-    done.map_err(|error| format!("cannot start a runtime: {error}"))
-}
-
-/// Whether this program may create network namespaces and mount disks.
-#[must_use]
-pub fn has_all_faults() -> bool {
-    Network::of(1).is_ok()
+    let done = clients.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+    Ok(machines.all.iter().try_for_each(Machine::check_log).map(|()| done))
 }
 
 struct Machines {
+    /// In the order of [`hosts`].
     all: Vec<Machine>,
-    binary: PathBuf,
+    programs: Programs,
+    /// The address of each machine's gateway.
+    gateways: BTreeMap<Name, String>,
     network: Option<Arc<Network>>,
 }
 
 struct Machine {
-    setup: NodeSetup,
-    process: Option<Child>,
+    /// First, so that it ends before its disk is unmounted.
+    process: NodeProcess,
     disk: Option<Disk>,
 }
 
 impl Machines {
-    fn new(binary: &Path, folder: &Path, network: Option<Arc<Network>>) -> Result<Self, String> {
+    fn new(
+        programs: &Programs,
+        folder: &Path,
+        network: Option<Arc<Network>>,
+    ) -> Result<Self, String> {
+        let (binary, count) = (&programs.current, hosts().count());
         make_keys(binary, folder, TOKEN)?;
-        let addresses = node_addresses(MACHINES.len(), network.as_deref())?;
-        let seeds: Vec<_> = addresses.iter().map(|(address, _)| address.clone()).collect();
-        let machine = |(name, (address, http)): (Name, (String, String))| {
-            let (name, cluster, seeds) = (name.to_owned(), folder.to_owned(), seeds.clone());
-            let setup = NodeSetup { name, cluster, address, http, seeds, more: String::new() };
-            setup.prepare(binary)?;
-            let mount = |_| Disk::mount(&setup.folder().join("data"), &setup.name);
-            let disk = network.as_ref().map(mount).transpose()?;
-            Ok(Machine { setup, process: None, disk })
+        cert(binary, folder, &["new-ca", "--out", "cells-ca"])?;
+        cert(binary, folder, &["gossip-key", "--out", "cells-gossip.key"])?;
+        // On loopback, the second half gives the gateways their ports.
+        let addresses =
+            node_addresses(count * (1 + usize::from(network.is_none())), network.as_deref())?;
+        let gateway = |(at, name): (usize, Name)| match &network {
+            Some(network) => (name, format!("{}:{GATEWAY_PORT}", network.address(at + 1))),
+            None => (name, addresses[count + at].0.clone()),
         };
-        let all =
-            MACHINES.into_iter().zip(addresses).map(machine).collect::<Result<_, String>>()?;
-        Ok(Self { all, binary: binary.to_owned(), network })
+        let gateways = hosts().enumerate().map(gateway).collect();
+        let machine = |(name, (address, http)): (Name, (String, String))| {
+            let seeds = &addresses[..if name == FAR { 0 } else { MACHINES.len() }];
+            let seeds = seeds.iter().map(|(address, _)| address.clone()).collect();
+            let (cluster, more) = (folder.to_owned(), "[exec]\nenabled = true\n".to_owned());
+            let setup = NodeSetup { name: name.to_owned(), cluster, address, http, seeds, more };
+            setup.prepare(binary)?;
+            cert(binary, folder, &["issue", &gateway_name(name), "--ca", "cells-ca"])?;
+            let disk = Disk::mount_image(&setup.folder().join("data"), name).ok();
+            Ok(Machine { process: NodeProcess::new(setup), disk })
+        };
+        let all = hosts().zip(addresses.clone()).map(machine).collect::<Result<_, String>>()?;
+        Ok(Self { all, programs: programs.clone(), gateways, network })
     }
 
-    fn apply(&mut self, name: Name, change: Change) -> io::Result<()> {
-        let at = MACHINES.iter().position(|it| *it == name).expect("it is one of the machines");
-        let (machine, host) = (&mut self.all[at], at + 1);
+    fn apply(&mut self, name: Name, change: &Change) -> io::Result<()> {
+        let host = 1 + hosts().position(|it| it == name).expect("it is one of the machines");
+        let others = Vec::from_iter((1..=self.all.len()).filter(|it| *it != host));
+        let (machine, network) = (&mut self.all[host - 1], self.network.as_deref());
         match change {
-            Change::Start(_) if machine.is_running() => {}
-            Change::Start(release) => {
-                let mut command = match &self.network {
-                    Some(network) => network.command(host, &self.binary.to_string_lossy()),
-                    None => Command::new(&self.binary),
-                };
-                command.env(RELEASE, format!("{release:?}").to_lowercase());
-                machine.process = Some(machine.setup.spawn(command)?);
+            Change::Start(plan) => {
+                let variables =
+                    variables(&machine.process.setup.cluster, name, plan, &self.gateways);
+                let earlier = self.programs.earlier.as_ref().filter(|_| plan.is_earlier);
+                let binary = earlier.unwrap_or(&self.programs.current);
+                machine.process.take_exit();
+                machine.process.start(binary, network.map(|it| (it, host)), &variables)?;
             }
-            Change::Kill | Change::PowerOff => machine.kill(),
+            Change::Kill => machine.process.kill(),
+            Change::PowerOff => {
+                machine.process.kill();
+                machine.disk.iter().try_for_each(Disk::cut_power).map_err(io::Error::other)?;
+            }
             Change::Wipe => machine.wipe()?,
-            Change::Pause => machine.signal(Signal::SIGSTOP),
-            Change::Isolate => {
-                let others: Vec<_> = (1..=MACHINES.len()).filter(|it| *it != host).collect();
-                self.network.iter().for_each(|network| network.cut(&[host], &others));
+            Change::Pause => machine.process.set_paused(true),
+            Change::Isolate => network.iter().for_each(|it| it.cut(&[host], &others)),
+            Change::Deafen => {
+                for other in others {
+                    network.iter().for_each(|it| it.partition_one_way(other, host));
+                }
+            }
+            Change::LosePackets => {
+                network.iter().for_each(|it| it.lose_datagrams(host, LOSS_PERCENT))
             }
             Change::FillDisk => machine.disk.iter().try_for_each(Disk::fill)?,
+            Change::SlowDisk | Change::FailFlush | Change::JumpClock(_) => {
+                unreachable!("{change:?} is drawn only for the simulator")
+            }
             Change::Heal => {
-                self.network.iter().for_each(|network| _ = network.heal());
-                for machine in &self.all {
-                    machine.signal(Signal::SIGCONT);
-                    machine.disk.iter().try_for_each(Disk::free)?;
-                }
+                network.iter().for_each(|network| _ = network.heal());
+                machine.process.set_paused(false);
+                machine.disk.iter().try_for_each(Disk::free)?;
             }
         }
         Ok(())
     }
+}
+
+/// Returns the environment variables that give `name` the configuration of `plan`.
+fn variables(
+    folder: &Path,
+    name: Name,
+    plan: &Plan,
+    gateways: &BTreeMap<Name, String>,
+) -> Vec<(String, String)> {
+    let mut settings = plan.settings(name, |name| gateways[name].clone());
+    if let Some(gateway) = plan.gateway(name) {
+        let files = [
+            ("cells.ca", "cells-ca/ca.pem".to_owned()),
+            ("cells.cert", format!("{gateway}/node.pem")),
+            ("cells.key", format!("{gateway}/node.key")),
+            ("cells.gossip_key_file", "cells-gossip.key".to_owned()),
+        ];
+        settings.extend(files.map(|(key, file)| (key, folder.join(file).display().to_string())));
+    }
+    let variable = |key: &str| format!("PURLIN_{}", key.replace('.', "__").to_uppercase());
+    let release = (RELEASE.to_owned(), format!("{:?}", plan.release).to_lowercase());
+    settings.into_iter().map(|(key, value)| (variable(key), value)).chain([release]).collect()
 }
 
 impl Machine {
-    fn is_running(&mut self) -> bool {
-        self.process.take_if(|process| !matches!(process.try_wait(), Ok(None)));
-        self.process.is_some()
-    }
-
-    fn kill(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            // The process may have exited already.
-            process.kill().ok();
-            process.wait().ok();
-        }
-    }
-
-    fn signal(&self, signal: Signal) {
-        if let Some(process) = &self.process {
-            // The process may have exited already. Its id stays reserved until it is waited for.
-            kill(Pid::from_raw(process.id().cast_signed()), signal).ok();
-        }
-    }
-
     fn wipe(&mut self) -> io::Result<()> {
-        self.kill();
+        self.process.kill();
         // The folder itself may be a mount point.
-        for entry in fs::read_dir(self.setup.folder().join("data")).into_iter().flatten() {
+        let data = self.process.setup.folder().join("data");
+        for entry in fs::read_dir(&data).into_iter().flatten() {
             let path = entry?.path();
             if path.is_dir() { fs::remove_dir_all(path)? } else { fs::remove_file(path)? }
         }
-        Ok(())
+        // A power cut must not bring the files back.
+        fs::File::open(data).map_or(Ok(()), |folder| folder.sync_all())
     }
 
     fn check_log(&self) -> Result<(), String> {
-        let log = self.setup.log_tail(usize::MAX);
+        let log = self.process.setup.log_tail(usize::MAX);
         let panic = log.lines().skip_while(|line| !line.contains("panicked at")).take(LAST_LINES);
         match panic.collect::<Vec<_>>().join("\n") {
             lines if lines.is_empty() => Ok(()),
-            lines => Err(format!("{}: {lines}", self.setup.name)),
+            lines => Err(format!("{}: {lines}", self.process.setup.name)),
         }
     }
-}
-
-impl Drop for Machine {
-    fn drop(&mut self) {
-        self.kill();
-    }
-}
-
-/// Runs one node of a drill on processes, until it is drained or its standard input ends.
-///
-/// # Errors
-/// The configuration is invalid, or the node cannot start.
-#[tokio::main(worker_threads = 2)]
-pub async fn run_node(config: &Path, release: Release) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let folder = config.ancestors().nth(2).ok_or("the file is not in the folder of a drill")?;
-    let (outside, config) = (Outside::open(&effects_file(folder))?, Config::load(config)?);
-    let listener = TcpListener::bind(config.http.bind).await?;
-    let builder = shop::configure(Node::builder().config(&config));
-    let node = builder.http_addr(listener.local_addr()?).start().await?;
-    let orphan = node.clone();
-    // A plain thread, because the runtime would wait for a blocking task before the process exits.
-    std::thread::spawn(move || {
-        drop(io::copy(&mut io::stdin(), &mut io::sink()));
-        orphan.request_stop();
-    });
-    shop::serve(node, release, outside, listener).await
 }

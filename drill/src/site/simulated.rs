@@ -8,7 +8,7 @@ use std::{
     pin::{Pin, pin},
     rc::Rc,
     sync::{
-        Arc,
+        Arc, LazyLock,
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll, Wake, Waker, ready},
@@ -16,7 +16,8 @@ use std::{
 
 use parking_lot::Mutex;
 use purlin::{
-    Node,
+    DevAuthority, Node, NodeBuilder,
+    cells::CellsCapability,
     net::{Listening, Network, Stream, StreamSocket},
 };
 use purlin_client::sockets;
@@ -26,15 +27,21 @@ use tokio::{
     runtime::Handle,
 };
 
-use super::{Change, Name, Site, effects_file};
-use crate::shop::{self, MACHINES, Release, outside::Outside};
+use super::{Change, FAR, GATEWAY_PORT, LOSS_PERCENT, Name, Plan, Site, hosts};
+use crate::shop::{
+    self, MACHINES,
+    outside::{self, Outside},
+};
 
 /// The host of the clients and the operator.
 const CLIENTS: &str = "clients";
 const HTTP_PORT: u16 = 4900;
 
-/// The HTTP address of each machine, and the release that it runs or starts next.
-type Plans = Arc<Mutex<BTreeMap<Name, (SocketAddr, Release)>>>;
+/// The time that a slow disk takes for a flush.
+const SLOW_FLUSH_MS: u64 = 400;
+
+/// The address of each machine, and what it runs or starts next.
+type Plans = Arc<Mutex<BTreeMap<Name, (SocketAddr, Option<Plan>)>>>;
 
 /// Runs `script` to its end. Fails if a task of a node panics, as for a violated invariant of a machine.
 pub(crate) fn run<T>(
@@ -44,11 +51,11 @@ pub(crate) fn run<T>(
 ) -> Result<T, String> {
     // A high latency makes a seed cheap: steps are longer, and batches fewer.
     let mut world = World::builder(seed).latency(ms(8), ms(12)).check_machines().build();
-    let outside = Outside::open(&effects_file(folder)).map_err(|error| error.to_string())?;
+    let outside = Outside::open(&outside::file(folder)).map_err(|error| error.to_string())?;
     let plans = Plans::default();
-    MACHINES.into_iter().for_each(|name| add_machine(&mut world, name, &plans, &outside));
-    let addresses = MACHINES.map(|name| plans.lock()[name].0.to_string());
-    let (site, mut orders) = Site::new(folder.to_owned(), addresses.into_iter());
+    hosts().for_each(|name| add_machine(&mut world, name, &plans, &outside));
+    let addresses = hosts().map(|name| with_port(world.addr(name), HTTP_PORT).to_string());
+    let (site, mut orders) = Site::new(folder.to_owned(), None, addresses);
     let access = world
         .start_bare(CLIENTS)
         .on_bare(CLIENTS, async |environment| (Handle::current(), environment.network));
@@ -82,16 +89,37 @@ pub(crate) fn run<T>(
     result
 }
 
+fn with_port(address: SocketAddr, port: u16) -> SocketAddr {
+    SocketAddr::new(address.ip(), port)
+}
+
+fn configure(node: NodeBuilder, name: Name, plans: &Plans) -> NodeBuilder {
+    static FEDERATION: LazyLock<DevAuthority> =
+        LazyLock::new(|| DevAuthority::timeless().expect("the system's random source works"));
+    let plans = plans.lock();
+    let (address, plan) = (plans[name].0, plans[name].1.as_ref().expect("each start has a plan"));
+    let seeds = MACHINES.into_iter().filter(|it| name != FAR && *it != name).map(|it| plans[it].0);
+    let node = node.join(seeds).http_addr(with_port(address, HTTP_PORT));
+    let settings = plan.settings(name, |name| with_port(plans[name].0, GATEWAY_PORT).to_string());
+    let node = settings.into_iter().fold(node, |node, (key, value)| node.set(key, value));
+    let Some(gateway) = plan.gateway(name) else { return node };
+    let gateway = gateway.parse().expect("the name is valid");
+    let (tls, gossip) = FEDERATION.identity(&gateway).expect("the authority issues any name");
+    node.capability(CellsCapability::with_identity(tls, gossip))
+}
+
 fn add_machine(world: &mut World, name: Name, plans: &Plans, outside: &Outside) {
     let (for_setup, for_program, outside) = (plans.clone(), plans.clone(), outside.clone());
-    world.add_stopped(name, move |node| shop::configure(node).http_addr(for_setup.lock()[name].0));
-    plans.lock().insert(name, (SocketAddr::new(world.addr(name).ip(), HTTP_PORT), Release::None));
+    world.add_stopped(name, move |node| configure(node, name, &for_setup));
+    plans.lock().insert(name, (world.addr(name), None));
     world.spawn_on_every_start(name, move |node: Node| {
-        let ((address, release), outside) = (for_program.lock()[name], outside.clone());
+        let ((address, plan), outside) = (for_program.lock()[name].clone(), outside.clone());
+        let (address, release) =
+            (with_port(address, HTTP_PORT), plan.expect("each start has a plan").release);
         async move {
             let listening = node.transport().config().network.listen(address).await;
             let listener = Listener(listening.expect("only this task uses the port"));
-            shop::serve(node, release, outside, listener).await.expect("the token is valid");
+            shop::serve(node, release, outside, listener).await.expect("the shop starts");
         }
     });
 }
@@ -102,10 +130,10 @@ fn apply(
     name: Name,
     change: Change,
 ) -> Result<Result<(), String>, Failure> {
-    let is_running = world.is_running(name);
+    let (is_running, others) = (world.is_running(name), hosts().filter(|it| *it != name));
     match change {
-        Change::Start(release) if !is_running => {
-            plans.lock().entry(name).and_modify(|plan| plan.1 = release);
+        Change::Start(plan) if !is_running => {
+            plans.lock().entry(name).and_modify(|it| it.1 = Some(plan));
             match world.restart(name) {
                 Err(failure) if failure.what().contains("refuses to start") => {
                     return Ok(Err(failure.what().to_owned()));
@@ -119,9 +147,17 @@ fn apply(
         // The machine keeps its power, so its kernel refuses connections as on a real site.
         Change::Wipe => world.crash(name).lose_disk(name),
         Change::Pause => world.pause(name, secs(3_600)),
-        Change::Isolate => world.partition([name], MACHINES.into_iter().filter(|it| *it != name)),
+        Change::Isolate => world.partition([name], others),
+        Change::Deafen => others.fold(world, |world, other| world.cut_one_way(other, name)),
+        Change::LosePackets => {
+            let share = f64::from(LOSS_PERCENT) / 100.0;
+            others.fold(world, |world, other| world.loss_between(other, name, share))
+        }
         Change::FillDisk => world.fill_disk(name),
-        Change::Heal => world.heal(),
+        Change::SlowDisk => world.slow_disk(name, ms(SLOW_FLUSH_MS)),
+        Change::FailFlush => world.fail_flushes(name, 1),
+        Change::JumpClock(millis) => world.jump_clock(name, millis),
+        Change::Heal => world.heal().jump_clock(name, 0),
     };
     Ok(Ok(()))
 }
