@@ -25,6 +25,8 @@ pub(crate) const REPLY_WITHIN: Duration = Duration::from_secs(5);
 /// The clients are this many times as busy during [`BUSY_FOR`] after the beginning of a step.
 const BUSY_FACTOR: u32 = 5;
 const BUSY_FOR: Duration = Duration::from_millis(1_500);
+/// The reader connects this long after the writers, as it would after a backoff.
+const READER_LATE_BY: Duration = Duration::from_secs(3);
 const VISITORS: usize = 16;
 const PHOTO_BYTES: usize = 400 << 10;
 const PHOTOS_KEPT: u64 = 4;
@@ -44,7 +46,8 @@ pub(crate) enum Load {
 enum Customer {
     Buyer,
     Browser,
-    Visitor,
+    /// Adds this many entries to the stream of each visitor.
+    Visitor(usize),
     Cleaner,
     Photographer,
     Member,
@@ -63,7 +66,7 @@ impl Customer {
             Self::Lister(List::Wishes | List::Invoices) => 1_500,
             Self::Lister(_) => 4_000,
             Self::Browser | Self::Queuer => 1_500,
-            Self::Visitor | Self::Member | Self::Photographer => 2_000,
+            Self::Visitor(_) | Self::Member | Self::Photographer => 2_000,
         })
     }
 }
@@ -73,7 +76,9 @@ impl Drill {
         use Customer::{
             Browser, Buyer, Cleaner, Clerk, Lister, Member, Photographer, Queuer, Visitor,
         };
-        let all = [Buyer, Buyer, Browser, Visitor, Cleaner, Cleaner, Cleaner, Member, Queuer];
+        // A stream tears only if a truncation removes an entry after the first page of a backup.
+        let visitor = Visitor(1 + usize::from(has_photos));
+        let all = [Buyer, Buyer, Browser, visitor, Cleaner, Cleaner, Cleaner, Member, Queuer];
         let all = all.into_iter().chain([Clerk; 3]).chain(has_photos.then_some(Photographer));
         let all = all.chain(self.lists.iter().copied().map(Lister));
         let customers = join_all(all.map(|customer| self.run_customer(customer, rng.fork())));
@@ -109,9 +114,9 @@ impl Drill {
             Customer::Queuer => self.draw_ticket(name).await,
             Customer::Clerk => self.use_price(name, rng).await,
             Customer::Lister(list) => self.add_to(list, name).await,
-            Customer::Visitor => {
-                send("visit", serde_json::json!([Vec::from_iter((0..VISITORS).map(visitor)), 8]))
-                    .await;
+            Customer::Visitor(entries) => {
+                let streams = (0..entries * VISITORS).map(|it| visitor(it % VISITORS));
+                send("visit", serde_json::json!([Vec::from_iter(streams), 8])).await;
             }
             Customer::Cleaner => {
                 send("tidy", serde_json::json!([visitor(rng.below(VISITORS)), 1])).await
@@ -187,8 +192,10 @@ impl Drill {
             let pause = Duration::from_millis(500);
             // A watch connects only while it is polled, so it also stays away during a restore.
             if self.load.get() == Load::None {
-                sleep(pause).await;
-                continue;
+                while self.load.get() == Load::None {
+                    sleep(pause).await;
+                }
+                sleep(READER_LATE_BY).await;
             }
             let Some(open) = &mut watch else {
                 sleep(pause).await;

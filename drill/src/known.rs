@@ -28,8 +28,10 @@ impl Known {
 }
 
 const DISKS: &[Action] = &[Action::ReplaceDisk, Action::ReplaceAllDisks];
+const NO_HOLE: (Violation, &str) = (Violation::FalseAudit, "no hole");
 const RESTORE: &[Action] = &[Action::Restore];
-const BUSY_BACKUP: (&str, u64) = ("2127:backup:178 153:restore:320 157:backup:580", 2);
+const BUSY_BACKUP: (&str, u64) = ("2127:backup:178 153:restore:320", 2);
+const STALE_SURVIVOR: (&str, u64) = ("167:partition:457 1013:lose-majority:373", 1);
 
 /// The change that fixes a fault deletes its entry.
 pub const KNOWN: &[Known] = &[
@@ -60,19 +62,29 @@ pub const KNOWN: &[Known] = &[
     Known {
         fault: "A pipeline that reads events keeps its partition name after a restore",
         actions: RESTORE,
-        signs: &[(Violation::SinkSkipped, "")],
+        signs: &[(Violation::SinkSkipped, ""), NO_HOLE],
         replay: BUSY_BACKUP,
     },
     Known {
         fault: "A restore brings back the keys of forgotten subjects, also with `--overwrite`",
         actions: RESTORE,
         signs: &[(Violation::Unforgotten, "")],
-        replay: ("4000:restore:1", 6),
+        replay: BUSY_BACKUP,
+    },
+    Known {
+        fault: "A cell's backup has only the tenants whose home it is",
+        actions: RESTORE,
+        signs: &[(Violation::LostWrite, "invoices")],
+        replay: ("0:restore:1 300:hand-over:1", 1),
     },
     Known {
         fault: "A voter with an empty disk reports ready before it votes in all its groups",
         actions: DISKS,
-        signs: &[(Violation::Outage, "no majority"), (Violation::Outage, "no leader")],
+        signs: &[
+            (Violation::Outage, "no majority"),
+            (Violation::Outage, "no leader"),
+            (Violation::Outage, "is behind on this node"),
+        ],
         replay: ("0:replace-all-disks:744", 1),
     },
     Known {
@@ -85,21 +97,24 @@ pub const KNOWN: &[Known] = &[
         fault: "A recovery can grant fencing tokens again",
         actions: &[Action::LoseMajority],
         signs: &[(Violation::FallingToken, "")],
-        replay: ("35:partition:853 285:partition:578 223:partition:473 1093:lose-majority:145", 16),
+        replay: STALE_SURVIVOR,
+    },
+    Known {
+        fault: "After a recovery, new events reuse the positions of those that were lost",
+        actions: &[Action::LoseMajority],
+        signs: &[(Violation::SinkSkipped, ""), (Violation::ReaderSkipped, ""), NO_HOLE],
+        replay: STALE_SURVIVOR,
     },
     Known {
         fault: "After a recovery, `purlin status` exits 0 before the groups of jobs, events and tables have their new voters",
         actions: &[Action::LoseMajority],
-        signs: &[(Violation::Outage, "")],
+        signs: &[(Violation::Outage, "for the shop")],
         replay: ("2292:lose-majority:560 293:lose-majority:67", 4),
     },
     Known {
         fault: "The node that starts last replaces a subscription's query",
         actions: &[Action::Deploy],
         signs: &[(Violation::EventWithoutJob, "")],
-        replay: (
-            "3923:roll-back:243 789:crash:243 1711:deploy:677 1872:roll-back:926 480:deploy:280 1416:deploy:880",
-            8,
-        ),
+        replay: ("201:deploy:69 1880:roll-back:31", 2),
     },
 ];

@@ -70,7 +70,7 @@ struct Shop {
     items: Cache<String>,
 }
 
-/// Serves the shop and Purlin's API on `listener`, until the node has been drained.
+/// Serves the shop and Purlin's API on `listener`, until the node has been drained or superseded.
 pub(crate) async fn serve(
     node: Node,
     release: Release,
@@ -95,7 +95,13 @@ pub(crate) async fn serve(
         });
     }
     let app = routes::router(opened).fallback_service(api.router());
-    axum::serve(listener, app).with_graceful_shutdown(node.stop_requested()).await?;
+    let server = axum::serve(listener, app).with_graceful_shutdown(node.stop_requested());
+    tokio::select! {
+        biased;
+        served = server.into_future() => served?,
+        // As `purlin node` does. The service manager starts it again.
+        () = node.cluster().superseded() => {}
+    }
     node.shutdown().await;
     Ok(())
 }

@@ -40,7 +40,7 @@ const HTTP_PORT: u16 = 4900;
 /// The time that a slow disk takes for a flush.
 const SLOW_FLUSH_MS: u64 = 400;
 
-/// The address of each machine, and what it runs or starts next.
+/// The address of each machine, and what it runs or starts next. That is `None` after its shop has ended.
 type Plans = Arc<Mutex<BTreeMap<Name, (SocketAddr, Option<Plan>)>>>;
 
 /// Runs `script` to its end. Fails if a task of a node panics, as for a violated invariant of a machine.
@@ -116,10 +116,12 @@ fn add_machine(world: &mut World, name: Name, plans: &Plans, outside: &Outside) 
         let ((address, plan), outside) = (for_program.lock()[name].clone(), outside.clone());
         let (address, release) =
             (with_port(address, HTTP_PORT), plan.expect("each start has a plan").release);
+        let plans = for_program.clone();
         async move {
             let listening = node.transport().config().network.listen(address).await;
             let listener = Listener(listening.expect("only this task uses the port"));
             shop::serve(node, release, outside, listener).await.expect("the shop starts");
+            plans.lock().entry(name).and_modify(|it| it.1 = None);
         }
     });
 }
@@ -130,6 +132,9 @@ fn apply(
     name: Name,
     change: Change,
 ) -> Result<Result<(), String>, Failure> {
+    if world.is_running(name) && plans.lock()[name].1.is_none() {
+        world.crash(name);
+    }
     let (is_running, others) = (world.is_running(name), hosts().filter(|it| *it != name));
     match change {
         Change::Start(plan) if !is_running => {
