@@ -5,11 +5,14 @@
 package main
 
 import (
+	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math"
 	"os"
 	"sort"
+	"strings"
 	"time"
 
 	"github.com/anishathalye/porcupine"
@@ -58,24 +61,50 @@ func step(state, input, _ interface{}) (bool, interface{}) {
 	}
 }
 
+// Whether each kind of operation changes a key. Locks and their fenced writes are not judged.
+var writes = map[string]bool{
+	"write": true, "cas": true, "delete": true, "read": false, "lock": false, "fenced_write": false,
+}
+
+// parse refuses what it does not know, because a skipped line could hide a violation.
+func parse(text []byte) (record, error) {
+	line := record{Start: -1, End: -1}
+	if err := json.Unmarshal(text, &line); err != nil {
+		return line, err
+	}
+	_, isKnown := writes[line.Op]
+	switch {
+	case !isKnown:
+		return line, fmt.Errorf("unknown op %q", line.Op)
+	case line.Outcome != "done" && line.Outcome != "not_done" && line.Outcome != "unknown":
+		return line, fmt.Errorf("unknown outcome %q", line.Outcome)
+	case line.Key == "" || line.Start < 0 || line.End < 0:
+		return line, errors.New("it needs key, start_ns and end_ns")
+	case line.End < line.Start:
+		return line, errors.New("it ends before it starts")
+	}
+	return line, nil
+}
+
 // read returns the operations of each key that may have had an effect or have shown its value.
 func read(path string) (map[string][]porcupine.Operation, error) {
-	file, err := os.Open(path)
+	file, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}
-	defer file.Close()
 	keys := map[string][]porcupine.Operation{}
-	for lines := json.NewDecoder(file); lines.More(); {
-		var line record
-		if err := lines.Decode(&line); err != nil {
-			return nil, fmt.Errorf("%s: invalid record: %w", path, err)
+	for index, text := range bytes.Split(bytes.TrimPrefix(file, []byte("\ufeff")), []byte("\n")) {
+		if len(bytes.TrimSpace(text)) == 0 {
+			continue
 		}
-		isWrite := line.Op == "write" || line.Op == "cas" || line.Op == "delete"
-		if line.Outcome == "unknown" && isWrite {
+		line, err := parse(text)
+		if err != nil {
+			return nil, fmt.Errorf("%s, line %d: invalid history record: %w", path, index+1, err)
+		}
+		if line.Outcome == "unknown" && writes[line.Op] {
 			// It may take effect at any later time, or after all other operations.
 			line.End = math.MaxInt64
-		} else if line.Outcome != "done" || !isWrite && line.Op != "read" {
+		} else if line.Outcome != "done" || !writes[line.Op] && line.Op != "read" {
 			continue
 		}
 		keys[line.Key] = append(keys[line.Key], porcupine.Operation{Input: line, Call: line.Start, Return: line.End})
@@ -89,8 +118,8 @@ func fail(why interface{}) {
 }
 
 func main() {
-	if len(os.Args) != 2 {
-		fail("usage: go run . HISTORY")
+	if len(os.Args) != 2 || strings.HasPrefix(os.Args[1], "-") {
+		fail("usage: go run . HISTORY\nHISTORY is a file of `purlin chaos --history`. The output says whether it is linearizable.")
 	}
 	keys, err := read(os.Args[1])
 	if err != nil {

@@ -48,7 +48,8 @@ enum Customer {
     Browser,
     /// Adds this many entries to the stream of each visitor.
     Visitor(usize),
-    Cleaner,
+    /// If this is set, it truncates streams only just after the beginning of a step.
+    Cleaner(bool),
     Photographer,
     Member,
     Queuer,
@@ -61,7 +62,7 @@ impl Customer {
     fn pause(self) -> Duration {
         Duration::from_millis(match self {
             Self::Buyer => 1_000,
-            Self::Cleaner => 800,
+            Self::Cleaner(_) => 800,
             Self::Clerk => 1_200,
             Self::Lister(List::Wishes | List::Invoices) => 1_500,
             Self::Lister(_) => 4_000,
@@ -76,9 +77,9 @@ impl Drill {
         use Customer::{
             Browser, Buyer, Cleaner, Clerk, Lister, Member, Photographer, Queuer, Visitor,
         };
-        // A stream tears only if a truncation removes an entry after the first page of a backup.
-        let visitor = Visitor(1 + usize::from(has_photos));
-        let all = [Buyer, Buyer, Browser, visitor, Cleaner, Cleaner, Cleaner, Member, Queuer];
+        // Only a stream that is long enough to span two pages of a backup can tear.
+        let (visitor, cleaner) = (Visitor(1 + usize::from(has_photos)), Cleaner(has_photos));
+        let all = [Buyer, Buyer, Browser, visitor, cleaner, cleaner, cleaner, Member, Queuer];
         let all = all.into_iter().chain([Clerk; 3]).chain(has_photos.then_some(Photographer));
         let all = all.chain(self.lists.iter().copied().map(Lister));
         let customers = join_all(all.map(|customer| self.run_customer(customer, rng.fork())));
@@ -92,8 +93,7 @@ impl Drill {
             while !left.is_zero() {
                 let slice = Duration::from_millis(40);
                 sleep(slice).await;
-                let is_busy = self.now() < self.step_began.get() + BUSY_FOR;
-                left = left.saturating_sub(slice * if is_busy { BUSY_FACTOR } else { 1 });
+                left = left.saturating_sub(slice * if self.is_busy() { BUSY_FACTOR } else { 1 });
             }
             let members = self.running();
             if self.load.get() == Load::Full && !members.is_empty() {
@@ -101,6 +101,10 @@ impl Drill {
                 Box::pin(self.request(customer, name, &mut rng)).await;
             }
         }
+    }
+
+    fn is_busy(&self) -> bool {
+        self.now() < self.step_began.get() + BUSY_FOR
     }
 
     async fn request(&self, customer: Customer, name: Name, rng: &mut Rng) {
@@ -118,7 +122,8 @@ impl Drill {
                 let streams = (0..entries * VISITORS).map(|it| visitor(it % VISITORS));
                 send("visit", serde_json::json!([Vec::from_iter(streams), 8])).await;
             }
-            Customer::Cleaner => {
+            Customer::Cleaner(true) if !self.is_busy() => {}
+            Customer::Cleaner(_) => {
                 send("tidy", serde_json::json!([visitor(rng.below(VISITORS)), 1])).await
             }
             Customer::Photographer => {

@@ -90,7 +90,7 @@ impl fmt::Display for Coverage {
         let missing = Action::value_variants().iter().filter(|it| !self.0.contains_key(it));
         match Vec::from_iter(missing.map(Action::to_string)).join(" ") {
             names if names.is_empty() => Ok(()),
-            names => write!(f, "\nnot run to their end: {names}"),
+            names => write!(f, "\nnot covered: {names}"),
         }
     }
 }

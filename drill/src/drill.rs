@@ -4,6 +4,8 @@ use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
     fs,
+    io::{self, Write as _},
+    sync::atomic::Ordering,
     time::Duration,
 };
 
@@ -104,7 +106,7 @@ pub(crate) async fn run(site: Site, seed: u64, schedule: Schedule, runner: Runne
         biased;
         ended = Box::pin(drill.operate(&schedule)) => ended,
         never = Box::pin(drill.run_clients(Rng::from_seed(!seed), has_photos)) => match never {},
-        () = drill.print_log(), if runner.is_verbose => unreachable!("it never ends"),
+        () = drill.serve_terminal(&runner) => Ok(()),
     };
     drill.write_history();
     let mut report = drill.report.take();
@@ -168,15 +170,16 @@ impl Drill {
         self.report.borrow_mut().log.push(format!("{:7.2} {text}", self.now().as_secs_f64()));
     }
 
-    #[expect(clippy::print_stderr, reason = "the user has asked for the log")]
-    async fn print_log(&self) {
+    /// Prints the log if the user has asked for it, and returns when the user interrupts the run.
+    async fn serve_terminal(&self, runner: &Runner) {
         let mut printed = 0;
-        loop {
+        while !runner.is_interrupted.load(Ordering::Relaxed) {
             sleep(Duration::from_millis(100)).await;
             let log = &self.report.borrow().log;
-            log[std::mem::replace(&mut printed, log.len())..]
-                .iter()
-                .for_each(|it| eprintln!("{it}"));
+            for line in &log[std::mem::replace(&mut printed, log.len())..] {
+                // The reader may have left.
+                drop(runner.is_verbose.then(|| writeln!(io::stderr(), "{line}")));
+            }
         }
     }
 

@@ -61,7 +61,8 @@ impl Drill {
             self.site.apply(name, Change::Heal).await?;
             // A service manager starts the node again, unless the operator has stopped it.
             if self.running().contains(&name) {
-                self.site.apply(name, Change::Start(self.plan(name))).await?;
+                // The operator repeats a start that fails.
+                drop(self.site.apply(name, Change::Start(self.plan(name))).await);
             }
         }
         Ok(())

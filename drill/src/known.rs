@@ -30,7 +30,7 @@ impl Known {
 const DISKS: &[Action] = &[Action::ReplaceDisk, Action::ReplaceAllDisks];
 const NO_HOLE: (Violation, &str) = (Violation::FalseAudit, "no hole");
 const RESTORE: &[Action] = &[Action::Restore];
-const BUSY_BACKUP: (&str, u64) = ("2127:backup:178 153:restore:320", 2);
+const BUSY_BACKUP: (&str, u64) = ("4000:backup:178 153:restore:320", 2);
 const STALE_SURVIVOR: (&str, u64) = ("167:partition:457 1013:lose-majority:373", 1);
 
 /// The change that fixes a fault deletes its entry.

@@ -25,7 +25,13 @@ mod schedule;
 mod shop;
 mod site;
 
-use std::io;
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 pub use self::{
     checks::{Finding, Violation},
@@ -47,6 +53,8 @@ pub struct Runner {
     /// Whether to print each action and command as it happens, and to keep the logs of processes
     /// after a finding.
     pub is_verbose: bool,
+    /// Setting it ends each run, which then removes its processes, disks and files.
+    pub is_interrupted: Arc<AtomicBool>,
 }
 
 impl Runner {
@@ -76,9 +84,10 @@ impl Runner {
     /// the same run.
     ///
     /// # Errors
-    /// The folder or the machines cannot be set up.
+    /// The folder or the machines cannot be set up, or the run was interrupted.
     pub fn run(&self, seed: u64, schedule: &Schedule) -> io::Result<RunReport> {
-        let folder = tempfile::Builder::new().prefix("purlin-drill-").tempdir()?;
+        let folder = tempfile::Builder::new().prefix("purlin-drill-").tempdir();
+        let folder = folder.map_err(|it| io::Error::other(format!("cannot use TMPDIR: {it}")))?;
         let (schedule, runner) = (schedule.clone(), self.clone());
         let script = async move |site| drill::run(site, seed, schedule, runner).await;
         let ended = match &self.programs {
@@ -90,6 +99,9 @@ impl Runner {
             ..RunReport::default()
         });
         prices::judge(folder.path(), &mut report);
+        if self.is_interrupted.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
         let keeps_logs = self.is_verbose && self.programs.is_some() && !report.findings.is_empty();
         Ok(RunReport { kept: keeps_logs.then(|| folder.keep()), ..report })
     }

@@ -2,12 +2,16 @@
 #![expect(clippy::print_stderr, reason = "the program reports its errors")]
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{self, Write as _},
     num::NonZeroUsize,
     path::PathBuf,
+    pin::pin,
     process::ExitCode,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
     thread,
     time::{Duration, Instant},
 };
@@ -16,7 +20,9 @@ use clap::{Parser, ValueEnum as _};
 use drill::{
     Action, Coverage, Finding, KNOWN, Lacks, Programs, RunReport, Runner, Schedule, Violation,
 };
+use futures_util::future::select;
 use parking_lot::Mutex;
+use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
 /// Prints a line. A reader that has left, as `head` does, must not stop a run before it has cleaned up.
@@ -36,8 +42,10 @@ Examples:
   cargo xtask drill --simulate --seed 7 --verbose  replay one, with each command
   cargo xtask drill --earlier c15a5afb             also upgrade from that commit, and go back to it
 
-A finding that docs/known-faults.md explains is only counted. Any other prints a replay command, and the
-exit code is 1. RUST_LOG selects the log lines of the nodes. For many seeds, add --release: its build is slow.")]
+A finding that docs/known-faults.md explains is only counted. Any other prints a replay command.
+The exit code is 1 after such a finding, and 2 if the drill could not run or was interrupted.
+RUST_LOG selects the log lines of the nodes.
+For many seeds, add --release. Its build is slow.")]
 struct Options {
     /// Run the nodes in the simulator, where a seed always gives the same run
     #[arg(long)]
@@ -54,7 +62,8 @@ struct Options {
     /// Draw only these actions
     #[arg(long, value_name = "ACTION,...", value_delimiter = ',', ignore_case = true)]
     actions: Vec<Action>,
-    /// Run these steps instead of drawn ones, each as PAUSE_MS:ACTION:CHOICES
+    /// Run these steps instead of drawn ones, such as '0:backup:1 500:restore:7'. Each has the milliseconds
+    /// since the step before it, its action, and a seed for its own choices, such as the node
     #[arg(long, value_name = "STEPS", conflicts_with = "actions")]
     schedule: Option<Schedule>,
     /// Also draw `upgrade` and `downgrade`, between this checkout and a commit, branch or tag. The first
@@ -99,8 +108,10 @@ struct Totals {
     runs: u64,
     failed: u64,
     coverage: Coverage,
-    /// The number of runs with each violation, and the first such seed.
-    violations: BTreeMap<Violation, (u64, u64)>,
+    /// The runs in which a check gave no verdict.
+    unchecked: u64,
+    /// The number of runs with each known or new violation, and the first such seed.
+    violations: BTreeMap<(&'static str, Violation), (u64, u64)>,
 }
 
 fn main() -> ExitCode {
@@ -129,8 +140,11 @@ fn sweep(options: &Options) -> io::Result<bool> {
     let current = (!options.simulate).then(std::env::current_exe).transpose()?;
     let programs =
         current.map(|current| Programs { current, earlier: options.earlier_program.clone() });
-    let runner =
-        Runner { programs, has_stale_reads: options.stale_reads, is_verbose: options.verbose };
+    if let Some(program) = options.earlier_program.as_ref().filter(|it| !it.is_file()) {
+        return Err(io::Error::other(format!("there is no program {}", program.display())));
+    }
+    let (has_stale_reads, is_verbose) = (options.stale_reads, options.verbose);
+    let runner = Runner { programs, has_stale_reads, is_verbose, is_interrupted: watch_signals()? };
     let actions = choose_actions(options, &runner)?;
     let threads = match options.simulate {
         true => options.threads.map_or_else(thread::available_parallelism, Ok)?.get(),
@@ -156,13 +170,38 @@ fn sweep(options: &Options) -> io::Result<bool> {
         let workers: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
         workers.into_iter().try_for_each(|it| it.join().expect("the drill itself does not panic"))
     })?;
-    let Totals { runs, failed, coverage, violations } = totals.into_inner();
+    let Totals { runs, failed, coverage, unchecked, violations } = totals.into_inner();
     say!("\n{coverage}\n");
-    for (violation, (count, seed)) in violations {
-        say!("{violation}: in {count} of {runs} runs, first with seed {seed}");
+    for ((label, violation), (count, seed)) in violations {
+        say!("{label} {violation}: in {count} of {runs} runs, first with seed {seed}");
     }
-    say!("{} passed, {failed} failed", runs - failed);
+    let lacking = if unchecked > 0 {
+        format!("; {unchecked} had a check without a verdict")
+    } else {
+        String::new()
+    };
+    say!("{} passed, {failed} failed{lacking}", runs - failed);
     Ok(failed == 0)
+}
+
+/// Returns a flag that SIGINT or SIGTERM sets. A second signal ends the process at once.
+fn watch_signals() -> io::Result<Arc<AtomicBool>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let listen = |kind| runtime.block_on(async { signal(kind) });
+    let (mut interrupt, mut terminate) =
+        (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let flag = Arc::new(AtomicBool::new(false));
+    let is_interrupted = Arc::clone(&flag);
+    thread::spawn(move || {
+        loop {
+            runtime.block_on(select(pin!(interrupt.recv()), pin!(terminate.recv())));
+            if flag.swap(true, Ordering::Relaxed) {
+                std::process::exit(2);
+            }
+            eprintln!("drill: cleaning up");
+        }
+    });
+    Ok(is_interrupted)
 }
 
 /// Returns the actions to draw from. Fails if the user has asked for one that cannot run.
@@ -198,9 +237,9 @@ fn run_seed(
     let RunReport { findings, coverage, unchecked, kept, .. } = runner.run(seed, schedule)?;
     let is_known = |it: &Finding| options.knows(schedule, it);
     let mut text = format!("seed {seed}, {:.0?}: {schedule}", began.elapsed());
+    let label = |finding| if is_known(finding) { "known" } else { "NEW" };
     for finding in &findings {
-        let label = if is_known(finding) { "known" } else { "NEW" };
-        text += &format!("\n  {label} {}: {}", finding.violation, finding.evidence);
+        text += &format!("\n  {} {}: {}", label(finding), finding.violation, finding.evidence);
     }
     text.extend(unchecked.iter().map(|it| format!("\n  NOT CHECKED: {it}")));
     text.extend(kept.map(|it| format!("\n  the logs of the nodes are in {}/n*/log", it.display())));
@@ -212,11 +251,10 @@ fn run_seed(
     let mut totals = totals.lock();
     (totals.runs, totals.failed) = (totals.runs + 1, totals.failed + u64::from(new.is_some()));
     totals.coverage.merge(&coverage);
-    for violation in Violation::value_variants() {
-        if findings.iter().any(|it| it.violation == *violation) {
-            let (count, first) = totals.violations.entry(*violation).or_insert((0, seed));
-            (*count, *first) = (*count + 1, seed.min(*first));
-        }
+    totals.unchecked += u64::from(!unchecked.is_empty());
+    for kind in BTreeSet::from_iter(findings.iter().map(|it| (label(it), it.violation))) {
+        let (count, first) = totals.violations.entry(kind).or_insert((0, seed));
+        (*count, *first) = (*count + 1, seed.min(*first));
     }
     Ok(())
 }

@@ -181,7 +181,12 @@ impl Drill {
 
     async fn start(&self, name: Name, release: Release) -> Done {
         let purlin = if self.earlier.borrow()[name] { " and the earlier Purlin" } else { "" };
-        self.note(&format!("  {name} starts with release {release:?}{purlin}"));
+        let shop = match release {
+            Release::None => "no shop",
+            Release::One => "release 1 of the shop",
+            Release::Two => "release 2 of the shop",
+        };
+        self.note(&format!("  {name} starts with {shop}{purlin}"));
         self.members.borrow_mut().insert(name, Some(release));
         // A node refuses to start on a full disk.
         self.until_ok("a start", async || {

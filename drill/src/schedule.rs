@@ -119,6 +119,9 @@ pub(crate) struct Step {
 /// A schedule that is drawn from at most this many actions has each of them.
 const FEW: usize = 4;
 
+/// The text of a schedule without steps. Empty text is refused, because it is usually a mistake.
+const NO_STEPS: &str = "none";
+
 /// The steps of one run, in the order in which they begin.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Schedule(pub(crate) Vec<Step>);
@@ -180,7 +183,8 @@ impl Schedule {
 impl fmt::Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = |it: &Step| format!("{}:{}:{}", it.pause.as_millis(), it.action, it.choices);
-        f.write_str(&self.0.iter().map(text).collect::<Vec<_>>().join(" "))
+        let steps = self.0.iter().map(text).collect::<Vec<_>>().join(" ");
+        f.write_str(if steps.is_empty() { NO_STEPS } else { &steps })
     }
 }
 
@@ -199,10 +203,15 @@ impl FromStr for Schedule {
         };
         let invalid = |word| {
             format!(
-                "{word:?} is not PAUSE_MS:ACTION:CHOICES, such as 500:backup:7; --help lists the actions"
+                "{word:?} is not PAUSE_MS:ACTION:CHOICES, such as 500:backup:7, with a pause below 2^32; --help lists the actions"
             )
         };
-        let words = text.split([' ', ',']).filter(|word| !word.is_empty());
+        let words = text.split(|it: char| it.is_whitespace() || it == ',' || it == ';');
+        let mut words = words.filter(|word| !word.is_empty()).peekable();
+        words
+            .peek()
+            .ok_or(format!("it has no step; for a run without actions, pass {NO_STEPS}"))?;
+        let words = words.filter(|word| *word != NO_STEPS);
         words
             .map(|word| step(word).ok_or_else(|| invalid(word)))
             .collect::<Result<_, _>>()
@@ -235,6 +244,12 @@ mod tests {
     fn an_invalid_step_is_named() {
         let error = "5:backup:1 5:reboot:1".parse::<Schedule>().unwrap_err();
         assert!(error.starts_with("\"5:reboot:1\" is not"), "{error}");
+    }
+
+    #[test]
+    fn only_the_word_none_is_a_schedule_without_steps() {
+        assert!(" ".parse::<Schedule>().is_err());
+        assert_eq!(Schedule::default().to_string().parse(), Ok(Schedule::default()));
     }
 
     #[test]

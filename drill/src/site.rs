@@ -135,7 +135,7 @@ impl Site {
         &self.urls[name]
     }
 
-    /// Fails if a node refuses to start.
+    /// A start fails if the node refuses it, or if the process before it has failed.
     pub(crate) async fn apply(&self, name: Name, change: Change) -> Result<(), String> {
         let (reply, result) = oneshot::channel();
         self.orders.send((name, change, reply)).expect("the site outlives the drill");

@@ -51,7 +51,8 @@ pub(crate) fn rustdoc(checkout: &Checkout) -> Result<(), Failure> {
     execute(command.args(["--examples", "--locked", "--keep-going"]))
 }
 
-/// Lints JavaScript, TypeScript and Python with the linters in the folder `programs`, and Go with its own.
+/// Lints JavaScript, TypeScript and Python with the linters in the folder `programs`, and lints and tests
+/// the Go program.
 pub(crate) fn scripts(checkout: &Checkout, programs: &Path) -> Result<(), Failure> {
     let lint = |program: &str, arguments: &str, extensions: &[&str]| {
         let mut command = Command::new(programs.join(program));
@@ -67,7 +68,9 @@ pub(crate) fn scripts(checkout: &Checkout, programs: &Path) -> Result<(), Failur
     lint("ruff", "check --config xtask/ruff.toml --no-cache", &["py"])?;
     packages::ensure(&[packages::GO])?;
     let folder = checkout.root.join("drill/porcupine");
-    execute(Command::new("go").args(["vet", "."]).current_dir(&folder))?;
+    for command in ["vet", "test"] {
+        execute(Command::new("go").args([command, "."]).current_dir(&folder))?;
+    }
     match capture(Command::new("gofmt").arg("-l").arg(folder))?.trim() {
         "" => Ok(()),
         files => Err(Failure(format!("run gofmt -w on {files}"))),

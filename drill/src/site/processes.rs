@@ -138,8 +138,12 @@ impl Machines {
                     variables(&machine.process.setup.cluster, name, plan, &self.gateways);
                 let earlier = self.programs.earlier.as_ref().filter(|_| plan.is_earlier);
                 let binary = earlier.unwrap_or(&self.programs.current);
-                machine.process.take_exit();
+                let failure = machine.process.take_exit().filter(|status| !status.success());
+                let failure = failure.map(|it| {
+                    format!("{name} ended with {it}: {}", machine.process.setup.log_tail(1))
+                });
                 machine.process.start(binary, network.map(|it| (it, host)), &variables)?;
+                return failure.map_or(Ok(()), |text| Err(io::Error::other(text)));
             }
             Change::Kill => machine.process.kill(),
             Change::PowerOff => {
