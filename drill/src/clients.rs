@@ -2,10 +2,14 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use futures_util::{StreamExt as _, future::join_all};
+use futures_util::{
+    StreamExt as _,
+    future::{OptionFuture, join_all},
+};
 use purlin::core::Rng;
 use purlin_client::{Method, Request, api::eventstore::EventFilter, stream::Update};
 use serde::{Serialize, de::DeserializeOwned};
+use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -28,8 +32,11 @@ const BUSY_FOR: Duration = Duration::from_millis(1_500);
 /// The reader connects this long after the writers, as it would after a backoff.
 const READER_LATE_BY: Duration = Duration::from_secs(3);
 const VISITORS: usize = 16;
-const PHOTO_BYTES: usize = 400 << 10;
-const PHOTOS_KEPT: u64 = 4;
+/// Two photos fill a page of a backup.
+const PHOTO_BYTES: usize = 540 << 10;
+/// The archive is cleaned for 3 s, so often that a truncation usually falls between two pages of a backup.
+const ALBUMS: u32 = 75;
+const ALBUM_EVERY: Duration = Duration::from_millis(40);
 /// Each printer takes two processes.
 const PRINTERS_MAX: usize = 8;
 
@@ -46,11 +53,8 @@ pub(crate) enum Load {
 enum Customer {
     Buyer,
     Browser,
-    /// Adds this many entries to the stream of each visitor.
-    Visitor(usize),
-    /// If this is set, it truncates streams only just after the beginning of a step.
-    Cleaner(bool),
-    Photographer,
+    Visitor,
+    Cleaner,
     Member,
     Queuer,
     Clerk,
@@ -62,28 +66,56 @@ impl Customer {
     fn pause(self) -> Duration {
         Duration::from_millis(match self {
             Self::Buyer => 1_000,
-            Self::Cleaner(_) => 800,
+            Self::Cleaner => 800,
             Self::Clerk => 1_200,
             Self::Lister(List::Wishes | List::Invoices) => 1_500,
             Self::Lister(_) => 4_000,
             Self::Browser | Self::Queuer => 1_500,
-            Self::Visitor(_) | Self::Member | Self::Photographer => 2_000,
+            Self::Visitor | Self::Member => 2_000,
         })
     }
 }
 
 impl Drill {
-    pub(crate) async fn run_clients(&self, mut rng: Rng, has_photos: bool) -> Infallible {
-        use Customer::{
-            Browser, Buyer, Cleaner, Clerk, Lister, Member, Photographer, Queuer, Visitor,
-        };
-        // Only a stream that is long enough to span two pages of a backup can tear.
-        let (visitor, cleaner) = (Visitor(1 + usize::from(has_photos)), Cleaner(has_photos));
-        let all = [Buyer, Buyer, Browser, visitor, cleaner, cleaner, cleaner, Member, Queuer];
-        let all = all.into_iter().chain([Clerk; 3]).chain(has_photos.then_some(Photographer));
-        let all = all.chain(self.lists.iter().copied().map(Lister));
+    pub(crate) async fn run_clients(&self, mut rng: Rng, has_archive: bool) -> Infallible {
+        use Customer::{Browser, Buyer, Cleaner, Clerk, Lister, Member, Queuer, Visitor};
+        let all = [
+            Buyer, Buyer, Browser, Visitor, Cleaner, Cleaner, Cleaner, Member, Queuer, Clerk,
+            Clerk, Clerk,
+        ];
+        let all = all.into_iter().chain(self.lists.iter().copied().map(Lister));
         let customers = join_all(all.map(|customer| self.run_customer(customer, rng.fork())));
-        tokio::join!(biased; customers, self.read_orders()).1
+        let archive = OptionFuture::from(has_archive.then(|| self.keep_archive()));
+        tokio::join!(biased; customers, self.read_orders(), archive).1
+    }
+
+    /// Keeps streams that span two pages of a backup, and truncates them at night, when the backup runs.
+    async fn keep_archive(&self) -> Infallible {
+        let album = |number| format!("album-{number}");
+        let albums = Vec::from_iter((0..ALBUMS).map(album));
+        let send = async |route, input| {
+            if let Some(name) = self.running().first().filter(|_| self.load.get() == Load::Full) {
+                drop(self.call::<()>(name, route, &input).await);
+            }
+        };
+        loop {
+            while self.load.get() != Load::Full {
+                sleep(Duration::from_millis(100)).await;
+            }
+            send("visit", json!([albums, 8])).await;
+            for _ in 0..2 {
+                send("visit", json!([["photos"], PHOTO_BYTES])).await;
+            }
+            send("tidy", json!(["photos", 2])).await;
+            let twice = [&albums[..], &albums[..]].concat();
+            send("visit", json!([twice, 8])).await;
+            self.backup_begins.notified().await;
+            let clean = async |number| {
+                sleep(ALBUM_EVERY * number).await;
+                send("tidy", json!([album(number), 1])).await;
+            };
+            join_all((0..ALBUMS).map(clean)).await;
+        }
     }
 
     async fn run_customer(&self, customer: Customer, mut rng: Rng) -> Infallible {
@@ -93,7 +125,8 @@ impl Drill {
             while !left.is_zero() {
                 let slice = Duration::from_millis(40);
                 sleep(slice).await;
-                left = left.saturating_sub(slice * if self.is_busy() { BUSY_FACTOR } else { 1 });
+                let is_busy = self.now() < self.step_began.get() + BUSY_FOR;
+                left = left.saturating_sub(slice * if is_busy { BUSY_FACTOR } else { 1 });
             }
             let members = self.running();
             if self.load.get() == Load::Full && !members.is_empty() {
@@ -101,10 +134,6 @@ impl Drill {
                 Box::pin(self.request(customer, name, &mut rng)).await;
             }
         }
-    }
-
-    fn is_busy(&self) -> bool {
-        self.now() < self.step_began.get() + BUSY_FOR
     }
 
     async fn request(&self, customer: Customer, name: Name, rng: &mut Rng) {
@@ -118,18 +147,11 @@ impl Drill {
             Customer::Queuer => self.draw_ticket(name).await,
             Customer::Clerk => self.use_price(name, rng).await,
             Customer::Lister(list) => self.add_to(list, name).await,
-            Customer::Visitor(entries) => {
-                let streams = (0..entries * VISITORS).map(|it| visitor(it % VISITORS));
-                send("visit", serde_json::json!([Vec::from_iter(streams), 8])).await;
+            Customer::Visitor => {
+                let streams = (0..VISITORS).map(visitor);
+                send("visit", json!([Vec::from_iter(streams), 8])).await;
             }
-            Customer::Cleaner(true) if !self.is_busy() => {}
-            Customer::Cleaner(_) => {
-                send("tidy", serde_json::json!([visitor(rng.below(VISITORS)), 1])).await
-            }
-            Customer::Photographer => {
-                send("visit", serde_json::json!([["photos"], PHOTO_BYTES])).await;
-                send("tidy", serde_json::json!(["photos", PHOTOS_KEPT])).await;
-            }
+            Customer::Cleaner => send("tidy", json!([visitor(rng.below(VISITORS)), 1])).await,
         }
     }
 

@@ -14,7 +14,7 @@ use purlin::core::Rng;
 use purlin_cli::Shell;
 use purlin_client::{Client, Request, Timeouts, api::cluster::Drain};
 use tokio::{
-    sync::{Mutex, RwLock, watch},
+    sync::{Mutex, Notify, RwLock, watch},
     time::{Instant, sleep},
 };
 
@@ -81,6 +81,7 @@ pub(crate) struct Drill {
     pub(crate) home: Cell<usize>,
     /// When the last complete backup began, and [`Self::unshared_since`] at that time.
     pub(crate) backed_up_at: Cell<Option<(Duration, Duration)>>,
+    pub(crate) backup_begins: Notify,
     /// A restore has it exclusively, so that no backup is taken of a cluster that is half restored.
     pub(crate) cluster: RwLock<()>,
     /// When the last step began.
@@ -100,12 +101,12 @@ pub(crate) struct Drill {
 
 pub(crate) async fn run(site: Site, seed: u64, schedule: Schedule, runner: Runner) -> RunReport {
     let drill = Drill::new(site, seed, &schedule, &runner);
-    // Large events make a backup span several pages, but they are slow to simulate.
-    let has_photos = seed.is_multiple_of(2) && schedule.has(Action::Restore);
+    // Its large events are slow to simulate.
+    let has_archive = seed.is_multiple_of(2) && schedule.has(Action::Restore);
     let ended = tokio::select! {
         biased;
         ended = Box::pin(drill.operate(&schedule)) => ended,
-        never = Box::pin(drill.run_clients(Rng::from_seed(!seed), has_photos)) => match never {},
+        never = Box::pin(drill.run_clients(Rng::from_seed(!seed), has_archive)) => match never {},
         () = drill.serve_terminal(&runner) => Ok(()),
     };
     drill.write_history();
@@ -150,6 +151,7 @@ impl Drill {
             home: Cell::new(usize::from(seed % 4 < 2)),
             faults_began: Cell::default(),
             backed_up_at: Cell::new(None),
+            backup_begins: Notify::new(),
             cluster: RwLock::new(()),
             step_began: Cell::default(),
             calm_at: Cell::default(),

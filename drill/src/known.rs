@@ -30,7 +30,9 @@ impl Known {
 const DISKS: &[Action] = &[Action::ReplaceDisk, Action::ReplaceAllDisks];
 const NO_HOLE: (Violation, &str) = (Violation::FalseAudit, "no hole");
 const RESTORE: &[Action] = &[Action::Restore];
-const BUSY_BACKUP: (&str, u64) = ("4000:backup:178 153:restore:320", 2);
+const BUSY_BACKUP: (&str, u64) = ("2500:backup:178 153:restore:320", 2);
+const EARLY_BACKUP: (&str, u64) =
+    ("495:backup:726 99:restore:844 135:backup:354 2523:slow-disk:474 109:clock-jump:286", 21);
 const STALE_SURVIVOR: (&str, u64) = ("167:partition:457 1013:lose-majority:373", 1);
 
 /// The change that fixes a fault deletes its entry.
@@ -45,7 +47,7 @@ pub const KNOWN: &[Known] = &[
         fault: "A backup reads the events before the tables and the shards",
         actions: RESTORE,
         signs: &[(Violation::EffectWithoutEvent, "")],
-        replay: BUSY_BACKUP,
+        replay: EARLY_BACKUP,
     },
     Known {
         fault: "A backup misses a truncation that runs at the same time",
@@ -57,7 +59,7 @@ pub const KNOWN: &[Known] = &[
         fault: "New events reuse the positions of those that the backup lacks",
         actions: RESTORE,
         signs: &[(Violation::ReaderSkipped, "")],
-        replay: BUSY_BACKUP,
+        replay: EARLY_BACKUP,
     },
     Known {
         fault: "A pipeline that reads events keeps its partition name after a restore",

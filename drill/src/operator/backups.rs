@@ -25,6 +25,7 @@ impl Drill {
         // An interrupted backup may have replaced the file. It is then newer than the time that is recorded.
         self.maybe_interrupted(self.shuffled(rng)[0], line, rng).await;
         let began = (self.now(), self.unshared_since());
+        self.backup_begins.notify_waiters();
         self.repeat(line, rng).await?;
         if self.has_cells() {
             sleep(rng.jitter(PAUSE_MAX)).await;
