@@ -66,13 +66,26 @@ var writes = map[string]bool{
 	"write": true, "cas": true, "delete": true, "read": false, "lock": false, "fenced_write": false,
 }
 
-// parse refuses what it does not know, because a skipped line could hide a violation.
+// All fields that a record may have.
+const fields = " client op key value outcome start_ns end_ns node expected succeeded revision lock token held_until_ns error "
+
+// parse refuses what it does not know, because a skipped line or field could hide a violation.
 func parse(text []byte) (record, error) {
+	var present map[string]interface{}
+	if err := json.Unmarshal(text, &present); err != nil {
+		return record{}, err
+	}
+	for name := range present {
+		if !strings.Contains(fields, " "+name+" ") {
+			return record{}, fmt.Errorf("unknown field %q", name)
+		}
+	}
 	line := record{Start: -1, End: -1}
 	if err := json.Unmarshal(text, &line); err != nil {
 		return line, err
 	}
 	_, isKnown := writes[line.Op]
+	_, hasValue := present["value"]
 	switch {
 	case !isKnown:
 		return line, fmt.Errorf("unknown op %q", line.Op)
@@ -82,6 +95,12 @@ func parse(text []byte) (record, error) {
 		return line, errors.New("it needs key, start_ns and end_ns")
 	case line.End < line.Start:
 		return line, errors.New("it ends before it starts")
+	case (line.Op == "write" || line.Op == "cas") && line.Value == nil:
+		return line, errors.New("it needs the value that it writes")
+	case line.Op == "read" && line.Outcome == "done" && !hasValue:
+		return line, errors.New("it needs the value that was read, or null for an absent key")
+	case line.Op == "cas" && line.Outcome == "done" && present["succeeded"] == nil:
+		return line, errors.New("it needs succeeded")
 	}
 	return line, nil
 }

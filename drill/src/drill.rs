@@ -122,7 +122,7 @@ pub(crate) async fn run(site: Site, seed: u64, schedule: Schedule, runner: Runne
 
 impl Drill {
     fn new(site: Site, seed: u64, schedule: &Schedule, runner: &Runner) -> Self {
-        let has_cells = schedule.has(Action::HandOver);
+        let has_cells = schedule.has(Action::Handover);
         let mut lists = vec![List::Wishes, List::Promotions, List::Tills];
         lists.extend(runner.programs.as_ref().map(|_| List::Printers));
         lists.extend(has_cells.then_some(List::Invoices));

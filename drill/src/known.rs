@@ -77,7 +77,7 @@ pub const KNOWN: &[Known] = &[
         fault: "A cell's backup has only the tenants whose home it is",
         actions: RESTORE,
         signs: &[(Violation::LostWrite, "invoices")],
-        replay: ("0:restore:1 300:hand-over:1", 1),
+        replay: ("0:restore:1 300:handover:1", 1),
     },
     Known {
         fault: "A voter with an empty disk reports ready before it votes in all its groups",

@@ -5,9 +5,9 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, Write as _},
     num::NonZeroUsize,
-    path::PathBuf,
+    path::{Path, PathBuf},
     pin::pin,
-    process::ExitCode,
+    process::{Command, ExitCode},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -24,6 +24,9 @@ use futures_util::future::select;
 use parking_lot::Mutex;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
+
+/// Further signals are ignored for this long, because `timeout` and some shells send two.
+const CLEANS_UP_WITHIN: Duration = Duration::from_secs(10);
 
 /// Prints a line. A reader that has left, as `head` does, must not stop a run before it has cleaned up.
 macro_rules! say {
@@ -81,7 +84,7 @@ struct Options {
     /// A control: read keys with `read=stale`. A run with a partition should then fail
     #[arg(long)]
     stale_reads: bool,
-    /// Treat the known faults like new ones
+    /// Let the known faults fail a run too
     #[arg(long)]
     strict: bool,
     /// Print the whole schedule of a new finding, without the runs that would shorten it
@@ -140,9 +143,7 @@ fn sweep(options: &Options) -> io::Result<bool> {
     let current = (!options.simulate).then(std::env::current_exe).transpose()?;
     let programs =
         current.map(|current| Programs { current, earlier: options.earlier_program.clone() });
-    if let Some(program) = options.earlier_program.as_ref().filter(|it| !it.is_file()) {
-        return Err(io::Error::other(format!("there is no program {}", program.display())));
-    }
+    options.earlier_program.as_deref().map_or(Ok(()), check_shop)?;
     let (has_stale_reads, is_verbose) = (options.stale_reads, options.verbose);
     let runner = Runner { programs, has_stale_reads, is_verbose, is_interrupted: watch_signals()? };
     let actions = choose_actions(options, &runner)?;
@@ -184,7 +185,17 @@ fn sweep(options: &Options) -> io::Result<bool> {
     Ok(failed == 0)
 }
 
-/// Returns a flag that SIGINT or SIGTERM sets. A second signal ends the process at once.
+/// Fails unless `program` is a build of the shop. Its failure to start would otherwise count as an outage.
+fn check_shop(program: &Path) -> io::Result<()> {
+    let why = match Command::new(program).args(["node", "--help"]).output() {
+        Ok(help) if String::from_utf8_lossy(&help.stdout).contains("--release") => return Ok(()),
+        Ok(_) => "it is not a build of the shop".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(io::Error::other(format!("cannot use {}: {why}", program.display())))
+}
+
+/// Returns a flag that SIGINT or SIGTERM sets. Another signal after [`CLEANS_UP_WITHIN`] ends the process.
 fn watch_signals() -> io::Result<Arc<AtomicBool>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let listen = |kind| runtime.block_on(async { signal(kind) });
@@ -193,13 +204,17 @@ fn watch_signals() -> io::Result<Arc<AtomicBool>> {
     let flag = Arc::new(AtomicBool::new(false));
     let is_interrupted = Arc::clone(&flag);
     thread::spawn(move || {
-        loop {
-            runtime.block_on(select(pin!(interrupt.recv()), pin!(terminate.recv())));
-            if flag.swap(true, Ordering::Relaxed) {
-                std::process::exit(2);
-            }
-            eprintln!("drill: cleaning up");
+        let mut next =
+            || drop(runtime.block_on(select(pin!(interrupt.recv()), pin!(terminate.recv()))));
+        next();
+        flag.store(true, Ordering::Relaxed);
+        eprintln!("drill: cleaning up");
+        let began = Instant::now();
+        while began.elapsed() < CLEANS_UP_WITHIN {
+            next();
         }
+        eprintln!("drill: the clean-up has not finished; docs/drill.md says what may remain");
+        std::process::exit(2);
     });
     Ok(is_interrupted)
 }
@@ -237,9 +252,13 @@ fn run_seed(
     let RunReport { findings, coverage, unchecked, kept, .. } = runner.run(seed, schedule)?;
     let is_known = |it: &Finding| options.knows(schedule, it);
     let mut text = format!("seed {seed}, {:.0?}: {schedule}", began.elapsed());
-    let label = |finding| if is_known(finding) { "known" } else { "NEW" };
+    let fault = |finding| KNOWN.iter().find(|known| known.explains(schedule, finding));
+    let label = |finding| if fault(finding).is_some() { "known" } else { "NEW" };
     for finding in &findings {
         text += &format!("\n  {} {}: {}", label(finding), finding.violation, finding.evidence);
+        text.extend(
+            fault(finding).map(|known| format!("\n    see docs/known-faults.md: {}", known.fault)),
+        );
     }
     text.extend(unchecked.iter().map(|it| format!("\n  NOT CHECKED: {it}")));
     text.extend(kept.map(|it| format!("\n  the logs of the nodes are in {}/n*/log", it.display())));

@@ -55,7 +55,7 @@ impl Drill {
                 self.install(action == Action::Downgrade, rng).await
             }
             Action::RotateKeys => self.rotate_keys(rng).await,
-            Action::HandOver => self.hand_over(rng).await,
+            Action::Handover => self.hand_over(rng).await,
             Action::Backup => self.back_up(rng).await,
             Action::Reshard => {
                 let _cluster = self.cluster.read().await;

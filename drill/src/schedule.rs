@@ -35,7 +35,7 @@ pub enum Action {
     /// Change the number of shards
     Reshard,
     /// Hand the tenant over to the other cell. Only a run with this action has cells
-    HandOver,
+    Handover,
     /// Kill a node, and start it again some seconds later
     Crash,
     /// Switch off all machines at once, and start them again
@@ -84,7 +84,7 @@ impl Action {
             | Self::Downgrade
             | Self::RotateKeys => Lane::Machines,
             Self::Backup | Self::Reshard => Lane::Data,
-            Self::HandOver => Lane::Tenants,
+            Self::Handover => Lane::Tenants,
             Self::Crash
             | Self::PowerCut
             | Self::Pause
@@ -208,9 +208,9 @@ impl FromStr for Schedule {
         };
         let words = text.split(|it: char| it.is_whitespace() || it == ',' || it == ';');
         let mut words = words.filter(|word| !word.is_empty()).peekable();
-        words
-            .peek()
-            .ok_or(format!("it has no step; for a run without actions, pass {NO_STEPS}"))?;
+        words.peek().ok_or(format!(
+            "it has no step; for a run without actions, pass the word {NO_STEPS:?}"
+        ))?;
         let words = words.filter(|word| *word != NO_STEPS);
         words
             .map(|word| step(word).ok_or_else(|| invalid(word)))

@@ -34,7 +34,7 @@ fn the_shop_survives_each_action_without_a_known_fault() {
     let report = simulate(
         1,
         "0:restart:1 200:backup:2 300:crash:3 500:reshard:4 500:replace-machine:5 100:partition:6 \
-         2000:pause:7 1000:full-disk:8 1000:power-cut:9 0:hand-over:10",
+         2000:pause:7 1000:full-disk:8 1000:power-cut:9 0:handover:10",
     );
     assert_holds(&report);
     // Programs run only on processes.
