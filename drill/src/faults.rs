@@ -115,7 +115,7 @@ impl Drill {
         let streams = timeout(lasts, join_all((0..GREEDY_STREAMS).map(hold)));
         // The writes are slow to simulate.
         let writes = timeout(lasts / 3, join_all((0..GREEDY_WRITERS).map(write)));
-        let _: (_, Result<Vec<()>, _>) = tokio::join!(biased; streams, writes);
+        let _ended: (_, Result<Vec<()>, _>) = tokio::join!(biased; streams, writes);
         drop(self.call::<()>(name, "tidy", &json!(["greedy", 1])).await);
     }
 }

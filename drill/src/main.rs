@@ -205,7 +205,7 @@ fn watch_signals() -> io::Result<Arc<AtomicBool>> {
     let is_interrupted = Arc::clone(&flag);
     thread::spawn(move || {
         let mut next =
-            || drop(runtime.block_on(select(pin!(interrupt.recv()), pin!(terminate.recv()))));
+            || _ = runtime.block_on(select(pin!(interrupt.recv()), pin!(terminate.recv())));
         next();
         flag.store(true, Ordering::Relaxed);
         eprintln!("drill: cleaning up");
@@ -214,6 +214,7 @@ fn watch_signals() -> io::Result<Arc<AtomicBool>> {
             next();
         }
         eprintln!("drill: the clean-up has not finished; docs/drill.md says what may remain");
+        #[expect(clippy::exit, reason = "the other threads hang")]
         std::process::exit(2);
     });
     Ok(is_interrupted)

@@ -208,9 +208,9 @@ impl FromStr for Schedule {
         };
         let words = text.split(|it: char| it.is_whitespace() || it == ',' || it == ';');
         let mut words = words.filter(|word| !word.is_empty()).peekable();
-        words.peek().ok_or(format!(
-            "it has no step; for a run without actions, pass the word {NO_STEPS:?}"
-        ))?;
+        words.peek().ok_or_else(|| {
+            format!("it has no step; for a run without actions, pass the word {NO_STEPS:?}")
+        })?;
         let words = words.filter(|word| *word != NO_STEPS);
         words
             .map(|word| step(word).ok_or_else(|| invalid(word)))
