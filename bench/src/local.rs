@@ -11,7 +11,7 @@ use crate::case::{Bar, Case, Comparison, Contender, RowSpec, Unit};
 use crate::deployment::Deployment;
 use crate::failure::Failure;
 use crate::machine::{ERL, ERLC};
-use crate::peers::erlang;
+use crate::peers::{actors, erlang};
 use crate::worker::{Arguments, Role, Worker, run_round, runtime};
 
 /// The subprocess roles of the local messaging benchmarks.
@@ -39,12 +39,12 @@ pub(crate) fn cases() -> Vec<Case> {
                 Contender {
                     name: "ractor",
                     needs: &[],
-                    start: |harness| harness.role("ractor-call", &[]).map(Deployment::with_driver),
+                    start: |harness| actors::local(harness, "ractor"),
                 },
                 Contender {
                     name: "kameo",
                     needs: &[],
-                    start: |harness| harness.role("kameo-call", &[]).map(Deployment::with_driver),
+                    start: |harness| actors::local(harness, "kameo"),
                 },
                 Contender {
                     name: "Erlang gen_server",

@@ -1,5 +1,6 @@
 //! The baseline systems. Each uses the best configuration we know, which its module documents.
 
+pub(crate) mod actors;
 pub(crate) mod apalis;
 pub(crate) mod brokers;
 mod clients;
@@ -12,7 +13,6 @@ pub(crate) mod gossip;
 pub(crate) mod graphile;
 mod grpc;
 pub(crate) mod http;
-pub(crate) mod kameo;
 pub(crate) mod keys;
 pub(crate) mod moka;
 pub(crate) mod mpsc;
@@ -20,8 +20,6 @@ pub(crate) mod nats;
 mod package;
 pub(crate) mod postgres;
 pub(crate) mod postgres_events;
-pub(crate) mod ractor;
-pub(crate) mod ractor_cluster;
 pub(crate) mod redis;
 pub(crate) mod restate;
 pub(crate) mod tcp_echo;
@@ -34,8 +32,6 @@ use crate::worker::Role;
 pub(crate) const ROLES: &[(&str, Role)] = &[
     ("mpsc-call", mpsc::call),
     ("mpsc-cast", mpsc::cast),
-    ("ractor-call", ractor::call),
-    ("kameo-call", kameo::call),
     ("echo-server", tcp_echo::server),
     ("echo-client", tcp_echo::client),
     ("nats-publisher", nats::publisher),
@@ -47,6 +43,4 @@ pub(crate) const ROLES: &[(&str, Role)] = &[
     ("redis-client", redis::client),
     ("restate-client", restate::client),
     ("umadb-client", umadb::client),
-    ("ractor-cluster-counter", ractor_cluster::counter),
-    ("ractor-cluster-caster", ractor_cluster::caster),
 ];

@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::harness::Harness;
 use crate::machine::{ERL, ERLC, NATS_SERVER};
 use crate::nodes;
-use crate::peers::{erlang, nats, ractor_cluster, tcp_echo};
+use crate::peers::{actors, erlang, nats, tcp_echo};
 use crate::worker::{Arguments, Role, Worker, run_round, runtime};
 
 /// The subprocess roles of the remote messaging benchmarks.
@@ -82,7 +82,7 @@ pub(crate) fn cases() -> Vec<Case> {
                     needs: &[ERL, ERLC],
                     start: erlang::remote_cast,
                 },
-                Contender { name: "ractor_cluster", needs: &[], start: ractor_cluster::start },
+                Contender { name: "ractor_cluster", needs: &[], start: actors::remote },
                 Contender {
                     name: "NATS",
                     needs: &[NATS_SERVER],

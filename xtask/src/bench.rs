@@ -43,8 +43,8 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure>
 
 /// Builds `purlin` and the bench program of the sources in `root`, and returns the latter's path.
 ///
-/// One build of both compiles each crate once. It also gives `purlin` the features of the peers and of
-/// the simulator, so it has its own folder below `target`, apart from the release build.
+/// One build of both compiles each crate once. It also gives `purlin` the features of the simulator,
+/// so it has its own folder below `target`, apart from the release build.
 fn build(checkout: &Checkout, root: &Path, target: &Path) -> Result<PathBuf, Failure> {
     let target = target.join("bench");
     let mut build = checkout.cargo();

@@ -110,7 +110,7 @@ fn select(checkout: &Checkout, files: &[&str]) -> Result<Option<Selection>, Fail
         changed.insert("purlin-testkit");
     }
     if changed.contains("bench") {
-        selection.steps.extend(["baselines", "bench-tests"]);
+        selection.steps.insert("baselines");
     }
     let affected = affected(&packages, &changed);
     let is_whole_sim = selection.steps.contains("sim") || affected.contains("purlin-sim");
@@ -250,7 +250,7 @@ mod tests {
 
     #[test]
     fn a_selection_reuses_the_build_of_the_workspace() {
-        let all = resolved(["--workspace", "--exclude=bench"].map(str::to_owned).into_iter());
+        let all = resolved(std::iter::once("--workspace".to_owned()));
         let others = &resolved(crate::checkout::selecting(&BTreeSet::new())) - &all;
         assert!(
             others.is_empty(),

@@ -118,20 +118,22 @@ impl Checkout {
         command
     }
 
-    /// Creates a `cargo test` command for the whole workspace. Every task uses these flags, because
-    /// another selection of packages or features would compile the dependencies again.
+    /// Creates a `cargo build` or `cargo test` command for `packages` and [`ALWAYS_SELECTED`], or else for
+    /// the whole workspace. Every task uses these flags, because others would compile the crates again.
     ///
-    /// `bench` is left out: its peers would give rustls and tokio other features than users get.
-    pub(crate) fn cargo_test(&self) -> Command {
+    /// Clippy compiles the crates of the workspace. Its lints then cost a third of a separate pass.
+    pub(crate) fn cargo_for_tests(
+        &self,
+        subcommand: &str,
+        packages: Option<&BTreeSet<String>>,
+    ) -> Command {
         let mut command = self.cargo();
-        command.args(["test", "--workspace", "--exclude=bench", "--all-features", "--locked"]);
-        command
-    }
-
-    /// As [`Checkout::cargo_test`], but only for `packages` and [`ALWAYS_SELECTED`].
-    pub(crate) fn cargo_test_of(&self, packages: &BTreeSet<String>) -> Command {
-        let mut command = self.cargo();
-        command.args(["test", "--all-features", "--locked"]).args(selecting(packages));
+        command.env("RUSTC_WORKSPACE_WRAPPER", clippy());
+        command.args([subcommand, "--all-features", "--locked"]);
+        match packages {
+            Some(packages) => command.args(selecting(packages)),
+            None => command.arg("--workspace"),
+        };
         command
     }
 
@@ -144,8 +146,13 @@ impl Checkout {
 
 /// Returns cargo's arguments that select `packages` with the features of the whole workspace.
 pub(crate) fn selecting(packages: &BTreeSet<String>) -> impl Iterator<Item = String> {
-    let all = packages.iter().map(String::as_str).filter(|name| *name != "bench");
+    let all = packages.iter().map(String::as_str);
     all.chain(ALWAYS_SELECTED).map(|name| format!("--package={name}"))
+}
+
+/// Returns the path of Clippy's compiler in the toolchain that runs this program.
+pub(crate) fn clippy() -> PathBuf {
+    PathBuf::from(env::var_os("CARGO").unwrap_or_default()).with_file_name("clippy-driver")
 }
 
 /// Runs `command` with inherited standard streams, and fails unless it exits with 0.

@@ -38,7 +38,7 @@ impl Policy {
         let entries = toml::from_str(&checkout.read(POLICY)?);
         let policy = Self(entries.map_err(|error| Failure(format!("{POLICY}: {error}")))?);
         let packages = checkout.metadata.workspace_packages().into_iter();
-        let targets = packages.filter(|it| it.name != "bench").flat_map(|it| &it.targets);
+        let targets = packages.flat_map(|it| &it.targets);
         let sources = targets.filter(|target| target.test).map(|target| &target.src_path);
         let root = &checkout.metadata.workspace_root;
         policy.covering(sources.map(|path| path.strip_prefix(root).unwrap_or(path).as_str()))

@@ -21,7 +21,7 @@ pub(crate) fn write(checkout: &Checkout) -> Result<(), Failure> {
         fs::write(&path, text)
             .map_err(|error| Failure(format!("cannot write {}: {error}", path.display())))?;
     }
-    let mut tests = checkout.cargo_test();
+    let mut tests = checkout.cargo_for_tests("test", None);
     execute(tests.args(["--test", "processes", "reference::"]).env("PURLIN_WRITE_DOCS", "1"))
 }
 

@@ -1,6 +1,7 @@
-//! The lints: of the workspace, of scripts, and of the Rust baselines of the benchmarks.
+//! The lints of formats, doc comments, scripts and the Rust baselines of the benchmarks. Clippy lints
+//! the workspace in the test build.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use crate::checkout::{Checkout, Failure, capture, run as execute};
@@ -16,39 +17,15 @@ pub(crate) fn fmt(checkout: &Checkout) -> Result<(), Failure> {
     execute(checkout.cargo().args(["fmt", "--all", "--check"]))
 }
 
-/// Lints the workspace, with its tests.
-pub(crate) fn clippy(checkout: &Checkout) -> Result<(), Failure> {
-    execute(checkout.cargo().args([
-        "clippy",
-        "--workspace",
-        "--all-features",
-        "--all-targets",
-        "--locked",
-        "--keep-going",
-        "--",
-        "-D",
-        "warnings",
-    ]))
-}
-
-/// Checks the doc comments, and writes the JSON of each crate to `target/doc`.
+/// Checks the doc comments, and writes the JSON of each crate to `target/doc`. The script
+/// `xtask/rustdoc` explains the command.
 pub(crate) fn rustdoc(checkout: &Checkout) -> Result<(), Failure> {
-    let mut command = checkout.cargo();
-    // `--lib`: the binary and the library are both named purlin, so their pages would collide.
-    command.args(["doc", "--workspace", "--all-features", "--no-deps", "--lib"]);
+    let mut command = checkout.cargo_for_tests("test", None);
     // Module docs link to private modules. In the public docs these links become plain text.
     command.env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links");
     command.env("RUSTDOC", checkout.root.join("xtask/rustdoc"));
-    // Rustdoc needs every crate checked. Cargo reuses the results of the step `clippy` if the
-    // features and the compiler are the same: `--examples` adds the features of dev-dependencies,
-    // and `cargo clippy` sets these two variables. A mismatch costs only time.
-    let cargo = PathBuf::from(std::env::var_os("CARGO").unwrap_or_default());
-    let clippy = cargo.with_file_name("clippy-driver");
-    if clippy.is_file() {
-        command.env("RUSTC_WORKSPACE_WRAPPER", clippy);
-        command.env("CLIPPY_ARGS", "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__");
-    }
-    execute(command.args(["--examples", "--locked", "--keep-going"]))
+    command.env("PURLIN_JSON_FOLDER", checkout.target().join("doc"));
+    execute(command.args(["--doc", "--no-fail-fast"]))
 }
 
 /// Lints JavaScript, TypeScript and Python with the linters in the folder `programs`, and lints and tests

@@ -42,6 +42,25 @@ const PROCESSES: &str = "crates/purlin-cli/tests/processes/main.rs";
 
 pub(crate) const SLOW: &[Slow] = &[
     Slow {
+        name: "features",
+        // The crates of the smallest selections that have features. The others compile as in the test build.
+        files: &[
+            "xtask/src/features.rs",
+            "crates/purlin/src",
+            "crates/purlin-api/src",
+            "crates/purlin-cluster/src",
+            "crates/purlin-core/src",
+            "crates/purlin-data-front/src",
+            "crates/purlin-endpoint/src",
+            "crates/purlin-host/src",
+            "crates/purlin-pubsub/src",
+            "crates/purlin-pubsub-front/src",
+            "crates/purlin-server/src",
+            "crates/purlin-work-engine/src",
+        ],
+        ..MANIFESTS
+    },
+    Slow {
         name: "all-features",
         files: &["xtask/src/features.rs", "xtask/indirect"],
         lines: &["feature = \""],

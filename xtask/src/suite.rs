@@ -4,6 +4,7 @@
 //! run at the same time: downloads overlap with the build, and lints use the processor time that
 //! waiting tests leave.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard};
@@ -86,7 +87,14 @@ const STAGES: &[Stage] = &[
         background: &[],
     },
     Stage {
-        foreground: &[Step { name: "build", does: "binaries and tests", run: build }],
+        foreground: &[
+            Step { name: "build", does: "binaries and tests", run: build },
+            Step {
+                name: "clippy",
+                does: "the lints of that build, warnings are errors",
+                run: clippy,
+            },
+        ],
         background: &[
             Step { name: "packages", does: "the programs that the tests run", run: packages },
             Step { name: "deny", does: "licences, bans, sources, advisories", run: deny },
@@ -108,7 +116,6 @@ const STAGES: &[Stage] = &[
                 does: "two projects of `purlin new`",
                 run: |it, _| crate::projects::check_two(it),
             },
-            Step { name: ON_REQUEST, does: "the tests of the benchmark program", run: bench_tests },
         ],
         // The feature matrix keeps only one processor busy, so it runs beside tests and simulations.
         background: &[
@@ -121,11 +128,6 @@ const STAGES: &[Stage] = &[
                 name: "all-features",
                 does: "each feature of purlin alone",
                 run: |it, _| features::each(it),
-            },
-            Step {
-                name: "clippy",
-                does: "lints, warnings are errors",
-                run: |it, _| lints::clippy(it),
             },
             Step {
                 name: "rustdoc",
@@ -147,14 +149,12 @@ const STAGES: &[Stage] = &[
     },
 ];
 
-/// This step compiles the workspace again with other features, so a full run leaves it out.
-const ON_REQUEST: &str = "bench-tests";
-
 /// The steps that select all features, and so compile librdkafka.
-const COMPILE_KAFKA: &[&str] = &["build", "clippy", "doc-tests", "package", "rustdoc"];
+const COMPILE_KAFKA: &[&str] = &["build", "doc-tests", "package", "rustdoc"];
 
 /// Pairs of a step and an earlier step whose result it uses.
 const PREREQUISITES: &[(&str, &str)] = &[
+    ("clippy", "build"),
     ("tests", "build"),
     ("tests", "packages"),
     ("sim", "build"),
@@ -179,6 +179,8 @@ struct Suite<'a> {
 struct Log {
     /// The test programs that were built and have not run yet.
     programs: Vec<test_binaries::Program>,
+    /// The warnings of the build.
+    warnings: BTreeSet<String>,
     /// The variables to set for the tests.
     environment: Vec<(&'static str, OsString)>,
     /// Whether every program that the tests need is installed.
@@ -210,8 +212,9 @@ impl<'a> Suite<'a> {
         let selects = |chosen: &str| chosen == step || PREREQUISITES.contains(&(chosen, step));
         match &self.selection {
             Some(selection) => selection.steps.iter().copied().any(selects),
-            None if self.options.only.is_empty() => step != ON_REQUEST,
-            None => self.options.only.iter().any(|only| selects(only)),
+            None => {
+                self.options.only.is_empty() || self.options.only.iter().any(|only| selects(only))
+            }
         }
     }
 
@@ -343,12 +346,23 @@ fn packages(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
 }
 
 fn build(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
-    let mut programs = test_binaries::build(checkout, suite.selection.as_ref())?;
+    let test_binaries::Built { mut programs, warnings } =
+        test_binaries::build(checkout, suite.selection.as_ref())?;
     let unchanged = passes::SLOW.iter().filter(|it| suite.unchanged.contains(&it.name));
     let skipped: Vec<_> = unchanged.flat_map(|it| it.tests).copied().collect();
     programs.iter_mut().for_each(|program| program.skip(&skipped));
     suite.log().programs = programs;
+    suite.log().warnings = warnings;
     Ok(())
+}
+
+fn clippy(_: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
+    let warnings = std::mem::take(&mut suite.log().warnings);
+    warnings.iter().for_each(|warning| print!("{warning}"));
+    match warnings.len() {
+        0 => Ok(()),
+        count => Err(Failure(format!("warnings: {count}"))),
+    }
 }
 
 fn scripts(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
@@ -417,10 +431,7 @@ fn dist(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
 }
 
 fn doc_tests(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
-    let mut cargo = suite
-        .selection
-        .as_ref()
-        .map_or_else(|| checkout.cargo_test(), |it| checkout.cargo_test_of(&it.built));
+    let mut cargo = checkout.cargo_for_tests("test", suite.selection.as_ref().map(|it| &it.built));
     test_binaries::run_command("doc tests", cargo.args(["--no-fail-fast", "--doc"]))
 }
 
@@ -429,10 +440,6 @@ fn simulate(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
         Some(scenarios) => sim::once(checkout, scenarios),
         None => sim::budget(checkout),
     }
-}
-
-fn bench_tests(checkout: &Checkout, _: &Suite<'_>) -> Result<(), Failure> {
-    execute(checkout.cargo().args(["test", "--locked", "--package", "bench"]))
 }
 
 #[cfg(test)]
@@ -463,14 +470,16 @@ mod tests {
     #[test]
     fn a_chosen_step_runs_with_its_prerequisites() {
         assert_eq!(steps_of("xtask test --only tests"), ["build", "packages", "tests"]);
-        assert_eq!(steps_of("xtask test --only clippy"), ["clippy"]);
+        assert_eq!(steps_of("xtask test --only clippy"), ["build", "clippy"]);
     }
 
     #[test]
-    fn a_full_run_leaves_out_only_the_tests_of_the_benchmarks() {
-        let mut steps = step_names();
-        steps.retain(|step| !steps_of("xtask test").contains(step));
-        assert_eq!(steps, ["bench-tests"]);
+    fn a_warning_of_the_build_fails_the_step_clippy() {
+        let (options, checkout) = (options("xtask test"), Checkout::find().unwrap());
+        let suite = Suite::new(&options, None);
+        assert!(clippy(&checkout, &suite).is_ok());
+        suite.log().warnings.insert(String::new());
+        assert!(clippy(&checkout, &suite).is_err());
     }
 
     fn left_out(line: &str) -> Vec<&'static str> {
@@ -484,7 +493,7 @@ mod tests {
     fn tests_simulations_lints_and_signatures_run_whatever_has_passed() {
         let mut steps = steps_of("xtask test");
         steps.retain(|step| left_out("xtask test").contains(step));
-        assert_eq!(steps, ["dist", "projects", "all-features", "package", "baselines"]);
+        assert_eq!(steps, ["dist", "projects", "features", "all-features", "package", "baselines"]);
     }
 
     #[test]
@@ -508,14 +517,14 @@ mod tests {
 
     #[test]
     fn keep_going_starts_the_steps_that_do_not_need_the_failed_one() {
-        for (line, starts_clippy) in [("xtask test", false), ("xtask test --keep-going", true)] {
+        for (line, starts_rustdoc) in [("xtask test", false), ("xtask test --keep-going", true)] {
             let options = options(line);
             let suite = Suite::new(&options, None);
             let build = Step { name: "build", does: "", run: |_, _| Err(Failure::new("broken")) };
             suite.run_steps(&Checkout::find().unwrap(), &[build]);
             assert_eq!(
-                (suite.may_start("tests"), suite.may_start("clippy")),
-                (false, starts_clippy)
+                (suite.may_start("tests"), suite.may_start("rustdoc")),
+                (false, starts_rustdoc)
             );
         }
     }

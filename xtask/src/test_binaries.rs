@@ -3,7 +3,7 @@
 //! `cargo test` runs them sequentially. Most of them wait for timers, disks and other processes,
 //! which leaves the machine idle half of the time.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ffi::OsString;
 use std::io::BufReader;
 use std::path::PathBuf;
@@ -12,10 +12,11 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cargo_metadata::{Artifact, Message, Package};
+use cargo_metadata::diagnostic::DiagnosticLevel;
+use cargo_metadata::{Artifact, CompilerMessage, Message, Package};
 
 use crate::changed::Selection;
-use crate::checkout::{Checkout, Failure};
+use crate::checkout::{Checkout, Failure, clippy};
 use crate::flaky::{self, Policy};
 use crate::timeout::{self, Ended};
 
@@ -172,23 +173,40 @@ pub(crate) fn run_command(title: &str, command: &mut Command) -> Result<(), Fail
     Err(Failure(format!("{title}: {}", timeout.as_deref().unwrap_or("see the failures above"))))
 }
 
-/// Builds the binaries and tests of `selection`, or else of the workspace, and returns the test programs.
-pub(crate) fn build(
-    checkout: &Checkout,
-    selection: Option<&Selection>,
-) -> Result<Vec<Program>, Failure> {
-    let mut cargo = selection
-        .map_or_else(|| checkout.cargo_test(), |it| checkout.cargo_test_of(&it.built))
-        .args(["--no-run", "--tests"])
-        .arg("--message-format=json-render-diagnostics")
+/// The results of a build.
+#[derive(Debug)]
+pub(crate) struct Built {
+    pub(crate) programs: Vec<Program>,
+    /// The warnings of the compiler and of Clippy, also for crates that were up to date.
+    pub(crate) warnings: BTreeSet<String>,
+}
+
+/// Builds and lints all targets of `selection`, or else of the workspace.
+pub(crate) fn build(checkout: &Checkout, selection: Option<&Selection>) -> Result<Built, Failure> {
+    if !clippy().is_file() {
+        return Err(Failure::new(
+            "the tests are built by Clippy: run `rustup component add clippy`",
+        ));
+    }
+    let mut cargo = checkout
+        .cargo_for_tests("build", selection.map(|it| &it.built))
+        .args(["--lib", "--bins", "--tests", "--examples", "--message-format=json"])
         .stdout(Stdio::piped())
         .spawn()
         .map_err(|error| Failure(format!("cannot start cargo: {error}")))?;
     let messages = cargo.stdout.take().expect("stdout was piped");
-    let mut programs = Vec::new();
+    let (mut programs, mut warnings) = (Vec::new(), BTreeSet::new());
     for message in Message::parse_stream(BufReader::new(messages)) {
-        if let Message::CompilerArtifact(artifact) = message.map_err(Failure::new)? {
-            programs.extend(Program::of(checkout, artifact));
+        match message.map_err(Failure::new)? {
+            Message::CompilerArtifact(artifact) => programs.extend(Program::of(checkout, artifact)),
+            Message::CompilerMessage(CompilerMessage { message, .. }) => {
+                let text = message.rendered.unwrap_or(message.message);
+                match message.level {
+                    DiagnosticLevel::Warning => drop(warnings.insert(text)),
+                    _ => eprint!("{text}"),
+                }
+            }
+            _ => {}
         }
     }
     let status = cargo.wait().map_err(Failure::new)?;
@@ -201,7 +219,7 @@ pub(crate) fn build(
     if let Some(selection) = selection {
         programs.iter_mut().for_each(|program| program.restrict(selection));
     }
-    Ok(programs)
+    Ok(Built { programs, warnings })
 }
 
 /// Prints a program's output as one block. Returns whether the program succeeded.

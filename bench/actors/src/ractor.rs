@@ -6,9 +6,9 @@
 //! an empty slot for a serialized form and are not serialized.
 
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
+use tokio::runtime::Runtime;
 
-use crate::failure::Failure;
-use crate::worker::{Arguments, Worker, runtime};
+use crate::{Failure, serve};
 
 struct Adder;
 
@@ -51,22 +51,16 @@ async fn ask(adder: &ActorRef<Message>, amount: u64) -> u64 {
 }
 
 /// Makes sequential calls from one task.
-pub(crate) fn call(worker: &mut Worker, _: &Arguments) -> Result<(), Failure> {
-    let runtime = runtime()?;
-    let (adder, _task) = runtime
-        .block_on(Actor::spawn(None, Adder, ()))
-        .map_err(Failure::role("spawning a ractor actor"))?;
-    worker.ready("");
-    while let Some(calls) = worker.next_round() {
+pub(crate) fn call(runtime: &Runtime) -> Result<(), Failure> {
+    let (adder, _task) = runtime.block_on(Actor::spawn(None, Adder, ()))?;
+    serve(runtime, |calls| {
         let adder = adder.clone();
-        let round = runtime.spawn(async move {
+        async move {
             let before = ask(&adder, 0).await;
             for _ in 0..calls {
                 ask(&adder, 1).await;
             }
-            ask(&adder, 0).await - before
-        });
-        worker.done(runtime.block_on(round).map_err(Failure::role("calling"))?);
-    }
-    Ok(())
+            Ok(ask(&adder, 0).await - before)
+        }
+    })
 }

@@ -10,23 +10,13 @@ use std::time::Duration;
 
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use ractor_cluster::{NodeServer, NodeServerMessage, RactorClusterMessage, client_connect};
+use tokio::runtime::Runtime;
 
-use crate::deployment::Deployment;
-use crate::failure::Failure;
-use crate::harness::{Harness, free_port};
-use crate::worker::{Arguments, Worker, runtime};
+use crate::{Failure, serve};
 
 const COOKIE: &str = "purlin-bench";
 const GROUP: &str = "counters";
 const PAYLOAD: [u8; 16] = [7; 16];
-
-/// A counter in one process and a sender in another.
-pub(crate) fn start(harness: &Harness) -> Result<Deployment, Failure> {
-    let port = free_port()?.to_string();
-    let counter = harness.role("ractor-cluster-counter", &[&port])?;
-    let caster = harness.role("ractor-cluster-caster", &[&port])?;
-    Ok(Deployment::with_driver(caster).passive(counter))
-}
 
 #[derive(RactorClusterMessage)]
 enum Message {
@@ -77,52 +67,33 @@ async fn node_server(port: u16, name: &str) -> Result<ActorRef<NodeServerMessage
         None,
     )
     .with_listen_addr(IpAddr::V4(Ipv4Addr::LOCALHOST));
-    let (server, _task) = Actor::spawn(None, server, ())
-        .await
-        .map_err(Failure::role("starting a ractor_cluster node"))?;
-    Ok(server)
+    Ok(Actor::spawn(None, server, ()).await?.0)
 }
 
 /// The receiving node.
-pub(crate) fn counter(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
-    let runtime = runtime()?;
-    let port = port(arguments)?;
-    let (_server, _counter) = runtime.block_on(async {
-        let server = node_server(port, "counter").await?;
-        let (counter, _task) = Actor::spawn(None, Counter, ())
-            .await
-            .map_err(Failure::role("spawning a ractor actor"))?;
-        Ok::<_, Failure>((server, counter))
-    })?;
-    worker.ready("");
-    while worker.next_round().is_some() {}
+pub(crate) fn counter(runtime: &Runtime, port: u16) -> Result<(), Failure> {
+    let _server = runtime.block_on(node_server(port, "counter"))?;
+    let _counter = runtime.block_on(Actor::spawn(None, Counter, ()))?;
+    println!("ready ");
+    std::io::stdin().lines().for_each(drop);
     Ok(())
 }
 
 /// The sending node.
-pub(crate) fn caster(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
-    let runtime = runtime()?;
-    let port = port(arguments)?;
-    let (_server, counter) = runtime.block_on(async {
-        let server = node_server(0, "caster").await?;
-        client_connect(&server, ("127.0.0.1", port))
-            .await
-            .map_err(Failure::role("connecting ractor_cluster"))?;
-        Ok::<_, Failure>((server, find_counter().await?))
-    })?;
-    worker.ready("");
-    while let Some(casts) = worker.next_round() {
+pub(crate) fn caster(runtime: &Runtime, port: u16) -> Result<(), Failure> {
+    let server = runtime.block_on(node_server(0, "caster"))?;
+    runtime.block_on(client_connect(&server, ("127.0.0.1", port)))?;
+    let counter = runtime.block_on(find_counter())?;
+    serve(runtime, |casts| {
         let counter = counter.clone();
-        let round = runtime.spawn(async move {
+        async move {
             let before = total(&counter).await?;
             for _ in 0..casts {
-                counter.cast(Message::Count(PAYLOAD.to_vec())).map_err(Failure::role("casting"))?;
+                counter.cast(Message::Count(PAYLOAD.to_vec()))?;
             }
-            Ok::<_, Failure>(total(&counter).await? - before)
-        });
-        worker.done(runtime.block_on(round).map_err(Failure::role("casting"))??);
-    }
-    Ok(())
+            Ok(total(&counter).await? - before)
+        }
+    })
 }
 
 /// Waits for the remote counter to appear in its process group, which happens some time after
@@ -134,17 +105,9 @@ async fn find_counter() -> Result<ActorRef<Message>, Failure> {
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    Err(Failure::Role("the remote actor did not appear in its group within 10 s".to_owned()))
+    Err("the remote actor did not appear in its group within 10 s".into())
 }
 
 async fn total(counter: &ActorRef<Message>) -> Result<u64, Failure> {
-    counter
-        .call(Message::Total, None)
-        .await
-        .map_err(Failure::role("asking for the total"))?
-        .success_or(Failure::Role("the counter did not answer".to_owned()))
-}
-
-fn port(arguments: &Arguments) -> Result<u16, Failure> {
-    arguments.text(0)?.parse().map_err(Failure::role("reading a port"))
+    counter.call(Message::Total, None).await?.success_or("the counter did not answer".into())
 }

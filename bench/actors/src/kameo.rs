@@ -6,9 +6,9 @@
 use kameo::Actor;
 use kameo::actor::{ActorRef, Spawn as _};
 use kameo::message::{Context, Message};
+use tokio::runtime::Runtime;
 
-use crate::failure::Failure;
-use crate::worker::{Arguments, Worker, runtime};
+use crate::{Failure, serve};
 
 struct Adder(u64);
 
@@ -38,20 +38,16 @@ async fn ask(adder: &ActorRef<Adder>, amount: u64) -> u64 {
 }
 
 /// Makes sequential calls from one task.
-pub(crate) fn call(worker: &mut Worker, _: &Arguments) -> Result<(), Failure> {
-    let runtime = runtime()?;
+pub(crate) fn call(runtime: &Runtime) -> Result<(), Failure> {
     let adder = runtime.block_on(async { Adder::spawn(Adder(0)) });
-    worker.ready("");
-    while let Some(calls) = worker.next_round() {
+    serve(runtime, |calls| {
         let adder = adder.clone();
-        let round = runtime.spawn(async move {
+        async move {
             let before = ask(&adder, 0).await;
             for _ in 0..calls {
                 ask(&adder, 1).await;
             }
-            ask(&adder, 0).await - before
-        });
-        worker.done(runtime.block_on(round).map_err(Failure::role("calling"))?);
-    }
-    Ok(())
+            Ok(ask(&adder, 0).await - before)
+        }
+    })
 }
