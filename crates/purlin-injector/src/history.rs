@@ -17,6 +17,7 @@ use purlin_check::{
 };
 use purlin_core::text;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 /// The kind of a client operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,6 +102,33 @@ impl Record {
             token: None,
             held_until_ns: None,
             error: None,
+        }
+    }
+
+    /// Reads a line. It may have fields of its own, unless one of them could be a misspelt operand.
+    fn parse(line: &str) -> serde_json::Result<Self> {
+        let record: Self = serde_json::from_str(line)?;
+        let given: Map<String, Value> = serde_json::from_str(line)?;
+        let read = serde_json::to_value(&record)?;
+        let unknown = given.iter().find(|(name, it)| !it.is_null() && read.get(name).is_none());
+        let lacking = record.operands().iter().find(|name| !given.contains_key(**name));
+        match unknown.zip(lacking) {
+            Some(((unknown, _), lacking)) => Err(serde::de::Error::custom(format!(
+                "it has the unknown field {unknown:?} and lacks {lacking:?}; correct the name, or add {lacking:?}: null"
+            ))),
+            None => Ok(record),
+        }
+    }
+
+    /// The optional fields on which the verdict about this record depends.
+    fn operands(&self) -> &'static [&'static str] {
+        match (self.op, self.outcome) {
+            (Op::Read, Outcome::Done) | (Op::Write, Outcome::Done | Outcome::Unknown) => &["value"],
+            (Op::Cas, Outcome::Done) => &["value", "expected", "succeeded"],
+            (Op::Cas, Outcome::Unknown) => &["value", "expected"],
+            (Op::Lock, Outcome::Done) => &["token", "held_until_ns"],
+            (Op::FencedWrite, Outcome::Done) => &["succeeded", "lock", "token", "revision"],
+            _ => &[],
         }
     }
 }
@@ -223,7 +251,7 @@ pub fn check(path: &Path) -> Result<(Counts, Verdict, Option<String>), String> {
         if line.is_empty() {
             continue;
         }
-        let record: Record = serde_json::from_str(&line).map_err(|error| refused(&error))?;
+        let record = Record::parse(&line).map_err(|error| refused(&error))?;
         count(&mut counts, record.outcome);
         note(record, &mut history);
     }
@@ -345,6 +373,20 @@ mod tests {
             let Err(text) = check(&path) else { panic!("{empty:?} holds") };
             assert!(text.contains("is empty"), "{text}");
         }
+    }
+
+    #[test]
+    fn an_unknown_field_is_refused_only_where_it_could_be_a_misspelt_operand() {
+        let parse = |rest: &str| {
+            let common =
+                r#""client":1,"key":"k","outcome":"done","start_ns":0,"end_ns":1,"node":"n1""#;
+            Record::parse(&format!("{{{common},{rest}}}")).map_err(|error| error.to_string())
+        };
+        let misspelt = parse(r#""op":"read","vlaue":"a""#).unwrap_err();
+        assert!(misspelt.contains(r#""vlaue" and lacks "value""#), "{misspelt}");
+        assert!(parse(r#""op":"cas","value":"a","succeeded":true,"expect":"b""#).is_err());
+        assert!(parse(r#""op":"read","value":null,"comment":"a""#).is_ok());
+        assert!(parse(r#""op":"read""#).is_ok());
     }
 
     #[test]

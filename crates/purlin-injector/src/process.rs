@@ -47,7 +47,7 @@ impl NodeProcess {
         Ok(())
     }
 
-    /// Returns the status of a process that has exited by itself, once.
+    /// Returns the status of a process that has exited by itself. Later calls return `None`.
     pub fn take_exit(&mut self) -> Option<ExitStatus> {
         let status = self.child.as_mut()?.try_wait().ok()??;
         self.child = None;
