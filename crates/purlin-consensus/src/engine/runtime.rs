@@ -358,3 +358,29 @@ impl<T: Send + 'static> async_runtime::Mutex<T> for Mutex<T> {
         self.0.lock().await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns what a batch that may grow for `limit` receives from a proposer that is ready after `delay`.
+    async fn batched(delay: Option<Duration>, limit: Duration) -> Option<u8> {
+        let (sender, mut receiver) = Channel::channel(1);
+        tokio::spawn(async move {
+            if let Some(delay) = delay {
+                tokio::time::sleep(delay).await;
+            }
+            sender.send(7).await
+        });
+        let deadline = Instant(tokio::time::Instant::now() + limit);
+        Runtime::mpsc_recv_deadline(&mut receiver, deadline).await.ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_batch_takes_the_ready_proposers_and_waits_for_no_others() {
+        let limit = Duration::from_secs(1);
+        assert_eq!(batched(None, limit).await, Some(7));
+        assert_eq!(batched(Some(limit / 2), limit).await, None);
+        assert_eq!(batched(None, Duration::ZERO).await, None);
+    }
+}
