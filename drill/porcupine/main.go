@@ -92,7 +92,7 @@ func parse(text []byte) (record, error) {
 	case line.Outcome != "done" && line.Outcome != "not_done" && line.Outcome != "unknown":
 		return line, fmt.Errorf("unknown outcome %q", line.Outcome)
 	case line.Key == "" || line.Start < 0 || line.End < 0:
-		return line, errors.New("it needs key, start_ns and end_ns")
+		return line, errors.New("it needs a key that is not empty, and start_ns and end_ns that are not negative")
 	case line.End < line.Start:
 		return line, errors.New("it ends before it starts")
 	case (line.Op == "write" || line.Op == "cas") && line.Value == nil:

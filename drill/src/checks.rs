@@ -55,7 +55,7 @@ pub enum Violation {
     FalseReadiness,
     /// The audit of the pipeline disagrees with the accounts
     FalseAudit,
-    /// A command or the shop does not work, long after the last fault
+    /// A command or the shop does not work long after the last fault, or a node is refused without cause
     Outage,
     /// A node has panicked, or a state machine has violated its own invariants
     Panic,
@@ -130,6 +130,9 @@ pub(crate) fn of_record(record: &Record, effects: &[Effect]) -> Vec<Finding> {
     found.add(Violation::WrongValue, "tickets, each with the next one", repeated);
     let wrong = record.lookups.iter().filter(|(order, item)| *item != item_of(*order));
     found.add(Violation::WrongValue, "cached items", wrong);
+    // The operator never runs a name twice.
+    let exits = effects.iter().filter(|it| matches!(it, Effect::Superseded { .. })).take(1);
+    found.add(Violation::Outage, "the first node that was refused without cause", exits);
     found.0
 }
 

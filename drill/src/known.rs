@@ -33,6 +33,7 @@ const RESTORE: &[Action] = &[Action::Restore];
 const BUSY_BACKUP: (&str, u64) = ("2500:backup:178 153:restore:320", 2);
 const EARLY_BACKUP: (&str, u64) =
     ("495:backup:726 99:restore:844 135:backup:354 2523:slow-disk:474 109:clock-jump:286", 21);
+const DISKS_WITH_LATE_CLOCK: (&str, u64) = ("0:clock-jump:4 0:replace-all-disks:4", 1);
 const STALE_SURVIVOR: (&str, u64) = ("167:partition:457 1013:lose-majority:373", 1);
 
 /// The change that fixes a fault deletes its entry.
@@ -87,13 +88,19 @@ pub const KNOWN: &[Known] = &[
             (Violation::Outage, "no leader"),
             (Violation::Outage, "is behind on this node"),
         ],
-        replay: ("0:replace-all-disks:744", 1),
+        replay: DISKS_WITH_LATE_CLOCK,
     },
     Known {
         fault: "A voter that is not in `raft.voters` never votes again after its disk is replaced",
         actions: DISKS,
         signs: &[(Violation::Outage, "without n"), (Violation::FalseReadiness, "group main")],
         replay: ("0:replace-machine:663 3000:replace-all-disks:996", 1),
+    },
+    Known {
+        fault: "A node with an empty disk takes its incarnation from its clock",
+        actions: &[Action::ClockJump],
+        signs: &[(Violation::Outage, "Superseded")],
+        replay: DISKS_WITH_LATE_CLOCK,
     },
     Known {
         fault: "A recovery can grant fencing tokens again",

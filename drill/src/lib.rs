@@ -81,7 +81,7 @@ impl Runner {
     }
 
     /// Runs `schedule`, whose actions have no [`Self::obstacle`]. In the simulator, the same arguments give
-    /// the same run.
+    /// the same log and findings.
     ///
     /// # Errors
     /// The folder or the machines cannot be set up, or the run was interrupted.

@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ffi::OsStr,
     io::{self, Write as _},
     num::NonZeroUsize,
     path::{Path, PathBuf},
@@ -16,7 +17,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use clap::{Parser, ValueEnum as _};
+use clap::{
+    Parser, ValueEnum as _,
+    builder::{EnumValueParser, PossibleValue, TypedValueParser},
+};
 use drill::{
     Action, Coverage, Finding, KNOWN, Lacks, Programs, RunReport, Runner, Schedule, Violation,
 };
@@ -64,6 +68,7 @@ struct Options {
     minutes: Option<u32>,
     /// Draw only these actions
     #[arg(long, value_name = "ACTION,...", value_delimiter = ',', ignore_case = true)]
+    #[arg(value_parser = Trimmed)]
     actions: Vec<Action>,
     /// Run these steps instead of drawn ones, such as '0:backup:1 500:restore:7'. Each has the milliseconds
     /// since the step before it, its action, and a seed for its own choices, such as the node
@@ -96,6 +101,27 @@ struct Options {
     /// Print each action and command as it happens
     #[arg(long)]
     verbose: bool,
+}
+
+/// Reads an action that may have spaces around it, as in `--actions 'backup, restore'`.
+#[derive(Debug, Clone)]
+struct Trimmed;
+
+impl TypedValueParser for Trimmed {
+    type Value = Action;
+
+    fn parse_ref(
+        &self,
+        command: &clap::Command,
+        option: Option<&clap::Arg>,
+        text: &OsStr,
+    ) -> Result<Action, clap::Error> {
+        EnumValueParser::new().parse_ref(command, option, text.to_string_lossy().trim().as_ref())
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        Some(Box::new(Action::value_variants().iter().filter_map(Action::to_possible_value)))
+    }
 }
 
 impl Options {

@@ -106,7 +106,7 @@ impl fmt::Display for Action {
     }
 }
 
-/// One action of a schedule. Its text is `PAUSE_MS:ACTION:CHOICES`.
+/// One action of a schedule. Its text is `PAUSE_MS:ACTION:SEED`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Step {
     /// The time from the beginning of the previous step. The step also waits for its lane.
@@ -203,7 +203,7 @@ impl FromStr for Schedule {
         };
         let invalid = |word| {
             format!(
-                "{word:?} is not PAUSE_MS:ACTION:CHOICES, such as 500:backup:7, with a pause below 2^32; --help lists the actions"
+                "{word:?} is not PAUSE_MS:ACTION:SEED, such as 500:backup:7, with a pause below 2^32; --help lists the actions"
             )
         };
         let words = text.split(|it: char| it.is_whitespace() || it == ',' || it == ';');

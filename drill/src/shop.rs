@@ -30,7 +30,7 @@ use self::{
     events::{Gifted, Placed},
     fulfil::{Fulfil, FulfilRuns},
     lists::Lists,
-    outside::Outside,
+    outside::{Effect, Outside},
 };
 
 /// The name of the event scope, and of the sharded store.
@@ -83,7 +83,7 @@ pub(crate) async fn serve(
     if release != Release::None {
         let lists = Lists::open(&node)?;
         opened.lists.get_or_init(|| lists);
-        let (own, shared) = (node.clone(), Arc::clone(&opened));
+        let (own, shared, outside) = (node.clone(), Arc::clone(&opened), outside.clone());
         tokio::spawn(async move {
             let shop = until_done(|| Box::pin(Shop::open(&own, release, &outside))).await;
             shared.shop.get_or_init(|| shop);
@@ -100,7 +100,9 @@ pub(crate) async fn serve(
         biased;
         served = server.into_future() => served?,
         // As `purlin node` does. The service manager starts it again.
-        () = node.cluster().superseded() => {}
+        () = node.cluster().superseded() => {
+            outside.send(&Effect::Superseded { node: node.id().to_string() })?;
+        }
     }
     node.shutdown().await;
     Ok(())

@@ -57,7 +57,7 @@ type Forgery = fn(&mut Run);
 
 #[test]
 fn each_forged_run_has_its_violation() {
-    let cases: [(Violation, Forgery); 17] = [
+    let cases: [(Violation, Forgery); 18] = [
         (Violation::LostWrite, |it| _ = it.record.orders.insert(9, Outcome::Done(AT))),
         (Violation::LostWrite, |it| it.record.forgotten.clear()),
         (Violation::RefusedButDone, |it| _ = it.record.orders.insert(1, Outcome::NotDone)),
@@ -79,6 +79,7 @@ fn each_forged_run_has_its_violation() {
         (Violation::TornStream, |it| it.events.push(event("visit", 6, false))),
         (Violation::FallingToken, |it| it.effects.extend(lock("b", 5))),
         (Violation::Unforgotten, |it| it.events[1].is_forgotten = false),
+        (Violation::Outage, |it| it.effects.push(Effect::Superseded { node: "n1".to_owned() })),
     ];
     for (violation, forge) in cases {
         assert_eq!(violations(forge), [violation]);

@@ -1,4 +1,5 @@
-//! The systems outside the cluster: the warehouse and the accounts. They keep their data in a restore.
+//! The systems outside the cluster: the warehouse, the accounts and the service manager. They keep their
+//! data in a restore.
 //!
 //! All nodes append to one file, which gives their effects one order.
 
@@ -35,6 +36,10 @@ pub(crate) enum Effect {
     Booked {
         key: String,
         order: u64,
+    },
+    /// The service manager has seen a node exit, because the others know a later start of it.
+    Superseded {
+        node: String,
     },
 }
 
