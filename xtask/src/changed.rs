@@ -16,7 +16,7 @@ use crate::{docs, guarantees};
 const NODE: &str = "purlin";
 /// These take seconds.
 const STEPS_ALWAYS: &[&str] = &["fmt", "layers", "unused", "repeats", "docs-check", "scripts"];
-const STEPS_FOR_CODE: &[&str] = &["tests", "doc-tests", "clippy", "signatures"];
+const STEPS_FOR_CODE: &[&str] = &["drill", "tests", "doc-tests", "clippy", "signatures"];
 const STEPS_FOR_MANIFESTS: &[&str] = &["deny", "package", "features", "all-features"];
 
 /// What reads the files outside the crates. A change of any other such file selects everything.
@@ -31,9 +31,17 @@ struct Readers {
 const READERS: &[Readers] = &[
     Readers {
         files: &["docs/", "README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md"],
-        steps: &["tests", "doc-tests"],
+        steps: &["drill", "tests", "doc-tests"],
         crates: &["purlin-advise"],
-        tests: &["documents::", "tour::", "reference::", "clients::", "advise::", "policy::tests"],
+        tests: &[
+            "in_the_manual",
+            "documents::",
+            "tour::",
+            "reference::",
+            "clients::",
+            "advise::",
+            "policy::tests",
+        ],
     },
     Readers { files: &["clients/"], steps: &["tests"], crates: &[], tests: &["client"] },
     Readers {

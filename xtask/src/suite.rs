@@ -103,7 +103,8 @@ const STAGES: &[Stage] = &[
     },
     Stage {
         foreground: &[
-            Step { name: "tests", does: "all tests and examples", run: tests },
+            Step { name: "drill", does: "the drill's tests", run: drill },
+            Step { name: "tests", does: "all other tests and examples", run: tests },
             Step {
                 name: "sim",
                 does: "previously failing seeds, fixed seeds and one new seed per scenario",
@@ -155,6 +156,8 @@ const COMPILE_KAFKA: &[&str] = &["build", "doc-tests", "package", "rustdoc"];
 /// Pairs of a step and an earlier step whose result it uses.
 const PREREQUISITES: &[(&str, &str)] = &[
     ("clippy", "build"),
+    ("drill", "build"),
+    ("drill", "packages"),
     ("tests", "build"),
     ("tests", "packages"),
     ("sim", "build"),
@@ -406,8 +409,10 @@ fn deny(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
     }
 }
 
-fn tests(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
-    let programs = std::mem::take(&mut suite.log().programs);
+/// Runs the test programs of the drill, or else all others.
+fn run_programs(checkout: &Checkout, suite: &Suite<'_>, of_drill: bool) -> Result<(), Failure> {
+    let is_chosen = |it: &mut test_binaries::Program| (it.package == "drill") == of_drill;
+    let programs = suite.log().programs.extract_if(.., is_chosen).collect();
     let mut environment = suite.log().environment.clone();
     // A commit must get the same verdict every time. Plain `cargo test` draws new cases.
     environment.push(("PROPTEST_RNG_SEED", "1".into()));
@@ -416,8 +421,20 @@ fn tests(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
     let policy = (!suite.options.strict).then_some(&policy);
     let flaky = test_binaries::run(programs, &environment, &mut times, policy);
     let mut log = suite.log();
-    log.test_times = times;
-    log.flaky = flaky?;
+    log.test_times.extend(times);
+    log.flaky.extend(flaky?);
+    Ok(())
+}
+
+/// The drill keeps all processors busy. As a step of its own it slows no test that has a timeout, and the
+/// summary shows its time, for which the budget is three minutes.
+fn drill(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
+    run_programs(checkout, suite, true)
+}
+
+fn tests(checkout: &Checkout, suite: &Suite<'_>) -> Result<(), Failure> {
+    run_programs(checkout, suite, false)?;
+    let mut log = suite.log();
     // A test skips if its server is missing, so only a run with all servers is a pass.
     if suite.selection.is_none() && log.has_all_servers {
         let groups = passes::SLOW.iter().map(|it| it.name);

@@ -26,7 +26,7 @@ pub(crate) struct Program {
     title: String,
     path: PathBuf,
     folder: PathBuf,
-    package: String,
+    pub(crate) package: String,
     version: String,
     /// Parts of the names of the tests to run. If empty, all tests run.
     filter: Vec<String>,
@@ -203,7 +203,7 @@ pub(crate) fn build(checkout: &Checkout, selection: Option<&Selection>) -> Resul
                 let text = message.rendered.unwrap_or(message.message);
                 match message.level {
                     DiagnosticLevel::Warning => drop(warnings.insert(text)),
-                    _ => eprint!("{text}"),
+                    _ => print!("{text}"),
                 }
             }
             _ => {}
