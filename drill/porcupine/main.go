@@ -69,16 +69,33 @@ var writes = map[string]bool{
 // All fields that a record may have.
 const fields = " client op key value outcome start_ns end_ns node expected succeeded revision lock token held_until_ns error "
 
+// fieldsOf returns the fields of a record, which must be known and occur once.
+func fieldsOf(text []byte) (map[string]interface{}, error) {
+	present := map[string]interface{}{}
+	if err := json.Unmarshal(text, &present); err != nil {
+		return nil, err
+	}
+	decoder, seen := json.NewDecoder(bytes.NewReader(text)), map[string]bool{}
+	for _, err := decoder.Token(); err == nil && decoder.More(); err = decoder.Decode(new(interface{})) {
+		token, _ := decoder.Token()
+		name, _ := token.(string)
+		if seen[name] || strings.Contains(name, " ") || !strings.Contains(fields, " "+name+" ") {
+			return nil, fmt.Errorf("unknown or repeated field %q", name)
+		}
+		seen[name] = true
+		// The decoder replaces all invalid text by this character, so different values would look equal.
+		if value, _ := present[name].(string); name != "error" && strings.ContainsRune(value, '\ufffd') {
+			return nil, fmt.Errorf("the field %q has invalid Unicode, or U+FFFD", name)
+		}
+	}
+	return present, nil
+}
+
 // parse refuses what it does not know, because a skipped line or field could hide a violation.
 func parse(text []byte) (record, error) {
-	var present map[string]interface{}
-	if err := json.Unmarshal(text, &present); err != nil {
+	present, err := fieldsOf(text)
+	if err != nil {
 		return record{}, err
-	}
-	for name := range present {
-		if !strings.Contains(fields, " "+name+" ") {
-			return record{}, fmt.Errorf("unknown field %q", name)
-		}
 	}
 	line := record{Start: -1, End: -1}
 	if err := json.Unmarshal(text, &line); err != nil {
@@ -111,7 +128,7 @@ func read(path string) (map[string][]porcupine.Operation, error) {
 	if err != nil {
 		return nil, err
 	}
-	keys := map[string][]porcupine.Operation{}
+	keys, isAnyDone := map[string][]porcupine.Operation{}, false
 	for index, text := range bytes.Split(bytes.TrimPrefix(file, []byte("\ufeff")), []byte("\n")) {
 		if len(bytes.TrimSpace(text)) == 0 {
 			continue
@@ -126,7 +143,11 @@ func read(path string) (map[string][]porcupine.Operation, error) {
 		} else if line.Outcome != "done" || !writes[line.Op] && line.Op != "read" {
 			continue
 		}
+		isAnyDone = isAnyDone || line.Outcome == "done"
 		keys[line.Key] = append(keys[line.Key], porcupine.Operation{Input: line, Call: line.Start, Return: line.End})
+	}
+	if !isAnyDone {
+		return nil, errors.New("no operation on a key is done, so the history proves nothing")
 	}
 	return keys, nil
 }
@@ -144,23 +165,24 @@ func main() {
 	if err != nil {
 		fail(err)
 	}
-	if len(keys) == 0 {
-		fail("the history has no operation on a key that may have happened")
-	}
 	names := make([]string, 0, len(keys))
 	for name := range keys {
 		names = append(names, name)
 	}
 	sort.Strings(names)
 	model := porcupine.Model{Init: func() interface{} { return register{} }, Step: step}
+	var undecided []string
 	for _, name := range names {
 		switch porcupine.CheckOperationsTimeout(model, keys[name], within) {
 		case porcupine.Illegal:
 			fmt.Printf("the key %q is not linearizable\n", name)
 			os.Exit(1)
 		case porcupine.Unknown:
-			fail(fmt.Sprintf("no verdict on the key %q within %v", name, within))
+			undecided = append(undecided, name)
 		}
+	}
+	if undecided != nil {
+		fail(fmt.Sprintf("no verdict on the keys %q within %v each", undecided, within))
 	}
 	fmt.Println("linearizable")
 }

@@ -16,6 +16,9 @@ func TestARecordThatCouldHideAViolationIsRefused(t *testing.T) {
 		`{"op":"read","key":"k","outcome":"done","start_ns":1,"end_ns":2}`,
 		`{"op":"write","key":"k","outcome":"done","start_ns":1,"end_ns":2}`,
 		`{"op":"cas","key":"k","value":"a","outcome":"done","start_ns":1,"end_ns":2}`,
+		`{"op":"read","key":"k","value":"a","value":"b","outcome":"done","start_ns":1,"end_ns":2}`,
+		`{"op":"read","key":"k","value":"a","op key":1,"outcome":"done","start_ns":1,"end_ns":2}`,
+		`{"op":"read","key":"k","value":"\ud800","outcome":"done","start_ns":1,"end_ns":2}`,
 	} {
 		if _, err := parse([]byte(text)); err == nil {
 			t.Errorf("accepted: %s", text)

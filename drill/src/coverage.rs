@@ -87,7 +87,9 @@ impl fmt::Display for Coverage {
                 write!(f, " {count:>0$}", workload.len())?;
             }
         }
-        let missing = Action::value_variants().iter().filter(|it| !self.0.contains_key(it));
+        let is_idle = |counts: &Counts| counts.iter().all(|count| *count == 0);
+        let missing =
+            Action::value_variants().iter().filter(|it| self.0.get(it).is_none_or(is_idle));
         match Vec::from_iter(missing.map(Action::to_string)).join(" ") {
             names if names.is_empty() => Ok(()),
             names => write!(f, "\nnot covered: {names}"),

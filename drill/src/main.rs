@@ -1,5 +1,4 @@
 //! The program behind `cargo xtask drill`.
-#![expect(clippy::print_stderr, reason = "the program reports its errors")]
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,7 +6,6 @@ use std::{
     io::{self, Write as _},
     num::NonZeroUsize,
     path::{Path, PathBuf},
-    pin::pin,
     process::{Command, ExitCode},
     sync::{
         Arc,
@@ -24,7 +22,7 @@ use clap::{
 use drill::{
     Action, Coverage, Finding, KNOWN, Lacks, Programs, RunReport, Runner, Schedule, Violation,
 };
-use futures_util::future::select;
+use futures_util::future::select_all;
 use parking_lot::Mutex;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
@@ -35,6 +33,11 @@ const CLEANS_UP_WITHIN: Duration = Duration::from_secs(10);
 /// Prints a line. A reader that has left, as `head` does, must not stop a run before it has cleaned up.
 macro_rules! say {
     ($($text:tt)*) => { drop(writeln!(io::stdout(), $($text)*)) };
+}
+
+/// As [`say`], but to standard error. The terminal may have closed.
+macro_rules! warn {
+    ($($text:tt)*) => { drop(writeln!(io::stderr(), "drill: {}", format_args!($($text)*))) };
 }
 
 /// Runs a shop on Purlin while an operator restarts, replaces, backs up, restores and deploys, and checks
@@ -49,7 +52,7 @@ Examples:
   cargo xtask drill --simulate --seed 7 --verbose  replay one, with each command
   cargo xtask drill --earlier c15a5afb             also upgrade from that commit, and go back to it
 
-A finding that docs/known-faults.md explains is only counted. Any other prints a replay command.
+A finding that docs/known-faults.md explains is only counted. Any other finding prints a replay command.
 The exit code is 1 after such a finding, and 2 if the drill could not run or was interrupted.
 RUST_LOG selects the log lines of the nodes.
 For many seeds, add --release. Its build is slow.")]
@@ -71,7 +74,8 @@ struct Options {
     #[arg(value_parser = Trimmed)]
     actions: Vec<Action>,
     /// Run these steps instead of drawn ones, such as '0:backup:1 500:restore:7'. Each has the milliseconds
-    /// since the step before it, its action, and a seed for its own choices, such as the node
+    /// since the step before it began, its action, and a seed for its own choices, such as the node. A fault
+    /// also waits for the end of the last fault. `none` runs only the load
     #[arg(long, value_name = "STEPS", conflicts_with = "actions")]
     schedule: Option<Schedule>,
     /// Also draw `upgrade` and `downgrade`, between this checkout and a commit, branch or tag. The first
@@ -158,7 +162,7 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            eprintln!("drill: {error}");
+            warn!("{error}");
             ExitCode::from(2)
         }
     }
@@ -221,29 +225,38 @@ fn check_shop(program: &Path) -> io::Result<()> {
     Err(io::Error::other(format!("cannot use {}: {why}", program.display())))
 }
 
-/// Returns a flag that SIGINT or SIGTERM sets. Another signal after [`CLEANS_UP_WITHIN`] ends the process.
+/// Returns a flag that SIGINT, SIGTERM or SIGHUP sets. Another signal after [`CLEANS_UP_WITHIN`] ends
+/// the process.
 fn watch_signals() -> io::Result<Arc<AtomicBool>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let mut kinds = vec![SignalKind::interrupt(), SignalKind::terminate()];
+    kinds.extend((!ignores_hangup()).then(SignalKind::hangup));
     let listen = |kind| runtime.block_on(async { signal(kind) });
-    let (mut interrupt, mut terminate) =
-        (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let mut signals = kinds.into_iter().map(listen).collect::<io::Result<Vec<_>>>()?;
     let flag = Arc::new(AtomicBool::new(false));
     let is_interrupted = Arc::clone(&flag);
     thread::spawn(move || {
         let mut next =
-            || _ = runtime.block_on(select(pin!(interrupt.recv()), pin!(terminate.recv())));
+            || _ = runtime.block_on(select_all(signals.iter_mut().map(|it| Box::pin(it.recv()))));
         next();
         flag.store(true, Ordering::Relaxed);
-        eprintln!("drill: cleaning up");
+        warn!("cleaning up");
         let began = Instant::now();
         while began.elapsed() < CLEANS_UP_WITHIN {
             next();
         }
-        eprintln!("drill: the clean-up has not finished; docs/drill.md says what may remain");
+        warn!("the clean-up has not finished; docs/drill.md says what may remain");
         #[expect(clippy::exit, reason = "the other threads hang")]
         std::process::exit(2);
     });
     Ok(is_interrupted)
+}
+
+/// Whether `nohup` has started this process. A handler would undo that.
+fn ignores_hangup() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    mask.and_then(|it| u64::from_str_radix(it.trim(), 16).ok()).is_some_and(|it| it & 1 == 1)
 }
 
 /// Returns the actions to draw from. Fails if the user has asked for one that cannot run.
@@ -276,7 +289,8 @@ fn run_seed(
         say!("seed {seed} begins, and takes a minute or more");
     }
     let began = Instant::now();
-    let RunReport { findings, coverage, unchecked, kept, .. } = runner.run(seed, schedule)?;
+    let RunReport { findings, coverage, unchecked, kept, .. } =
+        runner.run(seed, schedule).map_err(|it| io::Error::other(format!("seed {seed}: {it}")))?;
     let is_known = |it: &Finding| options.knows(schedule, it);
     let mut text = format!("seed {seed}, {:.0?}: {schedule}", began.elapsed());
     let fault = |finding| KNOWN.iter().find(|known| known.explains(schedule, finding));

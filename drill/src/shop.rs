@@ -16,7 +16,7 @@ pub(crate) mod routes;
 mod sales;
 mod tickets;
 
-use std::{error::Error, net::SocketAddr, sync::Arc, time::Duration};
+use std::{error::Error, future::ready, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::serve::Listener;
 use purlin::{
@@ -81,7 +81,7 @@ pub(crate) async fn serve(
     let api = Api::builder(config).install_recorder(false).start(node.clone());
     let opened = Arc::new(routes::Opened::default());
     if release != Release::None {
-        let lists = Lists::open(&node)?;
+        let lists = until_done(|| ready(Lists::open(&node))).await;
         opened.lists.get_or_init(|| lists);
         let (own, shared, outside) = (node.clone(), Arc::clone(&opened), outside.clone());
         tokio::spawn(async move {
