@@ -151,8 +151,11 @@ pub(crate) fn selecting(packages: &BTreeSet<String>) -> impl Iterator<Item = Str
 }
 
 /// Returns the path of Clippy's compiler in the toolchain that runs this program.
+///
+/// Cargo hashes this path as it is written. With the spelling of `cargo clippy`, both would share one build of
+/// `purlin-macros`, and each would compile it again, and with it every crate.
 pub(crate) fn clippy() -> PathBuf {
-    PathBuf::from(env::var_os("CARGO").unwrap_or_default()).with_file_name("clippy-driver")
+    PathBuf::from(env::var_os("CARGO").unwrap_or_default()).with_file_name("../bin/clippy-driver")
 }
 
 /// Runs `command` with inherited standard streams, and fails unless it exits with 0.
