@@ -117,7 +117,7 @@ pub const KNOWN: &[Known] = &[
     Known {
         fault: "After a recovery, `purlin status` exits 0 before the groups of jobs, events and tables have their new voters",
         actions: &[Action::LoseMajority],
-        signs: &[(Violation::Outage, "for the shop")],
+        signs: &[(Violation::Outage, "for the shop"), (Violation::Outage, "no majority")],
         replay: ("2292:lose-majority:560 293:lose-majority:67", 4),
     },
     Known {
