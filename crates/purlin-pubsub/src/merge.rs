@@ -7,6 +7,9 @@
 //! - A relayed message that follows direct ones names their receivers. There it waits for the mark
 //!   that the publisher sent after them.
 //!
+//! Marks can be lost with a connection. A later mark implies the earlier ones, so the two paths never
+//! wait for each other.
+//!
 //! If a path fails, the other one continues after [`STALLED_TICKS`]. A message that then arrives
 //! too late is reported as missed, and is never delivered out of order.
 //!
@@ -96,7 +99,7 @@ pub(crate) struct Merge<D, R> {
     relayed_at: u64,
     /// The number of the last relayed message that was released.
     released: u64,
-    /// The highest [`Mark::passed`] that was reached.
+    /// The direct messages that precede the relayed message with this number were released or lost.
     passed: u64,
     /// The mark that the next relayed message waits for.
     needed: u64,
@@ -191,11 +194,16 @@ impl<D, R> Merge<D, R> {
     fn is_direct_ready(&mut self) -> bool {
         let Some(first) = self.direct.front() else { return false };
         let Direct::Mark(Mark { passed, after }) = first.what else { return true };
+        // No direct message behind this mark precedes the relayed message `after`. So that message
+        // must not wait for its own mark, which may be lost.
+        let passed = passed.max(after);
         self.passed = self.passed.max(passed);
-        if self.overtaking_until.take_if(|until| *until <= passed.max(after)).is_some() {
+        if self.overtaking_until.take_if(|until| *until <= passed).is_some() {
             self.floor = None;
         }
-        after <= self.released
+        // A merge that replaces an idle one does not know what that one released.
+        let is_beyond = |next: &Waiting<Relayed<R>>| !next.what.is_loss && after < next.what.seq;
+        after <= self.released || self.relayed.front().is_some_and(is_beyond)
     }
 
     fn is_relayed_ready(&mut self) -> bool {

@@ -88,6 +88,48 @@ proptest! {
         prop_assert_eq!(released.len() + usize::from(is_lost), is_wide.len());
         prop_assert!(released.iter().filter(|(_, is_late)| !is_late).is_sorted(), "{released:?}");
     }
+
+    /// The direct path loses its start, and the publisher no longer knows the marks in it.
+    #[test]
+    fn the_paths_never_wait_for_each_other_after_marks_were_lost(
+        is_wide in proptest::collection::vec(any::<bool>(), 1..20),
+        lost in 0_usize..20,
+    ) {
+        let (mut direct, relayed) = publish(&is_wide);
+        direct.drain(..lost.min(direct.len()));
+        if let Some(Direct::Mark(mark)) = direct.front_mut() {
+            mark.passed = if mark.passed > mark.after { mark.passed } else { 0 };
+        }
+        let mut merge = Numbers::default();
+        relayed.into_iter().for_each(|it| merge.push_relayed(it, 0));
+        direct.into_iter().for_each(|it| merge.push_direct(it, 0));
+        let released = release(&mut merge);
+        prop_assert!(merge.direct.is_empty(), "{merge:?}");
+        prop_assert!(released.iter().filter(|(_, is_late)| !is_late).is_sorted(), "{released:?}");
+    }
+}
+
+fn marked(seq: u64, number: u64) -> Relayed<u64> {
+    Relayed { seq, is_marked: true, is_loss: false, item: Some((number, stamp(number))) }
+}
+
+#[test]
+fn a_mark_after_a_relayed_message_replaces_the_lost_mark_before_it() {
+    let mut merge = Numbers::default();
+    merge.push_relayed(marked(1, 1), 0);
+    merge.push_direct(Direct::Mark(Mark { passed: 0, after: 1 }), 0);
+    merge.push_direct(Direct::Item(2, stamp(2)), 0);
+    assert_eq!(release(&mut merge), [(1, false), (2, false)]);
+}
+
+#[test]
+fn a_new_merge_does_not_wait_for_relayed_messages_before_its_first() {
+    let mut merge = Numbers::default();
+    merge.push_direct(Direct::Mark(Mark { passed: 0, after: 7 }), 0);
+    merge.push_direct(Direct::Item(1, stamp(1)), 0);
+    merge.push_direct(Direct::Mark(Mark { passed: 8, after: 7 }), 0);
+    merge.push_relayed(marked(8, 2), 0);
+    assert_eq!(release(&mut merge), [(1, false), (2, false)]);
 }
 
 #[test]
