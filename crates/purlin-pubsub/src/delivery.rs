@@ -30,8 +30,9 @@ pub struct Delivery {
 
 impl Delivery {
     /// Returns how many messages the subscription missed directly before this one. They were
-    /// dropped or replaced in its queue, skipped by a publisher because the receiver was full, or
-    /// lost in transit while the overlay is on. For a loss in transit, the count can be too high.
+    /// dropped or replaced in its queue, skipped by a publisher because the receiver was full or
+    /// unreachable, or lost in transit while the overlay is on. The count can be too high after a loss
+    /// in transit, or for a subscription that began while its node was unreachable.
     #[must_use]
     pub fn missed(&self) -> u64 {
         self.missed

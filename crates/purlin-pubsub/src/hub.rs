@@ -32,6 +32,7 @@ use crate::{
 };
 
 mod allowances;
+mod down;
 mod maintenance;
 mod peers;
 pub(crate) mod publish;
@@ -55,6 +56,9 @@ struct Tables {
     patterns: PatternTree<Arc<SubscriberList>>,
     /// The connected peers. While the overlay is on, also all reachable members.
     peers: BTreeMap<NodeId, PeerEntry>,
+    /// The former peers that may return, and since when each is down. They keep their interest, marks
+    /// and gaps.
+    down: BTreeMap<NodeId, (Instant, PeerEntry)>,
     /// The interest that arrived through relays. It stays while its node is down, because the tree
     /// delivers nothing twice.
     relayed: BTreeMap<NodeId, PeerInterest>,
@@ -137,6 +141,7 @@ impl Hub {
             tables: RwLock::new(Tables {
                 patterns: PatternTree::default(),
                 peers: BTreeMap::new(),
+                down: BTreeMap::new(),
                 relayed: BTreeMap::new(),
                 members: Arc::default(),
                 wide_above: None,
@@ -237,6 +242,7 @@ impl Hub {
             patterns,
             peers,
             relayed,
+            down: tables.interested_but_down(topic).map(|peer| Arc::clone(&peer.link)).collect(),
         });
         slot.route.store(Some(Arc::clone(&route)));
         route
@@ -286,13 +292,6 @@ impl Tables {
 
     fn interested(&self, topic: &str) -> impl Iterator<Item = &PeerEntry> {
         self.peers.values().filter(move |peer| self.interest(peer).wants(topic))
-    }
-
-    /// Returns whether `node` was a peer. If so, the caller must invalidate all routes.
-    fn remove_peer(&mut self, node: &NodeId) -> bool {
-        let Some(peer) = self.peers.remove(node) else { return false };
-        peer.limited.values().for_each(|limited| limited.window.lift());
-        true
     }
 }
 

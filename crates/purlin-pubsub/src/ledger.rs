@@ -21,7 +21,7 @@ const TOPICS_KEPT: usize = 128;
 /// A point in the direct messages from one node to another.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Position {
-    /// Grows when the publisher starts a new ledger, because the peer was down.
+    /// Grows when the publisher starts a new ledger, because it had forgotten the peer.
     pub(crate) epoch: u64,
     /// The messages so far in this epoch.
     pub(crate) count: u64,

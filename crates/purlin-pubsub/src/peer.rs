@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The maximum number of topics per peer with an unreported gap. A gap is reported with the topic's
-/// next message, and on an overlay also within a second.
+/// next message, or within a second.
 const GAPS_MAX: usize = 4_096;
 
 /// The seconds after which a direct message has arrived or is lost, so that it needs no mark. Less
@@ -78,7 +78,7 @@ struct LinkCounts {
     unreachable: AtomicU64,
     /// Whether the peer supports gap frames and allowances.
     supports_windows: AtomicBool,
-    /// Per topic, the messages skipped since the last one sent because the peer was full.
+    /// Per topic, the messages skipped since the last one sent.
     gaps: Mutex<HashMap<Topic, u64>>,
     /// The length of `gaps`, almost always zero. Lets a publish skip the lock.
     gaps_count: AtomicUsize,
@@ -282,13 +282,22 @@ impl PeerLink {
         self.counts.marked.store(0, Ordering::Release);
     }
 
+    /// Continues after the peer was down. Its last connection may have lost frames.
+    pub(crate) fn resume(&self, is_overlay_on: bool) {
+        self.set_numbered(is_overlay_on);
+        if !is_overlay_on {
+            // No tree repairs the relayed messages, so direct ones must not wait for them.
+            self.counts.after.store(0, Ordering::Release);
+        }
+        self.on_connection_failed();
+    }
+
     /// Records that the peer supports gap frames and allowances.
     pub(crate) fn supports_windows(&self) {
         self.counts.supports_windows.store(true, Ordering::Relaxed);
     }
 
-    /// Records that a message of `topic` was skipped because the peer was full. The gap is reported
-    /// to its subscribers with the next message.
+    /// Records that a message of `topic` was skipped because the peer was full, unreachable or down.
     pub(crate) fn skipped(&self, topic: &Topic) {
         if !self.counts.supports_windows.load(Ordering::Relaxed) {
             return;
@@ -350,11 +359,9 @@ impl PeerLink {
     /// tally, gaps, and a mark that the peer is waiting for. Call it every second.
     pub(crate) fn maintain(&self) {
         self.send_tally(&self.counts.ledger.lock());
-        if self.is_numbered() {
-            let mut topics: Vec<Topic> = self.counts.gaps.lock().keys().cloned().collect();
-            topics.sort();
-            let _retried_next_time = topics.iter().try_for_each(|topic| self.send_gap(topic));
-        }
+        let mut topics: Vec<Topic> = self.counts.gaps.lock().keys().cloned().collect();
+        topics.sort();
+        let _retried_next_time = topics.iter().try_for_each(|topic| self.send_gap(topic));
         let LinkCounts { passed, marked, unmarked_ticks, .. } = &*self.counts;
         let count_down = |ticks: u8| ticks.checked_sub(1);
         let _was_zero =

@@ -41,6 +41,8 @@ pub(crate) struct Route {
     pub(crate) peers: Vec<Destination>,
     /// The peers that get them through relays. Empty unless the topic is wide.
     pub(crate) relayed: Vec<Arc<PeerLink>>,
+    /// The peers that want the topic but are down. They get a gap for each direct message.
+    pub(crate) down: Vec<Arc<PeerLink>>,
 }
 
 impl Route {

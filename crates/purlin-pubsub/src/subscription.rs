@@ -26,7 +26,8 @@ use crate::{
 ///
 /// # Guarantees
 /// Healthy: one publisher's messages arrive in publish order, each at most once. Partitioned:
-/// messages from the other side are lost without notification. Watch the membership to detect a
+/// messages from the other side are lost, and reported as a gap after the heal. In a full mesh, the
+/// gap omits those that were in transit when a connection broke. Watch the membership to detect a
 /// partition. Nothing is replayed after the heal, except for recent messages that an overlay relays.
 /// Restarted: a subscription ends with its node.
 pub struct Subscription {

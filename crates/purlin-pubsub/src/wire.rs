@@ -11,7 +11,7 @@
 //! The head is built once per publish; every receiving node gets the same bytes.
 //!
 //! A version 2 frame marks a gap: messages were skipped at this position because the window or the
-//! connection was full. It is sent only to nodes that support it.
+//! connection was full, or the receiver was unreachable. It is sent only to nodes that support it.
 //!
 //! ```text
 //! 1  version 2 in the high four bits

@@ -9,7 +9,7 @@ use std::{
 use purlin_core::NodeId;
 
 use crate::{
-    hub::{Hub, PeerEntry},
+    hub::{Hub, PeerEntry, Tables},
     interest::{InterestFrame, PeerInterest},
     peer::{ExpectedPeers, PeerLink, PeerPort},
     window::ReceiveWindows,
@@ -31,7 +31,9 @@ impl Hub {
                     entry.interest.mark_stale();
                     self.invalidate_all();
                 }
-                None => drop(tables.peers.insert(node.clone(), self.peer_entry(node, port))),
+                None => {
+                    self.peer_entry(&mut tables, node, || port);
+                }
             }
         }
         {
@@ -54,7 +56,7 @@ impl Hub {
         self.announce.notify_one();
     }
 
-    /// Removes a disconnected peer and its interest. Does nothing if the peer has already
+    /// Stops sending to a disconnected peer. Does nothing if the peer has already
     /// reconnected, because its first frames may have arrived before this event. While the overlay
     /// is on, the view decides instead.
     pub(crate) fn peer_down(&self, node: &NodeId) {
@@ -67,7 +69,7 @@ impl Hub {
             if let Some((port, peer)) = port.zip(tables.peers.get_mut(node)) {
                 peer.link = Arc::new(peer.link.with_port(port));
                 self.invalidate_all();
-            } else if tables.remove_peer(node) {
+            } else if self.mark_down(&mut tables, node) {
                 self.invalidate_all();
             }
         }
@@ -114,10 +116,7 @@ impl Hub {
             InterestFrame::SnapshotRequest => {
                 {
                     let mut tables = self.tables.write();
-                    let entry = tables
-                        .peers
-                        .entry(from.clone())
-                        .or_insert_with(|| self.peer_entry(from, port()));
+                    let entry = self.peer_entry(&mut tables, from, port);
                     if InterestFrame::supports_windows(bytes) {
                         self.enable_windows(entry);
                     }
@@ -139,10 +138,7 @@ impl Hub {
             frame @ (InterestFrame::Snapshot { .. } | InterestFrame::Delta { .. }) => {
                 let mut tables = self.tables.write();
                 let was_relayed = tables.uses_relayed(from);
-                let entry = tables
-                    .peers
-                    .entry(from.clone())
-                    .or_insert_with(|| self.peer_entry(from, port()));
+                let entry = self.peer_entry(&mut tables, from, port);
                 let applied = entry.interest.apply(now, frame);
                 let link = Arc::clone(&entry.link);
                 self.apply_update(&applied, was_relayed != tables.uses_relayed(from));
@@ -168,12 +164,25 @@ impl Hub {
         });
     }
 
-    /// Creates the entry of a new peer. With the tables locked for writing, so that the caller can
-    /// insert it before a route is computed.
-    pub(super) fn peer_entry(&self, node: &NodeId, port: Box<dyn PeerPort>) -> PeerEntry {
-        // Interest that came through relays applies from now on.
-        self.invalidate_all();
-        let port = self.member_port(node).unwrap_or(port);
+    /// Returns the entry of a peer. Adds it if the peer is new or was down.
+    pub(super) fn peer_entry<'a>(
+        &self,
+        tables: &'a mut Tables,
+        node: &NodeId,
+        port: impl FnOnce() -> Box<dyn PeerPort>,
+    ) -> &'a mut PeerEntry {
+        tables.peers.entry(node.clone()).or_insert_with(|| {
+            // Interest that came through relays applies from now on.
+            self.invalidate_all();
+            let port = self.member_port(node).unwrap_or_else(port);
+            match tables.down.remove(node) {
+                Some((_, peer)) => self.resume_peer(peer, port),
+                None => self.new_peer(node, port),
+            }
+        })
+    }
+
+    fn new_peer(&self, node: &NodeId, port: Box<dyn PeerPort>) -> PeerEntry {
         let link = PeerLink::new(node.clone(), port, self.generation.load(Ordering::Acquire));
         link.set_numbered(self.relay.is_on());
         PeerEntry {

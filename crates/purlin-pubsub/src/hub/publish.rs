@@ -106,6 +106,8 @@ impl Hub {
             } else {
                 published.full += route.relayed.len();
             }
+        } else if matches!(scope, Scope::Cluster) {
+            route.down.iter().for_each(|link| link.skipped(&slot.topic));
         }
         drop(order);
         HEAD.set(head);
@@ -139,11 +141,7 @@ impl Hub {
             SendFailure::Full => published.full += 1,
             SendFailure::Unreachable => published.unreachable += 1,
         }
-        // With an overlay, a member stays alive when only its connection to this node fails, so
-        // the membership would not reveal the gap.
-        if failure == SendFailure::Full || self.relay.is_on() {
-            peer.link.skipped(&slot.topic);
-        }
+        peer.link.skipped(&slot.topic);
     }
 
     fn check(&self, payload: &Bytes) -> Result<(), PublishError> {

@@ -125,8 +125,8 @@ impl Hub {
         self.tables.read().peers.get(from)?.receive_windows.clone()
     }
 
-    /// Records that a peer skipped `missed` messages of a topic because its connection or window
-    /// was full.
+    /// Records that a peer skipped `missed` messages of a topic because this node was full or
+    /// unreachable.
     pub(crate) fn skip(&self, topic: &str, missed: u64) {
         let Some(slot) = self.registry.get(topic) else { return };
         self.skip_where(&slot, missed, |_| true);

@@ -178,17 +178,16 @@ impl Hub {
         let members = Arc::new(members);
         let before = std::mem::replace(&mut tables.members, Arc::clone(&members));
         tables.wide_above = wide_above;
+        // A node that has lost the grant for topics must not return with its old interest.
+        tables.down.retain(|node, _| members.contains(node));
         let has_ended = |node: &&NodeId| **node != self.node && !members.is_reachable(node);
         for node in before.reachable().filter(|node| (was_on || is_on) && has_ended(node)) {
-            tables.remove_peer(node);
+            self.mark_down(&mut tables, node);
             announcer.peer_down(node);
         }
         if let Some(overlay) = self.relay.port.get().filter(|_| is_on) {
             for node in members.reachable().filter(|node| **node != self.node) {
-                let entry = tables.peers.entry(node.clone());
-                self.enable_windows(
-                    entry.or_insert_with(|| self.peer_entry(node, overlay.port(node))),
-                );
+                self.enable_windows(self.peer_entry(&mut tables, node, || overlay.port(node)));
             }
         } else if was_on {
             // A peer that switched earlier has already sent its request, so do not wait for one.

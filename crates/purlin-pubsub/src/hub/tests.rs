@@ -302,6 +302,36 @@ fn interest_is_exchanged_again_when_a_peer_reconnects() {
 }
 
 #[test]
+fn a_peer_that_reconnects_gets_a_gap_only_in_the_topics_that_it_missed() {
+    let cluster = TestCluster::of(&["a", "b"]);
+    let [mut feed, quiet] = ["feed", "quiet"].map(|it| cluster.pubsub("b").subscribe(it).unwrap());
+    cluster.settle();
+    cluster.disconnect_all("b");
+    let a = cluster.pubsub("a");
+    (0..3).for_each(|_| assert_eq!(a.publish("feed", "lost"), Ok(Published::default())));
+    a.publish_local("quiet", "not for b").unwrap();
+    cluster.connect_all("b");
+    // The interest of b has not arrived again yet.
+    a.publish("feed", "back").unwrap();
+    cluster.settle();
+    assert_eq!(feed.try_recv().map(|it| it.missed()), Some(3));
+    assert_eq!(quiet.lagged(), 0);
+}
+
+#[test]
+fn a_down_peer_is_dropped_when_its_node_restarts() {
+    let cluster = TestCluster::of(&["a", "b"]);
+    cluster.disconnect_all("b");
+    let hub = &cluster.hubs[&node("a")];
+    hub.maintain_order();
+    assert_eq!(hub.tables.read().down.len(), 1);
+    let restarted = NodeId::new(node("b").name, Incarnation(2));
+    hub.peer_up(&restarted, cluster.port(&node("a"), &restarted));
+    hub.maintain_order();
+    assert_eq!(hub.tables.read().down.len(), 0);
+}
+
+#[test]
 fn a_late_down_event_does_not_remove_a_reconnected_peer() {
     let cluster = TestCluster::of(&["a", "b"]);
     let _feed = cluster.pubsub("b").subscribe("feed").unwrap();

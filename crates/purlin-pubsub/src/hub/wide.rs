@@ -87,10 +87,12 @@ impl Hub {
                 Err(core.skip(now, &label))
             }
         });
+        // A member that is down gets the message from a repair buffer when it returns.
+        let receivers = || route.relayed.iter().chain(&route.down);
         let seq = match seq {
             Ok(seq) => seq,
             Err(seq) => {
-                route.relayed.iter().for_each(|link| link.relayed(seq));
+                receivers().for_each(|link| link.relayed(seq));
                 return false;
             }
         };
@@ -109,7 +111,7 @@ impl Hub {
             .filter(|(link, tag)| direct.binary_search(tag).is_err() && link.mark_passed(seq))
             .map(|(_, tag)| tag)
             .collect();
-        route.relayed.iter().for_each(|link| link.relayed(seq));
+        receivers().for_each(|link| link.relayed(seq));
         let payload = Envelope { marked, direct }.encode(frame).into();
         self.step(Tree::Messages, |core, now, out| {
             core.broadcast(now, Body::Message { label, payload }, out)
@@ -251,6 +253,7 @@ impl Hub {
         let links: Vec<_> =
             self.tables.read().peers.values().map(|peer| Arc::clone(&peer.link)).collect();
         links.iter().for_each(|link| link.maintain());
+        self.expire_down_peers();
     }
 
     /// `None` on a node that follows no membership, where all messages are direct.

@@ -127,6 +127,8 @@ struct World {
     down: BTreeSet<usize>,
     /// The nodes that refuse every frame, as a node without topics does.
     refusing: BTreeSet<usize>,
+    /// The nodes that do not run. Frames to them are accepted, and lost with their connections.
+    paused: BTreeSet<usize>,
     elapsed_ms: u64,
 }
 
@@ -147,6 +149,7 @@ impl World {
             is_on: Vec::new(),
             down: BTreeSet::new(),
             refusing: BTreeSet::new(),
+            paused: BTreeSet::new(),
             elapsed_ms: 0,
         };
         (0..size).for_each(|_| world.add(is_on));
@@ -202,9 +205,11 @@ impl World {
             self.elapsed_ms += STEP_MS;
             self.net.0.lock().now = Instant::from_start(Duration::from_millis(self.elapsed_ms));
             while let Some((connection, frame)) = self.next_frame() {
-                self.receive(connection, &frame);
+                if !self.paused.contains(&connection.1) {
+                    self.receive(connection, &frame);
+                }
             }
-            for (n, hub) in self.hubs.iter().enumerate() {
+            for (n, hub) in self.hubs.iter().enumerate().filter(|(n, _)| !self.paused.contains(n)) {
                 if self.elapsed_ms.is_multiple_of(1_000) {
                     self.apply_view(n);
                     hub.renew_allowances();
@@ -445,6 +450,90 @@ fn a_healed_node_learns_the_changes_and_sees_a_gap_only_in_the_topic_that_it_mis
     assert_eq!((quiet.lagged(), received(&mut quiet)), (0, vec![]));
 }
 
+/// Pauses node 1 for 17 s, of which it is down for the last 11 s, while node 0 publishes a wide and
+/// a direct topic in random order. Publishes the topics `afterwards` for 3 s more. Returns the
+/// subscription of node 1 to both, and the number of messages.
+fn publish_through_a_pause(seed: u64, afterwards: &[&str]) -> (Subscription, u64) {
+    let (mut world, mut rng) = (World::new(seed, 6, true), Rng::from_seed(seed));
+    let everything = world.pubsub(1).subscribe("**").unwrap();
+    let _wide = world.subscribe(2..6, "wide");
+    world.run(1_000);
+    let mut published = 0;
+    let mut publish = |world: &mut World, topics: &[&str], seconds: u64| {
+        for _ in 0..10 * seconds {
+            let topic = topics[rng.below(topics.len())];
+            world.pubsub(0).publish(topic, published.to_string()).unwrap();
+            published += 1;
+            world.run(100);
+        }
+    };
+    publish(&mut world, &["wide", "direct"], 2);
+    world.paused.insert(1);
+    publish(&mut world, &["wide", "direct"], 6);
+    world.down.insert(1);
+    world.break_connection(0, 1);
+    publish(&mut world, &["wide", "direct"], 11);
+    world.paused.clear();
+    world.down.clear();
+    publish(&mut world, afterwards, 3);
+    world.run(500);
+    (everything, published)
+}
+
+/// Calls `check` with the result of each pause, and the text that replays it.
+fn for_each_pause(check: impl Fn(Subscription, u64, &str)) {
+    for seed in replay_seed().map_or_else(|| 0..seed_count(2), |seed| seed..seed + 1) {
+        for afterwards in [&["wide", "direct"][..], &["wide"], &["direct"]] {
+            let (subscription, published) = publish_through_a_pause(seed, afterwards);
+            check(subscription, published, &format!("{afterwards:?}, PURLIN_SIM_SEED={seed}"));
+        }
+    }
+}
+
+#[test]
+fn a_paused_node_resumes_at_once_and_in_order() {
+    for_each_pause(|mut subscription, published, replay| {
+        let numbers: Vec<u64> =
+            received(&mut subscription).iter().map(|(_, text)| text.parse().unwrap()).collect();
+        assert_eq!(numbers.last(), Some(&(published - 1)), "{replay}");
+        assert!(numbers.is_sorted_by(|a, b| a < b), "{replay}: {numbers:?}");
+    });
+}
+
+#[test]
+fn a_paused_node_gets_each_message_or_a_gap_for_it() {
+    for_each_pause(|subscription, published, replay| {
+        assert_eq!(subscription.waiting() as u64 + subscription.lagged(), published, "{replay}");
+    });
+}
+
+#[test]
+fn a_member_that_connects_while_it_is_down_gets_a_gap_for_direct_messages() {
+    let mut world = World::new(0, 4, true);
+    let [feed, quiet] = ["feed", "quiet"].map(|it| world.pubsub(2).subscribe(it).unwrap());
+    world.run(1_000);
+    world.down.insert(2);
+    world.run(1_000);
+    world.pubsub(0).publish("feed", "lost").unwrap();
+    world.hubs[0].peer_up(&id(2), world.port(0, 2));
+    world.pubsub(0).publish("feed", "lost").unwrap();
+    world.down.clear();
+    world.run(2_000);
+    assert_eq!((feed.lagged(), quiet.lagged()), (2, 0));
+}
+
+#[test]
+fn a_down_member_that_loses_its_grant_does_not_return_with_its_interest() {
+    let mut world = World::new(0, 3, false);
+    let _feed = world.pubsub(2).subscribe("feed").unwrap();
+    world.run(1_000);
+    world.hubs[0].peer_down(&id(2));
+    let allowed = Members::new([(id(0), true), (id(1), true)]);
+    world.hubs[0].set_members(false, allowed, &|_| Vec::new());
+    world.hubs[0].peer_up(&id(2), world.port(0, 2));
+    assert_eq!(world.pubsub(0).interested("feed").unwrap(), []);
+}
+
 #[test]
 fn a_direct_message_to_an_unreachable_member_leaves_a_gap() {
     let mut world = World::new(0, 4, true);
@@ -456,6 +545,18 @@ fn a_direct_message_to_an_unreachable_member_leaves_a_gap() {
     world.pubsub(0).publish("feed", "0").unwrap();
     world.run(100);
     assert_eq!(received(&mut feed), [(1, "0".to_owned())]);
+}
+
+#[test]
+fn without_an_overlay_a_message_to_an_unreachable_peer_leaves_a_gap() {
+    let mut world = World::new(0, 3, false);
+    let feed = world.pubsub(2).subscribe("feed").unwrap();
+    world.run(1_000);
+    world.net.0.lock().isolated.insert(2);
+    assert_eq!(world.pubsub(0).publish("feed", "lost").unwrap().unreachable, 1);
+    world.net.0.lock().isolated.clear();
+    world.run(1_100);
+    assert_eq!(feed.lagged(), 1);
 }
 
 #[test]

@@ -1,0 +1,76 @@
+//! Keeps the state of peers that are down, so that a peer that returns learns what it missed.
+//!
+//! A paused or partitioned node returns with its subscriptions open. Its publishers therefore keep
+//! its interest, count the direct messages that it misses, and continue its ledger and its marks.
+
+use std::{sync::Arc, time::Duration};
+
+use purlin_core::NodeId;
+
+use crate::{
+    hub::{Hub, PeerEntry, Tables},
+    peer::PeerPort,
+};
+
+/// How long, and how many, down peers are kept on a node that follows no membership. Other nodes keep
+/// those that the view lists.
+const KEPT_FOR: Duration = Duration::from_secs(600);
+const DOWN_PEERS_MAX: usize = 1_024;
+
+impl Hub {
+    /// Makes the entry of a peer that was down use `port`. Its last interest applies until the next
+    /// snapshot.
+    pub(super) fn resume_peer(&self, mut peer: PeerEntry, port: Box<dyn PeerPort>) -> PeerEntry {
+        peer.link = Arc::new(peer.link.with_port(port));
+        peer.link.resume(self.relay.is_on());
+        peer.interest.mark_stale();
+        peer
+    }
+
+    /// Drops the down peers that have restarted or expired. Call it every second.
+    pub(super) fn expire_down_peers(&self) {
+        if self.tables.read().down.is_empty() {
+            return;
+        }
+        let now = self.clock.now();
+        let Tables { down, peers, members, .. } = &mut *self.tables.write();
+        let before = down.len();
+        down.retain(|node, (since, _)| {
+            let next = peers.range::<NodeId, _>(node..).next();
+            let has_restarted = next.is_some_and(|(next, _)| next.supersedes(node));
+            !has_restarted && (members.contains(node) || now - *since < KEPT_FOR)
+        });
+        if down.len() < before {
+            self.invalidate_all();
+        }
+    }
+
+    /// Returns whether `node` was a peer. If so, the caller must invalidate all routes.
+    pub(super) fn mark_down(&self, tables: &mut Tables, node: &NodeId) -> bool {
+        let Some(mut peer) = tables.peers.remove(node) else { return false };
+        std::mem::take(&mut peer.limited).values().for_each(|limited| limited.window.lift());
+        let is_kept = match self.relay.port.get() {
+            Some(_) => tables.members.contains(node),
+            None => tables.down.len() < DOWN_PEERS_MAX,
+        };
+        if is_kept {
+            tables.down.insert(node.clone(), (self.clock.now(), peer));
+        }
+        true
+    }
+}
+
+impl Tables {
+    /// The peers that last wanted `topic`, and are not sent it because they are down.
+    pub(super) fn interested_but_down(&self, topic: &str) -> impl Iterator<Item = &PeerEntry> {
+        // A member can connect before the view lists it as reachable again.
+        let early = self.peers.values().filter(move |peer| {
+            !self.members.is_reachable(&peer.link.node) && !self.interest(peer).wants(topic)
+        });
+        self.down.values().map(|(_, peer)| peer).chain(early).filter(move |peer| {
+            let relayed = self.relayed.get(&peer.link.node);
+            let newer = relayed.filter(|it| it.applied() >= peer.interest.applied());
+            newer.unwrap_or(&peer.interest).wants(topic)
+        })
+    }
+}
