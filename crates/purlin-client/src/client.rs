@@ -24,6 +24,7 @@ use crate::{
     builder::{Builder, Timeouts},
     error::Error,
     node::{Failure, Node, NodeUrl},
+    probe::until_frozen,
     request::Request,
     response::{Download, Response},
     token::Token,
@@ -40,6 +41,8 @@ const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// - A read is also sent to the next node after [`Timeouts::next_node`]. The first response counts.
 /// - A write goes to the next node only if connecting fails, or if the node refuses it because it is
 ///   draining. After any other failure the caller decides, with [`Error::advice`].
+/// - While a request or stream waits, the client probes its node every 2 s. If only other nodes
+///   respond, the node is frozen: a read or stream moves, and the outcome of a write is unknown.
 ///
 /// # Cancel safety
 /// Dropping the future of a write abandons the response, not the write.
@@ -60,7 +63,7 @@ struct Settings {
 
 /// One way to send a request to a node and receive its result.
 type Attempt<T> =
-    for<'a> fn(&'a Client, &'a Node, &'a Request) -> BoxFuture<'a, Result<T, Failure>>;
+    for<'a> fn(&'a Client, &'a Arc<Node>, &'a Request) -> BoxFuture<'a, Result<T, Failure>>;
 
 impl Client {
     /// Starts to configure a client for the nodes at `urls`. [`NodeUrl`] lists the accepted forms.
@@ -202,23 +205,66 @@ impl Client {
 
     /// Returns the URLs in the order in which they are tried now.
     pub(crate) fn urls(&self) -> Vec<NodeUrl> {
-        self.order().into_iter().map(|index| self.0.nodes[index].url.clone()).collect()
+        self.order().map(|index| self.0.nodes[index].url.clone()).collect()
     }
 
-    fn order(&self) -> Vec<usize> {
+    fn order(&self) -> impl Iterator<Item = usize> + use<> {
         let current = self.0.current.load(Ordering::Relaxed);
-        (current..self.0.nodes.len()).chain(0..current).collect()
+        (current..self.0.nodes.len()).chain(0..current)
     }
 
-    /// Chooses the node for later requests, after the node `index` produced `result`.
-    fn record<T>(&self, index: usize, result: Result<T, Error>) -> Result<T, Error> {
+    /// Yields the index of each node once, and prefers the current node at each step.
+    fn in_turn(&self) -> impl Iterator<Item = usize> {
+        let mut tried = BTreeSet::new();
+        std::iter::from_fn(move || self.order().find(|&index| tried.insert(index)))
+    }
+
+    /// Sends later requests to `successor`, or else to the next node. Does nothing if another
+    /// request has left `node` already.
+    pub(crate) fn leave(&self, node: &NodeUrl, successor: Option<&NodeUrl>) {
+        let Settings { nodes, current, .. } = &*self.0;
+        let index = current.load(Ordering::Relaxed);
+        if nodes[index].url == *node {
+            let chosen = nodes.iter().position(|it| Some(&it.url) == successor);
+            let next = chosen.unwrap_or((index + 1) % nodes.len());
+            current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed).ok();
+        }
+    }
+
+    /// Chooses the node for later requests, after the node `index` produced `result` for a request
+    /// that was sent to the nodes `tried`.
+    fn record<T>(
+        &self,
+        index: usize,
+        tried: &[usize],
+        result: Result<T, Error>,
+    ) -> Result<T, Error> {
+        let url = |index: usize| &self.0.nodes[index].url;
+        tried.iter().for_each(|&it| self.leave(url(it), Some(url(index))));
         let has_failed = result.as_ref().is_err_and(|error| {
             matches!(error, Error::Unknown(_))
                 || matches!(error.advice(), Advice::RetryElsewhere(_))
         });
-        let current = (index + usize::from(has_failed)) % self.0.nodes.len();
-        self.0.current.store(current, Ordering::Relaxed);
+        if has_failed {
+            self.leave(url(index), None);
+        }
         result
+    }
+
+    /// Awaits `reply` from `node`. If the node is frozen, leaves it and abandons `reply`.
+    pub(crate) async fn unless_frozen<T>(
+        &self,
+        node: &Arc<Node>,
+        reply: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        tokio::select! {
+            biased;
+            result = reply => result,
+            responder = until_frozen(node, &self.0.nodes) => {
+                self.leave(&node.url, Some(&responder));
+                Err(Failure::Interrupted("the node is frozen".to_owned()))
+            }
+        }
     }
 
     /// Sends a read to the nodes in turn, and returns the first response.
@@ -228,10 +274,13 @@ impl Client {
     async fn read<T>(&self, request: &Request, attempt: Attempt<T>) -> Result<T, Error> {
         let (mut pending, mut open) = (FuturesUnordered::new(), BTreeSet::new());
         let (Settings { nodes, timeouts, .. }, mut failures) = (&*self.0, Vec::new());
-        for (number, index) in self.order().into_iter().enumerate() {
-            pending.push(attempt(self, &nodes[index], request).map(move |it| (index, it)).boxed());
+        let mut tried = Vec::new();
+        for index in self.in_turn() {
+            let reply = self.unless_frozen(&nodes[index], attempt(self, &nodes[index], request));
+            pending.push(reply.map(move |it| (index, it)).boxed());
             open.insert(index);
-            let is_last = number + 1 == nodes.len();
+            tried.push(index);
+            let is_last = tried.len() == nodes.len();
             let last_within = request.timeout.unwrap_or(timeouts.read);
             let within = if is_last { last_within } else { timeouts.next_node };
             let mut expiry = std::pin::pin!(sleep(within.saturating_add(request.wait)));
@@ -242,8 +291,8 @@ impl Client {
                     () = &mut expiry => break,
                 };
                 match result {
-                    Ok(response) => return self.record(index, Ok(response)),
-                    Err(Failure::Final(error)) => return self.record(index, Err(error)),
+                    Ok(response) => return self.record(index, &tried, Ok(response)),
+                    Err(Failure::Final(error)) => return self.record(index, &tried, Err(error)),
                     Err(Failure::NotSent(why) | Failure::Interrupted(why)) => {
                         open.remove(&index);
                         failures.push(format!("{} ({why})", nodes[index].url));
@@ -261,14 +310,15 @@ impl Client {
     /// Sends a write to the first node that accepts it.
     async fn write(&self, request: &Request) -> Result<Response, Error> {
         let within: Duration = request.timeout.unwrap_or(self.0.timeouts.write);
-        let (mut failures, mut draining) = (Vec::new(), None);
-        for index in self.order() {
+        let (mut tried, mut failures, mut draining) = (Vec::new(), Vec::new(), None);
+        for index in self.in_turn() {
+            tried.push(index);
             let node = &self.0.nodes[index];
-            let sent =
-                timeout(within.saturating_add(request.wait), self.receive_all(node, request));
+            let reply = self.unless_frozen(node, self.receive_all(node, request));
+            let sent = timeout(within.saturating_add(request.wait), reply);
             let timed_out = |_elapsed| Err(Failure::Interrupted("timed out".to_owned()));
             let error = match sent.await.unwrap_or_else(timed_out) {
-                Ok(response) => return self.record(index, Ok(response)),
+                Ok(response) => return self.record(index, &tried, Ok(response)),
                 Err(Failure::NotSent(why)) => {
                     failures.push(format!("{} ({why})", node.url));
                     continue;
@@ -282,14 +332,14 @@ impl Client {
                     Error::unknown(&format!("{} did not respond: {why}", node.url))
                 }
             };
-            return self.record(index, Err(error));
+            return self.record(index, &tried, Err(error));
         }
         Err(draining.unwrap_or(Error::Unreachable { failures, timed_out: false }))
     }
 
     fn receive_all<'a>(
         &'a self,
-        node: &'a Node,
+        node: &'a Arc<Node>,
         request: &'a Request,
     ) -> BoxFuture<'a, Result<Response, Failure>> {
         Box::pin(async move {
@@ -304,13 +354,18 @@ impl Client {
 
     fn receive_head<'a>(
         &'a self,
-        node: &'a Node,
+        node: &'a Arc<Node>,
         request: &'a Request,
     ) -> BoxFuture<'a, Result<Download, Failure>> {
         Box::pin(async move {
             let request = self.addressed(request);
             let body = node.exchange(&request, self.0.authorization.as_deref()).await?.into_body();
-            Ok(Download { node: node.url.clone(), body, idle: self.0.timeouts.idle })
+            Ok(Download {
+                client: self.clone(),
+                node: Arc::clone(node),
+                body,
+                idle: self.0.timeouts.idle,
+            })
         })
     }
 }

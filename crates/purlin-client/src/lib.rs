@@ -39,6 +39,7 @@ pub mod locks;
 pub mod members;
 mod node;
 mod payload;
+mod probe;
 mod request;
 mod response;
 mod sse;

@@ -251,15 +251,19 @@ impl Grant {
         };
         let request = request.timeout(usable_for(self.ttl));
         let (mut untried, mut pending) = (self.client.urls(), FuturesUnordered::new());
+        let first = untried[0].clone();
         untried.reverse();
         let mut last = None;
         loop {
             if let Some(url) = untried.pop() {
                 let (node, request) = (self.client.at(&url), request.clone());
-                pending.push(async move { node.json::<Renewed>(request).await });
+                pending.push(async move { node.json::<Renewed>(request).await.map(|_| url) });
             }
             match timeout(renewal_interval(self.ttl) / 2, pending.next()).await {
-                Ok(Some(Ok(Renewed { .. }))) => return Ok(()),
+                Ok(Some(Ok(url))) => {
+                    self.client.leave(&first, Some(&url));
+                    return Ok(());
+                }
                 Ok(Some(Err(error))) if is_ended(&error) => return Err(error),
                 Ok(Some(Err(error))) => last = Some(error),
                 Ok(None) => return Err(last.expect("a client has at least one node")),

@@ -11,6 +11,7 @@ use purlin_http::{
 
 use crate::{
     error::{Error, Problem},
+    probe::SharedCheck,
     request::Request,
     token::Token,
 };
@@ -142,6 +143,7 @@ fn explain_tls(reason: String) -> String {
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) url: NodeUrl,
+    pub(crate) check: SharedCheck,
     tls: Tls,
     connect_within: Duration,
     /// Empty until the first request, because most requests need only one of the nodes.
@@ -155,7 +157,7 @@ impl Node {
             Some(name) => tls.clone().also_accept(name),
             None => tls.clone(),
         };
-        Self { url, tls, connect_within, http: OnceLock::new() }
+        Self { url, check: SharedCheck::default(), tls, connect_within, http: OnceLock::new() }
     }
 
     /// Returns the HTTP client. The first successful call reads the CA file.

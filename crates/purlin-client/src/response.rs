@@ -1,8 +1,9 @@
 //! Successful responses: complete, or read as they arrive.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::TryFutureExt as _;
 use purlin_endpoint::{
     Endpoint,
     content::{Decode, Decoded},
@@ -14,8 +15,9 @@ use purlin_http::{
 use serde::de::DeserializeOwned;
 
 use crate::{
+    client::Client,
     error::Error,
-    node::{Failure, NodeUrl},
+    node::{Failure, Node, NodeUrl},
 };
 
 /// A complete response with a status of success.
@@ -68,7 +70,8 @@ impl Response {
 /// The body of a response, read as it arrives. Dropping it closes the connection.
 #[derive(Debug)]
 pub struct Download {
-    pub(crate) node: NodeUrl,
+    pub(crate) client: Client,
+    pub(crate) node: Arc<Node>,
     pub(crate) body: Body,
     pub(crate) idle: Duration,
 }
@@ -77,23 +80,23 @@ impl Download {
     /// Returns the node that sends the body.
     #[must_use]
     pub fn node(&self) -> &NodeUrl {
-        &self.node
+        &self.node.url
     }
 
     /// Waits for the next part of the body. Returns `None` at its end. Cancel safe.
     ///
     /// # Errors
-    /// [`Error::Unreadable`] if the connection breaks, or nothing arrives for
+    /// [`Error::Unreadable`] if the connection breaks, the node is frozen, or nothing arrives for
     /// [`Timeouts::idle`](crate::Timeouts::idle).
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, Error> {
-        let reason = match tokio::time::timeout(self.idle, self.body.chunk()).await {
+        let chunk = self.client.unless_frozen(&self.node, self.body.chunk().err_into());
+        let reason = match tokio::time::timeout(self.idle, chunk).await {
             Ok(Ok(chunk)) => return Ok(chunk),
-            Ok(Err(error)) => match error.into() {
-                Failure::NotSent(reason) | Failure::Interrupted(reason) => reason,
-                Failure::Final(error) => return Err(error),
-            },
+            Ok(Err(Failure::NotSent(reason) | Failure::Interrupted(reason))) => reason,
+            Ok(Err(Failure::Final(error))) => return Err(error),
             Err(_elapsed) => "timed out".to_owned(),
         };
-        Err(Error::Unreadable(format!("the download from {} was interrupted: {reason}", self.node)))
+        let node = self.node();
+        Err(Error::Unreadable(format!("the download from {node} was interrupted: {reason}")))
     }
 }

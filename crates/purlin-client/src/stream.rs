@@ -181,6 +181,11 @@ impl Reader {
         {
             self.last_id = Some(id);
         }
+        if let Some(node) = &self.node
+            && events.iter().any(|it| it.kind == "end" && has_reason(&it.data, "cut_off"))
+        {
+            self.client.leave(node, None);
+        }
         StreamItem::Events(events)
     }
 
@@ -248,7 +253,7 @@ impl<T> Stream for Watch<T> {
             while let Some(Event { kind, data, .. }) = self.received.pop_front() {
                 match kind.as_str() {
                     "gap" | "lag" => return Poll::Ready(Some(Ok(Update::Gap))),
-                    "end" if is_finished(&data) => self.events = None,
+                    "end" if has_reason(&data, "finished") => self.events = None,
                     "ready" | "end" => {}
                     _ => {
                         let invalid = |why| Error::Unreadable(format!("invalid event: {why}"));
@@ -271,6 +276,6 @@ impl<T> Stream for Watch<T> {
     }
 }
 
-fn is_finished(end: &str) -> bool {
-    serde_json::from_str::<serde_json::Value>(end).is_ok_and(|end| end["reason"] == "finished")
+fn has_reason(end: &str, reason: &str) -> bool {
+    serde_json::from_str::<serde_json::Value>(end).is_ok_and(|end| end["reason"] == reason)
 }

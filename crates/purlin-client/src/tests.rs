@@ -9,10 +9,12 @@ use std::{
     time::Duration,
 };
 
-use futures_util::StreamExt as _;
+use futures_util::{StreamExt as _, future::join_all};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
     net::{TcpListener, TcpSocket},
+    sync::watch,
+    time::timeout,
 };
 
 use crate::{
@@ -22,9 +24,12 @@ use crate::{
     stream::{ResumeScope, StreamItem, Update},
 };
 
+const PROBE: &str = "GET /v1/health/live ";
+
 /// A server that reads the head of each request, responds and closes the connection.
 struct Mock {
     url: String,
+    /// Probes do not count, except in [`Mock::slow`].
     requests: Arc<AtomicUsize>,
 }
 
@@ -42,7 +47,10 @@ impl Mock {
             while let Ok((socket, _)) = listener.accept().await {
                 let (mut socket, mut head) = (BufReader::new(socket), String::new());
                 while socket.read_line(&mut head).await.unwrap() > 2 {}
-                let response = respond(count.fetch_add(1, Ordering::SeqCst), &head);
+                let response = match head.starts_with(PROBE) {
+                    true => response("200 OK", ""),
+                    false => respond(count.fetch_add(1, Ordering::SeqCst), &head),
+                };
                 tokio::time::sleep(after).await;
                 socket.write_all(response.as_bytes()).await.ok();
             }
@@ -63,6 +71,42 @@ impl Mock {
             if earlier < connections { response("200 OK", &event) } else { String::new() }
         })
         .await
+    }
+
+    /// Sends `text` on its first connection. Then it keeps all connections open and sends nothing,
+    /// like a paused process.
+    async fn freezing(text: &'static str) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            let mut socket = BufReader::new(listener.accept().await.unwrap().0);
+            socket.read_line(&mut String::new()).await.unwrap();
+            socket.write_all(text.as_bytes()).await.unwrap();
+            std::future::pending::<()>().await;
+        });
+        Self { url, requests: Arc::default() }
+    }
+
+    /// Responds to probes at once, and to other requests after the second probe.
+    async fn slow() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let requests = Arc::new(AtomicUsize::new(0));
+        let (count, probes) = (Arc::clone(&requests), watch::Sender::new(0));
+        tokio::spawn(async move {
+            while let Ok((socket, _)) = listener.accept().await {
+                let (mut socket, mut head) = (BufReader::new(socket), String::new());
+                while socket.read_line(&mut head).await.unwrap() > 2 {}
+                count.fetch_add(1, Ordering::SeqCst);
+                let (is_probe, mut seen) = (head.starts_with(PROBE), probes.subscribe());
+                probes.send_modify(|probes| *probes += u32::from(is_probe));
+                tokio::spawn(async move {
+                    seen.wait_for(|&probes| is_probe || probes >= 2).await.unwrap();
+                    socket.write_all(response("200 OK", "slow").as_bytes()).await.ok();
+                });
+            }
+        });
+        Self { url, requests }
     }
 
     fn requests(&self) -> usize {
@@ -139,6 +183,70 @@ async fn a_write_skips_unreachable_and_draining_nodes() {
 }
 
 #[tokio::test]
+async fn later_requests_avoid_a_node_that_advises_another() {
+    let document = r#"{"code": "no_leader", "outcome": "not_done", "advice": "retry_elsewhere"}"#;
+    let cut_off = Mock::replying("503 Unavailable", document).await;
+    let other = Mock::replying("200 OK", "7").await;
+    let client = client(&[&cut_off.url, &other.url], LONG);
+    client.send(write()).await.unwrap_err();
+    for _ in 0..2 {
+        assert_eq!(client.send(write()).await.unwrap().body, "7");
+    }
+}
+
+/// Fails unless `future` completes before any default timeout of 60 s could have ended it.
+async fn before_timeouts<T>(future: impl Future<Output = T>) -> T {
+    timeout(Duration::from_secs(45), future).await.expect("the client still waits")
+}
+
+#[tokio::test]
+async fn a_waiting_read_leaves_a_frozen_node() {
+    let (frozen, other) = (Mock::freezing("").await, Mock::replying("200 OK", "7").await);
+    let client = client(&[&frozen.url, &other.url], LONG);
+    let response = before_timeouts(client.send(Request::get("/v1/x").wait(LONG))).await;
+    assert_eq!(response.unwrap().body, "7");
+}
+
+#[tokio::test]
+async fn only_the_first_write_to_frozen_nodes_is_unknown() {
+    let frozen = [Mock::freezing("").await, Mock::freezing("").await];
+    let other = Mock::replying("200 OK", "7").await;
+    let client = client(&[&frozen[0].url, &frozen[1].url, &other.url], LONG);
+    let error = before_timeouts(client.send(write().wait(LONG))).await.unwrap_err();
+    assert_eq!((error.outcome(), other.requests()), (Outcome::Unknown, 0));
+    assert_eq!(client.send(write()).await.unwrap().body, "7");
+}
+
+#[tokio::test]
+async fn slow_requests_on_a_live_node_complete_and_share_their_probes() {
+    let (slow, other) = (Mock::slow().await, Mock::replying("200 OK", "7").await);
+    let client = client(&[&slow.url, &other.url], LONG);
+    for response in before_timeouts(join_all((0..20).map(|_| client.send(write())))).await {
+        assert_eq!(response.unwrap().body, "slow");
+    }
+    assert!(slow.requests() < 30, "{}", slow.requests());
+}
+
+#[tokio::test]
+async fn a_frozen_node_is_kept_while_no_other_responds() {
+    let (frozen, (unreachable, _kept)) = (Mock::freezing("").await, closed());
+    let request = write().timeout(Duration::from_secs(6));
+    let error = client(&[&frozen.url, &unreachable], LONG).send(request).await.unwrap_err();
+    assert!(error.to_string().contains("timed out"), "{error}");
+}
+
+#[tokio::test]
+async fn later_requests_use_the_node_that_renewed_a_lease() {
+    let grant = || response("200 OK", r#"{"token": 1, "lease": "1"}"#);
+    let grant_once = move |earlier, _: &str| if earlier == 0 { grant() } else { String::new() };
+    let first = Mock::start(Duration::ZERO, grant_once).await;
+    let second = Mock::start(Duration::ZERO, move |_, _| grant()).await;
+    let client = client(&[&first.url, &second.url], LONG);
+    client.lock("a").ttl(LONG).grant().await.unwrap().renew().await.unwrap();
+    assert_eq!(client.send(write()).await.unwrap().node.as_str(), second.url);
+}
+
+#[tokio::test]
 async fn a_proxy_timeout_leaves_a_write_unknown() {
     let proxy = Mock::replying("504 Gateway Timeout", "<html>").await;
     let client = client(&[&proxy.url], SHORT);
@@ -185,6 +293,33 @@ async fn a_node_local_stream_resumes_only_on_the_same_node() {
 async fn a_cluster_wide_stream_resumes_on_another_node() {
     let nodes = [Mock::streaming(1).await, Mock::streaming(1).await];
     assert_eq!(after_reconnect(&nodes, ResumeScope::AnyNode).await, "after 7");
+}
+
+#[tokio::test]
+async fn a_stream_resumes_on_another_node_when_its_node_freezes() {
+    let frozen = Mock::freezing("HTTP/1.1 200 OK\r\n\r\nid: 7\ndata: 1\n\n").await;
+    let nodes = [frozen, Mock::streaming(1).await];
+    assert_eq!(before_timeouts(after_reconnect(&nodes, ResumeScope::AnyNode)).await, "after 7");
+}
+
+const CUT_OFF: &str = "id: 7\ndata: 1\n\nevent: end\ndata: {\"reason\": \"cut_off\"}\n\n";
+
+#[tokio::test]
+async fn a_stream_resumes_on_another_node_when_its_node_is_cut_off() {
+    let nodes = [Mock::replying("200 OK", CUT_OFF).await, Mock::streaming(1).await];
+    assert_eq!(after_reconnect(&nodes, ResumeScope::AnyNode).await, "after 7");
+}
+
+#[tokio::test]
+async fn a_stream_retries_its_only_node_while_that_is_cut_off() {
+    let refusal = r#"{"outcome": "not_done", "advice": "retry_elsewhere"}"#;
+    let respond = move |earlier, head: &str| match earlier {
+        0 => response("200 OK", CUT_OFF),
+        1 => response("503 Unavailable", refusal),
+        _ => response("200 OK", &format!("data: {}\n\n", head.contains("last-event-id: 7"))),
+    };
+    let nodes = [Mock::start(Duration::ZERO, respond).await];
+    assert_eq!(after_reconnect(&nodes, ResumeScope::AnyNode).await, "after true");
 }
 
 #[tokio::test]
