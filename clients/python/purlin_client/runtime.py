@@ -6,11 +6,12 @@ import contextlib
 import dataclasses
 import json
 import os
+import queue
 import socket
 import ssl
 import threading
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from http.client import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead
 from typing import Any, Generic, Literal, Self, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
@@ -27,6 +28,10 @@ _IDLE_CONNECTIONS_MAX = 16
 # Together these give a node about half a minute to restart.
 _REOPEN_AFTER_SECONDS = 0.25
 _REOPEN_TRIES = 120
+# A frozen node is left after 4 s: the wait before a probe, and twice the grace.
+_PROBE_AFTER_SECONDS = 2
+_PROBE_GRACE_SECONDS = 1
+_PROBE_OTHERS_SECONDS = 2
 
 
 class PurlinError(Exception):
@@ -118,7 +123,7 @@ class Gap:
 
 
 class _Node:
-    """The address of one node, with its idle connections."""
+    """The address of one node, with its idle and waiting connections."""
 
     def __init__(self, url: str, has_ca: bool):
         # The console URL that `purlin up` prints has the token in its fragment.
@@ -133,14 +138,20 @@ class _Node:
             raise ValueError("a node's URL must be http://HOST:PORT or https://[NAME@]HOST:PORT")
         self.url, self.host, self.name = url, parts.hostname, parts.username or parts.hostname
         self.port = parts.port or (443 if self.is_https else 80)
+        self._reset()
+
+    def _reset(self) -> None:
         self._idle: list[tuple[float, HTTPConnection]] = []
+        #: When each waiting connection began to wait.
+        self._waits: dict[socket.socket, float] = {}
+        self._is_watched = False
         self._lock = threading.Lock()
         self._pid = os.getpid()
 
     def connect(self, tls: ssl.SSLContext | None, timeout: float) -> HTTPConnection:
         # A forked child must not read responses from its parent's connections.
         if self._pid != os.getpid():
-            self._idle, self._lock, self._pid = [], threading.Lock(), os.getpid()
+            self._reset()
         with self._lock:
             while self._idle:
                 since, connection = self._idle.pop()
@@ -166,6 +177,105 @@ class _Node:
             while self._idle:
                 self._idle.pop()[1].close()
 
+    @contextlib.contextmanager
+    def watch(self, sock: socket.socket, leave_if_frozen: Callable[[_Node], bool]) -> Iterator[None]:
+        """Interrupts a block that waits for `sock` with `TimeoutError`, if this node is frozen."""
+        with self._lock:
+            if not self._is_watched:
+                threading.Thread(target=self._watch_waits, args=(leave_if_frozen,), daemon=True).start()
+                self._is_watched = True
+            self._waits[sock] = time.monotonic()
+        try:
+            yield
+        finally:
+            with self._lock:
+                # An interrupted read looks like the end of the response.
+                if self._waits.pop(sock, None) is None:
+                    raise TimeoutError("the node is frozen")
+
+    def _watch_waits(self, leave_if_frozen: Callable[[_Node], bool]) -> None:
+        """Runs in one thread for all waiting connections, until there are none."""
+        while True:
+            with self._lock:
+                if not self._waits:
+                    self._is_watched = False
+                    return
+                delay = min(self._waits.values()) + _PROBE_AFTER_SECONDS - time.monotonic()
+            if delay <= 0 and leave_if_frozen(self):
+                self._interrupt_long_waits()
+            else:
+                time.sleep(delay if delay > 0 else _PROBE_AFTER_SECONDS)
+
+    def _interrupt_long_waits(self) -> None:
+        with self._lock:
+            for sock, since in list(self._waits.items()):
+                if time.monotonic() - since >= _PROBE_AFTER_SECONDS:
+                    del self._waits[sock]
+                    # `SSLSocket.shutdown` ends the encryption first, while another thread may still send.
+                    with contextlib.suppress(OSError):
+                        socket.socket.shutdown(sock, socket.SHUT_RDWR)
+
+
+class _Nodes:
+    """Remembers the node that receives the requests, and leaves it if it is frozen."""
+
+    def __init__(self, nodes: list[_Node], tls: ssl.SSLContext | None):
+        self.all, self.tls, self._current = nodes, tls, nodes[0]
+
+    def in_turn(self) -> Iterator[_Node]:
+        """Yields each node once, and prefers the current one at each step."""
+        untried = list(self.all)
+        while untried:
+            node = self._current if self._current in untried else untried[0]
+            untried.remove(node)
+            yield node
+
+    def leave(self, node: _Node, successor: _Node | None = None) -> None:
+        """Does nothing if another request has left `node` already."""
+        if self._current is node:
+            self._current = successor or self.all[(self.all.index(node) + 1) % len(self.all)]
+
+    def watch(self, node: _Node, sock: socket.socket) -> contextlib.AbstractContextManager[None]:
+        return node.watch(sock, self._leave_if_frozen) if len(self.all) > 1 else contextlib.nullcontext()
+
+    def _leave_if_frozen(self, node: _Node) -> bool:
+        """A refused probe does not count, because a node that stops still completes its requests."""
+        responders: queue.SimpleQueue[_Node] = queue.SimpleQueue()
+        probe = self._start_probe(node, responders)
+        probe.join(_PROBE_GRACE_SECONDS)
+        if not probe.is_alive():
+            return False
+        for other in self.all:
+            if other is not node:
+                self._start_probe(other, responders)
+        try:
+            responder = responders.get(timeout=_PROBE_OTHERS_SECONDS)
+        except queue.Empty:
+            return False
+        # The delay so far may have been this program's own, or that of its network.
+        probe.join(_PROBE_GRACE_SECONDS)
+        if responder is node or not probe.is_alive():
+            return False
+        self.leave(node, responder)
+        return True
+
+    def _start_probe(self, node: _Node, responders: queue.SimpleQueue[_Node]) -> threading.Thread:
+        def probe() -> None:
+            # The probe outlasts the check, so that its timeout is not mistaken for a refusal.
+            timeout = 3 * _PROBE_GRACE_SECONDS + _PROBE_OTHERS_SECONDS
+            with (
+                contextlib.suppress(OSError, HTTPException),
+                contextlib.closing(node.connect(self.tls, timeout)) as connection,
+            ):
+                connection.sock.settimeout(timeout)
+                connection.request("GET", "/v1/health/live")
+                connection.getresponse().close()
+                responders.put(node)
+
+        thread = threading.Thread(target=probe, daemon=True)
+        thread.start()
+        return thread
+
 
 @dataclasses.dataclass
 class _Exchange:
@@ -183,6 +293,9 @@ class BaseClient:
     A read goes to the next node after any failure to respond. A write goes to the next node only
     if connecting fails or the node is draining, so it is never applied twice. Threads may share a
     client. It follows no redirect and uses no proxy.
+
+    While a request or stream waits, a thread probes its node every 2 s. If only other nodes
+    respond, the node is frozen: a read or stream moves, and the outcome of a write is unknown.
 
     :param urls: `http://HOST:PORT` or `https://[NAME@]HOST:PORT`, where NAME is the name in the
         node's certificate.
@@ -206,17 +319,17 @@ class BaseClient:
         write_timeout: float = 60,
         idle_timeout: float = 60,
     ):
-        self._nodes = [_Node(url, ca_file is not None) for url in ([urls] if isinstance(urls, str) else urls)]
-        if not self._nodes:
+        nodes = [_Node(url, ca_file is not None) for url in ([urls] if isinstance(urls, str) else urls)]
+        if not nodes:
             raise ValueError("give the URL of at least one node")
         self._token_file = token_file if token is None else None
         self._token = self._read_token() if token is None else _checked_token(token)
-        self._tls = None
-        if any(node.is_https for node in self._nodes):
-            self._tls = ssl.create_default_context(cadata=None if ca_file is None else _certificates(ca_file))
+        tls = None
+        if any(node.is_https for node in nodes):
+            tls = ssl.create_default_context(cadata=None if ca_file is None else _certificates(ca_file))
+        self._nodes = _Nodes(nodes, tls)
         self._connect_timeout, self._idle_timeout = connect_timeout, idle_timeout
         self._read_timeout, self._write_timeout = read_timeout, write_timeout
-        self._current = 0
 
     def send(self, request: Request) -> Value:
         """Sends a request to any route, and reads a response of at most 256 MiB."""
@@ -239,7 +352,7 @@ class BaseClient:
 
     def close(self) -> None:
         """Closes the idle connections."""
-        for node in self._nodes:
+        for node in self._nodes.all:
             node.close()
 
     def __enter__(self) -> Self:
@@ -271,31 +384,31 @@ class BaseClient:
         timeout = self._read_timeout if request.is_read else self._write_timeout
         timeout += (request.query.get("wait_ms") or 0) / 1000
         failures, draining = [], None
-        for index in [*range(self._current, len(self._nodes)), *range(self._current)]:
-            node, following = self._nodes[index], (index + 1) % len(self._nodes)
+        for node in self._nodes.in_turn():
             try:
-                connection = node.connect(self._tls, self._connect_timeout)
+                connection = node.connect(self._nodes.tls, self._connect_timeout)
             except OSError as error:
+                self._nodes.leave(node)
                 failures.append(f"{node.url} ({_explain(error)})")
                 continue
             sock = connection.sock
             try:
                 sock.settimeout(timeout)
-                # A node that refuses a large body may close early. Its response is still readable.
-                with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
-                    connection.request(request.method, target, body, headers)
-                response = connection.getresponse()
-                is_success = 200 <= response.status < 300
-                received = b"" if is_stream and is_success else _read_body(response)
+                with self._nodes.watch(node, sock):
+                    # A node that refuses a large body may close early. Its response is still readable.
+                    with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
+                        connection.request(request.method, target, body, headers)
+                    response = connection.getresponse()
+                    is_success = 200 <= response.status < 300
+                    received = b"" if is_stream and is_success else _read_body(response)
             except (OSError, HTTPException) as error:
                 connection.close()
-                self._current = following
+                self._nodes.leave(node)
                 if not request.is_read:
                     raise _lost(False, f"{node.url} did not respond: {error!r}") from None
                 failures.append(f"{node.url} ({error!r})")
                 continue
             if is_success:
-                self._current = index
                 if is_stream:
                     sock.settimeout(self._idle_timeout)
                 else:
@@ -303,7 +416,8 @@ class BaseClient:
                 return _Exchange(node, sock, response, received)
             connection.close()
             refusal = _refusal(node, request, response.status, received)
-            self._current = following if refusal.advice == "retry_elsewhere" else index
+            if refusal.advice == "retry_elsewhere":
+                self._nodes.leave(node)
             if refusal.code != "draining" or refusal.outcome != "not_done" or refusal.problem.get("published"):
                 raise refusal
             draining = refusal
@@ -354,9 +468,11 @@ class Stream(Generic[T]):
     def _follow(self) -> Iterator[Event[T] | Gap]:
         try:
             while self._exchange.response.status != 204:
-                for event in _parse_events(self._exchange.response):
+                for event in _parse_events(self._read_line):
                     if self._closed.is_set() or (event.kind == "end" and event.data["reason"] == "finished"):
                         return
+                    if event.kind == "end" and event.data["reason"] == "cut_off":
+                        self._client._nodes.leave(self._exchange.node)
                     if event.id is not None and self._resumes != "never":
                         self._last_id = event.id
                     if event.kind in ("gap", "lag"):
@@ -375,6 +491,10 @@ class Stream(Generic[T]):
         finally:
             self.close()
 
+    def _read_line(self) -> bytes:
+        with self._client._nodes.watch(self._exchange.node, self._exchange.sock):
+            return self._exchange.response.readline(_EVENT_BYTES_MAX)
+
     def _reopen(self) -> bool:
         """Returns false if the stream was closed meanwhile."""
         request = dataclasses.replace(self._request, headers={**self._request.headers, "Last-Event-ID": self._last_id})
@@ -390,12 +510,12 @@ class Stream(Generic[T]):
         return not self._closed.is_set()
 
 
-def _parse_events(response: HTTPResponse) -> Iterator[Event[Any]]:
+def _parse_events(read_line: Callable[[], bytes]) -> Iterator[Event[Any]]:
     """Yields the complete events of one connection, until it ends or breaks."""
     fields: dict[str, str] = {}
     while True:
         try:
-            line = response.readline(_EVENT_BYTES_MAX)
+            line = read_line()
         # `close` in another thread causes the last two.
         except (OSError, HTTPException, ValueError, AttributeError):
             return

@@ -9,6 +9,7 @@ import socket
 import tempfile
 import threading
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
 from purlin_client import Client, Event, Gap, NotDone, OutcomeUnknown, Request, Stream
@@ -17,6 +18,10 @@ T = TypeVar("T")
 URL, CA_FILE = os.environ["PURLIN_NODE"], os.environ["PURLIN_CA_FILE"]
 ODD_NAMES = ["a/b/../c", "..", "50% + 1?x=#", "grün 日本", "a%2Fb"]
 NOT_UTF8 = b"\xff\x00\n"
+ELSEWHERE = '{"code": "no_leader", "detail": "", "outcome": "not_done", "advice": "retry_elsewhere"}'
+CUT_OFF = 'id: 7\ndata: 1\n\nevent: end\ndata: {"reason": "cut_off"}\n\n'
+# No timeout ends this wait during a test.
+WAIT = {"wait_ms": 3_600_000}
 
 
 def data(stream: Stream[T]) -> T:
@@ -30,20 +35,44 @@ def response(status: str, body: str) -> str:
 
 
 class Mock:
-    """A server that sends each response to one connection, and records the heads of the requests."""
+    """A server that sends each response to one connection, and records the heads of the requests.
 
-    def __init__(self, *responses: str):
+    It responds to probes at once, and holds all other requests until it has seen `after_probes` of them.
+    With `freezes`, it keeps its connections open after the last response, like a paused process.
+    """
+
+    def __init__(self, *responses: str, after_probes: int = 0, freezes: bool = False):
         listener = socket.create_server(("127.0.0.1", 0))
         self.url = f"127.0.0.1:{listener.getsockname()[1]}"
         self.heads: list[str] = []
-        threading.Thread(target=self.serve, args=(listener, responses), daemon=True).start()
+        self.probes, self.after_probes, self.freezes = 0, after_probes, freezes
+        threading.Thread(target=self.serve, args=(listener, list(responses)), daemon=True).start()
 
-    def serve(self, listener: socket.socket, responses: tuple[str, ...]) -> None:
+    def serve(self, listener: socket.socket, responses: list[str]) -> None:
+        held: list[socket.socket] = []
         with listener:
-            for text in responses:
-                with listener.accept()[0] as connection:
-                    self.heads.append(connection.recv(65536).decode())
-                    connection.sendall(text.encode())
+            while responses:
+                connection = listener.accept()[0]
+                head = connection.recv(65536).decode()
+                if not head or head.startswith("GET /v1/health/live "):
+                    self.probes += 1
+                    with connection:
+                        connection.sendall(response("200 OK", "").encode())
+                else:
+                    self.heads.append(head)
+                    held.append(connection)
+                while held and self.probes >= self.after_probes:
+                    with held.pop(0) as connection:
+                        connection.sendall(responses.pop(0).encode())
+                        if self.freezes and not responses:
+                            threading.Event().wait()
+
+
+def frozen() -> str:
+    """Returns the URL of a server that reads no connection."""
+    listener = socket.create_server(("127.0.0.1", 0))
+    unittest.addModuleCleanup(listener.close)
+    return f"127.0.0.1:{listener.getsockname()[1]}"
 
 
 class Node(unittest.TestCase):
@@ -174,3 +203,53 @@ class Failures(unittest.TestCase):
         node = Mock(*[response("200 OK", "data: 1\n\n")] * 2)
         with Client(node.url).topics.stream("a") as messages:
             self.assertEqual([type(next(messages)) for _ in range(3)], [Event, Gap, Event])
+
+    def test_later_requests_avoid_a_node_that_advises_another(self) -> None:
+        cut_off, other = Mock(*[response("503 Unavailable", ELSEWHERE)] * 2), Mock(*[response("200 OK", "7")] * 2)
+        client = Client([cut_off.url, other.url])
+        self.assertRaises(NotDone, client.send, Request("POST", "/v1/x"))
+        self.assertEqual([client.send(Request("POST", "/v1/x")).json() for _ in range(2)], [7, 7])
+
+    def test_a_stream_resumes_on_another_node_when_its_node_is_cut_off(self) -> None:
+        first, second = Mock(*[response("200 OK", CUT_OFF)] * 2), Mock(response("200 OK", "data: 2\n\n"))
+        with Client([first.url, second.url]).kv.watch() as changes:
+            self.assertEqual([data(changes), data(changes)], [1, 2])
+        self.assertIn("last-event-id: 7", second.heads[0])
+
+    def test_a_stream_retries_its_only_node_while_that_is_cut_off(self) -> None:
+        refusal = response("503 Unavailable", ELSEWHERE)
+        node = Mock(response("200 OK", CUT_OFF), refusal, response("200 OK", "data: 2\n\n"))
+        with Client(node.url).kv.watch() as changes:
+            self.assertEqual([data(changes), data(changes)], [1, 2])
+        self.assertIn("last-event-id: 7", node.heads[2])
+
+    def test_a_stream_resumes_on_another_node_when_its_node_freezes(self) -> None:
+        first = Mock("HTTP/1.1 200 OK\r\n\r\nid: 7\ndata: 1\n\n", freezes=True)
+        second = Mock(response("200 OK", "data: 2\n\n"))
+        with Client([first.url, second.url], idle_timeout=3600).kv.watch() as changes:
+            self.assertEqual([data(changes), data(changes)], [1, 2])
+        self.assertIn("last-event-id: 7", second.heads[0])
+
+    def test_a_waiting_read_leaves_a_frozen_node(self) -> None:
+        client = Client([frozen(), Mock(response("200 OK", "7")).url])
+        self.assertEqual(client.send(Request("GET", "/v1/x", WAIT)).json(), 7)
+
+    def test_only_the_first_write_to_frozen_nodes_is_unknown(self) -> None:
+        other = Mock(response("200 OK", "7"))
+        client = Client([frozen(), frozen(), other.url])
+        # The body exceeds the buffers of the connection, so sending it blocks.
+        self.assertRaises(OutcomeUnknown, client.send, Request("POST", "/v1/x", WAIT, data=bytes(32 << 20)))
+        self.assertEqual(other.heads, [])
+        self.assertEqual(client.send(Request("POST", "/v1/x")).json(), 7)
+
+    def test_slow_requests_on_a_live_node_complete_and_share_their_probes(self) -> None:
+        slow = Mock(*[response("200 OK", "1")] * 20, after_probes=2)
+        client = Client([slow.url, Mock(response("200 OK", "7")).url])
+        with ThreadPoolExecutor(20) as pool:
+            values = pool.map(client.send, [Request("POST", "/v1/x")] * 20)
+        self.assertEqual([value.json() for value in values], [1] * 20)
+        self.assertLess(slow.probes, 10)
+
+    def test_a_frozen_node_is_kept_while_no_other_responds(self) -> None:
+        with self.assertRaisesRegex(OutcomeUnknown, "timed out"):
+            Client([frozen(), frozen()], write_timeout=6).send(Request("POST", "/v1/x"))
