@@ -28,6 +28,10 @@ declare module "node:https" {
   export { Agent, request } from "node:http";
 }
 
+declare module "node:timers/promises" {
+  export function setTimeout<T>(ms: number, value: T, options: { ref: boolean }): Promise<T>;
+}
+
 declare module "node:fs" {
   export function readFileSync(path: string, encoding: "utf8"): string;
 }

@@ -7,6 +7,7 @@ import { Buffer } from "node:buffer";
 import { readFileSync } from "node:fs";
 import * as http from "node:http";
 import * as https from "node:https";
+import * as timers from "node:timers/promises";
 
 import { parse, stringify } from "./json.js";
 import type { ProblemDocument } from "./models.js";
@@ -19,6 +20,10 @@ const IDLE_MS_MAX = 1500;
 // Together these give a node about half a minute to restart.
 const REOPEN_AFTER_MS = 250;
 const REOPEN_TRIES = 120;
+// A frozen node is left after 4 s: the wait before a probe, and twice the grace.
+const PROBE_AFTER_MS = 2000;
+const PROBE_GRACE_MS = 1000;
+const PROBE_OTHERS_MS = 2000;
 
 /** A request did not succeed. It is always a {@link NotDone} or an {@link OutcomeUnknown}. */
 export abstract class PurlinError extends Error {
@@ -140,12 +145,14 @@ export function segment(name: string | number | bigint): string {
  * A read goes to the next node after any failure to respond. A write goes to the next node only if
  * connecting fails or the node is draining, so it is never applied twice. The client follows no
  * redirect and uses no proxy.
+ *
+ * While a request or stream waits, the client probes its node every 2 s. If only other nodes
+ * respond, the node is frozen: a read or stream moves, and the outcome of a write is unknown.
  */
 export class BaseClient {
-  readonly #nodes: Node[];
+  readonly #nodes: Nodes;
   #token: string | undefined;
   readonly #options: ClientOptions;
-  #current = 0;
 
   /**
    * @param urls `http://HOST:PORT` or `https://[NAME@]HOST:PORT`, where NAME is the name in the
@@ -154,8 +161,9 @@ export class BaseClient {
   constructor(urls: string | string[], options: ClientOptions = {}) {
     const ca = options.caFile === undefined ? undefined : read(options.caFile, "CA");
     if (ca?.includes("BEGIN CERTIFICATE") === false) throw new TypeError("the CA file has no certificate in PEM form");
-    this.#nodes = [urls].flat().map((url) => new Node(url, ca, options.connectTimeoutMs ?? 3000));
-    if (this.#nodes.length === 0) throw new TypeError("give the URL of at least one node");
+    const nodes = [urls].flat().map((url) => new Node(url, ca, options.connectTimeoutMs ?? 3000));
+    if (nodes.length === 0) throw new TypeError("give the URL of at least one node");
+    this.#nodes = new Nodes(nodes);
     this.#token = tokenOf(options);
     this.#options = options;
   }
@@ -176,7 +184,8 @@ export class BaseClient {
     const open = (id: string | undefined) =>
       this.#exchange({ ...request, headers: { ...request.headers, "Last-Event-ID": id } }, true);
     const lastId = request.headers?.["Last-Event-ID"];
-    return new ResumingStream(await open(lastId), open, lastId, resumes, this.#options.idleTimeoutMs ?? 60_000);
+    const idleTimeoutMs = this.#options.idleTimeoutMs ?? 60_000;
+    return new ResumingStream(await open(lastId), open, lastId, resumes, idleTimeoutMs, this.#nodes);
   }
 
   async #exchange(request: Request, isStream: boolean): Promise<Exchange> {
@@ -199,20 +208,18 @@ export class BaseClient {
     const message = encode(request, token);
     const { readTimeoutMs = 15_000, writeTimeoutMs = 60_000 } = this.#options;
     const timeoutMs = (isRead(request) ? readTimeoutMs : writeTimeoutMs) + Number(request.query?.wait_ms ?? 0);
-    const [first, count, failures] = [this.#current, this.#nodes.length, [] as string[]];
+    const failures: string[] = [];
     let draining: PurlinError | undefined;
-    for (let offset = 0; offset < count; offset++) {
-      const [index, following] = [(first + offset) % count, (first + offset + 1) % count];
-      const node = this.#nodes[index];
-      const result = await node.exchange(message, timeoutMs, isStream);
+    for (const node of this.#nodes.inTurn()) {
+      const result = await node.exchange(message, timeoutMs, isStream, this.#nodes);
       if ("reason" in result) {
-        this.#current = following;
+        this.#nodes.leave(node);
         if (result.wasSent && !isRead(request)) throw lost(false, `${node.url} did not respond: ${result.reason}`);
         failures.push(`${node.url} (${result.reason})`);
         continue;
       }
       const error = isSuccess(result.response) ? undefined : refusal(result, isRead(request));
-      this.#current = error?.advice === "retry_elsewhere" ? following : index;
+      if (error?.advice === "retry_elsewhere") this.#nodes.leave(node);
       if (error === undefined) return result;
       if (error.code !== "draining" || error.outcome !== "not_done" || error.problem?.published) throw error;
       draining = error;
@@ -238,6 +245,72 @@ interface Exchange {
   body: Uint8Array;
 }
 
+/** Remembers the node that receives the requests, and leaves it if it is frozen. */
+class Nodes {
+  #current: Node;
+  /** The running check of each node, which all its waiting requests share. */
+  readonly #checks = new Map<Node, Promise<boolean>>();
+
+  constructor(private readonly all: Node[]) {
+    this.#current = all[0];
+  }
+
+  /** Yields each node once, and prefers the current one at each step. */
+  *inTurn(): Iterable<Node> {
+    const untried = [...this.all];
+    while (untried.length > 0) yield* untried.splice(Math.max(untried.indexOf(this.#current), 0), 1);
+  }
+
+  /** Does nothing if another request has left `node` already. */
+  leave(node: Node, successor = this.all[(this.all.indexOf(node) + 1) % this.all.length]): void {
+    if (this.#current === node) this.#current = successor;
+  }
+
+  /** Calls `fail` after `ms`, or earlier if `node` is frozen. Returns a function that cancels this. */
+  limitWait(node: Node, ms: number, fail: (error: Error) => void): () => void {
+    let isWaiting = true;
+    const watch = async () => {
+      while (isWaiting && this.all.length > 1) {
+        if ((await this.#check(node)) && isWaiting) return fail(new Error("the node is frozen"));
+      }
+    };
+    const pending = [setTimeout(() => fail(new Error("timed out")), ms), setTimeout(watch, PROBE_AFTER_MS)];
+    return () => {
+      isWaiting = false;
+      pending.forEach(clearTimeout);
+    };
+  }
+
+  /** Returns whether `node` is frozen. If it is not, that takes until the next probe is due. */
+  #check(node: Node): Promise<boolean> {
+    const check =
+      this.#checks.get(node) ??
+      this.#leaveIfFrozen(node)
+        .then((isFrozen) => isFrozen || after(PROBE_AFTER_MS, false))
+        .finally(() => this.#checks.delete(node));
+    this.#checks.set(node, check);
+    return check;
+  }
+
+  /** A refused probe does not count, because a node that stops still completes its requests. */
+  async #leaveIfFrozen(node: Node): Promise<boolean> {
+    const probes = [node.probe()];
+    const ended = probes[0].response.catch(() => {}).then(() => undefined);
+    try {
+      if (!(await Promise.race([ended, after(PROBE_GRACE_MS, true)]))) return false;
+      probes.push(...this.all.filter((other) => other !== node).map((other) => other.probe()));
+      const first = Promise.any(probes.slice(1).map(({ response }) => response)).catch(() => undefined);
+      const responder = await Promise.race([ended, first, after(PROBE_OTHERS_MS, undefined)]);
+      // The delay so far may have been this program's own, or that of its network.
+      if (!responder || !(await Promise.race([ended, after(PROBE_GRACE_MS, true)]))) return false;
+      this.leave(node, responder);
+      return true;
+    } finally {
+      for (const { request } of probes) request.destroy();
+    }
+  }
+}
+
 /** The address of one node, with its idle connections. */
 class Node {
   readonly url: string;
@@ -257,20 +330,19 @@ class Node {
   }
 
   /** Sends the message once. It is written only after connecting, so `wasSent` is exact. */
-  exchange(message: Message, timeoutMs: number, isStream: boolean) {
+  exchange(message: Message, timeoutMs: number, isStream: boolean, nodes: Nodes) {
     return new Promise<Exchange | { reason: string; wasSent: boolean }>((resolve) => {
       const request = (this.#isHttps ? https : http).request({ ...this.#target, ...message.head });
       let wasSent = false;
       const fail = (error: Error) => {
-        clearTimeout(timer);
+        stopWaiting();
         request.destroy();
         resolve({ reason: explain(error), wasSent });
       };
-      const expireIn = (ms: number) => setTimeout(() => fail(new Error("timed out")), ms);
-      let timer = expireIn(this.connectTimeoutMs);
+      let stopWaiting = nodes.limitWait(this, this.connectTimeoutMs, fail);
       const send = () => {
-        clearTimeout(timer);
-        [wasSent, timer] = [true, expireIn(timeoutMs)];
+        stopWaiting();
+        [wasSent, stopWaiting] = [true, nodes.limitWait(this, timeoutMs, fail)];
         request.end(message.body);
       };
       request.on("socket", (socket) => {
@@ -281,11 +353,22 @@ class Node {
       request.on("response", (response) => {
         const body = isStream && isSuccess(response) ? Promise.resolve(new Uint8Array()) : readBody(response);
         body.then((body) => {
-          clearTimeout(timer);
+          stopWaiting();
           resolve({ node: this, response, body });
         }, fail);
       });
     });
+  }
+
+  /** Requests the liveness check. `response` yields this node after a response with any status. */
+  probe() {
+    const request = (this.#isHttps ? https : http).request({ ...this.#target, path: "/v1/health/live" });
+    const response = new Promise<Node>((resolve, reject) => {
+      request.on("response", () => resolve(this));
+      request.on("error", reject);
+    });
+    request.end();
+    return { request, response };
   }
 }
 
@@ -299,6 +382,7 @@ class ResumingStream<T> implements Stream<T> {
     private lastId: string | undefined,
     private readonly resumes: string,
     private readonly idleTimeoutMs: number,
+    private readonly nodes: Nodes,
   ) {}
 
   [Symbol.asyncIterator]() {
@@ -322,8 +406,9 @@ class ResumingStream<T> implements Stream<T> {
   async *#follow(): AsyncGenerator<Event<T> | Gap, undefined> {
     try {
       while (this.exchange.response.statusCode !== 204) {
-        for await (const event of parseEvents(this.exchange.response, this.idleTimeoutMs)) {
+        for await (const event of parseEvents(this.exchange, this.idleTimeoutMs, this.nodes)) {
           if (this.#isClosed || (event.kind === "end" && event.data.reason === "finished")) return;
+          if (event.kind === "end" && event.data.reason === "cut_off") this.nodes.leave(this.exchange.node);
           if (this.resumes !== "never") this.lastId = event.id ?? this.lastId;
           if (event.kind === "gap" || event.kind === "lag") yield { gap: true, reason: event.data.reason ?? "lag" };
           else if (event.kind !== "ready" && event.kind !== "end") yield event;
@@ -352,15 +437,15 @@ class ResumingStream<T> implements Stream<T> {
   }
 }
 
-/** Yields the complete events of one connection, until it ends, breaks or stays idle. */
+/** Yields the complete events of one connection, until it ends, breaks or stays idle, or its node freezes. */
 // biome-ignore lint/suspicious/noExplicitAny: the generated methods state the type.
-async function* parseEvents(response: http.IncomingMessage, idleMs: number): AsyncGenerator<Event<any>> {
+async function* parseEvents({ node, response }: Exchange, idleMs: number, nodes: Nodes): AsyncGenerator<Event<any>> {
   const [chunks, decoder] = [response[Symbol.asyncIterator](), new TextDecoder()];
   let [rest, fields] = ["", new Map<string, string>()];
   for (;;) {
-    const timer = setTimeout(() => response.destroy(), idleMs);
+    const stopWaiting = nodes.limitWait(node, idleMs, () => response.destroy());
     const chunk = await chunks.next().catch(() => undefined);
-    clearTimeout(timer);
+    stopWaiting();
     if (chunk === undefined || chunk.done) return;
     const lines = decoder.decode(chunk.value, { stream: true }).split("\n");
     lines[0] = rest + lines[0];
@@ -376,6 +461,11 @@ async function* parseEvents(response: http.IncomingMessage, idleMs: number): Asy
       fields = new Map();
     }
   }
+}
+
+/** Returns `value` after `ms`. The timer does not keep the program running. */
+function after<T>(ms: number, value: T): Promise<T> {
+  return timers.setTimeout(ms, value, { ref: false });
 }
 
 function tokenOf({ token, tokenFile }: ClientOptions): string | undefined {

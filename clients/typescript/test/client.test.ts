@@ -13,6 +13,11 @@ const patient = { connectTimeoutMs: 120_000, readTimeoutMs: 120_000 };
 const options = { ...patient, tokenFile: env.PURLIN_TOKEN_FILE, caFile: env.PURLIN_CA_FILE };
 const client = new Client(env.PURLIN_NODE, options);
 const ODD_NAMES = ["a/b/../c", "..", "50% + 1?x=#", "grün 日本", "a%2Fb"];
+const ELSEWHERE = '{"code": "no_leader", "detail": "", "outcome": "not_done", "advice": "retry_elsewhere"}';
+const CUT_OFF = 'id: 7\ndata: 1\n\nevent: end\ndata: {"reason": "cut_off"}\n\n';
+const WRITE = { method: "POST", path: "/v1/x" };
+// No timeout ends this wait during a test.
+const WAIT = { wait_ms: 3_600_000 };
 
 async function data<T>(stream: Stream<T>): Promise<T> {
   const { value } = await stream.next();
@@ -24,15 +29,40 @@ function response(status: string, body: string): string {
   return `HTTP/1.1 ${status}\r\nconnection: close\r\ncontent-length: ${body.length}\r\n\r\n${body}`;
 }
 
+interface Socket {
+  once(event: "data", listener: (data: unknown) => void): void;
+  on(event: "error", listener: () => void): void;
+  write(text: string): void;
+  end(text: string): void;
+  unref(): void;
+}
+
+/** Starts a server that passes the head of each request to `respond`, and returns its URL. */
+async function serve(respond: (socket: Socket, head: string, isProbe: boolean) => void): Promise<string> {
+  const server = createServer((socket: Socket) => {
+    socket.unref();
+    socket.on("error", () => {});
+    socket.once("data", (head) => respond(socket, String(head), String(head).startsWith("GET /v1/health/live ")));
+  });
+  await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve).unref());
+  return `127.0.0.1:${server.address().port}`;
+}
+
 /** Starts a server that sends each response to one connection, and records the heads of the requests. */
 async function mock(...responses: string[]) {
   const heads: string[] = [];
-  // biome-ignore lint/suspicious/noExplicitAny: only two methods of the socket are used.
-  const server = createServer((socket: any) =>
-    socket.once("data", (head: unknown) => socket.end(responses[heads.push(String(head)) - 1] ?? "")),
+  const url = await serve((socket, head, isProbe) =>
+    socket.end(isProbe ? response("200 OK", "") : (responses[heads.push(head) - 1] ?? "")),
   );
-  await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve).unref());
-  return { url: `127.0.0.1:${server.address().port}`, heads };
+  return { url, heads };
+}
+
+/** Starts a server that sends `text` once. Then it keeps all connections open, like a paused process. */
+function frozen(text = ""): Promise<string> {
+  return serve((socket) => {
+    socket.write(text);
+    text = "";
+  });
 }
 
 test("odd names and bytes arrive unchanged", async () => {
@@ -185,4 +215,71 @@ test("a topic reports a gap after reconnecting", async () => {
   const events = [await messages.next(), await messages.next(), await messages.next()];
   messages.close();
   assert.deepEqual(events.map(({ value }) => value.gap), [false, true, false]);
+});
+
+test("later requests avoid a node that advises another", async () => {
+  const [refusal, success] = [response("503 Unavailable", ELSEWHERE), response("200 OK", "7")];
+  const client = new Client([(await mock(refusal, refusal)).url, (await mock(success, success)).url], patient);
+  await assert.rejects(client.send(WRITE), NotDone);
+  assert.deepEqual([(await client.send(WRITE)).json(), (await client.send(WRITE)).json()], [7, 7]);
+});
+
+/** Asserts that a key watch receives the changes 1 and 2. */
+async function assertResumes(...urls: string[]): Promise<void> {
+  const changes = await new Client(urls, { ...patient, idleTimeoutMs: WAIT.wait_ms }).kv.watch();
+  const received = [await data(changes), await data(changes)];
+  changes.close();
+  assert.deepEqual(received, [1, 2]);
+}
+
+test("a stream resumes on another node when its node is cut off", async () => {
+  const first = await mock(response("200 OK", CUT_OFF), response("200 OK", CUT_OFF));
+  const second = await mock(response("200 OK", "data: 2\n\n"));
+  await assertResumes(first.url, second.url);
+  assert.match(second.heads[0], /last-event-id: 7/);
+});
+
+test("a stream retries its only node while that is cut off", async () => {
+  const refusal = response("503 Unavailable", ELSEWHERE);
+  const node = await mock(response("200 OK", CUT_OFF), refusal, response("200 OK", "data: 2\n\n"));
+  await assertResumes(node.url);
+  assert.match(node.heads[2], /last-event-id: 7/);
+});
+
+test("a stream resumes on another node when its node freezes", async () => {
+  const second = await mock(response("200 OK", "data: 2\n\n"));
+  await assertResumes(await frozen("HTTP/1.1 200 OK\r\n\r\nid: 7\ndata: 1\n\n"), second.url);
+  assert.match(second.heads[0], /last-event-id: 7/);
+});
+
+test("a waiting read leaves a frozen node", async () => {
+  const client = new Client([await frozen(), (await mock(response("200 OK", "7"))).url], patient);
+  assert.equal((await client.send({ method: "GET", path: "/v1/x", query: WAIT })).json(), 7);
+});
+
+test("only the first write to frozen nodes is unknown", async () => {
+  const other = await mock(response("200 OK", "7"));
+  const client = new Client([await frozen(), await frozen(), other.url], patient);
+  await assert.rejects(client.send({ ...WRITE, query: WAIT }), OutcomeUnknown);
+  assert.deepEqual(other.heads, []);
+  assert.equal((await client.send(WRITE)).json(), 7);
+});
+
+test("slow requests on a live node complete and share their probes", async () => {
+  const held: Socket[] = [];
+  let probes = 0;
+  const slow = await serve((socket, _head, isProbe) => {
+    if (isProbe) socket.end(response("200 OK", String(++probes)));
+    else held.push(socket);
+    if (probes >= 2) for (const socket of held.splice(0)) socket.end(response("200 OK", "1"));
+  });
+  const client = new Client([slow, (await mock()).url], patient);
+  const values = await Promise.all(Array.from({ length: 20 }, () => client.send(WRITE)));
+  assert.deepEqual(values.map((value) => value.json()), Array(20).fill(1));
+  assert.ok(probes < 10, `${probes} probes`);
+});
+
+test("a frozen node is kept while no other responds", async () => {
+  const client = new Client([await frozen(), await frozen()], { ...patient, writeTimeoutMs: 6000 });
+  await assert.rejects(client.send(WRITE), /timed out/);
 });
