@@ -12,7 +12,7 @@ defmodule Purlin do
       Default: 15,000.
   """
 
-  alias Purlin.Error
+  alias Purlin.{Error, Nodes}
 
   @type body :: nil | {:json, term} | {:binary, binary}
   @type headers :: [{String.t(), String.t()}]
@@ -26,33 +26,15 @@ defmodule Purlin do
   Options: `:query` (a keyword list), `:headers` and `:body`.
 
   If a node fails, a read continues on the next node. A write does so only if it was not done.
+  Later requests try that node last. A frozen node counts as failed within about 4 s.
   """
   @spec request(String.t(), String.t() | [String.t() | integer], keyword) :: result(response)
   def request(method, path, opts \\ []) do
     query = opts[:query] || []
     message = {:request, method, target(path, query), opts[:headers] || [], opts[:body]}
     timeout = Keyword.get(opts, :timeout, 15_000) + (query[:wait_ms] || 0)
-
-    # Connected nodes come first, because connecting to an unreachable host takes seconds.
-    connected = [node() | Node.list(:connected)]
-
-    opts
-    |> nodes()
-    |> Enum.sort_by(&(&1 not in connected))
-    |> Enum.reduce_while(nil, fn node, previous ->
-      case call(node, message, timeout) do
-        {:ok, _} = success ->
-          {:halt, success}
-
-        {:error, error} = failure ->
-          cond do
-            not try_next?(method, error) -> {:halt, failure}
-            # The reply of an earlier node explains more than a failure to connect.
-            error.code == "unreachable" -> {:cont, previous || failure}
-            true -> {:cont, failure}
-          end
-      end
-    end)
+    nodes = Enum.uniq(nodes(opts))
+    try_in_turn(nodes, method, &call(&1, nodes -- [&1], message, timeout), nil)
   end
 
   @doc false
@@ -99,14 +81,47 @@ defmodule Purlin do
   defp segment(id) when is_integer(id), do: Integer.to_string(id)
   defp segment(name) when is_binary(name), do: URI.encode(name, &URI.char_unreserved?/1)
 
-  defp call(node, message, timeout) do
-    with true <- Node.alive?() and Node.connect(node),
-         {status, headers, body} when status in 200..299 <-
-           GenServer.call({:purlin, node}, message, timeout) do
-      {:ok, %{status: status, headers: headers, body: body}}
+  defp try_in_turn([], _method, _call, failure), do: failure
+
+  defp try_in_turn(untried, method, call, previous) do
+    node = Nodes.choose(untried)
+
+    with {:error, error} = failure <- call.(node) do
+      if error.status == nil or error.problem["advice"] == "retry_elsewhere",
+        do: Nodes.leave(node)
+
+      # The reply of an earlier node explains more than a failure to connect.
+      reported = if error.code == "unreachable", do: previous || failure, else: failure
+
+      if try_next?(method, error),
+        do: try_in_turn(untried -- [node], method, call, reported),
+        else: failure
+    end
+  end
+
+  defp call(node, others, message, timeout) do
+    with true <- connect(node, others),
+         {:ok, result} <- Nodes.watch(node, others, fn -> exchange(node, message, timeout) end) do
+      result
     else
-      {status, _headers, body} -> {:error, Error.from_response(status, body)}
-      refused when refused in [false, :ignored] -> {:error, Error.unreachable(node)}
+      false -> {:error, Error.unreachable(node)}
+      :frozen -> {:error, Error.new(:unknown, "timeout", "#{node} is frozen")}
+    end
+  end
+
+  defp connect(node, others) do
+    Node.alive?() and
+      (node in [node() | Node.list(:connected)] or
+         Nodes.watch(node, others, fn -> Node.connect(node) end) == {:ok, true})
+  end
+
+  defp exchange(node, message, timeout) do
+    case GenServer.call({:purlin, node}, message, timeout) do
+      {status, headers, body} when status in 200..299 ->
+        {:ok, %{status: status, headers: headers, body: body}}
+
+      {status, _headers, body} ->
+        {:error, Error.from_response(status, body)}
     end
   catch
     :exit, {reason, {GenServer, :call, _}} -> {:error, Error.from_exit(node, reason)}

@@ -4,6 +4,8 @@ defmodule Purlin.TransportTest do
   import Purlin.TestHelpers
   alias Purlin.{Error, Keys, Lock}
 
+  @hour 3_600_000
+
   setup do
     [real] = Application.fetch_env!(:purlin, :nodes)
     %{real: real, both: [nodes: [node(), real]], mock: [nodes: [node()]]}
@@ -60,6 +62,68 @@ defmodule Purlin.TransportTest do
     end)
   end
 
+  test "later requests avoid a node that advises another", %{both: both} do
+    test = self()
+    {status, [], {:json, problem}} = problem(503, "no_leader", "not_done")
+
+    refuse = fn {:request, method, _, _, _} ->
+      send(test, {:refused, method})
+      {status, [], {:json, Map.put(problem, "advice", "retry_elsewhere")}}
+    end
+
+    with_mock(refuse, fn ->
+      for _ <- 1..3, do: assert({:ok, 1} = Keys.put(unique(), "a", both))
+      assert_received {:refused, "PUT"}
+      refute_received {:refused, "PUT"}
+    end)
+  end
+
+  test "a read leaves a frozen node", %{both: both} do
+    with_mock(fn _ -> :no_reply end, fn ->
+      assert {:ok, nil} = Keys.get(unique(), [timeout: @hour] ++ both)
+    end)
+  end
+
+  test "only the first write to a frozen node is unknown", %{both: both} do
+    with_mock(fn _ -> :no_reply end, fn ->
+      name = unique()
+      assert {:error, %Error{outcome: :unknown}} = Lock.acquire(name, [wait_ms: @hour] ++ both)
+      assert {:ok, lock} = Lock.acquire(name, both)
+      assert :ok = Lock.release(lock)
+    end)
+  end
+
+  test "slow requests on a live node complete and share their probes", %{both: both} do
+    test = self()
+
+    hold = fn
+      {:request, "GET", "/v1/health/live", _, _} ->
+        send(test, :probe)
+        {200, [], nil}
+
+      _ ->
+        :hold
+    end
+
+    with_mock(hold, fn ->
+      write = fn -> Purlin.request("POST", "/v1/x", [timeout: @hour] ++ both) end
+      writes = for _ <- 1..20, do: Task.async(write)
+      for _ <- 1..2, do: assert_receive(:probe)
+      send(:purlin, {:release, {204, [], nil}})
+      for result <- Task.await_many(writes, :infinity), do: assert({:ok, %{status: 204}} = result)
+      assert {:messages, further_probes} = Process.info(self(), :messages)
+      assert length(further_probes) < 10
+    end)
+  end
+
+  test "a frozen node is kept while no other responds" do
+    with_mock(fn _ -> :no_reply end, fn ->
+      opts = [timeout: 6_000, nodes: [node(), :"#{unique()}@127.0.0.1"]]
+      assert {:error, %Error{message: message}} = Keys.put(unique(), "a", opts)
+      assert message =~ "in time"
+    end)
+  end
+
   test "a holder is notified when renewals get no reply", %{mock: mock, real: real} do
     with_mock(&drop_renewals(&1, real), fn ->
       {:ok, lock} = Lock.acquire(unique(), [ttl_ms: 2_000] ++ mock)
@@ -94,6 +158,9 @@ defmodule Purlin.TransportTest do
     do: {status, [], {:json, %{"code" => code, "outcome" => outcome}}}
 
   defp with_mock(handler, test) do
+    # The client remembers failed nodes, but each test needs the mock to be tried first.
+    for {{Purlin.Nodes, _} = key, _} <- :persistent_term.get(), do: :persistent_term.erase(key)
+    earlier = Process.list()
     {mock, monitor} = spawn_monitor(fn -> serve(handler) end)
     Process.register(mock, :purlin)
 
@@ -102,17 +169,26 @@ defmodule Purlin.TransportTest do
     after
       Process.exit(mock, :kill)
       assert_receive {:DOWN, ^monitor, _, _, _}
+      # A renewal that still runs would report the mock as failed during the next test.
+      eventually(fn -> not Enum.any?(Process.list() -- earlier, &spawned?/1) end)
     end
   end
+
+  defp spawned?(pid),
+    do: Process.info(pid, :initial_call) == {:initial_call, {:erlang, :apply, 2}}
 
   defp serve(handler) do
     receive do
       {:"$gen_call", from, request} ->
         case handler.(request) do
           :no_reply -> :ok
+          :hold -> Process.put(:held, [from | Process.get(:held, [])])
           {:exit, reason} -> exit(reason)
           reply -> GenServer.reply(from, reply)
         end
+
+      {:release, reply} ->
+        for from <- Process.get(:held), do: GenServer.reply(from, reply)
     end
 
     serve(handler)
