@@ -107,10 +107,14 @@ impl RowFile {
 
     fn start(pages: Pages, cache_bytes: usize) -> Result<Self, Fault> {
         let pages = Arc::new(pages);
-        let database = Database::builder()
-            .set_cache_size(cache_bytes)
-            .create_with_backend(Backend(Arc::clone(&pages)))
-            .map_err(|error| pages.fail(Fault::of_redb(error.into())))?;
+        let backend = Backend(Arc::clone(&pages));
+        let open = || Database::builder().set_cache_size(cache_bytes).create_with_backend(backend);
+        // redb asserts that the file has the length in its header.
+        let opened = std::panic::catch_unwind(std::panic::AssertUnwindSafe(open));
+        let short = |_panic| Fault::Damaged("its length differs from its header".to_owned());
+        let opened =
+            opened.map_err(short).and_then(|it| it.map_err(|it| Fault::of_redb(it.into())));
+        let database = opened.map_err(|fault| pages.fail(fault))?;
         Ok(Self(Arc::new(Open { pages, database })))
     }
 

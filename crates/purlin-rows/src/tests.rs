@@ -325,6 +325,18 @@ fn a_truncated_file_is_damaged() {
 }
 
 #[test]
+fn a_file_that_lost_any_eighth_of_its_length_is_damaged() {
+    for eighths in 1..8 {
+        let disk = FaultyDisk::new(1);
+        drop(filled(&disk));
+        let file = disk.open(Path::new(PATH), false).unwrap();
+        file.set_len(file.len().unwrap() * eighths / 8).unwrap();
+        let found = open(&disk).and_then(|found| scrub(&found));
+        assert!(matches!(found, Err(Fault::Damaged(_))), "{eighths} eighths: {found:?}");
+    }
+}
+
+#[test]
 fn a_closed_or_dropped_file_writes_nothing() {
     let disk = FaultyDisk::new(1);
     let written = filled(&disk).0;
