@@ -72,7 +72,12 @@ pub(crate) const KEYS: &[KeySpec] = &[
         Kind::Path,
         "the key that seals the datagrams between gateways",
     ),
-    KeySpec::per_node("cells", "revocation_file", Kind::Path, "the revocation list of cells.ca"),
+    KeySpec::per_node(
+        "cells",
+        "revocation_file",
+        Kind::Path,
+        "the revocation list of cells.ca; crl.pem beside cells.ca if unset",
+    ),
     KeySpec::per_node(
         "cells",
         "lease",

@@ -234,7 +234,12 @@ fn transport_config(
     let silent_after = (section.round_trip_max * 8).max(SILENT_AFTER_MIN);
     config.keep_alive = KeepAlive { interval: silent_after / 4, silent_after };
     config.network = Arc::clone(&host.transport()?.config().network);
-    config.revocation_file = host.settings().path("cells.revocation_file");
+    let settings = host.settings();
+    let beside_authority = || Some(settings.path("cells.ca")?.with_file_name("crl.pem"));
+    config.revocation_file = settings.path("cells.revocation_file").or_else(beside_authority);
+    // A list that another gateway has passed on must outlast a restart.
+    let data = host.data_dir().ok().filter(|_| config.revocation_file.is_some());
+    config.revocation_store = data.map(|data| data.path().join("global-revocations.pem"));
     Ok(config)
 }
 

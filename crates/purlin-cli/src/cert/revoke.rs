@@ -67,6 +67,7 @@ pub(super) fn run(args: &RevokeArgs, output: &mut Output) -> CommandResult {
     output.line(&format!("wrote {}", path.display()))?;
     print(&lists, output)?;
     output.note("Copy it beside tls.ca on any one node, which passes it to all others.");
+    output.note("For a gateway of a cell, copy it beside cells.ca on any other gateway.");
     output.note("The revoked node still has the gossip key: if it was stolen, replace that too.");
     Ok(())
 }

@@ -5,7 +5,7 @@ use nix::{
     unistd::Pid,
 };
 
-use crate::support::{Background, Sandbox, free_ports};
+use crate::support::{Background, Sandbox, TIMEOUT, free_ports, wait_until};
 
 /// Starts three cells of one node each. The nodes drain when the result is dropped.
 fn three_cells(user: &Sandbox) -> Background {
@@ -56,4 +56,15 @@ fn a_backup_brings_tenants_global_keys_and_counters_into_a_new_federation() {
     assert_eq!(new.expect_exit(0, "--cluster us cells get owner --global"), "acme");
     new.expect_exit(0, "--cluster us cells export crdt:cells/");
     new.wait_for_output("--cluster us counter get cells/visits", "3");
+}
+
+#[test]
+fn a_gateway_is_refused_once_the_list_beside_the_authority_revokes_it() {
+    let user = Sandbox::new();
+    let _up = three_cells(&user);
+    user.expect_exit(0, "cells home acme eu --standby none");
+    user.expect_exit(0, "--cluster ap cells put acme/plan gold");
+    user.expect_exit(0, &format!("cert revoke ap--n3 --ca {}", user.path("up/cells-ca").display()));
+    let put = ["--cluster", "ap", "cells", "put", "acme/plan", "iron"];
+    wait_until("ap is refused", TIMEOUT, || (!user.run(&put).status.success()).then_some(()));
 }
