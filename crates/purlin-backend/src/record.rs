@@ -1,6 +1,7 @@
 //! The file that records which store a node has used.
 //!
 //! It has one line: the format version, the store, and the first voters of the replicated store.
+//! An embedded store has the word `created` instead of voters, once its file exists.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -15,7 +16,9 @@ const VERSION: &str = "1";
 /// Ends the name of an instance's file.
 const INSTANCE: &str = ".instance";
 
-/// The first voters of the Raft group. Empty for other stores, and until the group has formed.
+const CREATED: &str = "created";
+
+/// The first voters of the Raft group. Empty until the group has formed.
 pub type Founders = BTreeSet<NodeName>;
 
 /// The file `SECTION_store` in the data dir. A node without a data dir records nothing.
@@ -74,6 +77,41 @@ impl Record {
         let name =
             |file: &String| Some(file.strip_prefix(&prefix)?.strip_suffix(INSTANCE)?.to_owned());
         Ok(data.disk().list(data.path())?.iter().filter_map(name).collect())
+    }
+
+    /// Opens an embedded store, whose data is the entry `name` of the data dir.
+    ///
+    /// # Errors
+    /// The error of `open`. Or the entry was created earlier and is missing, so the store would start empty.
+    #[doc(hidden)]
+    pub async fn open_embedded<T>(
+        &mut self,
+        name: &str,
+        open: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let was_created = self.founders.as_ref().is_some_and(|it| !it.is_empty());
+        if let Some(data) = self.data.as_ref().filter(|_| was_created) {
+            let entries = data.disk().list(data.path());
+            let entries = entries.map_err(|error| StoreError::Unavailable(error.to_string()))?;
+            let has_files =
+                || data.disk().list(&data.path().join(name)).is_ok_and(|it| !it.is_empty());
+            if !entries.iter().any(|entry| entry == name) && !has_files() {
+                return Err(StoreError::Unusable(format!(
+                    "{} is missing: put it back; or delete {} and restart, to continue without its {}s",
+                    data.path().join(name).display(),
+                    data.path().join(&self.file).display(),
+                    self.spec.item
+                )));
+            }
+        }
+        let store = open.await?;
+        // After a failure, as on a full disk, the next start writes it.
+        if !was_created
+            && let Err(error) = self.write(NodeName::parse(CREATED).into_iter().collect()).await
+        {
+            tracing::warn!(%error, "cannot record that an embedded store exists");
+        }
+        Ok(store)
     }
 
     /// Records the store with `founders`, durably.
@@ -138,20 +176,39 @@ fn parse(bytes: &[u8]) -> Option<(&str, Founders)> {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn several_instances_can_be_recorded_at_once() {
-        let dir = tempfile::tempdir().unwrap();
-        let data = DataDir::open(purlin_store::RealDisk::shared(), dir.path()).unwrap();
+    fn record(dir: &std::path::Path) -> Record {
+        let data = DataDir::open(purlin_store::RealDisk::shared(), dir).unwrap();
         let spec =
             StoreSpec { section: "events", item: "", group: "", method: "", unused_url_advice: "" };
-        let record = Record {
+        Record {
             data: Some(Arc::new(data)),
             spec,
             file: "events_store".to_owned(),
             writing: Arc::default(),
             store: StoreKind::Replicated,
             founders: None,
+        }
+    }
+
+    #[tokio::test]
+    async fn an_embedded_store_whose_file_is_gone_does_not_start_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        let (record, path) = (record(dir.path()), dir.path().join("data"));
+        let open = async || {
+            let create = async { Ok(std::fs::write(&path, "rows").is_ok()) };
+            record.instance("a").await?.open_embedded("data", create).await
         };
+        assert_eq!((open().await, open().await), (Ok(true), Ok(true)));
+        std::fs::remove_file(&path).unwrap();
+        assert!(open().await.unwrap_err().to_string().contains("data is missing"));
+        std::fs::remove_file(dir.path().join("events_store_a.instance")).unwrap();
+        assert_eq!(open().await, Ok(true));
+    }
+
+    #[tokio::test]
+    async fn several_instances_can_be_recorded_at_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let record = record(dir.path());
         let instances = ["a", "b", "c", "d"].map(|name| record.instance(name));
         futures_util::future::try_join_all(instances).await.unwrap();
     }

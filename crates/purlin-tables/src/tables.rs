@@ -334,9 +334,10 @@ impl Tables {
         let Inner { source, record, clock, tasks, .. } = &*self.inner;
         let store = match (source, record.instance(&group.name).await?) {
             (Source::Missing, _) => return Err(missing()),
-            (Source::Embedded(data), _) => {
-                let (store, writer) =
-                    Embedded::open(Arc::clone(data), &group.name, Arc::clone(clock)).await?;
+            (Source::Embedded(data), mut record) => {
+                let file = format!("tables_{}.rows", group.name);
+                let open = Embedded::open(Arc::clone(data), &group.name, Arc::clone(clock));
+                let (store, writer) = record.open_embedded(&file, open).await?;
                 tasks.add(writer);
                 Store::Embedded(store)
             }

@@ -118,7 +118,8 @@ impl Startup {
         };
         let mut config = EmbeddedConfig::new(data.path().join(EMBEDDED_DIR));
         config.snapshot_every_bytes = self.section.snapshot_every_bytes;
-        Ok((Box::new(EmbeddedStore::open(config, Arc::clone(data.disk()), clock).await?), None))
+        let open = EmbeddedStore::open(config, Arc::clone(data.disk()), clock);
+        Ok((Box::new(self.record.open_embedded(EMBEDDED_DIR, open).await?), None))
     }
 
     #[cfg(feature = "postgres")]
