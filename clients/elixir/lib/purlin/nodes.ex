@@ -9,6 +9,8 @@ defmodule Purlin.Nodes do
   @probe_after_ms 2_000
   @probe_grace_ms 1_000
   @probe_others_ms 2_000
+  # Longer than a whole check, which ends its probes itself.
+  @probe_max_ms 10_000
 
   @spec choose([node, ...]) :: node
   def choose(nodes) do
@@ -97,7 +99,7 @@ defmodule Purlin.Nodes do
   end
 
   defp probe(node) do
-    GenServer.call({:purlin, node}, {:request, "GET", "/v1/health/live", [], nil}, :infinity)
+    GenServer.call({:purlin, node}, {:request, "GET", "/v1/health/live", [], nil}, @probe_max_ms)
     :responded
   catch
     :exit, _ -> :failed
