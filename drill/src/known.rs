@@ -27,7 +27,6 @@ impl Known {
     }
 }
 
-const DISKS: &[Action] = &[Action::ReplaceDisk, Action::ReplaceAllDisks];
 const NO_HOLE: (Violation, &str) = (Violation::FalseAudit, "no hole");
 const RESTORE: &[Action] = &[Action::Restore];
 const BUSY_BACKUP: (&str, u64) = ("2500:backup:178 153:restore:320", 2);
@@ -81,44 +80,16 @@ pub const KNOWN: &[Known] = &[
         replay: ("0:restore:1 300:handover:1", 1),
     },
     Known {
-        fault: "A voter with an empty disk reports ready before it votes in all its groups",
-        actions: DISKS,
-        signs: &[
-            (Violation::Outage, "no majority"),
-            (Violation::Outage, "no leader"),
-            (Violation::Outage, "is behind on this node"),
-        ],
-        replay: DISKS_WITH_LATE_CLOCK,
-    },
-    Known {
-        fault: "A voter that is not in `raft.voters` never votes again after its disk is replaced",
-        actions: DISKS,
-        signs: &[(Violation::Outage, "without n"), (Violation::FalseReadiness, "group main")],
-        replay: ("0:replace-machine:663 3000:replace-all-disks:996", 1),
-    },
-    Known {
         fault: "A node with an empty disk takes its incarnation from its clock",
         actions: &[Action::ClockJump],
         signs: &[(Violation::Outage, "Superseded")],
         replay: DISKS_WITH_LATE_CLOCK,
     },
     Known {
-        fault: "A recovery can grant fencing tokens again",
-        actions: &[Action::LoseMajority],
-        signs: &[(Violation::FallingToken, "")],
-        replay: STALE_SURVIVOR,
-    },
-    Known {
         fault: "After a recovery, new events reuse the positions of those that were lost",
         actions: &[Action::LoseMajority],
         signs: &[(Violation::SinkSkipped, ""), (Violation::ReaderSkipped, ""), NO_HOLE],
         replay: STALE_SURVIVOR,
-    },
-    Known {
-        fault: "After a recovery, `purlin status` exits 0 before the groups of jobs, events and tables have their new voters",
-        actions: &[Action::LoseMajority],
-        signs: &[(Violation::Outage, "for the shop"), (Violation::Outage, "no majority")],
-        replay: ("2292:lose-majority:560 293:lose-majority:67", 4),
     },
     Known {
         fault: "The node that starts last replaces a subscription's query",

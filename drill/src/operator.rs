@@ -40,6 +40,8 @@ impl Drill {
                     self.wait_until_ready().await?;
                     if drains {
                         self.drain(name).await?;
+                    } else if rng.chance(0.3) && !self.earlier.borrow().values().any(|it| *it) {
+                        self.repeat(&format!("safe-to-stop {name} --hold 30s"), rng).await?;
                     }
                     self.stop_and_start(name, self.release_of(name), &Change::Wipe).await?;
                     self.wait_until_ready().await?;
@@ -150,6 +152,30 @@ impl Drill {
             self.discard(name).await?;
         }
         self.record.borrow_mut().recovered.push(self.calm_at.get()..self.now() + PROBE_WITHIN);
+        if self.earlier.borrow().values().any(|is_earlier| *is_earlier) {
+            self.recover_each_group(survivor, lost.len(), rng).await?;
+        } else {
+            let line = format!("recover --lost {} --yes-lose", lost.join(","));
+            self.maybe_interrupted(survivor, &line, rng).await;
+            self.repeat_on(survivor, &line).await?;
+            for _ in &lost {
+                self.add_machine().await?;
+            }
+        }
+        self.replace_gateways(self.running(), rng).await?;
+        for name in lost {
+            self.forget(name).await?;
+        }
+        let tolerates = async || match self.purlin(survivor, "status").await? {
+            status if status.contains("tolerates no failure") => Err(status),
+            _ => Ok(()),
+        };
+        self.until_ok("new voters", tolerates).await?;
+        self.wait_until_ready().await
+    }
+
+    /// The steps for release 0.1.2, which has no `purlin recover`.
+    async fn recover_each_group(&self, survivor: Name, lost: usize, rng: &mut Rng) -> Done {
         let groups = self.repeat("raft groups --output json", rng).await?;
         let groups: Value = serde_json::from_str(&groups).map_err(|error| error.to_string())?;
         let groups = groups["groups"].as_array().into_iter().flatten();
@@ -160,18 +186,14 @@ impl Drill {
         };
         // Each recovery takes several seconds.
         try_join_all(groups.filter_map(|group| group["name"].as_str()).map(recover)).await?;
-        for _ in &lost {
+        for _ in 0..lost {
             self.add_machine().await?;
         }
         for group in ["main", TICKETS] {
             let line = format!("raft members {group} --voters {}", self.running().join(","));
             self.repeat(&line, rng).await?;
         }
-        self.replace_gateways(self.running(), rng).await?;
-        for name in lost {
-            self.forget(name).await?;
-        }
-        self.wait_until_ready().await
+        Ok(())
     }
 
     async fn add_machine(&self) -> Done {

@@ -1801,8 +1801,9 @@ class Operate(Group):
 
     def ready(self) -> models.HealthReport:
         """Checks readiness for new work. Responds with 503 if the node is draining, has left or is
-        stopping, if no majority acknowledges a leader within 1.5 s, if the disk is full, or if one of
-        its Raft groups has stopped locally or is far behind.
+        stopping, if no majority of the group `main` acknowledges a leader within 1.5 s, if the disk is
+        full, if it has not regained one of its votes, or if one of its Raft groups has stopped locally
+        or is far behind.
 
         GET /v1/health/ready
         """
@@ -2180,6 +2181,14 @@ class Programs(Group):
 
 
 class Raft(Group):
+    def autopilot(self) -> models.AutopilotReport:
+        """Returns the autopilot's settings, and how many failures the cluster tolerates.
+
+        GET /v1/raft/autopilot
+        """
+        request = Request("GET", "/v1/raft/autopilot")
+        return self._client.send(request).json()
+
     def end(self, body: models.RaftEndRequest) -> models.RaftGroupsReport:
         """Deletes a group permanently. Every member deletes the group's data; unreachable members do so
         when they return. Any node with a handle to the group forwards the request to the leader. `main`
@@ -2199,6 +2208,18 @@ class Raft(Group):
         :param everywhere: `true`: include the groups of every member that responds within 2 s
         """
         request = Request("GET", "/v1/raft/groups", query={"everywhere": everywhere})
+        return self._client.send(request).json()
+
+    def hold_stop(self, node: str, *, hold_ms: int | None = None) -> models.SafeToStopReport:
+        """Makes the same check, and reserves the stop. Other checks and drains then count the node as
+        stopped, until the time ends or the node has started again.
+
+        POST /v1/raft/safe-to-stop/{node}
+
+        :param node: A member's name
+        :param hold_ms: How long the stop is reserved: 100 to 86,400,000. Default 300,000
+        """
+        request = Request("POST", f"/v1/raft/safe-to-stop/{segment(node)}", query={"hold_ms": hold_ms})
         return self._client.send(request).json()
 
     def leave(self, body: models.RaftLeaveRequest) -> models.RaftGroupsReport:
@@ -2231,6 +2252,16 @@ class Raft(Group):
         request = Request("POST", "/v1/raft/recover", json=body)
         return self._client.send(request).json()
 
+    def recover_all(self, body: models.RecoveryRequest) -> models.RecoveryReport:
+        """Recovers every group that has permanently lost its majority, each from its newest copy. Without
+        `yes_lose`, only reports what would be lost. Refused unless `lost` names each member that does not
+        reply. Safe to repeat.
+
+        POST /v1/raft/recover-all
+        """
+        request = Request("POST", "/v1/raft/recover-all", json=body)
+        return self._client.send(request).json()
+
     def resume(self, body: models.RaftResumeRequest) -> models.RaftGroupsReport:
         """Resumes a group's state machine after a panicking command halted it on all members. That command
         is skipped. Any member forwards the request to the leader.
@@ -2238,6 +2269,24 @@ class Raft(Group):
         POST /v1/raft/resume
         """
         request = Request("POST", "/v1/raft/resume", json=body)
+        return self._client.send(request).json()
+
+    def safe_to_stop(self, node: str) -> models.SafeToStopReport:
+        """Checks that each group in which a node votes keeps a caught-up majority without it.
+
+        GET /v1/raft/safe-to-stop/{node}
+
+        :param node: A member's name
+        """
+        request = Request("GET", f"/v1/raft/safe-to-stop/{segment(node)}")
+        return self._client.send(request).json()
+
+    def set_autopilot(self, body: models.AutopilotRequest) -> models.AutopilotReport:
+        """Switches the autopilot, which replaces dead voters with other nodes.
+
+        POST /v1/raft/autopilot
+        """
+        request = Request("POST", "/v1/raft/autopilot", json=body)
         return self._client.send(request).json()
 
     def transfer(self, body: models.RaftTransferRequest) -> models.RaftGroupsReport:

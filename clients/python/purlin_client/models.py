@@ -56,7 +56,7 @@ class AggregateState(TypedDict):
 
 class AlarmReport(TypedDict):
     """One current problem and its effect."""
-    #: `no_majority`, `no_leader`, `voter_down`,
+    #: `no_majority`, `no_leader`, `voter_down`, `empty_voter`, `group_lost`,
     #: `disk`, `certificate`, `group`, `program`, `slow_node`,
     #: `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
     #: `metastable_overload`, `tokens`, `job_store`, `work_file`, `outbox`, `job_history`,
@@ -162,6 +162,32 @@ class AuditReport(TypedDict):
     who: str
     #: The reason that the author gave.
     why: str
+
+
+class AutopilotReport(TypedDict):
+    """The autopilot's settings, and the state of the voters."""
+    #: How long a voter is down before it is replaced, if the autopilot is on.
+    dead_after_ms: NotRequired[int | None]
+    #: How many nodes may fail while every group keeps a caught-up majority. `null` if one has none now.
+    failures_tolerated: NotRequired[int | None]
+    #: The groups of the application that it manages too.
+    groups: List[str]
+    #: The groups that get more voters as soon as nodes are available.
+    growing: List[str]
+    #: Whether dead voters are replaced.
+    on: bool
+    #: The group that sets that number.
+    weakest_group: NotRequired[str | None]
+
+
+class AutopilotRequest(TypedDict):
+    """Body of `POST /v1/raft/autopilot`."""
+    #: How long a voter is down before it is replaced: 1 s to 30 days. Default: unchanged, at first 5 minutes.
+    dead_after_ms: NotRequired[int | None]
+    #: All groups of the application that the autopilot manages too, at most 1,000. Default: unchanged.
+    groups: NotRequired[List[str] | None]
+    #: Whether dead voters are replaced. Switching it off also resets the other settings.
+    on: bool
 
 
 class BackupCounts(TypedDict):
@@ -782,6 +808,7 @@ class End(TypedDict):
     #: `shutdown`: the node is stopping; connect to another. `finished`: there are no more events.
     #: `slow`: the client was too slow for its chosen policy. `closed`: the event source is
     #: unavailable; reconnect later. `unauthorized`: the token has expired or was revoked.
+    #: `cut_off`: the node has lost contact with the majority; connect to another.
     reason: str
 
 
@@ -3044,6 +3071,38 @@ class RebalanceReport(TypedDict):
     paused: bool
 
 
+class RecoveredGroupReport(TypedDict):
+    """What a recovery does with one group."""
+    #: `recover`: it continues from the copy on `node`. `empty`, `abandon`: no copy survives, and it starts empty.
+    #: `none`: no copy survives, and it cannot start empty. `discard`:
+    #: it works, and logs from before an earlier recovery are deleted. `wait`: `node` must open it first.
+    action: str
+    #: Whether the action was performed.
+    done: bool
+    #: What is kept and what may be lost, in one sentence.
+    finding: str
+    #: The group's name.
+    group: str
+    #: The node on which the group continues.
+    node: NotRequired[str | None]
+    #: Why the action failed. It may be partly done.
+    problem: NotRequired[str | None]
+
+
+class RecoveryReport(TypedDict):
+    """The groups that a recovery concerns."""
+    #: The groups, `main` first. Empty if none has lost its majority.
+    groups: List[RecoveredGroupReport]
+
+
+class RecoveryRequest(TypedDict):
+    """Body of `POST /v1/raft/recover-all`."""
+    #: The members that do not reply, and whose disks are permanently lost.
+    lost: NotRequired[List[str]]
+    #: Performs the recovery and accepts its data loss. Without it, the request is a dry run.
+    yes_lose: NotRequired[bool]
+
+
 class RefusedStream(TypedDict):
     """An event `N/refused` of `/v1/streams`: the stream was not opened."""
     #: The problem document returned by the stream's route.
@@ -3359,6 +3418,14 @@ RunRequest = TypedDict("RunRequest", {
     #: Run only on nodes in this zone.
     "zone": 'NotRequired[str | None]',
 })
+
+
+class SafeToStopReport(TypedDict):
+    """A node that is safe to stop."""
+    #: How long the stop is reserved, if that was requested.
+    hold_ms: NotRequired[int | None]
+    #: The node's name.
+    node: str
 
 
 class ScopesReport(TypedDict):

@@ -1978,8 +1978,9 @@ export class Operate extends Group {
 
   /**
    * Checks readiness for new work. Responds with 503 if the node is draining, has left or is
-   * stopping, if no majority acknowledges a leader within 1.5 s, if the disk is full, or if one of
-   * its Raft groups has stopped locally or is far behind.
+   * stopping, if no majority of the group `main` acknowledges a leader within 1.5 s, if the disk is
+   * full, if it has not regained one of its votes, or if one of its Raft groups has stopped locally
+   * or is far behind.
    *
    * `GET /v1/health/ready`
    */
@@ -2413,6 +2414,15 @@ export class Programs extends Group {
 
 export class Raft extends Group {
   /**
+   * Returns the autopilot's settings, and how many failures the cluster tolerates.
+   *
+   * `GET /v1/raft/autopilot`
+   */
+  async autopilot(): Promise<models.AutopilotReport> {
+    return (await this.client.send({ method: "GET", path: `/v1/raft/autopilot` })).json();
+  }
+
+  /**
    * Deletes a group permanently. Every member deletes the group's data; unreachable members do so
    * when they return. Any node with a handle to the group forwards the request to the leader. `main`
    * cannot be deleted.
@@ -2434,6 +2444,20 @@ export class Raft extends Group {
     everywhere?: boolean;
   } = {}): Promise<models.RaftGroupsReport> {
     return (await this.client.send({ method: "GET", path: `/v1/raft/groups`, query: { everywhere: options.everywhere } })).json();
+  }
+
+  /**
+   * Makes the same check, and reserves the stop. Other checks and drains then count the node as
+   * stopped, until the time ends or the node has started again.
+   *
+   * `POST /v1/raft/safe-to-stop/{node}`
+   * @param node A member's name
+   */
+  async holdStop(node: string, options: {
+    /** How long the stop is reserved: 100 to 86,400,000. Default 300,000 */
+    hold_ms?: models.Int64;
+  } = {}): Promise<models.SafeToStopReport> {
+    return (await this.client.send({ method: "POST", path: `/v1/raft/safe-to-stop/${segment(node)}`, query: { hold_ms: options.hold_ms } })).json();
   }
 
   /**
@@ -2470,6 +2494,17 @@ export class Raft extends Group {
   }
 
   /**
+   * Recovers every group that has permanently lost its majority, each from its newest copy. Without
+   * `yes_lose`, only reports what would be lost. Refused unless `lost` names each member that does not
+   * reply. Safe to repeat.
+   *
+   * `POST /v1/raft/recover-all`
+   */
+  async recoverAll(body: models.RecoveryRequest): Promise<models.RecoveryReport> {
+    return (await this.client.send({ method: "POST", path: `/v1/raft/recover-all`, json: body })).json();
+  }
+
+  /**
    * Resumes a group's state machine after a panicking command halted it on all members. That command
    * is skipped. Any member forwards the request to the leader.
    *
@@ -2477,6 +2512,25 @@ export class Raft extends Group {
    */
   async resume(body: models.RaftResumeRequest): Promise<models.RaftGroupsReport> {
     return (await this.client.send({ method: "POST", path: `/v1/raft/resume`, json: body })).json();
+  }
+
+  /**
+   * Checks that each group in which a node votes keeps a caught-up majority without it.
+   *
+   * `GET /v1/raft/safe-to-stop/{node}`
+   * @param node A member's name
+   */
+  async safeToStop(node: string): Promise<models.SafeToStopReport> {
+    return (await this.client.send({ method: "GET", path: `/v1/raft/safe-to-stop/${segment(node)}` })).json();
+  }
+
+  /**
+   * Switches the autopilot, which replaces dead voters with other nodes.
+   *
+   * `POST /v1/raft/autopilot`
+   */
+  async setAutopilot(body: models.AutopilotRequest): Promise<models.AutopilotReport> {
+    return (await this.client.send({ method: "POST", path: `/v1/raft/autopilot`, json: body })).json();
   }
 
   /**

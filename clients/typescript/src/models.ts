@@ -55,7 +55,7 @@ export interface AggregateState {
 /** One current problem and its effect. */
 export interface AlarmReport {
   /**
-   * `no_majority`, `no_leader`, `voter_down`,
+   * `no_majority`, `no_leader`, `voter_down`, `empty_voter`, `group_lost`,
    * `disk`, `certificate`, `group`, `program`, `slow_node`,
    * `one_way_partition`, `gray_failure`, `clock_offset`, `repeated_elections`, `growing_queue`,
    * `metastable_overload`, `tokens`, `job_store`, `work_file`, `outbox`, `job_history`,
@@ -167,6 +167,32 @@ export interface AuditReport {
   who: string;
   /** The reason that the author gave. */
   why: string;
+}
+
+/** The autopilot's settings, and the state of the voters. */
+export interface AutopilotReport {
+  /** How long a voter is down before it is replaced, if the autopilot is on. */
+  dead_after_ms?: Int64 | null;
+  /** How many nodes may fail while every group keeps a caught-up majority. `null` if one has none now. */
+  failures_tolerated?: Int64 | null;
+  /** The groups of the application that it manages too. */
+  groups: Array<string>;
+  /** The groups that get more voters as soon as nodes are available. */
+  growing: Array<string>;
+  /** Whether dead voters are replaced. */
+  on: boolean;
+  /** The group that sets that number. */
+  weakest_group?: string | null;
+}
+
+/** Body of `POST /v1/raft/autopilot`. */
+export interface AutopilotRequest {
+  /** How long a voter is down before it is replaced: 1 s to 30 days. Default: unchanged, at first 5 minutes. */
+  dead_after_ms?: Int64 | null;
+  /** All groups of the application that the autopilot manages too, at most 1,000. Default: unchanged. */
+  groups?: Array<string> | null;
+  /** Whether dead voters are replaced. Switching it off also resets the other settings. */
+  on: boolean;
 }
 
 /** The number of records of each kind. */
@@ -804,6 +830,7 @@ export interface End {
    * `shutdown`: the node is stopping; connect to another. `finished`: there are no more events.
    * `slow`: the client was too slow for its chosen policy. `closed`: the event source is
    * unavailable; reconnect later. `unauthorized`: the token has expired or was revoked.
+   * `cut_off`: the node has lost contact with the majority; connect to another.
    */
   reason: string;
 }
@@ -3145,6 +3172,40 @@ export interface RebalanceReport {
   paused: boolean;
 }
 
+/** What a recovery does with one group. */
+export interface RecoveredGroupReport {
+  /**
+   * `recover`: it continues from the copy on `node`. `empty`, `abandon`: no copy survives, and it starts empty.
+   * `none`: no copy survives, and it cannot start empty. `discard`:
+   * it works, and logs from before an earlier recovery are deleted. `wait`: `node` must open it first.
+   */
+  action: string;
+  /** Whether the action was performed. */
+  done: boolean;
+  /** What is kept and what may be lost, in one sentence. */
+  finding: string;
+  /** The group's name. */
+  group: string;
+  /** The node on which the group continues. */
+  node?: string | null;
+  /** Why the action failed. It may be partly done. */
+  problem?: string | null;
+}
+
+/** The groups that a recovery concerns. */
+export interface RecoveryReport {
+  /** The groups, `main` first. Empty if none has lost its majority. */
+  groups: Array<RecoveredGroupReport>;
+}
+
+/** Body of `POST /v1/raft/recover-all`. */
+export interface RecoveryRequest {
+  /** The members that do not reply, and whose disks are permanently lost. */
+  lost?: Array<string>;
+  /** Performs the recovery and accepts its data loss. Without it, the request is a dry run. */
+  yes_lose?: boolean;
+}
+
 /** An event `N/refused` of `/v1/streams`: the stream was not opened. */
 export interface RefusedStream {
   /** The problem document returned by the stream's route. */
@@ -3480,6 +3541,14 @@ export interface RunRequest {
   with?: string | null;
   /** Run only on nodes in this zone. */
   zone?: string | null;
+}
+
+/** A node that is safe to stop. */
+export interface SafeToStopReport {
+  /** How long the stop is reserved, if that was requested. */
+  hold_ms?: Int64 | null;
+  /** The node's name. */
+  node: string;
 }
 
 /** `GET /v1/registry-scopes`: the scopes that hold names. */

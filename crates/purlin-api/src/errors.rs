@@ -177,6 +177,10 @@ pub(crate) const PIPELINE_WRITE: Errors = &[
     (504, "The request may have taken effect: outcome `unknown`"),
 ];
 
+/// Checks whether a node may stop.
+pub(crate) const STOP: Errors =
+    &[(409, "`not_safe`: a Raft group needs the node. `raft_off`: Raft is disabled on this node")];
+
 /// Management of Raft groups.
 pub(crate) const GROUP: Errors = &[
     (404, "This node is not a member of the group"),

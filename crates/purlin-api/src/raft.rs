@@ -21,10 +21,11 @@ pub const SHARD_GROUP_PREFIX: &str = "purlin.shard.";
 pub const PLACEMENT_KEY_PREFIXES: [&str; 3] =
     ["raft/founders/", "raft/shards/", "raft/shard-token"];
 
-/// Whether `key` has one of the [`PLACEMENT_KEY_PREFIXES`].
+/// Whether `key` has one of the [`PLACEMENT_KEY_PREFIXES`], or belongs to the catalogue of groups.
 #[must_use]
 pub fn is_placement_key(key: &str) -> bool {
-    PLACEMENT_KEY_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
+    key.starts_with("raft/catalogue/")
+        || PLACEMENT_KEY_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
 }
 
 endpoints! {
@@ -96,6 +97,78 @@ endpoints! {
         audit: Audit::Always,
         body: Json<RaftRecoverRequest>,
         response: 200 Json<RaftRecoveryReport> = "What the recovery keeps and discards",
+        errors: [errors::GROUP],
+    }
+
+    /// Recovers every group that has permanently lost its majority, each from its newest copy. Without
+    /// `yes_lose`, only reports what would be lost. Refused unless `lost` names each member that does not
+    /// reply. Safe to repeat.
+    RecoverAll = POST "/v1/raft/recover-all" {
+        id: "recover_all" in "raft",
+        access: Access::Token(Role::Administer),
+        grant: GrantRule::Unrestricted,
+        traffic: Traffic::Critical,
+        audit: Audit::Always,
+        body: Json<RecoveryRequest>,
+        response: 200 Json<RecoveryReport> = "The groups that need or needed a recovery",
+        errors: [errors::GROUP],
+    }
+
+    /// Checks that each group in which a node votes keeps a caught-up majority without it.
+    CheckStop = GET "/v1/raft/safe-to-stop/{node}" {
+        id: "safe_to_stop" in "raft",
+        access: Access::Read,
+        grant: GrantRule::Unrestricted,
+        traffic: Traffic::Critical,
+        audit: Audit::Never,
+        path: {
+            /// A member's name
+            node: Segment,
+        },
+        response: 200 Json<SafeToStopReport> = "The node is safe to stop",
+        errors: [errors::READ, errors::STOP],
+    }
+
+    /// Makes the same check, and reserves the stop. Other checks and drains then count the node as
+    /// stopped, until the time ends or the node has started again.
+    HoldStop = POST "/v1/raft/safe-to-stop/{node}" {
+        id: "hold_stop" in "raft",
+        access: Access::Token(Role::Operate),
+        grant: GrantRule::Unrestricted,
+        traffic: Traffic::Critical,
+        audit: Audit::Always,
+        path: {
+            /// A member's name
+            node: Segment,
+        },
+        query: {
+            /// How long the stop is reserved: 100 to 86,400,000. Default 300,000
+            hold_ms: u64,
+        },
+        response: 200 Json<SafeToStopReport> = "The node is safe to stop, and the stop is reserved",
+        errors: [errors::READ, errors::STOP, &[(504, "The stop may have been reserved")]],
+    }
+
+    /// Returns the autopilot's settings, and how many failures the cluster tolerates.
+    GetAutopilot = GET "/v1/raft/autopilot" {
+        id: "autopilot" in "raft",
+        access: Access::Read,
+        grant: GrantRule::Unrestricted,
+        traffic: Traffic::Critical,
+        audit: Audit::Never,
+        response: 200 Json<AutopilotReport>,
+        errors: [errors::READ, &[(409, "Raft is disabled on this node")]],
+    }
+
+    /// Switches the autopilot, which replaces dead voters with other nodes.
+    SetAutopilot = POST "/v1/raft/autopilot" {
+        id: "set_autopilot" in "raft",
+        access: Access::Token(Role::Administer),
+        grant: GrantRule::Unrestricted,
+        traffic: Traffic::Critical,
+        audit: Audit::Always,
+        body: Json<AutopilotRequest>,
+        response: 200 Json<AutopilotReport> = "The new settings",
         errors: [errors::GROUP],
     }
 

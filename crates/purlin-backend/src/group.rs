@@ -11,6 +11,7 @@ use purlin_cluster::MembersRpc;
 use purlin_consensus::{Group, GroupStatus, Machine, OnDisk, Raft, Role};
 use purlin_coordination::{
     CoordinationCapability,
+    catalogue::Catalogue,
     client::{Kv, KvError},
     machine::Coordination,
 };
@@ -46,6 +47,7 @@ pub struct GroupManager {
     /// The configured voters of `main`.
     voters: Vec<String>,
     kv: Kv,
+    catalogue: Catalogue,
     rpc: MembersRpc,
 }
 
@@ -62,8 +64,16 @@ impl GroupManager {
             main,
             voters: host.settings().list("raft.voters"),
             kv: service.coordinator()?.kv(),
+            catalogue: service.catalogue()?.clone(),
             rpc: host.rpc().ok()?.clone(),
         })
+    }
+
+    /// Makes a recovery of the store's group first apply the command that `raise` returns, which must
+    /// raise the fencing tokens above its argument.
+    #[doc(hidden)]
+    pub fn raise_after_recovery<M: Machine>(&self, raise: fn(u64) -> M::Command) {
+        self.catalogue.raise_after_recovery::<M>(raise);
     }
 
     /// Lets other members start `tasks`, and read whether they have started. The manager must live as
@@ -74,6 +84,10 @@ impl GroupManager {
     pub fn serve(self: &Arc<Self>, tasks: &Arc<FirstUse>) -> Result<(), ServeError> {
         // The manager owns the handler's table, so a strong reference would be a cycle.
         let (manager, tasks) = (Arc::downgrade(self), Arc::downgrade(tasks));
+        let (name, unstarted) = (self.spec.group, tasks.clone());
+        self.catalogue.open_with(move |group| {
+            unstarted.upgrade().filter(|_| group == name).map(|it| it.start()).is_some()
+        });
         self.rpc.serve(self.method(), move |_, starts| {
             let state = manager.upgrade().zip(tasks.upgrade()).map(|(manager, tasks)| {
                 if starts {
@@ -109,7 +123,10 @@ impl GroupManager {
         self: &Arc<Self>,
         open: impl Fn(&str) -> bool + Send + Sync + 'static,
     ) -> Result<(), ServeError> {
-        let manager = Arc::downgrade(self);
+        let (manager, open) = (Arc::downgrade(self), Arc::new(open));
+        let (prefix, recorded) = (self.spec.group, Arc::clone(&open));
+        self.catalogue
+            .open_with(move |group| group.strip_prefix(prefix).is_some_and(|name| recorded(name)));
         self.rpc.serve(Method::<String, MemberState>::new(self.spec.method), move |_, name| {
             let state =
                 manager.upgrade().filter(|_| open(&name)).map(|manager| manager.state(true));

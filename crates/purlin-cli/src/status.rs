@@ -26,6 +26,8 @@ struct Status<'a> {
     left: usize,
     alarms: &'a [AlarmReport],
     groups: &'a [GroupSummary],
+    /// `None` if a group has no caught-up majority, or the node cannot tell.
+    failures_tolerated: Option<u64>,
 }
 
 /// A Raft group as its leader reports it, or else as its most recent member does.
@@ -80,7 +82,10 @@ impl GroupSummary {
 pub(crate) async fn status(client: &Client, output: &mut Output) -> CommandResult {
     let (facts, node) = client.document(cluster::GetNode::new()).await?;
     let members = Members::of(client).await?;
-    let (alarms, groups) = tokio::join!(alarms(client), groups(client));
+    let (alarms, groups, voters) =
+        tokio::join!(alarms(client), groups(client), client.call(raft::GetAutopilot::new(), ()));
+    // The node may run an earlier release or no Raft, or the token may not allow the request.
+    let voters = voters.ok();
     let (alarms, groups) = (alarms?, groups?);
     if output.is_json() {
         let count = |state| members.count(state);
@@ -93,10 +98,14 @@ pub(crate) async fn status(client: &Client, output: &mut Output) -> CommandResul
             left: count("left"),
             alarms: &alarms,
             groups: &groups,
+            failures_tolerated: voters.and_then(|it| it.failures_tolerated),
         })?;
     } else {
         print(&facts, &members, output)?;
         print_groups(&groups, output)?;
+        if let Some(voters) = voters {
+            output.line(&format!("voters   the cluster tolerates {}", voters.tolerance()))?;
+        }
         print_alarms(&alarms, output)?;
     }
     match alarms.iter().any(|alarm| alarm.severity == Severity::Error) {

@@ -52,7 +52,7 @@ mod network;
 pub(crate) mod progress;
 mod proposals;
 mod quiet;
-mod recovery;
+pub(crate) mod recovery;
 mod rows;
 mod runtime;
 mod snapshots;

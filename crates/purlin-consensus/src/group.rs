@@ -21,7 +21,7 @@ use std::{
     ops::Deref,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize},
     },
     time::Duration,
 };
@@ -151,7 +151,9 @@ pub(crate) struct GroupState {
     /// When the last [`GroupState::check_majority`] ended, and its result.
     majority_check: tokio::sync::Mutex<Option<(Instant, bool)>>,
     /// Whether this node has stopped its log because the group was founded twice.
-    pub(crate) is_set_aside: std::sync::atomic::AtomicBool,
+    pub(crate) is_set_aside: AtomicBool,
+    /// Whether the last leader that replied has a member with this node's name.
+    pub(crate) is_listed: AtomicBool,
 }
 
 impl GroupState {
@@ -186,6 +188,7 @@ impl GroupState {
             membership_checked_at: Mutex::new(None),
             majority_check: tokio::sync::Mutex::new(None),
             is_set_aside: false.into(),
+            is_listed: false.into(),
         }
     }
 

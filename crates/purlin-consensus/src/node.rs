@@ -6,6 +6,7 @@
 //! `recovery` restore a group, and `ending` deletes it. `quiet` stops the heartbeats of idle
 //! groups. `founding` reports which founding of a group a log belongs to. `damage` opens and
 //! replaces a group's file of rows. `placed` serves the groups whose members a balancer chooses.
+//! `replicas` serves the catalogue of groups.
 
 mod admission;
 mod config;
@@ -20,12 +21,13 @@ mod placed;
 mod quiet;
 mod recovery;
 mod reopen;
+mod replicas;
 mod voter_choice;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt, io,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -63,6 +65,8 @@ use inbox::{Inbox, RequestKind};
 use management::{MANAGE, TransferOnDrain, into_result};
 pub use recovery::Recovery;
 use reopen::{ReopenMode, ReopenTask};
+#[doc(hidden)]
+pub use replicas::{LAG_MAX, Registrar, Replica, VoteState};
 
 pub use crate::message_sink::MessageSink;
 
@@ -119,6 +123,7 @@ struct Inner {
     watch: Arc<Mutex<LeaderLiveness>>,
     /// One group is opened at a time.
     opening: tokio::sync::Mutex<()>,
+    registrar: OnceLock<Box<dyn Registrar>>,
 }
 
 #[derive(Clone)]
@@ -220,6 +225,7 @@ impl Raft {
             log: Mutex::new(Some(log)),
             groups: RwLock::default(),
             opening: tokio::sync::Mutex::default(),
+            registrar: OnceLock::new(),
         });
         let rpc = inner.rpc.rpc();
         for (kind, method) in wire::Kind::ALL {

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use purlin_api::cluster::{AlarmReport, Severity};
 use purlin_cluster::{swim::State, view::View};
 use purlin_consensus::{GroupStatus, ManageError, Raft, Role};
-use purlin_coordination::CoordinationCapability;
+use purlin_coordination::{CoordinationCapability, catalogue::MAIN};
 use purlin_core::NodeName;
 use purlin_handler::ClusterHost;
 use purlin_host::node::config_of;
@@ -27,7 +27,44 @@ const GROUPS_ASKED_MAX: usize = 32;
 /// Returns alarms for groups without a majority or a leader, and for voters that are down.
 pub async fn group_alarms(node: &ClusterHost) -> Vec<AlarmReport> {
     let Some(raft) = node.service::<CoordinationCapability>().raft() else { return Vec::new() };
-    let (statuses, view) = (raft.statuses(), node.cluster().view());
+    alarms_of(node, raft, raft.statuses()).await
+}
+
+/// Returns why this node is not ready: `main` has no majority, or a vote of this node is not restored.
+///
+/// Another group without a majority does not count, or one lost shard would stop all its members.
+pub async fn unready_reason(node: &ClusterHost) -> Option<String> {
+    let service = node.service::<CoordinationCapability>();
+    let (raft, main) = (service.raft()?, service.main()?);
+    let alarms = Box::pin(alarms_of(node, raft, main.status().into_iter().collect())).await;
+    match alarms.into_iter().find(|it| it.severity == Severity::Error) {
+        Some(alarm) => Some(alarm.text),
+        None => service.catalogue()?.unready_reason().await,
+    }
+}
+
+/// Whether this node misses a member, and gets no confirmation of a majority of `main` in `within`.
+pub async fn is_cut_off(node: &ClusterHost, within: Duration) -> bool {
+    let Some(raft) = node.service::<CoordinationCapability>().raft() else { return false };
+    let misses = || {
+        node.cluster()
+            .view()
+            .members
+            .iter()
+            .any(|it| matches!(it.state, State::Suspect | State::Down))
+    };
+    // A short check serves a refusal, which must stay cheap while all members are alive.
+    (within >= CONFIRM_TIMEOUT || misses())
+        && matches!(raft.confirm_majority(MAIN, within).await, Err(ManageError::NoQuorum(_)))
+        && misses()
+}
+
+async fn alarms_of(
+    node: &ClusterHost,
+    raft: &Raft,
+    statuses: Vec<GroupStatus>,
+) -> Vec<AlarmReport> {
+    let view = node.cluster().view();
     let main = node.service::<CoordinationCapability>().main().map(|group| group.name().to_owned());
     let main = main.as_deref();
     let configured = &config_of::<CoordinationCapability>(&node.settings()).voters;
@@ -60,12 +97,14 @@ pub async fn group_alarms(node: &ClusterHost) -> Vec<AlarmReport> {
     let results = join_all(checks).await;
     let failed = others.iter().zip(results);
     let failed = failed.filter(|(_, result)| matches!(result, Err(ManageError::NoQuorum(_))));
-    let unconfirmed: Vec<&str> = failed.flat_map(|((_, names), _)| names).copied().collect();
-    if !unconfirmed.is_empty() {
+    let failed = Vec::from_iter(failed.map(|(it, _)| it));
+    let unconfirmed: Vec<&str> = failed.iter().flat_map(|(_, names)| names).copied().collect();
+    if let Some((group, names)) = failed.first() {
         let text = format!(
-            "no majority acknowledges a leader, so {}: a voter that never started, lost its disk \
+            "no majority acknowledges a leader{}, so {}: a voter that never started, lost its disk \
              or cannot reach the others does not count; if only this node reports that, it cannot \
              reach the leader",
+            Box::pin(missing_voters(node, names[0], group.voters)).await,
             refused_writes(&unconfirmed, coordinates(&unconfirmed))
         );
         alarms.push(cluster_alarm("no_majority", Severity::Error, text));
@@ -73,6 +112,30 @@ pub async fn group_alarms(node: &ClusterHost) -> Vec<AlarmReport> {
     let reported = lost.into_values().flatten().chain(unconfirmed).collect();
     alarms.extend(leaderless(node, &raft.statuses(), &reported));
     alarms
+}
+
+/// Names the `voters` of `group` that do not reply, or have lost a log that others still have.
+async fn missing_voters(node: &ClusterHost, group: &str, voters: &BTreeSet<NodeName>) -> String {
+    let Some(catalogue) = node.service::<CoordinationCapability>().catalogue() else {
+        return String::new();
+    };
+    let asked = catalogue.survey_of(Some(voters.clone()), vec![group.to_owned()]);
+    // A readiness probe waits for this too.
+    let Ok(survey) = tokio::time::timeout(CONFIRM_TIMEOUT / 3, asked).await else {
+        return String::new();
+    };
+    let votes = |voter: &NodeName| {
+        survey.replicas.get(voter).map(|it| it.get(group).is_some_and(|it| it.votes))
+    };
+    let has_formed = voters.iter().any(|voter| votes(voter) == Some(true));
+    let is_missing = |voter: &&NodeName| match votes(voter) {
+        Some(votes) => has_formed && !votes,
+        None => !survey.without_method.contains(*voter),
+    };
+    match Vec::from_iter(voters.iter().filter(is_missing).map(NodeName::as_str)).join(", ") {
+        names if names.is_empty() => names,
+        names => format!(" (missing: {names})"),
+    }
 }
 
 /// Whether a verdict already reports the elections of `group`.
@@ -238,7 +301,8 @@ fn leaderless(
     let names: Vec<_> =
         names.filter(|it| !reported.contains(it) && !has_repeated_elections(node, it)).collect();
     (!names.is_empty()).then(|| {
-        let text = format!("{} has no leader: an election is under way", groups_label(&names));
+        let verb = if names.len() == 1 { "has" } else { "have" };
+        let text = format!("{} {verb} no leader: an election is under way", groups_label(&names));
         cluster_alarm("no_leader", Severity::Warning, text)
     })
 }

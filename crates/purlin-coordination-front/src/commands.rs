@@ -1,6 +1,7 @@
 //! The commands of keys, locks, elections, Raft groups and shards.
 
 mod args;
+mod catalogue;
 mod holding;
 mod kv;
 mod raft;
@@ -11,11 +12,12 @@ use purlin_command::{Client, CommandResult, Commands, Global, Group, Output};
 
 use self::{
     args::{ElectArgs, KvArgs, LockArgs},
+    catalogue::{AutopilotCommand, RecoverArgs, SafeToStopArgs},
     raft::args::RaftCommand,
     shards::args::ShardsCommand,
 };
 
-/// Returns the commands `kv`, `lock`, `elect`, `raft` and `shards`.
+/// Returns the commands `kv`, `lock`, `elect`, `raft` and `shards`, and those for all Raft groups.
 pub fn commands() -> Commands {
     Commands::new(Group::Data, run_data)
         // `lock` and `elect` re-execute the binary as the sentinel of their command.
@@ -57,6 +59,13 @@ PURLIN_FENCE, renewal and exit codes work as in `purlin lock`. The leader resign
 
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
+    /// Check that every Raft group keeps its majority without a node
+    SafeToStop(SafeToStopArgs),
+    /// Let the cluster replace dead voters with other nodes
+    #[command(subcommand)]
+    Autopilot(AutopilotCommand),
+    /// Recover all Raft groups that have permanently lost their majority
+    Recover(RecoverArgs),
     /// Inspect Raft groups, manage their members and leaders, and repair their log
     #[command(subcommand)]
     Raft(RaftCommand),
@@ -79,6 +88,15 @@ async fn run_cluster(
     output: &mut Output,
 ) -> CommandResult {
     match command {
+        ClusterCommand::SafeToStop(args) => {
+            Box::pin(catalogue::safe_to_stop(&Client::new(global)?, args, output)).await
+        }
+        ClusterCommand::Autopilot(command) => {
+            Box::pin(catalogue::autopilot(&Client::new(global)?, command, output)).await
+        }
+        ClusterCommand::Recover(args) => {
+            Box::pin(catalogue::recover(&Client::new(global)?, args, output)).await
+        }
         // This command works on the files of a stopped node, so it needs no client.
         ClusterCommand::Raft(RaftCommand::Log(command)) => raft::log(command, output),
         ClusterCommand::Raft(command) => {

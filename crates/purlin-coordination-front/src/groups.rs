@@ -3,11 +3,18 @@
 use std::time::Duration;
 
 use purlin_api::raft::{RaftGroupReport, RaftGroupsReport, RaftNodeReport};
-use purlin_cluster::view::Selector;
-use purlin_consensus::Raft;
-use purlin_coordination::CoordinationCapability;
+use purlin_cluster::{MemberCallError, view::Selector};
+use purlin_consensus::{
+    Raft,
+    node::{LAG_MAX, Replica},
+};
+use purlin_coordination::{
+    CoordinationCapability,
+    catalogue::{Catalogue, Survey},
+};
+use purlin_core::NodeName;
 use purlin_handler::ClusterHost;
-use purlin_net::rpc::Method;
+use purlin_net::rpc::{CallError, Method};
 
 /// The timeout for replies from other nodes.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -61,6 +68,43 @@ pub async fn everywhere(node: &ClusterHost) -> Vec<RaftNodeReport> {
     }
     nodes.sort_by(|a, b| a.node.cmp(&b.node));
     nodes
+}
+
+/// Surveys the members' logs. What members of an earlier release report is converted.
+pub(crate) async fn survey(node: &ClusterHost, catalogue: &Catalogue) -> Survey {
+    let mut survey = catalogue.survey().await;
+    let earlier = Vec::from_iter(survey.without_method.iter().cloned());
+    for (name, reply) in node.rpc().call_each(earlier, GROUPS, &(), REPLY_TIMEOUT).await {
+        let groups: Vec<RaftGroupReport> = match reply {
+            Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_default(),
+            // A node without the HTTP API never reports its groups.
+            Err(MemberCallError::Call(CallError::NoMethod(_))) => continue,
+            Err(_) => Vec::new(),
+        };
+        let replicas = groups.iter().map(|group| (group.name.clone(), replica(&name, group)));
+        survey.replicas.insert(name.clone(), replicas.collect());
+    }
+    survey
+}
+
+/// The report has no log numbers, so the result serves only for counting majorities.
+fn replica(node: &NodeName, report: &RaftGroupReport) -> Replica {
+    let voter = |name: &String| {
+        let follower = report.followers.iter().find(|it| it.node == *name);
+        let is_current = follower.is_some_and(|it| it.matched_index.is_some() && it.lag <= LAG_MAX);
+        Some((NodeName::recorded(name).ok()?, 0, is_current || name == node.as_str()))
+    };
+    let voters = Vec::from_iter(report.voters.iter().filter_map(voter));
+    Replica {
+        is_open: true,
+        votes: !matches!(report.role.as_str(), "learner" | "stopped"),
+        leads: report.role == "leader",
+        // A leader must outrank the members of this release, which know the number.
+        recoveries: if report.role == "leader" { u32::MAX } else { 0 },
+        last: report.last_index.map(|index| (report.term, index)),
+        voters: Vec::from_iter(Some(voters).filter(|it| !it.is_empty())),
+        ..Replica::default()
+    }
 }
 
 /// Reports this node's groups and, with `is_everywhere`, those of every member.

@@ -5,13 +5,13 @@
 mod alarms;
 #[cfg(feature = "commands")]
 mod commands;
-mod drain_guard;
 mod groups;
 mod problems;
 mod removal;
 mod reserved;
 mod routes;
 mod space;
+mod stops;
 
 use purlin_handler::{Context, Group, Module, console_files};
 
@@ -19,11 +19,11 @@ use purlin_handler::{Context, Group, Module, console_files};
 pub use self::commands::commands;
 #[doc(hidden)]
 pub use self::{
-    alarms::{foreign_logs, group_alarms},
-    drain_guard::{DrainGuard, DrainIntent, check_majority},
+    alarms::{foreign_logs, group_alarms, is_cut_off, unready_reason},
     groups::{everywhere, register_rpc},
     problems::{coordinator, kv_problem, read_problem, request_problem},
     removal::groups_of,
+    stops::{DrainGuard, DrainIntent, check_majority},
 };
 
 /// Returns the routes and the console pages.

@@ -11,7 +11,10 @@ use purlin_api::{
 };
 use purlin_cluster::{View, swim::State};
 use purlin_consensus::{ManageError, Raft, placement};
-use purlin_coordination::CoordinationCapability;
+use purlin_coordination::{
+    CoordinationCapability,
+    catalogue::{Catalogue, MAIN, Mark, Wanted},
+};
 use purlin_core::{NodeName, Outcome};
 use purlin_handler::ClusterHost;
 use tokio::time::{Instant, sleep};
@@ -21,6 +24,9 @@ use crate::groups;
 /// How long a group may lack a leader, or keep failing, before the removal gives up.
 const RETRY_FOR: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+const NO_MAJORITY: &str = "would have no majority";
+/// How long the planners avoid a node that is being removed, unless it starts again.
+const REMOVAL_MARK_FOR: Duration = Duration::from_secs(24 * 3_600);
 /// The timeout of one membership change. A new voter may need a snapshot first.
 const CHANGE_WITHIN: Duration = Duration::from_secs(60);
 
@@ -42,13 +48,51 @@ pub(crate) fn latest_groups(nodes: Vec<RaftNodeReport>, name: &NodeName) -> Vec<
 
 /// Removes `name` from every group that this node uses. An error comes with the outcome of the
 /// whole removal, which is unknown if any group may have changed.
+///
+/// The removal is recorded first, so that no planner gives the node another replica.
 pub(crate) async fn retire(
+    node: &ClusterHost,
+    name: &NodeName,
+) -> Result<RetireReport, (ManageError, Outcome)> {
+    let Some(catalogue) = node.service::<CoordinationCapability>().catalogue() else {
+        return remove_from_all(node, name).await;
+    };
+    // Without a majority of `main` no planner works, and the removal reports that itself.
+    let is_marked = catalogue.mark(name, Mark::Removal, REMOVAL_MARK_FOR).await.is_ok();
+    let result = Box::pin(remove_from_all(node, name)).await;
+    match &result {
+        Err((_, Outcome::NotDone)) if is_marked => {
+            drop(catalogue.unmark(name, Mark::Removal).await)
+        }
+        Ok(report) => Box::pin(restore_size_later(catalogue, report)).await,
+        Err(_) => {}
+    }
+    result
+}
+
+/// Lets the autopilot give a vote to the next new node, where none could take it now.
+async fn restore_size_later(catalogue: &Catalogue, report: &RetireReport) {
+    let Some(autopilot) = catalogue.autopilot() else { return };
+    let is_short = |(group, voters): &(&String, &Vec<String>)| {
+        (*group == MAIN || autopilot.groups.contains(*group))
+            && (voters.len() < 3 || voters.len().is_multiple_of(2))
+    };
+    let wanted = report.voters.iter().filter(is_short).map(|(group, voters)| {
+        let names = voters.iter().filter_map(|it| NodeName::recorded(it).ok()).collect();
+        (group.clone(), Some(Wanted::growing((voters.len() | 1).max(3), names)))
+    });
+    if let Err(error) = catalogue.set_wanted(wanted.collect()).await {
+        tracing::warn!(%error, "a group stays smaller after a removal: use `purlin raft members`");
+    }
+}
+
+async fn remove_from_all(
     node: &ClusterHost,
     name: &NodeName,
 ) -> Result<RetireReport, (ManageError, Outcome)> {
     let (mut report, mut outcome) = (RetireReport::default(), Outcome::NotDone);
     wait_for_suspects(node).await;
-    let deadline = Instant::now() + RETRY_FOR;
+    let mut deadline = Instant::now() + RETRY_FOR;
     loop {
         let nodes = groups::everywhere(node).await;
         if is_report_missing(node, &nodes, name) {
@@ -59,7 +103,7 @@ pub(crate) async fn retire(
             sleep(RETRY_INTERVAL).await;
             continue;
         }
-        let mut failure = None;
+        let (mut failure, mut has_changed) = (None, false);
         for group in latest_groups(nodes, name) {
             let Some(leader) = group.leader.clone().filter(|_| group.role == "leader") else {
                 failure = Some(ManageError::NoQuorum(group.name));
@@ -75,7 +119,10 @@ pub(crate) async fn retire(
             };
             match remove_from_group(node, raft, &group, name).await {
                 Ok(voters) => {
-                    outcome = Outcome::Unknown;
+                    (outcome, has_changed) = (Outcome::Unknown, true);
+                    if !report.voters.contains_key(&group.name) {
+                        deadline = Instant::now() + RETRY_FOR;
+                    }
                     report
                         .voters
                         .insert(group.name, voters.iter().map(|it| it.to_string()).collect());
@@ -84,11 +131,21 @@ pub(crate) async fn retire(
                     if error.outcome() == Outcome::Unknown {
                         outcome = Outcome::Unknown;
                     }
-                    failure = Some(error);
+                    // A planner may be changing the same group.
+                    let is_busy = group.changing || group.name.starts_with(Raft::PLACED_PREFIX);
+                    let may_pass = is_busy
+                        && matches!(&error, ManageError::Refused(why) if !why.contains(NO_MAJORITY));
+                    if may_pass && Instant::now() < deadline {
+                        has_changed = true;
+                    } else {
+                        failure = Some(error);
+                    }
                 }
             }
         }
         match failure {
+            // A step that a planner began before the mark may have added the node again.
+            None if has_changed && Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
             None => return Ok(report),
             Some(error @ ManageError::Refused(_)) => return Err((error, outcome)),
             Some(error) if Instant::now() >= deadline => return Err((error, outcome)),
@@ -151,7 +208,7 @@ async fn remove_from_group(
         raft.transfer(&group.name, next_leader, RETRY_FOR).await?;
     }
     let mut refusal = ManageError::Refused(format!(
-        "group {} would have no majority without {name}: add a node, or forget its down voters first",
+        "group {} {NO_MAJORITY} without {name}: add a node, or forget its down voters first",
         group.name
     ));
     for voters in choices {

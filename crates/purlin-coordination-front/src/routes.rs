@@ -1,5 +1,6 @@
 //! Routes for keys, locks, elections, Raft groups and shards.
 
+mod catalogue;
 mod kv;
 mod locks;
 mod raft;
@@ -8,5 +9,9 @@ mod shards;
 use purlin_handler::Module;
 
 pub(super) fn routes() -> Module {
-    kv::routes().merge(locks::routes()).merge(raft::routes()).merge(shards::routes())
+    kv::routes()
+        .merge(locks::routes())
+        .merge(raft::routes())
+        .merge(catalogue::routes())
+        .merge(shards::routes())
 }

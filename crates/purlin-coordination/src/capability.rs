@@ -21,10 +21,10 @@ use purlin_services::lease::Fencing;
 
 pub use self::section::RaftSection;
 use self::{delivery::TopicDelivery, leases::GroupLeases, voters::VoterCheck};
-use crate::{Coordination, Coordinator};
-
-/// The group that every cluster with voters has. It holds keys, locks and elections.
-const MAIN: &str = "main";
+use crate::{
+    Coordination, Coordinator,
+    catalogue::{self, Catalogue, MAIN},
+};
 
 /// The capability whose service is [`CoordinationService`].
 #[derive(Debug, Default)]
@@ -40,6 +40,8 @@ struct Running {
     main: Group<Coordination>,
     coordinator: Coordinator,
     fencing: Fencing,
+    catalogue: Catalogue,
+    catalogue_task: catalogue::Task,
     _voter_check: VoterCheck,
 }
 
@@ -78,6 +80,8 @@ impl Capability for CoordinationCapability {
         ("raft.identify", Grant::Coordination),
         ("raft.speak", Grant::Coordination),
         ("raft.manage", Grant::Coordination),
+        (catalogue::SURVEY_METHOD, Grant::Coordination),
+        (catalogue::RECOVER_METHOD, Grant::Operations),
         ("raft.append", Grant::Vote),
         ("raft.vote", Grant::Vote),
         ("raft.transfer", Grant::Vote),
@@ -93,7 +97,10 @@ impl Capability for CoordinationCapability {
         ("purlin.mail", Grant::Vote),
     ];
     const AFTER: &[&str] = &[PubSubCapability::NAME];
-    const RESERVED: &[Reserved] = &[Reserved::PlacementKeys(crate::client::FOUNDERS_PREFIX)];
+    const RESERVED: &[Reserved] = &[
+        Reserved::PlacementKeys(catalogue::PREFIX),
+        Reserved::PlacementKeys(crate::client::FOUNDERS_PREFIX),
+    ];
 
     type Config = RaftSection;
     type Service = CoordinationService;
@@ -136,7 +143,9 @@ impl Capability for CoordinationCapability {
         };
         let raft =
             Raft::start_with(Self::raft_config(host, &section, data), section.rows, dependencies)?;
+        let catalogue = Catalogue::open(host, &raft)?;
         let main = raft.group(MAIN, voters).await?;
+        let catalogue_task = catalogue.start(&main);
         let coordinator = Coordinator::new(main.clone());
         let leases = Arc::new(GroupLeases::new(&coordinator, rpc.cluster(), voters));
         let fencing = Fencing { leases, ttl: section.singleton_lease };
@@ -148,6 +157,8 @@ impl Capability for CoordinationCapability {
             main,
             coordinator,
             fencing,
+            catalogue,
+            catalogue_task,
             _voter_check,
         })))
     }
@@ -172,6 +183,13 @@ impl CoordinationService {
         self.0.as_ref().map(|running| &running.coordinator)
     }
 
+    /// Returns the catalogue of groups. For Purlin's own crates.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn catalogue(&self) -> Option<&Catalogue> {
+        self.0.as_ref().map(|running| &running.catalogue)
+    }
+
     /// Returns the leases of `main`, with the lease duration of singletons.
     #[must_use]
     pub fn fencing(&self) -> Option<&Fencing> {
@@ -181,8 +199,9 @@ impl CoordinationService {
 
 impl Service for CoordinationService {
     async fn stop(&self, _: &Host, phase: StopPhase) {
-        if let (StopPhase::Services, Some(raft)) = (phase, self.raft()) {
-            raft.stop().await;
+        if let (StopPhase::Services, Some(running)) = (phase, &self.0) {
+            running.catalogue_task.stop();
+            running.raft.stop().await;
         }
     }
 
@@ -202,7 +221,11 @@ impl Service for CoordinationService {
             let text = format!("the file of group {name} is damaged on this node: {why}");
             Some(Alarm::error("damaged_rows", text))
         });
-        problems.into_iter().map(|text| Alarm::error("group", text)).chain(damaged).collect()
+        let problems = problems.into_iter().map(|text| Alarm::error("group", text));
+        problems
+            .chain(damaged)
+            .chain(self.catalogue().into_iter().flat_map(Catalogue::alarms))
+            .collect()
     }
 
     async fn facts(&self, _: &Host, facts: &mut Facts) {

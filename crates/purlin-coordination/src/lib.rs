@@ -6,8 +6,11 @@
 //! In reading order:
 //! - [`machine`]: the deterministic state machine, with its commands and queries
 //! - [`client`]: [`Coordinator`], which sends requests, waits for grants and renews leases
+//! - `catalogue`: the record of all Raft groups, for readiness, safe stops and recovery
 
 mod capability;
+#[doc(hidden)]
+pub mod catalogue;
 pub mod client;
 mod deprecated;
 pub mod machine;

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::http::Extensions;
+use parking_lot::Mutex;
 use purlin_core::WallTime;
 use purlin_endpoint::Declaration;
 use tokio_util::sync::CancellationToken;
@@ -14,7 +15,7 @@ use crate::{
 
 /// The state of the handlers of Purlin's own fronts.
 #[derive(Debug, Clone)]
-pub struct Context(Arc<Shared>);
+pub struct Context(Arc<Shared>, Arc<Mutex<Arc<CancellationToken>>>);
 
 /// What a server gives to its handlers.
 #[derive(Debug)]
@@ -33,7 +34,7 @@ pub struct Shared {
 impl Context {
     #[must_use]
     pub fn new(shared: Shared) -> Self {
-        Self(Arc::new(shared))
+        Self(Arc::new(shared), Arc::default())
     }
 
     #[must_use]
@@ -75,6 +76,23 @@ impl Context {
     /// Opens an event stream, or returns 503 at the limit.
     pub fn open_stream(&self) -> Result<EventStream, Problem> {
         EventStream::open(&self.0.limits, &self.0.closing)
+    }
+
+    /// As [`Context::open_stream`], for a stream that follows a Raft group. It ends when this node is
+    /// cut off from the majority, because it would look open and deliver nothing.
+    pub fn open_group_stream(&self) -> Result<EventStream, Problem> {
+        Ok(self.open_stream()?.until_cut_off(Arc::clone(&self.1.lock())))
+    }
+
+    /// Whether a stream of [`Context::open_group_stream`] is open.
+    #[must_use]
+    pub fn has_group_streams(&self) -> bool {
+        Arc::strong_count(&self.1.lock()) > 1
+    }
+
+    /// Ends the open streams of [`Context::open_group_stream`].
+    pub fn end_group_streams(&self) {
+        std::mem::take(&mut *self.1.lock()).cancel();
     }
 }
 

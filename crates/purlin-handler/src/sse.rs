@@ -163,6 +163,8 @@ pub struct EventStream {
     /// Events not yet sent. A handler writes the opening events, such as `ready`, here.
     pub frames: Frames,
     closing: CancellationToken,
+    /// The token that counts this stream, and a child of it that is cancelled when the node is cut off.
+    cut_off: Option<(Arc<CancellationToken>, CancellationToken)>,
     ended: bool,
     permit: Option<StreamPermit>,
     /// The earliest time of the next write, if the node's streams exceed their rate of writes.
@@ -182,7 +184,19 @@ impl EventStream {
     /// Creates a stream that only forwards other streams, so that no limit applies to it.
     #[must_use]
     pub fn unlimited(closing: CancellationToken) -> Self {
-        Self { frames: Frames::default(), closing, ended: false, permit: None, next_turn: None }
+        Self {
+            frames: Frames::default(),
+            closing,
+            cut_off: None,
+            ended: false,
+            permit: None,
+            next_turn: None,
+        }
+    }
+
+    pub(crate) fn until_cut_off(self, token: Arc<CancellationToken>) -> Self {
+        let child = token.child_token();
+        Self { cut_off: Some((token, child)), ..self }
     }
 
     /// Streams the events of `source` until it ends, the client disconnects or the server stops.
@@ -208,7 +222,7 @@ impl EventStream {
         if self.frames.is_empty() {
             let next = {
                 let fill = pin!(source.fill(&mut self.frames));
-                wait(fill, &self.closing).await
+                wait(fill, &self.closing, self.cut_off.as_ref().map(|(_, child)| child)).await
             };
             match next {
                 Some(Next::More) => {}
@@ -238,7 +252,14 @@ fn too_many_streams(max: usize) -> Problem {
 async fn wait(
     fill: Pin<&mut (dyn Future<Output = Next> + Send + '_)>,
     closing: &CancellationToken,
+    cut_off: Option<&CancellationToken>,
 ) -> Option<Next> {
+    let cut_off = async {
+        match cut_off {
+            Some(token) => token.cancelled().await,
+            None => std::future::pending().await,
+        }
+    };
     tokio::select! {
         biased;
         () = closing.cancelled() => Some(Next::Ended(End::new(
@@ -246,6 +267,10 @@ async fn wait(
             "this node is stopping; other nodes of the cluster serve the same streams",
         ))),
         next = fill => Some(next),
+        () = cut_off => Some(Next::Ended(End::new(
+            "cut_off",
+            "this node has lost contact with the majority: resume the stream on another node",
+        ))),
         () = tokio::time::sleep(KEEP_ALIVE) => None,
     }
 }

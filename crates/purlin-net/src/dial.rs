@@ -434,7 +434,10 @@ async fn exchange_hello(
 }
 
 fn origin(transport: &TransportState) -> Option<Origin> {
-    transport.history().map(|history| Origin { node: transport.config.node.clone(), history })
+    let is_established =
+        transport.env.trust.histories.is_established.load(std::sync::atomic::Ordering::Relaxed);
+    let history = transport.history()?.established(is_established);
+    Some(Origin { node: transport.config.node.clone(), history })
 }
 
 /// Counts and explains a failed TLS handshake.

@@ -505,13 +505,17 @@ impl Writer {
         self.u32(window.payload_bytes_max);
         self.u32(window.credit_bytes);
     }
-    /// Writes nothing for `None`. A field that is added after this one must then write a count of 0.
+    /// Writes nothing for `None`, and the last flag only if it is set. A field that is added after
+    /// this one must write a 0 for each of them.
     fn origin(&mut self, origin: Option<&Origin>) {
         let Some(Origin { node, history }) = origin else { return };
         self.u8(u8::try_from(history.numbers().count()).expect("a history has at most 16 numbers"));
         history.numbers().for_each(|number| self.u64(number));
         self.node(node);
         self.u8(u8::from(history.is_restored()));
+        if history.is_established() {
+            self.u8(1);
+        }
     }
     fn refusal(&mut self, refusal: &Refusal) {
         self.u8(refusal.code as u8);
@@ -582,7 +586,11 @@ impl<'a> Reader<'a> {
         let Some(history) = History::new(numbers) else { return Ok(None) };
         let node = self.node("history")?;
         let is_restored = !self.0.is_empty() && self.u8("history")? == 1;
-        Ok(Some(Origin { node, history: history.restored(is_restored) }))
+        let is_established = !self.0.is_empty() && self.u8("history")? == 1;
+        Ok(Some(Origin {
+            node,
+            history: history.restored(is_restored).established(is_established),
+        }))
     }
     fn refusal(&mut self, code: u8) -> Result<Refusal, HandshakeError> {
         Ok(Refusal::new(RefusalCode::from_wire(code), self.text("detail")?))

@@ -20,6 +20,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
+    sync::atomic::AtomicBool,
     time::Duration,
 };
 
@@ -48,6 +49,8 @@ const FOREIGN_FOR: Duration = Duration::from_secs(30);
 pub struct History {
     numbers: BTreeSet<u64>,
     is_restored: bool,
+    /// Set only in a handshake. It describes the sender at that moment.
+    is_established: bool,
 }
 
 impl History {
@@ -55,7 +58,7 @@ impl History {
     #[must_use]
     pub fn new(numbers: impl IntoIterator<Item = u64>) -> Option<Self> {
         let numbers: BTreeSet<u64> = numbers.into_iter().take(NUMBERS_MAX).collect();
-        (!numbers.is_empty()).then_some(Self { numbers, is_restored: false })
+        (!numbers.is_empty()).then_some(Self { numbers, is_restored: false, is_established: false })
     }
 
     /// Marks the history as that of a cluster whose data was restored from a backup.
@@ -68,6 +71,17 @@ impl History {
     #[must_use]
     pub fn is_restored(&self) -> bool {
         self.is_restored
+    }
+
+    pub(crate) fn established(self, is_established: bool) -> Self {
+        Self { is_established, ..self }
+    }
+
+    /// Whether the node that presented this history had called `Transport::set_established`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_established(&self) -> bool {
+        self.is_established
     }
 
     /// Returns the numbers in ascending order.
@@ -116,11 +130,17 @@ pub(crate) struct Histories {
     foreign: Mutex<BTreeMap<NodeName, (ForeignNode, Instant)>>,
     /// The nodes that this node accepted while it had earlier data and no history.
     met: Mutex<BTreeSet<NodeId>>,
+    pub(crate) is_established: AtomicBool,
 }
 
 impl Default for Histories {
     fn default() -> Self {
-        Self { own: watch::Sender::new(None), foreign: Mutex::default(), met: Mutex::default() }
+        Self {
+            own: watch::Sender::new(None),
+            foreign: Mutex::default(),
+            met: Mutex::default(),
+            is_established: AtomicBool::new(false),
+        }
     }
 }
 
@@ -165,7 +185,7 @@ impl TransportState {
         let trust = &self.env.trust;
         let is_new = trust.histories.own.send_if_modified(|own| {
             let before = own.clone();
-            let kept = own.get_or_insert_with(|| history.clone());
+            let kept = own.get_or_insert_with(|| history.clone().established(false));
             kept.is_restored |= history.is_restored && kept.is_same(history);
             *own != before
         });
@@ -179,7 +199,7 @@ impl TransportState {
     /// Returns a history that no other node has.
     pub(crate) fn new_history(&self) -> History {
         let number = purlin_core::hlc::NodeTag::of(&self.config.node).0;
-        History { numbers: BTreeSet::from([number]), is_restored: false }
+        History { numbers: BTreeSet::from([number]), is_restored: false, is_established: false }
     }
 
     /// Gives this node a history of its own if its data is older than the restore of `node`.

@@ -191,6 +191,14 @@ impl Transport {
         self.inner.adopt_history(&history.restored(true));
     }
 
+    /// Sets whether this node votes in a working group `main` that has replaced its first members.
+    /// Nodes of another history learn that in the handshake.
+    #[doc(hidden)]
+    pub fn set_established(&self, is_established: bool) {
+        let flag = &self.inner.env.trust.histories.is_established;
+        flag.store(is_established, Ordering::Relaxed);
+    }
+
     /// Returns up to 64 nodes that presented another history in the last 30 s, sorted by name.
     #[must_use]
     pub fn foreign_nodes(&self) -> Vec<ForeignNode> {

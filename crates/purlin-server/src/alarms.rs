@@ -79,8 +79,7 @@ pub(crate) async fn everywhere(node: &Node) -> AlarmsReport {
 /// Returns the reasons why this node is not ready for new work, one sentence each.
 pub(crate) async fn unready_reasons(node: &Node) -> Vec<String> {
     let mut reasons = Groups::of(node).problems();
-    let errors = groups::alarms(node).await.into_iter().filter(|it| it.severity == Severity::Error);
-    reasons.extend(errors.map(|alarm| alarm.text));
+    reasons.extend(groups::unready_reason(node).await);
     reasons.extend(
         disk_alarm(&node.config().node.data_dir)
             .and_then(|(severity, text)| (severity == Severity::Error).then_some(text)),

@@ -212,6 +212,7 @@ async fn run_background(app: Arc<App>) {
         () = app.host.track_members(app.context.origins(), || app.gate.leave_loopback()) => {}
         () = app.authenticator.follow() => {}
         () = maintain_metrics(&app) => {}
+        () = Box::pin(crate::cut_off::end_streams(&app)) => {}
     }
 }
 

@@ -21,14 +21,21 @@ mod present {
 
     /// Lets other members ask for this node's groups, and for its intent to drain.
     pub(crate) fn start(node: &Node) -> DrainGuard {
-        let (guard, host) = (DrainGuard::default(), ClusterHost::of(node.host()));
-        guard.register_rpc(&host);
+        let host = ClusterHost::of(node.host());
         front::register_rpc(&host);
-        guard
+        DrainGuard::start(&host)
     }
 
     pub(crate) async fn alarms(node: &Node) -> Vec<AlarmReport> {
         front::group_alarms(&ClusterHost::of(node.host())).await
+    }
+
+    pub(crate) async fn unready_reason(node: &Node) -> Option<String> {
+        front::unready_reason(&ClusterHost::of(node.host())).await
+    }
+
+    pub(crate) async fn is_cut_off(node: &Node, within: std::time::Duration) -> bool {
+        front::is_cut_off(&ClusterHost::of(node.host()), within).await
     }
 
     pub(crate) async fn check_majority(node: &Node) -> Result<(), Problem> {
@@ -132,6 +139,14 @@ mod present {
 
     pub(crate) async fn alarms(_: &Node) -> Vec<AlarmReport> {
         Vec::new()
+    }
+
+    pub(crate) async fn unready_reason(_: &Node) -> Option<String> {
+        None
+    }
+
+    pub(crate) async fn is_cut_off(_: &Node, _: std::time::Duration) -> bool {
+        false
     }
 
     pub(crate) async fn check_majority(_: &Node) -> Result<(), Problem> {

@@ -35,6 +35,7 @@ pub mod backup;
 mod beam;
 mod config;
 mod console;
+mod cut_off;
 mod edge;
 pub mod endpoints;
 mod groups;

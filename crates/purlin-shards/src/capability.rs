@@ -103,7 +103,9 @@ impl Capability for ShardsCapability {
 
     async fn start(self, host: &Host, (): ()) -> Result<ShardsService, BoxError> {
         let coordination = host.get::<CoordinationCapability>()?;
-        let (Some(raft), Some(main)) = (coordination.raft(), coordination.coordinator()) else {
+        let (Some(raft), Some(main), Some(catalogue)) =
+            (coordination.raft(), coordination.coordinator(), coordination.catalogue())
+        else {
             return Ok(ShardsService { shards: Shards(None), task: None });
         };
         let (settings, data, tuning) =
@@ -119,6 +121,7 @@ impl Capability for ShardsCapability {
             me: host.id().name.clone(),
             raft: raft.clone(),
             main: Coordinator::new(main.group().clone()),
+            catalogue: catalogue.clone(),
             rpc: host.rpc()?.clone(),
             data: Arc::downgrade(data),
             is_host: settings.switch("shards.host"),
@@ -134,12 +137,19 @@ impl Capability for ShardsCapability {
             obstacles: Mutex::default(),
         });
         inner.serve_surveys()?;
+        let weak = Arc::downgrade(&inner);
+        catalogue
+            .open_with(move |group| weak.upgrade().is_some_and(|inner| inner.will_open(group)));
         let task = tokio::spawn(run(Arc::clone(&inner))).abort_handle();
         Ok(ShardsService { shards: Shards(Some(inner)), task: Some(task) })
     }
 }
 
 async fn run(inner: Arc<Inner>) {
+    tokio::join!(Box::pin(inner.pilot()), run_stores(&inner));
+}
+
+async fn run_stores(inner: &Arc<Inner>) {
     let mut used = inner.is_used.subscribe();
     let has_stores =
         || inner.main.kv().scan_stale(KEY_PREFIX, None, 1).is_ok_and(|it| !it.entries.is_empty());

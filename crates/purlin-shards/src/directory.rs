@@ -5,8 +5,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use purlin_consensus::Raft;
 use purlin_coordination::{
     Coordinator,
+    catalogue::MAIN,
     client::KvError,
     machine::{Condition, Operation, Relation, Txn, limits},
 };
@@ -21,6 +23,10 @@ use crate::{
 
 /// One record on each line.
 pub(crate) const FILE: &str = "shards";
+/// The last recovery of `main` that the copy was compared with. Absent before the first.
+const RECOVERY_FILE: &str = "shards-recovery";
+/// How long after a recovery a copy may replace a record of `main`.
+const REPLACE_WITHIN: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long a caller waits until the copy has a record that `main` has.
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(5);
@@ -43,6 +49,8 @@ pub(crate) struct Directory {
 #[derive(Debug)]
 pub(crate) struct Routes {
     pub(crate) generation: u64,
+    /// Whether the shards may hold leases that other shards have granted.
+    pub(crate) is_resharded: bool,
     /// `None` if this node could not open the shard's group.
     pub(crate) shards: Vec<Option<Coordinator>>,
 }
@@ -89,10 +97,20 @@ impl Inner {
                 break;
             }
         }
+        let recovery = self.catalogue.lost_revisions().await?.map_or(0, |lost| lost.end);
+        if recovery > 0 && self.write_back(&table, recovery).await? {
+            return Ok(());
+        }
         let mut watch = kv.watch(KEY_PREFIX, Some(table.revision)).await?;
         loop {
             self.store(&table).await;
-            for change in watch.next_revision().await? {
+            let changes = tokio::select! {
+                biased;
+                // The watch may wait for an index that the recovered log has not reached.
+                () = self.catalogue.recovered_after(recovery) => return Ok(()),
+                changes = watch.next_revision() => changes?,
+            };
+            for change in changes {
                 table.revision = change.revision;
                 match change.value {
                     Some(stored) => table.insert(&stored.value),
@@ -100,6 +118,50 @@ impl Inner {
                 }
             }
         }
+    }
+
+    /// Writes the records that `main` has lost in the recovery at revision `recovery`, and that this
+    /// node's copy still has. Returns whether there were any.
+    async fn write_back(&self, main: &Table, recovery: u64) -> Result<bool, KvError> {
+        let compared = self.data.upgrade().and_then(|data| data.read(RECOVERY_FILE).ok()?);
+        if compared.is_some_and(|text| text.trim() == recovery.to_string()) {
+            return Ok(false);
+        }
+        // A node that returns later was lost. Its shards must not replace those that are in use by now.
+        let age = Duration::from_millis(
+            self.rpc.clock().wall().as_millis().saturating_sub(recovery / 1_000),
+        );
+        let is_excluded =
+            self.raft.stored_replicas(&[MAIN.to_owned()]).values().any(|it| it.is_excluded);
+        let may_replace = age < REPLACE_WITHIN && !is_excluded;
+        let lost = |own: &Arc<Layout>| {
+            let main = main.layouts.get(&own.id).map(|it| &**it);
+            own.restored_over(main, recovery).filter(|_| main.is_none() || may_replace)
+        };
+        let lost = Vec::from_iter(self.table.borrow().layouts.values().filter_map(lost));
+        for layout in &lost {
+            tracing::warn!(
+                "writing back the record of {}, which a recovery of main has lost",
+                layout.id
+            );
+            let (key, value) = (layout.id.key(), layout.encode().into());
+            let unchanged = Condition::Modified {
+                key: key.clone(),
+                is: Relation::Less,
+                than: main.revision + 1,
+            };
+            let then = vec![Operation::Put { key, value, ttl_ms: None, lease: None }];
+            Box::pin(self.main.kv().txn(Txn {
+                conditions: vec![unchanged],
+                then,
+                otherwise: Vec::new(),
+            }))
+            .await?;
+        }
+        if lost.is_empty() {
+            DataDir::store_if_open(&self.data, RECOVERY_FILE, format!("{recovery}\n")).await;
+        }
+        Ok(!lost.is_empty())
     }
 
     async fn store(&self, table: &Table) {
@@ -177,6 +239,16 @@ impl Inner {
         changed.await?.ok_or_else(|| id.not_found())
     }
 
+    /// Starts to follow the table if `group` is a shard. Returns `false` once the table is known to lack it.
+    pub(crate) fn will_open(&self, group: &str) -> bool {
+        if !group.starts_with(Raft::PLACED_PREFIX) {
+            return false;
+        }
+        self.is_used.send_if_modified(|is_used| !std::mem::replace(is_used, true));
+        let table = self.table.borrow();
+        table.revision == 0 || table.has_group(group)
+    }
+
     pub(crate) fn directory(&self) -> Arc<Directory> {
         Arc::clone(&self.directory.borrow())
     }
@@ -203,6 +275,13 @@ pub(crate) struct Listed<'a> {
 }
 
 impl Table {
+    pub(crate) fn has_group(&self, group: &str) -> bool {
+        let index = group.rsplit('.').next().and_then(|index| index.parse().ok()).unwrap_or(0);
+        self.layouts.values().any(|it| {
+            it.generations().any(|generation| it.id.group(generation.number, index) == group)
+        })
+    }
+
     /// Counts the shards of all generations.
     pub(crate) fn all_shards(&self) -> usize {
         self.layouts.values().flat_map(|it| it.generations()).map(|it| it.shards.len()).sum()

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use purlin_consensus::Raft;
+use purlin_consensus::{Raft, node::GROUP_NAME_BYTES_MAX};
 use purlin_core::{Fnv1a, NodeName};
 use serde::{Deserialize, Serialize};
 
@@ -126,7 +126,16 @@ impl StoreId {
             ..=NAME_BYTES_MAX => self.name.clone(),
             _ => format!("{:.23}_{:08x}", self.name, Fnv1a::hash(self.name.as_bytes()) >> 32),
         };
-        format!("{}{name}.{:.1}{generation:x}.{index}", Raft::PLACED_PREFIX, self.kind.as_str())
+        let group = format!(
+            "{}{name}.{:.1}{generation:x}.{index}",
+            Raft::PLACED_PREFIX,
+            self.kind.as_str()
+        );
+        // After a recovery, revisions have up to 14 digits. The generation alone is then unique enough.
+        match group.len().saturating_sub(GROUP_NAME_BYTES_MAX) {
+            0 => group,
+            excess => group.replacen(&name, &name[excess..], 1),
+        }
     }
 
     pub(crate) fn not_found(&self) -> ShardError {
@@ -193,6 +202,21 @@ impl Layout {
         self.is_open && self.next.is_none() && self.discarded.is_empty() && !self.is_removed
     }
 
+    /// Returns the record that replaces `main`'s, if this copy is from before the recovery at revision
+    /// `recovery` and has progress that the recovery has lost. The shards that it had replaced are discarded.
+    pub(crate) fn restored_over(&self, main: Option<&Self>, recovery: u64) -> Option<Self> {
+        let progress = |it: &Self| (it.current.as_ref().map(|current| current.number), it.attempt);
+        let is_ahead = main
+            .map_or(!self.is_removed, |main| !main.is_removed && progress(main) < progress(self));
+        let mut restored = Some(self.clone())
+            .filter(|_| is_ahead && self.generations().all(|it| it.number < recovery))?;
+        let replaced = main.into_iter().flat_map(Self::generations);
+        restored.discarded.extend(
+            replaced.filter(|old| self.generations().all(|it| it.number != old.number)).cloned(),
+        );
+        Some(restored)
+    }
+
     /// Gives up `next`. The current shards may be frozen, so they are opened again.
     pub(crate) fn abandon_next(&mut self) {
         self.discarded.extend(self.next.take());
@@ -237,10 +261,25 @@ mod tests {
     }
 
     #[test]
+    fn only_a_copy_that_is_ahead_replaces_the_record_of_a_recovered_main() {
+        let open = |number| {
+            let mut layout =
+                Layout::new(StoreId::new(Kind::Keys, "a"), 1, Generation::new(number, Vec::new()));
+            layout.current = layout.next.take();
+            layout
+        };
+        let restored = open(20).restored_over(Some(&open(10)), 1_000).unwrap();
+        assert_eq!(Vec::from_iter(restored.generations().map(|it| it.number)), [20, 10]);
+        assert_eq!(open(20).restored_over(None, 1_000), Some(open(20)));
+        assert_eq!(open(10).restored_over(Some(&open(20)), 1_000), None);
+        assert_eq!(open(1_005).restored_over(None, 1_000), None, "removed after the recovery");
+    }
+
+    #[test]
     fn the_longest_names_fit_into_the_name_of_a_group() {
         for name in ["a".repeat(NAME_BYTES_MAX), "a".repeat(48)] {
-            let group = StoreId::new(Kind::Events, &name).group((1 << 48) - 1, 255);
-            assert!(group.len() <= purlin_consensus::node::GROUP_NAME_BYTES_MAX, "{group}");
+            let group = StoreId::new(Kind::Events, &name).group((1 << 53) - 1, 255);
+            assert!(group.len() <= GROUP_NAME_BYTES_MAX, "{group}");
         }
     }
 }

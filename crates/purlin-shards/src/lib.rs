@@ -20,7 +20,9 @@
 //! - `replicas`: opens this node's groups; `survey`: asks other nodes about theirs
 //! - `balancer`: the leader of `main` moves replicas and leaders
 //! - `lifecycle`, `copy`: it also forms, re-shards and removes stores
+//! - `autopilot`: the same plan for `main` and for users' groups
 
+mod autopilot;
 mod balancer;
 mod capability;
 mod copy;

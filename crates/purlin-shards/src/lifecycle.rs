@@ -151,7 +151,7 @@ impl Inner {
     async fn end_discarded(&self, layout: &Layout) -> Result<(), ShardError> {
         sleep(END_AFTER).await;
         for generation in &layout.discarded {
-            self.end(layout, generation).await;
+            self.end(layout, generation).await?;
         }
         let ended = self.change(&layout.id, |now, _| {
             now.discarded.retain(|generation| !layout.discarded.contains(generation));
@@ -165,7 +165,7 @@ impl Inner {
             Box::pin(self.keep_last_token(layout, current)).await?;
         }
         for generation in layout.generations() {
-            self.end(layout, generation).await;
+            self.end(layout, generation).await?;
         }
         let removed = self.update(&layout.id, |now, _| {
             now.take_if(|now| now == layout);
@@ -174,7 +174,7 @@ impl Inner {
         removed.await.map(drop)
     }
 
-    async fn end(&self, layout: &Layout, generation: &Generation) {
+    async fn end(&self, layout: &Layout, generation: &Generation) -> Result<(), ShardError> {
         let until = Instant::now() + if generation.is_formed { END_WITHIN } else { Duration::ZERO };
         let end = |group: String| async move {
             loop {
@@ -189,5 +189,6 @@ impl Inner {
             }
         };
         stream::iter(layout.groups(generation)).for_each_concurrent(4 * AT_ONCE, end).await;
+        Ok(self.catalogue.remove(&layout.groups(generation)).await?)
     }
 }

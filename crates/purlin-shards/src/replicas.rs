@@ -109,7 +109,11 @@ impl Inner {
         Some(before.filter(is_whole).cloned().unwrap_or_else(|| {
             let open = |name: String| self.raft.opened(&name).map(Coordinator::new);
             let shards = layout.groups(current).into_iter().map(open).collect();
-            Arc::new(Routes { generation: current.number, shards })
+            Arc::new(Routes {
+                generation: current.number,
+                is_resharded: layout.attempt > 1,
+                shards,
+            })
         }))
     }
 

@@ -10,7 +10,7 @@ use std::{
 use parking_lot::Mutex;
 use purlin_cluster::MembersRpc;
 use purlin_consensus::{Group, Machine, Raft};
-use purlin_coordination::{Coordinator, machine::shard::SHARDS_MAX};
+use purlin_coordination::{Coordinator, catalogue::Catalogue, machine::shard::SHARDS_MAX};
 use purlin_core::{Advice, NodeName, watch};
 use purlin_host::{Alarm, DataDir};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -38,6 +38,7 @@ pub(crate) struct Inner {
     pub(crate) me: NodeName,
     pub(crate) raft: Raft,
     pub(crate) main: Coordinator,
+    pub(crate) catalogue: Catalogue,
     pub(crate) rpc: MembersRpc,
     pub(crate) data: Weak<DataDir>,
     pub(crate) is_host: bool,
@@ -253,6 +254,14 @@ impl Shards {
             Ok(())
         });
         Box::pin(moved).await.map(drop)
+    }
+
+    /// Whether a store has the shard whose Raft group is `group`. True if `main` does not answer.
+    #[purlin_macros::compiled_once]
+    pub async fn has_group(&self, group: &str) -> bool {
+        let Some(inner) = &self.0 else { return false };
+        let table = tokio::time::timeout(5 * RETRY_DELAY, inner.current_table()).await;
+        table.ok().and_then(Result::ok).is_none_or(|table| table.has_group(group))
     }
 
     /// Lets this node hold and use the shards of `kind`, which run the machine `M`.

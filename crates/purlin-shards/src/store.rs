@@ -221,6 +221,33 @@ impl Store {
         self.run(|count| Ok(shard_of_lease(lease) % count), request).await
     }
 
+    /// Revokes `lease`, and returns whether it existed. For Purlin's own crates.
+    ///
+    /// A re-shard copies a lease to each shard that has one of its keys or locks, so all are asked then.
+    #[purlin_macros::compiled_once]
+    #[doc(hidden)]
+    pub async fn revoke_lease(&self, lease: u64) -> Result<bool, RequestError> {
+        self.repeat(|routes| async move {
+            let granting = shard_of_lease(lease) % routes.count();
+            let shards =
+                if routes.is_resharded { 0..routes.count() } else { granting..granting + 1 };
+            let mut revocations = Vec::new();
+            for index in shards {
+                let shard = self.shard(&routes, index)?;
+                revocations.push(async move { Box::pin(shard.revoke_lease(lease)).await });
+            }
+            let results = futures_util::future::join_all(revocations).await;
+            let existed = results.iter().any(|it| matches!(it, Ok(true)));
+            match results.into_iter().find_map(Result::err) {
+                None => Ok(existed),
+                // Other shards have revoked their part.
+                Some(_) if existed => Err(CommandError::Unknown.into()),
+                Some(error) => Err(error),
+            }
+        })
+        .await
+    }
+
     async fn run<T, E: Failure, F: Future<Output = Result<T, E>>>(
         &self,
         route: impl Fn(u32) -> Result<u32, Refused>,

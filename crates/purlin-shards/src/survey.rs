@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use purlin_cluster::{Member, View};
-use purlin_consensus::{GroupStatus, Raft, Role};
+use purlin_consensus::{GroupStatus, Raft, Role, node::LAG_MAX};
 use purlin_coordination::Coordination;
 use purlin_core::{NodeId, NodeName};
 use purlin_net::{
@@ -28,8 +28,6 @@ const SURVEY: Method<u64, Vec<u8>> = Method::new(METHOD);
 const REPLY_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The longest time until a node that did not reply is asked again. It may run an older release.
 const ASK_AGAIN_MAX: Duration = Duration::from_secs(60);
-/// A member that lacks at most this many entries counts as current.
-const LAG_MAX: u64 = 1_000;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Report {
@@ -90,7 +88,7 @@ impl Inner {
         Report { is_host: self.is_host, has_space: self.raft.has_disk_space(), leads }
     }
 
-    fn led(&self, status: GroupStatus) -> Led {
+    pub(crate) fn led(&self, status: GroupStatus) -> Led {
         let current =
             status.followers.into_iter().filter(|it| it.matched.is_some() && it.lag <= LAG_MAX);
         let current = current.map(|it| it.node).chain([self.me.clone()]).collect();
@@ -109,11 +107,13 @@ impl Inner {
         let (holders, view): (Names, _) = (holders.cloned().collect(), self.rpc.cluster().view());
         let (holding, others) =
             self.due(&view, &holders).into_iter().partition(|it| holders.contains(it));
-        let (mut replies, more, own) = tokio::join!(
+        let (mut replies, more, own, marks) = tokio::join!(
             self.rpc.call_each(holding, SURVEY, &table.revision, REPLY_TIMEOUT),
             self.rpc.call_each(others, SURVEY, &0, REPLY_TIMEOUT),
-            Arc::clone(self).report(0)
+            Arc::clone(self).report(0),
+            timeout(REPLY_TIMEOUT, self.catalogue.marks())
         );
+        let marks = marks.ok().and_then(Result::ok).unwrap_or_default();
         replies.extend(more);
         let decode = |json: Vec<u8>| serde_json::from_slice::<Report>(&json).ok();
         let reports = replies.into_iter().map(|(node, reply)| (node, reply.ok().and_then(decode)));
@@ -133,7 +133,13 @@ impl Inner {
         holders.into_iter().for_each(|node| _ = known.entry(node).or_insert_with(Known::new));
         let hosts =
             known.iter_mut().map(|(node, it)| (node.clone(), self.host(view.get(node), it)));
-        Survey { hosts: hosts.collect(), shards }
+        let mut hosts: Hosts = hosts.collect();
+        for (node, _) in marks.keys() {
+            if let Some(host) = hosts.get_mut(node).filter(|it| it.state == HostState::Available) {
+                host.state = HostState::Resting;
+            }
+        }
+        Survey { hosts, shards }
     }
 
     /// Makes the leader of `main` follow the table now. Otherwise it finds the first store at its next check.
@@ -169,9 +175,11 @@ impl Inner {
         known.missing_since =
             (!is_usable).then(|| known.missing_since.unwrap_or_else(Instant::now));
         let slow = self.rpc.cluster().slow_members();
+        let dead_after = self.catalogue.autopilot().map_or(Duration::MAX, |it| it.dead_after);
+        let replace_after = self.tuning.lock().replace_after.min(dead_after);
         let state = match known.missing_since {
             _ if known.reply.is_some_and(|(is_host, _)| !is_host) => HostState::Gone,
-            Some(since) if since.elapsed() >= self.tuning.lock().replace_after => HostState::Gone,
+            Some(since) if since.elapsed() >= replace_after => HostState::Gone,
             None if member.is_some_and(|it| !slow.borrow().contains(it.name())) => {
                 HostState::Available
             }

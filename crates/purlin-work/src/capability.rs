@@ -154,6 +154,9 @@ impl Capability for WorkCapability {
         #[cfg(feature = "replicated")]
         if let Some(group) = &service.group {
             group.serve(&service.tasks)?;
+            group.raise_after_recovery::<crate::store::WorkMachine>(
+                crate::store::WorkMachine::raise_tokens,
+            );
         }
         if starts_now {
             service.tasks.start();

@@ -242,3 +242,109 @@ pub struct RaftRecoveryReport {
     /// Whether the change was applied. `false` for a dry run, which changes nothing.
     pub done: bool,
 }
+
+/// Body of `POST /v1/raft/recover-all`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+#[serde(deny_unknown_fields)]
+pub struct RecoveryRequest {
+    /// The members that do not reply, and whose disks are permanently lost.
+    #[serde(default)]
+    pub lost: Vec<String>,
+    /// Performs the recovery and accepts its data loss. Without it, the request is a dry run.
+    #[serde(default)]
+    pub yes_lose: bool,
+}
+
+/// The groups that a recovery concerns.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct RecoveryReport {
+    /// The groups, `main` first. Empty if none has lost its majority.
+    pub groups: Vec<RecoveredGroupReport>,
+}
+
+/// What a recovery does with one group.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct RecoveredGroupReport {
+    /// The group's name.
+    pub group: String,
+    /// `recover`: it continues from the copy on `node`. `empty`, `abandon`: no copy survives, and it starts empty.
+    /// `none`: no copy survives, and it cannot start empty. `discard`:
+    /// it works, and logs from before an earlier recovery are deleted. `wait`: `node` must open it first.
+    #[cfg_attr(feature = "openapi", schema(example = "recover"))]
+    pub action: String,
+    /// The node on which the group continues.
+    pub node: Option<String>,
+    /// What is kept and what may be lost, in one sentence.
+    pub finding: String,
+    /// Whether the action was performed.
+    pub done: bool,
+    /// Why the action failed. It may be partly done.
+    pub problem: Option<String>,
+}
+
+/// A node that is safe to stop.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct SafeToStopReport {
+    /// The node's name.
+    pub node: String,
+    /// How long the stop is reserved, if that was requested.
+    pub hold_ms: Option<u64>,
+}
+
+/// Body of `POST /v1/raft/autopilot`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+#[serde(deny_unknown_fields)]
+pub struct AutopilotRequest {
+    /// Whether dead voters are replaced. Switching it off also resets the other settings.
+    pub on: bool,
+    /// How long a voter is down before it is replaced: 1 s to 30 days. Default: unchanged, at first 5 minutes.
+    #[serde(default)]
+    pub dead_after_ms: Option<u64>,
+    /// All groups of the application that the autopilot manages too, at most 1,000. Default: unchanged.
+    #[serde(default)]
+    pub groups: Option<Vec<String>>,
+}
+
+/// The autopilot's settings, and the state of the voters.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct AutopilotReport {
+    /// Whether dead voters are replaced.
+    pub on: bool,
+    /// How long a voter is down before it is replaced, if the autopilot is on.
+    pub dead_after_ms: Option<u64>,
+    /// The groups of the application that it manages too.
+    pub groups: Vec<String>,
+    /// The groups that get more voters as soon as nodes are available.
+    pub growing: Vec<String>,
+    /// How many nodes may fail while every group keeps a caught-up majority. `null` if one has none now.
+    pub failures_tolerated: Option<u64>,
+    /// The group that sets that number.
+    pub weakest_group: Option<String>,
+}
+
+impl AutopilotReport {
+    /// Describes `failures_tolerated`, as the object of the verb "tolerates".
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tolerance(&self) -> String {
+        let group = self.weakest_group.as_deref().unwrap_or("main");
+        match self.failures_tolerated {
+            None => format!("no failure: group {group} has no caught-up majority"),
+            Some(0) => format!("no failure: group {group} needs each of its working voters"),
+            Some(1) => "1 failure".to_owned(),
+            Some(count) => format!("{count} failures"),
+        }
+    }
+}

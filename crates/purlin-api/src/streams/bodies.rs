@@ -40,6 +40,7 @@ pub struct End {
     /// `shutdown`: the node is stopping; connect to another. `finished`: there are no more events.
     /// `slow`: the client was too slow for its chosen policy. `closed`: the event source is
     /// unavailable; reconnect later. `unauthorized`: the token has expired or was revoked.
+    /// `cut_off`: the node has lost contact with the majority; connect to another.
     #[cfg_attr(feature = "openapi", schema(example = "shutdown"))]
     pub reason: String,
     /// A human-readable explanation.

@@ -113,7 +113,7 @@ Examples:
 
 Removes the member from its Raft groups and from every member list. A node without a vote takes
 over its vote, so let a replacement join first. Each group needs a majority; without one, see
-`purlin raft recover`. The member's certificate stays valid. Needs the token.")]
+`purlin recover`. The member's certificate stays valid. Needs the token.")]
 pub(crate) struct ForgetArgs {
     /// Member that is down or has left
     pub(crate) member: String,

@@ -11,6 +11,7 @@ mod advise;
 mod agreement;
 mod backup;
 mod beam;
+mod catalogue;
 mod cells;
 mod chart;
 mod client_reference;

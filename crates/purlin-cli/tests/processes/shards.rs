@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::support::{Cluster, Sandbox};
+use crate::support::{Cluster, Sandbox, request_json};
 
 fn keys(user: &Sandbox, prefix: &str) -> Vec<String> {
     let listing = user.json(&format!("kv ls {prefix} --store orders"));
@@ -68,4 +68,24 @@ fn the_keys_and_tables_of_a_stored_backup_are_restored() {
     assert_eq!(user.expect_exit(0, "kv put k/1 again --store orders"), "3");
     assert_eq!(user.json("table get orders.{acme}.invoices 7"), json!({"id": 7}));
     assert_eq!(user.json("table get orders.{zeta}.invoices 8"), json!({"id": 8}));
+}
+
+#[test]
+fn a_lease_that_is_revoked_after_a_reshard_takes_its_keys() {
+    let cluster = Cluster::start(1);
+    let (user, port) = (&cluster.sandbox, cluster.http_port);
+    user.expect_exit(0, "shards create orders --count 2");
+    let leases = ["a", "b", "c", "d", "e", "f"].map(|tag| {
+        let path = format!("/v1/kv-leases?store=orders&tag={tag}&ttl_ms=600000");
+        let lease =
+            request_json("POST", port, &path).unwrap()["lease"].as_str().unwrap().to_owned();
+        user.expect_exit(0, &format!("kv put k/{{{tag}}} valid --store orders --lease {lease}"));
+        lease
+    });
+    user.expect_exit(0, "shards reshard orders --count 5");
+    for lease in leases {
+        let revoked = request_json("DELETE", port, &format!("/v1/kv-leases/{lease}?store=orders"));
+        assert_eq!(revoked.unwrap()["released"], true);
+    }
+    assert_eq!(keys(user, "k/"), [""; 0]);
 }

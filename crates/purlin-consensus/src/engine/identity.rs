@@ -94,6 +94,11 @@ pub(super) async fn id_of(log: &GroupLog, random_id: u64) -> io::Result<u64> {
     Ok(u64::from_le_bytes(bytes))
 }
 
+/// Returns the number of `log` without opening its group.
+pub(crate) fn stored_id(log: &GroupLog) -> Option<u64> {
+    Some(u64::from_le_bytes(log.meta(ID)?[..].try_into().ok()?))
+}
+
 /// Gives `log` a new number, because it has lost state that it acknowledged under the old one.
 pub(crate) async fn renumber(log: &GroupLog, random_id: u64) -> io::Result<()> {
     let bytes = Bytes::copy_from_slice(&random_id.to_le_bytes());

@@ -27,9 +27,10 @@ use super::{
     Engine, ProposeError,
     codec::{log_id, term_of},
     log::durable,
-    types::{Entry, LeaderId, LogId, MemberNode, Membership, Payload, Vote},
+    types::{Entry, LeaderId, LogId, MemberNode, Membership, Payload, Proposal, Vote},
     wire,
 };
+use crate::hosted::Stamp;
 
 /// Metadata key of the epoch.
 const EPOCH: u8 = 4;
@@ -102,6 +103,11 @@ enum EpochAction {
     /// A recovery has excluded the sender's log, and the sender must be notified.
     NotifySender,
     Refuse,
+}
+
+/// Durably marks `log` as excluded. Its group stops when it is next opened.
+pub(crate) async fn mark_excluded(log: &GroupLog) -> io::Result<()> {
+    durable(|done| log.put_meta(EXCLUDED, Bytes::from_static(&[1]), done)).await
 }
 
 impl Engine {
@@ -181,6 +187,13 @@ impl Engine {
         }));
     }
 
+    /// Stops this log as a recovery elsewhere would.
+    pub(crate) fn exclude_now(&self) {
+        if !std::mem::replace(&mut self.0.recovery_state.lock().is_excluded, true) {
+            self.exclude();
+        }
+    }
+
     fn exclude(&self) {
         let group = self.0.group;
         tracing::error!(group, "stopping the group: it was recovered without this node's log");
@@ -196,7 +209,8 @@ impl Engine {
     }
 
     /// Makes this member the only member and keeps its log. `mark` is a random ID for the recovery.
-    pub(crate) async fn recover(&self, mark: u64) -> Result<(), ProposeError> {
+    /// Unless the log is blank, `requests` are applied before any later command.
+    pub(crate) async fn recover(&self, mark: u64, requests: &[Bytes]) -> Result<(), ProposeError> {
         self.wake();
         let inner = &self.0;
         let Some(log) = inner.log.lock().clone() else { return Err(ProposeError::Stopped) };
@@ -225,12 +239,18 @@ impl Engine {
         let members = Membership::new(vec![[inner.id].into()], member_nodes)
             .expect("the only voter has a node entry");
         let next = last.map_or(0, |id| id.index + 1);
-        let entry = Entry { log_id: log_id(term, next), payload: Payload::Membership(members) };
+        // The members come last, so that a crash cannot leave them without the requests. The stamp's
+        // term differs from the entry's, so the group's clock does not move.
+        let requests =
+            requests.iter().map(|it| Payload::Normal(Proposal(Stamp::default().entry(it))));
+        let payloads = requests.chain([Payload::Membership(members)]).zip(next..);
+        let entries =
+            payloads.map(|(payload, index)| Entry { log_id: log_id(term, index), payload });
         let vote = Vote { leader_id: LeaderId { term, voted_for: mark }, committed: true };
         let append = AppendEntriesRequest {
             vote,
             prev_log_id: last,
-            entries: vec![entry],
+            entries: entries.collect(),
             leader_commit: None,
         };
         match inner.raft.append_entries(append).await {

@@ -44,7 +44,36 @@ pub(crate) struct Follower {
     pub(crate) since_reply: Option<Duration>,
 }
 
+/// The logs of a group's members, as one member knows them.
+#[derive(Debug)]
+pub(crate) struct MemberLogs {
+    /// The index of the entry that set the members. `None` until that entry is committed.
+    pub(crate) index: Option<u64>,
+    /// One set of voters, or two while they change. The flag says whether the log is nearly current,
+    /// which only a leader knows.
+    pub(crate) voters: Vec<Vec<(NodeName, u64, bool)>>,
+}
+
 impl Engine {
+    /// Returns the members. A log that lacks at most `lag_max` entries counts as current.
+    pub(crate) fn member_logs(&self, lag_max: u64) -> MemberLogs {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let (stored, last) = (&metrics.membership_config, metrics.last_log_index.unwrap_or(0));
+        let voter = |log: &u64| {
+            let matched = metrics.replication.as_ref().and_then(|it| *it.get(log)?);
+            let is_current = matched.is_some_and(|id| id.index + lag_max >= last);
+            let name = stored.membership().get_node(log)?.0.clone();
+            Some((name, *log, is_current || *log == self.0.id))
+        };
+        let sets = stored.membership().get_joint_config().iter();
+        let is_committed = metrics.committed_membership_config == *stored;
+        MemberLogs {
+            index: stored.log_id().filter(|_| is_committed).map(|id| id.index),
+            voters: sets.map(|set| set.iter().filter_map(voter).collect()).collect(),
+        }
+    }
+
     /// Returns the group's status.
     pub(crate) fn status(&self) -> EngineStatus {
         let metrics = self.0.raft.metrics();
@@ -118,7 +147,7 @@ impl Engine {
             status.role = Role::Stopped;
             status.stopped = Some(
                 "the group was recovered without this node's log; run `purlin raft recover \
-                 GROUP` on this node for the next steps"
+                 GROUP` on this node, or `purlin recover`, for the next steps"
                     .to_owned(),
             );
         }

@@ -92,8 +92,9 @@ impl GroupState {
         let (indexed, rest) = postcard::take_from_bytes(answer).ok()?;
         if matches!(indexed, ReadIndexReply::At(_))
             && let Ok((is_member, rest)) = postcard::take_from_bytes::<bool>(rest)
-            && let Some(engine) = self.engine()
         {
+            self.is_listed.store(is_member, Ordering::Relaxed);
+            let Some(engine) = self.engine() else { return Some(indexed) };
             if !is_member {
                 engine.mark_removed();
             } else if let Ok(logs) = postcard::from_bytes::<Vec<u64>>(rest) {

@@ -404,7 +404,7 @@ impl GroupState {
 
     /// Waits until this member has applied the read index, and returns it. Records when the index
     /// was requested, for bounded reads.
-    pub(super) async fn caught_up(&self, deadline: Instant) -> Result<u64, ReadError> {
+    pub(crate) async fn caught_up(&self, deadline: Instant) -> Result<u64, ReadError> {
         self.member()?;
         let requested = self.rpc.clock().continuous();
         let index = self.read_index(deadline).await?;

@@ -167,8 +167,7 @@ impl Task {
                 // The authorizer logs the reason. The group starts when the policy is corrected.
                 NextStep::Initialize(logs)
                     if logs.keys().any(|it| self.engine.authorize(it, Action::Vote).is_err()) => {}
-                // Fails only if the group has stopped. This task then ends with the node.
-                NextStep::Initialize(logs) => drop(self.engine.begin(logs).await),
+                NextStep::Initialize(logs) => self.initialize(logs).await,
                 NextStep::Wait(missing) if logged.as_ref() != Some(missing) => {
                     let group = &self.group;
                     tracing::info!(group, ?missing, "waiting for all founders to open the group");
@@ -183,6 +182,20 @@ impl Task {
             }
             self.pause(backoff.advance_up_to(most)).await;
         }
+    }
+
+    /// Initializes the group once the catalogue has recorded `logs`.
+    async fn initialize(&self, logs: &BTreeMap<NodeName, u64>) {
+        let Some(inner) = self.owner.upgrade() else { return };
+        let recorded = inner.registrar.get().map(|it| it.record_founding(&self.group, logs));
+        drop(inner);
+        if let Some(recorded) = recorded
+            && !recorded.await
+        {
+            return;
+        }
+        // Fails only if the group has stopped. This task then ends with the node.
+        drop(self.engine.begin(logs).await);
     }
 
     /// Asks the other members whether this log has lost acknowledged entries, and renumbers it if

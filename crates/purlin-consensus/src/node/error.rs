@@ -93,7 +93,7 @@ pub enum ManageError {
         leader: Option<NodeName>,
     },
     /// The leader cannot reach a majority. Nothing was done.
-    #[error("group {0} has no majority: start its voters, or see `purlin raft recover --help`")]
+    #[error("group {0} has no majority: start its voters, or see `purlin recover --help`")]
     NoQuorum(String),
     /// The request was refused for the given reason. Nothing was done.
     #[error("{0}")]

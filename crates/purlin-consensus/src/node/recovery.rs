@@ -162,7 +162,10 @@ impl Raft {
             return Ok(recovery);
         }
         let mark = self.0.rng.lock().next_u64();
-        if let Err(error) = engine.recover(mark).await {
+        let (machine, was_blank) = (engine.applied().status().0, engine.is_blank());
+        let requests = self.0.registrar.get().map(|it| it.after_recovery(name, machine));
+        let requests = requests.unwrap_or_default();
+        if let Err(error) = engine.recover(mark, &requests).await {
             into_result(name, ManageReply::from(error))?;
         }
         let leads = async {
@@ -173,9 +176,30 @@ impl Raft {
         if tokio::time::timeout(LEAD_TIMEOUT, leads).await.is_err() {
             return Err(ManageError::Unknown(name.to_owned()));
         }
+        for request in requests.iter().filter(|_| was_blank) {
+            let applied = group_state.submit(request, Instant::now() + LEAD_TIMEOUT, true).await;
+            applied.map_err(|_error| ManageError::Unknown(name.to_owned()))?;
+        }
         tracing::warn!(group = name, findings = ?recovery.findings(), "the group was recovered manually");
         recovery.is_done = true;
         Ok(recovery)
+    }
+
+    /// Discards this node's log of group `name` if `recovered_on` has recovered the group without it.
+    #[purlin_macros::compiled_once]
+    #[doc(hidden)]
+    pub async fn discard_if_excluded(
+        &self,
+        name: &str,
+        recovered_on: &NodeName,
+    ) -> Result<(), ManageError> {
+        let engine = self.engine(name)?;
+        // The reply tells this log of the recovery.
+        engine.identify(recovered_on, PROBE_TIMEOUT).await;
+        match engine.is_excluded() {
+            true => self.discard_excluded_log(name, &engine, true).await.map(drop),
+            false => Ok(()),
+        }
     }
 
     async fn plan_recovery(&self, name: &str, engine: &Engine) -> Result<Recovery, ManageError> {

@@ -367,9 +367,14 @@ async fn revoke(
     params: Params,
 ) -> Result<Json<ReleasedReport>, Problem> {
     let (space, number) = (Space::of(&context, &params).await?, lease_number(&lease)?);
-    let revoked = space
-        .on_lease(&context, number, |group| async move { group.revoke_lease(number).await })
-        .await?;
+    let revoked = match &space {
+        Space::Sharded(store) => store.revoke_lease(number).await,
+        Space::Main(_) => {
+            space
+                .on_lease(&context, number, |group| async move { group.revoke_lease(number).await })
+                .await?
+        }
+    };
     Ok(Json(ReleasedReport { released: revoked.map_err(|error| request_problem(&error))? }))
 }
 
@@ -378,7 +383,7 @@ async fn watch(
     params: Params,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let mut stream = context.open_stream()?;
+    let mut stream = context.open_group_stream()?;
     let from = params.number("from", &(0..=u64::MAX))?;
     let resumed = last_event_id(&headers, "a revision", |id| id.parse().ok())?;
     let prefix = params.get("prefix").unwrap_or_default().to_owned();

@@ -158,9 +158,9 @@ async fn retire(
 
 /// Extracts a management request and the Raft handle that executes it.
 pub(super) struct ManageRequest<T> {
-    context: Context,
+    pub(super) context: Context,
     raft: Raft,
-    request: T,
+    pub(super) request: T,
 }
 
 impl<T: DeserializeOwned> FromRequest<Context> for ManageRequest<T> {
@@ -169,14 +169,16 @@ impl<T: DeserializeOwned> FromRequest<Context> for ManageRequest<T> {
     async fn from_request(http_request: Request, context: &Context) -> Result<Self, Problem> {
         let body = <JsonObject as FromRequest<_>>::from_request(http_request, context).await?;
         let request = body.read("the fields that /openapi.json has for this route")?;
-        let raft = context.host().service::<CoordinationCapability>().raft().ok_or_else(|| {
-            let title = "Raft is disabled on this node";
-            let detail = "this node runs without Raft: raft.voters is empty";
-            Problem::new(StatusCode::CONFLICT, "raft_off", title, detail)
-                .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None))
-        })?;
+        let raft =
+            context.host().service::<CoordinationCapability>().raft().ok_or_else(raft_off)?;
         Ok(Self { context: context.clone(), raft: raft.clone(), request })
     }
+}
+
+pub(crate) fn raft_off() -> Problem {
+    let detail = "this node runs without Raft: raft.voters is empty";
+    Problem::new(StatusCode::CONFLICT, "raft_off", "Raft is disabled on this node", detail)
+        .with_outcome(Outcome::NotDone, &Advice::RetryElsewhere(None))
 }
 
 fn manage_problem(error: ManageError) -> Problem {

@@ -203,7 +203,7 @@ async fn watch(
     params: Params,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let mut stream = context.open_stream()?;
+    let mut stream = context.open_group_stream()?;
     let given = params.get("cursor").map(str::parse::<Cursor>).transpose();
     let given = given.map_err(|error| shard_problem(&error))?;
     let from = last_event_id(&headers, "a cursor", |id| id.parse().ok())?.or(given);

@@ -67,7 +67,7 @@ async fn subscribe(request: ScopeRequest, headers: HeaderMap) -> Result<Response
     let query = query::from_params(&request)?;
     let resumed = last_event_id(&headers, "a position", |id| id.parse().ok())?;
     let after = resumed.or(request.number("after")?).unwrap_or(0);
-    let mut stream = request.context.open_stream()?;
+    let mut stream = request.context.open_group_stream()?;
     let scope = request.find().await?.map_or_else(|| request.create(), Ok)?;
     let mut follow = scope.follow(query, after);
     match follow.check().await {

@@ -107,7 +107,8 @@ async fn advance(
     now_ms: u64,
 ) -> Result<(), Problem> {
     let token = token_floor(summary, now_ms);
-    let advanced = coordinator.advance(token, summary.revision + COUNTER_GAP).await;
+    let advanced =
+        coordinator.advance(token, coordinator.after_gap(summary.revision, COUNTER_GAP)).await;
     advanced.map_err(|error| request_problem(&error))
 }
 

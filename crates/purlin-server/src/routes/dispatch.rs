@@ -35,6 +35,7 @@ impl Route {
     async fn serve(&self, request: Request) -> Response {
         let (started, method) = (self.app.clock.now(), method_label(request.method()));
         let response = access::serve(self, request).await.into_response();
+        let response = crate::cut_off::advise(&self.app, response).await;
         let (elapsed, route) = (self.app.clock.now().saturating_since(started), self.endpoint.path);
         metrics::histogram!("purlin_server_request_seconds", "method" => method, "route" => route)
             .record(elapsed.as_secs_f64());

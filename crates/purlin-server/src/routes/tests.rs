@@ -206,7 +206,9 @@ fn the_api_repeats_the_placement_keys_of_the_built_in_capabilities() {
         purlin::host::Reserved::PlacementKeys(prefix) => Some(prefix),
         _ => None,
     });
-    assert_eq!(Vec::from_iter(declared), purlin_api::raft::PLACEMENT_KEY_PREFIXES);
+    let declared = Vec::from_iter(declared);
+    assert!(declared.iter().all(|prefix| purlin_api::raft::is_placement_key(prefix)));
+    assert!(purlin_api::raft::PLACEMENT_KEY_PREFIXES.iter().all(|it| declared.contains(it)));
 }
 
 #[tokio::test]

@@ -123,8 +123,8 @@ async fn restore(inner: &Arc<Inner>, piece: Piece) -> Result<(), ShardError> {
                 inner.directory().table.layouts.get(&id).cloned().ok_or_else(|| id.not_found())?;
             let shards =
                 inner.coordinators(&layout, layout.usable().ok_or_else(|| id.not_found())?)?;
-            let revision = keys.revision.saturating_add(REVISION_GAP);
-            let token = keys.token.saturating_add(TOKEN_GAP);
+            let revision = inner.main.after_gap(keys.revision, REVISION_GAP);
+            let token = inner.main.after_gap(keys.token, TOKEN_GAP);
             let state =
                 Import { step: None, revision, token, entries: keys.entries, leases: Vec::new() };
             let to_all = state.entries.is_empty();

@@ -18,7 +18,7 @@ use super::{TableRequest, problem::problem};
 pub(super) async fn watch(request: TableRequest, headers: HeaderMap) -> Result<Response, Problem> {
     let resumed = last_event_id(&headers, "a revision", |id| id.parse().ok())?;
     let after = resumed.or(request.number("after")?);
-    let mut stream = request.context.open_stream()?;
+    let mut stream = request.context.open_group_stream()?;
     let table = request.table().await?;
     let revision = match after {
         Some(revision) => revision,

@@ -228,7 +228,7 @@ async fn watch(
 ) -> Result<Response, Problem> {
     let from = params.number("from", &(0..=u64::MAX))?;
     let from = last_event_id(&headers, "an event number", |id| id.parse().ok())?.or(from);
-    let mut stream = context.open_stream()?;
+    let mut stream = context.open_group_stream()?;
     let QueryResult::Events(page) =
         query(&context, Query::Events { after: None, limit: 1 }).await?
     else {

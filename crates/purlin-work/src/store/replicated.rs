@@ -168,6 +168,13 @@ pub struct WorkMachine {
 }
 
 impl WorkMachine {
+    /// Returns the entry after which all fencing tokens exceed `floor`, a Unix time in microseconds.
+    pub(crate) fn raise_tokens(floor: u64) -> <Self as Machine>::Command {
+        let batch = format::encode(&[Command::raise_tokens(floor)])
+            .expect("one small command fits a batch");
+        (format::FIRST_VERSION, floor / 1_000, batch.into())
+    }
+
     /// Returns the time of a batch.
     ///
     /// The group's wall time never decreases, so it stands still after a fast clock is corrected.

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use purlin::{DevAuthority, LocalNode, Node};
+use purlin_testkit::{TIMEOUT, TestCluster, until_async};
+use purlin_work::{Job, JobError, Kind, Worker};
 
 #[tokio::test]
 async fn a_node_refuses_a_store_that_would_hide_its_jobs() {
@@ -20,6 +22,30 @@ async fn a_node_refuses_a_store_that_would_hide_its_jobs() {
     let work = node.jobs_if_started().expect("stored jobs start the service");
     assert_eq!(work.handle::<()>(id).status().await.unwrap().kind, "mail");
     node.shutdown().await;
+}
+
+#[tokio::test]
+async fn the_tokens_of_jobs_exceed_the_lost_ones_after_a_recovery() {
+    async fn token(job: Job, (): ()) -> Result<u64, JobError> {
+        Ok(job.token())
+    }
+    let mut cluster = TestCluster::builder().durable().voters(2).start(2).await;
+    let work = cluster.nodes[&1].jobs().clone();
+    work.register(Worker::new().job(Kind::new("k"), token)).await.unwrap();
+    let next_token = async || {
+        let id = work.job("k", &()).enqueue().await.unwrap().id();
+        work.handle::<u64>(id).wait(TIMEOUT).await.unwrap()
+    };
+    let before = next_token().await;
+    cluster.kill(2).await;
+    let raft = cluster.nodes[&1].raft().unwrap();
+    until_async("the job store is recovered", async || {
+        raft.recover("purlin.work", true).await.is_ok()
+    })
+    .await;
+    // The lost voter may have issued any number of tokens.
+    assert!((before + 1_000_000_000..1 << 53).contains(&next_token().await));
+    cluster.stop().await;
 }
 
 #[cfg(feature = "postgres")]

@@ -63,6 +63,8 @@ Examples:
   purlin --node http://survivor:4900 raft recover main
   purlin --node http://survivor:4900 raft recover main --yes-lose
 
+`purlin recover` does this for all groups, and chooses the newest copy of each.
+
 Without --yes-lose, it only reports what would be kept and what may be lost. Afterwards the contacted
 node is the only member; add others with `purlin raft members`. Never restart former members where they
 cannot reach this node. A former member that reaches it stops the group: run the same command there

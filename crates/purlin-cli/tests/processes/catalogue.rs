@@ -1,0 +1,298 @@
+//! Tests of replaced machines on real processes: readiness, `safe-to-stop`, `autopilot` and `recover`.
+//! The drill covers the same actions under faults.
+
+use std::{
+    fs,
+    io::{BufRead as _, BufReader, Write as _},
+    net::TcpStream,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use nix::sys::signal::Signal;
+
+use crate::support::{Cluster, TIMEOUT, get_json, wait_until_or};
+
+/// One write and one read for each kind of group, with a part of the read's output.
+const STORES: [(&str, &str, &str); 5] = [
+    ("kv put a one", "kv get a", "one"),
+    ("kv put a two --store orders", "kv get a --store orders", "two"),
+    (r#"table put people {"id":7}"#, "table get people 7", "7"),
+    ("eventstore append order-7 Placed {}", "eventstore read", "Placed"),
+    ("jobs enqueue remind --after 5h", "jobs ls", "remind"),
+];
+
+/// Runs a command on `node` with the admin token. Returns its exit code and all that it printed.
+fn run(cluster: &Cluster, node: u16, line: &str) -> (Option<i32>, String) {
+    let token = cluster.dir().join("admin.token");
+    let words = Vec::from_iter(line.split(' ').chain(["--token-file", token.to_str().unwrap()]));
+    let (code, out, err) = cluster.run_on(node, &words);
+    (code, out + &err)
+}
+
+fn wait_for(cluster: &Cluster, node: u16, line: &str, code: i32, text: &str) {
+    let holds =
+        || Some(run(cluster, node, line)).filter(|it| it.0 == Some(code) && it.1.contains(text));
+    let what = format!("`{line}` ends with {code} and prints {text:?}");
+    wait_until_or(&what, TIMEOUT, holds, || {
+        format!("{:?}\n{}", run(cluster, node, line), cluster.logs())
+    });
+}
+
+fn filled(nodes: u16) -> Cluster {
+    let cluster = Cluster::start(nodes);
+    let stores = ["shards create orders --count 2", "table create people --key id"];
+    stores
+        .into_iter()
+        .chain(STORES.map(|it| it.0))
+        .for_each(|line| wait_for(&cluster, 1, line, 0, ""));
+    cluster
+}
+
+fn assert_has_all_data(cluster: &Cluster, node: u16) {
+    STORES.into_iter().for_each(|(_, read, text)| wait_for(cluster, node, read, 0, text));
+}
+
+fn wipe(cluster: &Cluster, node: u16) {
+    cluster.signal(node, Signal::SIGKILL);
+    fs::remove_dir_all(cluster.dir().join(format!("n{node}/data"))).unwrap();
+}
+
+/// Changes `raft.voters` for the next start of `node`. `purlin up` lists up to five.
+fn set_first_voters(cluster: &Cluster, node: u16, voters: &str) {
+    let path = cluster.dir().join(format!("n{node}/purlin.toml"));
+    let config = fs::read_to_string(&path).unwrap();
+    let line = config.lines().find(|line| line.starts_with("voters")).unwrap();
+    fs::write(
+        path,
+        config.replace(line, &format!("voters = {:?}", Vec::from_iter(voters.split(',')))),
+    )
+    .unwrap();
+}
+
+fn wait_until_ready(cluster: &Cluster, node: u16) {
+    let is_ready = || {
+        get_json(cluster.http_port + node - 1, "/v1/health/ready")
+            .filter(|it| it["status"] == "ready")
+    };
+    wait_until_or(&format!("n{node} is ready"), TIMEOUT, is_ready, || cluster.logs());
+}
+
+#[test]
+fn all_data_survives_when_each_disk_is_replaced_as_soon_as_the_last_node_is_ready() {
+    let mut cluster = filled(3);
+    for node in [3, 2, 1] {
+        wipe(&cluster, node);
+        cluster.start_node(node);
+        wait_until_ready(&cluster, node);
+    }
+    assert_has_all_data(&cluster, 1);
+}
+
+#[test]
+fn a_hold_lets_only_one_of_three_voters_stop() {
+    let mut cluster = Cluster::start(3);
+    wait_for(&cluster, 1, "status", 0, "tolerates 1 failure");
+    wait_for(&cluster, 1, "safe-to-stop n9", 1, "no member");
+    wait_for(&cluster, 1, "safe-to-stop n2", 0, "n2 is safe to stop");
+    wait_for(&cluster, 1, "safe-to-stop n3 --hold 10m", 0, "reserved");
+    for line in ["safe-to-stop n2", "safe-to-stop n2 --hold 1m", "drain n2"] {
+        let (code, text) = run(&cluster, 1, line);
+        assert!(code == Some(1) && text.contains("group main"), "{line}: {code:?} {text}");
+    }
+    cluster.signal(3, Signal::SIGKILL);
+    wait_for(&cluster, 1, "status", 0, "tolerates no failure");
+    cluster.start_node(3);
+    wait_for(&cluster, 1, "safe-to-stop n2 --wait 20s", 0, "n2 is safe to stop");
+}
+
+#[test]
+fn the_autopilot_gives_the_votes_of_a_dead_node_to_another() {
+    let cluster = filled(4);
+    wait_for(&cluster, 1, "raft members main --voters n1,n2,n3", 0, "");
+    wait_for(&cluster, 1, "autopilot status", 0, "autopilot is off");
+    wait_for(&cluster, 1, "autopilot on --groups nothing", 1, "no group of your application");
+    wait_for(&cluster, 1, "autopilot on --dead-after 2s", 0, "autopilot is on");
+    cluster.signal(3, Signal::SIGKILL);
+    wait_for(&cluster, 1, "raft members main", 0, "n4");
+    wait_for(&cluster, 1, "safe-to-stop n2", 0, "safe to stop");
+    cluster.signal(2, Signal::SIGKILL);
+    assert_has_all_data(&cluster, 4);
+}
+
+#[test]
+fn one_command_recovers_all_groups_and_no_fencing_token_repeats() {
+    let mut cluster = filled(3);
+    let token = |cluster: &Cluster| {
+        wait_for(cluster, 1, "kv get a", 0, "one");
+        let token = cluster.dir().join("admin.token");
+        let line = [
+            "lock",
+            "l",
+            "--token-file",
+            token.to_str().unwrap(),
+            "--",
+            "printenv",
+            "PURLIN_FENCE",
+        ];
+        cluster.run_ok(1, &line).trim().parse::<u64>().unwrap()
+    };
+    let before = token(&cluster);
+    assert_has_all_data(&cluster, 1);
+    wait_for(&cluster, 1, "recover", 0, "no group has lost its majority");
+    [2, 3].into_iter().for_each(|node| wipe(&cluster, node));
+    wait_for(&cluster, 1, "recover --lost n2 --yes-lose", 1, "pass --lost n2,n3");
+    wait_for(&cluster, 1, "recover --lost n2,n3", 1, "group main: continues from entry");
+    wait_for(&cluster, 1, "recover --lost n2,n3 --yes-lose", 0, "");
+    assert_has_all_data(&cluster, 1);
+    // The lost voters may have granted any number of tokens.
+    assert!((before + 1_000_000_000..1 << 53).contains(&token(&cluster)));
+    [2, 3].into_iter().for_each(|node| cluster.start_node(node));
+    wait_for(&cluster, 1, "status", 0, "tolerates 1 failure");
+
+    // The next recovery raises the counters to the clock, so a restore must not move them beyond it.
+    let (file, restored) = (cluster.sandbox.path("backup"), Cluster::start(1));
+    wait_for(&cluster, 1, &format!("backup {}", file.display()), 0, "");
+    wait_for(&restored, 1, &format!("restore {}", file.display()), 0, "");
+    for line in ["kv put b c --output json", "kv put b c --store orders --output json"] {
+        let written: serde_json::Value = serde_json::from_str(&run(&restored, 1, line).1).unwrap();
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+        assert!(u128::from(written["revision"].as_u64().unwrap()) <= now.as_micros(), "{line}");
+    }
+}
+
+#[test]
+fn main_does_not_start_empty_beside_a_node_that_knows_it() {
+    let mut cluster = Cluster::start(2);
+    wait_for(&cluster, 1, "raft members main --voters n1", 0, "");
+    wait_until_ready(&cluster, 2);
+    set_first_voters(&cluster, 1, "n1");
+    cluster.signal(2, Signal::SIGKILL);
+    fs::remove_dir_all(cluster.dir().join("n2/data/raft")).unwrap();
+    wipe(&cluster, 1);
+    cluster.start_node(2);
+    wait_for(&cluster, 2, "members", 0, "n2");
+    cluster.start_node(1);
+    wait_for(&cluster, 1, "status", 1, "group main existed");
+    wait_for(&cluster, 1, "recover", 1, "starts EMPTY on n1");
+    wait_for(&cluster, 1, "recover --yes-lose", 0, "");
+    wait_for(&cluster, 1, "kv put a one", 0, "");
+}
+
+#[test]
+fn a_voter_outside_the_first_voters_votes_again_after_its_disk_is_replaced() {
+    let mut cluster = filled(4);
+    wait_for(&cluster, 1, "raft members main --voters n1,n2,n4", 0, "");
+    wipe(&cluster, 4);
+    set_first_voters(&cluster, 4, "n1,n2,n3");
+    cluster.start_node(4);
+    wait_until_ready(&cluster, 4);
+    cluster.signal(2, Signal::SIGKILL);
+    wait_for(&cluster, 1, "kv put b two", 0, "");
+}
+
+#[test]
+fn a_recovery_keeps_the_stores_that_the_surviving_log_has_missed() {
+    let mut cluster = Cluster::start(4);
+    wait_for(&cluster, 2, "raft members main --voters n1,n2,n3", 0, "");
+    wait_for(&cluster, 1, "kv ls", 0, "");
+    cluster.signal(1, Signal::SIGKILL);
+    cluster.wait_for_state(4, "n1", "down", TIMEOUT);
+    for line in
+        ["shards create orders --count 1", "kv put a two --store orders", "kv get a --store orders"]
+    {
+        wait_for(&cluster, 4, line, 0, "");
+    }
+    [2, 3].into_iter().for_each(|node| wipe(&cluster, node));
+    cluster.start_node(1);
+    wait_for(&cluster, 1, "recover --lost n2,n3", 1, "purlin.shard.orders");
+    wait_for(&cluster, 1, "recover --lost n2,n3 --yes-lose", 0, "");
+    wait_for(&cluster, 1, "kv get a --store orders", 0, "two");
+}
+
+#[test]
+fn a_second_founding_stops_when_it_meets_the_earlier_cluster() {
+    let mut cluster = Cluster::start(3);
+    for line in ["kv put a one", "raft members main --voters n2,n3"] {
+        wait_for(&cluster, 2, line, 0, "");
+    }
+    wipe(&cluster, 1);
+    set_first_voters(&cluster, 1, "n1");
+    [2, 3].into_iter().for_each(|node| cluster.signal(node, Signal::SIGSTOP));
+    cluster.start_node(1);
+    wait_for(&cluster, 1, "kv put a two", 0, "");
+    let has_history = || cluster.dir().join("n1/data/history").exists().then_some(());
+    wait_until_or("a second history", TIMEOUT, has_history, || cluster.logs());
+    [2, 3].into_iter().for_each(|node| cluster.signal(node, Signal::SIGCONT));
+    wait_for(&cluster, 1, "status", 1, "belongs to a second founding");
+    assert_ne!(run(&cluster, 1, "kv put a three").0, Some(0));
+    wait_for(&cluster, 2, "kv get a", 0, "one");
+}
+
+#[test]
+fn a_node_without_a_majority_ends_its_watches_and_sends_clients_elsewhere() {
+    let cluster = Cluster::start(3);
+    let lines = |path: &str| {
+        let mut stream = TcpStream::connect(("127.0.0.1", cluster.http_port)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
+            .unwrap();
+        // Keep-alive comments would keep a stream that never ends from timing out.
+        BufReader::new(stream).lines().map(Result::unwrap).take(40)
+    };
+    let mut watch = lines("/v1/kv-watch");
+    assert!(watch.any(|line| line == "event: ready"));
+    [2, 3].into_iter().for_each(|node| cluster.signal(node, Signal::SIGKILL));
+    assert!(watch.any(|line| line.contains(r#""reason":"cut_off""#)));
+    assert!(lines("/v1/kv/a").any(|line| line.contains(r#""advice":"retry_elsewhere""#)));
+}
+
+#[test]
+fn lost_nodes_that_return_stop_a_scope_that_the_survivor_has_founded_again() {
+    let mut cluster = Cluster::start(3);
+    cluster.signal(3, Signal::SIGKILL);
+    wait_for(&cluster, 1, "eventstore append order-7 Lost {}", 0, "");
+    [1, 2].into_iter().for_each(|node| cluster.signal(node, Signal::SIGKILL));
+    cluster.start_node(3);
+    wait_for(&cluster, 3, "recover --lost n1,n2 --yes-lose", 0, "group main");
+    wait_for(&cluster, 3, "eventstore append order-7 Kept {}", 0, "");
+    for node in [1, 2] {
+        cluster.start_node(node);
+    }
+    for node in [1, 2] {
+        wait_for(
+            &cluster,
+            node,
+            "status",
+            1,
+            &format!("n{node}: group purlin.events.default has stopped"),
+        );
+    }
+    wait_for(&cluster, 3, "recover --yes-lose", 0, "purlin.events.default");
+    wait_for(&cluster, 3, "status", 0, "tolerates 1 failure");
+    for node in 1..=3 {
+        wait_for(&cluster, node, "eventstore read", 0, "Kept");
+        assert!(!run(&cluster, node, "eventstore read").1.contains("Lost"));
+    }
+}
+
+#[test]
+fn a_recovery_does_not_call_a_shard_without_a_copy_recovered() {
+    let cluster = Cluster::start(3);
+    wait_for(&cluster, 1, "shards create orders --count 3 --replicas 1", 0, "");
+    wipe(&cluster, 3);
+    wait_for(&cluster, 1, "recover --lost n3 --yes-lose", 3, "purlin shards remove");
+    wait_for(&cluster, 1, "shards remove orders --yes-lose", 0, "");
+    wait_for(&cluster, 1, "recover --lost n3", 0, "no group has lost its majority");
+}
+
+#[test]
+fn a_node_opens_its_recorded_groups_without_the_files_that_name_its_stores() {
+    let mut cluster = filled(1);
+    cluster.signal(1, Signal::SIGKILL);
+    for store in ["work", "tables", "events"] {
+        fs::remove_file(cluster.dir().join(format!("n1/data/{store}_store"))).unwrap();
+    }
+    cluster.start_node(1);
+    wait_until_ready(&cluster, 1);
+    assert!(run(&cluster, 1, "jobs ls").1.contains("remind"));
+}

@@ -1,0 +1,218 @@
+//! What the catalogue of groups needs from a node's Raft service. For `purlin-coordination` only.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::atomic::Ordering,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, future::BoxFuture, stream};
+use purlin_cluster::Selector;
+use purlin_core::NodeName;
+use purlin_store::shared::GroupId;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::{ManageError, Raft, group_id, reopen::ReopenMode};
+use crate::{
+    engine::{Engine, identity, recovery},
+    group::Role,
+};
+
+/// A voter that lacks at most this many entries counts as caught up.
+pub const LAG_MAX: u64 = 1_000;
+/// The most groups that one call works on at a time.
+const GROUPS_AT_ONCE: usize = 256;
+
+/// Takes part in the founding and the recovery of each group.
+pub trait Registrar: Send + Sync + 'static {
+    /// Records that `group` is founded with these blank logs. Returns `false` if it must not be
+    /// founded now. The founder then asks again.
+    fn record_founding(
+        &self,
+        group: &str,
+        logs: &BTreeMap<NodeName, u64>,
+    ) -> BoxFuture<'static, bool>;
+
+    /// Returns the encoded requests that a recovered group applies first. Each may apply twice.
+    fn after_recovery(&self, group: &str, machine: &str) -> Vec<Bytes>;
+}
+
+/// One node's copy of a group. Nodes send it to each other, so its fields must not change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replica {
+    /// The number of its log.
+    pub log: u64,
+    /// Whether the node has opened the group. If not, only `log` is known.
+    pub is_open: bool,
+    /// Whether the log votes, by its own list of members, and the group runs on this node.
+    pub votes: bool,
+    /// Whether it leads a majority.
+    pub leads: bool,
+    /// Whether the group was recovered without this log.
+    pub is_excluded: bool,
+    /// The number of recoveries that the log has been through.
+    pub recoveries: u32,
+    /// The term and the index of the last entry. `None` if the log is blank.
+    pub last: Option<(u64, u64)>,
+    /// The index of the entry that set the members. `None` until that entry is committed.
+    pub members_index: Option<u64>,
+    /// One set of voters, or two while they change. Each has its node and its log. On the leader, the
+    /// flag says whether that log is caught up.
+    pub voters: Vec<Vec<(NodeName, u64, bool)>>,
+    /// The members that do not vote.
+    pub learners: BTreeSet<NodeName>,
+}
+
+/// What a group's leader says about this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum VoteState {
+    /// Its present log is a member, and has applied what was committed before the check.
+    Restored,
+    /// It is a member by name, and its log is new or behind.
+    CatchingUp,
+    /// It is no member.
+    NoMember,
+    /// No leader has replied, or this node has not opened the group.
+    Unknown,
+}
+
+fn replica_of(engine: &Engine) -> Replica {
+    let (status, members) = (engine.status(), engine.member_logs(LAG_MAX));
+    let is_voter = members.voters.iter().flatten().any(|(_, log, _)| *log == status.log);
+    let is_working = status.stopped.is_none() && status.role != Role::Stopped;
+    Replica {
+        log: status.log,
+        is_open: true,
+        votes: is_voter && is_working && !engine.is_removed(),
+        leads: status.role == Role::Leader,
+        is_excluded: engine.is_excluded(),
+        recoveries: engine.identity(status.log).epoch.recoveries,
+        last: engine.last(),
+        members_index: members.index,
+        voters: members.voters,
+        learners: status.learners,
+    }
+}
+
+#[doc(hidden)]
+impl Raft {
+    /// Sets the registrar. Call it once, before any group is opened.
+    pub fn set_registrar(&self, registrar: Box<dyn Registrar>) {
+        self.0.registrar.get_or_init(|| registrar);
+    }
+
+    /// Returns this node's copies of the groups that it has opened.
+    #[must_use]
+    pub fn replicas(&self) -> BTreeMap<String, Replica> {
+        let groups = self.0.groups.read();
+        let states = groups.values().map(|running| &running.group_state);
+        let engines = Vec::from_iter(states.filter_map(|it| Some((it.name.clone(), it.engine()?))));
+        drop(groups);
+        engines.into_iter().map(|(name, engine)| (name, replica_of(&engine))).collect()
+    }
+
+    /// Returns this node's copy of each of `groups` that has a log here, opened or not.
+    #[must_use]
+    pub fn stored_replicas(&self, groups: &[String]) -> BTreeMap<String, Replica> {
+        let Some(log) = self.0.log.lock().clone() else { return BTreeMap::new() };
+        let stored = BTreeSet::from_iter(log.groups());
+        let replica = |name: &String| {
+            let id = Some(GroupId(group_id(name))).filter(|id| stored.contains(id))?;
+            let replica = match self.engine(name) {
+                Ok(engine) => replica_of(&engine),
+                Err(_) if self.has_ended(id.0) => return None,
+                Err(_) => {
+                    Replica { log: identity::stored_id(&log.group(id))?, ..Replica::default() }
+                }
+            };
+            Some((name.clone(), replica))
+        };
+        groups.iter().filter_map(replica).collect()
+    }
+
+    /// Whether this node has opened the group `name`, as a member or as a client.
+    #[must_use]
+    pub fn is_open(&self, name: &str) -> bool {
+        self.group_state(name).is_ok()
+    }
+
+    /// Whether this node knows that the group `name` has ended.
+    #[must_use]
+    pub fn is_ended(&self, name: &str) -> bool {
+        self.has_ended(group_id(name))
+    }
+
+    /// Returns the reachable nodes that have opened the group `name`, may vote and have disk space.
+    #[purlin_macros::compiled_once]
+    pub async fn eligible_for(&self, name: &str) -> BTreeSet<NodeName> {
+        let Ok(group) = self.group_state(name) else { return BTreeSet::new() };
+        group.eligible_nodes(&Selector::all()).await.into_iter().map(|it| it.node).collect()
+    }
+
+    /// Asks the leader of each of `groups` about this node. Where it is a member without a log, it
+    /// opens a new log, which then requests admission.
+    #[purlin_macros::compiled_once]
+    pub async fn restore_votes(&self, groups: &[String], within: Duration) -> Vec<VoteState> {
+        let checks = Vec::from_iter(groups.iter().map(|name| self.restore_vote(name, within)));
+        stream::iter(checks).buffered(GROUPS_AT_ONCE).collect().await
+    }
+
+    async fn restore_vote(&self, name: &str, within: Duration) -> VoteState {
+        let Ok(group) = self.group_state(name) else { return VoteState::Unknown };
+        if !group.has_quorum(Instant::now() + within).await {
+            return VoteState::Unknown;
+        }
+        let Some(engine) = group.engine() else {
+            if !group.is_listed.load(Ordering::Relaxed)
+                || group.is_set_aside.load(Ordering::Relaxed)
+            {
+                return VoteState::NoMember;
+            }
+            if let Err(error) = self.reopen(group.id, ReopenMode::Join).await {
+                tracing::debug!(group = name, %error, "cannot open a new log; retrying");
+            }
+            return VoteState::CatchingUp;
+        };
+        if engine.is_removed() {
+            VoteState::NoMember
+        } else if engine.is_admitted() && group.caught_up(Instant::now() + within).await.is_ok() {
+            VoteState::Restored
+        } else {
+            VoteState::CatchingUp
+        }
+    }
+
+    /// Stops this node's log of `name` for good, opened or not, because another founding has replaced it.
+    #[purlin_macros::compiled_once]
+    pub async fn exclude(&self, name: &str) -> std::io::Result<()> {
+        let (_guard, id) = (self.0.opening.lock().await, GroupId(group_id(name)));
+        let Some(log) = self.0.log.lock().clone().filter(|it| it.groups().contains(&id)) else {
+            return Ok(());
+        };
+        if let Ok(engine) = self.engine(name) {
+            engine.exclude_now();
+        }
+        recovery::mark_excluded(&log.group(id)).await
+    }
+
+    /// Recovers each of `groups` from this node's log. If a group comes with another node, that node
+    /// has recovered it, and this node discards its excluded log.
+    #[purlin_macros::compiled_once]
+    pub async fn recover_all(
+        &self,
+        groups: &[(String, Option<NodeName>)],
+    ) -> Vec<Result<(), ManageError>> {
+        let mut steps = Vec::new();
+        for (name, recovered_on) in groups {
+            steps.push(async move {
+                match recovered_on {
+                    Some(node) => self.discard_if_excluded(name, node).await,
+                    None => self.recover(name, true).await.map(drop),
+                }
+            });
+        }
+        stream::iter(steps).buffered(GROUPS_AT_ONCE).collect().await
+    }
+}

@@ -1,0 +1,218 @@
+//! Decides whether a node may stop: for `purlin safe-to-stop`, and for a drain.
+//!
+//! Both announce themselves before they look for others: a drain by its intent, and a hold by a mark in
+//! the catalogue. Of two at the same time, at least one therefore sees the other. Gossip alone would be
+//! too slow for that.
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use axum::http::StatusCode;
+use purlin_cluster::{drain::Phase, view::Selector};
+use purlin_coordination::{
+    CoordinationCapability,
+    catalogue::{Catalogue, Majority, Mark, Marks, Survey},
+};
+use purlin_core::{Advice, NodeName, Outcome};
+use purlin_handler::{ClusterHost, Problem};
+use purlin_host::Host;
+use purlin_net::rpc::Method;
+use tokio::time::timeout;
+
+use crate::{groups, problems::kv_problem};
+
+/// Asks whether a node is draining or about to. Older releases reject it.
+const WILL_DRAIN: Method<(), bool> = Method::new("purlin.will_drain");
+/// Asks a gateway why the global group of its federation needs it.
+const GLOBAL_NEED: Method<(), Option<String>> = Method::new("purlin.global_need");
+
+/// The timeout for replies from other nodes.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Counts the drain requests that this node is checking.
+#[derive(Debug)]
+pub struct DrainGuard(Arc<AtomicUsize>);
+
+/// Makes other nodes count this node as draining until it is dropped.
+#[derive(Debug)]
+#[must_use]
+pub struct DrainIntent<'a>(&'a DrainGuard);
+
+impl Drop for DrainIntent<'_> {
+    fn drop(&mut self) {
+        self.0.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl DrainGuard {
+    /// Registers the RPC handlers that report this node's intent, and its global vote, to other nodes.
+    #[must_use]
+    pub fn start(node: &ClusterHost) -> Self {
+        let catalogue = node.service::<CoordinationCapability>().catalogue();
+        let guard = Self(catalogue.map(|it| Arc::clone(it.drain_intents())).unwrap_or_default());
+        let (intents, progress) = (Arc::clone(&guard.0), node.cluster().drain_progress());
+        let served = node.rpc().serve(WILL_DRAIN, move |_, ()| {
+            let will_drain =
+                intents.load(Ordering::SeqCst) > 0 || progress.borrow().phase != Phase::Serving;
+            std::future::ready(Ok(will_drain))
+        });
+        let weak = node.downgrade();
+        let also_served = node.rpc().serve(GLOBAL_NEED, move |_, ()| {
+            let host = weak.upgrade();
+            async move {
+                Ok(match host {
+                    Some(host) => global_need(&host).await,
+                    None => None,
+                })
+            }
+        });
+        if let Err(error) = served.and(also_served) {
+            tracing::debug!(%error, "the drain RPC is already registered");
+        }
+        guard
+    }
+
+    /// Announces a drain. Keep the result until the drain has started or was refused.
+    pub fn announce(&self) -> DrainIntent<'_> {
+        self.0.fetch_add(1, Ordering::SeqCst);
+        DrainIntent(self)
+    }
+}
+
+async fn global_need(host: &Host) -> Option<String> {
+    let objections = Box::pin(host.objections()).await;
+    objections.into_iter().find(|it| it.code == "global_majority").map(|it| it.text)
+}
+
+/// Refuses if a group has a majority with this node and none without it. The last running member
+/// may drain, and so may a node whose drain has already started.
+pub async fn check_majority(node: &ClusterHost) -> Result<(), Problem> {
+    let (me, view) = (&node.id().name, node.cluster().view());
+    let has_others = view.members.iter().any(|it| it.is_reachable() && it.name() != me);
+    let is_serving = node.cluster().drain_progress().borrow().phase == Phase::Serving;
+    let catalogue = node.service::<CoordinationCapability>().catalogue();
+    let Some(catalogue) = catalogue.filter(|_| is_serving && has_others) else { return Ok(()) };
+    // A drain must work while `main` has no majority, and no hold can be made then.
+    let marks = async { timeout(REPLY_TIMEOUT, catalogue.marks()).await.ok().and_then(Result::ok) };
+    let (marks, (survey, mut stopping)) = tokio::join!(marks, Box::pin(survey(node, catalogue)));
+    // A node of an earlier release without the HTTP API never reports its groups.
+    let cannot_report = |it: &&NodeName| view.get(it).is_some_and(|it| it.meta.http_addr.is_none());
+    let groups =
+        survey.majorities(&survey.without_method.iter().filter(cannot_report).cloned().collect());
+    stopping.extend(held(&marks.unwrap_or_default(), u64::MAX));
+    stopping.remove(me);
+    let without_me = &stopping | &[me.clone()].into();
+    let is_lost_without_me = |group: &&Majority| {
+        group.has_voter(me)
+            && (group.has_leader || group.tolerates(&stopping).is_some())
+            && group.tolerates(&without_me).is_none()
+    };
+    match groups.iter().filter(is_lost_without_me).find_map(|group| group.needs(me, &stopping)) {
+        None => Ok(()),
+        Some(why) => {
+            let detail = format!("{why}, or pass --force (force=true)");
+            Err(Problem::new(
+                StatusCode::CONFLICT,
+                "needs_majority",
+                "A Raft group needs this node",
+                detail,
+            ))
+        }
+    }
+}
+
+/// Refuses unless each group in which `name` votes keeps a caught-up majority without it. With `hold`,
+/// other checks then count `name` as stopped for that time, or until it has started again.
+pub(crate) async fn check_stop(
+    node: &ClusterHost,
+    catalogue: &Catalogue,
+    name: &NodeName,
+    hold: Option<Duration>,
+) -> Result<(), Problem> {
+    let was_held = check_once(node, catalogue, name).await?;
+    let Some(hold) = hold else { return Ok(()) };
+    catalogue.mark(name, Mark::Stop, hold).await.map_err(|error| kv_problem(&error))?;
+    let checked = check_once(node, catalogue, name).await.map(drop);
+    if checked.is_err() && !was_held {
+        // If this fails, the mark expires.
+        drop(catalogue.unmark(name, Mark::Stop).await);
+    }
+    checked
+}
+
+/// Returns whether `name` has a hold.
+async fn check_once(
+    node: &ClusterHost,
+    catalogue: &Catalogue,
+    name: &NodeName,
+) -> Result<bool, Problem> {
+    let marks = catalogue
+        .marks()
+        .await
+        .map_err(|error| not_safe(name, &format!("group main does not answer: {error}")))?;
+    let global = async {
+        match *name == node.id().name {
+            true => global_need(node).await,
+            false => node.rpc().call(name, GLOBAL_NEED, &(), REPLY_TIMEOUT).await.ok().flatten(),
+        }
+    };
+    let (global, (survey, mut stopping)) = tokio::join!(global, Box::pin(survey(node, catalogue)));
+    let groups = survey.majorities(&BTreeSet::new());
+    if node.cluster().view().get(name).is_none() && !groups.iter().any(|it| it.has_voter(name)) {
+        let detail = format!("{name} is no member and no voter: see `purlin members`");
+        return Err(Problem::new(StatusCode::NOT_FOUND, "no_member", "No such member", detail));
+    }
+    // The maker of a later hold sees this one, and withdraws.
+    let own = marks.get(&(name.clone(), Mark::Stop));
+    let others = BTreeSet::from_iter(held(&marks, own.copied().unwrap_or(u64::MAX)));
+    stopping.extend(others.iter().cloned());
+    stopping.remove(name);
+    let Some(mut why) = groups.iter().find_map(|group| group.needs(name, &stopping)).or(global)
+    else {
+        return Ok(own.is_some());
+    };
+    if !others.is_empty() {
+        let others = Vec::from_iter(others.iter().map(NodeName::as_str)).join(", ");
+        why += &format!(" (a hold counts {others} as stopped)");
+    }
+    Err(not_safe(name, &why))
+}
+
+fn not_safe(name: &NodeName, why: &str) -> Problem {
+    Problem::new(
+        StatusCode::CONFLICT,
+        "not_safe",
+        "The node is not safe to stop",
+        format!("{name} is not safe to stop: {why}"),
+    )
+    .with_outcome(Outcome::NotDone, &Advice::Retry)
+}
+
+/// Lists the nodes whose hold was made before `revision`.
+fn held(marks: &Marks, revision: u64) -> impl Iterator<Item = NodeName> {
+    let earlier =
+        marks.iter().filter(move |((_, mark), made)| *mark == Mark::Stop && **made < revision);
+    earlier.map(|((node, _), _)| node.clone())
+}
+
+/// Returns the logs of the members, and the nodes that are draining or about to.
+async fn survey(node: &ClusterHost, catalogue: &Catalogue) -> (Survey, BTreeSet<NodeName>) {
+    let (all, view) = (Selector::all(), node.cluster().view());
+    let (survey, intents) = tokio::join!(
+        groups::survey(node, catalogue),
+        node.rpc().multi_call(&all, WILL_DRAIN, &(), REPLY_TIMEOUT)
+    );
+    let intents =
+        intents.into_iter().filter(|(_, reply)| matches!(reply, Ok(true))).map(|(id, _)| id.name);
+    let draining = view.members.iter().filter(|it| it.meta.draining).map(|it| it.name().clone());
+    let will_drain = catalogue.drain_intents().load(Ordering::SeqCst) > 0
+        || node.cluster().drain_progress().borrow().phase != Phase::Serving;
+    let own = will_drain.then(|| node.id().name.clone());
+    (survey, intents.chain(draining).chain(own).collect())
+}

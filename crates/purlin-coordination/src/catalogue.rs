@@ -1,0 +1,272 @@
+//! The catalogue of Raft groups: which groups exist, and which logs vote in them. For Purlin's own crates.
+//!
+//! The records are keys of the group `main`, and each node keeps a copy on its disk. A group's log
+//! decides its members, and the record follows it. Decision 23 gives the reasons.
+//!
+//! - `record`, `copy`: the stored formats; `keeper`: keeps the copy and the records current
+//! - `founding`: no group starts empty while a record of it exists
+//! - `votes`: which of this node's votes are not restored, for readiness
+//! - `survey`: asks the members for their logs; `majority` and `recovery` draw pure conclusions from it
+//! - `marks`: nodes that are about to stop or are being removed; `settings`: what the autopilot wants
+
+mod copy;
+mod founding;
+mod keeper;
+mod majority;
+mod marks;
+mod record;
+mod recovery;
+mod settings;
+mod survey;
+#[cfg(test)]
+mod tests;
+mod votes;
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    ops::Range,
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicBool, AtomicUsize},
+    },
+};
+
+use parking_lot::Mutex;
+use purlin_cluster::MembersRpc;
+use purlin_consensus::{Group, Raft};
+use purlin_core::{NodeName, watch};
+use purlin_host::{Alarm, BoxError, DataDir, GroupMembers, Host, Reserved};
+use tokio::task::AbortHandle;
+
+use self::{copy::LocalCopy, votes::Votes};
+pub use self::{
+    majority::Majority,
+    marks::{Mark, Marks},
+    recovery::{Remedy, Step},
+    settings::{Autopilot, Wanted},
+    survey::Survey,
+};
+use crate::{
+    Coordination, Coordinator,
+    client::{Kv, KvError},
+    machine::{Condition, Operation, Relation, Txn},
+};
+
+pub(crate) use self::survey::{RECOVER_METHOD, SURVEY_METHOD};
+
+/// The group that every cluster with voters has. It holds keys, locks, elections and the catalogue.
+pub const MAIN: &str = "main";
+/// The start of the catalogue's keys.
+pub(crate) const PREFIX: &str = "raft/catalogue/";
+/// Written with each change, so that a node reads only this key to learn that its copy is current.
+const VERSION_KEY: &str = "raft/catalogue/version";
+/// Written by a recovery of `main`. Its value is the revision to which `main` then jumps.
+const RECOVERED_KEY: &str = "raft/catalogue/recovered";
+
+/// This node's access to the catalogue. Cheap to clone.
+#[derive(Clone)]
+pub struct Catalogue(Arc<Inner>);
+
+struct Inner {
+    me: NodeName,
+    raft: Raft,
+    rpc: MembersRpc,
+    data: Weak<DataDir>,
+    reserved: Vec<Reserved>,
+    /// The number of names in `raft.voters`.
+    first_voters: usize,
+    /// Set when `main` is opened, which needs the catalogue as its registrar.
+    kv: OnceLock<Kv>,
+    copy: watch::Sender<Arc<LocalCopy>>,
+    /// Held while the copy is replaced, so that an older one cannot overwrite a newer one.
+    refreshing: tokio::sync::Mutex<()>,
+    votes: watch::Sender<Votes>,
+    /// Whether this node has refused to found `main` again.
+    has_refused_main: AtomicBool,
+    /// Whether this node has stopped its groups because it belongs to a second founding.
+    is_set_aside: AtomicBool,
+    drain_intents: Arc<AtomicUsize>,
+    openers: Mutex<Vec<votes::Opener>>,
+    /// What a recovered group applies first, by the name of its machine.
+    raises: Mutex<BTreeMap<&'static str, founding::Raise>>,
+}
+
+/// The catalogue's background task. Dropping it stops the task.
+#[derive(Debug)]
+pub(crate) struct Task(AbortHandle);
+
+impl Task {
+    pub(crate) fn stop(&self) {
+        self.0.abort();
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+impl Catalogue {
+    /// Reads this node's copy, and makes the catalogue the registrar of `raft`.
+    pub(crate) fn open(host: &Host, raft: &Raft) -> Result<Self, BoxError> {
+        let data = host.data_dir()?;
+        founding::check_not_set_aside(data)?;
+        let copy = data.read(copy::FILE)?.map(|text| LocalCopy::parse(&text)).unwrap_or_default();
+        let catalogue = Self(Arc::new(Inner {
+            me: host.id().name.clone(),
+            raft: raft.clone(),
+            rpc: host.rpc()?.clone(),
+            data: Arc::downgrade(data),
+            reserved: host.reserved().copied().collect(),
+            first_voters: host.settings().list("raft.voters").len(),
+            kv: OnceLock::new(),
+            copy: watch::Sender::new(Arc::new(copy)),
+            refreshing: tokio::sync::Mutex::default(),
+            votes: watch::Sender::new(Votes::default()),
+            has_refused_main: AtomicBool::new(false),
+            is_set_aside: AtomicBool::new(false),
+            drain_intents: Arc::default(),
+            openers: Mutex::default(),
+            raises: Mutex::default(),
+        }));
+        raft.set_registrar(Box::new(founding::Hooks(Arc::downgrade(&catalogue.0))));
+        catalogue.serve()?;
+        Ok(catalogue)
+    }
+
+    pub(crate) fn start(&self, main: &Group<Coordination>) -> Task {
+        self.0.kv.get_or_init(|| Coordinator::new(main.clone()).kv());
+        let (catalogue, main) = (self.clone(), main.clone());
+        let task = async move {
+            tokio::select! {
+                biased;
+                () = Box::pin(catalogue.watch_foundings(&main)) => {}
+                () = Box::pin(catalogue.keep(&main)) => {}
+            }
+        };
+        Task(tokio::spawn(task).abort_handle())
+    }
+
+    /// Returns what decides the members of `group`. `None` for `main` and for a user's group.
+    #[must_use]
+    pub fn owner(&self, group: &str) -> Option<GroupMembers> {
+        self.0.reserved.iter().find_map(|it| it.group(group))
+    }
+
+    /// Whether this node's copy has a record of `group`.
+    #[must_use]
+    pub fn has_record(&self, group: &str) -> bool {
+        self.copy().groups.contains_key(group)
+    }
+
+    fn lists_this_node(&self) -> bool {
+        self.copy().groups.values().any(|it| it.lists(&self.0.me))
+    }
+
+    /// Returns the revisions that the last recovery of `main` has skipped. Writes with these revisions
+    /// were lost, and only copies have them.
+    ///
+    /// # Errors
+    /// The group `main` did not answer.
+    #[purlin_macros::compiled_once]
+    pub async fn lost_revisions(&self) -> Result<Option<Range<u64>>, KvError> {
+        let entry = self.kv().get(RECOVERED_KEY).await?.entry;
+        Ok(entry.and_then(|it| copy::lost_revisions(it.modified, str::from_utf8(&it.value).ok()?)))
+    }
+
+    /// Waits until this node learns of a recovery of `main` that is later than `known`.
+    #[purlin_macros::compiled_once]
+    pub async fn recovered_after(&self, known: u64) {
+        let is_later =
+            |copy: &Arc<LocalCopy>| copy.lost_revisions().is_some_and(|it| it.end > known);
+        // Cannot fail, because `self` owns the sender.
+        drop(self.0.copy.subscribe().wait_for(is_later).await);
+    }
+
+    /// Deletes the records of `groups`, whose data is no longer wanted.
+    ///
+    /// # Errors
+    /// The group `main` did not answer. It is safe to repeat.
+    #[purlin_macros::compiled_once]
+    pub async fn remove(&self, groups: &[String]) -> Result<(), KvError> {
+        let keys = groups.iter().map(|group| record::key(group));
+        self.write(keys.map(|key| Write { key, value: None, if_modified: None }).collect())
+            .await
+            .map(drop)
+    }
+
+    pub(crate) fn alarms(&self) -> Vec<Alarm> {
+        let mut alarms = self.0.votes.borrow().alarms(&self.0.me);
+        alarms.extend(self.founding_alarm());
+        alarms
+    }
+
+    fn kv(&self) -> &Kv {
+        self.0.kv.get().expect("main is opened before any other group, and before the node serves")
+    }
+
+    fn copy(&self) -> Arc<LocalCopy> {
+        Arc::clone(&self.0.copy.borrow())
+    }
+
+    /// Returns the numbers of the cluster's history. A new cluster has none for a few seconds.
+    fn history(&self) -> Vec<u64> {
+        let history = self.0.rpc.transport().history();
+        history.borrow().iter().flat_map(|it| it.numbers()).collect()
+    }
+
+    /// Applies `writes` in as few transactions as possible. Returns whether all conditions held.
+    #[purlin_macros::compiled_once]
+    async fn write(&self, writes: Vec<Write>) -> Result<bool, KvError> {
+        let mut is_complete = true;
+        for part in writes.chunks(crate::machine::limits::TXN_PARTS_MAX - 1) {
+            let mut txn = Txn { then: vec![put(VERSION_KEY, "")], ..Txn::default() };
+            for Write { key, value, if_modified } in part {
+                let unchanged =
+                    |than| Condition::Modified { key: key.clone(), is: Relation::Equal, than };
+                txn.conditions.extend(if_modified.map(unchanged));
+                txn.then.push(match value {
+                    Some(value) => put(key, value),
+                    None => Operation::Delete { key: key.clone() },
+                });
+            }
+            is_complete &= self.kv().txn(txn).await?.0;
+        }
+        Ok(is_complete)
+    }
+}
+
+/// A change of one key of the catalogue.
+#[derive(Debug, PartialEq, Eq)]
+struct Write {
+    key: String,
+    /// `None` deletes the key.
+    value: Option<String>,
+    /// The revision that the key must have. 0 if it must be absent.
+    if_modified: Option<u64>,
+}
+
+fn put(key: &str, value: &str) -> Operation {
+    Operation::Put {
+        key: key.to_owned(),
+        value: value.to_owned().into(),
+        ttl_ms: None,
+        lease: None,
+    }
+}
+
+/// Names the first of `groups`, and counts the rest.
+fn label(groups: &[String]) -> String {
+    match groups {
+        [name] => format!("group {name}"),
+        _ => format!("group {} and {} more", groups[0], groups.len() - 1),
+    }
+}
+
+impl fmt::Debug for Catalogue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "a catalogue of {} groups", self.copy().groups.len())
+    }
+}

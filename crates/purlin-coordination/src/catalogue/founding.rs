@@ -1,0 +1,205 @@
+//! Keeps a group from starting empty a second time, and raises its counters after a recovery.
+//!
+//! | group | it is founded only if |
+//! |---|---|
+//! | `main` | no reachable node has a copy of the catalogue |
+//! | any other | `main` has recorded its blank logs, and had no record with other logs |
+//!
+//! First voters that reach no copy cannot tell a loss from a first start, and found `main` again. They
+//! stop when they meet a voter of the earlier cluster.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Weak, atomic::Ordering},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use purlin_consensus::{Group, Hosted, Machine, Role, hosted::Request, node::Registrar};
+use purlin_core::NodeName;
+use purlin_host::{Alarm, BoxError, BoxFuture, DataDir};
+use tokio::time::sleep;
+
+use super::{
+    Catalogue, Inner, MAIN, RECOVERED_KEY, VERSION_KEY, Write, put,
+    record::{self, Record},
+};
+use crate::{
+    Coordination,
+    client::KvError,
+    machine::{Command, Txn, advance::Advance},
+};
+
+/// Marks the data dir of a second founding that has stopped.
+const SET_ASIDE_FILE: &str = "second-founding";
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+const SET_ASIDE: &str = "this node belongs to a second founding of the cluster, and has stopped its Raft \
+                         groups: move its data directory aside to keep that data, and start it again";
+
+/// Encodes the request that raises a machine's tokens above the given number.
+pub(super) type Raise = Box<dyn Fn(u64) -> Bytes + Send>;
+
+/// The catalogue owns the Raft service, so a strong reference would be a cycle.
+pub(super) struct Hooks(pub(super) Weak<Inner>);
+
+impl Registrar for Hooks {
+    fn record_founding(
+        &self,
+        group: &str,
+        logs: &BTreeMap<NodeName, u64>,
+    ) -> BoxFuture<'static, bool> {
+        let (catalogue, group, logs) =
+            (self.0.upgrade().map(Catalogue), group.to_owned(), logs.clone());
+        Box::pin(async move {
+            let Some(catalogue) = catalogue else { return false };
+            if group == MAIN {
+                return catalogue.may_found_main().await;
+            }
+            catalogue.record_founding(&group, logs).await.unwrap_or_else(|error| {
+                tracing::debug!(group, %error, "cannot record a new group; retrying");
+                false
+            })
+        })
+    }
+
+    /// Tokens and revisions grow more slowly than the time in microseconds, so that time is above all
+    /// that the lost logs have issued. It stays below 2^53 until the year 2255.
+    fn after_recovery(&self, group: &str, machine: &str) -> Vec<Bytes> {
+        let Some(inner) = self.0.upgrade() else { return Vec::new() };
+        let floor = inner.rpc.clock().wall().as_millis().saturating_mul(1_000);
+        if machine != Coordination::NAME {
+            return inner
+                .raises
+                .lock()
+                .get(machine)
+                .map(|raise| raise(floor))
+                .into_iter()
+                .collect();
+        }
+        let then = vec![put(RECOVERED_KEY, &floor.to_string())];
+        let mark = Command::Txn { txn: Txn { then, ..Txn::default() } };
+        let announce =
+            Command::Txn { txn: Txn { then: vec![put(VERSION_KEY, "")], ..Txn::default() } };
+        let (token, revision) = (Advance::Token(floor).encode(), Advance::Revision(floor).encode());
+        let commands = match group {
+            MAIN => vec![token, mark, revision, announce],
+            _ => vec![token, revision],
+        };
+        let commands =
+            commands.iter().map(|command| Hosted::<Coordination>::request(command, None));
+        let upgrade = Request::Upgrade { to: Coordination::VERSION };
+        std::iter::once(upgrade).chain(commands).map(|request| request.encode()).collect()
+    }
+}
+
+pub(super) fn check_not_set_aside(data: &DataDir) -> Result<(), BoxError> {
+    match data.read(SET_ASIDE_FILE)? {
+        None => Ok(()),
+        Some(_) => Err(format!(
+            "{} holds a second founding of the cluster: move it aside, and start the node again; to \
+             read its data apart from the cluster, delete the file {SET_ASIDE_FILE} in it",
+            data.path().display()
+        )
+        .into()),
+    }
+}
+
+impl Catalogue {
+    /// Makes each recovered group with the machine `M` first apply the command that `raise` returns. It
+    /// must raise the machine's fencing tokens above its argument.
+    pub fn raise_after_recovery<M: Machine>(&self, raise: fn(u64) -> M::Command) {
+        let encode = move |floor| Hosted::<M>::request(&raise(floor), None).encode();
+        self.0.raises.lock().insert(M::NAME, Box::new(encode));
+    }
+
+    async fn may_found_main(&self) -> bool {
+        let is_lost = Box::pin(self.survey_of(None, vec![MAIN.to_owned()])).await.has_copy;
+        if is_lost && !self.0.has_refused_main.swap(true, Ordering::Relaxed) {
+            tracing::error!(
+                "the group main existed, and its first voters have no log of it: it is not founded again"
+            );
+        }
+        !is_lost
+    }
+
+    async fn record_founding(
+        &self,
+        group: &str,
+        logs: BTreeMap<NodeName, u64>,
+    ) -> Result<bool, KvError> {
+        let (key, history) = (record::key(group), self.history());
+        let entry = self.kv().get(&key).await?.entry;
+        if let Some(entry) = &entry {
+            let Some(known) = Record::decode(&String::from_utf8_lossy(&entry.value)) else {
+                return Ok(false);
+            };
+            // If a majority of the recorded logs is still blank, the group has committed nothing.
+            if !known.is_foreign(&history)
+                && !known.has_majority(|name, log| logs.get(name) == Some(&log))
+            {
+                return Ok(false);
+            }
+        }
+        let record = Record {
+            history: history.first().copied().unwrap_or(0),
+            voters: logs,
+            ..Record::default()
+        };
+        let if_modified = Some(entry.map_or(0, |entry| entry.modified));
+        self.write(vec![Write { key, value: Some(record.encode()), if_modified }]).await
+    }
+
+    /// Returns once this node has stopped its groups, because an earlier founding of `main` works.
+    ///
+    /// The earlier founding has replaced its first members, or those could not have founded another.
+    /// A restored cluster never stops, and neither does one that meets a single recovered node.
+    pub(super) async fn watch_foundings(&self, main: &Group<Coordination>) {
+        let transport = self.0.rpc.transport();
+        loop {
+            sleep(CHECK_EVERY).await;
+            let replica = self.0.raft.stored_replicas(&[MAIN.to_owned()]).remove(MAIN);
+            let Some((replica, status)) = replica.zip(main.status()) else {
+                transport.set_established(false);
+                continue;
+            };
+            let has_first_members = replica.recoveries == 0 && replica.members_index == Some(0);
+            let works =
+                status.leader.is_some() && matches!(status.role, Role::Leader | Role::Follower);
+            transport.set_established(
+                replica.votes
+                    && works
+                    && status.voters.len() > 1
+                    && replica.members_index > Some(0),
+            );
+            let is_restored =
+                transport.history().borrow().as_ref().is_some_and(|it| it.is_restored());
+            let mut foreign = transport.foreign_nodes().into_iter();
+            let earlier = foreign
+                .find(|it| it.history.is_established() && !status.voters.contains(&it.node.name));
+            if let Some(earlier) = earlier.filter(|_| has_first_members && !is_restored) {
+                tracing::error!(earlier = %earlier.node.name, "{SET_ASIDE}");
+                self.0.is_set_aside.store(true, Ordering::Relaxed);
+                self.0.raft.stop().await;
+                DataDir::store_if_open(
+                    &self.0.data,
+                    SET_ASIDE_FILE,
+                    format!("{}\n", earlier.node.name),
+                )
+                .await;
+                return;
+            }
+        }
+    }
+
+    pub(super) fn founding_alarm(&self) -> Option<Alarm> {
+        if self.0.is_set_aside.load(Ordering::Relaxed) {
+            return Some(Alarm::error("other_history", SET_ASIDE));
+        }
+        let is_blank =
+            || self.0.raft.stored_replicas(&[MAIN.to_owned()]).values().all(|it| it.last.is_none());
+        let text = "group main existed, and its first voters have lost their logs: start a node that has \
+                    one, or see `purlin recover`";
+        (self.0.has_refused_main.load(Ordering::Relaxed) && is_blank())
+            .then(|| Alarm::error("group_lost", text))
+    }
+}

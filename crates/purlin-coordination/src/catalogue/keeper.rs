@@ -1,0 +1,194 @@
+//! Keeps this node's copy equal to the catalogue, and the records of its groups equal to their logs.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use purlin_consensus::{Group, node::Replica};
+use purlin_host::DataDir;
+use purlin_net::policy::{Action, BuiltIn};
+use tokio::time::sleep;
+
+use super::{
+    Catalogue, MAIN, PREFIX, VERSION_KEY, Write,
+    copy::{self, Entries, LocalCopy},
+    marks,
+    record::{self, Record},
+    votes::VoteChecks,
+};
+use crate::{
+    Coordination,
+    client::{FOUNDERS_PREFIX, KvError},
+    machine::limits,
+};
+
+/// The pause between two rounds while a vote is not restored, and otherwise.
+const BUSY_PAUSE: Duration = Duration::from_millis(100);
+const IDLE_PAUSE: Duration = Duration::from_secs(1);
+/// The rounds for which a follower leaves a record to its leader, which may run an earlier release.
+const FOLLOWER_ROUNDS: u32 = 3;
+/// A member of `main` asks the leader in one of this many rounds, because its removal is not announced.
+const LINEARIZABLE_EVERY: u32 = 10;
+const CONFIRM_WITHIN: Duration = Duration::from_millis(300);
+
+impl Catalogue {
+    /// Never returns. A node without a log reads the catalogue once, and then sends nothing.
+    pub(super) async fn keep(&self, main: &Group<Coordination>) {
+        let (mut checks, mut stale_rounds) = (VoteChecks::default(), BTreeMap::new());
+        let mut was_read = false;
+        for round in (0..LINEARIZABLE_EVERY).cycle() {
+            let replicas = self.0.raft.replicas();
+            if !was_read || !replicas.is_empty() || self.lists_this_node() {
+                // A member needs no majority to see a change, once it has caught up.
+                let is_member =
+                    main.is_member() && replicas.get(MAIN).is_some_and(|it| !it.is_excluded);
+                match Box::pin(self.refresh(was_read && is_member && round > 0)).await {
+                    Ok(()) => was_read = true,
+                    Err(error) => tracing::debug!(%error, "cannot read the catalogue; retrying"),
+                }
+            }
+            if was_read {
+                let writes = Box::pin(self.outdated_records(&replicas, &mut stale_rounds)).await;
+                if let Err(error) = Box::pin(self.write_and_refresh(writes)).await {
+                    tracing::debug!(%error, "cannot write to the catalogue; retrying");
+                }
+                Box::pin(self.check_votes(&mut checks, &replicas)).await;
+            }
+            let is_busy = self.may_use_main() && !self.0.votes.borrow().is_settled();
+            sleep(if is_busy { BUSY_PAUSE } else { IDLE_PAUSE }).await;
+        }
+    }
+
+    pub(super) fn may_use_main(&self) -> bool {
+        self.0.rpc.rpc().authorizer().allows(&self.0.me, Action::Use(BuiltIn::Coordination))
+    }
+
+    /// Reads the catalogue if it has changed. What a recovery has lost is written back first.
+    #[purlin_macros::compiled_once]
+    pub(super) async fn refresh(&self, may_be_stale: bool) -> Result<(), KvError> {
+        let version = match may_be_stale {
+            true => self.kv().get_stale(VERSION_KEY)?,
+            false => self.kv().get(VERSION_KEY).await?,
+        };
+        let _turn = self.0.refreshing.lock().await;
+        let (version, old) = (version.entry.map_or(0, |it| it.modified), self.copy());
+        if old.exists && old.modified(VERSION_KEY) == version {
+            return Ok(());
+        }
+        loop {
+            let new = self.read(version).await?;
+            let missing = old.missing_from(&new);
+            if missing.is_empty() {
+                Box::pin(self.exclude_replaced(&old, &new)).await;
+                // After a failure, the next change writes the file again.
+                DataDir::store_if_open(&self.0.data, copy::FILE, new.encode()).await;
+                self.0.copy.send_replace(Arc::new(new));
+                return Ok(());
+            }
+            tracing::warn!(
+                keys = missing.len(),
+                "writing back what a recovery has lost from the catalogue"
+            );
+            self.write(missing).await?;
+        }
+    }
+
+    /// Stops the logs of groups that continued without this node while it counted as lost. They may have
+    /// their old majority, and never contact the new members.
+    async fn exclude_replaced(&self, old: &LocalCopy, new: &LocalCopy) {
+        let (raft, me) = (&self.0.raft, &self.0.me);
+        let stored = raft.stored_replicas(&new.written_since_missed_recovery(old));
+        for (group, own) in stored.iter().filter(|(_, it)| it.last.is_some() || !it.is_open) {
+            // A group that was a moment old at the loss may be neither open nor in the old copy.
+            let known =
+                Record::of(own, &[]).or_else(|| old.groups.get(group).cloned()).unwrap_or_default();
+            let now = &new.groups[group];
+            let is_replaced = !now.lists(me)
+                && now.voters.values().all(|log| known.voters.values().all(|it| it != log));
+            if is_replaced && let Err(error) = raft.exclude(group).await {
+                tracing::warn!(group, %error, "cannot store that a replaced log is excluded");
+            }
+        }
+    }
+
+    /// `version` was read earlier, so a change during the scan causes another one.
+    async fn read(&self, version: u64) -> Result<LocalCopy, KvError> {
+        let mut entries = Entries::new();
+        for prefix in [PREFIX, FOUNDERS_PREFIX] {
+            let mut after = None;
+            loop {
+                let page = self.kv().scan(prefix, after.as_deref(), limits::PAGE_MAX).await?;
+                after = page.entries.last().filter(|_| page.has_more).map(|(key, _)| key.clone());
+                for (key, entry) in page.entries {
+                    let value = String::from_utf8_lossy(&entry.value).into_owned();
+                    let fits_a_line = !key.contains([' ', '\n']) && !value.contains('\n');
+                    if fits_a_line && !key.starts_with(marks::PREFIX) {
+                        entries.insert(key, (entry.modified, value));
+                    }
+                }
+                if after.is_none() {
+                    break;
+                }
+            }
+        }
+        entries.entry(VERSION_KEY.to_owned()).and_modify(|entry| entry.0 = version);
+        Ok(LocalCopy::new(entries, &self.history()))
+    }
+
+    pub(super) async fn write_and_refresh(&self, writes: Vec<Write>) -> Result<(), KvError> {
+        if writes.is_empty() {
+            return Ok(());
+        }
+        self.write(writes).await?;
+        self.refresh(false).await
+    }
+
+    /// Lists the records that this node must write or delete.
+    async fn outdated_records(
+        &self,
+        replicas: &BTreeMap<String, Replica>,
+        stale_rounds: &mut BTreeMap<String, u32>,
+    ) -> Vec<Write> {
+        let (copy, history, mut before) =
+            (self.copy(), self.history(), std::mem::take(stale_rounds));
+        let write = |group: &str, value| {
+            let key = record::key(group);
+            Write { if_modified: Some(copy.modified(&key)), key, value }
+        };
+        let mut writes = Vec::new();
+        for (group, replica) in replicas.iter().filter(|(group, it)| *group != MAIN && it.votes) {
+            let (Some(now), known) = (Record::of(replica, &history), copy.groups.get(group)) else {
+                continue;
+            };
+            let stored = copy.value(&record::key(group));
+            // Two nodes can name one history by different numbers.
+            let is_same = known.is_some_and(|it| {
+                (it.history == 0) == (now.history == 0)
+                    && *it == Record { history: it.history, ..now.clone() }
+            });
+            if is_same || stored.is_some_and(|it| Record::decode(it).is_none()) {
+                continue;
+            }
+            if known.is_some_and(|it| it.position.0 > now.position.0) {
+                // A recovery has excluded this log, which learns that at its next contact.
+                continue;
+            }
+            let rounds = before.remove(group).unwrap_or(0) + 1;
+            stale_rounds.insert(group.clone(), rounds);
+            // Without a leader, a log that has no record may be what remains of a removed store.
+            let is_due = replica.leads
+                || (rounds.is_multiple_of(FOLLOWER_ROUNDS)
+                    && match known {
+                        Some(known) => known.position < now.position,
+                        None => self.0.raft.confirm_majority(group, CONFIRM_WITHIN).await.is_ok(),
+                    });
+            if is_due {
+                writes.push(write(group, Some(now.encode())));
+            }
+        }
+        let ended = copy
+            .groups
+            .iter()
+            .filter(|(group, it)| it.lists(&self.0.me) && self.0.raft.is_ended(group));
+        writes.extend(ended.map(|(group, _)| write(group, None)));
+        writes
+    }
+}

@@ -1,0 +1,119 @@
+//! Counts the voters on which each group can rely. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use purlin_consensus::node::Replica;
+use purlin_core::NodeName;
+
+use super::Survey;
+
+/// The voters of one group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Majority {
+    /// The group's name.
+    pub group: String,
+    /// Whether a leader has reported that a majority follows it.
+    pub has_leader: bool,
+    /// One set, or two while the voters change. A voter counts if it runs, votes with its present log,
+    /// and is caught up as far as a leader knows.
+    voters: Vec<Vec<(NodeName, bool)>>,
+    /// The nodes whose log has entries.
+    copies: BTreeSet<NodeName>,
+}
+
+/// Returns the replica with the most recent members: that of the leader, or else the newest log.
+pub(super) fn newest<'a>(
+    replicas: &BTreeMap<&'a NodeName, &'a Replica>,
+) -> Option<(&'a NodeName, &'a Replica)> {
+    let usable = replicas.iter().filter(|(_, it)| it.last.is_some() && !it.is_excluded);
+    usable.max_by_key(|(_, it)| (it.recoveries, it.leads, it.last)).map(|(node, it)| (*node, *it))
+}
+
+impl Survey {
+    /// Lists the groups that any node runs. The nodes in `assumed` cannot report their logs, and count as
+    /// working voters.
+    #[must_use]
+    pub fn majorities(&self, assumed: &BTreeSet<NodeName>) -> Vec<Majority> {
+        let mut all = Vec::new();
+        for (group, replicas) in self.groups() {
+            let votes = |node: &NodeName| match self.replicas.contains_key(node) {
+                true => replicas.get(node).is_some_and(|it| it.votes),
+                false => assumed.contains(node),
+            };
+            let newest =
+                newest(&replicas).map(|(_, replica)| replica).filter(|it| !it.voters.is_empty());
+            let voters = match (newest, self.records.get(group)) {
+                (Some(it), _) => {
+                    let counts = |(node, _, is_current): &(NodeName, u64, bool)| {
+                        (node.clone(), votes(node) && (*is_current || !it.leads))
+                    };
+                    it.voters.iter().map(|set| set.iter().map(counts).collect()).collect()
+                }
+                (None, Some(record)) if replicas.values().any(|it| it.is_open) => {
+                    vec![record.voters.keys().map(|node| (node.clone(), false)).collect()]
+                }
+                (None, _) => continue,
+            };
+            let copies = replicas.iter().filter(|(_, it)| it.last.is_some() && !it.is_excluded);
+            let copies = copies.map(|(node, _)| (*node).clone()).collect();
+            let has_leader = newest.is_some_and(|it| it.leads);
+            all.push(Majority { group: group.to_owned(), has_leader, voters, copies });
+        }
+        all
+    }
+}
+
+impl Majority {
+    /// Whether the group lists `node` as a voter.
+    #[must_use]
+    pub fn has_voter(&self, node: &NodeName) -> bool {
+        self.voters.iter().flatten().any(|(voter, _)| voter == node)
+    }
+
+    /// Returns how many more voters may fail once `stopping` have stopped, or `None` if no majority
+    /// remains even then.
+    #[must_use]
+    pub fn tolerates(&self, stopping: &BTreeSet<NodeName>) -> Option<usize> {
+        let spare =
+            |set: &Vec<(NodeName, bool)>| counted(set, stopping).checked_sub(set.len() / 2 + 1);
+        self.voters.iter().map(spare).min().flatten()
+    }
+
+    /// Explains why `node` must keep running, if `stopping` stop too.
+    #[must_use]
+    pub fn needs(&self, node: &NodeName, stopping: &BTreeSet<NodeName>) -> Option<String> {
+        let (group, mut without) = (&self.group, stopping.clone());
+        without.insert(node.clone());
+        if !self.has_leader && self.tolerates(&BTreeSet::new()).is_none() {
+            let text = format!(
+                "group {group} has no majority, and {node} has a copy of it: see `purlin status`"
+            );
+            return self.copies.contains(node).then_some(text);
+        }
+        let mut sets = self.voters.iter().filter(|_| self.has_voter(node));
+        let Some(set) = sets.find(|set| counted(set, &without) * 2 <= set.len()) else {
+            let text =
+                format!("group {group} has no leader, so its voters are not known to be caught up");
+            return (self.has_voter(node) && !self.has_leader).then_some(text);
+        };
+        let missing = set
+            .iter()
+            .filter(|(voter, counts)| voter != node && (!counts || stopping.contains(voter)));
+        let missing = Vec::from_iter(missing.map(|(voter, _)| voter.as_str())).join(", ");
+        let remedy = match missing.is_empty() {
+            true => "add voters first".to_owned(),
+            false => format!("bring back {missing} first"),
+        };
+        Some(format!(
+            "without {node}, group {group} would have {} of {} voters and needs {}, so its writes would \
+             stop: {remedy}",
+            counted(set, &without),
+            set.len(),
+            set.len() / 2 + 1
+        ))
+    }
+}
+
+fn counted(set: &[(NodeName, bool)], stopping: &BTreeSet<NodeName>) -> usize {
+    set.iter().filter(|(voter, counts)| *counts && !stopping.contains(voter)).count()
+}

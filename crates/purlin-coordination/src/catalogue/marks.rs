@@ -1,0 +1,103 @@
+//! Nodes that are about to stop, or are being removed.
+//!
+//! A mark is a key with a time to live. Its value is the node's incarnation, so the next start of that
+//! node ends the mark.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::AtomicUsize},
+    time::Duration,
+};
+
+use purlin_core::NodeName;
+
+use super::Catalogue;
+use crate::{client::KvError, machine::limits};
+
+pub(super) const PREFIX: &str = "raft/catalogue/nodes/";
+
+/// Why no group may count on a node, or give it a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mark {
+    /// A caller has reserved its stop.
+    Stop,
+    /// It is being removed from the cluster.
+    Removal,
+}
+
+/// The marks in force, each with the revision at which it was made.
+pub type Marks = BTreeMap<(NodeName, Mark), u64>;
+
+impl Mark {
+    fn word(self) -> &'static str {
+        match self {
+            Self::Stop => "stop",
+            Self::Removal => "removal",
+        }
+    }
+
+    fn key(self, node: &NodeName) -> String {
+        format!("{PREFIX}{node}/{}", self.word())
+    }
+}
+
+impl Catalogue {
+    /// Reads the marks linearizably.
+    ///
+    /// # Errors
+    /// The group `main` did not answer.
+    #[purlin_macros::compiled_once]
+    pub async fn marks(&self) -> Result<Marks, KvError> {
+        let page = self.kv().scan(PREFIX, None, limits::PAGE_MAX).await?;
+        let mark = |(key, entry): (String, crate::machine::Entry)| {
+            let (node, word) = key.strip_prefix(PREFIX)?.split_once('/')?;
+            let mark = [Mark::Stop, Mark::Removal].into_iter().find(|it| it.word() == word)?;
+            let (node, marked) =
+                (NodeName::recorded(node).ok()?, str::from_utf8(&entry.value).ok()?);
+            (self.incarnation(&node) <= marked.parse().ok()?)
+                .then_some(((node, mark), entry.created))
+        };
+        Ok(page.entries.into_iter().filter_map(mark).collect())
+    }
+
+    /// Marks `node` for `ttl`. A mark that is in force keeps its revision, and is never shortened.
+    ///
+    /// # Errors
+    /// The group `main` did not answer. It is safe to repeat.
+    #[purlin_macros::compiled_once]
+    pub async fn mark(
+        &self,
+        node: &NodeName,
+        mark: Mark,
+        mut ttl: Duration,
+    ) -> Result<(), KvError> {
+        let (key, value) = (mark.key(node), self.incarnation(node).to_string());
+        let page = self.kv().scan(&key, None, 1).await?;
+        match page.entries.first().map(|(_, entry)| entry) {
+            Some(entry) if entry.value != value => drop(self.kv().delete(&key, None).await?),
+            Some(entry) => ttl = ttl.max(entry.until.map_or(ttl, |until| page.now.until(until))),
+            None => {}
+        }
+        self.kv().put_with(&key, value.into(), None, Some(ttl), None).await.map(drop)
+    }
+
+    /// Removes a mark.
+    ///
+    /// # Errors
+    /// The group `main` did not answer. It is safe to repeat.
+    #[purlin_macros::compiled_once]
+    pub async fn unmark(&self, node: &NodeName, mark: Mark) -> Result<(), KvError> {
+        self.kv().delete(&mark.key(node), None).await.map(drop)
+    }
+
+    /// Counts the drain requests that this node is checking. A drain needs no mark, so that it works
+    /// while `main` has no majority.
+    #[must_use]
+    pub fn drain_intents(&self) -> &Arc<AtomicUsize> {
+        &self.0.drain_intents
+    }
+
+    fn incarnation(&self, node: &NodeName) -> u64 {
+        self.0.rpc.cluster().view().get(node).map_or(0, |member| member.id.incarnation.0)
+    }
+}

@@ -1,0 +1,164 @@
+//! Recovers every group that has lost its majority. The plan is pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use purlin_consensus::node::Replica;
+use purlin_core::NodeName;
+use tokio::task::JoinSet;
+
+use super::{
+    Catalogue, MAIN, Survey, Wanted,
+    majority::newest,
+    survey::{Failures, Recoveries},
+};
+
+/// What a recovery does with one group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Step {
+    /// The group's name.
+    pub group: String,
+    /// Where the group continues.
+    pub remedy: Remedy,
+    /// The voters before the recovery.
+    pub voters: BTreeSet<NodeName>,
+    /// The nodes that discard their logs, and then receive the recovered one.
+    pub discarding: BTreeSet<NodeName>,
+}
+
+/// Where a group continues.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Remedy {
+    /// From the log of this node, which ends at this index.
+    Copy(NodeName, u64),
+    /// Empty, on this node, because no log survives.
+    Empty(NodeName),
+    /// Nowhere: no log survives, and no node runs the group. Its record is deleted.
+    Abandon,
+    /// Nowhere: no log survives, and the group cannot start empty on the nodes that remain.
+    Impossible,
+    /// Under this leader. The group was recovered before, and excluded logs have returned since.
+    Working(NodeName),
+    /// Not yet: this node has a log, but its program has not opened the group.
+    Unopened(NodeName),
+}
+
+impl Survey {
+    /// Lists the steps of a recovery, `main` first. It assumes that the nodes which did not reply are lost.
+    #[must_use]
+    pub fn recovery(&self) -> Vec<Step> {
+        let mut steps = Vec::from_iter(
+            self.groups().iter().filter_map(|(group, replicas)| self.step(group, replicas)),
+        );
+        steps.sort_by_key(|step| step.group != MAIN);
+        steps
+    }
+
+    fn step(&self, group: &str, replicas: &BTreeMap<&NodeName, &Replica>) -> Option<Step> {
+        let (newest, record) = (newest(replicas), self.records.get(group));
+        let sets: Vec<Vec<(&NodeName, u64)>> =
+            match (newest.filter(|(_, it)| !it.voters.is_empty()), record) {
+                (Some((_, it)), _) => it
+                    .voters
+                    .iter()
+                    .map(|set| set.iter().map(|it| (&it.0, it.1)).collect())
+                    .collect(),
+                (None, Some(record)) => {
+                    vec![record.voters.iter().map(|(node, log)| (node, *log)).collect()]
+                }
+                (None, None) if group == MAIN && self.has_copy => vec![Vec::new()],
+                (None, None) => return None,
+            };
+        let exists = |(node, log): &&(&NodeName, u64)| {
+            replicas.get(node).is_some_and(|it| it.log == *log && !it.is_excluded)
+        };
+        let can_elect = sets.iter().all(|set| set.iter().filter(exists).count() * 2 > set.len());
+        let is_recorded = |node: &NodeName, it: &Replica| {
+            record.is_some_and(|record| record.voters.get(node) == Some(&it.log))
+        };
+        let unopened = replicas.iter().find(|(node, it)| !it.is_open && is_recorded(node, it));
+        let remedy = match (newest, unopened) {
+            (Some((node, it)), _)
+                if can_elect && it.leads && replicas.values().any(|it| it.is_excluded) =>
+            {
+                Remedy::Working(node.clone())
+            }
+            _ if can_elect => return None,
+            (_, Some((node, _))) => Remedy::Unopened((*node).clone()),
+            (Some((node, it)), None) => {
+                Remedy::Copy(node.clone(), it.last.map_or(0, |(_, index)| index))
+            }
+            (None, None) => match replicas.iter().find(|(_, it)| it.is_open && !it.is_excluded) {
+                Some((node, _)) => Remedy::Empty((*node).clone()),
+                None => Remedy::Abandon,
+            },
+        };
+        let discards = |node: &NodeName, it: &Replica| match &remedy {
+            Remedy::Copy(kept, _) => node != kept && it.last.is_some(),
+            Remedy::Working(_) | Remedy::Empty(_) => it.is_excluded,
+            Remedy::Abandon | Remedy::Impossible | Remedy::Unopened(_) => false,
+        };
+        let discarding = replicas
+            .iter()
+            .filter(|(node, it)| discards(node, it))
+            .map(|(node, _)| (*node).clone());
+        let (discarding, voters) =
+            (discarding.collect(), sets.last()?.iter().map(|(node, _)| (*node).clone()).collect());
+        Some(Step { group: group.to_owned(), remedy, voters, discarding })
+    }
+}
+
+impl Catalogue {
+    /// Carries out `steps`. Returns the error of each group that failed, and whether its outcome is unknown.
+    #[purlin_macros::compiled_once]
+    pub async fn recover(&self, steps: &[Step]) -> BTreeMap<String, (String, bool)> {
+        let (mut recoveries, mut discards) =
+            (BTreeMap::<_, Recoveries>::new(), BTreeMap::<_, Recoveries>::new());
+        for step in steps {
+            if let Remedy::Copy(node, _) | Remedy::Empty(node) = &step.remedy {
+                recoveries.entry(node.clone()).or_default().push((step.group.clone(), None));
+            }
+        }
+        let mut failures = self.recover_on_each(recoveries).await;
+        let (mut wanted, mut abandoned) = (Vec::new(), Vec::new());
+        for Step { group, remedy, voters, discarding } in
+            steps.iter().filter(|it| !failures.contains_key(&it.group))
+        {
+            let node = match remedy {
+                Remedy::Copy(node, _) | Remedy::Empty(node) | Remedy::Working(node) => node,
+                Remedy::Abandon => {
+                    abandoned.push(group.clone());
+                    continue;
+                }
+                Remedy::Impossible | Remedy::Unopened(_) => continue,
+            };
+            for other in discarding {
+                discards
+                    .entry(other.clone())
+                    .or_default()
+                    .push((group.clone(), Some(node.clone())));
+            }
+            if !matches!(remedy, Remedy::Working(_)) && self.has_own_members(group) {
+                let size = if voters.is_empty() { self.0.first_voters } else { voters.len() };
+                wanted.push((group.clone(), Some(Wanted::growing(size, [node.clone()].into()))));
+            }
+        }
+        failures.extend(self.recover_on_each(discards).await);
+        let groups =
+            Vec::from_iter(wanted.iter().map(|(group, _)| group).chain(&abandoned).cloned());
+        let written = async { self.set_wanted(wanted).await.and(self.remove(&abandoned).await) };
+        if let Err(error) = written.await {
+            let text = format!("the catalogue was not updated: {error}");
+            failures.extend(groups.into_iter().map(|group| (group, (text.clone(), true))));
+        }
+        failures
+    }
+
+    async fn recover_on_each(&self, work: BTreeMap<NodeName, Recoveries>) -> Failures {
+        let mut calls = JoinSet::new();
+        for (node, groups) in work {
+            let catalogue = self.clone();
+            calls.spawn(async move { catalogue.recover_on(&node, groups).await });
+        }
+        calls.join_all().await.into_iter().flatten().collect()
+    }
+}

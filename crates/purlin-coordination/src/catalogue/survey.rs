@@ -1,0 +1,191 @@
+//! Asks members for their logs, and to recover groups.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use purlin_cluster::MemberCallError;
+use purlin_consensus::node::Replica;
+use purlin_core::{NodeName, Outcome};
+use purlin_net::rpc::{CallError, Method, Rejection, ServeError};
+use tokio::time::timeout;
+
+use super::{Catalogue, MAIN, record::Record};
+
+/// The transport has fixed grants for all names under `raft.` and `purlin.`.
+pub(crate) const SURVEY_METHOD: &str = "purlin-catalogue.survey";
+pub(crate) const RECOVER_METHOD: &str = "purlin-catalogue.recover";
+/// The request names the groups, or none for all. The reply says whether the node has a copy of the
+/// catalogue, and has its replicas and the records of its copy.
+const SURVEY: Method<Vec<String>, Report> = Method::new(SURVEY_METHOD);
+/// See `Raft::recover_all`. The reply has the error of each group that was not recovered.
+const RECOVER: Method<Recoveries, Failures> = Method::new(RECOVER_METHOD);
+const SURVEY_WITHIN: Duration = Duration::from_secs(2);
+const READ_WITHIN: Duration = Duration::from_secs(1);
+const RECOVER_WITHIN: Duration = Duration::from_secs(300);
+
+type Report = (bool, BTreeMap<String, Replica>, BTreeMap<String, String>);
+pub(super) type Recoveries = Vec<(String, Option<NodeName>)>;
+/// Each with its text, and whether the outcome is unknown.
+pub(super) type Failures = BTreeMap<String, (String, bool)>;
+
+/// The logs of the members at about one moment.
+#[derive(Debug, Clone, Default)]
+pub struct Survey {
+    /// The replicas of each node that replied, by the name of their group.
+    pub replicas: BTreeMap<NodeName, BTreeMap<String, Replica>>,
+    /// The nodes that are still starting, or run an earlier release or no Raft.
+    pub without_method: BTreeSet<NodeName>,
+    /// Whether any of the nodes has a copy of the catalogue.
+    pub(super) has_copy: bool,
+    /// The newest record of each group among those copies.
+    pub(super) records: BTreeMap<String, Record>,
+}
+
+impl Survey {
+    /// Returns the log that `node` has of `group`, or `None` if it did not reply.
+    pub(super) fn log(&self, node: &NodeName, group: &str) -> Option<Option<u64>> {
+        Some(self.replicas.get(node)?.get(group).map(|it| it.log))
+    }
+
+    /// Lists every group with the nodes that have a log of it. `main` is always listed.
+    pub(super) fn groups(&self) -> BTreeMap<&str, BTreeMap<&NodeName, &Replica>> {
+        let recorded = self.records.keys().map(String::as_str).chain([MAIN]);
+        let mut groups: BTreeMap<_, BTreeMap<_, _>> =
+            recorded.map(|it| (it, BTreeMap::new())).collect();
+        for (node, replicas) in &self.replicas {
+            for (group, replica) in replicas {
+                groups.entry(group).or_default().insert(node, replica);
+            }
+        }
+        groups
+    }
+
+    fn add(&mut self, node: NodeName, (has_copy, replicas, records): Report) {
+        self.has_copy |= has_copy;
+        self.replicas.insert(node, replicas);
+        for (group, record) in records {
+            if let Some(record) = Record::decode(&record)
+                && self.records.get(&group).is_none_or(|known| known.position < record.position)
+            {
+                self.records.insert(group, record);
+            }
+        }
+    }
+}
+
+impl Catalogue {
+    pub(super) fn serve(&self) -> Result<(), ServeError> {
+        // The catalogue owns the handlers' table, so a strong reference would be a cycle.
+        let weak = Arc::downgrade(&self.0);
+        let upgrade =
+            move || weak.upgrade().map(Self).ok_or_else(|| Rejection::new("the node stopped"));
+        let surveyed = upgrade.clone();
+        self.0.rpc.serve(SURVEY, move |_, groups| {
+            std::future::ready(surveyed().map(|it| it.report(groups)))
+        })?;
+        self.0.rpc.serve(RECOVER, move |_, groups| {
+            let catalogue = upgrade();
+            async move { Ok(catalogue?.recover_here(&groups).await) }
+        })
+    }
+
+    fn report(&self, mut groups: Vec<String>) -> Report {
+        let (copy, raft, mut records) = (self.copy(), &self.0.raft, BTreeMap::new());
+        if groups.is_empty() {
+            // A node outside `main` updates only the records that list it.
+            let own =
+                copy.groups.iter().filter(|(_, it)| it.lists(&self.0.me) || raft.has_log(MAIN));
+            records.extend(own.map(|(group, record)| (group.clone(), record.encode())));
+            groups = raft.names().into_iter().chain(records.keys().cloned()).collect();
+            groups.sort();
+            groups.dedup();
+        }
+        (copy.exists, raft.stored_replicas(&groups), records)
+    }
+
+    /// Asks every reachable member for all its logs.
+    #[purlin_macros::compiled_once]
+    pub async fn survey(&self) -> Survey {
+        self.survey_of(None, Vec::new()).await
+    }
+
+    /// As [`Catalogue::survey`], with the current records if `main` answers, and with the logs that their
+    /// nodes have neither opened nor listed in their copies.
+    #[purlin_macros::compiled_once]
+    pub async fn complete_survey(&self) -> Survey {
+        let is_current = matches!(timeout(READ_WITHIN, self.read_now()).await, Ok(Ok(())));
+        let mut survey = self.survey().await;
+        if is_current {
+            survey.records.clone_from(&self.copy().groups);
+        }
+        let (mut nodes, mut groups) = (BTreeSet::new(), BTreeSet::new());
+        for (group, record) in &survey.records {
+            for voter in record.voters.keys().filter(|voter| survey.log(voter, group) == Some(None))
+            {
+                nodes.insert(voter.clone());
+                groups.insert(group.clone());
+            }
+        }
+        if !nodes.is_empty() {
+            let mut more = self.survey_of(Some(nodes.clone()), groups.into_iter().collect()).await;
+            for node in nodes {
+                match more.replicas.remove(&node) {
+                    Some(replicas) => survey.replicas.entry(node).or_default().extend(replicas),
+                    None => _ = survey.replicas.remove(&node),
+                }
+            }
+        }
+        survey
+    }
+
+    /// Asks `nodes`, or else every reachable member, for their logs of `groups`. This node is included.
+    #[purlin_macros::compiled_once]
+    pub async fn survey_of(
+        &self,
+        nodes: Option<BTreeSet<NodeName>>,
+        groups: Vec<String>,
+    ) -> Survey {
+        let (rpc, mut survey) = (&self.0.rpc, Survey::default());
+        let mut nodes = nodes.unwrap_or_else(|| {
+            let view = rpc.cluster().view();
+            view.members.iter().filter(|it| it.is_reachable()).map(|it| it.name().clone()).collect()
+        });
+        nodes.remove(&self.0.me);
+        for (node, reply) in
+            rpc.call_each(nodes.into_iter().collect(), SURVEY, &groups, SURVEY_WITHIN).await
+        {
+            match reply {
+                Ok(report) => survey.add(node, report),
+                Err(MemberCallError::Call(CallError::NoMethod(_))) => {
+                    _ = survey.without_method.insert(node)
+                }
+                Err(_) => {}
+            }
+        }
+        survey.add(self.0.me.clone(), self.report(groups));
+        survey
+    }
+
+    async fn recover_here(&self, groups: &Recoveries) -> Failures {
+        let results = groups.iter().zip(self.0.raft.recover_all(groups).await);
+        let failed =
+            results.filter_map(|((group, _), result)| Some((group.clone(), result.err()?)));
+        failed
+            .map(|(group, error)| (group, (error.to_string(), error.outcome() == Outcome::Unknown)))
+            .collect()
+    }
+
+    #[purlin_macros::compiled_once]
+    pub(super) async fn recover_on(&self, node: &NodeName, groups: Recoveries) -> Failures {
+        if *node == self.0.me {
+            return self.recover_here(&groups).await;
+        }
+        self.0.rpc.call(node, RECOVER, &groups, RECOVER_WITHIN).await.unwrap_or_else(|error| {
+            let failure = (format!("{node}: {error}"), error.outcome() == Outcome::Unknown);
+            groups.iter().map(|(group, _)| (group.clone(), failure.clone())).collect()
+        })
+    }
+}

@@ -1,0 +1,186 @@
+//! Finds the votes of this node that are not restored. The node is not ready while it has one.
+//!
+//! | this node's log | the group's leader | result |
+//! |---|---|---|
+//! | is the recorded one | replies, and the log has caught up since the start | ready |
+//! | is the recorded one | does not reply | ready: another node cannot help it |
+//! | is another, or missing | replies, or may be elected | not ready |
+//! | is another, or missing | can never be elected | ready, and the group is reported as lost |
+//!
+//! A learner and a user's group that this node has not opened do not count.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use purlin_consensus::node::{Replica, VoteState};
+use purlin_core::NodeName;
+use purlin_host::Alarm;
+use tokio::time::timeout;
+
+use super::{Catalogue, MAIN, label};
+
+/// How long a leader has to reply, and a log to catch up, in one round.
+const CHECK_WITHIN: Duration = Duration::from_secs(1);
+/// How long a readiness probe waits for the check that is under way.
+const PROBE_WAIT: Duration = Duration::from_millis(1_500);
+
+pub(super) type Opener = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+
+/// The result of the last check.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Votes {
+    is_checked: bool,
+    /// The groups in which this node's log has not caught up since the start.
+    behind: Vec<String>,
+    /// The groups that count on a log which this node does not have.
+    missing: Vec<String>,
+    /// The same, if the group can never elect a leader again.
+    lost: Vec<String>,
+}
+
+/// What one check passes to the next.
+#[derive(Debug, Default)]
+pub(super) struct VoteChecks {
+    /// Once `main` has answered: this node's log of it, or `None` if it was no member.
+    main: Option<Option<u64>>,
+}
+
+impl Votes {
+    pub(super) fn is_settled(&self) -> bool {
+        self.is_checked && self.behind.is_empty() && self.missing.is_empty()
+    }
+
+    fn unready_reason(&self) -> Option<String> {
+        match (&self.missing[..], &self.behind[..]) {
+            _ if !self.is_checked => {
+                Some("this node has not read the catalogue of groups yet".to_owned())
+            }
+            ([], []) => None,
+            ([], behind) => Some(format!("this node is catching up in {}", label(behind))),
+            (missing, _) => {
+                Some(format!("this node has not regained its vote in {}", label(missing)))
+            }
+        }
+    }
+
+    pub(super) fn alarms(&self, me: &NodeName) -> Vec<Alarm> {
+        let mut alarms = Vec::new();
+        if !self.missing.is_empty() {
+            let text = format!(
+                "{me} lost its log of {}, and does not vote until it has a new copy: stop no other voter",
+                label(&self.missing)
+            );
+            alarms.push(Alarm::warning("empty_voter", text));
+        }
+        if !self.lost.is_empty() {
+            let text = format!(
+                "most voters of {} have lost their logs, so it refuses requests and does not start empty: \
+                 see `purlin recover`",
+                label(&self.lost)
+            );
+            alarms.push(Alarm::error("group_lost", text));
+        }
+        alarms
+    }
+}
+
+impl Catalogue {
+    /// Returns why this node's votes keep it from being ready.
+    #[purlin_macros::compiled_once]
+    pub async fn unready_reason(&self) -> Option<String> {
+        if let Some(alarm) = self.founding_alarm() {
+            return Some(alarm.text);
+        }
+        if !self.may_use_main() {
+            return None;
+        }
+        let mut votes = self.0.votes.subscribe();
+        drop(timeout(PROBE_WAIT, votes.wait_for(|it| it.is_checked && it.behind.is_empty())).await);
+        self.0.votes.borrow().unready_reason()
+    }
+
+    pub(super) async fn check_votes(
+        &self,
+        checks: &mut VoteChecks,
+        open: &BTreeMap<String, Replica>,
+    ) {
+        let (me, raft, copy) = (&self.0.me, &self.0.raft, self.copy());
+        let (openers, before) = (self.0.openers.lock().clone(), self.0.votes.borrow().clone());
+        let listed = copy.groups.iter().filter(|(group, it)| it.lists(me) && !raft.is_ended(group));
+        let mut groups =
+            Vec::from_iter(listed.map(|(group, _)| group.clone()).chain([MAIN.to_owned()]));
+        let replicas = raft.stored_replicas(&groups);
+        let log = |group: &str| replicas.get(group).map(|it| it.log);
+        let recorded = |group: &str| copy.groups.get(group)?.voters.get(me).copied();
+        let waiting = BTreeSet::from_iter(before.behind.iter().chain(&before.missing));
+        groups.retain(|group| match recorded(group) {
+            _ if group == MAIN => {
+                checks.main.is_none_or(|known| known.is_some() && known != log(MAIN))
+            }
+            _ if !raft.is_open(group) && !openers.iter().any(|open| open(group)) => false,
+            None => log(group).is_none(),
+            recorded => recorded != log(group) || !before.is_checked || waiting.contains(group),
+        });
+        // A log that was replaced while its node was down learns of that only from the leader.
+        let is_replaced = |group: &str| copy.groups.get(group).is_some_and(|it| !it.lists(me));
+        groups.extend(
+            open.iter()
+                .filter(|(group, it)| it.votes && is_replaced(group))
+                .map(|(group, _)| group.clone()),
+        );
+        let states = raft.restore_votes(&groups, CHECK_WITHIN).await;
+        let (mut votes, mut leaderless) =
+            (Votes { is_checked: true, ..Votes::default() }, Vec::new());
+        for (group, state) in groups.into_iter().zip(states) {
+            let is_intact = match recorded(&group) {
+                None if group == MAIN => {
+                    replicas.get(MAIN).is_some_and(|it| it.votes) || state != VoteState::CatchingUp
+                }
+                None => continue,
+                recorded => recorded == log(&group),
+            };
+            match state {
+                VoteState::Restored | VoteState::NoMember if group == MAIN => {
+                    checks.main = Some(log(MAIN).filter(|_| state == VoteState::Restored));
+                }
+                VoteState::NoMember => {}
+                VoteState::Restored if is_intact => {}
+                VoteState::Unknown if is_intact && group != MAIN && raft.is_open(&group) => {}
+                _ if is_intact => votes.behind.push(group),
+                VoteState::Unknown => leaderless.push(group),
+                VoteState::Restored | VoteState::CatchingUp => votes.missing.push(group),
+            }
+        }
+        if !leaderless.is_empty() {
+            let voters =
+                leaderless.iter().flat_map(|group| copy.groups[group].voters.keys().cloned());
+            let survey = Box::pin(self.survey_of(Some(voters.collect()), leaderless.clone())).await;
+            for group in leaderless {
+                let may_exist = |node: &NodeName, log| {
+                    survey.log(node, &group).is_none_or(|found| found == Some(log))
+                };
+                let list = if copy.groups[&group].has_majority(may_exist) {
+                    &mut votes.missing
+                } else {
+                    &mut votes.lost
+                };
+                list.push(group);
+            }
+        }
+        self.0.votes.send_if_modified(|known| {
+            // A capability that has started meanwhile may have more groups.
+            votes.is_checked = self.0.openers.lock().len() == openers.len();
+            std::mem::replace(known, votes) != *known
+        });
+    }
+
+    /// Lets the catalogue open a capability's groups on this node, when a record lists it. `open` begins to
+    /// open the named group, and returns `false` for one that it does not use.
+    pub fn open_with(&self, open: impl Fn(&str) -> bool + Send + Sync + 'static) {
+        self.0.openers.lock().push(Arc::new(open));
+        self.0.votes.send_modify(|votes| votes.is_checked = false);
+    }
+}

@@ -1,0 +1,218 @@
+//! Moves the voters of the groups that have their own members: `main`, and users' groups that opt in.
+//!
+//! Each group's leader does that, with the plan and the steps that also move shards. The groups of
+//! jobs, events and tables then follow `main`. A group that `purlin recover` has reduced to one voter
+//! grows to its former size even while the autopilot is off.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use purlin_consensus::{GroupStatus, Role};
+use purlin_coordination::catalogue::{MAIN, Wanted};
+use purlin_core::NodeName;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    layout::{Names, Shard},
+    plan::{Group, Host, HostState, Hosts, Members, Plan, Step, next_step},
+    shards::Inner,
+};
+
+const PAUSE: Duration = Duration::from_secs(1);
+const STEP_WITHIN: Duration = Duration::from_secs(10);
+/// How long a node is alive before it replaces a voter, unless a voter counts as dead sooner.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
+
+/// Whether each node is reachable, and since when this node has seen it so.
+type Seen = BTreeMap<NodeName, (bool, Instant)>;
+
+/// Returns the voters after the next move, if the group needs one.
+fn next_voters(hosts: &Hosts, now: &Members, size: usize, is_pinned: bool) -> Option<Names> {
+    let (voters, leader) = (now.voters.clone(), Some(now.leader.clone()));
+    let group = Group { store: 0, replicas: size, voters, leader, is_pinned, is_busy: false };
+    Plan::new(hosts, vec![group]).next_move().map(|(_, voters)| voters)
+}
+
+impl Inner {
+    /// Never returns.
+    pub(crate) async fn pilot(&self) {
+        let mut seen = Seen::new();
+        loop {
+            sleep(PAUSE).await;
+            let (autopilot, wanted) = (self.catalogue.autopilot(), self.catalogue.wanted());
+            if autopilot.is_none() && wanted.is_empty() {
+                seen.clear();
+                continue;
+            }
+            let mut before = std::mem::take(&mut seen);
+            for status in self.raft.statuses().into_iter().filter(|it| it.role == Role::Leader) {
+                let manages = autopilot
+                    .as_ref()
+                    .filter(|it| status.name == MAIN || it.groups.contains(&status.name));
+                let wanted =
+                    wanted.iter().find(|(group, _)| *group == status.name).map(|(_, it)| it);
+                if manages.is_none() && wanted.is_none() {
+                    continue;
+                }
+                let dead_after = manages.map(|it| it.dead_after);
+                let hosts = self.hosts_of(&status.voters, dead_after, &mut before, &mut seen);
+                let group = status.name.clone();
+                if let Err(why) =
+                    Box::pin(self.pilot_group(status, hosts, wanted, dead_after.is_some())).await
+                {
+                    tracing::debug!(group, why, "a step of the autopilot failed");
+                }
+            }
+        }
+    }
+
+    /// Rates the members and `voters` by this node's view alone.
+    fn hosts_of(
+        &self,
+        voters: &Names,
+        dead_after: Option<Duration>,
+        before: &mut Seen,
+        seen: &mut Seen,
+    ) -> Hosts {
+        let view = self.rpc.cluster().view();
+        let host = |node: &NodeName| {
+            let member = view.get(node);
+            let is_reachable = member.is_some_and(|it| it.is_reachable());
+            let earlier =
+                before.remove(node).filter(|(was_reachable, _)| *was_reachable == is_reachable);
+            let (_, since) = seen
+                .entry(node.clone())
+                .or_insert_with(|| earlier.unwrap_or_else(|| (is_reachable, Instant::now())));
+            let is_stable = dead_after.is_none_or(|it| since.elapsed() >= it.min(STABLE_AFTER));
+            let state = match member.is_some_and(|it| it.is_placeable()) {
+                true if is_stable || voters.contains(node) => HostState::Available,
+                false if !is_reachable && dead_after.is_some_and(|it| since.elapsed() >= it) => {
+                    HostState::Gone
+                }
+                _ => HostState::Resting,
+            };
+            (node.clone(), Host { zone: member.and_then(|it| it.meta.zone.clone()), state })
+        };
+        view.members.iter().map(|it| it.name()).chain(voters).map(host).collect()
+    }
+
+    /// Takes one step for a group that this node leads.
+    async fn pilot_group(
+        &self,
+        status: GroupStatus,
+        mut hosts: Hosts,
+        wanted: Option<&Wanted>,
+        is_managed: bool,
+    ) -> Result<(), String> {
+        let (group, now) = (status.name.clone(), self.led(status).members);
+        match wanted {
+            Some(Wanted { step: [before, after], .. })
+                if now.is_joint && now.voters == before | after =>
+            {
+                return self.set_members(&group, after, &now.learners).await;
+            }
+            _ if now.is_joint => return Ok(()),
+            Some(it) if !it.step.contains(&now.voters) => return self.want(&group, None).await,
+            Some(it) if now.voters != it.step[1] => {
+                return self.continue_move(&group, &now, &hosts, it).await;
+            }
+            Some(Wanted { step: [before, _], .. }) if !now.learners.is_disjoint(before) => {
+                return self.set_members(&group, &now.voters, &(&now.learners - before)).await;
+            }
+            Some(it) if !is_managed && now.voters.len() >= it.size => {
+                return self.want(&group, None).await;
+            }
+            _ => {}
+        }
+        // Voters that an operator has chosen move only to replace a dead one.
+        let (size, is_pinned) =
+            (wanted.map_or(now.voters.len(), |it| it.size), wanted.is_none() || !is_managed);
+        if next_voters(&hosts, &now, size, is_pinned).is_none() {
+            return Ok(());
+        }
+        self.confirm(&group, &now.voters, &mut hosts).await?;
+        let Some(after) = next_voters(&hosts, &now, size, is_pinned) else { return Ok(()) };
+        tracing::info!(group, before = ?now.voters, ?after, "the autopilot changes the voters of a group");
+        self.want(&group, Some(Wanted { size, step: [now.voters, after] })).await
+    }
+
+    /// Asks the nodes themselves before a move begins, because a view can be wrong.
+    async fn confirm(&self, group: &str, voters: &Names, hosts: &mut Hosts) -> Result<(), String> {
+        let (eligible, marks) = tokio::join!(self.raft.eligible_for(group), self.catalogue.marks());
+        let marks = marks.map_err(|error| error.to_string())?;
+        let survey =
+            self.catalogue.survey_of(Some(voters | &eligible), vec![group.to_owned()]).await;
+        if let Some(node) = survey.without_method.first() {
+            return Err(format!("{node} runs an earlier release"));
+        }
+        for (node, host) in hosts {
+            let (has_replied, is_marked) =
+                (survey.replicas.contains_key(node), marks.keys().any(|it| it.0 == *node));
+            let is_excluded =
+                survey.replicas.get(node).is_some_and(|it| it.values().any(|it| it.is_excluded));
+            let is_confirmed = match host.state {
+                HostState::Available if is_excluded => false,
+                HostState::Gone => !has_replied,
+                _ => {
+                    has_replied && !is_marked && (voters.contains(node) || eligible.contains(node))
+                }
+            };
+            if !is_confirmed {
+                host.state = HostState::Resting;
+            }
+        }
+        Ok(())
+    }
+
+    async fn continue_move(
+        &self,
+        group: &str,
+        now: &Members,
+        hosts: &Hosts,
+        wanted: &Wanted,
+    ) -> Result<(), String> {
+        let new = &wanted.step[1] - &now.voters;
+        // The steps remove all other learners, which are an operator's here.
+        let (others, own) =
+            (&now.learners - &new, Members { learners: &now.learners & &new, ..now.clone() });
+        let moving = Shard {
+            voters: now.voters.clone(),
+            target: Some(wanted.step[1].clone()),
+            is_pinned: false,
+        };
+        let mut hosts = hosts.clone();
+        let marks = self.catalogue.marks().await.map_err(|error| error.to_string())?;
+        hosts.retain(|node, _| marks.keys().all(|it| it.0 != *node));
+        match next_step(&moving, &own, &hosts) {
+            None => Ok(()),
+            Some(Step::Change(voters, learners)) => {
+                self.set_members(group, &voters, &(&learners | &others)).await
+            }
+            Some(Step::Transfer(to)) => {
+                self.raft.transfer(group, &to, STEP_WITHIN).await.map_err(|it| it.to_string())
+            }
+            Some(Step::Record(_)) => {
+                self.set_members(group, &now.voters, &others).await?;
+                self.want(group, Some(Wanted::growing(wanted.size, now.voters.clone()))).await
+            }
+        }
+    }
+
+    async fn set_members(
+        &self,
+        group: &str,
+        voters: &Names,
+        learners: &Names,
+    ) -> Result<(), String> {
+        let learners = learners - voters;
+        Box::pin(self.raft.set_members(group, voters, &learners, STEP_WITHIN))
+            .await
+            .map_err(|it| it.to_string())
+    }
+
+    async fn want(&self, group: &str, wanted: Option<Wanted>) -> Result<(), String> {
+        self.catalogue
+            .set_wanted(vec![(group.to_owned(), wanted)])
+            .await
+            .map_err(|it| it.to_string())
+    }
+}
