@@ -73,7 +73,7 @@ async fn a_url_in_code_selects_postgres_and_is_not_shown() {
     let mut server = TestPostgres::start().await;
     assert!(!format!("{:?}", node(&server.url())).contains(TestPostgres::PASSWORD));
     let node = node(&server.url()).start().await.unwrap();
-    node.jobs().register(purlin_work::Worker::default()).await.unwrap();
+    node.jobs().register(Worker::default()).await.unwrap();
     assert_eq!(node.jobs().store().name(), "postgres");
     node.shutdown(Duration::ZERO).await;
     // Unlike a drop, this lets the aborted tasks close a connection that they were opening.
