@@ -49,8 +49,8 @@ pub(crate) struct Follower {
 pub(crate) struct MemberLogs {
     /// The index of the entry that set the members. `None` until that entry is committed.
     pub(crate) index: Option<u64>,
-    /// One set of voters, or two while they change. The flag says whether the log is nearly current,
-    /// which only a leader knows.
+    /// One set of voters, or two while they change. Each voter has its name, the number of its log,
+    /// and whether that log is nearly current. Only a leader tracks the progress of logs.
     pub(crate) voters: Vec<Vec<(NodeName, u64, bool)>>,
 }
 

@@ -16,7 +16,7 @@ use purlin_handler::build;
 use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Two checks, each of which may wait for `main` and for members that do not reply.
+/// The time limit for two checks. A check may wait for `main` and for members that do not reply.
 const CHECK_WITHIN: Duration = Duration::from_secs(30);
 /// Thousands of groups take minutes.
 const RECOVER_WITHIN: Duration = Duration::from_secs(900);

@@ -37,7 +37,7 @@ pub(super) struct Votes {
     behind: Vec<String>,
     /// The groups that count on a log which this node does not have.
     missing: Vec<String>,
-    /// The same, if the group can never elect a leader again.
+    /// The groups that need a log which this node lacks, and can never elect a leader again.
     lost: Vec<String>,
 }
 
