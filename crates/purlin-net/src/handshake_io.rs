@@ -67,9 +67,9 @@ impl HandshakeIo {
             drop(self.flush().await);
             // Let the peer read before the socket closes: closing with unread bytes sends a reset.
             drop(self.stream.shutdown(std::net::Shutdown::Write));
-            // Do not decrypt: rustls answers a damaged record with an alert, and asserts that no
-            // alert follows `close_notify`.
-            while self.read().await.is_ok() {}
+            while self.fill().await.is_ok() {
+                self.plain.clear();
+            }
         }
     }
 
@@ -94,26 +94,21 @@ impl HandshakeIo {
 
     /// Reads from the socket once and decrypts. Also used to detect that the peer disconnected.
     pub(crate) async fn fill(&mut self) -> Result<(), HandshakeFailure> {
-        let bytes = self.read().await?;
+        let bytes = loop {
+            self.stream.readable().await?;
+            match self.stream.try_read(&mut self.records) {
+                Ok(0) => return Err(HandshakeFailure::Lost(Cause::Reset)),
+                Ok(bytes) => break bytes,
+                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
+                Err(error) => return Err(error.into()),
+            }
+        };
         match self.session.receive(&self.records[..bytes], &mut self.plain) {
             Ok(_closed) => Ok(()),
             Err(error) => {
                 // Send the TLS alert that gives the peer the reason.
                 drop(self.flush().await);
                 Err(HandshakeFailure::Tls(error))
-            }
-        }
-    }
-
-    /// Reads from the socket once into `records`, and returns the number of bytes.
-    async fn read(&mut self) -> Result<usize, HandshakeFailure> {
-        loop {
-            self.stream.readable().await?;
-            match self.stream.try_read(&mut self.records) {
-                Ok(0) => return Err(HandshakeFailure::Lost(Cause::Reset)),
-                Ok(bytes) => return Ok(bytes),
-                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
-                Err(error) => return Err(error.into()),
             }
         }
     }

@@ -489,13 +489,15 @@ pub(crate) struct Session {
     pub(crate) batch: Vec<u8>,
     /// How much of `batch` is encrypted.
     at: usize,
+    /// Whether `close_notify` is queued or sent.
+    is_closed: bool,
 }
 
 impl Session {
     fn new(mut tls: Connection) -> Self {
         // Bounded by the outbox instead, which counts plaintext.
         tls.set_buffer_limit(None);
-        Self { tls, batch: Vec::new(), at: 0 }
+        Self { tls, batch: Vec::new(), at: 0, is_closed: false }
     }
 
     pub(crate) fn is_handshaking(&self) -> bool {
@@ -528,7 +530,8 @@ impl Session {
         mut records: &[u8],
         plain: &mut Vec<u8>,
     ) -> Result<bool, rustls::Error> {
-        while !records.is_empty() {
+        // rustls answers a damaged record with an alert, and asserts that none follows `close_notify`.
+        while !records.is_empty() && !self.is_closed {
             match self.tls.read_tls(&mut records) {
                 // The peer already sent `close_notify`; ignore any later bytes.
                 Ok(0) => return Ok(true),
@@ -566,8 +569,9 @@ impl Session {
         self.batch.extend_from_slice(bytes);
     }
 
-    /// Queues a TLS `close_notify` alert.
+    /// Queues a TLS `close_notify` alert. Records that arrive later are discarded.
     pub(crate) fn push_close_notify(&mut self) {
+        self.is_closed = true;
         self.tls.send_close_notify();
     }
 
