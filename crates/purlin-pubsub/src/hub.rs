@@ -243,6 +243,7 @@ impl Hub {
             peers,
             relayed,
             down: tables.interested_but_down(topic).map(|peer| Arc::clone(&peer.link)).collect(),
+            is_published: AtomicBool::new(false),
         });
         slot.route.store(Some(Arc::clone(&route)));
         route

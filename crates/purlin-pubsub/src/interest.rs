@@ -63,21 +63,23 @@ pub(crate) enum InterestFrame {
 
 /// A flag byte appended to [`InterestFrame::SnapshotRequest`] by nodes that support
 /// [`InterestFrame::Allow`] and gap frames. Earlier releases ignore trailing bytes.
-const SUPPORTS_WINDOWS: u8 = 1;
+pub(crate) const SUPPORTS_WINDOWS: u8 = 1;
+/// The same byte says whether the node reads counts of messages.
+pub(crate) const SUPPORTS_COUNTS: u8 = 2;
 
 impl InterestFrame {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut frame = postcard::to_stdvec(self).expect("strings and integers always encode");
         if matches!(self, Self::SnapshotRequest) {
-            frame.push(SUPPORTS_WINDOWS);
+            frame.push(SUPPORTS_WINDOWS | SUPPORTS_COUNTS);
         }
         frame
     }
 
-    /// Whether an encoded [`InterestFrame::SnapshotRequest`] is from a node that supports windows.
-    pub(crate) fn supports_windows(frame: &[u8]) -> bool {
+    /// Whether an encoded [`InterestFrame::SnapshotRequest`] is from a node that has this `support`.
+    pub(crate) fn supports(frame: &[u8], support: u8) -> bool {
         let rest = postcard::take_from_bytes::<Self>(frame).map(|(_, rest)| rest);
-        rest.is_ok_and(|rest| rest.first().is_some_and(|bits| bits & SUPPORTS_WINDOWS != 0))
+        rest.is_ok_and(|rest| rest.first().is_some_and(|bits| bits & support != 0))
     }
 
     /// Decodes a frame. A frame larger than [`FRAME_BYTES_MAX`] is rejected without being parsed.

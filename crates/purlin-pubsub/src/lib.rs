@@ -16,7 +16,7 @@
 //! bounded queue, pure) and `inbox` (its lock and waker), `subscribers` and `registry` (subscriber
 //! lists and routes), `interest` (which node wants which topics, pure), `window` (per-topic flow
 //! control between two nodes), `plumtree` (broadcast through relays, pure), `merge` (the order of
-//! direct and relayed messages, pure), `ledger` (lost direct messages, pure), `hub` (publishing,
+//! direct and relayed messages, pure), `ledger` and `counts` (lost messages, pure), `hub` (publishing,
 //! delivery, incoming frames), `wire`, `transport`, `overlay` and `driver` (the I/O shells),
 //! [`typed`].
 //!
@@ -28,6 +28,7 @@
 )]
 
 mod capability;
+mod counts;
 mod delivery;
 mod deprecated;
 mod driver;

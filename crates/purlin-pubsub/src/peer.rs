@@ -16,7 +16,13 @@ use parking_lot::Mutex;
 use purlin_core::NodeId;
 
 use crate::{
-    interest::InterestFrame, ledger::Ledger, merge::Mark, topic::Topic, window::SendWindow, wire,
+    counts::{ReceivedCount, SentCount},
+    interest::InterestFrame,
+    ledger::Ledger,
+    merge::Mark,
+    topic::Topic,
+    window::SendWindow,
+    wire,
 };
 
 /// The maximum number of topics per peer with an unreported gap. A gap is reported with the topic's
@@ -94,6 +100,14 @@ struct LinkCounts {
     /// Locked during each numbered send, so that the frames leave in the order of their numbers.
     ledger: Mutex<Ledger>,
     is_tally_due: AtomicBool,
+    /// The messages without numbers in each direction.
+    sent_count: SentCount,
+    received_count: Arc<ReceivedCount>,
+    supports_counts: AtomicBool,
+    /// Whether a count must precede the next message.
+    is_count_due: AtomicBool,
+    /// The messages in the last count that was sent.
+    counted: AtomicU64,
 }
 
 /// An interested peer in a topic's route.
@@ -154,7 +168,9 @@ impl Destination {
 impl PeerLink {
     /// `epoch` must exceed that of every earlier link to `node`.
     pub(crate) fn new(node: NodeId, port: Box<dyn PeerPort>, epoch: u64) -> Self {
-        let counts = LinkCounts { ledger: Mutex::new(Ledger::new(epoch)), ..LinkCounts::default() };
+        let (ledger, sent_count) = (Mutex::new(Ledger::new(epoch)), SentCount::new(epoch));
+        let counts =
+            LinkCounts { ledger, sent_count, is_count_due: true.into(), ..LinkCounts::default() };
         Self { node, port, counts: Arc::new(counts) }
     }
 
@@ -194,7 +210,10 @@ impl PeerLink {
             if self.is_numbered() {
                 return self.send_numbered_within(topic, head, payload, within).boxed().await;
             }
-            self.port.send_message_within(head, payload, within).await
+            self.send_due_count();
+            self.port.send_message_within(head, payload, within).await?;
+            self.counts.sent_count.add(1);
+            Ok(())
         };
         let result = match self.due_mark() {
             // The mark and the message share the time.
@@ -215,7 +234,10 @@ impl PeerLink {
         payload: &[u8],
     ) -> Result<(), SendFailure> {
         if !self.is_numbered() {
-            return self.port.send_message(head, payload);
+            self.send_due_count();
+            self.port.send_message(head, payload)?;
+            self.counts.sent_count.add(messages);
+            return Ok(());
         }
         let mut ledger = self.counts.ledger.lock();
         self.send_tally(&ledger);
@@ -266,6 +288,42 @@ impl PeerLink {
         }
     }
 
+    #[inline]
+    fn send_due_count(&self) {
+        if self.counts.is_count_due.load(Ordering::Relaxed) {
+            self.send_count();
+        }
+    }
+
+    /// If this fails, the next message or second tries again.
+    #[cold]
+    fn send_count(&self) {
+        let LinkCounts { sent_count, supports_counts, is_count_due, counted, .. } = &*self.counts;
+        if !supports_counts.load(Ordering::Relaxed) {
+            return;
+        }
+        let (messages, was_due) =
+            (sent_count.messages(), is_count_due.swap(false, Ordering::AcqRel));
+        match self.port.send_message(&wire::encode_count(&sent_count.count(was_due)), &[]) {
+            Ok(()) => counted.store(messages, Ordering::Relaxed),
+            Err(_) => _ = is_count_due.fetch_or(was_due, Ordering::AcqRel),
+        }
+    }
+
+    /// Records that messages of `topic` may be sent without numbers.
+    pub(crate) fn add_topic(&self, topic: &Topic) {
+        self.counts.sent_count.add_topic(topic);
+    }
+
+    pub(crate) fn received_count(&self) -> &Arc<ReceivedCount> {
+        &self.counts.received_count
+    }
+
+    /// Records that the peer reads counts.
+    pub(crate) fn supports_counts(&self) {
+        self.counts.supports_counts.store(true, Ordering::Relaxed);
+    }
+
     pub(crate) fn set_numbered(&self, is_numbered: bool) {
         self.counts.is_numbered.store(is_numbered, Ordering::Relaxed);
     }
@@ -275,10 +333,11 @@ impl PeerLink {
         self.counts.is_numbered.load(Ordering::Relaxed)
     }
 
-    /// Records that frames may have been lost, so that the tally and the last mark are sent again.
+    /// Records that frames may have been lost, so that the tally, the count and the last mark are sent again.
     /// Takes no lock, because a send may close its connection.
     pub(crate) fn on_connection_failed(&self) {
         self.counts.is_tally_due.store(true, Ordering::Release);
+        self.counts.is_count_due.store(true, Ordering::Release);
         self.counts.marked.store(0, Ordering::Release);
     }
 
@@ -356,9 +415,15 @@ impl PeerLink {
     }
 
     /// Sends what no later message has carried, because the connection was full or has failed: the
-    /// tally, gaps, and a mark that the peer is waiting for. Call it every second.
+    /// tally, the count, gaps, and a mark that the peer is waiting for. Call it every second.
     pub(crate) fn maintain(&self) {
         self.send_tally(&self.counts.ledger.lock());
+        let (sent, counts) = (self.counts.sent_count.messages(), &*self.counts);
+        if sent > counts.counted.load(Ordering::Relaxed)
+            || (sent > 0 && counts.is_count_due.load(Ordering::Relaxed))
+        {
+            self.send_count();
+        }
         let mut topics: Vec<Topic> = self.counts.gaps.lock().keys().cloned().collect();
         topics.sort();
         let _retried_next_time = topics.iter().try_for_each(|topic| self.send_gap(topic));

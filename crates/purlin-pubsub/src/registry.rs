@@ -43,6 +43,8 @@ pub(crate) struct Route {
     pub(crate) relayed: Vec<Arc<PeerLink>>,
     /// The peers that want the topic but are down. They get a gap for each direct message.
     pub(crate) down: Vec<Arc<PeerLink>>,
+    /// Whether the links of `peers` and `down` know that this node publishes the topic.
+    pub(crate) is_published: std::sync::atomic::AtomicBool,
 }
 
 impl Route {

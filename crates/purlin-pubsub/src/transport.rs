@@ -298,8 +298,11 @@ impl Service for FrameService {
         else {
             return;
         };
-        let bytes = payload.len() as u64;
+        let (bytes, has_number) = (payload.len() as u64, payload.len() < frame.payload().len());
         if let Some((topic, missed)) = wire::decode_gap(payload) {
+            if !has_number {
+                self.hub.count_received(peer.node(), missed, None);
+            }
             // Deliver earlier messages first, so that the gap is recorded in order.
             deliver_batch();
             return self.hub.on_gap(peer.node(), topic, missed);
@@ -313,7 +316,11 @@ impl Service for FrameService {
         }
         let mut source = BATCH.with_borrow_mut(|batch| batch.source.take());
         let message = self.hub.accept_next(peer.node(), payload, &mut source);
-        let Some((message, source)) = message.zip(source) else { return };
+        let accepted = message.zip(source);
+        if !has_number {
+            self.hub.count_received(peer.node(), 1, accepted.as_ref().map(|(_, source)| source));
+        }
+        let Some((message, source)) = accepted else { return };
         // A message that waits for a relayed one keeps its credit too.
         if (source.pushes_back || self.hub.relay.is_active())
             && let Err(credit) = BATCH.with_borrow_mut(|batch| batch.absorb(frame.take_credit()))

@@ -19,6 +19,9 @@
 //!    topic: the rest of the frame
 //! ```
 //!
+//! A frame that begins with `0x33` holds a [`Count`] in postcard's encoding. It too is sent only to nodes
+//! that support it.
+//!
 //! The remaining frames are sent only to members that have used an overlay.
 //!
 //! | first byte | channel | the rest |
@@ -35,6 +38,7 @@ use purlin_core::{HlcTimestamp, hlc::NodeTag};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    counts::Count,
     ledger::{Position, Tally},
     merge::Mark,
     message::{HEADERS_BYTES_MAX, HEADERS_MAX, Headers},
@@ -47,6 +51,7 @@ const GAP: u8 = 2 << 4;
 const MARK: u8 = 3 << 4;
 const NUMBERED: u8 = MARK + 1;
 const TALLY: u8 = MARK + 2;
+const COUNT: u8 = MARK + 3;
 
 /// The largest head: version, time, topic and headers.
 pub(crate) const HEAD_BYTES_MAX: usize = 10 + crate::TOPIC_BYTES_MAX + 1 + HEADERS_BYTES_MAX;
@@ -125,6 +130,15 @@ pub(crate) fn encode_tally(tally: &Tally) -> Vec<u8> {
 
 pub(crate) fn decode_tally(frame: &[u8]) -> Option<Tally> {
     let (&TALLY, rest) = frame.split_first()? else { return None };
+    postcard::from_bytes(rest).ok()
+}
+
+pub(crate) fn encode_count(count: &Count) -> Vec<u8> {
+    postcard::to_extend(count, vec![COUNT]).expect("strings and integers always encode")
+}
+
+pub(crate) fn decode_count(frame: &[u8]) -> Option<Count> {
+    let (&COUNT, rest) = frame.split_first()? else { return None };
     postcard::from_bytes(rest).ok()
 }
 

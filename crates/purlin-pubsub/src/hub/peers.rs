@@ -10,7 +10,7 @@ use purlin_core::NodeId;
 
 use crate::{
     hub::{Hub, PeerEntry, Tables},
-    interest::{InterestFrame, PeerInterest},
+    interest::{InterestFrame, PeerInterest, SUPPORTS_COUNTS, SUPPORTS_WINDOWS},
     peer::{ExpectedPeers, PeerLink, PeerPort},
     window::ReceiveWindows,
 };
@@ -117,8 +117,11 @@ impl Hub {
                 {
                     let mut tables = self.tables.write();
                     let entry = self.peer_entry(&mut tables, from, port);
-                    if InterestFrame::supports_windows(bytes) {
+                    if InterestFrame::supports(bytes, SUPPORTS_WINDOWS) {
                         self.enable_windows(entry);
+                    }
+                    if InterestFrame::supports(bytes, SUPPORTS_COUNTS) {
+                        entry.link.supports_counts();
                     }
                 }
                 {

@@ -63,6 +63,11 @@ impl Hub {
         self.check(&payload)?;
         headers.check()?;
         let route = self.route(slot);
+        if !route.is_published.load(Ordering::Relaxed) {
+            let links = route.peers.iter().map(|peer| &peer.link).chain(&route.down);
+            links.for_each(|link| link.add_topic(&slot.topic));
+            route.is_published.store(true, Ordering::Relaxed);
+        }
         let (one, all);
         let (peers, is_wide, here) = match scope {
             Scope::Cluster if payload.len() > RELAYED_BYTES_MAX => {

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use purlin_core::{NodeId, hlc::NodeTag};
 
 use crate::{
+    counts::ReceivedCount,
     hub::Hub,
     inbox::{CreditGuard, DeliveryCounts, Inbox},
     message::Message,
@@ -35,6 +36,8 @@ pub(crate) struct Source {
     pub(crate) pushes_back: bool,
     from: NodeId,
     tag: NodeTag,
+    /// Looked up for the first message without a number.
+    count: OnceCell<Option<Arc<ReceivedCount>>>,
 }
 
 /// The flow control state for a batch of messages from one peer.
@@ -117,7 +120,29 @@ impl Hub {
         }
         let pushes_back = slot.subscribers.pushes_back()
             || route.patterns.iter().any(|subscribers| subscribers.pushes_back());
-        Some(Source { slot, pushes_back, from: from.clone(), tag: NodeTag::of(from) })
+        Some(Source {
+            slot,
+            pushes_back,
+            from: from.clone(),
+            tag: NodeTag::of(from),
+            count: OnceCell::new(),
+        })
+    }
+
+    /// Counts a frame without a number that stands for `messages`. `source` spares a lookup.
+    #[inline]
+    pub(crate) fn count_received(&self, from: &NodeId, messages: u64, source: Option<&Source>) {
+        let find = || self.received_count(from);
+        match source {
+            Some(source) => source.count.get_or_init(find).iter().for_each(|it| it.add(messages)),
+            None => find().iter().for_each(|it| it.add(messages)),
+        }
+    }
+
+    pub(super) fn received_count(&self, from: &NodeId) -> Option<Arc<ReceivedCount>> {
+        let tables = self.tables.read();
+        let peer = tables.peers.get(from).or_else(|| Some(&tables.down.get(from)?.1))?;
+        Some(Arc::clone(peer.link.received_count()))
     }
 
     /// Returns the per-topic accounting for `from`, if that node supports windows.

@@ -31,6 +31,7 @@ struct Pipe {
     frames: VecDeque<(NodeId, NodeId, Frame)>,
     messages_max: Option<usize>,
     is_partitioned: bool,
+    counts: usize,
 }
 
 type Pipes = Arc<Mutex<Pipe>>;
@@ -45,6 +46,11 @@ struct PipePort {
 impl PeerPort for PipePort {
     fn send_message(&self, head: &[u8], payload: &[u8]) -> Result<(), SendFailure> {
         let mut pipe = self.pipe.lock();
+        // Only the transport counts what arrives, so its tests cover these frames.
+        if wire::decode_count(head).is_some() {
+            pipe.counts += 1;
+            return Ok(());
+        }
         let in_flight = pipe
             .frames
             .iter()
@@ -187,6 +193,19 @@ impl TestCluster {
 fn bodies(subscription: &mut Subscription) -> Vec<String> {
     let text = |delivery: Delivery| String::from_utf8(delivery.payload().to_vec()).unwrap();
     std::iter::from_fn(|| subscription.try_recv()).map(text).collect()
+}
+
+#[test]
+fn only_a_peer_that_has_asked_for_counts_is_sent_any() {
+    let cluster = TestCluster::of(&[]);
+    let link = PeerLink::new(node("b"), cluster.port(&node("a"), &node("b")), 1);
+    link.send_message(&Topic::parse("feed").unwrap(), &[0x10], &[]).unwrap();
+    link.on_connection_failed();
+    link.maintain();
+    assert_eq!(cluster.pipe.lock().counts, 0);
+    link.supports_counts();
+    link.maintain();
+    assert_eq!(cluster.pipe.lock().counts, 1);
 }
 
 #[test]

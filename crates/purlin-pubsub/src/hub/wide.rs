@@ -179,6 +179,14 @@ impl Hub {
             let merge = self.merge(from)?;
             let losses = merge.lock().arrivals.on_tally(&tally)?;
             (merge, losses, None)
+        } else if let Some(count) = wire::decode_count(frame) {
+            let losses = self.received_count(from)?.on_count(count);
+            let Some(merge) = self.merge(from) else {
+                flush();
+                self.report_losses(&losses, |_| true);
+                return None;
+            };
+            (merge, losses, None)
         } else {
             return Some(frame);
         };

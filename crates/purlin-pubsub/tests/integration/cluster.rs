@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use purlin_core::{NodeId, Rng, SystemClock};
 use purlin_fixtures::{TIMEOUT, transport_config, until};
-use purlin_net::{ChannelId, Transport};
+use purlin_net::{ChannelId, FaultRule, Lane, Transport};
 use purlin_pubsub::{
     Closed, Limits, Overflow, PubSub, Publication, SubscribeOptions, Subscription,
 };
@@ -263,6 +263,24 @@ async fn interest_is_restored_after_a_peer_reconnects_or_restarts() {
     .await;
     n1.pubsub.publish("feed", "restarted").unwrap();
     assert_eq!(next(&mut resubscribed).await, "restarted");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_that_are_lost_with_their_connection_are_reported_as_a_gap() {
+    let [n1, n2] = cluster().await;
+    let (mut feed, quiet) =
+        (subscribe(&n2, "feed", push_back()).await, subscribe(&n2, "quiet", push_back()).await);
+    n1.pubsub.publish("feed", "first").unwrap();
+    assert_eq!(next(&mut feed).await, "first");
+    let mut rule = FaultRule::partition(n2.id().name.clone());
+    rule.lane = Lane::Channel(ChannelId::STREAM);
+    n1.transport.faults().add(rule).unwrap();
+    for _ in 0..3 {
+        assert_eq!(n1.pubsub.publish("feed", "lost").unwrap().nodes, 1);
+    }
+    n1.transport.faults().clear();
+    until("the subscriber sees the gap", || feed.lagged() == 3).await;
+    assert_eq!(quiet.lagged(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

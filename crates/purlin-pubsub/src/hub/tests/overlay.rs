@@ -242,8 +242,15 @@ impl World {
             }
         } else if channel == Channel::Control {
             hub.on_interest(&sender, frame, || self.port(to, from));
-        } else if let Some(frame) = hub.count_direct(&sender, frame, || {}) {
-            Self::receive_direct(hub, sender, frame);
+        } else if let Some(inner) = hub.count_direct(&sender, frame, || {}) {
+            if inner.len() == frame.len() && wire::decode_mark(frame).is_none() {
+                hub.count_received(
+                    &sender,
+                    wire::decode_gap(frame).map_or(1, |(_, missed)| missed),
+                    None,
+                );
+            }
+            Self::receive_direct(hub, sender, inner);
         }
     }
 
@@ -324,7 +331,7 @@ fn a_topic_that_few_nodes_want_is_sent_directly() {
 }
 
 #[test]
-fn without_an_overlay_only_the_released_frames_are_sent() {
+fn without_an_overlay_none_of_its_frames_are_sent() {
     let mut world = World::new(0, 6, false);
     let mut feeds = world.subscribe(1..6, "feed");
     world.run(200);
@@ -332,8 +339,8 @@ fn without_an_overlay_only_the_released_frames_are_sent() {
     world.pubsub(0).publish("feed", "0").unwrap();
     world.run(2_000);
     feeds.iter_mut().for_each(|feed| assert_eq!(received(feed), without_gaps(0..1)));
-    // A snapshot, a delta, an acknowledgement, a request and a message.
-    assert_eq!(world.net.0.lock().kinds, [0, 1, 2, 3, 0x10].into());
+    // A snapshot, a delta, an acknowledgement, a request, a message, and the count that each node asked for.
+    assert_eq!(world.net.0.lock().kinds, [0, 1, 2, 3, 0x10, 0x33].into());
 }
 
 /// The topic `swing` changes between wide and narrow, and each node switches its overlay on and off
@@ -450,7 +457,7 @@ fn a_healed_node_learns_the_changes_and_sees_a_gap_only_in_the_topic_that_it_mis
     assert_eq!((quiet.lagged(), received(&mut quiet)), (0, vec![]));
 }
 
-/// Pauses node 1 for 17 s, of which it is down for the last 11 s, while node 0 publishes a wide and
+/// Pauses node 1 for 17 s, of which the membership lists it as down for the last 11 s, while node 0 publishes a wide and
 /// a direct topic in random order. Publishes the topics `afterwards` for 3 s more. Returns the
 /// subscription of node 1 to both, and the number of messages.
 fn publish_through_a_pause(seed: u64, afterwards: &[&str]) -> (Subscription, u64) {
