@@ -27,6 +27,12 @@ const RELEASE_WITHIN: Duration = Duration::from_secs(1);
 /// Prefix of the lease names.
 const LEASE_PREFIX: &str = "program/";
 
+/// A token from this number on is a time in microseconds. A lower one counts leases.
+const CLOCK_TOKENS_MIN: u64 = 1 << 48;
+/// A floor is a whole millisecond plus the number of placements, which two sides of a partition may count
+/// differently.
+const PLACEMENTS_PER_MS: u64 = 1_000;
+
 /// Manages the leases of one node's singleton programs.
 ///
 /// Each start of a singleton requires a new lease, whose fencing token is greater than that of
@@ -46,6 +52,8 @@ pub struct SingletonLeases {
 pub(crate) struct RunLease {
     lease: Arc<HeldLease>,
     last: OwnedMutexGuard<u64>,
+    /// Added to the token of a lease service that cannot raise its tokens.
+    offset: u64,
 }
 
 impl SingletonLeases {
@@ -72,7 +80,7 @@ impl SingletonLeases {
     }
 
     /// Waits until the node `holder` has acquired the lease of `name`. Its token exceeds `floor`,
-    /// which covers the runs of that name without a lease, if the lease service can raise tokens.
+    /// which covers the runs of that name without a lease.
     ///
     /// # Errors
     /// The reason why the lease was not acquired within [`WAIT_MAX`].
@@ -100,13 +108,19 @@ impl SingletonLeases {
             let mut last = self.last_of(name).lock_owned().await;
             let mut lease = HeldLease::acquire(&fencing, clock, &leased, holder, *last).await;
             *last = lease.token();
-            if lease.token() < floor
-                && (raise_tokens(&fencing, name, floor).await || !lease.is_held())
-            {
+            // The raise must also pass the tokens that other programs got with an offset.
+            let counted = Some(lease.token()).filter(|it| *it < CLOCK_TOKENS_MIN).unwrap_or(0);
+            let now = clock.wall().as_millis().saturating_mul(1_000);
+            let target = floor.max(now).saturating_add(PLACEMENTS_PER_MS + counted);
+            if lease.token() < floor && (raise_tokens(&fencing, target).await || !lease.is_held()) {
                 lease = HeldLease::acquire(&fencing, clock, &leased, holder, *last).await;
                 *last = lease.token();
             }
-            RunLease { lease: Arc::new(lease), last }
+            let offset = match lease.token() < CLOCK_TOKENS_MIN && floor >= CLOCK_TOKENS_MIN {
+                true => floor.saturating_add(1).next_multiple_of(PLACEMENTS_PER_MS),
+                false => 0,
+            };
+            RunLease { lease: Arc::new(lease), last, offset }
         };
         tokio::time::timeout(WAIT_MAX, waiting)
             .await
@@ -115,18 +129,10 @@ impl SingletonLeases {
 }
 
 /// Retries until the lease service replies. Returns whether it raised its tokens.
-async fn raise_tokens(fencing: &Fencing, program: &str, floor: u64) -> bool {
+async fn raise_tokens(fencing: &Fencing, floor: u64) -> bool {
     loop {
         match fencing.leases.raise_tokens(floor).await {
-            Ok(true) => return true,
-            Ok(false) => {
-                tracing::warn!(
-                    program,
-                    "the lease service cannot raise its fencing tokens now: the token of this \
-                     singleton is lower than those of its earlier runs without a lease, if any"
-                );
-                return false;
-            }
+            Ok(is_raised) => return is_raised,
             Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
     }
@@ -135,7 +141,7 @@ async fn raise_tokens(fencing: &Fencing, program: &str, floor: u64) -> bool {
 impl RunLease {
     /// Returns the fencing token, which is passed in `PURLIN_FENCE`.
     pub(crate) fn token(&self) -> u64 {
-        self.lease.token()
+        self.offset + self.lease.token()
     }
 
     /// Returns the program's deadline, which each renewal extends.

@@ -498,6 +498,23 @@ mod tests {
         }
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn the_token_of_a_singleton_grows_with_a_lease_service_that_cannot_raise_its_tokens() {
+        let clock: Arc<dyn Clock> = PausedClock::new();
+        let leases = Arc::new(InMemoryLeases::new(Arc::clone(&clock)));
+        let leases = SingletonLeases::new(Fencing { leases, ttl: 8 * SECOND });
+        let (node, name) = (NodeId::new("n1".parse().unwrap(), Incarnation(1)), "job".into());
+        let created = 1_800_000_000_000_000;
+        // The token of the last run without a lease.
+        let mut last = created - 1;
+        // After a partition, the placement that survives may have been counted lower.
+        for placements in [0, 40, 3] {
+            let lease = leases.acquire(&name, &node, created + placements, &clock).await.unwrap();
+            assert!(lease.token() > std::mem::replace(&mut last, lease.token()));
+            lease.release().await;
+        }
+    }
+
     #[tokio::test]
     async fn log_timestamps_follow_the_wall_clock() {
         let clock = PausedClock::new();
