@@ -49,6 +49,7 @@ mod pure;
 mod raft;
 mod registry;
 mod remote;
+mod replacement;
 mod replica;
 mod report;
 mod run;
@@ -160,6 +161,7 @@ fn cases() -> Vec<Case> {
         membership::cases(),
         broadcast::cases(),
         shards::cases(),
+        replacement::cases(),
         cells::cases(),
         beam::cases(),
         mesh::cases(),
@@ -186,6 +188,7 @@ fn role(name: &str) -> Option<Role> {
         children::ROLES,
         log::ROLES,
         raft::ROLES,
+        replacement::ROLES,
         job_failover::ROLES,
         job_history::ROLES,
         work::ROLES,

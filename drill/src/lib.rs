@@ -50,6 +50,8 @@ pub struct Runner {
     pub programs: Option<Programs>,
     /// A control: the clerks ask for stale reads, which both checkers must then reject.
     pub has_stale_reads: bool,
+    /// A control, only in the simulator: nodes are ready before they have regained their votes.
+    pub is_ready_early: bool,
     /// Whether to print each action and command as it happens, and to keep the logs of processes
     /// after a finding.
     pub is_verbose: bool,
@@ -90,6 +92,7 @@ impl Runner {
         let folder = folder.map_err(|it| io::Error::other(format!("cannot use TMPDIR: {it}")))?;
         let (schedule, runner) = (schedule.clone(), self.clone());
         let script = async move |site| drill::run(site, seed, schedule, runner).await;
+        purlin::core::sabotage::select(self.is_ready_early.then_some("ready-before-votes"));
         let ended = match &self.programs {
             Some(programs) => site::processes::run(programs, folder.path(), script)?,
             None => site::simulated::run(seed, folder.path(), script),

@@ -93,6 +93,9 @@ struct Options {
     /// A control: read keys with `read=stale`. A run with a partition should then fail
     #[arg(long)]
     stale_reads: bool,
+    /// A control: nodes are ready before they have regained their votes. `replace-all-disks` should then fail
+    #[arg(long, requires = "simulate")]
+    ready_early: bool,
     /// Let the known faults fail a run too
     #[arg(long)]
     strict: bool,
@@ -175,7 +178,8 @@ fn sweep(options: &Options) -> io::Result<bool> {
         current.map(|current| Programs { current, earlier: options.earlier_program.clone() });
     options.earlier_program.as_deref().map_or(Ok(()), check_shop)?;
     let (has_stale_reads, is_verbose) = (options.stale_reads, options.verbose);
-    let runner = Runner { programs, has_stale_reads, is_verbose, is_interrupted: watch_signals()? };
+    let (is_ready_early, is_interrupted) = (options.ready_early, watch_signals()?);
+    let runner = Runner { programs, has_stale_reads, is_ready_early, is_verbose, is_interrupted };
     let actions = choose_actions(options, &runner)?;
     let threads = match options.simulate {
         true => options.threads.map_or_else(thread::available_parallelism, Ok)?.get(),
@@ -341,6 +345,7 @@ fn print_replay(
     let flags = [
         (" --simulate", options.simulate),
         (" --stale-reads", options.stale_reads),
+        (" --ready-early", options.ready_early),
         (" --strict", options.strict),
     ];
     let mut flags =

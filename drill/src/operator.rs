@@ -40,7 +40,7 @@ impl Drill {
                     self.wait_until_ready().await?;
                     if drains {
                         self.drain(name).await?;
-                    } else if rng.chance(0.3) && !self.earlier.borrow().values().any(|it| *it) {
+                    } else if rng.chance(0.3) && !self.has_earlier() {
                         self.repeat(&format!("safe-to-stop {name} --hold 30s"), rng).await?;
                     }
                     self.stop_and_start(name, self.release_of(name), &Change::Wipe).await?;
@@ -48,7 +48,8 @@ impl Drill {
                 }
                 Ok(())
             }
-            Action::ReplaceMachine => self.replace_machine(rng).await,
+            Action::LoseMachine if !self.has_earlier() => self.lose_machine(rng).await,
+            Action::ReplaceMachine | Action::LoseMachine => self.replace_machine(rng).await,
             Action::LoseMajority => self.lose_majority(rng).await,
             Action::Restore => self.restore(rng).await,
             Action::Deploy => self.deploy(Release::Two, rng).await,
@@ -141,6 +142,19 @@ impl Drill {
         self.wait_until_ready().await
     }
 
+    /// docs/operations/nodes.md: no command moves a vote, except those of a cell's gateways.
+    async fn lose_machine(&self, rng: &mut Rng) -> Done {
+        let old = self.shuffled(rng)[0];
+        self.repeat(&format!("autopilot on --dead-after 5s --groups {TICKETS}"), rng).await?;
+        self.add_machine().await?;
+        self.wait_until_ready().await?;
+        self.replace_gateways(self.running().into_iter().filter(|it| *it != old).collect(), rng)
+            .await?;
+        self.discard(old).await?;
+        self.wait_for_voters().await?;
+        self.forget(old).await
+    }
+
     /// docs/operations/lost-majority.md.
     async fn lose_majority(&self, rng: &mut Rng) -> Done {
         let (_cluster, mut lost) = (self.cluster.write().await, self.shuffled(rng));
@@ -152,7 +166,7 @@ impl Drill {
             self.discard(name).await?;
         }
         self.record.borrow_mut().recovered.push(self.calm_at.get()..self.now() + PROBE_WITHIN);
-        if self.earlier.borrow().values().any(|is_earlier| *is_earlier) {
+        if self.has_earlier() {
             self.recover_each_group(survivor, lost.len(), rng).await?;
         } else {
             let line = format!("recover --lost {} --yes-lose", lost.join(","));
@@ -166,7 +180,12 @@ impl Drill {
         for name in lost {
             self.forget(name).await?;
         }
-        let tolerates = async || match self.purlin(survivor, "status").await? {
+        self.wait_for_voters().await
+    }
+
+    /// Waits until the cluster tolerates a failure again.
+    async fn wait_for_voters(&self) -> Done {
+        let tolerates = async || match self.purlin(self.running()[0], "status").await? {
             status if status.contains("tolerates no failure") => Err(status),
             _ => Ok(()),
         };
@@ -254,6 +273,11 @@ impl Drill {
     pub(crate) fn plan(&self, name: Name) -> Plan {
         let (is_earlier, gateways) = (self.earlier.borrow()[name], self.gateways.borrow().clone());
         Plan { release: self.release_of(name), is_earlier, gateways }
+    }
+
+    /// Whether any machine has the earlier Purlin, which lacks the new commands.
+    fn has_earlier(&self) -> bool {
+        self.earlier.borrow().values().any(|is_earlier| *is_earlier)
     }
 
     fn release_of(&self, name: Name) -> Release {

@@ -16,6 +16,8 @@ pub enum Action {
     ReplaceAllDisks,
     /// Add a node, and remove another
     ReplaceMachine,
+    /// Add a node and destroy another, whose votes the autopilot must move
+    LoseMachine,
     /// Lose two of three machines, and recover on the third
     LoseMajority,
     /// Lose all machines, and restore the last backup into a new cluster
@@ -76,6 +78,7 @@ impl Action {
             | Self::ReplaceDisk
             | Self::ReplaceAllDisks
             | Self::ReplaceMachine
+            | Self::LoseMachine
             | Self::LoseMajority
             | Self::Restore
             | Self::Deploy

@@ -55,6 +55,7 @@ impl Plan {
             ("cluster.name", cell_of(name).to_owned()),
             ("work.lease", "3s".to_owned()),
             ("shards.replace_after", "15s".to_owned()),
+            ("raft.scrub_every", "20s".to_owned()),
         ];
         if !gateways.is_empty() {
             settings.push(("cells.name", cell_of(name).to_owned()));

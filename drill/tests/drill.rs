@@ -62,6 +62,20 @@ fn both_checkers_reject_stale_reads() {
 }
 
 #[test]
+fn the_shop_survives_a_machine_that_the_autopilot_replaces() {
+    assert_holds(&simulate(1, "0:lose-machine:1"));
+}
+
+#[test]
+fn a_node_that_is_ready_before_it_votes_is_detected() {
+    let control = Runner { is_ready_early: true, ..Runner::default() };
+    // With these choices the operator does not drain, so only readiness protects the votes.
+    let report = control.run(1, &"0:replace-all-disks:4".parse().unwrap()).unwrap();
+    let is_lost = report.findings.iter().any(|it| it.has((Violation::Outage, "no majority")));
+    assert!(is_lost, "{:?}", report.findings);
+}
+
+#[test]
 fn a_seed_gives_the_same_run_twice() {
     let run = || simulate(3, "0:backup:1 100:restart:2");
     assert_eq!(run(), run());

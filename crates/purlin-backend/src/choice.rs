@@ -94,3 +94,13 @@ impl StoreSpec {
         format!("{}.store", self.section)
     }
 }
+
+/// Returns the pause between two scrubs of an embedded store. A build without Raft lacks the key.
+#[doc(hidden)]
+#[must_use]
+pub fn scrub_every(settings: &Settings) -> std::time::Duration {
+    match settings.is_set("raft.scrub_every") {
+        true => settings.duration("raft.scrub_every"),
+        false => std::time::Duration::from_secs(24 * 3_600),
+    }
+}

@@ -1,4 +1,4 @@
-//! Forms the Raft group of the replicated store, and keeps its members equal to those of `main`.
+//! Forms the Raft group of the replicated store. The catalogue then gives it the members of `main`.
 //!
 //! A group forms only after all of its first voters have opened it, and can add only nodes that
 //! have opened it. So a node that uses the store starts the service on its neighbours and on
@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, future::BoxFuture};
 use purlin_cluster::MembersRpc;
-use purlin_consensus::{Group, GroupStatus, Machine, OnDisk, Raft, Role};
+use purlin_consensus::{Group, Machine, OnDisk, Raft};
 use purlin_coordination::{
     CoordinationCapability,
     catalogue::Catalogue,
@@ -31,10 +31,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the first use waits for all voters of `main`. Afterwards a majority forms the group.
 const ALL_VOTERS_WITHIN: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The checks for which the members must differ. This lets `purlin forget` change both groups.
-const CHECKS_BEFORE_CHANGE: u32 = 3;
-/// The timeout of a membership change. A new voter may need a snapshot first.
-const CHANGE_WITHIN: Duration = Duration::from_secs(60);
 
 /// Opens and maintains the Raft group of one store.
 #[derive(Debug, Clone)]
@@ -207,7 +203,7 @@ impl GroupManager {
                 sleep(CHECK_INTERVAL).await;
             }
         };
-        tokio::join!(self.start_members(), self.follow_main(&group), record);
+        tokio::join!(self.start_members(), record);
     }
 
     fn group(&self) -> String {
@@ -271,28 +267,6 @@ impl GroupManager {
             sleep(CHECK_INTERVAL).await;
             let view = self.rpc.cluster().view();
             started.retain(|id| view.get(&id.name).is_some_and(|member| member.id == *id));
-        }
-    }
-
-    /// Only the leader of `main` acts, because its list of members is current.
-    async fn follow_main<M: Machine>(&self, group: &Group<M>) {
-        let members = |it: GroupStatus| (!it.is_joint).then_some((it.voters, it.learners));
-        let (item, mut checks) = (self.spec.item, 0);
-        loop {
-            sleep(CHECK_INTERVAL).await;
-            let wanted = self.main.status().filter(|it| it.role == Role::Leader).and_then(members);
-            let differs = wanted.is_some() && wanted != group.status().and_then(members);
-            checks = if differs { checks + 1 } else { 0 };
-            if let Some((voters, learners)) = wanted.filter(|_| checks >= CHECKS_BEFORE_CHANGE) {
-                checks = 0;
-                match self.raft.set_members(group.name(), &voters, &learners, CHANGE_WITHIN).await {
-                    Ok(()) => tracing::info!(?voters, "changed the voters of the {item} store"),
-                    // Expected while a member is down or runs an older release.
-                    Err(error) => {
-                        tracing::debug!(%error, "cannot change the {item} store's voters")
-                    }
-                }
-            }
         }
     }
 

@@ -28,7 +28,7 @@ mod record;
 #[cfg(feature = "postgres")]
 pub use self::database::{DatabaseUrl, postgres_options};
 pub use self::{
-    choice::{StoreKind, StoreSpec},
+    choice::{StoreKind, StoreSpec, scrub_every},
     deferred::{Deferred, wait_after},
     error::{BATCH_BYTES_MAX, StoreError},
     first_use::FirstUse,

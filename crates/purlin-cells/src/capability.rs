@@ -126,14 +126,22 @@ impl Capability for CellsCapability {
         serve_invocations(&rpc, &config, &methods)?;
         if let Some(identity) = self.identity.filter(|_| config.is_gateway(host.id().name.as_str()))
         {
-            let raft = host
-                .get::<CoordinationCapability>()?
-                .raft()
-                .ok_or("a gateway needs raft.voters")?;
+            let service = host.get::<CoordinationCapability>()?;
+            let (raft, catalogue) =
+                service.raft().zip(service.catalogue()).ok_or("a gateway needs raft.voters")?;
             let group = raft.group(GROUP, &config.gateways.iter().cloned().collect()).await?;
             let parts = (shared.clone(), Arc::clone(&methods));
-            let started =
-                Arc::new(Gateway::new(host, Arc::clone(&config), (rpc.clone(), group), parts));
+            let started = Arc::new(Gateway::new(
+                host,
+                Arc::clone(&config),
+                (rpc.clone(), group, catalogue.clone()),
+                parts,
+            ));
+            let weak = Arc::downgrade(&started);
+            catalogue.set_global_check(Box::new(move || {
+                let gateway = weak.upgrade();
+                Box::pin(async move { gateway?.global_need().await })
+            }));
             serve_requests(&rpc, &Arc::downgrade(&started))?;
             let task = tokio::spawn(Arc::clone(&started).run(identity)).abort_handle();
             gateway = Some((started, task));
@@ -227,7 +235,8 @@ impl Service for CellsService {
     }
 
     async fn may_drain(&self, _: &Host) -> Result<(), Objection> {
-        self.gateway().map_or(Ok(()), Gateway::may_drain)
+        let Some(gateway) = self.gateway() else { return Ok(()) };
+        gateway.may_drain().await
     }
 
     fn backup(&self) -> Backup<'_> {

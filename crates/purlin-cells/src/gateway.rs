@@ -6,13 +6,14 @@
 //! - `federation`: the second transport, membership and Raft
 //! - `view`: the copy of the directory, which is also the lease
 //! - `duties`: follows the directory; `requests`, `calls`: answer nodes and other gateways
-//! - `report`: status, alarms, facts and metrics
+//! - `report`: status, alarms, facts and metrics; `stops`: whether this gateway may stop
 
 mod calls;
 mod duties;
 mod federation;
 mod report;
 mod requests;
+mod stops;
 mod view;
 
 use std::{
@@ -25,6 +26,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use purlin_cluster::MembersRpc;
 use purlin_consensus::Group;
+use purlin_coordination::catalogue::Catalogue;
 use purlin_core::{Clock, Rng};
 use purlin_host::WeakHost;
 use purlin_net::{GossipKeys, TlsIdentity};
@@ -58,6 +60,7 @@ pub(crate) struct Gateway {
     /// The members of this cell.
     local: MembersRpc,
     group: Group<CellState>,
+    catalogue: Catalogue,
     methods: Arc<Methods>,
     federation: OnceLock<Federation>,
     /// Set while this gateway is the active one.
@@ -73,7 +76,7 @@ impl Gateway {
     pub(crate) fn new(
         host: &purlin_host::Host,
         config: Arc<CellsSection>,
-        (local, group): (MembersRpc, Group<CellState>),
+        (local, group, catalogue): (MembersRpc, Group<CellState>, Catalogue),
         (shared, methods): (ReplicaSet, Arc<Methods>),
     ) -> Self {
         Self {
@@ -85,6 +88,7 @@ impl Gateway {
             clock: Arc::clone(host.clock()),
             local,
             group,
+            catalogue,
             methods,
             federation: OnceLock::new(),
             feeds: Mutex::default(),
@@ -141,7 +145,7 @@ impl Gateway {
     }
 
     async fn follow_role(self: &Arc<Self>) {
-        let mut following_since = Instant::now();
+        let (mut following_since, mut known_recoveries) = (Instant::now(), 0);
         loop {
             if self.is_leader() || self.group.leader().is_none() || !self.is_confirmed() {
                 following_since = Instant::now();
@@ -149,6 +153,10 @@ impl Gateway {
             // By then the active gateway has ended the epochs, if that was necessary.
             self.view.lock().is_continuous |= following_since.elapsed() > WITHIN;
             if self.is_leader() && self.has_majority().await {
+                // A recovery may have lost writes, whose versions must not be used again.
+                let recoveries = self.catalogue.recoveries(GROUP);
+                self.view.lock().is_continuous &=
+                    std::mem::replace(&mut known_recoveries, recoveries) == recoveries;
                 let is_new = self.state(|state| state.federation == 0).unwrap_or(false);
                 self.view.lock().is_continuous |= is_new;
                 tracing::info!(cell = self.config.name, "this node is the active gateway");

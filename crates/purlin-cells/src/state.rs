@@ -10,7 +10,7 @@
 //! | The directory gives each epoch to one cell. | Two homes never write in one epoch. |
 //! | A closed copy refuses reads and writes of its epoch. A handover needs the home's closed copy. | A handover loses nothing. |
 //! | A home replies only under a lease, counted from before it read the directory. A failover waits a whole lease after it has read the revocation. | The old home has stopped before the new one starts. |
-//! | After all gateways of a home have restarted, it serves only in a new epoch. | Old disks cannot use a position twice. |
+//! | After all gateways of a home have restarted, or their group was recovered, it serves only in a new epoch. | Old disks cannot use a position twice. |
 //!
 //! All types with CBOR numbers are stored, in format 1. Add fields and variants, and change none.
 

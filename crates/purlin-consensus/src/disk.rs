@@ -77,6 +77,9 @@ pub trait DiskMachine: Send + Sync + 'static {
     /// See [`Machine::VERSION`].
     const VERSION: u32;
 
+    /// See [`Machine::COMPARES_STATE`]. The members compare all rows, so equal states need equal bytes.
+    const COMPARES_STATE: bool = false;
+
     /// See [`Machine::Command`].
     type Command: Stored;
 
@@ -171,6 +174,7 @@ impl<M> fmt::Debug for OnDisk<M> {
 impl<M: DiskMachine> Machine for OnDisk<M> {
     const NAME: &'static str = M::NAME;
     const VERSION: u32 = M::VERSION;
+    const COMPARES_STATE: bool = M::COMPARES_STATE;
     type Command = M::Command;
     type Reply = M::Reply;
 

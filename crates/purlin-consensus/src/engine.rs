@@ -4,6 +4,7 @@
 //! - one log shared by all groups of a node ([`log`]), snapshot files ([`snapshots`]), and
 //!   snapshots triggered by bytes as well as entry count ([`compaction`]);
 //! - state in a file of rows, for machines on disk ([`rows`]);
+//! - a hash of the state at one entry, which members compare ([`digests`]);
 //! - seeded randomness and deterministic wake-ups ([`runtime`]);
 //! - a filter for its logs ([`logs`]);
 //! - members identified by their log instead of their node, which detects a lost disk
@@ -37,6 +38,7 @@ mod appends;
 mod codec;
 mod compaction;
 pub(crate) mod confirm;
+pub(crate) mod digests;
 mod elections;
 mod failover;
 mod gate;

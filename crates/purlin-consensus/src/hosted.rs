@@ -608,10 +608,7 @@ impl<M: Machine> ErasedMachine for Hosted<M> {
         let stored = self.disk_rows().filter(|rows| rows.has_file());
         let rows =
             stored.into_iter().flat_map(|rows| rows.range(Bound::Unbounded, Bound::Unbounded));
-        let add = |hash: Fnv1a, bytes: &[u8]| {
-            hash.update(&(bytes.len() as u64).to_le_bytes()).update(bytes)
-        };
-        rows.fold(digest.0, |hash, (key, value)| add(add(hash, &key), &value)).finish()
+        rows.fold(digest.0, |hash, (key, value)| hash_row(hash, &key, &value)).finish()
     }
 
     fn tell(&self, query: &[u8]) -> Option<QueryReply> {
@@ -643,8 +640,15 @@ pub(crate) fn truncate_reason(text: &str) -> &str {
     &text[..end.unwrap_or(0)]
 }
 
+/// Adds a row to a digest.
+pub(crate) fn hash_row(hash: Fnv1a, key: &[u8], value: &[u8]) -> Fnv1a {
+    let add =
+        |hash: Fnv1a, bytes: &[u8]| hash.update(&(bytes.len() as u64).to_le_bytes()).update(bytes);
+    add(add(hash, key), value)
+}
+
 /// 64-bit FNV-1a. Detects accidental divergence, but is not collision resistant.
-struct DigestWriter(Fnv1a);
+pub(crate) struct DigestWriter(pub(crate) Fnv1a);
 
 impl Write for DigestWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {

@@ -101,6 +101,12 @@ pub trait Machine: Default + Send + Sync + 'static {
     /// [`Meta::version`].
     const VERSION: u32;
 
+    /// Whether the members of a node's group compare hashes of their snapshots, once in each
+    /// `raft.scrub_every`. A difference raises the alarm `diverged`.
+    ///
+    /// Set it only if equal states write equal snapshots. Iterating over a `HashMap` does not.
+    const COMPARES_STATE: bool = false;
+
     /// The command type. It is stored in the log, so extend it with new numbered fields and
     /// variants.
     type Command: Stored;

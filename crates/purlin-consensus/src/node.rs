@@ -5,7 +5,7 @@
 //! leaders. `admission`, `voter_choice` and `leaving` add, choose and remove members. `reopen` and
 //! `recovery` restore a group, and `ending` deletes it. `quiet` stops the heartbeats of idle
 //! groups. `founding` reports which founding of a group a log belongs to. `damage` opens and
-//! replaces a group's file of rows. `placed` serves the groups whose members a balancer chooses.
+//! replaces a group's snapshot or file of rows. `placed` serves the groups whose members a balancer chooses.
 //! `replicas` serves the catalogue of groups.
 
 mod admission;
@@ -26,7 +26,7 @@ mod voter_choice;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt, io,
+    fmt,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -44,7 +44,7 @@ use crate::{
     ErasedMachine,
     disk::read_checked,
     election_backoff::ElectionBackoff,
-    engine::{Engine, EngineDependencies, SnapshotCheck, Snapshots, wire},
+    engine::{Engine, EngineDependencies, Snapshots, wire},
     group::{
         DISK_SPACE, Group, GroupState, GroupStatus, PROPOSE, QUERY, READ_INDEX, Role, SUPPORTED,
         TURN,
@@ -66,7 +66,7 @@ use management::{MANAGE, TransferOnDrain, into_result};
 pub use recovery::Recovery;
 use reopen::{ReopenMode, ReopenTask};
 #[doc(hidden)]
-pub use replicas::{LAG_MAX, Registrar, Replica, VoteState};
+pub use replicas::{Digest, LAG_MAX, Registrar, Replica, VoteState};
 
 pub use crate::message_sink::MessageSink;
 
@@ -124,6 +124,8 @@ struct Inner {
     /// One group is opened at a time.
     opening: tokio::sync::Mutex<()>,
     registrar: OnceLock<Box<dyn Registrar>>,
+    /// The groups that have no engine here, because their snapshot is damaged and cannot be replaced yet.
+    unusable: Mutex<BTreeSet<u64>>,
 }
 
 #[derive(Clone)]
@@ -142,12 +144,18 @@ struct Kind {
     name: &'static str,
     /// The highest machine version that this release supports.
     supported: u32,
+    compares_state: bool,
     make: fn() -> Box<dyn ErasedMachine>,
 }
 
 impl Kind {
     fn of<M: Machine>() -> Self {
-        Self { name: M::NAME, supported: M::VERSION, make: || Box::new(Hosted::<M>::new()) }
+        Self {
+            name: M::NAME,
+            supported: M::VERSION,
+            compares_state: M::COMPARES_STATE,
+            make: || Box::new(Hosted::<M>::new()),
+        }
     }
 }
 
@@ -226,6 +234,7 @@ impl Raft {
             groups: RwLock::default(),
             opening: tokio::sync::Mutex::default(),
             registrar: OnceLock::new(),
+            unusable: Mutex::default(),
         });
         let rpc = inner.rpc.rpc();
         for (kind, method) in wire::Kind::ALL {
@@ -306,7 +315,7 @@ impl Raft {
     ) -> BoxFuture<'a, Result<Arc<GroupState>, GroupError>> {
         Box::pin(async move {
             let group_state = self.register(name, kind, voters, joins).await?;
-            if joins && group_state.member().is_err() {
+            if joins && group_state.member().is_err() && !self.is_unusable(group_state.id) {
                 // This node had only a client handle, so start an engine.
                 self.reopen(group_state.id, ReopenMode::Join).await?;
             }
@@ -341,7 +350,10 @@ impl Raft {
         let engine = match is_voter || joins || log.groups().contains(&GroupId(id)) {
             true => {
                 let opening = Opening { name, id, kind, contacts: voters, previous: None };
-                Some(self.open(opening, &log).await?)
+                match self.open(opening, &log).await {
+                    Err(_) if self.is_unusable(id) => None,
+                    opened => Some(opened?),
+                }
             }
             false => None,
         };
@@ -393,36 +405,15 @@ impl Raft {
         self.0.groups.write().insert(group_state.id, running);
     }
 
-    /// Prepares the snapshot of a machine in memory, and discards the log if that is impossible.
-    async fn check_snapshot(&self, name: &str, id: u64, log: &SharedLog) -> io::Result<()> {
-        let first = log.group(GroupId(id)).bounds().start;
-        match self.snapshots(id).check(first).await? {
-            SnapshotCheck::Intact => {}
-            SnapshotCheck::Older => {
-                tracing::warn!(
-                    group = name,
-                    "the snapshot is damaged: replaying the log from an older state"
-                );
-            }
-            SnapshotCheck::Lost => {
-                tracing::error!(
-                    group = name,
-                    "the snapshot is damaged and the log is incomplete without it: rejoining as \
-                     a new member"
-                );
-                self.discard_log(log, id).await?;
-            }
-        }
-        Ok(())
-    }
-
     async fn open(&self, opening: Opening<'_>, log: &SharedLog) -> Result<Engine, GroupError> {
         let (inner, name, id) = (&self.0, opening.name, opening.id);
         let io = |error| GroupError::Io { group: name.to_owned(), error };
         let machine = (opening.kind.make)();
         let rows = match machine.disk_rows() {
             Some(_) => Some(Box::pin(self.open_rows(&opening, log)).await.map_err(io)?),
-            None => self.check_snapshot(name, id, log).await.map(|()| None).map_err(io)?,
+            None => {
+                Box::pin(self.check_snapshot(&opening, log)).await.map(|()| None).map_err(io)?
+            }
         };
         let (seed, drawn) = {
             let mut rng = inner.rng.lock();
@@ -475,6 +466,7 @@ impl Raft {
     pub fn health_problems(&self) -> Vec<String> {
         let mut health_problems: Vec<_> =
             self.statuses().iter().filter_map(GroupStatus::health_problem).collect();
+        health_problems.extend(self.unusable_groups());
         let has_failed = self.0.log.lock().as_ref().is_some_and(|log| log.health().has_failed());
         if health_problems.is_empty() && has_failed {
             health_problems.push(

@@ -2,7 +2,7 @@
 //!
 //! Both announce themselves before they look for others: a drain by its intent, and a hold by a mark in
 //! the catalogue. Of two at the same time, at least one therefore sees the other. Gossip alone would be
-//! too slow for that.
+//! too slow for that. Gateways ask each other for both, so the same holds for the global group.
 
 use std::{
     collections::BTreeSet,
@@ -17,7 +17,7 @@ use axum::http::StatusCode;
 use purlin_cluster::{drain::Phase, view::Selector};
 use purlin_coordination::{
     CoordinationCapability,
-    catalogue::{Catalogue, Majority, Mark, Marks, Survey},
+    catalogue::{Catalogue, Mark, Marks, Survey},
 };
 use purlin_core::{Advice, NodeName, Outcome};
 use purlin_handler::{ClusterHost, Problem};
@@ -34,6 +34,8 @@ const GLOBAL_NEED: Method<(), Option<String>> = Method::new("purlin.global_need"
 
 /// The timeout for replies from other nodes.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// A gateway first asks the gateways of other cells.
+const GLOBAL_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Counts the drain requests that this node is checking.
 #[derive(Debug)]
@@ -86,8 +88,7 @@ impl DrainGuard {
 }
 
 async fn global_need(host: &Host) -> Option<String> {
-    let objections = Box::pin(host.objections()).await;
-    objections.into_iter().find(|it| it.code == "global_majority").map(|it| it.text)
+    host.started::<CoordinationCapability>()?.catalogue()?.global_need().await
 }
 
 /// Refuses if a group has a majority with this node and none without it. The last running member
@@ -107,13 +108,11 @@ pub async fn check_majority(node: &ClusterHost) -> Result<(), Problem> {
         survey.majorities(&survey.without_method.iter().filter(cannot_report).cloned().collect());
     stopping.extend(held(&marks.unwrap_or_default(), u64::MAX));
     stopping.remove(me);
-    let without_me = &stopping | &[me.clone()].into();
-    let is_lost_without_me = |group: &&Majority| {
-        group.has_voter(me)
-            && (group.has_leader || group.tolerates(&stopping).is_some())
-            && group.tolerates(&without_me).is_none()
-    };
-    match groups.iter().filter(is_lost_without_me).find_map(|group| group.needs(me, &stopping)) {
+    match groups
+        .iter()
+        .filter(|group| group.is_lost_without(me, &stopping))
+        .find_map(|group| group.needs(me, &stopping))
+    {
         None => Ok(()),
         Some(why) => {
             let detail = format!("{why}, or pass --force (force=true)");
@@ -158,11 +157,15 @@ async fn check_once(
         .map_err(|error| not_safe(name, &format!("group main does not answer: {error}")))?;
     let global = async {
         match *name == node.id().name {
-            true => global_need(node).await,
-            false => node.rpc().call(name, GLOBAL_NEED, &(), REPLY_TIMEOUT).await.ok().flatten(),
+            true => Ok(global_need(node).await),
+            false => node.rpc().call(name, GLOBAL_NEED, &(), GLOBAL_TIMEOUT).await,
         }
     };
     let (global, (survey, mut stopping)) = tokio::join!(global, Box::pin(survey(node, catalogue)));
+    let global = global.unwrap_or_else(|error| {
+        let is_late = error.outcome() == Outcome::Unknown && survey.replicas.contains_key(name);
+        is_late.then(|| format!("it has not said whether other cells need it: {error}"))
+    });
     let groups = survey.majorities(&BTreeSet::new());
     if node.cluster().view().get(name).is_none() && !groups.iter().any(|it| it.has_voter(name)) {
         let detail = format!("{name} is no member and no voter: see `purlin members`");
@@ -211,8 +214,6 @@ async fn survey(node: &ClusterHost, catalogue: &Catalogue) -> (Survey, BTreeSet<
     let intents =
         intents.into_iter().filter(|(_, reply)| matches!(reply, Ok(true))).map(|(id, _)| id.name);
     let draining = view.members.iter().filter(|it| it.meta.draining).map(|it| it.name().clone());
-    let will_drain = catalogue.drain_intents().load(Ordering::SeqCst) > 0
-        || node.cluster().drain_progress().borrow().phase != Phase::Serving;
-    let own = will_drain.then(|| node.id().name.clone());
+    let own = catalogue.will_drain().then(|| node.id().name.clone());
     (survey, intents.chain(draining).chain(own).collect())
 }

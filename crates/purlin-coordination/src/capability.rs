@@ -1,5 +1,6 @@
 //! Raft and the group `main` as a capability of a node.
 
+mod alarms;
 mod delivery;
 mod facts;
 mod history;
@@ -81,6 +82,7 @@ impl Capability for CoordinationCapability {
         ("raft.speak", Grant::Coordination),
         ("raft.manage", Grant::Coordination),
         (catalogue::SURVEY_METHOD, Grant::Coordination),
+        (catalogue::DIGEST_METHOD, Grant::Coordination),
         (catalogue::RECOVER_METHOD, Grant::Operations),
         ("raft.append", Grant::Vote),
         ("raft.vote", Grant::Vote),
@@ -145,7 +147,7 @@ impl Capability for CoordinationCapability {
             Raft::start_with(Self::raft_config(host, &section, data), section.rows, dependencies)?;
         let catalogue = Catalogue::open(host, &raft)?;
         let main = raft.group(MAIN, voters).await?;
-        let catalogue_task = catalogue.start(&main);
+        let catalogue_task = catalogue.start(&main, section.rows.scrub_every);
         let coordinator = Coordinator::new(main.clone());
         let leases = Arc::new(GroupLeases::new(&coordinator, rpc.cluster(), voters));
         let fencing = Fencing { leases, ttl: section.singleton_lease };
@@ -214,18 +216,7 @@ impl Service for CoordinationService {
     }
 
     async fn alarms(&self, _: &Host) -> Vec<Alarm> {
-        let problems = self.raft().map(Raft::health_problems).unwrap_or_default();
-        let statuses = self.raft().map(Raft::statuses).unwrap_or_default();
-        let damaged = statuses.into_iter().filter_map(|status| {
-            let (name, why) = (status.name, status.damage?);
-            let text = format!("the file of group {name} is damaged on this node: {why}");
-            Some(Alarm::error("damaged_rows", text))
-        });
-        let problems = problems.into_iter().map(|text| Alarm::error("group", text));
-        problems
-            .chain(damaged)
-            .chain(self.catalogue().into_iter().flat_map(Catalogue::alarms))
-            .collect()
+        self.0.iter().flat_map(alarms::of).collect()
     }
 
     async fn facts(&self, _: &Host, facts: &mut Facts) {

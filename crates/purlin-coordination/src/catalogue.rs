@@ -8,12 +8,17 @@
 //! - `votes`: which of this node's votes are not restored, for readiness
 //! - `survey`: asks the members for their logs; `majority` and `recovery` draw pure conclusions from it
 //! - `marks`: nodes that are about to stop or are being removed; `settings`: what the autopilot wants
+//! - [`plan`]: where replicas belong; `autopilot`: moves them
+//! - `digests`: compares the states of a group's members
 
+mod autopilot;
 mod copy;
+mod digests;
 mod founding;
 mod keeper;
 mod majority;
 mod marks;
+pub mod plan;
 mod record;
 mod recovery;
 mod settings;
@@ -30,6 +35,7 @@ use std::{
         Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicUsize},
     },
+    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -53,7 +59,11 @@ use crate::{
     machine::{Condition, Operation, Relation, Txn},
 };
 
-pub(crate) use self::survey::{RECOVER_METHOD, SURVEY_METHOD};
+pub(crate) use self::{
+    digests::DIGEST_METHOD,
+    settings::AUTOPILOT_KEY,
+    survey::{RECOVER_METHOD, SURVEY_METHOD},
+};
 
 /// The group that every cluster with voters has. It holds keys, locks, elections and the catalogue.
 pub const MAIN: &str = "main";
@@ -90,6 +100,12 @@ struct Inner {
     openers: Mutex<Vec<votes::Opener>>,
     /// What a recovered group applies first, by the name of its machine.
     raises: Mutex<BTreeMap<&'static str, founding::Raise>>,
+    /// Each group in which this node's state differs, with the index and the other members.
+    diverged: Mutex<Vec<(String, u64, String)>>,
+    global_check: OnceLock<marks::GlobalCheck>,
+    /// Whether this node switches the autopilot on, if it turns out to be a founder of `main`.
+    starts_autopilot: AtomicBool,
+    founded_with_autopilot: AtomicBool,
 }
 
 /// The catalogue's background task. Dropping it stops the task.
@@ -114,6 +130,8 @@ impl Catalogue {
         let data = host.data_dir()?;
         founding::check_not_set_aside(data)?;
         let copy = data.read(copy::FILE)?.map(|text| LocalCopy::parse(&text)).unwrap_or_default();
+        let is_new = raft.stored_replicas(&[MAIN.to_owned()]).is_empty();
+        let starts_autopilot = is_new && host.settings().switch("raft.autopilot");
         let catalogue = Self(Arc::new(Inner {
             me: host.id().name.clone(),
             raft: raft.clone(),
@@ -130,13 +148,17 @@ impl Catalogue {
             drain_intents: Arc::default(),
             openers: Mutex::default(),
             raises: Mutex::default(),
+            diverged: Mutex::default(),
+            global_check: OnceLock::new(),
+            starts_autopilot: AtomicBool::new(starts_autopilot),
+            founded_with_autopilot: AtomicBool::new(data.read(settings::FOUNDER_FILE)?.is_some()),
         }));
         raft.set_registrar(Box::new(founding::Hooks(Arc::downgrade(&catalogue.0))));
         catalogue.serve()?;
         Ok(catalogue)
     }
 
-    pub(crate) fn start(&self, main: &Group<Coordination>) -> Task {
+    pub(crate) fn start(&self, main: &Group<Coordination>, scrub_every: Duration) -> Task {
         self.0.kv.get_or_init(|| Coordinator::new(main.clone()).kv());
         let (catalogue, main) = (self.clone(), main.clone());
         let task = async move {
@@ -144,6 +166,9 @@ impl Catalogue {
                 biased;
                 () = Box::pin(catalogue.watch_foundings(&main)) => {}
                 () = Box::pin(catalogue.keep(&main)) => {}
+                () = Box::pin(catalogue.pilot()) => {}
+                () = Box::pin(catalogue.follow_main()) => {}
+                () = Box::pin(catalogue.compare_states(scrub_every)) => {}
             }
         };
         Task(tokio::spawn(task).abort_handle())
@@ -159,6 +184,12 @@ impl Catalogue {
     #[must_use]
     pub fn has_record(&self, group: &str) -> bool {
         self.copy().groups.contains_key(group)
+    }
+
+    /// Returns the number of recoveries that this node's log of `group` has been through.
+    #[must_use]
+    pub fn recoveries(&self, group: &str) -> u32 {
+        self.0.raft.stored_replicas(&[group.to_owned()]).get(group).map_or(0, |it| it.recoveries)
     }
 
     fn lists_this_node(&self) -> bool {
@@ -200,6 +231,7 @@ impl Catalogue {
     pub(crate) fn alarms(&self) -> Vec<Alarm> {
         let mut alarms = self.0.votes.borrow().alarms(&self.0.me);
         alarms.extend(self.founding_alarm());
+        alarms.extend(self.divergence_alarms());
         alarms
     }
 

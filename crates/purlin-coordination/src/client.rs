@@ -196,15 +196,6 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Returns the target of a restored counter: `gap` above `last`, but not beyond the Unix time in
-    /// microseconds if that is above `last`. A recovery relies on counters that are not ahead of that time.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn after_gap(&self, last: u64, gap: u64) -> u64 {
-        let now = self.clock().wall().as_millis().saturating_mul(1_000);
-        last.saturating_add(gap).min(if last < now { now } else { u64::MAX })
-    }
-
     /// Sends a command that only a shard accepts.
     #[doc(hidden)]
     pub async fn control(&self, control: &Control) -> Result<(), RequestError> {

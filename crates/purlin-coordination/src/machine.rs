@@ -483,6 +483,7 @@ struct Header {
 impl Machine for Coordination {
     const NAME: &'static str = "coordination";
     const VERSION: u32 = 2;
+    const COMPARES_STATE: bool = true;
     type Command = Command;
     type Reply = Reply;
 

@@ -8,7 +8,7 @@ thread_local! {
 }
 
 /// The names of all deliberate bugs.
-pub const ALL: [&str; 13] = [
+pub const ALL: [&str; 14] = [
     "claim-without-fence",
     "slot-released-twice",
     "acknowledge-before-store",
@@ -22,6 +22,7 @@ pub const ALL: [&str; 13] = [
     "copy-without-freeze",
     "failover-without-waiting",
     "handover-without-draining",
+    "ready-before-votes",
 ];
 
 /// Returns whether the bug `name` is switched on for the current thread.

@@ -102,6 +102,15 @@ impl WallTime {
     pub const fn as_millis(self) -> u64 {
         self.0
     }
+
+    /// Returns the target of a restored counter: `gap` above `last`, but not beyond this time in
+    /// microseconds if that is above `last`. A recovery relies on counters that are not ahead of that time.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn counter_after_gap(self, last: u64, gap: u64) -> u64 {
+        let now = self.0.saturating_mul(1_000);
+        last.saturating_add(gap).min(if last < now { now } else { u64::MAX })
+    }
 }
 
 /// The time source of an I/O shell: the system clock in production, virtual time in a simulation.

@@ -109,6 +109,7 @@ fn apply(rows: &mut Rows, command: &[u8], now_ms: u64, may_merge: bool) -> Vec<u
 impl DiskMachine for EventMachine {
     const NAME: &'static str = "events";
     const VERSION: u32 = 1;
+    const COMPARES_STATE: bool = true;
     type Command = ByteVec;
     type Reply = ByteVec;
 

@@ -178,6 +178,13 @@ impl Rows {
         self.active_bytes
     }
 
+    /// Returns a copy that later writes do not change. It shares the values, and keeps their checkpoint.
+    #[must_use]
+    pub fn view(&self) -> Self {
+        let (active, frozen, base) = (self.active.clone(), self.frozen.clone(), self.base.clone());
+        Self { active, frozen, base, ..Self::default() }
+    }
+
     /// Begins a checkpoint. Returns `None` without a file, or while another checkpoint runs.
     pub fn freeze(&mut self) -> Option<Frozen> {
         let base = self.base.clone().filter(|_| self.frozen.is_none())?;

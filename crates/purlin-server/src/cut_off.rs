@@ -17,7 +17,7 @@ use crate::{app::App, groups};
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// How long `main` has to answer before streams end. It covers several elections.
 const STREAMS_AFTER: Duration = Duration::from_secs(3);
-/// The same for a request that has already failed.
+/// How long `main` has to answer before a failed request gets the advice to go elsewhere.
 const REFUSALS_AFTER: Duration = Duration::from_millis(300);
 
 /// Ends the streams that need a majority when this node loses it. Never returns.

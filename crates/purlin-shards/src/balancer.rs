@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
+use purlin_coordination::catalogue::plan::{HostState, Plan, Step, next_step};
 use purlin_core::NodeName;
 use purlin_host::Alarm;
 use tokio::time::{Instant, sleep, timeout};
@@ -14,7 +15,6 @@ use crate::{
     ShardError,
     directory::{Listed, Table},
     layout::Shard,
-    plan::{HostState, Plan, Step, next_step},
     shards::Inner,
     survey::Survey,
 };

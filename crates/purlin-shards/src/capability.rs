@@ -146,10 +146,6 @@ impl Capability for ShardsCapability {
 }
 
 async fn run(inner: Arc<Inner>) {
-    tokio::join!(Box::pin(inner.pilot()), run_stores(&inner));
-}
-
-async fn run_stores(inner: &Arc<Inner>) {
     let mut used = inner.is_used.subscribe();
     let has_stores =
         || inner.main.kv().scan_stale(KEY_PREFIX, None, 1).is_ok_and(|it| !it.entries.is_empty());

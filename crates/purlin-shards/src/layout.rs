@@ -3,10 +3,11 @@
 //! A shard's Raft group decides who its members are. The record follows it, and tells other nodes
 //! where to look.
 
-use std::{collections::BTreeSet, fmt};
+use std::fmt;
 
 use purlin_consensus::{Raft, node::GROUP_NAME_BYTES_MAX};
-use purlin_core::{Fnv1a, NodeName};
+pub(crate) use purlin_coordination::catalogue::plan::{Names, VoterRecord as Shard};
+use purlin_core::Fnv1a;
 use serde::{Deserialize, Serialize};
 
 use crate::ShardError;
@@ -16,8 +17,6 @@ pub(crate) const KEY_PREFIX: &str = "raft/shards/";
 /// A longer name would not fit into the name of a Raft group.
 const NAME_BYTES_MAX: usize = 32;
 const FORMAT: u32 = 1;
-
-pub(crate) type Names = BTreeSet<NodeName>;
 
 /// What the shards of a store hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -82,17 +81,6 @@ pub(crate) struct Generation {
     /// Whether every group has had a leader. No node founds one afterwards.
     pub(crate) is_formed: bool,
     pub(crate) shards: Vec<Shard>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Shard {
-    pub(crate) voters: Names,
-    /// The voters after the move that is under way.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) target: Option<Names>,
-    /// Whether an operator has placed it. It then moves only to replace a lost replica.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_pinned: bool,
 }
 
 impl StoreId {
@@ -232,13 +220,6 @@ impl Generation {
 
     pub(crate) fn count(&self) -> u32 {
         u32::try_from(self.shards.len()).unwrap_or(u32::MAX)
-    }
-}
-
-impl Shard {
-    /// Lists the nodes that have a replica or are getting one.
-    pub(crate) fn nodes(&self) -> impl Iterator<Item = &NodeName> {
-        self.voters.iter().chain(self.target.iter().flatten())
     }
 }
 

@@ -16,13 +16,10 @@
 //! # In reading order
 //! - [`Shards`], [`Store`]: creating a store, and its requests
 //! - `layout`: the shard table, which `main` stores; `directory`: each node's copy of it
-//! - `plan`: the pure decisions about replicas and leaders
 //! - `replicas`: opens this node's groups; `survey`: asks other nodes about theirs
-//! - `balancer`: the leader of `main` moves replicas and leaders
+//! - `balancer`: the leader of `main` moves replicas and leaders, by the catalogue's plan
 //! - `lifecycle`, `copy`: it also forms, re-shards and removes stores
-//! - `autopilot`: the same plan for `main` and for users' groups
 
-mod autopilot;
 mod balancer;
 mod capability;
 mod copy;
@@ -30,7 +27,6 @@ mod directory;
 mod error;
 mod layout;
 mod lifecycle;
-mod plan;
 mod replicas;
 mod shards;
 mod status;

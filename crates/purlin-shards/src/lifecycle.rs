@@ -7,6 +7,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use purlin_consensus::ManageError;
+use purlin_coordination::catalogue::plan::{HostState, Plan};
 use purlin_coordination::machine::shard::Stage;
 use tokio::time::{Instant, sleep};
 
@@ -14,7 +15,6 @@ use crate::{
     Kind, ShardError,
     balancer::list,
     layout::{Generation, Layout, StoreId},
-    plan::{HostState, Plan},
     shards::Inner,
 };
 

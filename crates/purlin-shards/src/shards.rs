@@ -10,6 +10,7 @@ use std::{
 use parking_lot::Mutex;
 use purlin_cluster::MembersRpc;
 use purlin_consensus::{Group, Machine, Raft};
+use purlin_coordination::catalogue::plan::{HostState, Plan, REPLICAS_MAX};
 use purlin_coordination::{Coordinator, catalogue::Catalogue, machine::shard::SHARDS_MAX};
 use purlin_core::{Advice, NodeName, watch};
 use purlin_host::{Alarm, DataDir};
@@ -19,7 +20,6 @@ use crate::{
     Kind, ShardError, Store,
     directory::{Directory, Table},
     layout::{Generation, KEY_PREFIX, Layout, Names, StoreId},
-    plan::{HostState, Plan, REPLICAS_MAX},
     replicas::{Opener, opener},
     survey::Known,
 };

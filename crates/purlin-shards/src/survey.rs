@@ -3,8 +3,9 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use purlin_cluster::{Member, View};
-use purlin_consensus::{GroupStatus, Raft, Role, node::LAG_MAX};
+use purlin_consensus::{GroupStatus, Raft, Role};
 use purlin_coordination::Coordination;
+use purlin_coordination::catalogue::plan::{Group, Host, HostState, Hosts, Members};
 use purlin_core::{NodeId, NodeName};
 use purlin_net::{
     policy::Action,
@@ -13,12 +14,7 @@ use purlin_net::{
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
-use crate::{
-    directory::Table,
-    layout::Names,
-    plan::{Group, Host, HostState, Hosts, Members},
-    shards::Inner,
-};
+use crate::{directory::Table, layout::Names, shards::Inner};
 
 /// Earlier releases give every new method under `purlin.` the grant of operations.
 pub(crate) const METHOD: &str = "purlin-shards.survey";
@@ -88,14 +84,10 @@ impl Inner {
         Report { is_host: self.is_host, has_space: self.raft.has_disk_space(), leads }
     }
 
-    pub(crate) fn led(&self, status: GroupStatus) -> Led {
-        let current =
-            status.followers.into_iter().filter(|it| it.matched.is_some() && it.lag <= LAG_MAX);
-        let current = current.map(|it| it.node).chain([self.me.clone()]).collect();
+    fn led(&self, status: GroupStatus) -> Led {
         let group = self.raft.opened::<Coordination>(&status.name);
         let usage = group.and_then(|group| group.stale(Coordination::usage).ok());
-        let GroupStatus { term, voters, learners, is_joint, .. } = status;
-        let members = Members { leader: self.me.clone(), voters, learners, current, is_joint };
+        let (term, members) = (status.term, Members::of(&self.me, status));
         Led { term, members, size: usage.map(|it| (it.keys as u64, it.kv_bytes)) }
     }
 

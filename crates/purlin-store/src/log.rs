@@ -180,6 +180,7 @@ impl Log {
                 acks: Vec::new(),
                 next,
                 keep_from: first,
+                roll_at: Lsn(0),
                 refusals: 0,
                 stop_reason: None,
             }),
@@ -357,6 +358,14 @@ impl Log {
         waiting.keep_from = waiting.keep_from.max(first);
         drop(waiting);
         self.handle.shared.wake.notify();
+    }
+
+    /// Makes the next record begin a segment, so that all earlier segments can be removed. No append may
+    /// be under way.
+    #[doc(hidden)]
+    pub fn roll(&self) {
+        let mut waiting = self.handle.shared.waiting.lock();
+        waiting.roll_at = waiting.next;
     }
 
     /// Like [`Log::forget_before`], but removes the segments on the calling thread, so that slow

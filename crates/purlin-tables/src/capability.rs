@@ -105,8 +105,17 @@ impl Capability for TablesCapability {
         let source = host.data_dir().map_or(Source::Missing, |it| Source::Embedded(Arc::clone(it)));
         #[cfg(feature = "replicated")]
         let source = match purlin_backend::GroupManager::new(host, STORE) {
-            _ if kind == StoreKind::Embedded => source,
-            manager => manager.map_or(Source::Missing, |it| Source::Replicated(Arc::new(it))),
+            None if kind == StoreKind::Embedded => source,
+            None => Source::Missing,
+            Some(manager) => {
+                // Shards of tables have this machine too, whatever the store is.
+                crate::store::raise_after_recovery(&manager);
+                if kind == StoreKind::Embedded {
+                    source
+                } else {
+                    Source::Replicated(Arc::new(manager))
+                }
+            }
         };
         let inner = Arc::new(Inner {
             kind,
@@ -117,6 +126,7 @@ impl Capability for TablesCapability {
             groups_max: host.settings().count("tables.groups_max"),
             tails: Mutex::default(),
             step_rows: host.settings().count("tables.index_batch_rows"),
+            scrub_every: purlin_backend::scrub_every(&host.settings()),
             groups: Mutex::default(),
             clock: Arc::clone(host.clock()),
             tasks: FirstUse::new(Handle::current()),

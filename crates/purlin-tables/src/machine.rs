@@ -41,7 +41,7 @@ pub(crate) enum Command<'a> {
     Define(Definition, usize),
     RemoveTable(u32),
     RemoveIndex(u32, Vec<String>),
-    /// Raises the revision, so that a restored row has none that its earlier history had.
+    /// Raises the revision, so that no row gets one that was lost in a restore or a recovery.
     Raise(u64),
     /// Encoded commands of the other kinds, which succeed or fail separately. The reply lists theirs.
     Merged(Vec<&'a [u8]>),

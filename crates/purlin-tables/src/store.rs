@@ -12,7 +12,7 @@ use purlin_rows::Rows;
 
 pub(crate) use self::embedded::Embedded;
 #[cfg(feature = "replicated")]
-pub(crate) use self::replicated::{Replicated, TableMachine};
+pub(crate) use self::replicated::{Replicated, TableMachine, raise_after_recovery};
 use crate::{
     TableError,
     error::Rejection,

@@ -41,6 +41,7 @@ pub struct Tables {
 pub(crate) struct Inner {
     pub(crate) kind: StoreKind,
     pub(crate) source: Source,
+    pub(crate) scrub_every: Duration,
     #[cfg(feature = "replicated")]
     pub(crate) shards: Option<purlin_shards::Shards>,
     /// The file that prevents an accidental change of the store.
@@ -336,7 +337,12 @@ impl Tables {
             (Source::Missing, _) => return Err(missing()),
             (Source::Embedded(data), mut record) => {
                 let file = format!("tables_{}.rows", group.name);
-                let open = Embedded::open(Arc::clone(data), &group.name, Arc::clone(clock));
+                let open = Embedded::open(
+                    Arc::clone(data),
+                    &group.name,
+                    Arc::clone(clock),
+                    self.inner.scrub_every,
+                );
                 let (store, writer) = record.open_embedded(&file, open).await?;
                 tasks.add(writer);
                 Store::Embedded(store)

@@ -138,6 +138,7 @@ impl Capability for WorkCapability {
             section,
             clock: Arc::clone(host.clock()),
             data: host.data_dir().ok().cloned(),
+            scrub_every: purlin_backend::scrub_every(&host.settings()),
             work: service.work.clone(),
             store: Arc::clone(&service.store),
             record,

@@ -11,6 +11,9 @@ replicas: 3
 # The first pods are the initial Raft voters. Do not change this after the installation.
 # With 0, the cluster has no keys, locks or elections.
 voters: 3
+# Whether a new cluster starts with the autopilot on. It does not change an existing cluster.
+# An image before 0.1.3 needs false.
+autopilot: true
 
 # The Secret with ca.pem, ca.key, gossip.key and token. NAME-credentials if empty.
 credentialsSecret: ""
@@ -31,7 +34,7 @@ config: |
 
 # How long a terminating pod keeps serving, until Services no longer send it new connections.
 drainDelaySeconds: 5
-# How long a terminating pod keeps voting while its drain would take the majority. It then drains
+# How long a terminating pod keeps voting while it is not safe to stop. It then drains
 # in any case. With fewer than three voters it does not wait.
 majorityWaitSeconds: 300
 # node.drain_deadline.

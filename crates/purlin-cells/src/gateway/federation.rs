@@ -250,6 +250,11 @@ fn serve(gateway: &Arc<Gateway>, transport: &Transport, rpc: &Rpc) -> Result<(),
         let admitted = admitting.upgrade().map(|gateway| gateway.view.lock().admit(node));
         admitted.unwrap_or(Ok(())).map_err(|error| error.to_string())
     }));
+    let voting = serving.clone();
+    rpc.serve(super::stops::VOTE, move |_, ()| {
+        let gateway = voting.upgrade().ok_or_else(|| Rejection::here("the node has stopped"));
+        async move { Ok(gateway?.vote().await) }
+    })?;
     Ok(rpc.serve(REMOTE, move |context, body: Bytes| {
         let gateway = serving.upgrade();
         async move {

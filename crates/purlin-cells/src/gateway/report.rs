@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures_util::{StreamExt as _, stream};
 use purlin_core::NodeName;
 use purlin_host::{
-    Alarm, Objection,
+    Alarm,
     measure::{CellFacts, ITEMS_MAX, millis},
 };
 use tokio::time::Instant;
@@ -82,27 +82,11 @@ impl Gateway {
     }
 
     /// The voters of the global group. A gateway that is no voter has them from the directory.
-    fn voters(&self) -> Vec<NodeName> {
+    pub(super) fn voters(&self) -> Vec<NodeName> {
         let own = self.federation().ok().and_then(|it| it.global.status()).map(|it| it.voters);
         let listed = || self.view.lock().voters.iter().filter_map(|it| it.parse().ok()).collect();
         let known = own.filter(|it| !it.is_empty()).unwrap_or_else(listed);
         if known.is_empty() { self.config.voters.clone() } else { known }.into_iter().collect()
-    }
-
-    /// Objects if the global group would have no majority without this gateway.
-    pub(crate) fn may_drain(&self) -> Result<(), Objection> {
-        let Ok(federation) = self.federation() else { return Ok(()) };
-        let (view, voters) = (federation.rpc.cluster().view(), self.voters());
-        let alive = view.alive().filter(|it| voters.contains(it.name())).count();
-        if voters.len() > 1 && voters.contains(&view.me.name) && alive == voters.len() / 2 + 1 {
-            let text = format!(
-                "only {alive} of the {} voters of the global group are alive, so no tenant of any cell \
-                 could be served without this gateway",
-                voters.len()
-            );
-            return Err(Objection::new("global_majority", text));
-        }
-        Ok(())
     }
 
     pub(crate) async fn alarms(&self) -> Vec<Alarm> {

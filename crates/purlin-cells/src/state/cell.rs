@@ -174,6 +174,7 @@ fn no_export(name: &str) -> CellError {
 impl Machine for CellState {
     const NAME: &'static str = "cell";
     const VERSION: u32 = 1;
+    const COMPARES_STATE: bool = true;
     type Command = Command;
     type Reply = Result<u64, CellError>;
 

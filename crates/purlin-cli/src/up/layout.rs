@@ -238,6 +238,7 @@ key_file = \"../ca/gossip.key\"
 
 [raft]
 voters = [{voters}]
+autopilot = true
 
 [exec]
 enabled = true

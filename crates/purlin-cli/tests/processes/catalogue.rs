@@ -109,7 +109,9 @@ fn a_hold_lets_only_one_of_three_voters_stop() {
 fn the_autopilot_gives_the_votes_of_a_dead_node_to_another() {
     let cluster = filled(4);
     wait_for(&cluster, 1, "raft members main --voters n1,n2,n3", 0, "");
-    wait_for(&cluster, 1, "autopilot status", 0, "autopilot is off");
+    wait_for(&cluster, 1, "autopilot status", 0, "autopilot is on");
+    wait_for(&cluster, 1, "autopilot off", 0, "autopilot is off");
+    wait_for(&cluster, 1, "raft leave purlin.work", 1, "follows group main");
     wait_for(&cluster, 1, "autopilot on --groups nothing", 1, "no group of your application");
     wait_for(&cluster, 1, "autopilot on --dead-after 2s", 0, "autopilot is on");
     cluster.signal(3, Signal::SIGKILL);
@@ -146,6 +148,10 @@ fn one_command_recovers_all_groups_and_no_fencing_token_repeats() {
     assert_has_all_data(&cluster, 1);
     // The lost voters may have granted any number of tokens.
     assert!((before + 1_000_000_000..1 << 53).contains(&token(&cluster)));
+    wait_for(&cluster, 1, r#"table put people {"id":8}"#, 0, "");
+    let row: serde_json::Value =
+        serde_json::from_str(&run(&cluster, 1, "table get people 8 --metadata").1).unwrap();
+    assert!((1 << 50..1 << 53).contains(&row["revision"].as_u64().unwrap()), "{row}");
     [2, 3].into_iter().for_each(|node| cluster.start_node(node));
     wait_for(&cluster, 1, "status", 0, "tolerates 1 failure");
 

@@ -68,3 +68,19 @@ fn a_gateway_is_refused_once_the_list_beside_the_authority_revokes_it() {
     let put = ["--cluster", "ap", "cells", "put", "acme/plan", "iron"];
     wait_until("ap is refused", TIMEOUT, || (!user.run(&put).status.success()).then_some(()));
 }
+
+#[test]
+fn a_hold_in_one_cell_keeps_the_global_voters_of_the_others_running() {
+    let user = Sandbox::new();
+    let (ports, dir) = (free_ports(18), user.path("up"));
+    let ports = format!("--http-port {} --cluster-port {}", ports.0, ports.1);
+    let _up = user.spawn(&format!("up --cells 3 --nodes 3 {ports} --data {}", dir.display()));
+    user.wait_for_output("--cluster ap cells ls", "led by");
+    // The first node of each cell votes in the global group.
+    user.wait_for_output("--cluster us safe-to-stop n4", "safe to stop");
+    user.wait_for_output("--cluster eu safe-to-stop n1 --hold 10m", "reserved");
+    for line in ["safe-to-stop n4", "safe-to-stop n4 --hold 1m", "drain n4"] {
+        assert!(user.expect_exit(1, &format!("--cluster us {line}")).contains("eu--n1"), "{line}");
+    }
+    user.wait_for_output("--cluster us safe-to-stop n5", "safe to stop");
+}

@@ -122,30 +122,34 @@ fn the_chart_refuses_values_that_cannot_work() {
 }
 
 #[test]
-fn the_hook_waits_only_while_its_drain_would_take_the_majority() {
+fn the_hook_asks_whether_its_node_is_safe_to_stop_and_then_drains() {
     if !TestServer::is_available("helm", REQUIRED) {
         return;
     }
     let (plain, forced) = ("drain --no-wait --output json", "drain --force --no-wait");
+    let check = "safe-to-stop purlin-0 --wait 300s --hold 100s";
     for (values, code, expected) in [
-        ("majorityWaitSeconds=300", "needs_majority", [plain, plain]),
-        ("majorityWaitSeconds=0", "needs_majority", [plain, forced]),
-        ("voters=1", "needs_majority", [plain, forced]),
-        ("majorityWaitSeconds=300", "last_runner", [plain, forced]),
+        ("majorityWaitSeconds=300", "needs_majority", &[check, plain, plain][..]),
+        ("majorityWaitSeconds=0", "needs_majority", &[plain, forced]),
+        ("voters=1", "needs_majority", &[plain, forced]),
+        ("majorityWaitSeconds=300", "last_runner", &[check, plain, forced]),
     ] {
         let sandbox = Sandbox::new();
         let values = format!("drainDelaySeconds=0,{values}");
         let (_, manifests, _) = code_and_output(&render(&sandbox, &values));
         let hook = &manifests[manifests.find("sleep 0\n").unwrap()..];
         let hook = &hook[..hook.find("volumeMounts:").unwrap()];
-        // This `purlin` records its arguments, and refuses the first call.
+        // This `purlin` records its arguments, and refuses the first drain.
         let purlin = format!(
-            "#!/bin/sh\necho \"$*\" >> calls\n[ -e refused ] && exit\n: > refused\necho {code}\nexit 1\n"
+            "#!/bin/sh\necho \"$*\" >> calls\n[ $1 != drain -o -e refused ] && exit\n: > refused\necho {code}\nexit 1\n"
         );
         let script =
             "printf %s \"$0\" > purlin; chmod +x purlin; PATH=$PWD:$PATH; exec sh -c \"$1\"";
         let mut shell = Command::new("sh");
-        shell.args(["-c", script, &purlin, hook]).current_dir(sandbox.path(""));
+        shell
+            .args(["-c", script, &purlin, hook])
+            .env("PURLIN_NODE__NAME", "purlin-0")
+            .current_dir(sandbox.path(""));
         assert!(shell.status().unwrap().success(), "{values}");
         let calls = fs::read_to_string(sandbox.path("calls")).unwrap();
         assert_eq!(calls.lines().collect::<Vec<_>>(), expected, "{values}, {code}");

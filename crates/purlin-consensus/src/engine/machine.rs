@@ -21,6 +21,7 @@ use purlin_rows::{Checkpoint, Fault, Rows};
 
 use super::{
     codec::{decode_meta, encode_meta, term_of},
+    digests::Digests,
     rows::{RowStore, snapshot_of},
     snapshots::{Snapshots, StoredSnapshot},
     types::{LogId, Proposal, SnapshotMeta, StoredMembership, Types},
@@ -67,6 +68,7 @@ pub(crate) struct AppliedState {
     issued: tokio::sync::Notify,
     /// The machine's kind and its cached status.
     cached_status: Mutex<(&'static str, Status)>,
+    pub(super) digests: Digests,
 }
 
 pub(crate) struct State {
@@ -162,6 +164,7 @@ impl AppliedState {
             ended: watch::Sender::new(false),
             issued: tokio::sync::Notify::new(),
             cached_status,
+            digests: Digests::default(),
         }))
     }
 
@@ -415,12 +418,13 @@ impl RaftStateMachine<Types> for Machine {
         let bytes_max = if self.applied.rows.is_some() { DISK_BATCH_BYTES } else { usize::MAX };
         loop {
             let next = entries.next().await.transpose()?;
-            let is_last = next.is_none();
+            let (is_last, mut marker) = (next.is_none(), None);
             if let Some(EntryPayload::Normal(body)) = next.as_ref().map(|next| &next.0.payload) {
                 bytes += body.0.len();
+                marker = self.applied.digests.take_marker(&body.0);
             }
             batch.extend(next);
-            if !is_last && batch.len() < BATCH_MAX && bytes < bytes_max {
+            if !is_last && marker.is_none() && batch.len() < BATCH_MAX && bytes < bytes_max {
                 continue;
             }
             bytes = 0;
@@ -433,6 +437,10 @@ impl RaftStateMachine<Types> for Machine {
                     // voting. The operator must restart the node with a newer release.
                     std::future::pending::<()>().await;
                 }
+            }
+            if let Some(marker) = marker {
+                let applied = Arc::clone(&self.applied);
+                self.snapshots.offload(move || applied.begin_digest(marker)).await?;
             }
             if is_last {
                 return Ok(());
@@ -465,6 +473,7 @@ impl RaftStateMachine<Types> for Machine {
             Some(store) => store.install(&self.applied, received).await?,
             None => self.applied.write().restore(&received, None)?,
         }
+        self.applied.digests.clear();
         self.applied.installed.fetch_add(1, Ordering::Relaxed);
         self.applied.bytes_since_snapshot.store(0, Ordering::Relaxed);
         self.applied.publish_applied(meta.last_log_id);

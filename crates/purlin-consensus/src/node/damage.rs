@@ -1,25 +1,33 @@
-//! Opens a group's file of rows, and replaces it if it is damaged.
+//! Opens a group's snapshot or file of rows, and replaces it if it is damaged.
 //!
 //! | situation | action |
 //! |---|---|
 //! | the log has every entry | replace the file and replay the log |
 //! | a majority works without this member | discard log and file, and rejoin as a new member |
-//! | otherwise | keep the file, which may be the only copy of its intact rows |
+//! | otherwise | keep the file, which may be the only copy. Intact rows are served; a snapshot's group waits |
 
-use std::{collections::BTreeSet, io, time::Duration};
+use std::{
+    collections::BTreeSet,
+    io,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
+use futures_util::future::BoxFuture;
 use purlin_core::NodeName;
 use purlin_rows::Fault;
 use purlin_store::{SharedLog, shared::GroupId};
 
-use super::{Kind, Raft};
+use super::{GroupError, Inner, Kind, Raft, ReopenMode};
 use crate::{
-    engine::{Engine, OpenRows},
+    engine::{Engine, OpenRows, SnapshotCheck},
     group::GroupState,
 };
 
 /// The least time for the other members to confirm a majority.
 const CONFIRM_TIMEOUT_MIN: Duration = Duration::from_secs(5);
+/// The pause between two attempts to replace a damaged snapshot.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// What is known about a group before its engine starts.
 pub(super) struct Opening<'a> {
@@ -33,6 +41,54 @@ pub(super) struct Opening<'a> {
 }
 
 impl Raft {
+    /// Prepares the snapshot of a machine in memory. Fails if it is lost, and no majority can replace it.
+    pub(super) async fn check_snapshot(
+        &self,
+        opening: &Opening<'_>,
+        log: &SharedLog,
+    ) -> io::Result<()> {
+        let (group, id) = (opening.name, opening.id);
+        match self.snapshots(id).check(log.group(GroupId(id)).bounds().start).await? {
+            SnapshotCheck::Intact => {}
+            SnapshotCheck::Older => {
+                tracing::warn!(
+                    group,
+                    "the snapshot is damaged: replaying the log from an older state"
+                );
+            }
+            SnapshotCheck::Lost if self.has_majority_elsewhere(opening, log).await => {
+                tracing::error!(group, "the snapshot is damaged: rejoining as a new member");
+                self.discard_log(log, id).await?;
+            }
+            SnapshotCheck::Lost => {
+                let why = "the snapshot is damaged, and no majority can replace it";
+                if self.0.unusable.lock().insert(id) {
+                    tracing::error!(group, "{why}");
+                    tokio::spawn(replace_when_possible(Arc::downgrade(&self.0), id));
+                }
+                return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+            }
+        }
+        self.0.unusable.lock().remove(&id);
+        Ok(())
+    }
+
+    pub(super) fn is_unusable(&self, id: u64) -> bool {
+        self.0.unusable.lock().contains(&id)
+    }
+
+    /// Returns one sentence for each group that waits for a new snapshot.
+    pub(super) fn unusable_groups(&self) -> Vec<String> {
+        let (unusable, groups) = (self.0.unusable.lock().clone(), self.0.groups.read());
+        let text = |name: &str| {
+            format!(
+                "the snapshot of group {name} is damaged or missing on this node, and its log is kept until \
+                 a majority of the other voters works: start them, or see `purlin recover`"
+            )
+        };
+        unusable.iter().filter_map(|id| Some(text(&groups.get(id)?.group_state.name))).collect()
+    }
+
     pub(super) async fn open_rows(
         &self,
         opening: &Opening<'_>,
@@ -82,10 +138,47 @@ impl Raft {
             }
             voters.extend(known);
         }
-        let (name, me, rpc) = (opening.name.to_owned(), inner.me.clone(), inner.rpc.clone());
-        let client = GroupState::new(name, opening.id, me, voters, rpc, log.health(), None);
+        let client = self.client_of(opening.name, opening.id, voters, log);
         // The others may have to elect a leader first.
         let within = CONFIRM_TIMEOUT_MIN.max(inner.config.timing.election_max * 4);
         client.check_majority(within).await
     }
+
+    /// Returns a handle that asks `voters`, and never this node's engine.
+    fn client_of(
+        &self,
+        name: &str,
+        id: u64,
+        voters: BTreeSet<NodeName>,
+        log: &SharedLog,
+    ) -> GroupState {
+        let (me, rpc) = (self.0.me.clone(), self.0.rpc.clone());
+        GroupState::new(name.to_owned(), id, me, voters, rpc, log.health(), None)
+    }
+}
+
+/// Opens the group `id` again once a majority works without this member.
+fn replace_when_possible(owner: Weak<Inner>, id: u64) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        loop {
+            tokio::time::sleep(RETRY_AFTER).await;
+            let Some(raft) = owner.upgrade().map(Raft).filter(|it| it.is_unusable(id)) else {
+                return;
+            };
+            let running = raft.0.groups.read().get(&id).cloned();
+            let (Some(running), Some(log)) = (running, raft.0.log.lock().clone()) else { return };
+            let (name, contacts) =
+                (&running.group_state.name, running.group_state.contacts.lock().clone());
+            let client = raft.client_of(name, id, contacts, &log);
+            // A node that stops must not wait for this task.
+            drop((raft, log));
+            // `reopen` checks again, but keeps other groups from opening meanwhile.
+            if client.check_majority(CONFIRM_TIMEOUT_MIN).await
+                && let Some(raft) = owner.upgrade().map(Raft)
+                && let Err(GroupError::Stopped) = raft.reopen(id, ReopenMode::Join).await
+            {
+                return;
+            }
+        }
+    })
 }

@@ -108,7 +108,7 @@ impl Raft {
             // Another task has already reopened the group.
             Some(engine) if is_unchanged && !engine.has_ended() => return Ok(()),
             Some(engine) => engine.stop().await,
-            None if before == ReopenMode::Join => {}
+            None if before == ReopenMode::Join || self.is_unusable(id) => {}
             None => return Err(GroupError::Stopped),
         }
         let prepared = match before {

@@ -15,9 +15,10 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{ManageError, Raft, group_id, reopen::ReopenMode};
+pub use crate::engine::digests::Digest;
 use crate::{
     engine::{Engine, identity, recovery},
-    group::Role,
+    group::{GroupStatus, Role},
 };
 
 /// A voter that lacks at most this many entries counts as caught up.
@@ -121,6 +122,8 @@ impl Raft {
         let replica = |name: &String| {
             let id = Some(GroupId(group_id(name))).filter(|id| stored.contains(id))?;
             let replica = match self.engine(name) {
+                // Without its snapshot, the log counts as blank.
+                _ if self.is_unusable(id.0) => Replica { is_open: true, ..Replica::default() },
                 Ok(engine) => replica_of(&engine),
                 Err(_) if self.has_ended(id.0) => return None,
                 Err(_) => {
@@ -130,6 +133,47 @@ impl Raft {
             Some((name.clone(), replica))
         };
         groups.iter().filter_map(replica).collect()
+    }
+
+    /// Returns the status of the group `name`, if this node is a member.
+    #[must_use]
+    pub fn status_of(&self, name: &str) -> Option<GroupStatus> {
+        self.group_state(name).ok()?.status()
+    }
+
+    /// Whether this node refuses the commands of the group `name` for lack of disk space.
+    #[must_use]
+    pub fn lacks_space(&self, name: &str) -> bool {
+        self.engine(name).is_ok_and(|engine| !engine.has_disk_space())
+    }
+
+    /// Lists the groups with a log here whose machines compare their states.
+    #[must_use]
+    pub fn compared_groups(&self) -> Vec<String> {
+        let groups = self.0.groups.read();
+        let compared = groups.values().filter(|it| it.kind.compares_state && it.tasks.is_some());
+        compared.map(|it| it.group_state.name.clone()).collect()
+    }
+
+    /// Makes the members of the group `name` hash their states, if this node leads it. Returns whether it did.
+    #[purlin_macros::compiled_once]
+    pub async fn propose_digest(&self, name: &str) -> bool {
+        let Ok(engine) = self.engine(name) else { return false };
+        engine.propose_digest().await
+    }
+
+    /// Hashes the rows of a digest that has begun. This node takes part in one digest after each call.
+    #[purlin_macros::compiled_once]
+    pub async fn finish_digest(&self, name: &str) {
+        if let Ok(engine) = self.engine(name) {
+            engine.finish_digest().await;
+        }
+    }
+
+    /// Returns this node's last complete digest of its present state of the group `name`.
+    #[must_use]
+    pub fn last_digest(&self, name: &str) -> Option<Digest> {
+        self.engine(name).ok()?.last_digest()
     }
 
     /// Whether this node has opened the group `name`, as a member or as a client.
@@ -209,7 +253,13 @@ impl Raft {
             steps.push(async move {
                 match recovered_on {
                     Some(node) => self.discard_if_excluded(name, node).await,
-                    None => self.recover(name, true).await.map(drop),
+                    None => {
+                        if self.is_unusable(group_id(name)) {
+                            let discarded = self.reopen(group_id(name), ReopenMode::Discard).await;
+                            discarded.map_err(|error| ManageError::Refused(error.to_string()))?;
+                        }
+                        self.recover(name, true).await.map(drop)
+                    }
                 }
             });
         }

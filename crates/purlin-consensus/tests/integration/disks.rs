@@ -328,6 +328,30 @@ async fn a_member_with_a_damaged_snapshot_recovers_from_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_log_without_its_snapshot_is_kept_until_a_majority_can_replace_it() {
+    let mut world = TestCluster::with_short_logs().await;
+    let mut sum = 0;
+    for _ in 0..300 {
+        sum = world.add(0, 1).await;
+    }
+    assert_eq!(world.sum(0).await, sum);
+    world.nodes[0].raft.snapshot("main").await.unwrap();
+    until("the log is purged", || world.status(0).purged.is_some()).await;
+    let (damaged, down) = (name("n1"), name("n2"));
+    world.kill(&damaged).await;
+    world.kill(&down).await;
+    let files = std::fs::read_dir(world.dir.path().join("n1/snapshots")).unwrap();
+    let files = Vec::from_iter(files.map(|file| file.unwrap().path()));
+    files.iter().for_each(|file| std::fs::write(file, "damaged").unwrap());
+    world.restart(&damaged).await;
+    assert!(world.nodes[1].raft.health_problems()[0].contains("its log is kept"));
+    assert!(files.iter().all(|file| file.exists()));
+    world.restart(&down).await;
+    until("the member votes again", || world.groups[1].status().is_some_and(|it| votes(&it))).await;
+    assert_eq!((world.sum(1).await, world.nodes[1].raft.health_problems()), (sum, Vec::new()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_node_confirms_a_majority_after_two_of_three_voters_lost_their_disks() {
     // The fourth node is not a member of the group.
     let mut world = TestCluster::of(4, 3).await;

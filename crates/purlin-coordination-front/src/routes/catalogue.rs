@@ -27,8 +27,6 @@ use super::raft::{ManageRequest, raft_off};
 use crate::{groups, problems::kv_problem, stops};
 
 const DAY_MS: u64 = 24 * 3_600_000;
-/// Longer than a reboot, so that a restart moves no data.
-const DEAD_AFTER: Duration = Duration::from_secs(300);
 /// The rounds of one recovery. Between two, nodes open the groups that waited for `main`.
 const ROUNDS_MAX: u32 = 8;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
@@ -126,8 +124,9 @@ async fn set_autopilot(
         Some(groups) => checked_groups(catalogue, groups)?,
         None => before.map(|it| it.groups).unwrap_or_default(),
     };
-    let settings =
-        request.on.then(|| Autopilot { dead_after: dead_after.unwrap_or(DEAD_AFTER), groups });
+    let settings = request
+        .on
+        .then(|| Autopilot { dead_after: dead_after.unwrap_or(Autopilot::DEAD_AFTER), groups });
     catalogue.set_autopilot(settings.as_ref()).await.map_err(|error| kv_problem(&error))?;
     autopilot(State(context)).await
 }

@@ -75,18 +75,7 @@ async fn members(
     };
     let is_empty = named.voters.is_empty() && named.learners.is_empty();
     let group = request.group;
-    let managed = match context.host().reserved().find_map(|it| it.group(&group)) {
-        Some(GroupMembers::Main) => {
-            Some(format!("group {group} follows group main: change the members of main"))
-        }
-        Some(GroupMembers::Balancer) => {
-            Some(format!("the balancer places group {group}: use `purlin shards move`"))
-        }
-        _ => None,
-    };
-    if let Some(detail) = managed {
-        return Err(Problem::bad_input("group", &group, "a group with its own members", detail));
-    }
+    check_own_members(&context, &group)?;
     let members = match request.spread {
         None if !request.dry_run => named,
         Some(count) if is_empty => {
@@ -111,6 +100,20 @@ async fn members(
     Ok(Json(RaftGroupsReport { members, ..groups::here(context.host()) }))
 }
 
+/// Refuses a group whose members a planner would change back.
+fn check_own_members(context: &Context, group: &str) -> Result<(), Problem> {
+    let detail = match context.host().reserved().find_map(|it| it.group(group)) {
+        Some(GroupMembers::Main) => {
+            format!("group {group} follows group main: change the members of main")
+        }
+        Some(GroupMembers::Balancer) => {
+            format!("the balancer places group {group}: use `purlin shards move`")
+        }
+        _ => return Ok(()),
+    };
+    Err(Problem::bad_input("group", group, "a group with its own members", detail))
+}
+
 async fn resume(
     ManageRequest { context, raft, request }: ManageRequest<RaftResumeRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
@@ -128,6 +131,7 @@ async fn recover(
 async fn leave(
     ManageRequest { context, raft, request }: ManageRequest<RaftLeaveRequest>,
 ) -> Result<Json<RaftGroupsReport>, Problem> {
+    check_own_members(&context, &request.group)?;
     raft.leave(&request.group, MEMBERS_WITHIN).await.map_err(manage_problem)?;
     Ok(Json(groups::here(context.host())))
 }

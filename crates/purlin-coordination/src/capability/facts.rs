@@ -7,6 +7,7 @@ use purlin_host::{
 };
 
 use super::Running;
+use crate::catalogue::AUTOPILOT_KEY;
 
 /// The maximum number of Raft groups that one node reports.
 const GROUPS_MAX: usize = 500;
@@ -37,7 +38,10 @@ pub(super) fn measure(running: &Running, facts: &mut Facts) {
     facts.node.groups = Some(first);
 
     let is_written = main.stale(|machine| {
-        machine.revision() > 0 || machine.last_token() > 0 || machine.sequences().next().is_some()
+        // Switching the autopilot on takes one revision.
+        machine.revision() > u64::from(machine.get(AUTOPILOT_KEY).is_some())
+            || machine.last_token() > 0
+            || machine.sequences().next().is_some()
     });
     if group_count > 1 || is_written.is_ok_and(|read| read.into_inner()) {
         facts.used("coordination");

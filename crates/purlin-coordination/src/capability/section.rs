@@ -78,6 +78,14 @@ pub(super) const KEYS: &[KeySpec] = &[
         "initial voters of the group main, usually three or five; must be the same on all \
          nodes; later changes are stored in the Raft log; Raft is disabled if unset",
     ),
+    KeySpec::per_node(
+        "raft",
+        "autopilot",
+        Kind::Switch,
+        "whether a cluster that this node founds starts with the autopilot on; afterwards, only \
+         `purlin autopilot on` and `off` change that; releases before 0.1.3 refuse this key",
+    )
+    .default("false"),
     KeySpec::inherited(
         "raft",
         "timing",
@@ -162,7 +170,8 @@ pub(super) const KEYS: &[KeySpec] = &[
         "raft",
         "scrub_every",
         Kind::Duration { min: Duration::from_secs(1), max: Duration::from_secs(365 * 86_400) },
-        "pause between two checks of all checksums in the file of a group on disk",
+        "pause between two checks of a store: of the checksums in its file, and of the equality of its \
+         members; an embedded job store rewrites its files instead",
     )
     .default("24h"),
 ];

@@ -47,7 +47,10 @@ impl Catalogue {
             }
             if was_read {
                 let writes = Box::pin(self.outdated_records(&replicas, &mut stale_rounds)).await;
-                if let Err(error) = Box::pin(self.write_and_refresh(writes)).await {
+                let written = Box::pin(self.write_and_refresh(writes)).await;
+                if let Err(error) =
+                    written.and(Box::pin(self.start_autopilot(replicas.get(MAIN))).await)
+                {
                     tracing::debug!(%error, "cannot write to the catalogue; retrying");
                 }
                 Box::pin(self.check_votes(&mut checks, &replicas)).await;

@@ -79,6 +79,14 @@ impl Majority {
         self.voters.iter().map(spare).min().flatten()
     }
 
+    /// Whether the group has a majority with `node` and none without it, if `stopping` stop too.
+    #[must_use]
+    pub fn is_lost_without(&self, node: &NodeName, stopping: &BTreeSet<NodeName>) -> bool {
+        self.has_voter(node)
+            && (self.has_leader || self.tolerates(stopping).is_some())
+            && self.tolerates(&(stopping | &[node.clone()].into())).is_none()
+    }
+
     /// Explains why `node` must keep running, if `stopping` stop too.
     #[must_use]
     pub fn needs(&self, node: &NodeName, stopping: &BTreeSet<NodeName>) -> Option<String> {

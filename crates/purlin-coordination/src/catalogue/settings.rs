@@ -1,18 +1,23 @@
 //! What the autopilot is asked to do. Each value is one line that begins with its format, 1.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
+use purlin_consensus::node::Replica;
 use purlin_core::NodeName;
-use purlin_host::GroupMembers;
+use purlin_host::{DataDir, GroupMembers};
 
-use super::{Catalogue, Write};
+use super::{Catalogue, MAIN, Write};
 use crate::client::KvError;
 
-/// Exists while the autopilot is on: the milliseconds after which a voter is dead, then the users' groups.
-const AUTOPILOT_KEY: &str = "raft/catalogue/autopilot";
+/// The milliseconds after which a voter is dead, then the users' groups. Or else [`OFF`].
+pub(crate) const AUTOPILOT_KEY: &str = "raft/catalogue/autopilot";
 /// Followed by a group's name: the size, then the voters before and after the last step.
 const WANTED_PREFIX: &str = "raft/catalogue/wanted/";
+/// Exists on a node that has founded `main` with `raft.autopilot`. It applies while the key is absent.
+pub(super) const FOUNDER_FILE: &str = "autopilot";
 const FORMAT: &str = "1";
+/// An operator's choice, which a founder must not replace.
+const OFF: &str = "1 off";
 
 /// The settings of an autopilot that is on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,6 +64,9 @@ impl Wanted {
 }
 
 impl Autopilot {
+    /// The default of `dead_after`. It is longer than a reboot, so that a restart moves no data.
+    pub const DEAD_AFTER: Duration = Duration::from_secs(300);
+
     pub(super) fn decode(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
         words.next().filter(|format| *format == FORMAT)?;
@@ -84,7 +92,11 @@ impl Catalogue {
     /// Returns the autopilot's settings from this node's copy, or `None` if it is off.
     #[must_use]
     pub fn autopilot(&self) -> Option<Autopilot> {
-        Autopilot::decode(self.copy().value(AUTOPILOT_KEY)?)
+        let Some(value) = self.copy().value(AUTOPILOT_KEY).map(Autopilot::decode) else {
+            let default = Autopilot { dead_after: Autopilot::DEAD_AFTER, groups: BTreeSet::new() };
+            return self.0.founded_with_autopilot.load(Ordering::Relaxed).then_some(default);
+        };
+        value
     }
 
     /// Switches the autopilot on or off.
@@ -93,8 +105,44 @@ impl Catalogue {
     /// The group `main` did not answer. It is safe to repeat.
     #[purlin_macros::compiled_once]
     pub async fn set_autopilot(&self, autopilot: Option<&Autopilot>) -> Result<(), KvError> {
-        let (key, value) = (AUTOPILOT_KEY.to_owned(), autopilot.map(Autopilot::encode));
-        self.write_and_refresh(vec![Write { key, value, if_modified: None }]).await
+        let value = Some(autopilot.map_or_else(|| OFF.to_owned(), Autopilot::encode));
+        self.write_and_refresh(vec![Write {
+            key: AUTOPILOT_KEY.to_owned(),
+            value,
+            if_modified: None,
+        }])
+        .await
+    }
+
+    /// Switches the autopilot on if `raft.autopilot` says so, and this node has founded `main`.
+    ///
+    /// The founders first keep that in a file, and write the key only when the members change. A new cluster
+    /// therefore has no key, and its first write gets revision 1, as in earlier releases.
+    pub(super) async fn start_autopilot(&self, main: Option<&Replica>) -> Result<(), KvError> {
+        let inner = &self.0;
+        if inner.starts_autopilot.load(Ordering::Relaxed) {
+            // The log of a replaced disk is added later, so it is not among the first members.
+            let main = inner.raft.stored_replicas(&[MAIN.to_owned()]).remove(MAIN);
+            match main.map(|it| (it.members_index, it.votes)) {
+                Some((None, _)) => return Ok(()),
+                Some((Some(0), true)) => {
+                    DataDir::store_if_open(&inner.data, FOUNDER_FILE, format!("{FORMAT}\n")).await;
+                    inner.founded_with_autopilot.store(true, Ordering::Relaxed);
+                }
+                _ => {}
+            }
+            inner.starts_autopilot.store(false, Ordering::Relaxed);
+        }
+        let Some(on) = self.autopilot().filter(|_| self.copy().value(AUTOPILOT_KEY).is_none())
+        else {
+            return Ok(());
+        };
+        let has_others = inner.rpc.cluster().view().members.len() > inner.first_voters;
+        if has_others || main.is_some_and(|it| it.members_index > Some(0)) {
+            let (key, value) = (AUTOPILOT_KEY.to_owned(), Some(on.encode()));
+            self.write_and_refresh(vec![Write { key, value, if_modified: Some(0) }]).await?;
+        }
+        Ok(())
     }
 
     /// Whether `group` neither follows `main` nor is a shard.

@@ -12,7 +12,7 @@ use purlin_core::{NodeName, Outcome};
 use purlin_net::rpc::{CallError, Method, Rejection, ServeError};
 use tokio::time::timeout;
 
-use super::{Catalogue, MAIN, record::Record};
+use super::{Catalogue, MAIN, digests, record::Record};
 
 /// The transport has fixed grants for all names under `raft.` and `purlin.`.
 pub(crate) const SURVEY_METHOD: &str = "purlin-catalogue.survey";
@@ -82,7 +82,11 @@ impl Catalogue {
         let weak = Arc::downgrade(&self.0);
         let upgrade =
             move || weak.upgrade().map(Self).ok_or_else(|| Rejection::new("the node stopped"));
-        let surveyed = upgrade.clone();
+        let (surveyed, compared) = (upgrade.clone(), upgrade.clone());
+        self.0.rpc.serve(digests::DIGEST, move |_, group| {
+            let reply = |it: Self| (digests::RELEASE.to_owned(), it.0.raft.last_digest(&group));
+            std::future::ready(compared().map(reply))
+        })?;
         self.0.rpc.serve(SURVEY, move |_, groups| {
             std::future::ready(surveyed().map(|it| it.report(groups)))
         })?;

@@ -16,7 +16,7 @@ use std::{
 };
 
 use purlin_consensus::node::{Replica, VoteState};
-use purlin_core::NodeName;
+use purlin_core::{NodeName, sabotage};
 use purlin_host::Alarm;
 use tokio::time::timeout;
 
@@ -94,7 +94,7 @@ impl Catalogue {
         if let Some(alarm) = self.founding_alarm() {
             return Some(alarm.text);
         }
-        if !self.may_use_main() {
+        if !self.may_use_main() || sabotage::is_active("ready-before-votes") {
             return None;
         }
         let mut votes = self.0.votes.subscribe();

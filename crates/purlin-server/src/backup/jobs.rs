@@ -56,6 +56,7 @@ async fn load_jobs(work: &Work, page: Vec<u8>) -> Result<Option<String>, WorkErr
     // The query waits until the store is open. The store takes larger commands than `Work::execute`.
     work.query(Query::Status).await?;
     Box::pin(work.restore_kinds(&page)).await?;
+    let page = Command::page_to_restore(page);
     let raise = Command::raise_tokens_after_restore(&page, work.clock().wall().as_millis());
     let commands =
         Vec::from_iter([Command::LoadBackup { page: page.into() }].into_iter().chain(raise));

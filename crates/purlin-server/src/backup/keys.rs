@@ -107,8 +107,12 @@ async fn advance(
     now_ms: u64,
 ) -> Result<(), Problem> {
     let token = token_floor(summary, now_ms);
-    let advanced =
-        coordinator.advance(token, coordinator.after_gap(summary.revision, COUNTER_GAP)).await;
+    let advanced = coordinator
+        .advance(
+            token,
+            coordinator.group().clock().wall().counter_after_gap(summary.revision, COUNTER_GAP),
+        )
+        .await;
     advanced.map_err(|error| request_problem(&error))
 }
 

@@ -123,8 +123,9 @@ async fn restore(inner: &Arc<Inner>, piece: Piece) -> Result<(), ShardError> {
                 inner.directory().table.layouts.get(&id).cloned().ok_or_else(|| id.not_found())?;
             let shards =
                 inner.coordinators(&layout, layout.usable().ok_or_else(|| id.not_found())?)?;
-            let revision = inner.main.after_gap(keys.revision, REVISION_GAP);
-            let token = inner.main.after_gap(keys.token, TOKEN_GAP);
+            let now = inner.rpc.clock().wall();
+            let revision = now.counter_after_gap(keys.revision, REVISION_GAP);
+            let token = now.counter_after_gap(keys.token, TOKEN_GAP);
             let state =
                 Import { step: None, revision, token, entries: keys.entries, leases: Vec::new() };
             let to_all = state.entries.is_empty();

@@ -288,6 +288,20 @@ fn a_home_begins_a_new_epoch_only_after_all_its_gateways_have_restarted() {
 }
 
 #[test]
+fn a_home_begins_a_new_epoch_after_the_group_of_its_gateways_was_recovered() {
+    let mut world = federation(&["a1", "a2", "a3"]);
+    on(&mut world, "a1", async |node| node.cells().set_home("t", "a").await);
+    let put = async |node: Node| node.cells().tenant("t").put("x", "1").await;
+    on(&mut world, "a1", put);
+    world.run_for(secs(5)).unwrap().crash("a2").crash("a3").run_for(secs(10)).unwrap();
+    let recover = async |node: Node| node.raft().unwrap().recover("purlin.cells", true).await;
+    world.on("a1", recover).unwrap().unwrap();
+    wait(&mut world, secs(15));
+    on(&mut world, "a1", put);
+    assert_eq!(on(&mut world, "b1", async |node| node.cells().home("t").await).epoch, 2);
+}
+
+#[test]
 fn a_call_goes_to_the_home_or_the_nearest_cell_that_exports_its_method() {
     let mut world = federation(&["a1", "a2"]);
     for host in ["a2", "c1"] {

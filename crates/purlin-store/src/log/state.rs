@@ -57,6 +57,8 @@ pub(super) struct WriteQueue {
     pub(super) next: Lsn,
     /// Segments whose records are all below this are to be removed.
     pub(super) keep_from: Lsn,
+    /// The batch with this record begins a segment.
+    pub(super) roll_at: Lsn,
     /// The number of failed writes that caused queued records to be refused.
     pub(super) refusals: u64,
     pub(super) stop_reason: Option<StopReason>,

@@ -96,12 +96,12 @@ impl Writer {
 
     /// Writes the queued records without flushing them. Returns `None` if the queue is empty.
     pub(super) fn write_batch(&mut self) -> Option<Completions> {
-        let (bytes, acks) = {
+        let (bytes, acks, roll_at) = {
             let mut waiting = self.shared.waiting.lock();
-            (std::mem::take(&mut waiting.bytes), std::mem::take(&mut waiting.acks))
+            (std::mem::take(&mut waiting.bytes), std::mem::take(&mut waiting.acks), waiting.roll_at)
         };
         let first = acks.first()?.lsn;
-        match self.write(&bytes, first) {
+        match self.write(&bytes, first, first == roll_at) {
             Ok(()) => {
                 self.in_flight = Some(Batch { acks, bytes });
                 Some(Completions::default())
@@ -179,10 +179,10 @@ impl Writer {
     }
 
     /// Writes `bytes` at the end of the log, without flushing.
-    fn write(&mut self, bytes: &[u8], first: Lsn) -> Result<(), WriteFailure> {
+    fn write(&mut self, bytes: &[u8], first: Lsn, must_roll: bool) -> Result<(), WriteFailure> {
         let need = bytes.len() as u64;
         let fits = self.tail.as_ref().is_some_and(|tail| tail.offset + need <= tail.len);
-        if !fits {
+        if !fits || must_roll {
             self.roll(first, need)?;
         }
         let tail = self.tail.as_mut().expect("rolling makes a tail");

@@ -221,7 +221,8 @@ async fn restore(tables: &Tables, group: &str, piece: Piece) -> Result<(), Table
                     break;
                 }
             }
-            group.execute(&Command::Raise(revision.saturating_add(REVISION_GAP))).await?;
+            let floor = tables.inner.clock.wall().counter_after_gap(revision, REVISION_GAP);
+            group.execute(&Command::Raise(floor)).await?;
             for definition in definitions {
                 Table::define(Arc::clone(&group), definition).await?;
             }

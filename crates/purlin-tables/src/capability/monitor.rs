@@ -11,7 +11,7 @@ use crate::{
     Consistency, IndexState, Tables,
     definition::as_shard,
     machine::{Question, Schema},
-    store::{Freshness, Group},
+    store::{Freshness, Group, Store},
 };
 
 /// Below the time limits of an alarm list and of a scrape.
@@ -56,6 +56,15 @@ fn stopped_indexes(schemas: &[Schema]) -> Vec<String> {
 pub(super) async fn alarms(tables: &Tables) -> Vec<Alarm> {
     let mut alarms = Vec::new();
     for (group, measured) in measure(tables, Consistency::Stale, LOCAL_WITHIN).await {
+        if let Some(why) =
+            group.damage().filter(|_| matches!(group.store.get(), Some(Store::Embedded(_))))
+        {
+            let text = format!(
+                "the file of the group {} of tables has failed on this node: {why}",
+                group.name
+            );
+            alarms.push(Alarm::error("damaged_rows", text));
+        }
         let unopened =
             || group.store.get().is_none().then(|| Err("it has not opened yet".to_owned()));
         match measured.or_else(unopened) {

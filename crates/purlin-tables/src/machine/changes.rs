@@ -14,6 +14,8 @@ use crate::{ChangeKind, error::Rejection, limits::CHANGE_BYTES_MAX};
 const SEGMENT_BYTES: usize = 256 << 10;
 /// What a value of the log takes in the file apart from its changes.
 const SEGMENT_OVERHEAD: u64 = 32;
+/// This many revisions without a change were skipped by a raise. Only new tables also take revisions.
+const SKIPPED_MIN: u64 = 1 << 16;
 
 /// Asks for the changes of one table, or of all, after a revision and up to another.
 #[derive(Debug, Serialize, Deserialize)]
@@ -41,9 +43,15 @@ impl Changes {
         let schema = self.table.map(|table| Schema::read(rows, table)).transpose()?;
         if let Some(schema) = &schema {
             after = if after == 0 { schema.created } else { after };
-            if (schema.revision..=head).contains(&after) {
-                return Ok(page);
-            }
+        }
+        if head.saturating_sub(after) > SKIPPED_MIN
+            && after != trimmed
+            && was_skipped(rows, after, head)
+        {
+            return Err(Rejection::Gap(self.after));
+        }
+        if schema.as_ref().is_some_and(|it| (it.revision..=head).contains(&after)) {
+            return Ok(page);
         }
         // A revision before the table's creation, or beyond the head, comes from another history.
         if !(trimmed.max(schema.map_or(0, |it| it.created))..=head).contains(&after) {
@@ -69,6 +77,23 @@ impl Changes {
         }
         Ok(page)
     }
+}
+
+/// Whether a raise has skipped `revision`. A reader that has it has seen changes that are now lost.
+fn was_skipped(rows: &Rows, revision: u64, head: u64) -> bool {
+    let mut segments = rest_of(rows, &numbered(CHANGES, revision, &[]), 1);
+    let next = segments.next().map_or(head, |(_, segment)| {
+        // A raise can be in the middle of a segment.
+        let mut rest = &segment[..];
+        let mut revisions = std::iter::from_fn(|| {
+            let ((.., row), later) =
+                postcard::take_from_bytes::<(u32, ChangeKind, &[u8])>(rest).ok()?;
+            rest = later;
+            Some(Header::split(row).0.revision)
+        });
+        revisions.find(|it| *it >= revision).unwrap_or(head)
+    });
+    next - revision > SKIPPED_MIN && Schema::all(rows).iter().all(|it| it.created != revision)
 }
 
 impl Machine<'_> {

@@ -271,6 +271,21 @@ fn a_reservation_blocks_later_writers_until_its_holder_commits_or_its_time_ends(
 }
 
 #[test]
+fn a_reader_whose_revision_a_recovery_has_skipped_gets_a_gap() {
+    let mut harness = Harness::new(table());
+    harness.write(&[r#"{"id":1}"#]).unwrap();
+    let kept = harness.schema().revision;
+    harness.execute(&Command::Raise(1 << 50)).unwrap();
+    for new_changes in [0, 1] {
+        assert_eq!(harness.changes(kept + 1).unwrap_err(), Rejection::Gap(kept + 1));
+        for (after, count) in [(0, 1), (kept, 0), (1 << 50, 0)] {
+            assert_eq!(harness.changes(after).unwrap().changes.len(), count + new_changes);
+        }
+        harness.write(&[r#"{"id":2}"#]).unwrap();
+    }
+}
+
+#[test]
 fn the_changes_are_bounded_and_a_late_reader_gets_a_gap() {
     let mut harness = Harness::new(table());
     let row = format!(r#"{{"id":1,"text":"{}"}}"#, "x".repeat(1_000_000));

@@ -1,20 +1,21 @@
 //! A group of tables in one local file.
 //!
 //! There is no log. The commands that are waiting share one checkpoint, and neither a reply nor a read
-//! shows them before it is flushed.
+//! shows them before it is flushed. The writer also scrubs the file, between checkpoints.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use purlin_backend::StoreError;
 use purlin_core::{Clock, watch};
 use purlin_host::DataDir;
-use purlin_rows::{Checkpoint, Fault, Label, RowFile, Rows};
+use purlin_rows::{Checkpoint, Fault, Label, RowFile, Rows, Scrub};
 use purlin_store::Pace;
 use tokio::{
     sync::{Notify, mpsc, oneshot},
-    time::{sleep, timeout},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 
 use super::{Freshness, is_news};
@@ -36,7 +37,11 @@ const CLOCK_SAVED_EVERY: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a command waits for the queue, and a watch for a change.
 const WAIT_MAX: Duration = Duration::from_secs(10);
+/// The least pause after each step of a scrub. The pause is also four times as long as the step.
+const SCRUB_PAUSE: Duration = Duration::from_millis(10);
 
+/// The damage in the file, until it passes a scrub. Opening the file again forgets its fault.
+type Damage = Arc<Mutex<Option<String>>>;
 type Waiting = (Vec<u8>, oneshot::Sender<Result<Bytes, StoreError>>);
 
 #[derive(Debug)]
@@ -44,6 +49,7 @@ pub(crate) struct Embedded {
     newest: watch::Receiver<Arc<Rows>>,
     queue: mpsc::Sender<Waiting>,
     pace: Pace,
+    damage: Damage,
 }
 
 /// The task that owns the file.
@@ -57,6 +63,10 @@ struct Writer {
     /// The group's time when the file was opened, and the node's.
     started: (u64, purlin_core::Instant),
     due: Option<u64>,
+    scrub_every: Duration,
+    /// The next step of the scrub, and when it is due.
+    scrub: (Scrub, Instant),
+    damage: Damage,
 }
 
 impl Drop for Writer {
@@ -98,6 +108,7 @@ impl Embedded {
         data: Arc<DataDir>,
         name: &str,
         clock: Arc<dyn Clock>,
+        scrub_every: Duration,
     ) -> Result<(Self, BoxFuture<'static, ()>), StoreError> {
         let path = data.path().join(format!("tables_{name}.rows"));
         let (base, state) = open_file(&data, &path).await?;
@@ -113,8 +124,13 @@ impl Embedded {
             clock,
             started,
             due: state.due,
+            scrub_every,
+            // A node that restarts more often than the period must still be scrubbed.
+            scrub: (Scrub::default(), Instant::now() + scrub_every / 24),
+            damage: Damage::default(),
         };
-        Ok((Self { newest: receiver, queue, pace }, Box::pin(writer.run(commands))))
+        let damage = Arc::clone(&writer.damage);
+        Ok((Self { newest: receiver, queue, pace, damage }, Box::pin(writer.run(commands))))
     }
 
     pub(super) async fn execute(&self, command: Vec<u8>) -> Result<Bytes, StoreError> {
@@ -166,7 +182,8 @@ impl Embedded {
     }
 
     pub(super) fn damage(&self) -> Option<String> {
-        self.newest.borrow().check().err().map(|fault| fault.to_string())
+        let fault = self.newest.borrow().check().err();
+        fault.map(|fault| fault.to_string()).or_else(|| self.damage.lock().clone())
     }
 }
 
@@ -183,14 +200,18 @@ impl Writer {
             self.base.file().on_fault(move || failed.notify_one());
             let until = |due: u64| Duration::from_millis(due.saturating_sub(self.now().log_ms));
             let wait = self.due.map(|due| until(due).clamp(pause, CLOCK_SAVED_EVERY));
-            let mut batch = tokio::select! {
-                biased;
-                () = self.failed.notified() => Vec::new(),
-                first = commands.recv() => match first {
-                    Some(first) => vec![first],
-                    None => return,
-                },
-                Some(()) = async { sleep(wait?).await; Some(()) } => Vec::new(),
+            let (failed, due) = (Arc::clone(&self.failed), wait.map(|wait| Instant::now() + wait));
+            let mut batch = loop {
+                tokio::select! {
+                    biased;
+                    () = failed.notified() => break Vec::new(),
+                    () = sleep_until(self.scrub.1) => self.scrub().await,
+                    first = commands.recv() => match first {
+                        Some(first) => break vec![first],
+                        None => return,
+                    },
+                    Some(()) = async { sleep_until(due?).await; Some(()) } => break Vec::new(),
+                }
             };
             let mut bytes: usize = batch.iter().map(|(command, _)| command.len()).sum();
             while bytes < BATCH_BYTES
@@ -211,6 +232,21 @@ impl Writer {
             if let Err(fault) = self.base.file().check() {
                 self.reopen(&fault).await;
             }
+        }
+    }
+
+    /// Runs one step of a scrub, and schedules the next. A fault notifies `failed`.
+    async fn scrub(&mut self) {
+        let (base, step, began) =
+            (self.base.clone(), std::mem::take(&mut self.scrub.0), Instant::now());
+        let scrubbed = Arc::clone(&self.data).without_blocking(move |_| base.scrub(step)).await;
+        self.scrub.1 = Instant::now() + self.scrub_every;
+        match scrubbed {
+            Some(Ok(Some(next))) => {
+                self.scrub = (next, Instant::now() + SCRUB_PAUSE.max(began.elapsed() * 4))
+            }
+            Some(Ok(None)) => *self.damage.lock() = None,
+            Some(Err(_)) | None => {}
         }
     }
 
@@ -258,6 +294,9 @@ impl Writer {
     /// Requests fail with the fault meanwhile.
     async fn reopen(&mut self, fault: &Fault) {
         tracing::error!(path = %self.path.display(), %fault, "opening the file of tables again");
+        if let Fault::Damaged(_) = fault {
+            *self.damage.lock() = Some(fault.to_string());
+        }
         sleep(RETRY_DELAY).await;
         self.base.file().close();
         match open_file(&self.data, &self.path).await {

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use minicbor::bytes::ByteVec;
-use purlin_backend::{GroupClient, Merging, POLL_TIMEOUT, REQUEST_TIMEOUT, StoreError};
+use purlin_backend::{
+    GroupClient, GroupManager, Merging, POLL_TIMEOUT, REQUEST_TIMEOUT, StoreError,
+};
 use purlin_consensus::{DiskMachine, Effects, Meta, OnDisk, ReadError, Rows, machine::QueryReply};
 use purlin_core::invariants::Violations;
 
@@ -36,6 +38,7 @@ fn run<T>(
 impl DiskMachine for TableMachine {
     const NAME: &'static str = "tables";
     const VERSION: u32 = 1;
+    const COMPARES_STATE: bool = true;
     type Command = ByteVec;
     type Reply = ByteVec;
 
@@ -57,6 +60,13 @@ impl DiskMachine for TableMachine {
         let answer = answer(rows, &question);
         Some(QueryReply { is_news: !waits || is_news(&answer), answer: encode(&answer) })
     }
+}
+
+/// Makes a recovered group skip the revisions that its lost logs may have issued.
+pub(crate) fn raise_after_recovery(manager: &GroupManager) {
+    manager.raise_after_recovery::<OnDisk<TableMachine>>(|floor| {
+        encode(&Command::Raise(floor)).into()
+    });
 }
 
 impl Merging for TableMachine {

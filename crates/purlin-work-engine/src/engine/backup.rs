@@ -71,6 +71,21 @@ impl Command {
         Self::LoadBackup { page: Page { header, ..Page::default() }.encoded().into() }
     }
 
+    /// Returns the backup page `page` for a restore. Its load then does not move the tokens beyond the time
+    /// of the backup in microseconds, because a recovery relies on tokens that are not ahead of the clock.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn page_to_restore(page: Vec<u8>) -> Vec<u8> {
+        let Ok(mut decoded) = decode(&page) else { return page };
+        let Header { now, last_token, .. } = &mut decoded.header;
+        let target = now.wall_ms.saturating_mul(1_000).max(*last_token);
+        match target.checked_sub(TOKEN_MARGIN).filter(|lower| lower < last_token) {
+            Some(lower) => *last_token = lower,
+            None => return page,
+        }
+        decoded.encoded()
+    }
+
     /// Returns the command that must follow the backup page `page`, if that is the first.
     ///
     /// It adds a token for each microsecond since the backup. A later restore of the same backup
@@ -282,6 +297,21 @@ mod tests {
         assert_eq!(decoder.u32().unwrap(), 1);
         assert!(decoder.decode::<EarlierPage>().unwrap().is_first);
         assert_eq!(decoder.position(), bytes.len());
+    }
+
+    #[test]
+    fn a_restore_does_not_move_the_tokens_of_a_recovered_store_beyond_the_clock() {
+        let (taken_ms, restored_ms) = (1_800_000_000_000, 1_800_000_060_000);
+        let now = Now { wall_ms: taken_ms, log_ms: 0 };
+        let header = Header { now, last_token: taken_ms * 1_000 - 500, ..Header::default() };
+        let page =
+            Command::page_to_restore(Page { header, is_first: true, ..Page::default() }.encoded());
+        let (mut engine, raise) =
+            (Engine::default(), Command::raise_tokens_after_restore(&page, restored_ms));
+        for command in [Command::LoadBackup { page: page.into() }, raise.unwrap()] {
+            engine.apply(Now::default(), command).into_result().unwrap();
+        }
+        assert_eq!(engine.header.last_token, restored_ms * 1_000);
     }
 
     #[test]

@@ -29,6 +29,7 @@ pub(super) struct Startup {
     pub(super) section: WorkSection,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) data: Option<Arc<DataDir>>,
+    pub(super) scrub_every: Duration,
     pub(super) work: Work,
     pub(super) store: Arc<DeferredStore>,
     pub(super) record: Record,
@@ -118,6 +119,7 @@ impl Startup {
         };
         let mut config = EmbeddedConfig::new(data.path().join(EMBEDDED_DIR));
         config.snapshot_every_bytes = self.section.snapshot_every_bytes;
+        config.scrub_every = self.scrub_every;
         let open = EmbeddedStore::open(config, Arc::clone(data.disk()), clock);
         Ok((Box::new(self.record.open_embedded(EMBEDDED_DIR, open).await?), None))
     }

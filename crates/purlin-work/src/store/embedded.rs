@@ -8,7 +8,7 @@ mod snapshot;
 use std::{
     fmt,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -33,13 +33,20 @@ pub struct EmbeddedConfig {
     /// The log size that triggers a snapshot, or half the last snapshot if that is larger. A lower
     /// value shortens a restart. Commands wait while the state is encoded. Default 32 MiB.
     pub snapshot_every_bytes: u64,
+    /// The pause between two rewrites of all files from memory, which repair unnoticed damage. The first
+    /// follows after a 24th of it. Default 24 hours.
+    pub scrub_every: Duration,
 }
 
 impl EmbeddedConfig {
     /// Returns the default settings for a store in `dir`.
     #[must_use]
     pub fn new(dir: impl Into<PathBuf>) -> Self {
-        Self { dir: dir.into(), snapshot_every_bytes: SNAPSHOT_EVERY_BYTES }
+        Self {
+            dir: dir.into(),
+            snapshot_every_bytes: SNAPSHOT_EVERY_BYTES,
+            scrub_every: Duration::from_secs(24 * 3_600),
+        }
     }
 }
 
@@ -67,10 +74,17 @@ impl EmbeddedStore {
         clock: Arc<dyn Clock>,
     ) -> Result<Self, StoreError> {
         let context = format!("cannot open the job store in {}", config.dir.display());
+        let scrub_every = config.scrub_every;
         let opened = offload(disk.pace() == Pace::Blocks, move || Files::open(config, disk)).await;
         let (files, engine) =
             opened.map_err(|why| StoreError::Unusable(format!("{context}: {why}")))?;
-        Ok(Self::new(engine, Some(files), clock))
+        let store = Self::new(engine, Some(files), clock);
+        tokio::spawn(scrub(
+            Arc::downgrade(&store.files),
+            Arc::downgrade(&store.replica),
+            scrub_every,
+        ));
+        Ok(store)
     }
 
     /// Creates a store without a disk. Its jobs are lost when it is dropped.
@@ -136,6 +150,20 @@ impl Store for EmbeddedStore {
                 drop(snapshot.await);
             }
         })
+    }
+}
+
+/// Rewrites the files in each `period`, until the store is closed. Only a restart reads them.
+async fn scrub(files: Weak<Mutex<Option<Files>>>, replica: Weak<Replica>, period: Duration) {
+    let mut pause = period / 24;
+    loop {
+        tokio::time::sleep(std::mem::replace(&mut pause, period)).await;
+        let Some((files, replica)) = files.upgrade().zip(replica.upgrade()) else { return };
+        let mut files = files.lock().await;
+        let Some(files) = files.as_mut().filter(|_| replica.check().is_ok()) else { return };
+        if let Err(error) = files.rewrite(&replica).await {
+            tracing::warn!(%error, "cannot rewrite the files of the job store");
+        }
     }
 }
 
@@ -212,6 +240,18 @@ impl Files {
         self.log_bytes += bytes;
         self.snapshot_if_due(replica, lsn).await;
         Ok(replies)
+    }
+
+    /// Writes an empty batch into a new segment, and a snapshot that replaces all earlier segments.
+    async fn rewrite(&mut self, replica: &Replica) -> Result<(), StoreError> {
+        if let Some(running) = self.snapshot.take() {
+            drop(running.await);
+        }
+        self.directory.log.roll();
+        self.log_bytes =
+            snapshot_threshold(self.directory.config.snapshot_every_bytes, self.snapshot_bytes);
+        let nothing: [Command; 0] = [];
+        self.execute(replica, &format::encode(&nothing)?).await.map(drop)
     }
 
     /// Starts a snapshot in the background. The engine has applied exactly the batches to `last`.

@@ -208,6 +208,7 @@ impl WorkMachine {
 impl Machine for WorkMachine {
     const NAME: &'static str = "work";
     const VERSION: u32 = VERSION;
+    const COMPARES_STATE: bool = true;
     /// The engine version that the batch needs, the sender's wall time, and the batch.
     type Command = (u32, u64, ByteVec);
     type Reply = Result<Vec<Reply>, String>;

@@ -128,6 +128,9 @@ spec:
             {{- end }}
             {{- if .Values.voters }}
             - { name: PURLIN_RAFT__VOTERS, value: {{ include "purlin.voters" . | quote }} }
+            {{- if .Values.autopilot }}
+            - { name: PURLIN_RAFT__AUTOPILOT, value: "true" }
+            {{- end }}
             {{- end }}
             # For the preStop hook and `kubectl exec`.
             {{- if .Values.https }}
@@ -167,10 +170,14 @@ spec:
                 command:
                   - sh
                   - -c
-                  # The node keeps its vote for as long as the majority needs it, up to a limit.
+                  # The node keeps its vote for as long as the majority needs it, up to a limit. An image
+                  # before 0.1.3 has no `safe-to-stop`, so the drain waits too.
                   - |
                     sleep {{ .Values.drainDelaySeconds }}
                     end=$((`date +%s` + {{ $majorityWait }}))
+                    {{- if $majorityWait }}
+                    purlin safe-to-stop "$PURLIN_NODE__NAME" --wait {{ $majorityWait }}s --hold {{ add .Values.drainDeadlineSeconds .Values.exitSeconds 60 }}s
+                    {{- end }}
                     until refusal=`purlin drain --no-wait --output json 2>&1`; do
                       case $refusal in
                         *needs_majority*) [ `date +%s` -lt $end ] && sleep 1 && continue ;;

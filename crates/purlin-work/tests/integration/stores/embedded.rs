@@ -149,6 +149,19 @@ async fn a_damaged_or_missing_snapshot_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn files_that_are_damaged_while_the_store_runs_are_rewritten_within_a_day() {
+    let disk = disk_with_jobs(50).await;
+    let store = open(&disk).await.unwrap();
+    let files = disk.mount().list("/work".as_ref()).unwrap();
+    for name in files.iter().filter(|name| *name != "lock") {
+        disk.flip_bit(&Path::new("/work").join(name), 9, 1);
+    }
+    sleep(Duration::from_secs(24 * 3_600)).await;
+    store.close().await;
+    assert_eq!(numbers(&open(&disk).await.unwrap()).await.len(), 50);
+}
+
+#[tokio::test(start_paused = true)]
 async fn data_of_a_newer_release_is_refused() {
     let disk = disk_with_jobs(1).await;
     let log = Log::open(disk.mount(), "/work".as_ref(), LogConfig::default(), |_, _| ());

@@ -1,26 +1,39 @@
-//! Moves the voters of the groups that have their own members: `main`, and users' groups that opt in.
+//! Moves the members of all groups but shards, whose balancer uses the same plan.
 //!
-//! Each group's leader does that, with the plan and the steps that also move shards. The groups of
-//! jobs, events and tables then follow `main`. A group that `purlin recover` has reduced to one voter
-//! grows to its former size even while the autopilot is off.
+//! | group | who acts | when |
+//! |---|---|---|
+//! | `main`, and users' groups that opt in | its leader | while the autopilot is on |
+//! | one that `purlin recover` has reduced to one voter | its leader | until it has its former size |
+//! | jobs, events and tables | the leader of `main` | whenever their members differ from those of `main` |
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use purlin_consensus::{GroupStatus, Role};
-use purlin_coordination::catalogue::{MAIN, Wanted};
 use purlin_core::NodeName;
-use tokio::time::{Instant, sleep};
+use purlin_host::GroupMembers;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep, timeout_at},
+};
 
-use crate::{
-    layout::{Names, Shard},
-    plan::{Group, Host, HostState, Hosts, Members, Plan, Step, next_step},
-    shards::Inner,
+use super::{
+    Catalogue, MAIN, Wanted,
+    plan::{Group, Host, HostState, Hosts, Members, Names, Plan, Step, VoterRecord, next_step},
 };
 
 const PAUSE: Duration = Duration::from_secs(1);
 const STEP_WITHIN: Duration = Duration::from_secs(10);
 /// How long a node is alive before it replaces a voter, unless a voter counts as dead sooner.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
+/// The checks for which a group must differ from `main`. This lets `purlin forget` change both groups.
+const CHECKS_BEFORE_MOVE: u32 = 3;
+/// The most groups that follow `main` at a time.
+const MOVES_MAX: usize = 4;
+/// The timeout of such a move. A new voter may need a snapshot first.
+const MOVE_WITHIN: Duration = Duration::from_secs(60);
 
 /// Whether each node is reachable, and since when this node has seen it so.
 type Seen = BTreeMap<NodeName, (bool, Instant)>;
@@ -32,30 +45,29 @@ fn next_voters(hosts: &Hosts, now: &Members, size: usize, is_pinned: bool) -> Op
     Plan::new(hosts, vec![group]).next_move().map(|(_, voters)| voters)
 }
 
-impl Inner {
+impl Catalogue {
     /// Never returns.
-    pub(crate) async fn pilot(&self) {
+    pub(super) async fn pilot(&self) {
         let mut seen = Seen::new();
         loop {
             sleep(PAUSE).await;
-            let (autopilot, wanted) = (self.catalogue.autopilot(), self.catalogue.wanted());
+            let (autopilot, wanted) = (self.autopilot(), self.wanted());
             if autopilot.is_none() && wanted.is_empty() {
                 seen.clear();
                 continue;
             }
             let mut before = std::mem::take(&mut seen);
-            for status in self.raft.statuses().into_iter().filter(|it| it.role == Role::Leader) {
-                let manages = autopilot
-                    .as_ref()
-                    .filter(|it| status.name == MAIN || it.groups.contains(&status.name));
-                let wanted =
-                    wanted.iter().find(|(group, _)| *group == status.name).map(|(_, it)| it);
-                if manages.is_none() && wanted.is_none() {
-                    continue;
-                }
+            let managed =
+                autopilot.iter().flat_map(|it| it.groups.iter().map(String::as_str).chain([MAIN]));
+            let groups =
+                BTreeSet::from_iter(managed.chain(wanted.iter().map(|(group, _)| group.as_str())));
+            for group in groups {
+                let Some(status) = self.status_as_leader(group) else { continue };
+                let manages =
+                    autopilot.as_ref().filter(|it| group == MAIN || it.groups.contains(group));
+                let wanted = wanted.iter().find(|(name, _)| name == group).map(|(_, it)| it);
                 let dead_after = manages.map(|it| it.dead_after);
                 let hosts = self.hosts_of(&status.voters, dead_after, &mut before, &mut seen);
-                let group = status.name.clone();
                 if let Err(why) =
                     Box::pin(self.pilot_group(status, hosts, wanted, dead_after.is_some())).await
                 {
@@ -63,6 +75,67 @@ impl Inner {
                 }
             }
         }
+    }
+
+    fn status_as_leader(&self, group: &str) -> Option<GroupStatus> {
+        self.0.raft.status_of(group).filter(|it| it.role == Role::Leader)
+    }
+
+    /// Gives the groups of jobs, events and tables the members of `main`. Only the leader of `main` acts,
+    /// because its list of members is current. Never returns.
+    pub(super) async fn follow_main(&self) {
+        let members = |it: GroupStatus| (!it.is_joint).then_some((it.voters, it.learners));
+        // For how many checks each group has differed. A group that moves is not listed.
+        let (mut checks, mut moving, mut moves) =
+            (BTreeMap::new(), BTreeSet::new(), JoinSet::new());
+        let mut check_at = Instant::now() + PAUSE;
+        loop {
+            match timeout_at(check_at, moves.join_next()).await {
+                Ok(Some(moved)) => _ = moving.remove(&moved.unwrap_or_default()),
+                Ok(None) => tokio::time::sleep_until(check_at).await,
+                Err(_) => {}
+            }
+            let wanted = self.status_as_leader(MAIN).and_then(members);
+            if Instant::now() >= check_at {
+                check_at = Instant::now() + PAUSE;
+                let before = std::mem::take(&mut checks);
+                for group in wanted.iter().flat_map(|_| self.0.raft.names()) {
+                    if self.owner(&group) == Some(GroupMembers::Main)
+                        && !moving.contains(&group)
+                        && self.0.raft.status_of(&group).and_then(members) != wanted
+                    {
+                        let count = before.get(&group).unwrap_or(&0) + 1;
+                        checks.insert(group, count);
+                    }
+                }
+            }
+            // The group that has waited longest is first, so one that cannot move delays no other for long.
+            while let Some(wanted) = wanted.clone().filter(|_| moving.len() < MOVES_MAX)
+                && let Some((group, CHECKS_BEFORE_MOVE..)) = checks
+                    .iter()
+                    .max_by_key(|(_, count)| **count)
+                    .map(|(group, count)| (group.clone(), *count))
+            {
+                checks.remove(&group);
+                moving.insert(group.clone());
+                moves.spawn(self.clone().move_group(group, wanted));
+            }
+        }
+    }
+
+    /// Returns `group` when its move has ended.
+    async fn move_group(self, group: String, (voters, learners): (Names, Names)) -> String {
+        let raft = &self.0.raft;
+        let moved = async {
+            raft.confirm_majority(&group, 2 * PAUSE).await?;
+            raft.set_members(&group, &voters, &learners, MOVE_WITHIN).await
+        };
+        match Box::pin(moved).await {
+            Ok(()) => tracing::info!(group, ?voters, "a group now has the voters of main"),
+            // Expected while a member is down or runs an older release.
+            Err(error) => tracing::debug!(group, %error, "a group cannot follow main yet"),
+        }
+        group
     }
 
     /// Rates the members and `voters` by this node's view alone.
@@ -73,7 +146,7 @@ impl Inner {
         before: &mut Seen,
         seen: &mut Seen,
     ) -> Hosts {
-        let view = self.rpc.cluster().view();
+        let view = self.0.rpc.cluster().view();
         let host = |node: &NodeName| {
             let member = view.get(node);
             let is_reachable = member.is_some_and(|it| it.is_reachable());
@@ -103,7 +176,7 @@ impl Inner {
         wanted: Option<&Wanted>,
         is_managed: bool,
     ) -> Result<(), String> {
-        let (group, now) = (status.name.clone(), self.led(status).members);
+        let (group, now) = (status.name.clone(), Members::of(&self.0.me, status));
         match wanted {
             Some(Wanted { step: [before, after], .. })
                 if now.is_joint && now.voters == before | after =>
@@ -137,10 +210,9 @@ impl Inner {
 
     /// Asks the nodes themselves before a move begins, because a view can be wrong.
     async fn confirm(&self, group: &str, voters: &Names, hosts: &mut Hosts) -> Result<(), String> {
-        let (eligible, marks) = tokio::join!(self.raft.eligible_for(group), self.catalogue.marks());
+        let (eligible, marks) = tokio::join!(self.0.raft.eligible_for(group), self.marks());
         let marks = marks.map_err(|error| error.to_string())?;
-        let survey =
-            self.catalogue.survey_of(Some(voters | &eligible), vec![group.to_owned()]).await;
+        let survey = self.survey_of(Some(voters | &eligible), vec![group.to_owned()]).await;
         if let Some(node) = survey.without_method.first() {
             return Err(format!("{node} runs an earlier release"));
         }
@@ -174,13 +246,13 @@ impl Inner {
         // The steps remove all other learners, which are an operator's here.
         let (others, own) =
             (&now.learners - &new, Members { learners: &now.learners & &new, ..now.clone() });
-        let moving = Shard {
+        let moving = VoterRecord {
             voters: now.voters.clone(),
             target: Some(wanted.step[1].clone()),
             is_pinned: false,
         };
         let mut hosts = hosts.clone();
-        let marks = self.catalogue.marks().await.map_err(|error| error.to_string())?;
+        let marks = self.marks().await.map_err(|error| error.to_string())?;
         hosts.retain(|node, _| marks.keys().all(|it| it.0 != *node));
         match next_step(&moving, &own, &hosts) {
             None => Ok(()),
@@ -188,7 +260,7 @@ impl Inner {
                 self.set_members(group, &voters, &(&learners | &others)).await
             }
             Some(Step::Transfer(to)) => {
-                self.raft.transfer(group, &to, STEP_WITHIN).await.map_err(|it| it.to_string())
+                self.0.raft.transfer(group, &to, STEP_WITHIN).await.map_err(|it| it.to_string())
             }
             Some(Step::Record(_)) => {
                 self.set_members(group, &now.voters, &others).await?;
@@ -204,15 +276,12 @@ impl Inner {
         learners: &Names,
     ) -> Result<(), String> {
         let learners = learners - voters;
-        Box::pin(self.raft.set_members(group, voters, &learners, STEP_WITHIN))
+        Box::pin(self.0.raft.set_members(group, voters, &learners, STEP_WITHIN))
             .await
             .map_err(|it| it.to_string())
     }
 
     async fn want(&self, group: &str, wanted: Option<Wanted>) -> Result<(), String> {
-        self.catalogue
-            .set_wanted(vec![(group.to_owned(), wanted)])
-            .await
-            .map_err(|it| it.to_string())
+        self.set_wanted(vec![(group.to_owned(), wanted)]).await.map_err(|it| it.to_string())
     }
 }

@@ -1,6 +1,6 @@
-//! Decides where replicas belong. Pure.
+//! Decides where the replicas of groups belong, for the autopilot and the balancer of shards. Pure.
 //!
-//! The goals, in order: each shard has its number of replicas, in as many zones as possible; each
+//! The goals, in order: each group has its number of replicas, in as many zones as possible; each
 //! store is spread evenly; each node has as many replicas in total. A move improves one goal and
 //! harms no earlier one, so moves come to an end.
 //!
@@ -12,18 +12,22 @@ mod steps;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use purlin_core::NodeName;
 
-pub(crate) use self::steps::{Members, Step, next_step};
-use crate::layout::Names;
+pub use self::{
+    leaders::Transfer,
+    steps::{Members, Step, VoterRecord, next_step},
+};
 
-/// The most voters of one shard.
-pub(crate) const REPLICAS_MAX: usize = 7;
+pub type Names = BTreeSet<NodeName>;
+
+/// The most voters of one group.
+pub const REPLICAS_MAX: usize = 7;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum HostState {
+pub enum HostState {
     /// It may receive replicas and leaderships.
     Available,
     /// It keeps its replicas and receives nothing, because it may return or recover.
@@ -33,29 +37,29 @@ pub(crate) enum HostState {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Host {
-    pub(crate) zone: Option<String>,
-    pub(crate) state: HostState,
+pub struct Host {
+    pub zone: Option<String>,
+    pub state: HostState,
 }
 
-pub(crate) type Hosts = BTreeMap<NodeName, Host>;
+pub type Hosts = BTreeMap<NodeName, Host>;
 
-/// One shard, as the plan sees it.
+/// One group, as the plan sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Group {
-    /// The shards with the same number are spread evenly.
-    pub(crate) store: usize,
-    pub(crate) replicas: usize,
+pub struct Group {
+    /// The groups with the same number are spread evenly.
+    pub store: usize,
+    pub replicas: usize,
     /// The voters once its move has ended.
-    pub(crate) voters: Names,
-    pub(crate) leader: Option<NodeName>,
-    pub(crate) is_pinned: bool,
+    pub voters: Names,
+    pub leader: Option<NodeName>,
+    pub is_pinned: bool,
     /// Whether it must not change now, because it moves or has just changed.
-    pub(crate) is_busy: bool,
+    pub is_busy: bool,
 }
 
 #[derive(Debug)]
-pub(crate) struct Plan<'a> {
+pub struct Plan<'a> {
     hosts: &'a Hosts,
     groups: Vec<Group>,
 }
@@ -87,12 +91,14 @@ impl<'a> Loads<'a> {
 }
 
 impl<'a> Plan<'a> {
-    pub(crate) fn new(hosts: &'a Hosts, groups: Vec<Group>) -> Self {
+    #[must_use]
+    pub fn new(hosts: &'a Hosts, groups: Vec<Group>) -> Self {
         Self { hosts, groups }
     }
 
     /// Chooses the voters of `count` new shards. Returns `None` if too few nodes are available.
-    pub(crate) fn place(mut self, count: usize, replicas: usize) -> Option<Vec<Names>> {
+    #[must_use]
+    pub fn place(mut self, count: usize, replicas: usize) -> Option<Vec<Names>> {
         let (store, first) = (usize::MAX, self.groups.len());
         for _ in 0..count {
             let (loads, mut voters) = (self.replica_loads(), Names::new());
@@ -107,7 +113,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the most useful move: a group's index and its new voters. Later calls take it as done.
-    pub(crate) fn next_move(&mut self) -> Option<(usize, Names)> {
+    pub fn next_move(&mut self) -> Option<(usize, Names)> {
         let loads = self.replica_loads();
         let mut candidates = BTreeMap::new();
         let mut best: Option<((bool, [isize; 3]), usize, Names)> = None;

@@ -3,7 +3,6 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::*;
-use crate::layout::Shard;
 
 fn name(n: usize) -> NodeName {
     NodeName::parse(&format!("n{n}")).unwrap()
@@ -108,7 +107,8 @@ fn leaders_stay_in_the_preferred_zone() {
 fn a_move_adds_a_learner_waits_for_it_and_moves_the_leader_before_it_changes_the_voters() {
     let mut hosts = hosts("    ");
     let (before, after) = (names(&[0, 1, 2]), names(&[1, 2, 3]));
-    let shard = Shard { voters: before.clone(), target: Some(after.clone()), is_pinned: false };
+    let shard =
+        VoterRecord { voters: before.clone(), target: Some(after.clone()), is_pinned: false };
     let (voters, current) = (before.clone(), before.clone());
     let mut now =
         Members { leader: name(0), voters, learners: names(&[]), current, is_joint: false };
@@ -120,11 +120,11 @@ fn a_move_adds_a_learner_waits_for_it_and_moves_the_leader_before_it_changes_the
     now.leader = name(1);
     assert_eq!(next_step(&shard, &now, &hosts), Some(Step::Change(after.clone(), names(&[]))));
     let done = Members { voters: after.clone(), learners: names(&[]), ..now.clone() };
-    let at_rest = Shard { voters: after, target: None, is_pinned: false };
+    let at_rest = VoterRecord { voters: after, target: None, is_pinned: false };
     assert_eq!(next_step(&shard, &done, &hosts), Some(Step::Record(at_rest)));
 
     set_state(&mut hosts, 3, HostState::Resting);
-    let cancelled = Shard { target: Some(before.clone()), ..shard.clone() };
+    let cancelled = VoterRecord { target: Some(before.clone()), ..shard.clone() };
     assert_eq!(next_step(&shard, &now, &hosts), Some(Step::Record(cancelled.clone())));
     assert_eq!(next_step(&cancelled, &now, &hosts), Some(Step::Change(before, names(&[]))));
 }

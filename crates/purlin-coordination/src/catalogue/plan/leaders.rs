@@ -7,12 +7,13 @@ use purlin_core::NodeName;
 use super::{Group, HostState, Loads, Plan};
 
 /// A group's index, and the voter that should lead it.
-pub(crate) type Transfer = (usize, NodeName);
+pub type Transfer = (usize, NodeName);
 
 impl Plan<'_> {
     /// Returns transfers that together relieve one node. None goes to a zone that is later in
     /// `leader_zones`, because Raft would undo it.
-    pub(crate) fn next_transfers(&self, leader_zones: &[String]) -> Vec<Transfer> {
+    #[must_use]
+    pub fn next_transfers(&self, leader_zones: &[String]) -> Vec<Transfer> {
         let leaders = self.groups.iter().filter_map(|it| Some((it.store, it.leader.as_ref()?)));
         let loads = Loads::count(leaders);
         let mut led = BTreeMap::<_, Vec<_>>::new();

@@ -1,0 +1,116 @@
+//! Compares this node's state of each group with that of the other members.
+//!
+//! A group's leader appends a marker once in each `raft.scrub_every`, and every member hashes its state at
+//! that entry. Each member judges only itself, so the alarm names the node that needs a new copy.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use purlin_consensus::{Role, node::Digest};
+use purlin_core::NodeName;
+use purlin_host::Alarm;
+use purlin_net::rpc::Method;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Catalogue;
+
+pub(crate) const DIGEST_METHOD: &str = "purlin-catalogue.digest";
+/// The request names a group. The reply has the node's release, and its last digest.
+pub(super) const DIGEST: Method<String, (String, Option<Digest>)> = Method::new(DIGEST_METHOD);
+/// Two releases may encode one state differently.
+pub(super) const RELEASE: &str = env!("CARGO_PKG_VERSION");
+const REPLY_WITHIN: Duration = Duration::from_secs(2);
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The rounds for which a member waits for the digests of the others.
+const ROUNDS_MAX: u32 = 60;
+
+/// What this node knows about the digests of one group.
+#[derive(Debug)]
+struct Comparison {
+    /// When the next marker is due.
+    due: Instant,
+    own: Option<Digest>,
+    /// Whether each member that has replied has the same state.
+    agrees: BTreeMap<NodeName, bool>,
+    rounds: u32,
+}
+
+impl Comparison {
+    /// Returns the members that differ, unless this node's state is that of most members.
+    fn opponents(&self) -> Option<Vec<&str>> {
+        let differing = self.agrees.iter().filter(|(_, agrees)| !**agrees);
+        let differing = Vec::from_iter(differing.map(|(node, _)| node.as_str()));
+        (2 * differing.len() > self.agrees.len()).then_some(differing)
+    }
+}
+
+impl Catalogue {
+    /// Never returns.
+    pub(super) async fn compare_states(&self, period: Duration) {
+        // A node that restarts more often than the period must still take part.
+        let (raft, first_after) = (&self.0.raft, period / 24);
+        let mut all = BTreeMap::<String, Comparison>::new();
+        loop {
+            sleep(first_after.clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            let (mut before, mut diverged) = (std::mem::take(&mut all), Vec::new());
+            for group in raft.compared_groups() {
+                let due = Instant::now() + first_after;
+                let mut it = before.remove(&group).unwrap_or(Comparison {
+                    due,
+                    own: None,
+                    agrees: BTreeMap::new(),
+                    rounds: 0,
+                });
+                raft.finish_digest(&group).await;
+                let own = raft.last_digest(&group);
+                if own != it.own {
+                    let due = if own.is_some() { Instant::now() + period } else { it.due };
+                    it = Comparison { due, own, agrees: BTreeMap::new(), rounds: 0 };
+                }
+                Box::pin(self.ask_members(&group, &mut it)).await;
+                if let Some((own, others)) = own.zip(it.opponents()) {
+                    diverged.push((group.clone(), own.marker.0, others.join(", ")));
+                }
+                all.insert(group, it);
+            }
+            *self.0.diverged.lock() = diverged;
+            // One group in each round, because a member keeps a view of the rows until it has hashed them.
+            let leads =
+                |group: &str| raft.status_of(group).is_some_and(|it| it.role == Role::Leader);
+            let due = all.iter_mut().filter(|(group, it)| it.due <= Instant::now() && leads(group));
+            if let Some((group, it)) = due.min_by_key(|(_, it)| it.due) {
+                it.due = Instant::now() + first_after;
+                drop(timeout(REPLY_WITHIN, raft.propose_digest(group)).await);
+            }
+        }
+    }
+
+    /// Asks the members whose digest is not known yet.
+    async fn ask_members(&self, group: &str, it: &mut Comparison) {
+        let Some(own) = it.own.filter(|_| it.rounds < ROUNDS_MAX) else { return };
+        let Some(status) = self.0.raft.status_of(group) else { return };
+        let mut members = Vec::from_iter(status.voters.into_iter().chain(status.learners));
+        members.retain(|node| *node != self.0.me && !it.agrees.contains_key(node));
+        it.rounds = if members.is_empty() { ROUNDS_MAX } else { it.rounds + 1 };
+        for (node, reply) in
+            self.0.rpc.call_each(members, DIGEST, &group.to_owned(), REPLY_WITHIN).await
+        {
+            if let Ok((release, Some(other))) = reply
+                && (release.as_str(), other.marker) == (RELEASE, own.marker)
+            {
+                it.agrees.insert(node, other.state == own.state);
+            }
+        }
+    }
+
+    pub(super) fn divergence_alarms(&self) -> Vec<Alarm> {
+        let alarm = |(group, index, others): &(String, u64, String)| {
+            let text = format!(
+                "this node's state of group {group} differs from that of {others} at entry {index}, so its \
+                 reads may be wrong: keep a copy of its data directory, and replace its disk"
+            );
+            Alarm::error("diverged", text)
+        };
+        self.0.diverged.lock().iter().take(purlin_host::measure::ITEMS_MAX).map(alarm).collect()
+    }
+}

@@ -1,0 +1,185 @@
+//! The catalogue's work in the background: comparisons of states, scrubs, and the autopilot's start.
+//!
+//! These tests run in the simulator because they wait for hours.
+
+use std::io;
+
+use purlin::{
+    Node, NodeBuilder,
+    consensus::{
+        DiskMachine, Effects, Machine, Meta, OnDisk, Rows,
+        machine::QueryReply,
+        snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
+    },
+    coordination::CoordinationCapability,
+    tables::{Definition, Json},
+};
+use purlin_sim::{World, condition::members, secs};
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+thread_local! {
+    static APPLIED: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+}
+
+/// Not deterministic: the third member that applies a command gets another result than the first two.
+fn outcome() -> u64 {
+    APPLIED.replace(APPLIED.get() + 1) % 3 / 2
+}
+
+#[derive(Default)]
+struct InMemory<const COMPARES: bool>(u64);
+
+impl<const COMPARES: bool> Machine for InMemory<COMPARES> {
+    const NAME: &'static str = "in-memory";
+    const VERSION: u32 = 1;
+    const COMPARES_STATE: bool = COMPARES;
+    type Command = bool;
+    type Reply = ();
+
+    fn apply(&mut self, _: &Meta, panics: bool, _: &mut Effects) {
+        assert!(!panics, "a bad command");
+        self.0 = outcome();
+    }
+
+    fn snapshot(&self, into: &mut SnapshotWriter<'_>) -> io::Result<()> {
+        into.record(&self.0)
+    }
+
+    fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, SnapshotError> {
+        Ok(Self(from.record()?))
+    }
+}
+
+struct InRows;
+
+impl DiskMachine for InRows {
+    const NAME: &'static str = "in-rows";
+    const VERSION: u32 = 1;
+    const COMPARES_STATE: bool = true;
+    type Command = bool;
+    type Reply = ();
+
+    fn apply(rows: &mut Rows, _: &Meta, _: bool, _: &mut Effects) {
+        // The difference lies beyond the first step of the hash.
+        rows.put(b"a", &vec![0; 1 << 20]);
+        rows.put(b"b", &outcome().to_le_bytes());
+    }
+
+    fn query(_: &Rows, _: &[u8]) -> Option<QueryReply> {
+        None
+    }
+}
+
+fn cluster(setup: fn(NodeBuilder) -> NodeBuilder) -> World {
+    let mut world = World::builder(1).tolerate_panics().build();
+    for name in NAMES {
+        world.start_with(name, move |node| setup(node.raft_voters(NAMES))).unwrap();
+    }
+    world.until(members(NAMES), secs(10)).unwrap().run_for(secs(3)).unwrap();
+    world
+}
+
+fn alarms(world: &mut World) -> Vec<String> {
+    let of_node = async |node: Node| node.host().alarms().await;
+    let all = world.names().into_iter().flat_map(|name| world.on(&name, of_node).unwrap());
+    all.map(|alarm| format!("{}: {}", alarm.code, alarm.text)).collect()
+}
+
+/// Returns the alarms some time after one command of `M`.
+fn alarms_after<M: Machine<Command = bool>>(command: bool) -> Vec<String> {
+    let mut world = cluster(|node| node.set("raft.scrub_every", "5s"));
+    let open = async |node: Node| {
+        let voters = NAMES.map(|name| name.parse().unwrap()).into();
+        node.raft().unwrap().group::<M>("own", &voters).await.unwrap()
+    };
+    NAMES.into_iter().for_each(|name| drop(world.on(name, open).unwrap()));
+    let send = async move |node| open(node).await.command(&command, secs(5)).await.is_ok();
+    assert_eq!(world.on("a", send).unwrap(), !command);
+    world.run_for(secs(12)).unwrap();
+    alarms(&mut world)
+}
+
+#[test]
+fn only_the_member_whose_state_differs_raises_an_alarm() {
+    for alarms in [alarms_after::<InMemory<true>>(false), alarms_after::<OnDisk<InRows>>(false)] {
+        assert!(
+            matches!(&alarms[..], [one] if one.starts_with("diverged: ") && one.contains("group own")),
+            "{alarms:?}"
+        );
+    }
+}
+
+#[test]
+fn the_states_of_a_machine_that_has_not_opted_in_are_not_compared() {
+    assert_eq!(alarms_after::<InMemory<false>>(false), [""; 0]);
+}
+
+#[test]
+fn a_halted_machine_is_an_error_with_its_reason() {
+    let alarms = alarms_after::<InMemory<true>>(true);
+    assert!(
+        matches!(&alarms[..], [one] if one.contains("refuses writes") && one.contains("a bad command")),
+        "{alarms:?}"
+    );
+}
+
+#[test]
+fn a_scrub_finds_damage_in_embedded_tables_that_no_request_reads() {
+    let mut world = World::new(1);
+    world.start_with("a", |node| node.set("raft.scrub_every", "5s")).unwrap();
+    let fill = async |node: Node| {
+        let table = node.tables().create(&Definition::new("t", ["id"])).await.unwrap();
+        table
+            .put(
+                &Json::parse(format!(r#"{{"id":1,"text":"{}"}}"#, "needle".repeat(3_000))).unwrap(),
+            )
+            .await
+            .unwrap();
+        node.config().node.data_dir.join("tables_default.rows")
+    };
+    let path = world.on("a", fill).unwrap();
+    world.run_for(secs(6)).unwrap();
+    assert_eq!(alarms(&mut world), [""; 0]);
+    let bytes = purlin_store::disk::read(&*world.disk("a").mount(), &path).unwrap().unwrap();
+    let needles = bytes.windows(12).enumerate().filter(|(_, it)| it == b"needleneedle");
+    needles.step_by(500).for_each(|(at, _)| world.disk("a").flip_bit(&path, at, 0));
+    world.run_for(secs(15)).unwrap();
+    let alarms = alarms(&mut world);
+    assert!(alarms.iter().any(|it| it.starts_with("damaged_rows: ")), "{alarms:?}");
+}
+
+fn has_autopilot(world: &mut World) -> bool {
+    let is_on = |node: &Node| {
+        node.host()
+            .get::<CoordinationCapability>()
+            .unwrap()
+            .catalogue()
+            .unwrap()
+            .autopilot()
+            .is_some()
+    };
+    world.run_for(secs(10)).unwrap().at("a", is_on).unwrap()
+}
+
+#[test]
+fn the_key_for_the_autopilot_applies_only_to_a_new_cluster() {
+    thread_local! {
+        static KEY: std::cell::Cell<&'static str> = const { std::cell::Cell::new("true") };
+    }
+    let setup = |node: NodeBuilder| node.set("raft.autopilot", KEY.get());
+    let mut world = cluster(setup);
+    let put = async |node: Node| node.kv().unwrap().put("first", "").await.unwrap().revision;
+    assert_eq!(world.on("a", put).unwrap(), 1, "the switch is no key yet");
+    world.crash("a").restart("a").unwrap();
+    assert!(has_autopilot(&mut world));
+    world.crash("a").lose_disk("a").restart("a").unwrap();
+    assert!(has_autopilot(&mut world));
+    KEY.set("false");
+    let mut world = cluster(setup);
+    KEY.set("true");
+    world.crash("b").restart("b").unwrap();
+    assert!(!has_autopilot(&mut world));
+    world.crash("c").lose_disk("c").restart("c").unwrap();
+    assert!(!has_autopilot(&mut world));
+}
