@@ -79,8 +79,8 @@ impl SingletonLeases {
         Arc::clone(all.entry(Arc::clone(name)).or_default())
     }
 
-    /// Waits until the node `holder` has acquired the lease of `name`. Its token exceeds `floor`,
-    /// which covers the runs of that name without a lease.
+    /// Waits until the node `holder` has acquired the lease of `name`. Its token exceeds `floor`.
+    /// The caller passes a `floor` above the tokens of the program's earlier runs without a lease.
     ///
     /// # Errors
     /// The reason why the lease was not acquired within [`WAIT_MAX`].

@@ -64,7 +64,7 @@ pub(crate) enum InterestFrame {
 /// A flag byte appended to [`InterestFrame::SnapshotRequest`] by nodes that support
 /// [`InterestFrame::Allow`] and gap frames. Earlier releases ignore trailing bytes.
 pub(crate) const SUPPORTS_WINDOWS: u8 = 1;
-/// The same byte says whether the node reads counts of messages.
+/// A bit in the last byte of a snapshot request. It is set if the sender reads counts of messages.
 pub(crate) const SUPPORTS_COUNTS: u8 = 2;
 
 impl InterestFrame {

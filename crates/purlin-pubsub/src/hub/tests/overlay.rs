@@ -457,8 +457,8 @@ fn a_healed_node_learns_the_changes_and_sees_a_gap_only_in_the_topic_that_it_mis
     assert_eq!((quiet.lagged(), received(&mut quiet)), (0, vec![]));
 }
 
-/// Pauses node 1 for 17 s, of which the membership lists it as down for the last 11 s, while node 0 publishes a wide and
-/// a direct topic in random order. Publishes the topics `afterwards` for 3 s more. Returns the
+/// Pauses node 1 for 17 s. The membership lists it as down for the last 11 s. Meanwhile node 0 publishes
+/// a wide and a direct topic in random order. Publishes the topics `afterwards` for 3 s more. Returns the
 /// subscription of node 1 to both, and the number of messages.
 fn publish_through_a_pause(seed: u64, afterwards: &[&str]) -> (Subscription, u64) {
     let (mut world, mut rng) = (World::new(seed, 6, true), Rng::from_seed(seed));
